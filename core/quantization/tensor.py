@@ -153,7 +153,26 @@ def product_of_numbers(x: Tensor, weight: Tensor) -> jax.Array:
 def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
     if weight.dtype == jnp.bfloat16 and x.dtype == jnp.float32:
         return _half_product(x, weight)
+    if x.ndim == weight.ndim == 2 and jax.default_backend() == "cpu":
+        return _cpu_product(x, weight)
     return jnp.matmul(x, weight)
+
+
+@jax.custom_jvp
+def _cpu_product(x: jax.Array, weight: jax.Array) -> jax.Array:
+    return x @ weight
+
+
+@_cpu_product.defjvp
+def _cpu_product_jvp(primals, tangents):
+    # The weight's gradient sums over rows, which takes half the time where they lie side by side.
+    # The narrower of x and the result's gradient is transposed for that.
+    (x, weight), (dx, dweight) = primals, tangents
+    if weight.shape[0] <= weight.shape[1]:
+        change = jnp.tensordot(jax.lax.optimization_barrier(x.T), dweight, (0, 0))
+    else:
+        change = jax.lax.optimization_barrier(jax.lax.optimization_barrier(dweight.T) @ x.T).T
+    return x @ weight, dx @ weight + change
 
 
 @jax.custom_vjp

@@ -7,7 +7,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.quantization.tensor import Quantized, dequantize, map_codes, select, take
+from gossamer.core.quantization.tensor import Quantized, dequantize, map_codes, matmul, select, take
 
 from .tensor_cases import W_FORMS, X_FORMS, by_hand, tensor
 
@@ -150,3 +150,13 @@ def test_replace_keeps_the_rest():
         assert found.codes is codes
         assert found.scale is kept
         assert (found.bits, found.max_abs_code) == (4, 7)
+
+
+@pytest.mark.parametrize("outputs", [2, 5])
+def test_products_of_numbers_have_the_derivatives_of_plain_ones(outputs):
+    x, weight = jnp.arange(12.0).reshape(4, 3), jnp.arange(3.0 * outputs).reshape(3, outputs)
+
+    def hessian(product):
+        return jax.jit(jax.hessian(lambda pair: jnp.sum(product(*pair) ** 2)))((x, weight))
+
+    jax.tree.map(np.testing.assert_array_equal, hessian(matmul), hessian(jnp.matmul))
