@@ -1,14 +1,16 @@
 """Errors, speed and memory of recognizers on a list of recordings: ours, Whisper and others.
 
-    pip install torch transformers pocketsphinx
+    pip install torch transformers faster-whisper pocketsphinx
     taskset -c 1 python benchmarks/recognizers.py gossamer hybrid speech.tsv
     taskset -c 1 python benchmarks/recognizers.py whisper openai/whisper-tiny.en speech.tsv
+    taskset -c 1 python benchmarks/recognizers.py faster-whisper tiny.en speech.tsv
     taskset -c 1 python benchmarks/recognizers.py wav2vec2 facebook/wav2vec2-base-960h speech.tsv
     taskset -c 1 python benchmarks/recognizers.py pocketsphinx default speech.tsv
 
 The test rows of the list are read one by one.  Figures, as Whisper writes them, count as their
-digits, 42 as "four two", and words in capitals as their letters.  Loading is not counted.
-Memory is the most that the process held.
+digits, 42 as "four two", words in capitals as their letters, and "Mr." as "mister".  Loading is not
+counted.  Memory is the most that the process held.  All get whole recordings, so the latency of the
+first word is that of the text: the median time for a recording.
 """
 
 import argparse
@@ -33,6 +35,7 @@ from gossamer.speech.scoring.word_error import word_error_rate
 from gossamer.speech.text import normalize
 
 WIDE_BAND = 16_000  # Hz, what all but ours want
+TITLES = {"Mr.": "mister", "Mrs.": "missus", "Dr.": "doctor"}
 Read = Callable[[np.ndarray], str]
 
 
@@ -46,18 +49,19 @@ def main() -> None:
     options = parser.parse_args()
     spoken = getattr(corpus.manifest(options.list), options.split)
     rate, read = OPEN[options.kind](options)
-    heard, elapsed = [], 0.0
+    heard, elapsed = [], []
     for utterance in spoken:
         waveform = soxr.resample(utterance.waveform, utterance.sample_rate, rate)
         start = time.perf_counter()
         heard.append(read(waveform))
-        elapsed += time.perf_counter() - start
+        elapsed.append(time.perf_counter() - start)
     errors = word_error_rate(spoken.texts, [normalize(text) for text in heard])
     memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1e6  # kB on Linux
     print(
         f"{options.kind} {options.model}: {100 * errors.rate:.1f}% "
         f"({100 * errors.low:.1f} to {100 * errors.high:.1f}) of {errors.words} words wrong, "
-        f"real-time factor {elapsed / spoken.seconds.sum():.3f}, {memory:.1f} GB"
+        f"real-time factor {sum(elapsed) / spoken.seconds.sum():.3f}, "
+        f"latency {np.median(elapsed):.2f} s, {memory:.1f} GB"
     )
 
 
@@ -91,9 +95,27 @@ def _open_transformer(options: argparse.Namespace) -> tuple[int, Read]:
         with torch.no_grad():
             tokens = model.generate(**inputs) if writes else model(**inputs).logits.argmax(-1)
         text = processor.batch_decode(tokens, skip_special_tokens=writes)[0]
-        return re.sub("(?<=[A-Z])(?=[A-Z])", " ", text) if writes else text.lower()
+        return _as_spoken(text) if writes else text.lower()
 
     return WIDE_BAND, read
+
+
+def _open_faster_whisper(options: argparse.Namespace) -> tuple[int, Read]:
+    """Whisper in CTranslate2, at its fastest: 8 bits and greedy search."""
+    network = peers.require("faster_whisper").WhisperModel
+    model = network(options.model, device="cpu", compute_type="int8", cpu_threads=1)
+
+    def read(waveform: np.ndarray) -> str:
+        segments, _ = model.transcribe(waveform, beam_size=1, without_timestamps=True)
+        return _as_spoken(" ".join(segment.text for segment in segments))
+
+    return WIDE_BAND, read
+
+
+def _as_spoken(text: str) -> str:
+    for short, title in TITLES.items():
+        text = text.replace(short, title)
+    return re.sub("(?<=[A-Z])(?=[A-Z])", " ", text)
 
 
 def _open_pocketsphinx(_: argparse.Namespace) -> tuple[int, Read]:
@@ -113,6 +135,7 @@ def _open_pocketsphinx(_: argparse.Namespace) -> tuple[int, Read]:
 OPEN = {
     "gossamer": _open_ours,
     "whisper": _open_transformer,
+    "faster-whisper": _open_faster_whisper,
     "wav2vec2": _open_transformer,
     "pocketsphinx": _open_pocketsphinx,
 }

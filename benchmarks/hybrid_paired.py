@@ -1,0 +1,48 @@
+"""Differences of word error rates between hybrids, on the test rows of a list of recordings.
+
+    python benchmarks/hybrid_paired.py speakers.tsv runs/float english
+
+The difference of each one from the first has its 95% interval by a paired bootstrap over
+recordings.  All search the graph of the first, so they must have the same tied states.
+"""
+
+import argparse
+import dataclasses
+import functools
+from pathlib import Path
+
+import numpy as np
+import plain_errors
+from prompts_paired import difference, wrong_words
+
+from gossamer.speech.corpora import corpus
+from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
+from gossamer.speech.scoring import evaluation
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Compares hybrids on the same recordings.")
+    parser.add_argument("list", type=Path, help="recordings with texts, see docs/data.md")
+    parser.add_argument("models", nargs="+", help="names or folders")
+    options = parser.parse_args()
+    folders = [hybrid_folder.find(name) or Path(name) for name in options.models]
+    models = [packed_hybrid.read(folder / hybrid_folder.PACKED) for folder in folders]
+    if any(model.tying != models[0].tying for model in models):
+        raise ValueError("The hybrids must have the same tied states; train them `--from` one run.")
+    search = word_search.open_run(folders[0], model=models[0])
+    spoken = corpus.manifest(options.list, sample_rate=models[0].data.sample_rate).test
+    lengths = np.array([len(text.split()) for text in spoken.texts])
+    wrong = []
+    for name, model in zip(options.models, models, strict=True):
+        read = functools.partial(word_search.transcribe, dataclasses.replace(search, model=model))
+        errors, heard, _ = evaluation.evaluate_reader(read, spoken, timed=False)
+        wrong.append(wrong_words(spoken.texts, [one.text for one in heard]))
+        print(
+            f"{name}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "
+            f"words wrong, {difference(wrong[-1] - wrong[0], lengths)}",
+            flush=True,
+        )
+
+
+if __name__ == "__main__":
+    plain_errors.run(main)
