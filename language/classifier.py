@@ -85,7 +85,7 @@ def save(path: str | os.PathLike, trained: TrainedClassifier) -> None:
         "texts": trained.texts,
     }
     trees["gradient_norms"] = trained.gradient_norms
-    tensors = {name: np.asarray(leaf) for name, leaf in named_leaves(trees)}
+    tensors = {name: np.asarray(leaf, order="C") for name, leaf in named_leaves(trees)}
     with whole_file.draft(path) as part:
         save_file(tensors, part, metadata=header)
 

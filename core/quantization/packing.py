@@ -68,11 +68,11 @@ def pack_tree(params: Any) -> tuple[Tensors, Table]:
     dtype = np.float32 if any(is_quantized(leaf) for _, leaf in leaves) else np.float16
     for name, leaf in leaves:
         if not is_quantized(leaf):
-            tensors[name] = np.asarray(leaf, dtype)
+            tensors[name] = np.asarray(leaf, dtype, order="C")  # safetensors ignores strides
             continue
         width = storage_bits(leaf, name)
         tensors[f"{name}.codes"] = np.asarray(integers.pack(np.asarray(leaf.codes), width))
-        tensors[f"{name}.scale"] = np.asarray(leaf.scale, np.float32)
+        tensors[f"{name}.scale"] = np.asarray(leaf.scale, np.float32, order="C")
         table[name] = {
             "bits": leaf.bits,
             "width": width,

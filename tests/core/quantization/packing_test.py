@@ -144,3 +144,12 @@ def test_a_file_tells_its_format(tmp_path):
 def test_a_missing_file_is_one_line_with_what_makes_it(tmp_path):
     with pytest.raises(ValueError, match=r"missing: there is no such file; train it\.$"):
         read(tmp_path / "missing", ["mine-1"], "model", "train it", lambda *_: None)
+
+
+@pytest.mark.parametrize("bits", [4, 8])
+def test_transposed_arrays_keep_their_order(tmp_path, bits):
+    numbers = np.arange(6, dtype=np.float32).reshape(2, 3).T
+    params = {"plain": numbers, "coded": Quantized(numbers.astype(np.int8), numbers, bits, 7)}
+    write(tmp_path / "packed", params, {"format": "1"})
+    found = read(tmp_path / "packed", ["1"], "network", "", lambda _, tree: tree)
+    chex.assert_trees_all_equal(found, params)
