@@ -22,10 +22,11 @@ examples:
   gossamer export prompts --quantize int4_paper --output exported
   gossamer export runs/quantized --language-model runs/external --source-model runs/source
   gossamer export prompts --stablehlo recognizer.stablehlo
-  gossamer export runs/hybrid --arpa words.arpa --output small"""
+  gossamer export runs/hybrid --arpa words.arpa --output small
+  gossamer export runs/whisper --quantize int4_weights --output small"""
 
 
-_OF_HYBRIDS = ("output", "overwrite", "arpa", "acoustic_scale")  # options that apply to them
+_OF_HYBRIDS = ("output", "overwrite", "arpa", "acoustic_scale", "quantize")  # their options
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -77,7 +78,7 @@ def main(words: list[str]) -> int:
         raise ValueError("`--source-model` needs `--language-model`; give both, or neither.")
     hybrid = hybrid_folder.find(arguments.model)
     if hybrid is not None:
-        _check_few(arguments, *_OF_HYBRIDS, kind="a hybrid is exported as it is")
+        _check_few(arguments, *_OF_HYBRIDS, kind="a hybrid is exported with its graph alone")
         from ..speech.hybrids import hybrid_export
 
         sizes = hybrid_export.export(
@@ -85,6 +86,7 @@ def main(words: list[str]) -> int:
             arguments.output,
             language_model=arguments.arpa,
             acoustic_scale=arguments.acoustic_scale,
+            quantize=arguments.quantize,
             overwrite=arguments.overwrite,
         )
         _print_sizes(sizes)

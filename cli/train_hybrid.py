@@ -1,5 +1,6 @@
 """``gossamer train hybrid``: train a hybrid recognizer from a flat start, or from another one."""
 
+import shlex
 import sys
 from pathlib import Path
 
@@ -19,11 +20,13 @@ examples:
   gossamer train hybrid speakers --data.corpus my/speakers.tsv     hours of many speakers
   gossamer train hybrid whisper --data.corpus my/speakers.tsv      from a pretrained encoder
   gossamer train hybrid adapted --data.corpus my/voice.tsv         from the bundled recognizer
+  gossamer train hybrid demo                                       the same by four 4-bit learners
   gossamer train hybrid paper --data.corpus swb300/manifest.tsv    6 layers of 512 cells"""
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
+    command = shlex.join(["gossamer", "train", "hybrid", *words])
     default = hybrid_config.RUNS["small"]
     if words and words[0] in hybrid_config.RUNS:
         default, words = hybrid_config.RUNS[words[0]], words[1:]
@@ -38,9 +41,11 @@ def main(words: list[str]) -> int:
     from ..core import processes
     from ..speech.hybrids import hybrid_folder
     from ..speech.jobs import hybrid as hybrid_run  # after parsing, for quick help
+    from ..speech.jobs import hybrid_report
 
     hybrid_run.train(config)
     folder = config.run or Path("runs/hybrid")
     if processes.is_first():
         print(f"Packed model: {folder / hybrid_folder.PACKED}", file=sys.stderr)
+        hybrid_report.score(folder, command)
     return 0

@@ -107,6 +107,9 @@ class HybridRun:
     """Steps between checkpoints."""
     run: Annotated[Path | None, tyro.conf.arg(name="run")] = None
     """Run folder; `runs/hybrid` by default."""
+    frozen_layers: int = 0
+    """Lowest layers of an encoder of Whisper that stay as they are, with its convolutions; each
+    takes a third of its time then."""
 
     @property
     def speech(self) -> SpeechConfig:
@@ -125,7 +128,7 @@ class HybridRun:
         for name in ("states", "rounds", "flat_recordings"):
             if getattr(self, name) < 1:
                 raise ValueError(f"`{name}` must be at least 1, got {getattr(self, name)}.")
-        for name in ("unroll", "pdfs", "realignments"):
+        for name in ("unroll", "pdfs", "realignments", "frozen_layers"):
             if getattr(self, name) < 0:
                 raise ValueError(f"`{name}` must be at least 0, got {getattr(self, name)}.")
         if not 1 <= self.order <= 9:
@@ -189,6 +192,21 @@ _SPEAKERS = DataConfig(
     spliced=0.0,
 )
 
+_UNMASKED = AugmentationConfig(num_time_masks=0, num_frequency_masks=0)
+_ADAPTED = HybridRun(
+    data=dataclasses.replace(
+        _SPEAKERS,
+        corpus="prompts",
+        buckets=((1.5, 16), (3.0, 8), (6.0, 4), (12.0, 2)),
+        speed=(1.0, 1.0),
+    ),
+    augmentation=_UNMASKED,
+    optimizer=OptimizerConfig(steps=100, peak_learning_rate=5e-5, clip_norm=1.0),
+    start_from=Path("english"),
+    log_every=10,
+    checkpoint_every=25,
+)
+
 RUNS = {
     "small": HybridRun(),
     # Many speakers, 5 to 50 hours of speech: 20 passes over 7.5 hours take hours on two cores.
@@ -203,22 +221,27 @@ RUNS = {
     # The same with a pretrained encoder, whose hidden states tell little under dropout.
     "whisper": HybridRun(
         data=dataclasses.replace(
-            _SPEAKERS, buckets=((3.0, 26), (5.0, 16), (8.0, 10), (13.0, 6), (16.0, 5), (18.5, 4))
+            _SPEAKERS,
+            buckets=((3.0, 10), (4.0, 8), (5.5, 6), (8.0, 4), (12.0, 3), (14.5, 2), (16.5, 2)),
+            speed=(1.0, 1.0),
         ),
         model=AcousticModelConfig(encoder="whisper-base", dropout=0.0),
-        optimizer=OptimizerConfig(steps=600, peak_learning_rate=1e-4, clip_norm=1.0),
+        augmentation=_UNMASKED,
+        optimizer=OptimizerConfig(steps=700, peak_learning_rate=2e-4, clip_norm=1.0),
         pdfs=1200,
-        unroll=400,
+        frozen_layers=3,
     ),
     # The bundled recognizer learns a voice from some minutes of recordings.
-    "adapted": HybridRun(
-        data=dataclasses.replace(
-            _SPEAKERS, corpus="prompts", buckets=((1.5, 16), (3.0, 8), (6.0, 4), (12.0, 2))
-        ),
-        optimizer=OptimizerConfig(steps=100, peak_learning_rate=5e-5, clip_norm=1.0),
-        start_from=Path("english"),
-        log_every=10,
-        checkpoint_every=25,
+    "adapted": _ADAPTED,
+    # The same in 4 bits, by four learners on a ring.
+    "demo": dataclasses.replace(
+        _ADAPTED,
+        data=dataclasses.replace(_ADAPTED.data, buckets=((1.5, 16), (4.0, 8), (10.0, 4))),
+        optimizer=OptimizerConfig(steps=50, peak_learning_rate=1e-3, clip_norm=1.0),
+        learners=LearnersConfig(number=4),
+        quantize="int4_weights",
+        frozen_layers=5,
+        log_every=2,
     ),
     "paper": HybridRun(model=PRESETS["paper"], pdfs=32_000, unroll=21),
 }

@@ -21,12 +21,9 @@ def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: in
     Returns:
         ``[frames, states]``.
     """
-    if len(waveform) < frame_size(sample_rate)[0]:
+    frames = read_features(waveform, sample_rate).reshape(-1, whisper_mel.FILTERS)
+    if not len(frames):
         return np.zeros((0, len(layers.parameter("states/bias"))), np.float32)
-    energies, paddings = whisper_mel.log_mel(waveform, np.zeros_like(waveform), sample_rate)
-    features = join_pairs(whisper_mel.normalize(energies, paddings))
-    assert isinstance(features, np.ndarray)
-    frames = features.reshape(-1, whisper_mel.FILTERS)
     x = _gelu(layers.dense("convolution_1", _with_neighbors(frames)))
     x = _gelu(layers.dense("convolution_2", _with_neighbors(x)[::2]))
     x += sinusoids(*x.shape)
@@ -37,6 +34,14 @@ def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: in
         seen = _normalize(layers, f"feed_forward_norm_{layer}", x)
         x += layers.dense(f"contract_{layer}", _gelu(layers.dense(f"expand_{layer}", seen)))
     return layers.dense("states", _normalize(layers, "norm", x))
+
+
+def read_features(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
+    """What the network reads of a recording, ``[frames, 160]``."""
+    if len(waveform) < frame_size(sample_rate)[0]:
+        return np.zeros((0, 2 * whisper_mel.FILTERS), np.float32)
+    energies, paddings = whisper_mel.log_mel(waveform, np.zeros_like(waveform), sample_rate)
+    return np.asarray(join_pairs(whisper_mel.normalize(energies, paddings)))
 
 
 def _with_neighbors(frames: np.ndarray) -> np.ndarray:

@@ -11,7 +11,7 @@ the sound came.
     targets            [learners, rows, frames] int32, -1 where there is none
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 
@@ -89,6 +89,15 @@ class FrameBatches(NumberedBatches):
         bucket, members = self._pass[1][place]
         random = np.random.default_rng([self._seed, number, 1])
         return self._read(bucket, members, random)
+
+    def first(self, seconds: float) -> Iterator[dict[str, np.ndarray]]:
+        """The first batches, with so much sound or up to the end of a pass, without learners."""
+        for number in range(self._per_pass):
+            rows = {name: np.concatenate(x) for name, x in self.load(number).items()}
+            yield rows
+            seconds -= np.sum(rows["waveform_paddings"] == 0) / self._rate
+            if seconds <= 0:
+                return
 
     def _plan(self, around: int) -> list[tuple[int, list[int]]]:
         """The batches of a pass: bucket and rows of each."""

@@ -16,6 +16,7 @@ from . import alignment, flat_start, hybrid, state_graph, tying
 from .alignment import Alignment
 from .group_sums import sum_groups
 from .hybrid import Hybrid
+from .packed_hybrid import PackedHybrid
 from .state_graph import StateGraph
 from .tying import Context, Moments, Tying
 
@@ -92,7 +93,7 @@ def start_flat(
 
 
 def find_targets(
-    model: Hybrid, utterances: Utterances, spoken: Lexicon, console: Console
+    model: Hybrid | PackedHybrid, utterances: Utterances, spoken: Lexicon, console: Console
 ) -> Targets:
     """The alignment of recordings by a recognizer.
 
@@ -108,7 +109,13 @@ def find_targets(
     graphs = build_graphs(model.tying, utterances.texts, spoken)
     waveforms = [utterance.waveform for utterance in utterances]
     with Amount(len(graphs), "recordings aligned", console=console) as amount:
-        paths = hybrid.align_graphs(model, waveforms, graphs, advance=amount.advance)
+        if isinstance(model, Hybrid):
+            paths = hybrid.align_graphs(model, waveforms, graphs, advance=amount.advance)
+        else:
+            paths = []
+            for waveform, graph in zip(waveforms, graphs, strict=True):
+                paths.append(alignment.follow(model.read_parts([waveform]), graph))
+                amount.advance(1)
     targets = _read_off(graphs, paths)
     if all(frames is None for frames in targets):
         raise ValueError("`data` must hold a training recording that is as long as its text needs.")
@@ -167,14 +174,15 @@ def gather(
     }
 
 
-def frame_error(model: Hybrid, utterances: Utterances, spoken: Lexicon) -> float:
+def frame_error(model: Hybrid | PackedHybrid, utterances: Utterances, spoken: Lexicon) -> float:
     """The share of frames whose likeliest tied state is not that of the model's own alignment."""
     waveforms = [utterance.waveform for utterance in utterances]
     graphs = build_graphs(model.tying, utterances.texts, spoken)
-    targets = _read_off(graphs, hybrid.align_graphs(model, waveforms, graphs))
-    scores = hybrid.log_likelihoods(model, waveforms, prior_scale=0.0)
+    scores = model.log_likelihoods(waveforms)
+    paths = [alignment.follow([x], graph) for x, graph in zip(scores, graphs, strict=True)]
+    targets = _read_off(graphs, paths)
     wrong = [
-        frames.argmax(axis=1) != target
+        np.argmax(frames + model.log_priors, axis=1) != target
         for frames, target in zip(scores, targets, strict=True)
         if target is not None
     ]

@@ -26,8 +26,8 @@ from .acoustic import Network
 from .frame_batches import NO_TARGET
 from .hybrid import Hybrid
 
-BATCHES = 24  # of a run that are enough
-STEPS, ROWS = 600, 512  # of the regression, and the frames of each
+SECONDS = 3600.0  # of speech that are enough; some minutes would be learned by heart
+STEPS, ROWS = 900, 512  # of the regression, and the frames of each
 LEARNING_RATE = 5e-3
 
 
@@ -39,14 +39,13 @@ def fit(
     Args:
         config: of the run, for its augmentation.
         hybrid: has an encoder of Whisper, in float.
-        batches: see `frame_batches`.
+        batches: see `FrameBatches.first`.
         key: of masks, dropout and the order of frames.
     """
     encode = jax.jit(functools.partial(_encode, config, hybrid.model))
     frames, states = [], []
-    for batch in batches:
+    for rows in batches:
         key, own = jax.random.split(key)
-        rows = {name: np.concatenate(x) for name, x in batch.items()}  # of all learners
         hidden = np.asarray(encode(hybrid.params, rows, own))
         targets = rows["targets"][:, : hidden.shape[1]]
         frames.append(hidden[targets != NO_TARGET])

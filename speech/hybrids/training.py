@@ -23,6 +23,7 @@ from ..config.hybrid import HybridRun
 from ..corpora.corpus import Utterances
 from ..networks.acoustic_model import unroll
 from ..networks.calibration import clip_metrics
+from ..networks.whisper import lowest_layers
 from ..training import recipe
 from ..training.perturbation import augmented_features
 from . import acoustic
@@ -73,13 +74,28 @@ def fit(
     """
     steps = dataclasses.replace(config.optimizer, steps=num_steps)
     config = dataclasses.replace(config, optimizer=steps, seed=config.seed + stage)
+    fixed = lowest_layers(config.frozen_layers) if config.frozen_layers else []
+    frozen = _select(quantize_variables(model.policy, variables), lambda layer: layer in fixed)
     task = recipe.make_task(
         config,
-        loss=loss_function(config, model, rivals),
-        params=variables,
+        loss=loss_function(config, model, rivals, frozen),
+        params=_select(variables, lambda layer: layer not in fixed),
         batches=training_batches(config, utterances, targets, seed=config.seed),
     )
-    return runner.train(task, config, folder, keep=1).model.params
+    return _merge(variables, runner.train(task, config, folder, keep=1).model.params)
+
+
+def _select(variables: Any, keeps: Callable[[str], bool]) -> dict[str, Any]:
+    """The variables of some layers."""
+    return {
+        collection: {layer: x for layer, x in layers.items() if keeps(layer)}
+        for collection, layers in variables.items()
+    }
+
+
+def _merge(variables: Any, others: Any) -> dict[str, Any]:
+    """Variables with the layers of others, which take precedence."""
+    return {name: layers | others.get(name, {}) for name, layers in variables.items()}
 
 
 def training_batches(
@@ -98,7 +114,10 @@ def training_batches(
 
 
 def loss_function(
-    config: HybridRun, model: Network, rivals: Rivals | None = None
+    config: HybridRun,
+    model: Network,
+    rivals: Rivals | None = None,
+    frozen: dict[str, Any] | None = None,
 ) -> Callable[..., Any]:
     """``loss(variables, batch, key)``: mean cross-entropy of the frames that have a target.
 
@@ -107,6 +126,7 @@ def loss_function(
         model: the network; with a policy its weights are quantized here, once for all steps of the
             recursion, and metrics tell the clips.
         rivals: for `config.mmi`.
+        frozen: variables of the other layers, as they are to be used; all learners share them.
 
     Returns:
         The loss, with a batch as `frame_batches` describes, without the axis of learners.
@@ -118,12 +138,12 @@ def loss_function(
         feature_key, dropout_key = jax.random.split(key)
         inputs, paddings = augmented_features(speech, batch, feature_key, front_end)
         targets = batch["targets"][:, : inputs.shape[1]]
-        if config.unroll:
+        if 0 < config.unroll < inputs.shape[1]:
             targets = unroll(targets + 1, config.unroll) - 1  # filled with no target
             paddings = 1 - unroll(1 - paddings, config.unroll)
             inputs = unroll(inputs, config.unroll)
         options = {"deterministic": False, "rngs": {"dropout": dropout_key}}
-        codes = quantize_variables(model.policy, variables)
+        codes = _merge(quantize_variables(model.policy, variables), frozen or {})
         logits = apply(codes, inputs, paddings, **options)
         valid = (targets != NO_TARGET) & (paddings == 0)
         losses = optax.softmax_cross_entropy_with_integer_labels(logits, jnp.maximum(targets, 0))

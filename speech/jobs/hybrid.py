@@ -43,6 +43,7 @@ from ..hybrids import (
     hybrid_folder,
     hybrid_targets,
     linear_probe,
+    packed_hybrid,
     phone_graph,
     training,
     word_search,
@@ -56,6 +57,7 @@ from ..hybrids.training import Rivals
 from ..hybrids.tying import Tying
 from ..networks.acoustic_model import count_priors
 from ..networks.calibration import calibrate, first_clips
+from ..networks.whisper_constants import SIZES
 from ..training import training_data
 from . import hybrid_source
 
@@ -84,6 +86,7 @@ def train(config: HybridRun) -> Hybrid:
         config = dataclasses.replace(config, lexicon=kept)
         if config.model.encoder in ("lstm", source.config.encoder):
             config = dataclasses.replace(config, model=source.config)
+    _check_frozen(config)
     folder = config.run or Path("runs/hybrid")
     before = None if config.start_from is None else hybrid_source.read_data(config.start_from)
     data = training_data.as_begun(config.data, folder, before)
@@ -115,7 +118,8 @@ def train(config: HybridRun) -> Hybrid:
         if runner.is_missing(stored):
             found = None if number else hybrid_source.kept_targets(config)
             if found is None:
-                found = hybrid_targets.find_targets(current, utterances, spoken, console)
+                aligner = current if number else hybrid_source.read_export(config) or current
+                found = hybrid_targets.find_targets(aligner, utterances, spoken, console)
             runner.write_once(functools.partial(hybrid_targets.save, stored, found))
         targets = hybrid_targets.load(stored)
         if current.config != config.model:  # of which the source gave alignment and priors
@@ -130,14 +134,24 @@ def train(config: HybridRun) -> Hybrid:
     if runner.is_missing(folder / GRAPH):
         graph = word_search.open_run(folder, model=result).graph
         runner.write_once(lambda: decoding_graph.write(folder / GRAPH, graph))
+    packed = packed_hybrid.read(folder / PACKED)
     facts = {
         "pdfs": result.tying.num_pdfs,
-        "frame_error": hybrid_targets.frame_error(result, corpus.dev, spoken),
+        "frame_error": hybrid_targets.frame_error(packed, corpus.dev, spoken),
         "recordings": len(utterances),
         "left_out": sum(frames is None for frames in targets),
     }
     runner.write_result(folder / "result.json", facts)
     return result
+
+
+def _check_frozen(config: HybridRun) -> None:
+    layers, _ = SIZES.get(config.model.encoder, (0, 0))
+    if config.frozen_layers > layers:
+        raise ValueError(
+            f"`frozen_layers` must be at most {layers} with the encoder {config.model.encoder}, "
+            f"got {config.frozen_layers}."
+        )
 
 
 def _write_words(config: HybridRun, folder: Path, texts: Sequence[str], spoken: Lexicon) -> None:
@@ -189,8 +203,8 @@ def _probe(
 ) -> Hybrid:
     """The recognizer with a last layer that suits its pretrained encoder."""
     console.print("Fitting the last layer to the pretrained encoder")
-    batches = training.training_batches(config, utterances, targets, seed=config.seed)
-    some = map(batches.load, range(linear_probe.BATCHES))
+    batches = training.training_batches(config, utterances, targets, seed=config.seed + 1)
+    some = batches.first(linear_probe.SECONDS)
     return linear_probe.fit(config.speech, current, some, jax.random.key(config.seed))
 
 
@@ -208,7 +222,8 @@ def _fit(
     model = acoustic.network(current.config, current.tying.num_pdfs, config.quantize)
     variables = current.params
     if model.policy is not None:
-        variables |= {"clips": _clips(config, model, current, path, utterances, targets)}
+        clips = _clips(config, model, current, path, utterances, targets)
+        variables = variables | {"clips": clips}
     variables = training.fit(
         config,
         model,
@@ -245,8 +260,10 @@ def _clips(
 ) -> dict[str, Any]:
     """The clips that training under fake quantization starts with."""
     params = current.params["params"]
-    if not runner.is_new(path):  # the checkpoint has those of the run
-        return first_clips(model, params, *acoustic.shapes(current.config))
+    known = current.params.get("clips", {})  # of an export with the same policy
+    resumes = not runner.is_new(path) and not config.frozen_layers  # the checkpoint has them all
+    if known or resumes:
+        return first_clips(model, params, *acoustic.shapes(current.config)) | known
     batches = training.training_batches(config, utterances, targets, seed=config.seed)
     front_end = acoustic.front_end(current.config)
 

@@ -13,10 +13,11 @@ from ..config.hybrid import HybridRun
 from ..config.run import DataConfig
 from ..graphs import lexicon
 from ..graphs.lexicon import Lexicon
-from ..hybrids import hybrid_targets
+from ..hybrids import hybrid_targets, packed_hybrid
 from ..hybrids.hybrid import Hybrid, read_run
-from ..hybrids.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, WORDS
+from ..hybrids.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, WORDS
 from ..hybrids.hybrid_targets import Targets
+from ..hybrids.packed_hybrid import PackedHybrid
 
 
 def is_export(folder: Path | None) -> bool:
@@ -36,7 +37,7 @@ def copy_words(source: Path, folder: Path, spoken: Lexicon) -> None:
 
 
 def read(config: HybridRun) -> Hybrid:
-    """The recognizer that a run goes on from, in float."""
+    """The recognizer that a run goes on from, in float; with its clips, if they serve the run."""
     assert config.start_from is not None
     source = read_run(config.start_from)
     if source.quantize is not None and not is_export(config.start_from):
@@ -53,9 +54,16 @@ def read(config: HybridRun) -> Hybrid:
             raise ValueError(
                 f"`data.{name}` must be {there}, that of `--from {config.start_from}`, got {here}."
             )
-    return source._replace(
-        params={"params": dequantize_tree(source.params["params"])}, quantize=None
-    )
+    kept = source.params if source.quantize == config.quantize else {}
+    params = dequantize_tree(source.params["params"])
+    return source._replace(params=kept | {"params": params}, quantize=None)
+
+
+def read_export(config: HybridRun) -> PackedHybrid | None:
+    """The export that a run adapts, which aligns minutes of speech before JAX has compiled."""
+    if config.start_from is None or not is_export(config.start_from):
+        return None
+    return packed_hybrid.read(config.start_from / PACKED)
 
 
 def read_data(folder: Path) -> DataConfig:
@@ -70,7 +78,7 @@ def kept_targets(config: HybridRun) -> Targets | None:
     before, now = read_data(config.start_from), config.data
     if now.on_error == "raise":  # else buckets decide which recordings are left out
         before = dataclasses.replace(before, buckets=now.buckets, speed=now.speed)
-    if (before, seed) != (now, config.seed):
+    if before != now or (now.spliced and seed != config.seed):  # the seed draws the splices
         return None
     stages = [path for path in (config.start_from / "stages").glob("*") if path.name.isdigit()]
     last = max(stages, key=lambda path: int(path.name), default=config.start_from) / ALIGNMENT

@@ -10,7 +10,6 @@ Its run folder has, beside what any has (see `core.runs.run_folder`),
 import contextlib
 import functools
 import json
-import math
 import shlex
 from collections.abc import Callable
 from pathlib import Path
@@ -21,7 +20,6 @@ import jax
 import jax.numpy as jnp
 
 from ...core import learners, processes, whole_file
-from ...core.quantization.policy import is_quantized
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import checkpoint, data_digest, metrics, run_folder
 from ...core.training import engines, runner
@@ -29,7 +27,7 @@ from ...core.training.engines import MAX_RESTARTS as MAX_RESTARTS
 from ...core.training.engines import PATIENCE as PATIENCE
 from ...core.training.engines import Engine as Engine
 from ...core.training.runner import Model, Task
-from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
+from ..config.run import SpeechConfig
 from ..corpora.corpus import Corpus
 from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
@@ -41,10 +39,11 @@ from ..networks.calibration import calibrate, draw_variables
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
-from ..reports import report, summary
+from ..reports import summary
 from ..scoring import evaluation
 from ..training import language_model, recipe, training_data, warm_start
 from ..training.perturbation import TokenLogits
+from . import run_report
 
 LANGUAGE_MODEL = "language_model"
 
@@ -188,35 +187,15 @@ def score(
     result = evaluation.evaluate(model, data.test, beam=beam, language_models=language_models)
     if not processes.is_first():
         return result
-    config = model.config
-    run = summary.RunSummary(
-        title=f"{folder.name}: {_describe_learners(config.learners.number)}",
-        corpus=data.name,
-        num_prompts=len(data.test),
-        errors=result.errors,
-        num_parameters=sum(
-            math.prod(leaf.shape)
-            for leaf in jax.tree.leaves(model.params["params"], is_leaf=is_quantized)
-        ),
-        num_bytes=(folder / PACKED).stat().st_size,
+    run = run_report.summarize(model.config, folder / PACKED, model.params["params"], data, result)
+    run = run._replace(
         search=search or (f"beam of {beam}" if beam > 1 else None),
-        real_time_factor=result.real_time_factor,
         training_seconds=training_seconds,
-        num_learners=config.learners.number,
-        topology=_describe_exchange(config.learners, config.compression),
-        num_steps=config.optimizer.steps,
-        seed=config.seed,
         command=command or shlex.join(["gossamer", "evaluate", str(folder)]),
-        config=cattrs.unstructure(config),
-        versions={name: str(value) for name, value in run_folder.versions().items()},
-        attribution=data.attribution,
     )
-    prompts = evaluation.showcase(data.test, result)
-    report.write_report(folder / "report.html", run, prompts, metrics.read_log(folder))
     facts = json.dumps(dict(summary.list_facts(run)), indent=2)
     whole_file.write_text(folder / "result.json", f"{facts}\n")
-    summary.print_summary(run, prompts)
-    print(f"\nReport: {folder / 'report.html'}")
+    run_report.show(folder, run, evaluation.showcase(data.test, result), metrics.read_log(folder))
     return result
 
 
@@ -271,24 +250,6 @@ def best_parameters(folder: str | Path) -> dict[str, Any]:
 def build_model(config: SpeechConfig, data: Corpus) -> Transducer:
     """The transducer of a run, for the vocabulary of its corpus."""
     return Transducer(config.model, len(data.vocabulary), named_policy(config.quantize))
-
-
-def _describe_learners(number: int) -> str:
-    if number == 1:
-        return "speech recognition, trained by one learner"
-    return f"speech recognition, trained by {number} learners"
-
-
-def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -> str | None:
-    """Who exchanges what; None for a single learner."""
-    if config.number == 1:
-        return None
-    if config.asynchronous:
-        return f"{config.topology}, pairs without a barrier, {config.engine}"
-    if compression.scheme != "none":
-        return f"{compression.scheme}, one element of {compression.rate:g}"
-    everyone = {"ssgd": "mean of gradients", "delay_by_one": "mean of weights, delayed by one"}
-    return everyone.get(config.algorithm, f"{config.topology}, {config.order.upper()}")
 
 
 def initial_parameters(model: Transducer, seed: int) -> Any:

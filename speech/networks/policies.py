@@ -8,7 +8,8 @@ the auxiliary loss, which recognition does not use. ``int4_max`` is the naive co
 clip is a maximum. Which quantizer the papers gave to which tensor is not known in detail.
 
 Transformers, which the papers do not have, get a clip for each output of a matrix; their first
-convolution, a hundredth of the products, reads the features in float.
+convolution, a hundredth of the products, reads the features in float. With ``int4_weights``
+their clips are those of least squared error, which leave weights that are rounded as they are.
 """
 
 from typing import Literal
@@ -83,7 +84,7 @@ def _transformer(matrix: Quantizer, activation: Quantizer) -> Policy:
 _TRANSFORMERS: dict[str, Policy] = {
     "int4_paper": _transformer(sawb_plus(4, CHANNEL), pact_plus(4)),
     "int4_max": _transformer(max_abs(4, MATRIX), calibrated(4, method="max")),
-    "int4_weights": _transformer(sawb_plus(4, CHANNEL), calibrated(8, method="max")),
+    "int4_weights": _transformer(calibrated(4, CHANNEL, method="mse"), calibrated(8, method="max")),
     "int8": _transformer(max_abs(8, CHANNEL), calibrated(8, method="max")),
     "int3": _transformer(sawb_plus(3, CHANNEL), pact_plus(3)),
     "int2": _transformer(sawb_plus(2, CHANNEL), pact_plus(2)),

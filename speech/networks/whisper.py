@@ -22,6 +22,7 @@ from safetensors.numpy import load_file
 
 from ...core import hub
 from ...core.quantization.policy import Policy
+from ...core.quantization.tensor import product_of_numbers
 from ..config.hybrid import AcousticModelConfig, Encoder
 from ..features.whisper_mel import FILTERS
 from .layers import Dense, zero_padding
@@ -93,20 +94,34 @@ class WhisperModel(nn.Module):
         self(features, paddings)
 
 
+def lowest_layers(number: int) -> list[str]:
+    """Names of the convolutions and of the parts of so many layers after them."""
+    parts = [f"{name}_{layer + 1}" for layer in range(number) for name in DENSE | NORMS]
+    return ["convolution_1", "convolution_2", *parts]
+
+
 def with_neighbors(frames: jax.Array) -> jax.Array:
     """``[batch, time, size] -> [batch, time, 3 size]``: a dense layer of it is a convolution."""
     before = jnp.pad(frames, [(0, 0), (1, 1), (0, 0)])
     return jnp.concatenate([before[:, :-2], frames, before[:, 2:]], axis=2)
 
 
+@jax.jit
 def attend(query: jax.Array, key: jax.Array, value: jax.Array, paddings: jax.Array) -> jax.Array:
     """Attention by heads of ``[batch, time, size]``, to frames that are not padded."""
-    query, key, value = (x.reshape(*x.shape[:2], -1, HEAD) for x in (query, key, value))
-    scores = jnp.einsum("bqhd,bkhd->bhqk", query / HEAD**0.5, key)
-    weights = jax.nn.softmax(jnp.where(paddings[:, None, None] == 0, scores, -1e9))
-    return jnp.einsum("bhqk,bkhd->bqhd", weights, value).reshape(*query.shape[:2], -1)
+    batch, time, _ = query.shape
+    query, key, value = (
+        x.reshape(batch, time, -1, HEAD).swapaxes(1, 2) for x in (query, key, value)
+    )
+    product = jax.vmap(jax.vmap(product_of_numbers))
+    scores = product(query / HEAD**0.5, key.mT) - 1e9 * paddings[:, None, None]
+    # A softmax that divides the mixtures, which are far fewer numbers than the weights.
+    weights = jnp.exp(scores - jax.lax.stop_gradient(scores.max(-1, keepdims=True)))
+    mixtures = weights @ value / weights.sum(-1, keepdims=True)
+    return mixtures.swapaxes(1, 2).reshape(batch, time, -1)
 
 
+@jax.jit
 def _gelu(x: jax.Array) -> jax.Array:
     return nn.gelu(x, approximate=True)  # by less than 0.0005 not that of the release
 

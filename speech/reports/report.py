@@ -16,6 +16,7 @@ from typing import Any
 from ...core import page, whole_file
 from . import figures, prompt_card, summary
 
+VALIDATED = " Beneath it the word error rate on the validation prompts."
 # What the second figure shows, by the metrics that a run has.
 RATES = {
     "consensus_distance": "How far the learners' weights lie from their mean.",
@@ -123,8 +124,8 @@ def _render_curves(log: Sequence[Mapping[str, Any]]) -> str:
     captions = (
         (
             figures.draw_loss(log),
-            "Training loss per label, the auxiliary part included: as logged, faint, and its "
-            "running mean. Beneath it the word error rate on the validation prompts.",
+            "Training loss, auxiliary parts included: as logged, faint, and its running mean."
+            + (VALIDATED if any("validation/wer" in line for line in log) else ""),
         ),
         (
             figures.draw_consensus(log),
@@ -160,7 +161,7 @@ def _render_prompts(prompts: Sequence[summary.PromptResult]) -> str:
     return (
         '<section aria-labelledby="prompts"><h2 id="prompts">Listen and compare</h2>'
         '<p class="lead">Held-out recordings. Each upright line is a word, each tick a character, '
-        "at the moment the transducer emitted it; mel bands rise from low to high pitch.</p>"
+        "at the moment the recognizer emitted it; mel bands rise from low to high pitch.</p>"
         f'<ul class="legend" aria-label="Marks of errors">{legend}</ul>'
         f'<div class="prompts">{"".join(map(prompt_card.render_prompt, prompts))}</div></section>'
     )

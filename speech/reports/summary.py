@@ -56,6 +56,7 @@ class RunSummary(NamedTuple):
     config: Mapping[str, Any] = {}
     versions: Mapping[str, str] = {}
     attribution: str = ""  # whom the corpus asks to name
+    errors_before: word_error.WordErrorRate | None = None  # of the recognizer that was adapted
 
 
 def classify(reference: str | None, hypothesis: str | None) -> str:
@@ -105,12 +106,13 @@ def format_seconds(seconds: float) -> str:
 
 
 def state_verdict(summary: RunSummary) -> str:
-    """Says the result in one sentence."""
-    errors = summary.errors
+    """Says the result in a sentence or two."""
+    errors, before = summary.errors, summary.errors_before
     return (
         f"Word error rate {format_percent(errors.rate)}, with a 95% interval from "
         f"{format_percent(errors.low)} to {format_percent(errors.high)}, on "
         f"{summary.num_prompts:,} held-out prompts with {errors.words:,} words."
+        + ("" if before is None else f" Before adaptation: {format_percent(before.rate)}.")
     )
 
 
@@ -124,9 +126,9 @@ def list_facts(summary: RunSummary) -> list[tuple[str, str]]:
         Pairs of a label and its value, in reading order; values that are None have no row.
     """
     errors = summary.errors
-    interval = f"{format_percent(errors.low)} to {format_percent(errors.high)}"
+    rates = {"Word error rate": errors, "Before adaptation": summary.errors_before}
     facts = [
-        ("Word error rate", f"{format_percent(errors.rate)} ({interval})"),
+        *((label, _format_rate(rate)) for label, rate in rates.items() if rate is not None),
         ("Character error rate", format_percent(errors.character_error_rate)),
         ("Substitutions", f"{errors.substitutions:,}"),
         ("Deletions", f"{errors.deletions:,}"),
@@ -145,6 +147,11 @@ def list_facts(summary: RunSummary) -> list[tuple[str, str]]:
         ("Seed", summary.seed, str),
     ]
     return facts + [(label, write(value)) for label, value, write in others if value is not None]
+
+
+def _format_rate(errors: word_error.WordErrorRate) -> str:
+    rate, low, high = map(format_percent, (errors.rate, errors.low, errors.high))
+    return f"{rate} ({low} to {high})"
 
 
 def print_summary(

@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import shutil
 
 import jax
 import numpy as np
@@ -10,6 +11,7 @@ import soundfile
 
 from gossamer.cli.main import main
 from gossamer.core import trees
+from gossamer.core.quantization.policy import fake_quantize
 from gossamer.core.quantization.tensor import dequantize
 from gossamer.core.runs import metrics
 from gossamer.speech.config.hybrid import AcousticModelConfig, HybridRun
@@ -270,23 +272,82 @@ def test_a_quantized_export_is_adapted_and_keeps_words_and_priors(config, traine
     assert hybrid_source.is_export(options.run)  # so that a run from it keeps them, too
 
 
-def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, monkeypatch):
-    monkeypatch.setitem(whisper_constants.SIZES, "whisper-tiny", (1, 64))
-    drawn = trees.initialize(
-        acoustic.network(WHISPER, 1), jax.random.key(1), *acoustic.shapes(WHISPER)
-    )["params"]
-    del drawn["states"]
-    monkeypatch.setattr(whisper, "load_weights", lambda name: drawn)
-    options = dataclasses.replace(
-        config,
-        start_from=config.run,
-        realignments=0,
-        model=WHISPER,
-        unroll=20,
-        optimizer=OptimizerConfig(steps=40, peak_learning_rate=3e-3),
-        run=config.run.with_name("whisper"),
-    )
-    found = hybrid_run.train(options)
+@pytest.fixture(scope="module")
+def pretrained(config, trained):
+    """A finished run with two small layers in the place of Whisper's."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(whisper_constants.SIZES, "whisper-tiny", (2, 64))
+        network = acoustic.network(WHISPER, 1)
+        drawn = trees.initialize(network, jax.random.key(1), *acoustic.shapes(WHISPER))["params"]
+        del drawn["states"]
+        patch.setattr(whisper, "load_weights", lambda name: drawn)
+        options = dataclasses.replace(
+            config,
+            start_from=config.run,
+            realignments=0,
+            model=WHISPER,
+            unroll=20,
+            frozen_layers=1,
+            optimizer=OptimizerConfig(steps=40, peak_learning_rate=3e-3),
+            run=config.run.with_name("whisper"),
+        )
+        hybrid_run.train(options)
+        yield options
+
+
+@pytest.fixture(scope="module")
+def rounded(pretrained):
+    folder = pretrained.run.with_name("rounded")
+    words = ["export", str(pretrained.run), "--quantize", "int4_weights", "--output", str(folder)]
+    assert main(words) == 0
+    return folder
+
+
+def test_frozen_layers_stay_as_they_are(pretrained):
+    found = hybrid.read_run(pretrained.run).params["params"]
+    for name, layer in whisper.load_weights("whisper-tiny").items():
+        same = all(np.array_equal(found[name][part], np.float16(x)) for part, x in layer.items())
+        assert same == (name.endswith("_1") or name == "convolution_2"), name
+    with pytest.raises(ValueError, match="`frozen_layers` must be at most 2"):
+        hybrid_run.train(dataclasses.replace(pretrained, frozen_layers=3))
+
+
+def test_a_rounded_export_is_closer_to_float_than_the_nearest_codes(pretrained, rounded):
+    exact, found = hybrid.read_run(pretrained.run), hybrid.read_run(rounded)
+    assert found.params["params"]["expand_1"]["kernel"].bits == 4
+    transform, params = fake_quantize(found.model.policy), exact.params["params"]
+    nearest = exact._replace(params={"params": transform.apply(params, transform.init(params))})
+    sound = [speak("ab").astype(np.float32)]
+    exact, found, nearest = (one.log_likelihoods(sound)[0] for one in (exact, found, nearest))
+    assert np.mean((found - exact) ** 2) < 0.5 * np.mean((nearest - exact) ** 2)
+
+
+def test_only_transformers_in_float_are_rounded(config, rounded, tmp_path):
+    for folder, message in (config.run, "has an LSTM"), (rounded, "is quantized already"):
+        with pytest.raises(ValueError, match=message):
+            hybrid_export.export(folder, tmp_path / "out", quantize="int8")
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
+    config, rounded, tmp_path, capsys
+):
+    words = f"train hybrid demo --from {rounded} --run {tmp_path} --frozen-layers 1 "
+    words += f"--data.corpus {config.data.corpus} --data.buckets 1.0 4 --optimizer.steps 8"
+    assert main(words.split()) == 0
+    before, after = (hybrid.read_run(folder).params for folder in (rounded, tmp_path))
+    jax.tree.map(np.testing.assert_array_equal, before["clips"], after["clips"])
+    for name in ("convolution_2", "expand_1"):
+        codes = (one["params"][name]["kernel"].codes for one in (before, after))
+        np.testing.assert_array_equal(*codes)
+    assert np.any(before["params"]["states"]["bias"] != after["params"]["states"]["bias"])
+    for shown in (capsys.readouterr().out, (tmp_path / "report.html").read_text()):
+        assert "Before adaptation" in shown
+        assert "ring" in shown
+
+
+def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, pretrained):
+    options, found = pretrained, hybrid.read_run(pretrained.run)
     assert found.config == WHISPER
     idle = OptimizerConfig(steps=1, peak_learning_rate=1e-9)
     probed = dataclasses.replace(options, optimizer=idle, run=config.run.with_name("probed"))
@@ -322,10 +383,12 @@ def test_mmi_parts_the_alignment_from_its_rivals(config, trained, tmp_path):
 
 
 def test_other_recordings_are_aligned_by_the_run_to_go_on_from(config, trained, tmp_path):
+    assert hybrid_source.kept_targets(dataclasses.replace(config, start_from=config.run, seed=1))
+    copy = shutil.copy(config.data.corpus, config.run.with_name("copy.tsv"))
     other = dataclasses.replace(
         config,
         start_from=config.run,
-        seed=1,
+        data=dataclasses.replace(config.data, corpus=str(copy)),
         realignments=0,
         optimizer=OptimizerConfig(steps=2),
         run=tmp_path / "run",

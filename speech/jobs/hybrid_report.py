@@ -1,0 +1,42 @@
+"""Word errors of a finished run of a hybrid, beside those of the export that it adapted."""
+
+import functools
+from pathlib import Path
+
+import cattrs
+
+from ...core.runs import metrics, run_folder
+from ..config.hybrid import HybridRun
+from ..corpora.corpus import Utterances
+from ..hybrids import hybrid, packed_hybrid, word_search
+from ..hybrids.hybrid_folder import PACKED
+from ..scoring import evaluation
+from ..training import training_data
+from . import hybrid_source, run_report
+
+
+def score(folder: Path, command: str) -> None:
+    """Reads the test recordings, if there are any, prints the result and writes `report.html`.
+
+    Args:
+        folder: of the run.
+        command: the command line, for the report.
+    """
+    config = cattrs.structure(run_folder.read_config(folder), HybridRun)
+    corpus = training_data.load_corpus(config.speech)
+    if not len(corpus.test):
+        return
+    result = _evaluate(folder, corpus.test)
+    params = hybrid.read_run(folder).params["params"]
+    run = run_report.summarize(config, folder / PACKED, params, corpus, result)
+    if config.start_from is not None and hybrid_source.is_export(config.start_from):
+        run = run._replace(errors_before=_evaluate(config.start_from, corpus.test).errors)
+    log = metrics.read_log(folder / "stages" / str(config.realignments))
+    prompts = evaluation.showcase(corpus.test, result)
+    run_report.show(folder, run._replace(command=command), prompts, log)
+
+
+def _evaluate(folder: Path, utterances: Utterances) -> evaluation.Evaluation:
+    search = word_search.open_run(folder, model=packed_hybrid.read(folder / PACKED))
+    read = functools.partial(word_search.transcribe, search)
+    return evaluation.evaluate_reader(read, utterances, timed=False)

@@ -1,0 +1,56 @@
+"""Quantization of an encoder of Whisper without training, layer by layer, see `gptq`.
+
+One pass reads some minutes of speech twice: the first half of its rows goes through the float
+network, the second half through the layers that are rounded so far.  Each dense layer gets the
+codes and the bias that bring its outputs for the second half closest to those for the first.
+"""
+
+from typing import Any
+
+import flax.linen as nn
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ...core.quantization import gptq
+from ...core.quantization.policy import Policy, deploy, weight_paths
+from ...core.quantization.tensor import matmul
+from ...core.runs.progress import Amount
+from .whisper import WhisperModel
+
+
+def round_network(
+    model: WhisperModel, params: Any, policy: Policy, features: np.ndarray, paddings: np.ndarray
+) -> dict[str, Any]:
+    """The variables of the network with that policy: codes, and the clips of activations.
+
+    Args:
+        model: the network, without a policy.
+        params: its parameters.
+        policy: chooses scales and clips.
+        features: ``[batch, time, 160]`` of recordings like those that it will hear.
+        paddings: ``[batch, time]``, 1 at padded frames.
+    """
+    rounded, clips = {}, {}
+    quantizers = weight_paths(policy, params)
+    valid = paddings == 0
+
+    def round_layer(call: Any, arguments: Any, options: Any, context: Any) -> jax.Array:
+        layer = context.module.name
+        quantizer, site = quantizers.get(f"{layer}/kernel"), policy.activation(f"{layer}/input")
+        if quantizer is None or site is None:
+            return call(*arguments, **options)
+        exact, inputs = (half[valid] for half in np.split(np.asarray(arguments[0]), 2))
+        inputs = jnp.asarray(inputs)
+        clips[layer] = {"input": site.init(inputs)}
+        inputs, outputs = site.apply(clips[layer]["input"], inputs), call(exact)
+        codes, bias = gptq.round_layer(quantizer, params[layer]["kernel"], inputs, outputs)
+        rounded[layer] = {"kernel": codes, "bias": bias}
+        halves = np.zeros((2, *valid.shape, len(bias)), np.float32)
+        halves[0, valid], halves[1, valid] = outputs, matmul(inputs, codes) + bias[None]
+        amount.advance(1)
+        return jnp.asarray(halves.reshape(-1, *halves.shape[2:]))
+
+    with Amount(len(quantizers), "layers rounded") as amount, nn.intercept_methods(round_layer):
+        model.apply({"params": params}, *(jnp.concatenate([x, x]) for x in (features, paddings)))
+    return {"params": deploy(params | rounded), "clips": clips}
