@@ -1,7 +1,7 @@
 # `make demo` and `make test` set up all they need in .venv; repeating them re-installs nothing.
 # Plain enough for GNU make 3.81, which macOS ships.
 PYTHON ?= python3
-RUN ?= runs/demo
+RUN ?= runs/adaptation
 ARGS ?=
 BIN := .venv/bin
 SOURCES := pyproject.toml $(wildcard core/quantization/native/*.cpp core/quantization/native/*.h)
@@ -10,7 +10,7 @@ INSTALL := $(BIN)/python tools/install.py
 .PHONY: help demo test check docs wheel data clean
 
 help:
-	@echo "make demo    train on the bundled telephone prompts, evaluate, write $(RUN)/report.html"
+	@echo "make demo    transcribe, adapt the recognizer to a telephone voice, write $(RUN)/report.html"
 	@echo "make test    run the tests           (ARGS='-k gossip' passes options to pytest)"
 	@echo "make check   run ruff, pyright and import-linter"
 	@echo "make docs    build the site into build/docs"
@@ -20,7 +20,8 @@ help:
 	@echo "Another Python than $(PYTHON): make demo PYTHON=python3.12"
 
 demo: .venv/.demo
-	@$(BIN)/gossamer train speech demo --run $(RUN)
+	$(BIN)/gossamer transcribe examples/stranger.flac
+	$(BIN)/gossamer train hybrid demo --run $(RUN)
 
 test: .venv/.test
 	@$(BIN)/python -m pytest -n 2 --dist worksteal $(if $(ARGS),$(ARGS),-m "not slow")

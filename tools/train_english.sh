@@ -14,19 +14,21 @@ runs=runs/english
 mkdir -p $runs
 test -f $runs/speakers.tsv ||
   python tools/merge_lists.py "$1" "$2" speech/prompts/transcripts.tsv --output $runs/speakers.tsv
+# The network never hears the voice of the prompts, to which the demo adapts it.
+test -f $runs/others.tsv || python tools/merge_lists.py "$1" "$2" --output $runs/others.tsv
 
 train() { # configuration, folder, options
   configuration=$1 folder=$runs/$2
   shift 2
-  gossamer train hybrid "$configuration" --data.corpus $runs/speakers.tsv --run "$folder" "$@"
+  gossamer train hybrid "$configuration" --data.corpus $runs/others.tsv --run "$folder" "$@"
 }
 # An LSTM finds where the states are; the encoder of Whisper learns them from it.
 train speakers lstm --optimizer.steps 4500 --realignments 1
-train whisper entropy --from $runs/lstm --optimizer.steps 400
-train whisper mmi --from $runs/entropy --unroll 0 --mmi 0.8 --optimizer.steps 130 \
-  --optimizer.peak-learning-rate 6e-5
-train whisper int4 --from $runs/mmi --unroll 0 --mmi 0.8 --quantize int4_weights \
-  --optimizer.steps 210 --optimizer.peak-learning-rate 5e-5
+train whisper entropy --from $runs/lstm
+train whisper mmi --from $runs/entropy --seed 1 --mmi 0.8 \
+  --optimizer.steps 150 --optimizer.peak-learning-rate 8e-5
+train whisper float --from $runs/mmi --seed 2 --mmi 0.9 --mmi-scale 0.3 \
+  --optimizer.steps 420 --optimizer.peak-learning-rate 1e-4
 
 # What was read aloud is like the novels; what was said counts for more.
 words() { # which transcripts, file
@@ -39,9 +41,9 @@ words '!~' $runs/said.txt
 cat "$3" $runs/read.txt |
   perl -pe 's/\bMr\b/mister/gi; s/\bMrs\b/missus/gi; s/\bDr\b/doctor/gi; s/\bSt\b/saint/g' > $runs/novels.txt
 python tools/common_words.py $runs/common.arpa
-gossamer train ngram --text $runs/novels.txt --min-count 3 --prune 1e-8 \
-  --mix $runs/common.arpa --mix-weight 0.08 --output $runs/novels.arpa
-gossamer train ngram --text $runs/said.txt --prune 4e-7 \
-  --mix $runs/novels.arpa --mix-weight 0.65 --output $runs/words.arpa
-gossamer export $runs/int4 --arpa $runs/words.arpa --acoustic-scale 0.25 \
+gossamer train ngram --text $runs/novels.txt --min-count 2 --prune 3e-8 \
+  --mix $runs/common.arpa --mix-weight 0.12 --output $runs/novels.arpa
+gossamer train ngram --text $runs/said.txt --prune 3e-7 \
+  --mix $runs/novels.arpa --mix-weight 0.75 --output $runs/words.arpa
+gossamer export $runs/float --quantize int4_weights --arpa $runs/words.arpa --acoustic-scale 0.2 \
   --output speech/pretrained/english --overwrite

@@ -19,7 +19,7 @@ from jax.scipy.linalg import solve
 from .quantizer import Quantizer, positive
 from .tensor import Quantized, dequantize
 
-DAMPING = 0.01  # of the mean square of the inputs
+DAMPING = 0.05  # of the mean square of the inputs
 
 
 @functools.partial(jax.jit, static_argnums=0)

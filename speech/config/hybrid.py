@@ -236,9 +236,11 @@ RUNS = {
     # The same in 4 bits, by four learners on a ring.
     "demo": dataclasses.replace(
         _ADAPTED,
-        data=dataclasses.replace(_ADAPTED.data, buckets=((1.5, 16), (4.0, 8), (10.0, 4))),
-        optimizer=OptimizerConfig(steps=50, peak_learning_rate=1e-3, clip_norm=1.0),
+        data=dataclasses.replace(_ADAPTED.data, buckets=((1.5, 16), (4.0, 8), (9.0, 4))),
+        optimizer=OptimizerConfig(steps=40, peak_learning_rate=5e-4, clip_norm=1.0),
         learners=LearnersConfig(number=4),
+        mmi=0.8,
+        mmi_scale=0.3,
         quantize="int4_weights",
         frozen_layers=5,
         log_every=2,

@@ -20,10 +20,9 @@ from ..networks.whisper import WhisperModel
 from ..training import training_data
 from . import hybrid, packed_hybrid, word_search
 from .hybrid_folder import GRAPH, LEXICON, PACKED
-from .packed_hybrid import FRAME_SECONDS
+from .packed_hybrid import ATTENTION_SECONDS, CONTEXT_SECONDS, FRAME_SECONDS
 
-FRAMES = 40_000  # on which a network is rounded, padding included
-LONGEST = 500  # frames of each recording among them
+FRAMES = 32_000  # on which a network is rounded, padding included
 
 
 def export(
@@ -92,8 +91,12 @@ def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
 
 def _draw_rows(utterances: Utterances) -> tuple[np.ndarray, np.ndarray]:
     """Features ``[rows, frames, 160]`` of some recordings, and their paddings."""
-    length = min(LONGEST, math.ceil(utterances.seconds.max() / FRAME_SECONDS))
-    order = np.random.default_rng(0).permutation(len(utterances))[: FRAMES // length]
+    # Whole ones: what is fitted to their beginnings is wrong at later positions.
+    seconds = min(2 * ATTENTION_SECONDS + CONTEXT_SECONDS, utterances.seconds.max())
+    length = math.ceil(seconds / FRAME_SECONDS)
+    number = min(FRAMES // length, len(utterances))
+    shares = utterances.seconds / utterances.seconds.sum()
+    order = np.random.default_rng(0).choice(len(utterances), number, replace=False, p=shares)
     chosen = (utterances[int(index)] for index in order)
     rows = [read_features(each.waveform, each.sample_rate)[:length] for each in chosen]
     features = np.stack([np.pad(row, [(0, length - len(row)), (0, 0)]) for row in rows])

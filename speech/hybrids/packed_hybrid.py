@@ -25,7 +25,7 @@ WHISPER_FORMAT = "gossamer-hybrid-2"  # with an encoder of Whisper
 FRAME_SECONDS = HOP_SECONDS * STACK
 # Of long recordings, and what is read on either side; attention has learned from short ones.
 PART_SECONDS, CONTEXT_SECONDS = 30.0, 1.0
-ATTENTION_SECONDS = 10.0
+ATTENTION_SECONDS = 7.5
 REMEDY = "train it by `gossamer train hybrid`"  # where there is none
 
 

@@ -95,7 +95,9 @@ def train(config: HybridRun) -> Hybrid:
     corpus = training_data.load_corpus(config.speech)
     config = training_data.fit_buckets(config, corpus)
     source = None if source is None else source._replace(data=config.data)
-    splits = corpus.train, corpus.dev, corpus.test
+    splits = [corpus.train, corpus.dev]
+    if not hybrid_source.is_export(config.start_from):  # which brings the words of its graph
+        splits.append(corpus.test)
     words = sorted({word for split in splits for text in split.texts for word in text.split()})
     if source is None or config.start_from is None:
         spoken = pronunciations.load(config.lexicon, words, language=config.data.language)
@@ -221,7 +223,7 @@ def _fit(
     """The recognizer after a stage; its codes, if the run quantizes."""
     model = acoustic.network(current.config, current.tying.num_pdfs, config.quantize)
     variables = current.params
-    if model.policy is not None:
+    if model.policy is not None and "clips" not in variables:  # an export brings its own
         clips = _clips(config, model, current, path, utterances, targets)
         variables = variables | {"clips": clips}
     variables = training.fit(
@@ -260,10 +262,8 @@ def _clips(
 ) -> dict[str, Any]:
     """The clips that training under fake quantization starts with."""
     params = current.params["params"]
-    known = current.params.get("clips", {})  # of an export with the same policy
-    resumes = not runner.is_new(path) and not config.frozen_layers  # the checkpoint has them all
-    if known or resumes:
-        return first_clips(model, params, *acoustic.shapes(current.config)) | known
+    if not runner.is_new(path) and not config.frozen_layers:  # the checkpoint has them all
+        return first_clips(model, params, *acoustic.shapes(current.config))
     batches = training.training_batches(config, utterances, targets, seed=config.seed)
     front_end = acoustic.front_end(current.config)
 

@@ -5,9 +5,13 @@ import shutil
 from pathlib import Path
 
 import cattrs
+import jax
+import jax.numpy as jnp
 
 from ...core import whole_file
-from ...core.quantization.policy import dequantize_tree
+from ...core.quantization.policy import dequantize_tree, fake_quantize, is_quantized
+from ...core.quantization.sites import CLIPS, WEIGHTS
+from ...core.quantization.tensor import Quantized, Tensor, dequantize
 from ...core.runs import run_folder
 from ..config.hybrid import HybridRun
 from ..config.run import DataConfig
@@ -54,9 +58,19 @@ def read(config: HybridRun) -> Hybrid:
             raise ValueError(
                 f"`data.{name}` must be {there}, that of `--from {config.start_from}`, got {here}."
             )
-    kept = source.params if source.quantize == config.quantize else {}
-    params = dequantize_tree(source.params["params"])
-    return source._replace(params=kept | {"params": params}, quantize=None)
+    variables = {"params": dequantize_tree(source.params["params"])}
+    if source.quantize == config.quantize and (policy := source.model.policy) is not None:
+        # Clips that are chosen for the largest codes give the same scales again.
+        largest = jax.tree.map(_largest, source.params["params"], is_leaf=is_quantized)
+        weights = jax.jit(fake_quantize(policy).init)(largest)
+        variables[CLIPS] = source.params.get(CLIPS, {}) | {WEIGHTS: weights}
+    return source._replace(params=variables, quantize=None)
+
+
+def _largest(weight: Tensor) -> jax.Array:
+    if not isinstance(weight, Quantized):
+        return weight
+    return dequantize(weight.replace(jnp.full(weight.shape, weight.max_abs_code)))
 
 
 def read_export(config: HybridRun) -> PackedHybrid | None:

@@ -55,7 +55,7 @@ def calibrate(
         _, noted = model.apply(
             {"params": params}, *read(batch), method="survey", mutable=[CALIBRATION]
         )
-        return noted[CALIBRATION]
+        return noted.get(CALIBRATION, {})
 
     seen = list(itertools.islice(batches, number))
     if not seen:

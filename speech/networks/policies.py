@@ -8,13 +8,14 @@ the auxiliary loss, which recognition does not use. ``int4_max`` is the naive co
 clip is a maximum. Which quantizer the papers gave to which tensor is not known in detail.
 
 Transformers, which the papers do not have, get a clip for each output of a matrix; their first
-convolution, a hundredth of the products, reads the features in float. With ``int4_weights``
-their clips are those of least squared error, which leave weights that are rounded as they are.
+convolution, a hundredth of the products, reads the features in float. Their weights and
+activations have outliers, so ``int4_weights`` has a clip for each 64 inputs of an output, and
+leaves activations in float.
 """
 
 from typing import Literal
 
-from ...core.quantization.granularity import CHANNEL, MATRIX, gates
+from ...core.quantization.granularity import CHANNEL, MATRIX, gates, groups
 from ...core.quantization.policy import Policy
 from ...core.quantization.quantizer import Quantizer
 from ...core.quantization.quantizers import calibrated, fixed, max_abs, pact_plus, sawb_plus
@@ -73,7 +74,7 @@ _POLICIES: dict[str, Policy] = {
 }
 
 
-def _transformer(matrix: Quantizer, activation: Quantizer) -> Policy:
+def _transformer(matrix: Quantizer, activation: Quantizer | None) -> Policy:
     layers = r"(query|key|value|mixture|expand|contract)_\d+"
     return Policy(
         weights=((f"(convolution_2|{layers}|states)/kernel", matrix),),
@@ -84,7 +85,7 @@ def _transformer(matrix: Quantizer, activation: Quantizer) -> Policy:
 _TRANSFORMERS: dict[str, Policy] = {
     "int4_paper": _transformer(sawb_plus(4, CHANNEL), pact_plus(4)),
     "int4_max": _transformer(max_abs(4, MATRIX), calibrated(4, method="max")),
-    "int4_weights": _transformer(calibrated(4, CHANNEL, method="mse"), calibrated(8, method="max")),
+    "int4_weights": _transformer(calibrated(4, groups(64), method="mse"), None),
     "int8": _transformer(max_abs(8, CHANNEL), calibrated(8, method="max")),
     "int3": _transformer(sawb_plus(3, CHANNEL), pact_plus(3)),
     "int2": _transformer(sawb_plus(2, CHANNEL), pact_plus(2)),

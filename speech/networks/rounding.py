@@ -38,12 +38,13 @@ def round_network(
     def round_layer(call: Any, arguments: Any, options: Any, context: Any) -> jax.Array:
         layer = context.module.name
         quantizer, site = quantizers.get(f"{layer}/kernel"), policy.activation(f"{layer}/input")
-        if quantizer is None or site is None:
+        if quantizer is None:
             return call(*arguments, **options)
         exact, inputs = (half[valid] for half in np.split(np.asarray(arguments[0]), 2))
-        inputs = jnp.asarray(inputs)
-        clips[layer] = {"input": site.init(inputs)}
-        inputs, outputs = site.apply(clips[layer]["input"], inputs), call(exact)
+        inputs, outputs = jnp.asarray(inputs), call(exact)
+        if site is not None:
+            clips[layer] = {"input": site.init(inputs)}
+            inputs = site.apply(clips[layer]["input"], inputs)
         codes, bias = gptq.round_layer(quantizer, params[layer]["kernel"], inputs, outputs)
         rounded[layer] = {"kernel": codes, "bias": bias}
         halves = np.zeros((2, *valid.shape, len(bias)), np.float32)

@@ -336,7 +336,6 @@ def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
     words += f"--data.corpus {config.data.corpus} --data.buckets 1.0 4 --optimizer.steps 8"
     assert main(words.split()) == 0
     before, after = (hybrid.read_run(folder).params for folder in (rounded, tmp_path))
-    jax.tree.map(np.testing.assert_array_equal, before["clips"], after["clips"])
     for name in ("convolution_2", "expand_1"):
         codes = (one["params"][name]["kernel"].codes for one in (before, after))
         np.testing.assert_array_equal(*codes)
@@ -383,7 +382,8 @@ def test_mmi_parts_the_alignment_from_its_rivals(config, trained, tmp_path):
 
 
 def test_other_recordings_are_aligned_by_the_run_to_go_on_from(config, trained, tmp_path):
-    assert hybrid_source.kept_targets(dataclasses.replace(config, start_from=config.run, seed=1))
+    same = dataclasses.replace(config, data=trained.data, start_from=config.run, seed=1)
+    assert hybrid_source.kept_targets(same)
     copy = shutil.copy(config.data.corpus, config.run.with_name("copy.tsv"))
     other = dataclasses.replace(
         config,
