@@ -57,12 +57,12 @@ def export(
         remedy = "`overwrite` (`--overwrite`)" if (path / PACKED).exists() else "another folder"
         raise ValueError(f"{path}: exists; choose {remedy}.")
     model = packed_hybrid.read(folder / PACKED)
-    rounded = None if quantize is None else _round(folder, quantize)
     search = word_search.open_run(folder, language_model=language_model, model=model)
     scale = search.acoustic_scale if acoustic_scale is None else acoustic_scale
     graph = dataclasses.replace(search.graph, acoustic_scale=scale)
     known = lexicon.read(folder / LEXICON, language=None)
     spoken = Lexicon({**graph.lexicon.pronunciations, **known.pronunciations})
+    rounded = None if quantize is None else _round(folder, quantize)
     with whole_folder.draft(path) as part:
         for name in ("config.json", PACKED):
             shutil.copyfile(folder / name, part / name)
