@@ -20,6 +20,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from .cpu_convolution import cpu_convolution, taps
 from .integers import max_contraction
 from .tensor import TAPS, Quantized, Tensor, dequantize, mark
 
@@ -128,6 +129,8 @@ def _dense(x: jax.Array, kernel: jax.Array, stride: int, padding: int, groups: i
         x = x[:, ::stride, ::stride]
         sums = x.reshape(-1, x.shape[-1]) @ kernel[0, 0]
         return sums.reshape(*x.shape[:-1], -1)
+    if groups == 1 and jax.default_backend() == "cpu":
+        return cpu_convolution(x, kernel, stride, padding)
     return jax.lax.conv_general_dilated(
         x,
         kernel,
@@ -139,22 +142,11 @@ def _dense(x: jax.Array, kernel: jax.Array, stride: int, padding: int, groups: i
 
 
 def _depthwise(x: jax.Array, kernel: jax.Array, stride: int, padding: int) -> jax.Array:
-    height, width, _, channels = kernel.shape
-    edges = (padding, padding)
-    x = jnp.pad(x, ((0, 0), edges, edges, (0, 0)))
-    rows, columns = ((x.shape[1] - height) // stride + 1, (x.shape[2] - width) // stride + 1)
-    total = jnp.zeros((len(x), rows, columns, channels), jnp.float32)
-    for i in range(height):
-        for j in range(width):
-            part = x[
-                :,
-                i : i + stride * (rows - 1) + 1 : stride,
-                j : j + stride * (columns - 1) + 1 : stride,
-            ]
-            with jax.named_scope(TAPS):
-                product = part * kernel[i, j].reshape(1, 1, 1, channels)
-            total = total + product.astype(jnp.float32)
-    return total.astype(x.dtype)
+    products = []
+    for tap, pixels in taps(x, kernel.shape[:2], stride, padding).items():
+        with jax.named_scope(TAPS):
+            products.append((pixels * kernel[tap].reshape(1, 1, 1, -1)).astype(jnp.float32))
+    return functools.reduce(jnp.add, products).astype(x.dtype)
 
 
 def _check_scales(x: Quantized, kernel: Quantized, groups: int) -> None:
