@@ -47,5 +47,5 @@ def main(words: list[str]) -> int:
 
 
 def offer_devices(config: VisionConfig) -> None:
-    """A CPU device for each learner: convolutions are slow where all share one."""
+    """A CPU device for each learner: where all share one they take turns."""
     train.offer_devices(config, "auto")

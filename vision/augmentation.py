@@ -35,7 +35,7 @@ def shift(
         start = (size - side) // 2
         if generator is not None:
             start += int(generator.integers(-padding, padding + 1))
-        first, last = np.clip([start, start + side], 0, size)
+        first, last = min(max(start, 0), size), min(max(start + side, 0), size)
         target.append(slice(first, last))
         source.append(slice(first - start, last - start))
     result[tuple(target)] = image[tuple(source)]
@@ -93,7 +93,10 @@ def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...
     Both are those of pixels in [0, 1].
     """
     factor = np.float32(1 / 255) / np.asarray(std, np.float32)
-    return images * factor - np.asarray(mean, np.float32) / np.asarray(std, np.float32)
+    offset = np.asarray(mean, np.float32) / np.asarray(std, np.float32)
+    # Repeated along a row of pixels: NumPy is slow in loops as short as three channels.
+    row = (*images.shape[-2:-1], 1)
+    return images * np.tile(factor, row) - np.tile(offset, row)
 
 
 def mixup(

@@ -75,7 +75,10 @@ def evaluate(
         logits = np.asarray(_logits(classifier.network, variables, batch["images"]))[valid]
         labels = np.argmax(batch["targets"][valid], axis=-1)
         right = logits[np.arange(len(labels)), labels]
-        rank = np.sum(~(logits <= right[:, None]), axis=-1)  # last where there are no numbers
+        # Of equal logits the first wins; the right class is last where there are no numbers.
+        earlier = np.arange(logits.shape[1]) < labels[:, None]
+        beaten = np.where(earlier, logits < right[:, None], logits <= right[:, None])
+        rank = np.sum(~beaten, axis=-1)
         with np.errstate(invalid="ignore"):  # a model that diverged has a loss of NaN
             losses = np.logaddexp.reduce(logits.astype(np.float64), axis=-1) - right
         totals += [np.sum(losses), np.sum(rank < 1), np.sum(rank < 5), len(labels)]

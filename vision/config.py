@@ -24,7 +24,7 @@ CifarTask = Literal[
 ]
 ImageNetTask = Literal["alexnet", "vgg11", "vgg11_bn", "resnet50", "resnext50", "densenet161"]
 NetworkName = Literal[
-    CifarTask, "resnet34", ImageNetTask, "resnet18_imagenet", "mobilenet_v2_imagenet"
+    CifarTask, "resnet34", "resnet6", ImageNetTask, "resnet18_imagenet", "mobilenet_v2_imagenet"
 ]
 
 

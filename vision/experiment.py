@@ -23,6 +23,7 @@ from ..core.quantization.sites import CLIPS, deploy_variables
 from ..core.runs import data_digest, metrics
 from ..core.training import engines, loop, runner
 from ..core.training.runner import Model, Task
+from ..core.training.turns import in_turns
 from . import calibration, classifier, figures, loader, recipe
 from .classifier import Classifier, Score
 from .config import VisionConfig
@@ -34,13 +35,20 @@ RESULT = "result.json"
 DIGESTED = 100  # images of a split whose pixels a run remembers
 
 
-def train(config: VisionConfig, folder: str | Path, *, show_progress: bool = True) -> Score:
+def train(
+    config: VisionConfig,
+    folder: str | Path,
+    *,
+    show_progress: bool = True,
+    data: ImageData | None = None,
+) -> Score:
     """Trains and scores; continues where an interrupted run stopped.
 
     Args:
         config: the run.
         folder: its run folder, new or of the same configuration.
         show_progress: whether to show progress on standard error.
+        data: the images that `config` names, if they are open already.
 
     Raises:
         ValueError: if the folder belongs to another run or the data are bad.
@@ -48,7 +56,7 @@ def train(config: VisionConfig, folder: str | Path, *, show_progress: bool = Tru
     """
     config.check()
     runner.check_run(config, folder)
-    data = open_data(config.data.name, on_error=config.data.on_error)
+    data = data or open_data(config.data.name, on_error=config.data.on_error)
     batches = training_batches(config, data)
     network = classifier.create_network(config.network, len(data.class_names))
     params, statistics = _draw(config, data, calibrates=runner.is_new(folder))
@@ -58,8 +66,9 @@ def train(config: VisionConfig, folder: str | Path, *, show_progress: bool = Tru
         score = classifier.evaluate(_pack(config, data, model), data)
         return {"loss": score.loss, "accuracy": score.accuracy}
 
+    loss = recipe.loss_function(config, network)
     task = Task(
-        loss=recipe.loss_function(config, network),
+        loss=in_turns(loss) if jax.default_backend() == "cpu" else loss,
         params=params,
         statistics=statistics,
         statistics_decay=recipe.STATISTICS_DECAY,

@@ -1,8 +1,9 @@
 """Images as array_record files, by tensorflow-datasets: its own data sets, and folders of images.
 
-Images are stored as they came, as JPEG or PNG, and decoded when they are read.  The folder of a
-prepared data set appears only when it is complete.  The names of the user's own hold a digest of
-the files that went in, so that changed images are never mistaken for prepared ones.
+Images are stored as they came, as JPEG or PNG, and decoded when they are read; small ones only
+once.  The folder of a prepared data set appears only when it is complete.  The names of the user's
+own hold a digest of the files that went in, so that changed images are never mistaken for prepared
+ones.
 """
 
 import contextlib
@@ -24,6 +25,7 @@ from ..core import data_folder, whole_file
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".bmp", ".webp")
 TEST_SHARE = 0.1  # where a folder has no split of its own
+KEPT_BYTES = 2**29  # of the decoded images of a split, of which each has an equal share
 
 
 class Row(NamedTuple):
@@ -206,7 +208,7 @@ def _open(builder: tfds.core.DatasetBuilder, splits: Mapping[str, str]) -> Opene
             split=split, decoders={"image": tfds.decode.SkipDecoding()}
         )
         labels = _labels(builder, split, source)
-        opened[name] = (_Reader(source, num_channels), labels)
+        opened[name] = (_Reader(source, num_channels, {}), labels)
     return Opened(opened, tuple(features["label"].names))
 
 
@@ -215,9 +217,16 @@ class _Reader(NamedTuple):
 
     source: Sequence[dict[str, Any]]
     num_channels: int
+    kept: dict[int, np.ndarray]
 
     def __call__(self, index: int) -> np.ndarray:
-        return decode(self.source[int(index)]["image"], self.num_channels)
+        index = int(index)
+        if index in self.kept:
+            return self.kept[index]
+        image = decode(self.source[index]["image"], self.num_channels)
+        if image.nbytes * len(self.source) <= KEPT_BYTES:
+            self.kept[index] = image
+        return image
 
 
 def _labels(

@@ -4,6 +4,7 @@ Runs go into folders of their own, and what diverged says so.  Several processes
 `part`.
 """
 
+import functools
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from ...vision import experiment
 from ...vision.data import open_data
 from ...vision.models.catalog import CATALOG
 from . import image_study_results
-from .image_study_config import METHODS, SCALES, Run, StudyConfig
+from .image_study_config import METHODS, Run, StudyConfig
 from .image_study_results import Row, read_result
 
 DIVERGED = "diverged.txt"
@@ -33,19 +34,20 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
     index, total = part
     if not 1 <= index <= total:
         raise ValueError(f"`part` must be K of N with 1 <= K <= N, got {index} of {total}.")
+    images = functools.cache(lambda: open_data(study.data_name))
     for each in study.runs()[index - 1 :: total]:
         where = Path(folder) / each.name
         if not _is_finished(each, where):
             if processes.is_first():
                 print(f"\n{where}", flush=True)
             try:
-                experiment.train(each.config, where)
+                experiment.train(each.config, where, data=images())
             except FloatingPointError as error:
                 if processes.is_first():
                     whole_file.write_text(where / DIVERGED, f"{error}\n")
                 processes.wait("the run diverged")
         if study.slices and processes.is_first() and (where / experiment.RESULT).exists():
-            image_study_results.measure(where, experiment.PACKED, open_data(each.config.data.name))
+            image_study_results.measure(where, experiment.PACKED, images())
         yield _row(each, where)
 
 
@@ -57,7 +59,13 @@ def finished(study: StudyConfig, folder: str | Path) -> list[Row]:
 
 def num_classes(study: StudyConfig) -> int:
     """Classes of a study's data."""
-    return {"fashion": 10, "cifar10": 10, "imagenet2012": 1000}[SCALES[study.scale].data.name]
+    return _count_classes(study.data_name)
+
+
+@functools.cache
+def _count_classes(data: str) -> int:
+    known = {"fashion": 10, "cifar10": 10, "imagenet2012": 1000}  # without a download
+    return known.get(data) or len(open_data(data).class_names)
 
 
 def _is_finished(each: Run, where: Path) -> bool:

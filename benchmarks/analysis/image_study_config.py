@@ -4,9 +4,9 @@ Every run sees the same number of images.  A batch f times as large takes 1/f of
 times the learning rate (linear scaling), times a further factor where a ladder of rates is asked
 for.
 
-Scales are configurations: "toy" for the bundled images on a CPU, "cifar" and "imagenet" with the
-sizes of the paper as remembered, not verified against it (batch 128 at a rate of 0.1, 16 learners,
-320 and 90 epochs).  The two tasks of speech are ``gossamer train hybrid``.
+Scales are configurations: "toy" for the bundled images, "small" for CIFAR-10 on a CPU, "cifar" and
+"imagenet" with the sizes of the paper as remembered, not verified against it (batch 128 at a rate
+of 0.1, 16 learners, 320 and 90 epochs).
 
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
@@ -16,11 +16,12 @@ References:
 """
 
 import itertools
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple, get_args
 
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from ...vision.config import (
+    Changes,
     CifarTask,
     DataConfig,
     ImageNetTask,
@@ -31,9 +32,19 @@ from ...vision.config import (
 )
 
 MethodName = Literal[
-    "ssgd", "ssgd_star", "dpsgd", "dpsgd_atc", "dpsgd_random", "delay_by_one", "scalecom"
+    "ssgd",
+    "ssgd_star",
+    "dpsgd",
+    "dpsgd_atc",
+    "dpsgd_random",
+    "delay_by_one",
+    "scalecom",
+    "scalecom_65",
+    "scalecom_400",
+    "clt_k_65",
+    "clt_k_400",
 ]
-Scale = Literal["toy", "cifar", "imagenet"]
+Scale = Literal["toy", "small", "cifar", "imagenet"]
 
 CIFAR_TASKS = get_args(CifarTask)
 IMAGENET_TASKS = get_args(ImageNetTask)
@@ -47,6 +58,10 @@ class Method(NamedTuple):
     compression: dict  # changes of CompressionConfig
 
 
+def _compressed(title: str, **options: float) -> Method:
+    return Method(title, {"algorithm": "ssgd"}, {"scheme": "scalecom", **options})
+
+
 METHODS: dict[str, Method] = {
     "ssgd": Method("SSGD", {"algorithm": "ssgd"}, {}),
     "ssgd_star": Method("SSGD*", {"algorithm": "ssgd", "weight_noise": 0.01}, {}),
@@ -54,7 +69,11 @@ METHODS: dict[str, Method] = {
     "dpsgd_atc": Method("DPSGD, ring, ATC", {"topology": "ring", "order": "atc"}, {}),
     "dpsgd_random": Method("DPSGD, random ring", {"topology": "random_ring"}, {}),
     "delay_by_one": Method("delay by one", {"algorithm": "delay_by_one"}, {}),
-    "scalecom": Method("ScaleCom", {"algorithm": "ssgd"}, {"scheme": "scalecom", "beta": 0.1}),
+    "scalecom": _compressed("ScaleCom", beta=0.1),
+    "scalecom_65": _compressed("ScaleCom, 65", beta=0.1, rate=65.0),
+    "scalecom_400": _compressed("ScaleCom, 400", beta=0.1, rate=400.0),
+    "clt_k_65": _compressed("CLT-k, 65", beta=1.0, rate=65.0),
+    "clt_k_400": _compressed("CLT-k, 400", beta=1.0, rate=400.0),
 }
 
 SCALES: dict[str, VisionConfig] = {
@@ -64,6 +83,14 @@ SCALES: dict[str, VisionConfig] = {
         optimizer=OptimizerConfig(steps=750, learning_rate=0.05, warmup=0.1),
         learners=LearnersConfig(number=4, engine="auto"),
         log_every=10,
+    ),
+    "small": VisionConfig(
+        data=DataConfig(name="cifar10", batch_size=64, changes=Changes(padding=2)),
+        network=NetworkConfig("resnet6", width=0.25),
+        optimizer=OptimizerConfig(steps=12 * 768, learning_rate=0.1, schedule="cosine", warmup=0.2),
+        learners=LearnersConfig(number=8),
+        log_every=768,
+        checkpoint_every=3072,
     ),
     "cifar": VisionConfig(
         data=DataConfig(name="cifar10", batch_size=128),
@@ -90,12 +117,12 @@ class StudyConfig:
     """A grid of runs."""
 
     scale: Scale = "toy"
-    """`toy` uses the bundled images on a CPU, `cifar` and `imagenet` have about the sizes of the
-    paper."""
+    """`toy` uses the bundled images, `small` takes minutes of a CPU for a run on CIFAR-10, `cifar`
+    and `imagenet` have about the sizes of the paper."""
     networks: tuple[NetworkName, ...] = ()
-    """Networks; by default the ten of CIFAR, or the six of ImageNet."""
+    """Networks; by default the ten of CIFAR, the six of ImageNet, or ResNet-6 for `small`."""
     methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
-    """Training methods."""
+    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are rates."""
     batches: tuple[int, ...] = (1, 4, 16)
     """Factors of the base batch size; learning rates scale linearly, the number of images is
     constant."""
@@ -113,11 +140,18 @@ class StudyConfig:
     learners: int | None = None
     """Number of learners; that of the scale by default."""
     compression: float = 100.0
-    """Rate of ScaleCom."""
+    """Rate of the method `scalecom`."""
     diagnose: bool = False
     """Measure the effective learning rate with every log line, for two more gradients."""
     slices: bool = False
     """Measure the loss along a random direction around each final model."""
+    data: str | None = field(default=None, kw_only=True)
+    """Name of a data set, or a folder of images; that of the scale by default."""
+
+    @property
+    def data_name(self) -> str:
+        """The images of all runs."""
+        return self.data or SCALES[self.scale].data.name
 
     def check(self) -> None:
         """Refuses what would only fail in the middle."""
@@ -134,7 +168,7 @@ class StudyConfig:
 
     def runs(self) -> "list[Run]":
         """All runs of the grid, seeds last: a grid that is cut short has each setting once."""
-        default = IMAGENET_TASKS if self.scale == "imagenet" else CIFAR_TASKS
+        default = {"small": ("resnet6",), "imagenet": IMAGENET_TASKS}.get(self.scale, CIFAR_TASKS)
         names = self.networks or default
         order = itertools.product(self.seeds, names, self.batches, self.rates, self.methods)
         return [Run(*setting, self) for setting in order]
@@ -166,7 +200,9 @@ class Run(NamedTuple):
         number = study.learners or base.learners.number
         return replace(
             base,
-            data=replace(base.data, batch_size=base.data.batch_size * self.batch),
+            data=replace(
+                base.data, name=study.data_name, batch_size=base.data.batch_size * self.batch
+            ),
             network=replace(
                 base.network, name=self.network, width=study.width or base.network.width
             ),
@@ -182,7 +218,7 @@ class Run(NamedTuple):
                 diagnose_every=log_every if study.diagnose else 0,
                 **method.learners,
             ),
-            compression=replace(CompressionConfig(), rate=study.compression, **method.compression),
+            compression=replace(CompressionConfig(rate=study.compression), **method.compression),
             seed=self.seed,
             log_every=log_every,
             validate_every=steps,

@@ -11,6 +11,7 @@ import math
 import os
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,7 +23,7 @@ from ...core import text_table, whole_file
 from ...core.runs import metrics
 from ...core.training.weight_noise import filter_direction, slice_loss
 from ...vision import classifier, figures
-from ...vision.data import ImageData
+from ...vision.data import ImageData, Images
 
 SLICE = "slice.json"
 NUMBER = 500  # images that the loss is a mean of
@@ -60,9 +61,13 @@ def measure(
     params = model.variables["params"]
     positions = np.linspace(-reach, reach, points)
 
+    total = len(data.test)  # those of a folder are sorted by class
+    chosen = np.linspace(0, total, min(total, NUMBER), endpoint=False).astype(int)
+    some = Images(lambda index: data.test.read(chosen[index]), data.test.labels[chosen])
+
     def loss(params):
         moved = model._replace(variables=model.variables | {"params": params})
-        return classifier.evaluate(moved, data, number=NUMBER).loss
+        return classifier.evaluate(moved, replace(data, test=some)).loss
 
     direction = filter_direction(jax.random.key(0), params)
     losses = slice_loss(loss, params, direction, positions.tolist())
@@ -224,14 +229,21 @@ def draw_slices(rows: Sequence[Row], path: str | os.PathLike[str]) -> bool:
 
 
 def _draw_lines(lines: Sequence[tuple], path: str | os.PathLike[str], **axes: str) -> bool:
-    """Draws (run, x, y) in one panel, if there are any."""
+    """Draws (run, x, y) if there are any: a panel for each batch, one color for all seeds."""
     if not lines:
         return False
-    figure = Figure(figsize=(8, 4.5), layout="constrained")
-    panel = figure.subplots()
+    batches = sorted({row.batch_size for row, _, _ in lines})
+    figure = Figure(figsize=(2 + 3.5 * len(batches), 3.5), layout="constrained")
+    panels = figure.subplots(1, len(batches), squeeze=False, sharey=True)[0]
+    first = {}  # line of each label
     for row, x, y in lines:
-        panel.plot(x, y, label=f"{row.network}, {row.method}, {row.batch_size}")
-    panel.set(**axes)
-    panel.legend(frameon=False, fontsize=7)
+        label = f"{row.network}, {row.method}"
+        color = first[label].get_color() if label in first else f"C{len(first)}"
+        (line,) = panels[batches.index(row.batch_size)].plot(x, y, color=color, linewidth=1)
+        first.setdefault(label, line)
+    for panel, batch in zip(panels, batches, strict=True):
+        panel.set(title=f"batch {batch}", **axes)
+        panel.label_outer()
+    figure.legend(first.values(), first, loc="outside right upper", frameon=False, fontsize=7)
     figures.save(figure, path)
     return True

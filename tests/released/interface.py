@@ -90,6 +90,7 @@ def list_options(command: str) -> list[str]:
     with contextlib.redirect_stdout(io.StringIO()) as shown, contextlib.suppress(SystemExit):
         main([*command.split(), "--help"])
     rows = re.findall(r"^[│ ] (?:-h, )?(--.*?)(?:  |│?$)", shown.getvalue(), flags=re.MULTILINE)
+    rows += re.findall(r"\}, (--\S+)", shown.getvalue())  # an alias behind lines of choices
     return sorted({option for row in rows for option in re.findall(r"--[\w.-]*\w", row)})
 
 

@@ -55,6 +55,13 @@ def test_a_network_that_diverged_is_never_right(numbers, model):
     assert (score.accuracy, score.top5) == (0, 0)
 
 
+def test_equal_logits_name_one_class(numbers, model):
+    dead = jax.tree.map(jnp.zeros_like, model.variables)
+    score = classifier.evaluate(model._replace(variables=dead), numbers[1])
+    labels = numbers[1].test.labels
+    assert (score.accuracy, score.top5) == (np.mean(labels == 0), np.mean(labels < 5))
+
+
 def test_round_trip_of_a_packed_file(model, tmp_path):
     classifier.save(tmp_path / "model.safetensors", model)
     found = classifier.load(tmp_path / "model.safetensors")

@@ -65,6 +65,14 @@ def test_a_folder_of_images(pictures, tmp_path):
     np.testing.assert_array_equal(elsewhere.read(3), found.test.read(3))
 
 
+def test_small_images_are_decoded_once(pictures, tmp_path, monkeypatch):
+    monkeypatch.setattr(records, "KEPT_BYTES", 6 * 20 * 24 * 3)  # six of the smallest
+    read = data.open_data(str(pictures), data_dir=tmp_path / "data").train.read
+    assert read(0) is read(0)
+    assert not read(0).flags.writeable
+    assert read(1) is not read(1)
+
+
 def test_gray_images_and_those_with_transparency_come_in_color(tmp_path):
     for number, (mode, name) in enumerate((("L", "gray"), ("RGBA", "clear"), ("P", "few"))):
         for index in range(12):

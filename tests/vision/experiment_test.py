@@ -141,7 +141,8 @@ def test_a_slice_passes_through_the_model(run):
     images = data.fashion()
     found = study_results.measure(folder, experiment.PACKED, images, points=3)
     model = classifier.load(folder / experiment.PACKED)
-    score = classifier.evaluate(model, images, number=study_results.NUMBER)
+    every_fourth = data.Images(lambda index: images.test.read(4 * index), images.test.labels[::4])
+    score = classifier.evaluate(model, replace(images, test=every_fourth))
     assert found["positions"] == [-1.0, 0.0, 1.0]
     assert found["losses"][1] == pytest.approx(score.loss, rel=1e-6)
     assert found["losses"][0] != found["losses"][2]

@@ -2,7 +2,7 @@
 
 The ten CIFAR forms of the large-batch study follow the definitions of ``kuangliu/pytorch-cifar``,
 the six ImageNet forms those of torchvision; ResNet-34 (CIFAR), ResNet-18 and MobileNetV2 (ImageNet)
-are those of ScaleCom.
+are those of ScaleCom.  ResNet-6 is our own, for CPUs: two blocks behind a stride of two.
 
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
@@ -61,6 +61,9 @@ CATALOG: dict[str, Entry] = {
         partial(ResNet, blocks=(3, 3, 3), expansion=2, groups=2, inner=128, stem=1),
     ),
     "resnet34": Entry("ResNet-34", "cifar", 21_282_122, partial(ResNet, blocks=(3, 4, 6, 3))),
+    "resnet6": Entry(
+        "ResNet-6", "cifar", 1_153_610, partial(ResNet, blocks=(0, 1, 1), stem_stride=2)
+    ),
     "alexnet": Entry("AlexNet", "imagenet", 61_100_840, AlexNet),
     "vgg11": Entry("VGG-11", "imagenet", 132_863_336, partial(VGG, stages=VGG11, norm=False)),
     "vgg11_bn": Entry(

@@ -9,6 +9,7 @@ References:
         arXiv:1611.05431 (ResNeXt).
 """
 
+from dataclasses import field
 from typing import Literal
 
 import flax.linen as nn
@@ -74,6 +75,7 @@ class ResNet(nn.Module):
     inner: int = 64  # channels inside the bottlenecks of the first stage, all groups together
     stem: int = 3  # side of the first convolution of the CIFAR form
     options: Options = Options()
+    stem_stride: int = field(default=1, kw_only=True)  # of the CIFAR form
 
     @nn.compact
     def __call__(self, x: jax.Array, train: bool = False) -> jax.Array:
@@ -83,7 +85,8 @@ class ResNet(nn.Module):
         shortcut = "shortcut" if is_cifar else "downsample"
         x = x.astype(options.dtype)
         if is_cifar:
-            x = nn.relu(f.conv_norm(("conv1", "bn1"), x, options.scaled(64), self.stem))
+            x = f.conv("conv1", x, options.scaled(64), self.stem, stride=self.stem_stride)
+            x = nn.relu(f.norm("bn1", x))
         else:
             x = nn.relu(f.conv_norm(("conv1", "bn1"), x, options.scaled(64), 7, stride=2))
             x = max_pool(x, 3, 2, 1)

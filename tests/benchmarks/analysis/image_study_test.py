@@ -23,7 +23,7 @@ def trained(monkeypatch):
     """Training that takes no time: SSGD diverges at large batches, gossip is better than SSGD*."""
     folders = []
 
-    def train(config, folder):
+    def train(config, folder, data):
         folders.append(folder.name)
         run_folder.open_run(folder, cattrs.unstructure(config), seed=config.seed)
         large = config.data.batch_size > 100
@@ -59,13 +59,13 @@ def test_the_grid_has_every_setting_once_before_seeds_repeat():
 
 def test_the_tasks_of_the_paper():
     cifar = {name for name, entry in CATALOG.items() if entry.form == "cifar"}
-    assert set(study_config.CIFAR_TASKS) == cifar - {"resnet34"}
+    assert set(study_config.CIFAR_TASKS) == cifar - {"resnet34", "resnet6"}
     assert len(study_config.CIFAR_TASKS) == 10
     assert len(study_config.IMAGENET_TASKS) == 6
     for scale, networks in (("cifar", 10), ("imagenet", 6)):
         config = StudyConfig(scale=scale, methods=tuple(study_config.METHODS), batches=(1, 8, 64))
         config.check()
-        assert len(config.runs()) == networks * 7 * 3
+        assert len(config.runs()) == networks * 11 * 3
     assert StudyConfig(warmup=0.3).runs()[0].config.optimizer.warmup == 0.3
     largest = StudyConfig(scale="cifar", batches=(64,)).runs()[0].config
     assert largest.data.batch_size == 8192
@@ -82,7 +82,21 @@ def test_methods_are_what_they_are_called():
     assert found["dpsgd_atc"].learners.order == "atc"
     assert found["dpsgd_random"].learners.topology == "random_ring"
     assert found["scalecom"].compression.scheme == "scalecom"
+    assert (found["scalecom_65"].compression.rate, found["scalecom_65"].compression.beta) == (
+        65,
+        0.1,
+    )
+    assert (found["clt_k_400"].compression.rate, found["clt_k_400"].compression.beta) == (400, 1)
     assert found["delay_by_one"].learners.algorithm == "delay_by_one"
+
+
+def test_a_scale_on_other_images(tmp_path, trained):
+    grid = StudyConfig(scale="small", data="fashion", methods=("dpsgd",), batches=(32,))
+    (row,) = study.run(grid, tmp_path)
+    assert row[:3] == ("ResNet-6", 2048, 3.2)
+    assert run_folder.read_config(tmp_path / trained[0])["data"]["name"] == "fashion"
+    with pytest.raises(ValueError, match=r"`data` must be .* got 'nowhere'"):
+        next(study.run(dataclasses.replace(grid, data="nowhere"), tmp_path / "other"))
 
 
 def test_finished_runs_and_divergences_stay(tmp_path, trained):
