@@ -15,7 +15,7 @@ examples:
   gossamer bench study                                 ten networks on the bundled images
   gossamer bench study --networks resnet18 --methods ssgd dpsgd scalecom --seeds 0 1 2
   gossamer bench study --networks vgg19 --rates 1 2 4 --diagnose --slices
-  gossamer bench study --scale small --data my/images  a small network, minutes for a run
+  gossamer bench study --scale small --data my/images
   gossamer bench study --scale cifar --part 1 8        one of eight processes
   gossamer bench study --table-only                    only the table of finished runs"""
 
