@@ -140,27 +140,27 @@ def make_step(name, options):
     variables = trees.initialize(network, jax.random.key(0), images)
     optimizer = optax.sgd(0.01, momentum=0.9)
 
-    def loss(params, key):
+    def loss(params, images, key):
         rngs = {"dropout": key}
         logits, found = network.apply(
             {"params": params}, images, train=True, mutable=["batch_stats"], rngs=rngs
         )
         return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean(), found
 
-    def update(params, state, key):
-        gradients, found = jax.grad(loss, has_aux=True)(params, key)
+    def update(params, state, images, key):
+        gradients, found = jax.grad(loss, has_aux=True)(params, images, key)
         updates, state = optimizer.update(gradients, state)
         return optax.apply_updates(params, updates), state, found
 
     key = jax.random.key(1)
     compiled = jax.jit(update, donate_argnums=(0, 1))
-    forward = jax.jit(lambda params: loss(params, key)[0]).lower(variables["params"])
+    forward = jax.jit(lambda params: loss(params, images, key)[0]).lower(variables["params"])
     analysis: Any = forward.cost_analysis()
     state = [variables["params"], optimizer.init(variables["params"])]
 
     def step():
         start = time.perf_counter()
-        params, opt_state, found = compiled(*state, key)
+        params, opt_state, found = compiled(*state, images, key)
         jax.block_until_ready((params, found))
         state[:] = params, opt_state
         return time.perf_counter() - start
