@@ -67,8 +67,10 @@ def train(
         return {"loss": score.loss, "accuracy": score.accuracy}
 
     loss = recipe.loss_function(config, network)
+    if jax.default_backend() == "cpu" and config.learners.engine in ("vmap", "auto"):
+        loss = in_turns(loss)
     task = Task(
-        loss=in_turns(loss) if jax.default_backend() == "cpu" else loss,
+        loss=loss,
         params=params,
         statistics=statistics,
         statistics_decay=recipe.STATISTICS_DECAY,

@@ -10,6 +10,7 @@ batch norm divides by the statistics of the batch at hand and reports them, not 
 average, as the collection "batch_stats": averaging is left to ``core.training``.
 """
 
+import functools
 import math
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +20,7 @@ import jax
 import jax.numpy as jnp
 
 from ...core.quantization.convolution import convolve
+from ...core.quantization.cpu_convolution import taps
 from ...core.quantization.policy import Policy
 from ...core.quantization.sites import quantize_site, site_name
 from ...core.quantization.tensor import Tensor, matmul
@@ -179,16 +181,7 @@ def max_pool(x: jax.Array, size: int, stride: int, padding: int = 0) -> jax.Arra
     """
     edges = (padding, padding)
     x = jnp.pad(x, ((0, 0), edges, edges, (0, 0)), constant_values=-jnp.inf)
-    height, width = ((side - size) // stride + 1 for side in x.shape[1:3])
-    largest = None
-    for i in range(size):
-        for j in range(size):
-            rows = slice(i, i + stride * (height - 1) + 1, stride)
-            columns = slice(j, j + stride * (width - 1) + 1, stride)
-            part = x[:, rows, columns]
-            largest = part if largest is None else jnp.maximum(largest, part)
-    assert largest is not None
-    return largest
+    return functools.reduce(jnp.maximum, taps(x, (size, size), stride, 0).values())
 
 
 def mean_pool(x: jax.Array, size: int, stride: int, padding: int = 0) -> jax.Array:
