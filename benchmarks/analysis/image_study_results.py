@@ -165,11 +165,13 @@ def _show(cell: Cell | None) -> str:
 def compare(rows: Sequence[Row], num_classes: int, method: str, baseline: str) -> str:
     """In which settings a method does better, and where it does not, in plain words."""
     better, worse = [], []
-    for (network, batch, _), found in gather(rows, num_classes).items():
+    ladder = len({row[:3] for row in rows}) > len({row[:2] for row in rows})  # of rates
+    for (network, batch, rate), found in gather(rows, num_classes).items():
         if method in found and baseline in found:
             ours, theirs = (found[name].accuracy for name in (method, baseline))
             wins = not math.isnan(ours) and (math.isnan(theirs) or ours > theirs)
-            (better if wins else worse).append(f"{network} at {batch}")
+            setting = f"{network} at {batch}" + (f" (rate {rate:g})" if ladder else "")
+            (better if wins else worse).append(setting)
     return (
         f"{method} is more accurate than {baseline} in {len(better)} of "
         f"{len(better) + len(worse)} settings"
@@ -229,20 +231,21 @@ def draw_slices(rows: Sequence[Row], path: str | os.PathLike[str]) -> bool:
 
 
 def _draw_lines(lines: Sequence[tuple], path: str | os.PathLike[str], **axes: str) -> bool:
-    """Draws (run, x, y) if there are any: a panel for each batch, one color for all seeds."""
+    """Draws (run, x, y) if there are any: a panel for each batch and rate, seeds in one color."""
     if not lines:
         return False
-    batches = sorted({row.batch_size for row, _, _ in lines})
-    figure = Figure(figsize=(2 + 3.5 * len(batches), 3.5), layout="constrained")
-    panels = figure.subplots(1, len(batches), squeeze=False, sharey=True)[0]
+    settings = sorted({(row.batch_size, row.learning_rate) for row, _, _ in lines})
+    figure = Figure(figsize=(2 + 3.5 * len(settings), 3.5), layout="constrained")
+    panels = figure.subplots(1, len(settings), squeeze=False, sharey=True)[0]
     first = {}  # line of each label
     for row, x, y in lines:
         label = f"{row.network}, {row.method}"
         color = first[label].get_color() if label in first else f"C{len(first)}"
-        (line,) = panels[batches.index(row.batch_size)].plot(x, y, color=color, linewidth=1)
+        panel = panels[settings.index((row.batch_size, row.learning_rate))]
+        (line,) = panel.plot(x, y, color=color, linewidth=1)
         first.setdefault(label, line)
-    for panel, batch in zip(panels, batches, strict=True):
-        panel.set(title=f"batch {batch}", **axes)
+    for panel, (batch, rate) in zip(panels, settings, strict=True):
+        panel.set(title=f"batch {batch}, rate {rate:g}", **axes)
         panel.label_outer()
     figure.legend(first.values(), first, loc="outside right upper", frameon=False, fontsize=7)
     figures.save(figure, path)

@@ -67,3 +67,14 @@ def test_nothing_is_drawn_where_nothing_was_measured(tmp_path):
     assert not study_results.draw_rates(ROWS, tmp_path / "rates.png")
     assert not study_results.draw_slices(ROWS, tmp_path / "slices.png")
     assert not list(tmp_path.iterdir())
+
+
+def test_rates_of_one_batch_are_told_apart(monkeypatch):
+    result = RunResult(0.5, 0.7, (), {"positions": [0.0, 1.0], "losses": [0.5, 2.0]})
+    rows = [Row("net", 32, rate, name, 0, result) for rate in (0.1, 0.2) for name in "AB"]
+    assert "net at 32 (rate 0.1), net at 32 (rate 0.2)" in study_results.compare(rows, 10, "A", "B")
+    panels = []
+    monkeypatch.setattr(study_results.figures, "save", lambda figure, _: panels.extend(figure.axes))
+    study_results.draw_slices(rows, "slices.png")
+    lines = {panel.get_title(): len(panel.lines) for panel in panels}
+    assert lines == {"batch 32, rate 0.1": 2, "batch 32, rate 0.2": 2}
