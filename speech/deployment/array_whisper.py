@@ -21,9 +21,15 @@ def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: in
     Returns:
         ``[frames, states]``.
     """
-    frames = read_features(waveform, sample_rate).reshape(-1, whisper_mel.FILTERS)
-    if not len(frames):
+    features = read_features(waveform, sample_rate)
+    if not len(features):
         return np.zeros((0, len(layers.parameter("states/bias"))), np.float32)
+    return layers.dense("states", encode(layers, encoder, features))
+
+
+def encode(layers: Layers, encoder: Encoder, features: np.ndarray) -> np.ndarray:
+    """What the last layer reads, ``[frames, size]``, of features ``[frames, 160]``."""
+    frames = features.reshape(-1, whisper_mel.FILTERS)
     x = _gelu(layers.dense("convolution_1", _with_neighbors(frames)))
     x = _gelu(layers.dense("convolution_2", _with_neighbors(x)[::2]))
     x += sinusoids(*x.shape)
@@ -33,7 +39,7 @@ def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: in
         x += layers.dense(f"mixture_{layer}", _attend(*parts))
         seen = _normalize(layers, f"feed_forward_norm_{layer}", x)
         x += layers.dense(f"contract_{layer}", _gelu(layers.dense(f"expand_{layer}", seen)))
-    return layers.dense("states", _normalize(layers, "norm", x))
+    return _normalize(layers, "norm", x)
 
 
 def read_features(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
