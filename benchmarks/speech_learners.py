@@ -30,7 +30,7 @@ BEAM = 10.0  # with the default, the search takes as long as the training
 def main() -> None:
     parser = argparse.ArgumentParser(description="Trains acoustic models in different ways.")
     parser.add_argument("recordings", type=Path, help="list of recordings, see docs/data.md")
-    parser.add_argument("--folder", type=Path, default=Path("runs/speech-study"))
+    parser.add_argument("--run", type=Path, default=Path("runs/speech-study"))
     usual = ["ssgd", "ssgd_star", "dpsgd", "dpsgd_random"]
     parser.add_argument("--methods", nargs="+", choices=METHODS, default=usual)
     parser.add_argument("--batches", nargs="+", type=int, default=[1, 4, 16, 32], help="factors")
@@ -50,7 +50,7 @@ def main() -> None:
     digests = data_digest.digest({"train": recordings.train.texts, "test": recordings.test.texts})
     print(f"{'run':36}{'loss':>9}{'WER':>8}")
     for name, config in runs.items():
-        result = runner.open_run(config, options.folder / name, digests) / "result.json"
+        result = runner.open_run(config, options.run / name, digests) / "result.json"
         if not result.exists():
             runner.write_result(result, measure(config, recordings, result.parent))
         found = json.loads(result.read_text(encoding="utf-8"))
