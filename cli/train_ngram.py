@@ -32,11 +32,11 @@ class Arguments:
     """Leave words out that the text has less often; not with `--words-of`."""
     language: str = "en"
     """Language of the texts, for their normalization."""
-    mix: Path | None = None
-    """Finished model of other texts, in ARPA format, to mix with that of the text, for instance
+    mix: tuple[Path, ...] = ()
+    """Finished models of other texts, in ARPA format, to mix with that of the text, for instance
     much general text with few sentences like those that are to be recognized."""
-    mix_weight: float | None = None
-    """Share of the mixed model, between 0 and 1; by default the one under which the held-out
+    mix_weight: tuple[float, ...] = ()
+    """Share of each mixed model, together below 1; by default those under which the held-out
     sentences are likeliest."""
     prune: float = 0.0
     """Leave out n-grams that tell less than this about the next word, in nats (relative entropy);
@@ -54,10 +54,11 @@ def main(words: list[str]) -> int:
     from ..speech.graphs import arpa, lexicon, mixing, ngram, pruning
     from ..speech.hybrids import hybrid_folder
 
-    share = arguments.mix_weight
-    if share is not None and (arguments.mix is None or not 0 < share < 1):
+    given = arguments.mix_weight
+    if given and not (len(given) == len(arguments.mix) and min(given) > 0 and sum(given) < 1):
         raise ValueError(
-            f"`--mix-weight` must lie between 0 and 1 and needs a model, `--mix`, got {share}."
+            "`--mix-weight` must give each model of `--mix` a positive share, together below 1, "
+            f"got {' '.join(map(str, given))} for {len(arguments.mix)} models."
         )
     texts = sentences.read_sentences(arguments.text, language=arguments.language)
     counts = collections.Counter(word for text in texts.train for word in text.split())
@@ -69,10 +70,11 @@ def main(words: list[str]) -> int:
             arguments.words_of / hybrid_folder.LEXICON, language=None
         ).pronunciations
     model = ngram.train(texts.train, order=arguments.order, vocabulary=known)
-    if arguments.mix is not None:
-        parts = [model, arpa.read_arpa(arguments.mix)]
-        shares = mixing.weigh(parts, texts.dev) if share is None else [1 - share, share]
-        print(f"{arguments.mix} has a share of {shares[1]:.3f}")
+    if arguments.mix:
+        parts = [model, *map(arpa.read_arpa, arguments.mix)]
+        shares = [1 - sum(given), *given] if given else mixing.weigh(parts, texts.dev)
+        for path, share in zip(arguments.mix, shares[1:], strict=True):
+            print(f"{path} has a share of {share:.3f}")
         model = mixing.mix(parts, shares)
     if arguments.prune:
         model = pruning.prune(model, arguments.prune)

@@ -1,5 +1,8 @@
 import re
 
+import numpy as np
+import pytest
+
 from gossamer.cli.main import main
 from gossamer.speech.graphs import arpa
 
@@ -46,5 +49,29 @@ def test_few_sentences_are_mixed_with_many(tmp_path, capsys):
     mixed = arpa.read_arpa(tmp_path / "mixed.arpa")
     assert set(mixed.words) == {*alone.words, "press"}
     assert mixed.perplexity(["the a"]).value < 100
-    assert main([*words, "--mix-weight", "0.5"]) == 2
-    assert "`--mix-weight` must lie between 0 and 1 and needs a model" in capsys.readouterr().err
+
+
+def test_several_models_are_mixed_with_their_shares(tmp_path):
+    def train(name, *options):
+        (tmp_path / name).write_text(f"say {name}\nsay {name} again\nnow say {name}\n")
+        words = ["train", "ngram", "--text", str(tmp_path / name), *map(str, options)]
+        assert main([*words, "--output", str(tmp_path / f"{name}.arpa")]) == 0
+        return arpa.read_arpa(tmp_path / f"{name}.arpa")
+
+    def probability(model, word):
+        return np.exp(model.score([f"say {word}"])[0][1])
+
+    alone = {name: probability(train(name), name) for name in ("one", "two", "three")}
+    others = tmp_path / "two.arpa", tmp_path / "three.arpa"
+    mixed = train("one", "--mix", *others, "--mix-weight", 0.3, 0.1)
+    for name, share in zip(alone, (0.6, 0.3, 0.1), strict=True):
+        # ARPA files have about six digits.
+        assert probability(mixed, name) == pytest.approx(share * alone[name], rel=1e-4)
+
+
+@pytest.mark.parametrize(
+    "options", ["0.5", "0.5 --mix a b", "0.5 0.5 --mix a b", "0.5 0 --mix a b", "nan --mix a"]
+)
+def test_shares_that_do_not_fit_the_models_are_refused(options, capsys):
+    assert main(f"train ngram --output none --mix-weight {options}".split()) == 2
+    assert "`--mix-weight` must give each model of `--mix` a positive" in capsys.readouterr().err
