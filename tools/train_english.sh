@@ -31,19 +31,20 @@ train whisper float --from $runs/mmi --seed 2 --mmi 0.9 --mmi-scale 0.3 \
   --optimizer.steps 420 --optimizer.peak-learning-rate 1e-4
 
 # What was read aloud is like the novels; what was said counts for more.
-words() { # which transcripts, file
+words() { # which recordings, file
   awk -F '\t' "NR > 1 && \$3 == \"train\" && \$1 $1 /librispeech/ { print \$2 }" \
-    $runs/speakers.tsv > "$2"
+    $runs/others.tsv > "$2"
 }
 words '~' $runs/read.txt
 words '!~' $runs/said.txt
 # Titles as transcripts have them, in words.
 cat "$3" $runs/read.txt |
   perl -pe 's/\bMr\b/mister/gi; s/\bMrs\b/missus/gi; s/\bDr\b/doctor/gi; s/\bSt\b/saint/g' > $runs/novels.txt
-python tools/common_words.py $runs/common.arpa
-gossamer train ngram --text $runs/novels.txt --min-count 2 --prune 3e-8 \
-  --mix $runs/common.arpa --mix-weight 0.12 --output $runs/novels.arpa
-gossamer train ngram --text $runs/said.txt --prune 3e-7 \
-  --mix $runs/novels.arpa --mix-weight 0.75 --output $runs/words.arpa
+python tools/modern_english.py $runs/common.arpa $runs/general.arpa
+gossamer train ngram --text $runs/said.txt --output $runs/said.arpa
+gossamer train ngram --text prompts --output $runs/prompts.arpa
+gossamer train ngram --text $runs/novels.txt --min-count 2 --prune 2e-7 --output $runs/words.arpa \
+  --mix $runs/general.arpa $runs/common.arpa $runs/said.arpa $runs/prompts.arpa \
+  --mix-weight 0.285 0.02 0.15 0.2
 gossamer export $runs/float --quantize int4_weights --arpa $runs/words.arpa --acoustic-scale 0.2 \
   --output speech/pretrained/english --overwrite
