@@ -59,6 +59,10 @@ def pull(
             return functools.partial(map_packed, move, axis_name=axis_name)
         return functools.partial(jax.tree.map, move)
 
+    if surroundings.are_simulated(axis_name) and (table := _list_sources(topology)) is not None:
+        sources = jnp.asarray(table)[share_step(step, axis_name) % topology.period]
+        first = find_messages(topology.mixings[0])
+        return jax.tree.map(lambda x: _pull_to_neighbors(x, first, axis_name, sources), tree)
     return choose(branch, topology, step, axis_name)(tree)
 
 
@@ -190,21 +194,43 @@ def _varies(x: Any, axis_name: str) -> bool:
     return axis_name in jax.typeof(x).manual_axis_type.varying
 
 
+@functools.cache
+def _list_sources(topology: Topology) -> np.ndarray | None:
+    """[period, messages, learners] of a changing graph whose steps differ in nothing else.
+
+    Simulated learners then look up their neighbors, which spares a branch for each step.
+    """
+    steps = [find_messages(mixing) for mixing in topology.mixings]
+    weights = {tuple(message.weights for message in messages) for messages in steps}
+    is_uniform = any(_is_uniform(mixing, topology.num_learners) for mixing in topology.mixings)
+    if len(set(steps)) == 1 or len(weights) > 1 or is_uniform:
+        return None
+    return np.array([[message.sources for message in messages] for messages in steps], np.int32)
+
+
 def _is_uniform(mixing: tuple[Exchange, ...], num_learners: int) -> bool:
     matrix = Topology(num_learners, (mixing,)).matrix()
     return np.allclose(matrix, 1.0 / num_learners, rtol=1e-12)
 
 
 @functools.partial(jax.jit, static_argnames=("messages", "axis_name"))  # traced once for a shape
-def _pull_to_neighbors(x: jax.Array, messages: tuple[Message, ...], axis_name: str) -> jax.Array:
-    """sum_k w_k (x[sources_k] - x), the messages of equal weights summed first."""
+def _pull_to_neighbors(
+    x: jax.Array, messages: tuple[Message, ...], axis_name: str, sources: jax.Array | None = None
+) -> jax.Array:
+    """sum_k w_k (x[sources_k] - x), the messages of equal weights summed first.
+
+    Simulated learners may take other `sources`, [messages, learners], than those of the messages.
+    """
     wide = jnp.promote_types(x.dtype, jnp.float32)
+    if sources is None:
+        received = [_receive(x, message.sources, axis_name) for message in messages]
+    else:
+        gathered = jax.lax.all_gather(x, axis_name)
+        received = [gathered[row[jax.lax.axis_index(axis_name)]] for row in sources]
     terms = []
-    for weights, group in itertools.groupby(messages, key=lambda message: message.weights):
-        differences = [
-            _receive(x, message.sources, axis_name).astype(wide) - x.astype(wide)
-            for message in group
-        ]
+    pairs = zip(messages, received, strict=True)
+    for weights, group in itertools.groupby(pairs, key=lambda pair: pair[0].weights):
+        differences = [other.astype(wide) - x.astype(wide) for _, other in group]
         weight = weights[0]
         if len(set(weights)) > 1:
             weight = jnp.asarray(weights, wide)[jax.lax.axis_index(axis_name)]

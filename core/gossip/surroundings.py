@@ -23,6 +23,11 @@ def have_devices(axis_name: str) -> bool:
     return axis_name in mesh.manual_axes and set(mesh.manual_axes) == set(mesh.axis_names)
 
 
+def are_simulated(axis_name: str) -> bool:
+    """Whether the learners are those of ``jax.vmap``, which send nothing."""
+    return axis_name not in jax.sharding.get_abstract_mesh().manual_axes
+
+
 def check(axis_name: str) -> None:
     """Refuses an exchange without other learners, or one that some of them may skip.
 

@@ -17,6 +17,7 @@ References:
         Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
 """
 
+import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -51,6 +52,7 @@ def offset_dtype(chunk: int) -> Any:
     return jnp.uint8 if chunk <= 256 else jnp.uint16
 
 
+@functools.partial(jax.jit, static_argnames="chunk")  # traced once for a shape
 def largest_in_chunks(x: jax.Array, chunk: int) -> jax.Array:
     """The offset of the element of largest magnitude in each chunk.
 
@@ -84,6 +86,7 @@ def random_in_chunks(key: jax.Array, size: int, chunk: int) -> jax.Array:
     return drawn.astype(offset_dtype(chunk))
 
 
+@functools.partial(jax.jit, static_argnames=("size", "chunk"))
 def positions(offsets: jax.Array, size: int, chunk: int) -> jax.Array:
     """Where the elements that offsets [..., ceil(size / chunk)] name lie in the flattened array.
 

@@ -147,6 +147,16 @@ def test_changing_topology_agrees_bit_for_bit_in_all_engines():
     assert_trees_equal(results[2], results[0])
 
 
+@pytest.mark.parametrize("engine", ENGINES)
+def test_only_learners_on_devices_have_a_branch_for_each_random_ring(engine):
+    transform = gossip.mix(topology.random_ring(8, seed=0))
+    tree = random_tree(0, 8)
+    state = learners.replicate(transform.init(tree), 8)
+    run = learners.parallelize(one_update(transform), 8, engine=engine)
+    text = str(jax.make_jaxpr(run)(tree, tree, state))
+    assert ("cond[" in text) == ("ppermute" in text) == (engine != "vmap")
+
+
 def test_changing_topology_runs_one_branch_under_vmap():
     transform = gossip.mix(CHANGING)
     tree = random_tree(0, 4)
