@@ -77,7 +77,7 @@ class Setting(NamedTuple):
     steps: int
     step_size: float
     whole: bool  # the gradient is one vector
-    dense: Callable[[Any], Any] | None = None
+    dense: Callable[[Any], Any] | bool = False
 
 
 def init_cnn(key):
@@ -219,7 +219,7 @@ def build(setting: Setting, method: Method, rate: float):
             rate,
             beta=method.beta,
             warmup_steps=setting.steps // 20,
-            dense=None if whole else setting.dense,
+            dense=False if whole else setting.dense,
         )
         link = optax.flatten(link) if whole else link
         measure = gradient_similarity.diagnose(rate, every=EVERY)

@@ -131,7 +131,9 @@ def configure(
             learning_rate=optimizer.learning_rate * scale**0.5,
         ),
         learners=LearnersConfig(number=NUM_LEARNERS, algorithm="ssgd"),
-        compression=CompressionConfig(method.scheme, rate, method.beta, of=method.of),
+        compression=CompressionConfig(
+            method.scheme, rate, method.beta, of=method.of, every_array=True
+        ),
         seed=seed,
         validate_every=max(1, steps // 4),
         checkpoint_every=max(1, steps // 4),
@@ -189,7 +191,8 @@ def bytes_of_step(method: Method, rate: float, params: Any) -> tuple[float, floa
         return dense, dense
     # "1 bit" has no rate, but is no dense gradient, which a rate of 1 would be.
     rate = max(rate, 2.0)
-    return error_feedback.traffic(method.compressor, rate, params, NUM_LEARNERS), dense
+    sent = error_feedback.traffic(method.compressor, rate, params, NUM_LEARNERS, dense=False)
+    return sent, dense
 
 
 if __name__ == "__main__":

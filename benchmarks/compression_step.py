@@ -32,10 +32,10 @@ from gossamer.speech.training import recipe
 
 RATE, SECONDS, LABELS, VOCABULARY = 128, 2, 24, 29
 LINKS = {
-    "ScaleCom": sparsification.scalecom(RATE),
-    "ScaleCom, beta 0.1": sparsification.scalecom(RATE, 0.1),
-    "exact top-k": sparsification.scalecom(RATE, selection=SORTED),
-    "PowerSGD": error_feedback(power_sgd(), RATE),
+    "ScaleCom": sparsification.scalecom(RATE, dense=False),
+    "ScaleCom, beta 0.1": sparsification.scalecom(RATE, 0.1, dense=False),
+    "exact top-k": sparsification.scalecom(RATE, selection=SORTED, dense=False),
+    "PowerSGD": error_feedback(power_sgd(), RATE, dense=False),
 }
 
 

@@ -113,6 +113,9 @@ class CompressionConfig:
     ] = "gradients"
     """Compress `gradients` before the optimizer, or the `updates` of each learner's own optimizer.
     With Adam try both: it hardly moves weights whose gradients arrive once in `rate` steps."""
+    every_array: bool = False
+    """Compress arrays of fewer than 1,000 elements too, such as biases and norms: fewer bytes, but
+    it may cost accuracy."""
 
     def check(self, learners: LearnersConfig) -> None:
         """Refuses learners that do not average gradients."""

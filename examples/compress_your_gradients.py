@@ -3,7 +3,8 @@
     python examples/compress_your_gradients.py
 
 `train_densely` is a plain data-parallel loop: eight devices, their gradients averaged by `pmean`.
-`train_sparsely` is the same loop, which sends one element of 32 and where it is:
+`train_sparsely` is the same loop, which sends one element of 32 of its large matrix, and where
+it is:
 
     - optimizer = optax.chain(dense_mean(), optax.adam(1e-2))
     + optimizer = optax.chain(sparsification.scalecom(32, beta=0.1, warmup_steps=60),

@@ -58,6 +58,7 @@ def train(config: LanguageRun) -> Result:
     if config.max_length is None and (config.folder / "config.json").exists():  # it goes on
         kept = run_folder.read_config(config.folder).get("max_length")
         config = dataclasses.replace(config, max_length=kept)
+    config = runner.as_begun(config, config.folder)
     runner.check_run(config, config.folder)
     corpus = data.load_corpus(config.corpus)
     if config.max_length is None:

@@ -55,6 +55,7 @@ def train(
         FloatingPointError: if training diverged.
     """
     config.check()
+    config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
     data = data or open_data(config.data.name, on_error=config.data.on_error)
     batches = training_batches(config, data)

@@ -8,10 +8,8 @@ import functools
 from collections.abc import Iterator
 from pathlib import Path
 
-import cattrs
-
 from ...core import processes, whole_file
-from ...core.runs import run_folder
+from ...core.training import runner
 from ...vision import experiment
 from ...vision.data import open_data
 from ...vision.models.catalog import CATALOG
@@ -72,7 +70,7 @@ def _is_finished(each: Run, where: Path) -> bool:
     """Whether a run has ended, well or not; the folder of another one is refused."""
     if not ((where / experiment.RESULT).exists() or (where / DIVERGED).exists()):
         return False
-    run_folder.check_run(where, cattrs.unstructure(each.config), seed=each.config.seed)
+    runner.check_run(each.config, where)
     return True
 
 

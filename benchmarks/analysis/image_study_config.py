@@ -17,7 +17,7 @@ References:
 
 import itertools
 from dataclasses import dataclass, field, replace
-from typing import Literal, NamedTuple, get_args
+from typing import Any, Literal, NamedTuple, get_args
 
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from ...vision.config import (
@@ -43,6 +43,10 @@ MethodName = Literal[
     "scalecom_400",
     "clt_k_65",
     "clt_k_400",
+    "scalecom_65_all",
+    "scalecom_400_all",
+    "clt_k_65_all",
+    "clt_k_400_all",
 ]
 Scale = Literal["toy", "small", "cifar", "imagenet"]
 
@@ -58,7 +62,7 @@ class Method(NamedTuple):
     compression: dict  # changes of CompressionConfig
 
 
-def _compressed(title: str, **options: float) -> Method:
+def _compressed(title: str, **options: Any) -> Method:
     return Method(title, {"algorithm": "ssgd"}, {"scheme": "scalecom", **options})
 
 
@@ -74,6 +78,11 @@ METHODS: dict[str, Method] = {
     "scalecom_400": _compressed("ScaleCom, 400", beta=0.1, rate=400.0),
     "clt_k_65": _compressed("CLT-k, 65", beta=1.0, rate=65.0),
     "clt_k_400": _compressed("CLT-k, 400", beta=1.0, rate=400.0),
+}
+METHODS |= {
+    f"{name}_all": _compressed(f"{title}, all arrays", **options, every_array=True)
+    for name, (title, _, options) in METHODS.items()
+    if "rate" in options
 }
 
 SCALES: dict[str, VisionConfig] = {
@@ -122,7 +131,8 @@ class StudyConfig:
     networks: tuple[NetworkName, ...] = ()
     """Networks; by default the ten of CIFAR, the six of ImageNet, or ResNet-6 for `small`."""
     methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
-    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are rates."""
+    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are rates, and
+    `all` compresses small arrays too."""
     batches: tuple[int, ...] = (1, 4, 16)
     """Factors of the base batch size; learning rates scale linearly, the number of images is
     constant."""

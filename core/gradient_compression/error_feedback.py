@@ -34,6 +34,8 @@ from ..gossip import mixing
 
 Rate = float | Any | Callable[[Any], Any]
 
+SMALL = 1000  # elements, below which an array stays dense by default
+
 
 class Reduced(NamedTuple):
     """What a compressor gives for the arrays u of one learner."""
@@ -85,7 +87,9 @@ def error_feedback(
         beta: the filter, in (0, 1], or a schedule of it.
         axis_name: the axis of learners; None for a single learner, where the link is the identity.
         dense: which arrays are not compressed: a tree of booleans that is a prefix of the
-            parameters', or a function from the parameters to it, as for ``optax.masked``.
+            parameters', or a function from the parameters to it, as for ``optax.masked``; False
+            compresses all.  By default those of fewer than `SMALL` elements, such as biases and
+            norms, if the model has larger ones and `rate` is one number for all.
         warmup_steps: number of first steps that are dense.
         specs: tree of ``jax.P`` like the parameters', where a learner has several devices: how
             these share its arrays.  Each then compresses its own part.  Arrays on explicit axes of
@@ -177,7 +181,10 @@ def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
         if not 1.0 <= r < math.inf:
             raise ValueError(f"`rate` must be at least 1 and finite, got {r}; 1 is dense.")
     if dense is None:
-        return rates
+        small = [math.prod(jnp.shape(x)) < SMALL for x in jax.tree.leaves(tree)]
+        if all(small) or not jax.tree_util.all_leaves([rate]):
+            return rates
+        dense = jax.tree.structure(tree).unflatten(small)
     dense = jax.tree.leaves(jax.tree.broadcast(dense(tree) if callable(dense) else dense, tree))
     return [1.0 if left else r for r, left in zip(rates, dense, strict=True)]
 

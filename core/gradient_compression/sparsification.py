@@ -64,7 +64,8 @@ def scalecom(
         beta: filter of the residual, in (0, 1], or a schedule of it; 1 is classic error feedback.
         axis_name: the axis of learners; None for a single learner, where the link is the identity.
         warmup_steps: number of first steps that are dense.
-        dense: which arrays are not compressed, see `error_feedback.error_feedback`.
+        dense: which arrays are not compressed; by default the small ones, see
+            `error_feedback.error_feedback`.
         selection: how the leader chooses, see `clt_k`.
         specs: how a learner's devices share the arrays, see `error_feedback.error_feedback`.
 

@@ -109,6 +109,7 @@ def _mean(
         config.rate,
         beta=config.beta,
         axis_name=axis_name,
+        dense=False if config.every_array else None,
         warmup_steps=round(config.dense_steps * num_steps),
     )
 

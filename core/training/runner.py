@@ -3,6 +3,7 @@
 The folder, the check that configuration and data are those of its run, learners under every engine,
 what they exchange, metrics, progress, checkpoints and the best state are the same for all:
 
+    config = as_begun(config, folder)
     check_run(config, folder)                              # before anything takes long
     data = ...
     open_run(config, folder, data_digest.digest({"texts": data.texts}))
@@ -40,6 +41,17 @@ class Trained(NamedTuple):
     seconds: float  # that training took since this start
 
 
+def as_begun(config: Any, folder: str | Path) -> Any:
+    """The configuration with which the run in a folder goes on.
+
+    One that was stored without `compression.every_array` has a residual for every array.
+    """
+    if config.compression.scheme == "none" or not _unsaid(folder):
+        return config
+    compression = dataclasses.replace(config.compression, every_array=True)
+    return dataclasses.replace(config, compression=compression)
+
+
 def check_run(config: RunConfig, folder: str | Path) -> None:
     """Refuses what cannot run, or not in this folder, before anything takes long.
 
@@ -50,7 +62,7 @@ def check_run(config: RunConfig, folder: str | Path) -> None:
     config.learners.check()
     processes.check_learners(config.learners.number, config.learners.engine)
     config.compression.check(config.learners)
-    run_folder.check_run(folder, _described(config), seed=config.seed)
+    run_folder.check_run(folder, _described(config), seed=config.seed, free_fields=_unsaid(folder))
 
 
 def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
@@ -59,7 +71,9 @@ def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
     Raises:
         ValueError: if the folder belongs to another run, or the data changed since it began.
     """
-    opened = run_folder.open_run(folder, _described(config), seed=config.seed, data=data)
+    opened = run_folder.open_run(
+        folder, _described(config), seed=config.seed, data=data, free_fields=_unsaid(folder)
+    )
     data_digest.check(opened, data)
     return opened
 
@@ -166,3 +180,11 @@ def console() -> Console:
 def _described(config: Any) -> Any:
     """What the folder remembers of a configuration: all but its own name."""
     return dataclasses.replace(config, run=None) if hasattr(config, "run") else config
+
+
+def _unsaid(folder: str | Path) -> list[str]:
+    """Options that the run in a folder does not name, and whose defaults do not hold for it."""
+    if not (Path(folder) / "config.json").exists():
+        return []
+    stored = run_folder.read_config(folder).get("compression")
+    return ["compression.every_array"] if stored and "every_array" not in stored else []

@@ -55,6 +55,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
         FloatingPointError: if training diverged.
     """
     config.check()
+    config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
     text = load_parallel(config.data.name, config.data.targets)
     folder = runner.open_run(config, folder, digest(text))

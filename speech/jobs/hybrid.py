@@ -91,6 +91,7 @@ def train(config: HybridRun) -> Hybrid:
     before = None if config.start_from is None else hybrid_source.read_data(config.start_from)
     data = training_data.as_begun(config.data, folder, before)
     config = dataclasses.replace(config, data=data)
+    config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
     corpus = training_data.load_corpus(config.speech)
     config = training_data.fit_buckets(config, corpus)

@@ -79,6 +79,7 @@ def train(config: LanguageModelRun) -> Perplexity:
     """
     config.check()
     folder = config.run or Path("runs/language-model")
+    config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
     vocabulary = find_recognizer(config.labels_of).vocabulary
     text = sentences.read_sentences(config.text, language=config.language)

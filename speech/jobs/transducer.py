@@ -68,6 +68,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     if is_new and config.start_from is not None:
         source = find_recognizer(config.start_from)
     config = warm_start.settle(config, folder, source)
+    config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
     config.optimizer.check(config.data, config.learners)
     config.augmentation.check()

@@ -162,6 +162,29 @@ def test_layers_have_rates_and_may_stay_dense():
     jax.tree.map(np.testing.assert_array_equal, found, again)
 
 
+@pytest.mark.parametrize(
+    ("rate", "dense", "sent"),
+    [
+        (10, None, {"bias": 999, "kernel": 100}),
+        (10, False, {"bias": 100, "kernel": 100}),
+        ({"bias": 10, "kernel": 20}, None, {"bias": 100, "kernel": 50}),
+    ],
+)
+def test_small_arrays_stay_dense_unless_told_otherwise(rate, dense, sent):
+    params = {"bias": np.ones(999, np.float32), "kernel": np.ones((10, 100), np.float32)}
+    link = sparsification.scalecom(rate, dense=dense)
+    both = jax.tree.map(lambda x: np.stack([x, x]), (params, link.init(params)))
+    means, _ = jax.jit(jax.vmap(link.update, axis_name="learner"))(*both)
+    assert {name: np.count_nonzero(x[0]) for name, x in means.items()} == sent
+    # Two learners send a message once: four bytes a value, and one more for its index.
+    expected = sum(number * (4 if number == 999 else 5) for number in sent.values())
+    assert predicted_traffic(sparsification.clt_k(), rate, params, 2, dense=dense) == expected
+
+
+def test_a_model_of_small_arrays_alone_is_compressed():
+    assert resolve_rates([np.ones(5), np.ones(999)], 10) == [10, 10]
+
+
 def test_first_steps_are_dense():
     transform = sparsification.scalecom(6.0, 0.1, warmup_steps=2)
     never = sparsification.scalecom(6.0, 0.1)

@@ -137,3 +137,24 @@ def test_learners_that_do_not_wait_share_the_rate_of_the_run():
     state = optimizer.init({"x": jnp.ones(())})
     updates, _ = jax.jit(optimizer.update)({"x": jnp.ones(())}, state, progress=jnp.asarray(8))
     assert float(updates["x"]) == pytest.approx(-0.1, rel=1e-6)
+
+
+def test_a_folder_that_does_not_say_which_arrays_are_compressed_goes_on_with_all(tmp_path):
+    def train(config):
+        params = {"x": jnp.asarray(5.0), "large": jnp.ones(1000)}
+        task = dataclasses.replace(make_task(config), params=params)
+        runner.open_run(config, tmp_path, digest({}))
+        return runner.train(task, config, tmp_path, show_progress=False).state
+
+    config = Config(LearnersConfig(algorithm="ssgd"), CompressionConfig("scalecom"), steps=20)
+    assert runner.as_begun(config, tmp_path) == config
+    every = dataclasses.replace(config, compression=CompressionConfig("scalecom", every_array=True))
+    before = train(every)
+    with pytest.raises(ValueError, match="every_array is true there and false here"):
+        runner.check_run(runner.as_begun(config, tmp_path), tmp_path)
+    stored = json.loads((tmp_path / "config.json").read_text())
+    del stored["compression"]["every_array"]
+    (tmp_path / "config.json").write_text(json.dumps(stored))
+    after = train(runner.as_begun(config, tmp_path))
+    np.testing.assert_array_equal(after.params["x"], before.params["x"])
+    assert after.opt_state[0].residual["x"].shape == (4,)
