@@ -60,9 +60,7 @@ def pull(
         return functools.partial(jax.tree.map, move)
 
     if surroundings.are_simulated(axis_name) and (table := _list_sources(topology)) is not None:
-        sources = jnp.asarray(table)[share_step(step, axis_name) % topology.period]
-        first = find_messages(topology.mixings[0])
-        return jax.tree.map(lambda x: _pull_to_neighbors(x, first, axis_name, sources), tree)
+        return _pull_by_table(tree, topology, table, share_step(step, axis_name), axis_name)
     return choose(branch, topology, step, axis_name)(tree)
 
 
@@ -206,6 +204,23 @@ def _list_sources(topology: Topology) -> np.ndarray | None:
     if len(set(steps)) == 1 or len(weights) > 1 or is_uniform:
         return None
     return np.array([[message.sources for message in messages] for messages in steps], np.int32)
+
+
+def _pull_by_table(
+    tree: Any, topology: Topology, table: np.ndarray, step: jax.Array, axis_name: str
+) -> Any:
+    """`pull` of simulated learners, with the sources of `_list_sources`."""
+    messages = find_messages(topology.mixings[0])
+    sources = jnp.asarray(table)[step % topology.period]
+
+    def move(tree):
+        return jax.tree.map(lambda x: _pull_to_neighbors(x, messages, axis_name, sources), tree)
+
+    def never(tree):
+        return jax.tree.map(lambda x: x.astype(jnp.promote_types(x.dtype, jnp.float32)), tree)
+
+    # Still a branch, as on devices: XLA then fuses, and so rounds, the optimizer alike in both.
+    return jax.lax.cond(step >= 0, move, never, tree)
 
 
 def _is_uniform(mixing: tuple[Exchange, ...], num_learners: int) -> bool:

@@ -132,10 +132,13 @@ def learner_step(
     num_parts: int = 1,
     curvature: bool = True,
     statistics_decay: float | None = None,
+    consensus_every: int | None = None,
 ) -> Callable[..., Any]:
     """The step of one learner, see `training.train_step`, with what the learners are to measure.
 
     `learning_rate` by step is for the effective one, and `curvature` for `landscape.diagnose`.
+    Without `consensus_every` simulated learners measure their distance in each step, others as
+    often as they log.
     """
     loss = noisy_loss(loss, learners)
     diagnostics, every = None, learners.diagnose_every
@@ -151,7 +154,6 @@ def learner_step(
         axis_name="learner",
         num_parts=num_parts,
         diagnostics=diagnostics,
-        # On devices of their own learners would send as much for this figure as for the mixing.
-        consensus_every=1 if learners.engine == "vmap" else log_every,
+        consensus_every=consensus_every or (1 if learners.engine == "vmap" else log_every),
         statistics_decay=statistics_decay,
     )

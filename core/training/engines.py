@@ -64,6 +64,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
             num_parts=task.num_parts,
             curvature=task.curvature,
             statistics_decay=task.statistics_decay,
+            consensus_every=config.log_every,  # It costs as much as the mixing, or more.
         )
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 

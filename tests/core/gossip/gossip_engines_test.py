@@ -154,7 +154,9 @@ def test_only_learners_on_devices_have_a_branch_for_each_random_ring(engine):
     state = learners.replicate(transform.init(tree), 8)
     run = learners.parallelize(one_update(transform), 8, engine=engine)
     text = str(jax.make_jaxpr(run)(tree, tree, state))
-    assert ("cond[" in text) == ("ppermute" in text) == (engine != "vmap")
+    exchanges = text.count("name=_pull_to_neighbors")
+    assert exchanges == len(tree) if engine == "vmap" else exchanges >= 16
+    assert ("all_gather" in text) <= (engine == "vmap")
 
 
 def test_changing_topology_runs_one_branch_under_vmap():

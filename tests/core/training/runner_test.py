@@ -11,7 +11,7 @@ import pytest
 
 from gossamer.core.learners_config import CompressionConfig, LearnersConfig
 from gossamer.core.runs.data_digest import digest
-from gossamer.core.training import distribute, runner
+from gossamer.core.training import distribute, engines, runner
 from gossamer.core.training.numbered_batches import NumberedBatches
 from gossamer.core.training.runner import Task
 
@@ -137,6 +137,15 @@ def test_learners_that_do_not_wait_share_the_rate_of_the_run():
     state = optimizer.init({"x": jnp.ones(())})
     updates, _ = jax.jit(optimizer.update)({"x": jnp.ones(())}, state, progress=jnp.asarray(8))
     assert float(updates["x"]) == pytest.approx(-0.1, rel=1e-6)
+
+
+def test_the_consensus_distance_is_measured_at_the_steps_that_are_logged(tmp_path):
+    config = Config(log_every=2)
+    with engines.open_engine(make_task(config), config, tmp_path) as engine:
+        state, first = engine.step(engine.state, next(engine.batches))
+        _, second = engine.step(state, next(engine.batches))
+    assert np.isnan(first["consensus_distance"]).all()
+    assert (second["consensus_distance"] > 0).all()
 
 
 def test_a_folder_that_does_not_say_which_arrays_are_compressed_goes_on_with_all(tmp_path):
