@@ -48,7 +48,7 @@ def main() -> None:
     host_memory.keep_freed_memory()
     recordings = corpus.manifest(options.recordings)
     digests = data_digest.digest({"train": recordings.train.texts, "test": recordings.test.texts})
-    print(f"{'run':36}{'loss':>9}{'WER':>8}")
+    print(f"{'run':40}{'loss':>9}{'WER':>8}")
     for name, config in runs.items():
         result = runner.open_run(config, options.run / name, digests) / "result.json"
         if not result.exists():
@@ -56,7 +56,7 @@ def main() -> None:
         found = json.loads(result.read_text(encoding="utf-8"))
         loss = f"{found['loss']:.3f}" if "loss" in found else "diverged"
         errors = f"{found['wer']:.1%}" if "wer" in found else "-"
-        print(f"{name:36}{loss:>9}{errors:>8}", flush=True)
+        print(f"{name:40}{loss:>9}{errors:>8}", flush=True)
 
 
 def measure(
