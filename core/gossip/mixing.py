@@ -194,9 +194,9 @@ def _varies(x: Any, axis_name: str) -> bool:
 
 @functools.cache
 def _list_sources(topology: Topology) -> np.ndarray | None:
-    """[period, messages, learners] of a changing graph whose steps differ in nothing else.
+    """The sources [period, messages, learners] of a graph whose steps differ in nothing else.
 
-    Simulated learners then look up their neighbors, which spares a branch for each step.
+    Simulated learners look them up, which spares a branch for each step.  None for other graphs.
     """
     steps = [find_messages(mixing) for mixing in topology.mixings]
     weights = {tuple(message.weights for message in messages) for messages in steps}
