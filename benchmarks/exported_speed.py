@@ -47,7 +47,6 @@ from gossamer.speech.features.front_end import recognizer_inputs
 from gossamer.speech.jobs import language_model as language_model_run
 from gossamer.speech.jobs import transducer
 from gossamer.speech.jobs.language_model import TrainedLanguageModel
-from gossamer.speech.transcriber.front_end import FeatureStream
 from gossamer.speech.transcriber.transcriber import EncoderState, Search, Transcriber
 
 PAPER = transducer_config.PRESETS["paper"]
@@ -166,7 +165,7 @@ def time_parts(transcriber: Transcriber, waveforms: list[np.ndarray], rounds: in
     def run():
         for waveform in waveforms:
             state = EncoderState(transcriber._encoder, transcriber.manifest)
-            features = FeatureStream(transcriber._front_end)
+            features = transcriber._front_end.stream()
             frames = features.feed(waveform)
             for start in range(0, len(frames), PART):
                 state.run(frames[start : start + PART], is_last=False)

@@ -98,18 +98,18 @@ def print_table(runs: dict[str, dict[str, int]]) -> None:
     )
 
 
-def read_results() -> dict[str, list[int]]:
+def read_results(path: Path = RESULTS) -> dict[str, list[int]]:
     """Wrong words of each utterance by the name of the run."""
-    return json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
+    return json.loads(path.read_text()) if path.exists() else {}
 
 
-def store_result(name: str, errors: np.ndarray) -> None:
+def store_result(name: str, errors: np.ndarray, path: Path = RESULTS) -> None:
     """Adds what a run gave; others may do so at the same time."""
-    with open(RESULTS.with_suffix(".lock"), "w") as lock:
+    with open(path.with_suffix(".lock"), "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        known = read_results() | {name: [int(number) for number in errors]}
+        known = read_results(path) | {name: [int(number) for number in errors]}
         lines = [f"  {json.dumps(key)}: {json.dumps(known[key])}" for key in sorted(known)]
-        whole_file.write_text(RESULTS, "{\n" + ",\n".join(lines) + "\n}\n")
+        whole_file.write_text(path, "{\n" + ",\n".join(lines) + "\n}\n")
 
 
 def configure(change: str, steps: int, rate: float, seed: int, lists: str) -> SpeechConfig:

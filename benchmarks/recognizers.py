@@ -10,10 +10,12 @@
 The test rows of the list are read one by one.  Figures, as Whisper writes them, count as their
 digits, 42 as "four two", words in capitals as their letters, and "Mr." as "mister".  Loading is not
 counted.  Memory is the most that the process held.  All get whole recordings, so the latency of the
-first word is that of the text: the median time for a recording.
+first word is that of the text: the median time for a recording; with `--stream` that time is
+spread over the recording.
 """
 
 import argparse
+import math
 import re
 import resource
 import time
@@ -26,13 +28,14 @@ import peers
 import plain_errors
 import soxr
 
-from gossamer.cli.search import GraphOptions
+from gossamer.cli.search import GraphOptions, SearchOptions
 from gossamer.speech.corpora import corpus
-from gossamer.speech.decoding import packed_recognizer
+from gossamer.speech.decoding import bundled, packed_recognizer
 from gossamer.speech.deployment import packed_transducer
 from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
 from gossamer.speech.scoring.word_error import word_error_rate
 from gossamer.speech.text import normalize
+from gossamer.speech.transcriber.transcriber import Search
 
 WIDE_BAND = 16_000  # Hz, what all but ours want
 TITLES = {"Mr.": "mister", "Mrs.": "missus", "Dr.": "doctor"}
@@ -46,6 +49,7 @@ def main() -> None:
     parser.add_argument("list", type=Path, help="recordings with texts, see docs/data.md")
     parser.add_argument("--split", default="test", choices=("dev", "test"))
     parser.add_argument("--arpa", type=Path, help="n-gram language model for a hybrid of ours")
+    parser.add_argument("--stream", action="store_true", help="feed a transducer 0.1 s at a time")
     options = parser.parse_args()
     spoken = getattr(corpus.manifest(options.list), options.split)
     rate, read = OPEN[options.kind](options)
@@ -69,14 +73,28 @@ def _open_ours(options: argparse.Namespace) -> tuple[int, Read]:
     """A hybrid or a transducer, which read in NumPy."""
     folder = hybrid_folder.find(options.model)
     if folder is None:
-        is_run = Path(options.model).is_dir()
-        find = packed_recognizer.run_file if is_run else packed_recognizer.shipped_file
-        transducer = packed_transducer.read(find(options.model))
-        return transducer.sample_rate, lambda waveform: transducer.transcribe(waveform)[0].text
+        return _open_transducer(options)
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
     search = GraphOptions(arpa=options.arpa).open_run(folder, model)
     rate = search.model.data.sample_rate
     return rate, lambda waveform: word_search.transcribe_words(search, waveform)[0].text
+
+
+def _open_transducer(options: argparse.Namespace) -> tuple[int, Read]:
+    """With the search that it ships with, if any."""
+    is_run = Path(options.model).is_dir()
+    find = packed_recognizer.run_file if is_run else packed_recognizer.shipped_file
+    own = SearchOptions(**bundled.shipped_search(options.model))
+    transducer = packed_transducer.read(find(options.model), own.weighted_paths, own.length_reward)
+    search, rate = Search(beam=own.beam, prune=math.inf), transducer.sample_rate
+
+    def follow(waveform: np.ndarray) -> str:
+        stream = transducer.stream(search)
+        for first in range(0, len(waveform), rate // 10):
+            stream.feed(waveform[first : first + rate // 10])
+        return stream.finish().text
+
+    return rate, follow if options.stream else lambda x: transducer.transcribe(x, search)[0].text
 
 
 def _open_transformer(options: argparse.Namespace) -> tuple[int, Read]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import tyro
 
 from ..speech.hybrids import hybrid_folder
-from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer
+from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
 
 if TYPE_CHECKING:
     from ..speech.config.run import SpeechConfig
@@ -40,6 +40,11 @@ GRID = {  # what `--tune` tries
     "source_weight": (0.0, 0.1, 0.2, 0.3),
     "length_reward": (0.0, 0.1, 0.2, 0.4),
 }
+WORD_GRID = {  # the same with n-grams of words, which are surer of a letter
+    "language_weight": (0.6, 0.9, 1.2),
+    "source_weight": (0.0, 0.3, 0.6),
+    "length_reward": (0.4, 0.8, 1.2),
+}
 SCALES = (0.05, 0.1, 0.15, 0.2, 0.3, 0.4, 0.6, 0.8)  # what `--tune` tries for a hybrid
 
 
@@ -48,8 +53,9 @@ class Arguments(SearchOptions):
     """Model and options."""
 
     run: Annotated[str, tyro.conf.Positional]
-    """Run folder, packed recognizer, or the name of a bundled model (`english`, `prompts` or
-    `hybrid`). Only run folders of transducers have a report; otherwise the score is printed."""
+    """Run folder, packed recognizer, or the name of a bundled model (`english`,
+    `english-transducer`, `prompts` or `hybrid`). Only run folders of transducers have a report;
+    otherwise the score is printed."""
     corpus: str | None = None
     """Evaluate on another corpus, `prompts` or a list of recordings, without a report. Of a list
     with splits the test split is scored, any other whole."""
@@ -70,9 +76,13 @@ class TranslatorArguments:
     beam: int = 4
 
 
+def _parse(words: list[str]) -> Arguments:
+    return tyro.cli(Arguments, prog="gossamer evaluate", description=DESCRIPTION, args=words)
+
+
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = tyro.cli(Arguments, prog="gossamer evaluate", description=DESCRIPTION, args=words)
+    arguments = parse_search(_parse, words, lambda x: x.run)
     arguments.check()
     if (Path(arguments.run) / "classifier.safetensors").exists():
         return _evaluate_classifier(arguments)
@@ -263,7 +273,7 @@ def _tune(
         columns = [f"{value:g}" for value in weights.values()]
         return score(columns, tried.weigh(language_models))
 
-    grid = GRID.copy()
+    grid = dict(WORD_GRID if isinstance(language_models.models[0], fusion.WordModel) else GRID)
     if arguments.source_model is None:
         del grid["source_weight"]
     print("".join(f"{name:>16}" for name in grid) + f"{'dev WER, %':>11}")

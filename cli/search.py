@@ -1,8 +1,11 @@
 """Decoding options shared by several commands."""
 
 import dataclasses
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ..speech.decoding import bundled
 
 if TYPE_CHECKING:
     from ..speech.decoding.fusion import FusedModels
@@ -16,10 +19,11 @@ class SearchOptions:
     """How recordings are read."""
 
     beam: int = 1
-    """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower."""
+    """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower. For
+    `english-transducer` this and the next five options have defaults of its own."""
     language_model: Path | None = None
-    """Language model for shallow fusion: a run folder of `gossamer train language-model`, or its
-    packed file."""
+    """Language model for shallow fusion: a run folder of `gossamer train language-model`, its
+    packed file, or n-grams of words (.arpa, .arpa.gz)."""
     language_weight: float = 0.3
     """Weight of its log probability."""
     source_model: Path | None = None
@@ -37,6 +41,15 @@ class SearchOptions:
     def is_transducer(self) -> bool:
         """Whether an option is one that only transducers have."""
         return self.beam > 1 or self.language_model is not None or bool(self.combine)
+
+    @property
+    def weighted_paths(self) -> dict[str, tuple[Path, float]]:
+        """The language models as `packed_transducer.read` takes them."""
+        both = {
+            "external": (self.language_model, self.language_weight),
+            "source": (self.source_model, self.source_weight),
+        }
+        return {name: (path, weight) for name, (path, weight) in both.items() if path is not None}
 
     def check(self) -> None:
         """Refuses options that make no sense together.
@@ -63,20 +76,11 @@ class SearchOptions:
             ValueError: if one cannot be read or has other labels.
         """
         from ..speech.decoding.fusion import FusedModels
-        from ..speech.jobs import language_model as language_model_run
 
         paths = [path for path in (self.language_model, self.source_model) if path is not None]
         if not paths:
             return None
-        found = [language_model_run.load(path) for path in paths]
-        for path, trained in zip(paths, found, strict=True):
-            if trained.vocabulary != vocabulary:
-                raise ValueError(
-                    f"{path}: a language model of other labels than the recognizer's; train it "
-                    "with `--labels-of` that recognizer."
-                )
-        models = tuple(trained.model for trained in found)
-        params = tuple(trained.params for trained in found)
+        models, params = zip(*(_load_model(path, vocabulary) for path in paths), strict=True)
         return self.weigh(FusedModels(models, params, weights=()))
 
     def join_partners(self, model: "Recognizer") -> "Recognizer":
@@ -111,6 +115,43 @@ class SearchOptions:
         if self.language_model is not None:
             words.append(f"{self.length_reward:g} a letter")
         return ", ".join(words) or None
+
+
+Parsed = TypeVar("Parsed", bound=SearchOptions)
+
+
+def parse_search(
+    parse: Callable[[list[str]], Parsed], words: list[str], model: Callable[[Parsed], str]
+) -> Parsed:
+    """Parses a command line; a model that ships with a search brings the defaults of that.
+
+    Args:
+        parse: from words to options.
+        words: of the command line; `--beam 1` asks for greedy search, with no language model.
+        model: the name of the model that options ask for.
+    """
+    plain = parse(words)
+    if not (own := bundled.shipped_search(model(plain))):
+        return plain
+    found = parse([*(f"--{name.replace('_', '-')}={x}" for name, x in own.items()), *words])
+    return found if found.beam > 1 else plain
+
+
+def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
+    """A language model of words or of letters, and its variables."""
+    from ..speech.decoding.fusion import WordModel
+    from ..speech.graphs import spelling
+    from ..speech.jobs import language_model as language_model_run
+
+    if spelling.is_arpa(path):
+        return WordModel(spelling.read(path, vocabulary)), None
+    trained = language_model_run.load(path)
+    if trained.vocabulary != vocabulary:
+        raise ValueError(
+            f"{path}: a language model of other labels than the recognizer's; train it with "
+            "`--labels-of` that recognizer."
+        )
+    return trained.model, trained.params
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

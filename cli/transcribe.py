@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..speech.decoding import bundled
 from ..speech.hybrids import hybrid_folder
-from ..speech.hybrids.hybrid_folder import ENGLISH
 from ..speech.transcriber.options import Options
-from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer
+from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
 
 if TYPE_CHECKING:
     import numpy as np
@@ -30,10 +30,10 @@ examples:
   gossamer transcribe --run runs/demo --times *.flac
   gossamer transcribe --beam 8 --nbest 5 recording.wav
   gossamer transcribe --beam 8 --language-model runs/external recording.wav
-  gossamer transcribe --run runs/streaming --stream recording.wav
+  gossamer transcribe --stream recording.wav
   gossamer transcribe --runtime onnx --run exported recording.wav
   gossamer transcribe --pretrained prompts --beam 8 --nbest 5 recording.wav
-  arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --run runs/streaming --stream -"""
+  arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --stream -"""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -44,9 +44,9 @@ class Arguments(SearchOptions, Options):
     """Audio files (WAV, FLAC, Ogg, MP3; M4A, AMR, WMA and video if ffmpeg is installed), folders to
     search for them, or `-` for standard input."""
     pretrained: str | None = None
-    """Bundled model: `english`, which has learned from hundreds of speakers, or `prompts` or
-    `hybrid`, which know one voice. By default `english`; with options of transducers, such as
-    `--beam`, `prompts`."""
+    """Bundled model: `english` or `english-transducer`, which have learned from hundreds of
+    speakers, or `prompts` or `hybrid`, which know one voice. By default `english`; with options of
+    transducers, such as `--beam` or `--stream`, `english-transducer`."""
     run: Path | None = None
     """Run folder of your own model, instead of `pretrained`."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
@@ -65,14 +65,19 @@ class Arguments(SearchOptions, Options):
     def model(self) -> str:
         """The run folder, or the name of the bundled model."""
         transducer = self.is_transducer or self.stream or self.runtime == "onnx"
-        return str(self.run or self.pretrained or ("prompts" if transducer else ENGLISH.name))
+        default = bundled.ENGLISH if transducer else hybrid_folder.ENGLISH.name
+        return str(self.run or self.pretrained or default)
+
+
+def _parse(words: list[str]) -> Arguments:
+    return tyro.cli(Arguments, prog="gossamer transcribe", description=DESCRIPTION, args=words)
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     # Before NumPy is there: threads would wait for each other longer than they compute.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    arguments = tyro.cli(Arguments, prog="gossamer transcribe", description=DESCRIPTION, args=words)
+    arguments = parse_search(_parse, words, lambda x: "" if x.run else x.model)
     if not arguments.audio:
         raise ValueError(
             "no audio file given; name one or more, as in `gossamer transcribe a.wav`."
@@ -135,13 +140,13 @@ def _find(arguments: Arguments) -> Path:
 
     if arguments.run is not None:
         return packed_recognizer.run_file(arguments.run)
-    known = [*packed_recognizer.shipped(), *hybrid_folder.shipped()]
+    known = [*bundled.shipped(), *hybrid_folder.shipped()]
     if arguments.model not in known:
         raise ValueError(
             f"`--pretrained` must be one of {', '.join(known)}, got {arguments.model!r}; "
             "`--run` takes the folder of your own."
         )
-    return packed_recognizer.shipped_file(arguments.model)
+    return bundled.shipped_file(arguments.model)
 
 
 def _open_transducer(arguments: Arguments) -> "Reader":
@@ -155,14 +160,8 @@ def _open_transducer(arguments: Arguments) -> "Reader":
     else:
         from ..speech.deployment import packed_transducer
 
-        models = {
-            "external": (arguments.language_model, arguments.language_weight),
-            "source": (arguments.source_model, arguments.source_weight),
-        }
         transcriber = packed_transducer.read(
-            _find(arguments),
-            {name: (path, weight) for name, (path, weight) in models.items() if path is not None},
-            arguments.length_reward,
+            _find(arguments), arguments.weighted_paths, arguments.length_reward
         )
         search = Search(beam=arguments.beam, nbest=arguments.nbest, prune=math.inf)
     return batch.open_transducer(
@@ -219,7 +218,8 @@ def _open_jax(arguments: Arguments) -> "Reader":
     def follow() -> streaming.Stream:
         return streaming.Stream(model, part_seconds=arguments.part_seconds)
 
-    reader = Reader(model.config.data.sample_rate, read, frame_seconds=frame_seconds)
+    longest = model.config.model.longest_seconds
+    reader = Reader(model.config.data.sample_rate, read, longest, None, frame_seconds)
     if not arguments.stream:
         return reader
     follow()  # refuses what cannot

@@ -41,8 +41,9 @@ def stack(waveforms: Sequence[np.ndarray], sample_rate: int) -> tuple[np.ndarray
 def pad_rows(
     rows: Sequence[np.ndarray], shape: tuple[int, int], dtype: Any = np.float32
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Rows ``[n]`` in an array of a shape, zeros behind each, and its paddings, float32."""
-    values, paddings = np.zeros(shape, dtype), np.ones(shape, np.float32)
+    """Rows ``[n, ...]`` in an array that begins with a shape, zeros behind each; its paddings."""
+    rest = np.shape(rows[0])[1:] if len(rows) else ()
+    values, paddings = np.zeros((*shape, *rest), dtype), np.ones(shape, np.float32)
     for place, row in enumerate(rows):
         values[place, : len(row)] = row
         paddings[place, : len(row)] = 0

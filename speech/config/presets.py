@@ -32,6 +32,24 @@ _SINGLE = SpeechConfig(
 )
 _NO_MASKS = AugmentationConfig(num_time_masks=0, num_frequency_masks=0)
 
+# Waveforms stay as they are, so that the trunk reads each once.
+_ENGLISH = SpeechConfig(
+    data=DataConfig(
+        corpus="speakers.tsv",
+        buckets=((3.2, 20), (5.0, 14), (9.0, 8), (16.0, 5), (20.5, 4)),
+        speed=(1.0, 1.0),
+        join_probability=0.0,
+        spliced=0.0,
+    ),
+    model=PRESETS["english"],
+    augmentation=AugmentationConfig(num_time_masks=2, max_time_width=10, max_frequency_width=48),
+    optimizer=OptimizerConfig(
+        steps=4500, peak_learning_rate=4e-3, warmup=0.03, ctc_steps=250, band=16
+    ),
+    learners=LearnersConfig(number=1),
+    validate_every=900,
+)
+
 # All values are remembered, not verified against the papers, or, where nothing is remembered, ours:
 # the probability of length perturbation, all of label noise, an epoch of the frame-wise loss alone.
 # What the papers have besides: i-vectors; n-best lists, fusion and combination come later, by
@@ -118,6 +136,19 @@ CONFIGS = {
             # The encoder learns alone for five passes.
             optimizer=OptimizerConfig(steps=8000, peak_learning_rate=3e-3, ctc_steps=1500),
             validate_every=500,
+        ),
+    ),
+    "english": NamedConfig(
+        "A streaming transducer on the frozen network of `english`, of speakers.tsv: an hour.",
+        _ENGLISH,
+    ),
+    "english-quantized": NamedConfig(
+        "That transducer in 4 bits: calibration, then 300 steps.",
+        replace(
+            _ENGLISH,
+            optimizer=OptimizerConfig(steps=300, peak_learning_rate=4e-4, band=16),
+            start_from="runs/english",
+            quantize="int4_paper",
         ),
     ),
     "synthetic": NamedConfig(

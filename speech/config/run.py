@@ -92,7 +92,7 @@ class AugmentationConfig:
     num_frequency_masks: int = 2
     """Masks along frequency per recording."""
     max_frequency_width: int = 10
-    """Widest frequency mask in mel filters."""
+    """Widest frequency mask in mel filters, or in channels of a trunk."""
     length_perturb: LengthPerturbationConfig = field(default_factory=LengthPerturbationConfig)
     sequence_noise: SequenceNoiseConfig = field(default_factory=SequenceNoiseConfig)
 
@@ -190,6 +190,9 @@ class OptimizerConfig:
         float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
     ] = 1.0
     """Learning rate of the quantizers' clipping ranges, relative to that of the weights."""
+    band: int = 0
+    """Prune a transducer's lattice to so many labels at each frame, around the alignment of CTC,
+    for instance 16: faster on long recordings, best after `ctc-steps`. 0 prunes nothing."""
 
     def check(self, data: DataConfig, learners: LearnersConfig) -> None:
         """Refuses stages and parts that the run cannot have.
@@ -207,6 +210,11 @@ class OptimizerConfig:
                 "`optimizer.ctc_steps` needs a positive `optimizer.ctc_weight` and a synchronous "
                 f"engine, got {self.ctc_weight} and {learners.engine}; for asynchronous training "
                 "train such a run first and name it by `--from`."
+            )
+        if self.band and (self.band < 2 or self.ctc_weight <= 0):
+            raise ValueError(
+                "`optimizer.band` must be 0, or at least 2 with a positive `optimizer.ctc_weight`, "
+                f"got {self.band} and {self.ctc_weight}."
             )
         for _, rows in data.buckets:
             if self.microbatches < 1 or rows // learners.number % self.microbatches:

@@ -38,6 +38,9 @@ class TransducerConfig:
     """Probability of dropping a whole label embedding."""
     dropconnect: float = 0.25
     """Probability of dropping a recurrent weight, drawn once per batch."""
+    trunk: str | None = None
+    """A hybrid with an encoder of Whisper, `english` or a run folder, whose frozen network makes
+    the features; by default they are log-mel energies."""
 
     def __post_init__(self):
         if any(not 0 <= layer <= self.encoder_layers for layer in self.reduce_after):
@@ -57,6 +60,11 @@ class TransducerConfig:
     def reduction(self) -> int:
         """Input frames per encoder frame."""
         return 2 ** len(self.reduce_after)
+
+    @property
+    def longest_seconds(self) -> float:
+        """What is read at once; longer recordings are cut at their pauses."""
+        return 12.0 if self.trunk is None else 20.0
 
 
 _SMALL = TransducerConfig(
@@ -85,6 +93,20 @@ PRESETS = {
     "small": _SMALL,
     # Reads while one speaks: an encoder frame of 40 ms waits for 3 x 4 others.
     "streaming": replace(_SMALL, encoder_size=384, bidirectional=False, lookahead=4),
+    # Spells what the network of `english` hears, in one direction.
+    "english": replace(
+        _SMALL,
+        encoder_layers=2,
+        encoder_size=256,
+        bidirectional=False,
+        lookahead=3,
+        predictor_size=192,
+        joiner_size=160,
+        dropout=0.1,
+        embedding_dropout=0.05,
+        dropconnect=0.0,
+        trunk="english",
+    ),
     # Sizes of arXiv:2103.09935 as remembered, not verified against the paper: 57 M parameters.
     "paper": TransducerConfig(),
 }

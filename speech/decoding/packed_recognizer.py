@@ -8,28 +8,14 @@ import cattrs
 
 from ..config.run import SpeechConfig
 from ..text import Vocabulary
+from .bundled import PACKED as PACKED
+from .bundled import shipped as shipped
+from .bundled import shipped_file as shipped_file
 
-PACKED = "recognizer.safetensors"  # where a run folder keeps it
-FORMATS = ("gossamer-recognizer-1", "gossamer-recognizer-2")  # those that are read
+FORMAT = "gossamer-recognizer-2"
+TRUNK_FORMAT = "gossamer-recognizer-3"  # with the digest of a trunk, whose weights it does not hold
+FORMATS = ("gossamer-recognizer-1", TRUNK_FORMAT, FORMAT)  # those that are read
 REMEDY = "`gossamer train speech` with its run folder packs it"  # where there is none
-
-_SHIPPED = Path(__file__).parents[1] / "pretrained"
-
-
-def shipped() -> list[str]:
-    """The names of the recognizers that ship with gossamer."""
-    return sorted(path.stem for path in _SHIPPED.glob("*.safetensors"))
-
-
-def shipped_file(name: str) -> Path:
-    """The file of a recognizer that ships.
-
-    Raises:
-        ValueError: if there is no recognizer of that name.
-    """
-    if name not in shipped():
-        raise ValueError(f"`name` must be one of {', '.join(shipped())}, got {name!r}.")
-    return _SHIPPED / f"{name}.safetensors"
 
 
 def run_file(folder: str | Path) -> Path:
@@ -58,3 +44,13 @@ def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
         cattrs.structure(json.loads(header["config"]), SpeechConfig),
         Vocabulary(tuple(json.loads(header["vocabulary"]))),
     )
+
+
+def check_whole(config: SpeechConfig) -> None:
+    """Refuses a transducer with a trunk where all must run in JAX or ONNX Runtime."""
+    if config.model.trunk is not None:
+        raise ValueError(
+            f"this transducer reads through the network of {config.model.trunk}, which runs in "
+            "NumPy, so it can be neither exported nor streamed in JAX; use `gossamer transcribe` "
+            "without `--runtime`."
+        )

@@ -19,7 +19,8 @@ import numpy as np
 from ...core.quantization import packing
 from .. import pauses, waveform_batches
 from ..config.run import DataConfig, SpeechConfig
-from ..features.front_end import recognizer_inputs
+from ..deployment import trunk
+from ..features.front_end import batch_inputs
 from ..features.mel import HOP_SECONDS, STACK
 from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
@@ -31,7 +32,7 @@ from .beam import NBest, beam_search
 from .ensemble import Network
 from .fusion import FusedModels
 from .greedy import greedy_decode
-from .packed_recognizer import FORMATS, REMEDY, read_header, shipped_file
+from .packed_recognizer import FORMAT, FORMATS, REMEDY, TRUNK_FORMAT, read_header, shipped_file
 from .packed_recognizer import shipped as shipped
 
 
@@ -95,18 +96,21 @@ def transcribe(
     recognizer: Recognizer,
     waveforms: Sequence[np.ndarray],
     *,
-    max_seconds: float = 12.0,
+    max_seconds: float | None = None,
     beam: int = 1,
     language_models: FusedModels | None = None,
+    cached: bool = False,
 ) -> list[Transcript]:
     """Reads recordings with batched search.
 
     Args:
         recognizer: the model.
         waveforms: recordings ``[samples]`` in [-1, 1] at the recognizer's sample rate.
-        max_seconds: longer recordings are cut at their pauses into pieces of at most this length.
+        max_seconds: longer recordings are cut at their pauses into pieces of at most this length;
+            by default 12 seconds, or 20 with a trunk.
         beam: hypotheses of the beam search; 1 takes the most likely symbol at every step instead.
         language_models: what adds to the scores of the beam search, over the recognizer's labels.
+        cached: keep what a trunk makes of the recordings, for those that are read again.
 
     Returns:
         One transcript per recording, in order.
@@ -121,6 +125,7 @@ def transcribe(
         beam=beam,
         nbest=1,
         language_models=language_models,
+        cached=cached,
     )
     return [transcripts[0] for transcripts in lists]
 
@@ -129,10 +134,11 @@ def transcribe_nbest(
     recognizer: Recognizer,
     waveforms: Sequence[np.ndarray],
     *,
-    max_seconds: float = 12.0,
+    max_seconds: float | None = None,
     beam: int = 16,
     nbest: int = 5,
     language_models: FusedModels | None = None,
+    cached: bool = False,
 ) -> list[list[Transcript]]:
     """Reads recordings with batched search and tells the alternatives.
 
@@ -144,6 +150,7 @@ def transcribe_nbest(
         beam: as in `transcribe`.
         nbest: transcripts per recording, no more than ``beam``.
         language_models: as in `transcribe`.
+        cached: as in `transcribe`.
 
     Returns:
         For each recording up to ``nbest`` transcripts of different texts, the best first, at least
@@ -157,6 +164,7 @@ def transcribe_nbest(
     if beam == 1 and language_models is not None:
         raise ValueError("`beam` must be above 1 with `language_models`, for instance 8.")
     sample_rate = recognizer.config.data.sample_rate
+    max_seconds = recognizer.config.model.longest_seconds if max_seconds is None else max_seconds
     cuts = [pauses.cut(each, sample_rate, max_seconds=max_seconds) for each in waveforms]
     pieces = [
         waveform[start:end]
@@ -167,7 +175,7 @@ def transcribe_nbest(
     heard: list[list[Transcript]] = [[] for _ in pieces]
     for members in waveform_batches.group(pieces, sample_rate):
         batch = [pieces[index] for index in members]
-        found = _read(recognizer, batch, beam, nbest, language_models)
+        found = _read(recognizer, batch, beam, nbest, language_models, cached)
         for row, index in enumerate(members):
             heard[index] = _transcripts(recognizer, found, row, starts[index] / sample_rate)
     parts = iter(heard)
@@ -199,8 +207,8 @@ def decode(
     Returns:
         The label sequences, the best first.
     """
-    recordings = (language_models, waveform, paddings)
-    return _decode_together(((model, data),), beam, nbest, (params,), *recordings)
+    batch = {"waveform": waveform, "waveform_paddings": paddings}
+    return _decode_together(((model, data),), beam, nbest, (params,), language_models, (batch,))
 
 
 @partial(jax.jit, static_argnums=(0, 1, 2))
@@ -210,13 +218,12 @@ def _decode_together(
     nbest: int,
     params: tuple[Any, ...],
     language_models: FusedModels | None,
-    waveform: jax.Array,
-    paddings: jax.Array,
+    batches: tuple[dict[str, Any], ...],
 ) -> NBest:
-    """`decode` with one or more transducers."""
+    """`decode` with one or more transducers, each with the batch in the form that it reads."""
     networks = [
-        _hear(model, data, own, waveform, paddings)
-        for (model, data), own in zip(parts, params, strict=True)
+        _hear(model, data, own, batch)
+        for (model, data), own, batch in zip(parts, params, batches, strict=True)
     ]
     network = ensemble.combine(networks) if len(networks) > 1 else networks[0]
     if beam > 1:
@@ -226,16 +233,14 @@ def _decode_together(
     return NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
 
 
-def _hear(
-    model: Transducer, data: DataConfig, params: Any, waveform: jax.Array, paddings: jax.Array
-) -> Network:
+def _hear(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any]) -> Network:
     apply: Callable[..., Any] = model.apply
-    inputs, input_paddings = recognizer_inputs(data, waveform, paddings)
+    inputs, input_paddings = batch_inputs(data, batch)
     return Network(
         *apply(params, inputs, input_paddings, method="encode"),
         predictor_step=lambda tokens, state: apply(params, tokens, state, method="predict_step"),
         joiner=lambda frames, prefixes: apply(params, frames, prefixes, method="join"),
-        initial_state=model.initial_state(waveform.shape[0]),
+        initial_state=model.initial_state(len(inputs)),
     )
 
 
@@ -251,10 +256,12 @@ def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
     """
     check_alone(recognizer)
     header = {
-        "format": FORMATS[-1],
+        "format": FORMAT,
         "config": json.dumps(cattrs.unstructure(recognizer.config)),
         "vocabulary": json.dumps(recognizer.vocabulary.characters, ensure_ascii=False),
     }
+    if (name := recognizer.config.model.trunk) is not None:
+        header |= {"format": TRUNK_FORMAT, "trunk": trunk.find(name).digest}
     packing.write(path, recognizer.params, header)
 
 
@@ -262,20 +269,23 @@ def load(path: str | os.PathLike) -> Recognizer:
     """Unpacks a recognizer.
 
     Raises:
-        ValueError: if the file is not a packed recognizer of this version.
+        ValueError: if the file is not a packed recognizer of this version, or lacks its trunk.
     """
 
-    def build(header: dict[str, str], params: dict[str, Any]) -> Recognizer:
-        return Recognizer(*read_header(header), params)
+    def build(header: dict[str, str], params: dict[str, Any]) -> tuple[Recognizer, dict[str, str]]:
+        return Recognizer(*read_header(header), params), header
 
-    return packing.read(path, FORMATS, "recognizer", REMEDY, build)
+    found, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
+    trunk.check(path, found.config.model.trunk, header.get("trunk"))
+    return found
 
 
 def pretrained(name: str = "prompts") -> Recognizer:
     """Loads a recognizer that ships with gossamer.
 
     Args:
-        name: ``prompts``, trained on synthetic speech and then on the bundled telephone prompts.
+        name: ``prompts``, trained on synthetic speech and then on the bundled telephone prompts,
+            or ``english-transducer``, which has learned from hundreds of speakers.
 
     Raises:
         ValueError: if there is no recognizer of that name.
@@ -289,13 +299,25 @@ def _read(
     beam: int,
     nbest: int,
     language_models: FusedModels | None,
+    cached: bool,
 ) -> NBest:
-    batch, paddings = waveform_batches.stack(waveforms, recognizer.config.data.sample_rate)
     team = (recognizer, *recognizer.partners)
     parts = tuple((each.model, each.config.data) for each in team)
     params = tuple(each.params for each in team)
-    found = _decode_together(parts, beam, nbest, params, language_models, batch, paddings)
-    return jax.device_get(found)
+    batches = tuple(_stack(each.config, waveforms, cached) for each in team)
+    return jax.device_get(_decode_together(parts, beam, nbest, params, language_models, batches))
+
+
+def _stack(config: SpeechConfig, waveforms: list[np.ndarray], cached: bool) -> dict[str, Any]:
+    """A batch of recordings, see `batch_inputs`."""
+    samples, paddings = waveform_batches.stack(waveforms, config.data.sample_rate)
+    if config.model.trunk is None:
+        return {"waveform": samples, "waveform_paddings": paddings}
+    found = trunk.find(config.model.trunk)
+    rows = [found.recall(each) if cached else found.encode(each) for each in waveforms]
+    shape = len(samples), trunk.num_frames(samples.shape[1] / found.sample_rate)
+    frames, paddings = waveform_batches.pad_rows(rows, shape, np.float16)
+    return {"frames": frames, "frame_paddings": paddings}
 
 
 def _transcripts(recognizer: Recognizer, found: NBest, row: int, offset: float) -> list[Transcript]:

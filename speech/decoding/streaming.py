@@ -25,6 +25,7 @@ from ..networks.transducer import EncoderState, Transducer
 from ..transcript import Transcript
 from ..waveform_batches import pad_rows
 from .greedy import Hypotheses, greedy_decode_part
+from .packed_recognizer import check_whole
 from .recognizer import Recognizer, check_alone
 
 
@@ -131,6 +132,7 @@ def check(recognizer: Recognizer) -> None:
     """Refuses recognizers that need whole recordings."""
     config, data = recognizer.config.model, recognizer.config.data
     check_alone(recognizer)
+    check_whole(recognizer.config)
     if config.bidirectional or data.normalization != "running":
         raise ValueError(
             "`recognizer` needs whole recordings: it must have been trained with "

@@ -16,6 +16,7 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
     return {
         "sample_rate": config.data.sample_rate,
         "frame_seconds": filter_bank.HOP_SECONDS * filter_bank.STACK * model.reduction,
+        "longest_seconds": model.longest_seconds,
         "reduction": model.reduction,
         "bidirectional": model.bidirectional,
         "encoder_layers": model.encoder_layers,

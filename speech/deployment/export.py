@@ -11,6 +11,7 @@ import onnx
 
 from ... import __version__
 from ...core import whole_folder
+from ..decoding.packed_recognizer import check_whole
 from ..decoding.recognizer import Recognizer, check_alone
 from ..jobs.language_model import TrainedLanguageModel
 from ..transcriber import folder as exported
@@ -88,6 +89,7 @@ def export(
             or the recognizer is an ensemble.
     """
     check_alone(recognizer)
+    check_whole(recognizer.config)
     path = Path(path)
     is_export = (path / exported.MANIFEST).exists()
     if path.exists() and not (overwrite and is_export):

@@ -14,9 +14,10 @@ from ..config.language_model import LanguageModelConfig
 from ..config.transducer import TransducerConfig
 from ..decoding import packed_language_model
 from ..decoding.packed_recognizer import FORMATS, REMEDY, read_header
+from ..graphs import spelling
 from ..text import Vocabulary
 from ..transcriber.transcriber import Transcriber
-from . import description
+from . import description, trunk
 from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax
 from .array_products import State
 
@@ -31,7 +32,7 @@ def read(
     Args:
         path: its file.
         models: language models for the beam search, "external" and "source": their files or run
-            folders, and what they count.
+            folders, or ARPA files of words, and what they count.
         length_reward: added for each label.
 
     Raises:
@@ -48,6 +49,7 @@ def read(
             "predictor": predictor(layers, config.model),
             "joiner": joiner(layers, config.model),
         }
+    trunk.check(path, config.model.trunk, header.get("trunk"))
     models = models or {}
     networks |= {name: _read_language_model(each, vocabulary) for name, (each, _) in models.items()}
     manifest = description.describe(config, vocabulary)
@@ -55,10 +57,14 @@ def read(
         "weights": {name: weight for name, (_, weight) in models.items()},
         "length_reward": length_reward,
     }
-    return Transcriber.of(manifest, description.front_end(config.data), networks)
+    name = config.model.trunk
+    front_end = description.front_end(config.data) if name is None else trunk.find(name)
+    return Transcriber.of(manifest, front_end, networks)
 
 
 def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> ArrayNetwork:
+    if spelling.is_arpa(path):
+        return speller(spelling.read(path, vocabulary))
     file, kind = packed_language_model.find(path), "language model"
     header, tensors = packed_file.read_tensors(
         file, packed_language_model.FORMATS, kind, packed_language_model.REMEDY
@@ -160,3 +166,10 @@ def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
         outputs | {f"next_{name}": shape for name, shape in states.items()},
         run,
     )
+
+
+def speller(model: spelling.Spelling) -> ArrayNetwork:
+    """The same of a model of words."""
+    state = ["rows", spelling.STATE]
+    outputs = {"log_probs": ["rows", model.width], "next_state": state}
+    return ArrayNetwork({"tokens": ["rows"], "state": state}, outputs, model)

@@ -15,6 +15,7 @@ import jax.numpy as jnp
 from ...core import whole_file
 from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
+from ..decoding.packed_recognizer import check_whole
 from ..decoding.recognizer import Recognizer
 
 
@@ -49,6 +50,7 @@ def export(
             together with others.
     """
     recognizer.check_alone(source)
+    check_whole(source.config)
 
     def read(waveform: jax.Array, paddings: jax.Array):
         static = (source.model, source.config.data, beam, nbest)

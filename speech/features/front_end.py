@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import jax
+import jax.numpy as jnp
 
 from ..config.run import DataConfig
 from . import mel, whisper_mel
@@ -61,6 +62,13 @@ def recognizer_inputs(
     return front_end.assemble(front_end.normalize(data, features, paddings), paddings)
 
 
+def batch_inputs(data: DataConfig, batch: dict[str, jax.Array]) -> tuple[jax.Array, jax.Array]:
+    """`recognizer_inputs` of the waveforms of a batch, or the frames that a trunk made of them."""
+    if "frames" in batch:
+        return batch["frames"].astype(jnp.float32), batch["frame_paddings"]
+    return recognizer_inputs(data, batch["waveform"], batch["waveform_paddings"])
+
+
 def transducer_inputs(
     data: DataConfig, batch: dict[str, jax.Array]
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
@@ -68,11 +76,9 @@ def transducer_inputs(
 
     Args:
         data: as in `recognizer_inputs`.
-        batch: ``waveform`` and ``waveform_paddings`` ``[batch, samples]``, ``labels`` ``[batch,
-            U]``.
+        batch: as `training.loader` makes it.
 
     Returns:
         Features, paddings and labels, see `Transducer.survey`.
     """
-    inputs, paddings = recognizer_inputs(data, batch["waveform"], batch["waveform_paddings"])
-    return inputs, paddings, batch["labels"]
+    return *batch_inputs(data, batch), batch["labels"]

@@ -62,6 +62,7 @@ def decode(
                 beam=beam,
                 nbest=number,
                 language_models=language_models,
+                cached=True,
             )
             _append(path, source, chunk, found)
             advance(len(chunk))

@@ -56,6 +56,7 @@ def write_report(
         data.vocabulary,
         sample_rate=config.data.sample_rate,
         buckets=config.data.buckets,
+        encode=training_data.trunk_encoder(config),
     )
     with Progress(console=Console(stderr=True)) as progress:
         task = progress.add_task("losses, one tensor quantized at a time", total=None)

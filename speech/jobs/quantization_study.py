@@ -18,7 +18,7 @@ from ...core.quantization.model_size import Compression, compression_report
 from ...core.quantization.policy import Policy, weight_paths
 from ...core.quantization.sites import deploy_variables, quantize_variables
 from ..config.run import DataConfig
-from ..features.front_end import recognizer_inputs
+from ..features.front_end import batch_inputs
 from ..networks.transducer import Transducer
 from ..training.recipe import Batch, utterance_losses
 
@@ -82,9 +82,7 @@ def study(
 
 
 def _audit(model, policy: Policy, codes, params, batch: Batch, data: DataConfig) -> Audit:
-    inputs, paddings = jax.eval_shape(
-        functools.partial(recognizer_inputs, data), batch["waveform"], batch["waveform_paddings"]
-    )
+    inputs, paddings = jax.eval_shape(functools.partial(batch_inputs, data), batch)
     return audit(
         model.apply,
         codes,
@@ -98,6 +96,6 @@ def _audit(model, policy: Policy, codes, params, batch: Batch, data: DataConfig)
 
 @jax.jit(static_argnums=(0, 1))
 def _loss_sum(model: Transducer, data: DataConfig, variables: Any, batch: Batch) -> jax.Array:
-    inputs, paddings = recognizer_inputs(data, batch["waveform"], batch["waveform_paddings"])
+    inputs, paddings = batch_inputs(data, batch)
     transducer, _ = utterance_losses(model, variables, inputs, paddings, batch)
     return jnp.sum(transducer)

@@ -34,6 +34,7 @@ from ..decoding.fusion import FusedModels
 from ..decoding.recognizer import Recognizer
 from ..decoding.recognizer_folder import PACKED, find_recognizer
 from ..decoding.recognizer_folder import read_run as read_run
+from ..deployment import trunk
 from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate, draw_variables
 from ..networks.language_model import LanguageModel
@@ -73,6 +74,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     config.optimizer.check(config.data, config.learners)
     config.augmentation.check()
     config.label_noise.check()
+    training_data.trunk_encoder(config)  # refuses what does not suit a trunk
     data = training_data.load_corpus(config)  # takes long
     config = training_data.fit_buckets(config, data)
     training_data.check(config, data)
@@ -80,7 +82,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     params = initial_parameters(model, config.seed)
     if is_new:
         params = starting_parameters(config, model, params, data, source)
-    folder = runner.open_run(config, folder, training_data.digest(data))
+    folder = runner.open_run(config, folder, training_data.digest(data, config.model.trunk))
 
     def recognizer_of(found: Model) -> Recognizer:
         return Recognizer(config, data.vocabulary, deploy_variables(model.policy, found.params))
@@ -184,7 +186,7 @@ def score(
     Returns:
         The evaluation.
     """
-    data_digest.tell(folder, training_data.digest(data))
+    data_digest.tell(folder, training_data.digest(data, model.config.model.trunk))
     result = evaluation.evaluate(model, data.test, beam=beam, language_models=language_models)
     if not processes.is_first():
         return result
@@ -255,10 +257,12 @@ def build_model(config: SpeechConfig, data: Corpus) -> Transducer:
 
 def initial_parameters(model: Transducer, seed: int) -> Any:
     """Draws parameters; with a policy, its clips are beside them, not calibrated yet."""
+    name = model.config.trunk
+    size = recipe.NUM_FEATURES if name is None else trunk.find(name).size
     return draw_variables(
         model,
         jax.random.key(seed),
-        jax.ShapeDtypeStruct((1, 8, recipe.NUM_FEATURES), jnp.float32),
+        jax.ShapeDtypeStruct((1, 8, size), jnp.float32),
         jax.ShapeDtypeStruct((1, 8), jnp.float32),
         jax.ShapeDtypeStruct((1, 2), jnp.int32),
     )

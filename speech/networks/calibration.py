@@ -48,7 +48,8 @@ def calibrate(
     _policy(model)
 
     def read(batch):
-        return inputs({name: x.reshape(-1, x.shape[-1]) for name, x in batch.items()})
+        row = {name: x.shape[-2 if name == "frames" else -1 :] for name, x in batch.items()}
+        return inputs({name: x.reshape(-1, *row[name]) for name, x in batch.items()})
 
     @jax.jit
     def survey(params, batch):  # not closed over, which would compile the weights as constants

@@ -52,7 +52,8 @@ def evaluate(
         The `Evaluation`.
     """
     read = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
-    return evaluate_reader(read, utterances, timed=timed)
+    found = evaluate_reader(partial(read, cached=True), utterances, timed=False)
+    return found._replace(real_time_factor=_measure_speed(read, utterances)) if timed else found
 
 
 def evaluate_reader(
@@ -95,9 +96,11 @@ def evaluate_reader(
 
 
 def _measure_speed(
-    read: Callable[[list[np.ndarray]], list[Transcript]], utterances: Utterances
+    read: Callable[[list[np.ndarray]], list[Transcript]], utterances: Sequence[Utterance]
 ) -> float:
     """Seconds of computing per second of speech, from a few minutes of all lengths."""
+    if not isinstance(utterances, Utterances):
+        utterances = Utterances.of(utterances)
     every = max(1, math.ceil(utterances.seconds.sum() / 60 / TIMED_MINUTES))
     chosen = [
         utterances[int(index)] for index in np.argsort(utterances.seconds, kind="stable")[::every]

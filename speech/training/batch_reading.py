@@ -4,18 +4,21 @@ References:
     T. Ko et al., "Audio Augmentation for Speech Recognition", 2015.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from ..corpora.alternatives import Alternatives, encode, join
+from ..corpora.alternatives import Alternatives, join
+from ..corpora.alternatives import encode as encode_alternatives
 from ..corpora.corpus import Utterance, Utterances
+from ..deployment.trunk import num_frames
 from ..features.augmentation import speed_perturb, tempo_perturb
 from ..text import Vocabulary
 from ..waveform_batches import pad_rows
 from .batch_plan import Bucket, Item, PlannedBatch
 
 Batch = dict[str, np.ndarray]
+Encode = Callable[[np.ndarray], np.ndarray]  # [samples] -> [frames, size]
 
 
 def read_batch(
@@ -30,6 +33,7 @@ def read_batch(
     num_learners: int | None,
     alternatives: Alternatives | None = None,
     with_step: bool = False,
+    encode: Encode | None = None,
 ) -> Batch:
     """Reads, augments and pads the rows of a batch, or of a part of one.
 
@@ -44,6 +48,7 @@ def read_batch(
         num_learners: adds a leading axis of learners, or None.
         alternatives: see `loader.batches`.
         with_step: see `loader.batches`.
+        encode: see `loader.batches`.
 
     Returns:
         A batch as the head of `loader` says.
@@ -62,17 +67,16 @@ def read_batch(
             others.append(join(heard, _separator(vocabulary)))
         sounds.append(sound[:samples])  # resampling rounds up by less than a sample
         texts.append(text)
-    waveform, waveform_paddings = pad_rows(sounds, (num_rows, samples))
-    labels, label_paddings = pad_rows(texts, (num_rows, bucket.labels), np.int32)
-    batch = {
-        "waveform": waveform,
-        "waveform_paddings": waveform_paddings,
-        "labels": labels,
-        "label_paddings": label_paddings,
-    }
+    batch: Batch = {}
+    if encode is None:
+        batch["waveform"], batch["waveform_paddings"] = pad_rows(sounds, (num_rows, samples))
+    else:
+        frames, shape = [encode(each) for each in sounds], (num_rows, num_frames(bucket.seconds))
+        batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
+    batch["labels"], batch["label_paddings"] = pad_rows(texts, (num_rows, bucket.labels), np.int32)
     if alternatives is not None:
         number = max([1, *map(len, alternatives.values())])
-        batch["alternatives"], batch["alternative_paddings"] = encode(
+        batch["alternatives"], batch["alternative_paddings"] = encode_alternatives(
             others, vocabulary, number=number, length=bucket.labels
         )
     if with_step:

@@ -13,6 +13,11 @@ A batch is a dict with, in optax's ``ctc_loss`` convention (padding on the right
     labels             [batch, labels] int32
     label_paddings     [batch, labels] float32
 
+with a trunk, in place of the first two,
+
+    frames             [batch, frames, size] float16
+    frame_paddings     [batch, frames] float32
+
 if asked for
 
     alternatives           [batch, number, labels] int32, see ``alternatives``
@@ -35,7 +40,7 @@ from ..corpora.corpus import Utterances
 from ..text import Vocabulary
 from . import batch_plan
 from .batch_plan import Bucket, Lengths
-from .batch_reading import Batch, read_batch
+from .batch_reading import Batch, Encode, read_batch
 
 DEFAULT_BUCKETS = ((1.5, 64), (3.0, 32), (5.5, 16), (12.0, 8))
 # Fast readers reach 15 characters a second; a text that is denser than the bound moves up a bucket.
@@ -59,6 +64,7 @@ def batches(
     on_error: Literal["raise", "skip"] = "raise",
     alternatives: Alternatives | None = None,
     with_step: bool = False,
+    encode: Encode | None = None,
     num_threads: int = 2,
 ) -> grain.DatasetIterator[Batch]:
     """Training batches, with ``get_state()`` and ``set_state(state)`` to resume.
@@ -82,6 +88,7 @@ def batches(
         alternatives: other transcripts of utterances by their names; those that are longer than
             the bucket's labels are left out.
         with_step: whether to tell the number of the batch.
+        encode: of a trunk, whose frames then take the place of waveforms.
         num_threads: background readers; 0 reads in the calling thread.
 
     Returns:
@@ -107,6 +114,7 @@ def batches(
         on_error=on_error,
         alternatives=alternatives,
         with_step=with_step,
+        encode=encode,
     )
     load = functools.partial(load, num_learners=num_learners)
     options = grain.ReadOptions(num_threads=num_threads, prefetch_buffer_size=4 * num_threads)
@@ -163,6 +171,7 @@ def _prepare(
     on_error: Literal["raise", "skip"] = "raise",
     alternatives: Alternatives | None = None,
     with_step: bool = False,
+    encode: Encode | None = None,
 ) -> tuple[batch_plan.BatchPlan, Callable[..., Batch]]:
     """The plan of all batches, and ``load(step, planned, num_learners=...)``; see `batches`."""
     shapes = batch_plan.make_buckets(buckets, labels_per_second=labels_per_second)
@@ -208,6 +217,7 @@ def _prepare(
         buckets=shapes,
         alternatives=alternatives,
         with_step=with_step,
+        encode=encode,
     )
     return plan, load
 
@@ -219,6 +229,7 @@ def evaluation_batches(
     sample_rate: int,
     buckets: Sequence[tuple[float, int]] = DEFAULT_BUCKETS,
     labels_per_second: float = LABELS_PER_SECOND,
+    encode: Encode | None = None,
 ) -> Iterator[tuple[np.ndarray, Batch]]:
     """Every utterance once, bucket by bucket in the order of the split.
 
@@ -228,6 +239,7 @@ def evaluation_batches(
         sample_rate: Hz of the utterances.
         buckets: longest row in seconds and number of rows, ascending.
         labels_per_second: bounds the number of labels of a bucket.
+        encode: see `batches`.
 
     Yields:
         ``[batch]`` int32 indices into ``utterances`` and their batch. Rows that only fill up the
@@ -258,6 +270,7 @@ def evaluation_batches(
                 sample_rate=sample_rate,
                 buckets=shapes,
                 num_learners=None,
+                encode=encode,
             ),
         )
 

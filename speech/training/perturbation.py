@@ -2,8 +2,9 @@
 
 Features are computed from waveforms; other recordings' energies are added before the logarithm's
 normalization, SpecAugment masks after it, then come deltas and stacking, and on the stacked frames,
-the encoder's inputs, changes of length.  Each part is off unless its field of the configuration
-says otherwise, and has random numbers of its own: switching one on changes no other's draws.
+the encoder's inputs, changes of length.  Frames of a trunk are masked and changed in length.  Each
+part is off unless its field of the configuration says otherwise, and has random numbers of its own:
+switching one on changes no other's draws.
 """
 
 import dataclasses
@@ -14,7 +15,8 @@ import jax.numpy as jnp
 
 from ..config.run import SpeechConfig
 from ..features.augmentation import length_perturb, sequence_noise, spec_augment
-from ..features.front_end import KALDI, FrontEnd
+from ..features.filter_bank import STACK
+from ..features.front_end import KALDI, FrontEnd, batch_inputs
 from .label_noise import nbest_smooth, sampling_rate, scheduled_sampling, switchout
 
 Batch = dict[str, jax.Array]
@@ -28,8 +30,7 @@ def augmented_features(
 
     Args:
         config: the run.
-        batch: ``waveform`` and ``waveform_paddings``, each ``[batch, samples]``; the labels, which
-            must keep their place in the frames.
+        batch: as `loader` makes it; its labels must keep their place in the frames.
         key: random key of all that is drawn.
         front_end: of the network.
 
@@ -38,16 +39,21 @@ def augmented_features(
     """
     # The masks split the same key, and take the first two.
     _, _, noise_key, length_key = jax.random.split(key, 4)
-    log_mel, paddings = front_end.log_mel(
-        config.data, batch["waveform"], batch["waveform_paddings"]
-    )
     masks = dataclasses.asdict(config.augmentation)  # fields are called like arguments
     noise, length = masks.pop("sequence_noise"), masks.pop("length_perturb")
-    if noise["probability"]:
-        log_mel = sequence_noise(noise_key, log_mel, paddings, **noise)
-    log_mel = front_end.normalize(config.data, log_mel, paddings)
-    log_mel = spec_augment(key, log_mel, paddings, **masks)
-    inputs, paddings = front_end.assemble(log_mel, paddings)
+    if "frames" in batch:
+        inputs, paddings = batch_inputs(config.data, batch)
+        masks["max_time_width"] //= STACK
+        inputs = spec_augment(key, inputs, paddings, **masks)
+    else:
+        log_mel, paddings = front_end.log_mel(
+            config.data, batch["waveform"], batch["waveform_paddings"]
+        )
+        if noise["probability"]:
+            log_mel = sequence_noise(noise_key, log_mel, paddings, **noise)
+        log_mel = front_end.normalize(config.data, log_mel, paddings)
+        log_mel = spec_augment(key, log_mel, paddings, **masks)
+        inputs, paddings = front_end.assemble(log_mel, paddings)
     if not length["probability"]:
         return inputs, paddings
     needed = frames_needed(batch["labels"], batch["label_paddings"], config.model.reduction)

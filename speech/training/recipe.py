@@ -27,6 +27,7 @@ from ..config.run import OptimizerConfig, SpeechConfig
 from ..features.front_end import KALDI
 from ..networks.calibration import clip_metrics
 from ..networks.transducer import Transducer
+from .banded_loss import banded_transducer_loss, ctc_centers
 from .perturbation import TokenLogits, augmented_features, noisy_prefixes, smoothed_targets
 from .transducer_loss import joint_transducer_loss
 
@@ -128,8 +129,9 @@ def loss_function(
         batch = smoothed_targets(config, batch, target_key)
         prefixes = noisy_prefixes(config, batch, prefix_key, model.vocabulary_size, token_logits)
         inputs, paddings = augmented_features(config, batch, feature_key)
+        options = {"prefixes": prefixes, "dropout_keys": keys, "band": config.optimizer.band}
         transducer, connectionist = utterance_losses(
-            model, variables, inputs, paddings, batch, prefixes=prefixes, dropout_keys=keys
+            model, variables, inputs, paddings, batch, **options
         )
         connectionist = jnp.where(connectionist < INFEASIBLE, connectionist, 0.0)
         num_labels = jnp.maximum(jnp.sum(1 - batch["label_paddings"]), 1)
@@ -206,6 +208,7 @@ def utterance_losses(
     *,
     prefixes: jax.Array | None = None,
     dropout_keys: Sequence[jax.Array] | None = None,
+    band: int = 0,
 ) -> tuple[jax.Array, jax.Array]:
     """Transducer loss and auxiliary loss of each utterance.
 
@@ -217,6 +220,7 @@ def utterance_losses(
         batch: ``labels`` and ``label_paddings`` ``[batch, U]``.
         prefixes: ``[batch, U]`` labels that the predictor reads; None stands for the true ones.
         dropout_keys: random keys of encoder and predictor, in training; None is evaluation.
+        band: prefixes of a frame that count, see `banded_loss`; 0 stands for all.
 
     Returns:
         Both ``[batch]``; the auxiliary loss is huge where there are fewer frames than labels.
@@ -232,13 +236,11 @@ def utterance_losses(
     encoded, paddings = apply(variables, inputs, paddings, **encoder_options, method="encode")
     prefixes = labels if prefixes is None else prefixes
     predicted = apply(variables, prefixes, **predictor_options, method="predict")
-    transducer = joint_transducer_loss(
-        lambda frames, prefixes: apply(variables, frames, prefixes, method="join"),
-        encoded,
-        predicted,
-        paddings,
-        labels,
-        label_paddings,
-    )
     logits = apply(variables, encoded, method="connect")
-    return transducer, optax.ctc_loss(logits, paddings, labels, label_paddings)
+    connectionist = optax.ctc_loss(logits, paddings, labels, label_paddings)
+    join = functools.partial(apply, variables, method="join")
+    lattice = (join, encoded, predicted, paddings, labels, label_paddings)
+    if not band:
+        return joint_transducer_loss(*lattice), connectionist
+    centers = ctc_centers(logits, paddings, labels, label_paddings)
+    return banded_transducer_loss(*lattice, centers=centers, width=band), connectionist

@@ -19,8 +19,10 @@ from ..corpora import alternatives, corpus, manifest_file
 from ..corpora.corpus import Corpus, Utterances
 from ..corpora.records import Row
 from ..corpora.synthetic import splicing
+from ..deployment import trunk
 from ..text import Vocabulary
 from . import loader
+from .batch_reading import Encode
 
 GROWTH = 1.5  # of the seconds from one added bucket to the next, at most
 SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentences come again
@@ -167,9 +169,11 @@ def check(config: SpeechConfig, data: Corpus) -> None:
     learner_batches(config, data)
 
 
-def digest(data: Corpus) -> data_digest.Digests:
-    """What a run remembers of its recordings: texts and lengths in their order, and the labels."""
+def digest(data: Corpus, trunk_name: str | None = None) -> data_digest.Digests:
+    """What a run remembers of its data: texts and lengths in their order, labels, its trunk."""
     parts: dict[str, Any] = {"vocabulary": data.vocabulary.characters}
+    if trunk_name is not None:
+        parts["trunk"] = [trunk.find(trunk_name).digest]
     for name, split in {"training": data.train, "dev": data.dev, "test": data.test}.items():
         parts[f"{name} recordings"] = zip(split.texts, split.seconds, strict=True)
     return data_digest.digest(parts)
@@ -237,11 +241,35 @@ def training_utterances(config: SpeechConfig, data: Corpus) -> Utterances:
     )
 
 
+def trunk_encoder(config: SpeechConfig) -> Encode | None:
+    """What makes the frames of a run with a trunk; from the cache, unless waveforms vary.
+
+    Raises:
+        ValueError: if there is no such trunk, or options do not suit it.
+    """
+    if config.model.trunk is None:
+        return None
+    found, data = trunk.find(config.model.trunk), config.data
+    if data.sample_rate != found.sample_rate:
+        raise ValueError(
+            f"`data.sample_rate` must be that of the trunk, {found.sample_rate}, got "
+            f"{data.sample_rate}."
+        )
+    if config.augmentation.sequence_noise.probability:
+        raise ValueError(
+            "`augmentation.sequence_noise` adds mel energies, which a transducer with a trunk does "
+            "not see; set its probability to 0."
+        )
+    varies = {*data.speed, *data.tempo} != {1} or data.join_probability or data.spliced
+    return found.encode if varies else found.recall
+
+
 def _options(config: SpeechConfig) -> dict[str, Any]:
     noise = config.label_noise
     return {
         "alternatives": alternatives.read(noise.alternatives or "") if noise.nbest else None,
         "with_step": noise.scheduled_sampling > 0,
+        "encode": trunk_encoder(config),
         "sample_rate": config.data.sample_rate,
         "buckets": config.data.buckets,
         "on_error": config.data.on_error,

@@ -62,7 +62,7 @@ def open_transducer(
 
     if stream:
         follow()  # refuses what cannot
-    reader = Reader(transcriber.sample_rate, read, frame_seconds=frame_seconds)
+    reader = Reader(transcriber.sample_rate, read, transcriber.longest_seconds, None, frame_seconds)
     return reader._replace(follow=follow) if stream else reader
 
 

@@ -6,9 +6,30 @@ formulas and their sources.
 """
 
 import os
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
+
+
+class Frames(Protocol):
+    """The features of one recording, see `FeatureStream`."""
+
+    def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
+        """Reads on."""
+        ...
+
+
+class Features(Protocol):
+    """What makes features, see `FrontEnd`."""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it can read a recording as it comes in."""
+        ...
+
+    def stream(self) -> Frames:
+        """Starts to read a recording."""
+        ...
 
 
 class FrontEnd(NamedTuple):
@@ -26,6 +47,10 @@ class FrontEnd(NamedTuple):
     prior_frames: float  # imagined before the first
     prior_mean: float
     prior_variance: float
+
+    def stream(self) -> "FeatureStream":
+        """Starts to read a recording."""
+        return FeatureStream(self)
 
     def save(self, path: str | os.PathLike) -> None:
         """Writes a file."""

@@ -25,7 +25,7 @@ class Options:
     `--beam`."""
     stream: bool = False
     """Streaming recognition, with partial results on standard error; needs a streaming model
-    (`gossamer train speech streaming`)."""
+    (`english-transducer`, or one of `gossamer train speech streaming`)."""
     raw: bool = False
     """Standard input holds raw samples of 16 bits, at the model's sample rate."""
 

@@ -14,7 +14,7 @@ from ..text import Vocabulary
 from ..transcript import Transcript, join_pieces
 from . import folder
 from .beam import BeamSearch, Fused
-from .front_end import FeatureStream, FrontEnd
+from .front_end import Features, FrontEnd
 from .greedy import GreedySearch, Hypothesis
 from .networks import Network, Runnable, StepNetwork
 
@@ -81,13 +81,13 @@ class Transcriber:
 
     @classmethod
     def of(
-        cls, manifest: dict[str, Any], front_end: FrontEnd, networks: Mapping[str, Runnable]
+        cls, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
     ) -> "Transcriber":
         """A recognizer of its parts, without a folder.
 
         Args:
             manifest: what an export says of itself.
-            front_end: the constants of the features.
+            front_end: what makes the features.
             networks: `encoder`, `predictor`, `joiner`, and language models with a weight.
         """
         transcriber = cls.__new__(cls)
@@ -95,7 +95,7 @@ class Transcriber:
         return transcriber
 
     def _hold(
-        self, manifest: dict[str, Any], front_end: FrontEnd, networks: Mapping[str, Runnable]
+        self, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
     ) -> None:
         self.manifest = manifest
         self._front_end = front_end
@@ -112,6 +112,11 @@ class Transcriber:
         return self.manifest["sample_rate"]
 
     @property
+    def longest_seconds(self) -> float:
+        """What it reads at once."""
+        return self.manifest.get("longest_seconds", 12.0)
+
+    @property
     def is_streaming(self) -> bool:
         """Whether it can read recordings as they come in."""
         return self._front_end.is_running and not self.manifest["bidirectional"]
@@ -121,18 +126,19 @@ class Transcriber:
         waveform: np.ndarray,
         search: Search = Search(),
         *,
-        max_seconds: float = 12.0,
+        max_seconds: float | None = None,
     ) -> list[Transcript]:
         """Reads a recording.
 
         Args:
             waveform: ``[samples]`` in [-1, 1].
             search: how.
-            max_seconds: longer recordings are cut at their pauses.
+            max_seconds: longer recordings are cut at their pauses; `longest_seconds` by default.
 
         Returns:
             The transcripts, the best first.
         """
+        max_seconds = self.longest_seconds if max_seconds is None else max_seconds
         cuts = pauses.cut(waveform, self.sample_rate, max_seconds=max_seconds)
         parts = []
         for start, end in itertools.pairwise(cuts):
@@ -144,7 +150,7 @@ class Transcriber:
 
     def encode(self, waveform: np.ndarray) -> np.ndarray:
         """Encoder vectors of a whole recording, ``[frames, E]``."""
-        frames = FeatureStream(self._front_end).feed(waveform, is_last=True)
+        frames = self._front_end.stream().feed(waveform, is_last=True)
         if not len(frames):
             return np.zeros((0, self.manifest["joiner_size"]), np.float32)
         return EncoderState(self._encoder, self.manifest).run(frames, is_last=True)
@@ -244,7 +250,7 @@ class Stream:
                 f"{part_seconds}."
             )
         self._transcriber, self._group, self._part = transcriber, group, number * group
-        self._features = FeatureStream(transcriber._front_end)
+        self._features = transcriber._front_end.stream()
         self._encoder = EncoderState(transcriber._encoder, manifest)
         self._search = transcriber.start(search)
         # The first part also holds what each layer keeps waiting.

@@ -175,7 +175,7 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
         patch.setattr("sys.stdin", io.TextIOWrapper(recording))
         assert main(["transcribe", "--run", "run", "-"]) == 0
     assert capsys.readouterr().out == whole["text"] + "\n"
-    assert main(["transcribe", "8.wav", "--stream"]) == 2
+    assert main(["transcribe", "8.wav", "--stream", "--pretrained", "prompts"]) == 2
     assert "gossamer train speech streaming" in capsys.readouterr().err
 
 
@@ -217,7 +217,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "`--nbest`": ["transcribe", "0.wav", "--pretrained", "prompts", "--nbest", "2"],
         "`--language-model` needs a beam": ["evaluate", "prompts", "--language-model", "lm"],
         "lm: ": ["evaluate", "prompts", "--language-model", "lm", "--beam", "2"],
-        "`--source-model` needs": ["transcribe", "0.wav", "--source-model", "lm", "--beam", "2"],
+        "`--source-model` needs": ["evaluate", "prompts", "--source-model", "lm", "--beam", "2"],
         "`--graph.*`": ["evaluate", "prompts", "--graph.beam", "9"],
         "leave out `--overwrite`": ["export", "prompts", "--stablehlo", "r", "--overwrite"],
         "`learners.number`": ["train", "speech", "demo", "--run", "r", "--learners.number", "0"],
@@ -228,8 +228,8 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "`--number`": ["alternatives", "prompts", "--output", "n.jsonl", "--number", "17"],
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],
         "with `--data.corpus`": ["evaluate", "prompts", "--corpus", "absent.tsv"],
-        "that ship (prompts, english, hybrid)": ["evaluate", "norun"],
-        "must be one of prompts, english, hybrid": ["transcribe", "--pretrained", "x", "0.wav"],
+        "that ship (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
+        "one of english-transducer, prompts, english": ["transcribe", "--pretrained", "x", "0.wav"],
         "norun: there is no such folder;": ["transcribe", "--run", "norun", "0.wav"],
         "norun: there is no such folder or file": ["audit", "norun"],
         "hybrid: a hybrid, where": ["alternatives", "hybrid", "--output", "n.jsonl"],

@@ -3,12 +3,16 @@
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+from gossamer.cli import transcribe
 from gossamer.cli.main import main
+from gossamer.cli.search import parse_search
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.decoding import recognizer
+from gossamer.speech.scoring.word_error import word_error_rate
 
 HEAVY = (
     "jax",
@@ -25,6 +29,7 @@ HEAVY = (
     "rich",
 )
 PATH = str(PROMPTS / "vm-savefolder.flac")
+STRANGER = Path(__file__).parents[2] / "examples" / "stranger.flac"
 
 
 def loaded(*words):
@@ -63,3 +68,24 @@ def test_help_needs_no_numpy():
         modules, lines = loaded(*words)
         assert not modules.intersection([*HEAVY, "numpy", "soundfile"])
         assert any("examples" in line for line in lines)
+
+
+@pytest.mark.checkout
+def test_the_bundled_transducer_follows_a_stranger(capsys):
+    said = "she was so old that she only had one eye and one tooth left"
+    for options in (["--pretrained", "english-transducer"], ["--stream"]):
+        assert main(["transcribe", *options, str(STRANGER)]) == 0
+        assert word_error_rate([said], [capsys.readouterr().out.strip()]).rate < 0.4
+
+
+def test_a_bundled_search_gives_way_to_options():
+    def parse(*words):
+        return parse_search(transcribe._parse, [PATH, *words], lambda found: found.model)
+
+    own = parse("--stream")
+    assert (own.beam, own.language_model.name) == (8, "words.arpa.gz")
+    assert own.source_model.exists()
+    wider = parse("--beam", "16", "--length-reward", "2")
+    assert (wider.beam, wider.length_reward, wider.source_model) == (16, 2, own.source_model)
+    assert parse("--stream", "--beam", "1").language_model is None
+    assert parse("--beam", "4", "--pretrained", "prompts").language_model is None

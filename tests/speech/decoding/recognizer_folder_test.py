@@ -6,7 +6,7 @@ from gossamer.speech.decoding import recognizer_folder
 
 
 def test_what_is_no_recognizer_is_told_in_one_line(tmp_path):
-    missing = r"^nowhere: there is no such folder or file, .* \(prompts, more\); `gossamer train"
+    missing = r"^nowhere: there is no such folder or file, .*, prompts, more\); `gossamer train"
     with pytest.raises(ValueError, match=missing):
         recognizer_folder.find_recognizer("nowhere", others=["more"])
     with pytest.raises(ValueError, match=r"^hybrid: a hybrid, where a transducer is needed"):

@@ -7,7 +7,9 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.runs import metrics
 from gossamer.speech.config.language_model import LanguageModelConfig
+from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import DataConfig, LabelNoiseConfig, SpeechConfig
 from gossamer.speech.corpora.corpus import Corpus, Utterance, Utterances
 from gossamer.speech.jobs import transducer
@@ -38,3 +40,24 @@ def test_what_a_run_starts_from_is_looked_up_before_its_corpus(tmp_path):
     with pytest.raises(ValueError, match="nowhere: there is no such folder"):
         transducer.train(config, tmp_path / "run")
     assert not list(tmp_path.iterdir())
+
+
+def test_a_run_on_a_trunk_is_calibrated_trained_in_a_band_and_packed(noise, tmp_path, monkeypatch):
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
+    spoken = Utterances.of([Utterance("u", "ab ba", noise(0.5), 8000)])
+    data = Corpus("one", spoken, spoken, spoken, Vocabulary.of(["ab ba"]), 8000)
+    monkeypatch.setattr(transducer.training_data, "load_corpus", lambda config: data)
+    preset = CONFIGS["english-quantized"].config
+    config = replace(
+        preset,
+        data=replace(preset.data, buckets=((0.5, 1),)),
+        model=replace(preset.model, encoder_layers=1, encoder_size=4, predictor_size=4),
+        optimizer=replace(preset.optimizer, steps=10, peak_learning_rate=0.02, band=3),
+        start_from=None,
+        log_every=1,
+    )
+    transducer.train(config, tmp_path / "run")
+    losses = [row["loss"] for row in metrics.read_log(tmp_path / "run") if "loss" in row]
+    assert losses[-1] < losses[0] < 100  # a lattice without an alignment would cost 1e5
+    assert transducer.read_run(tmp_path / "run").config.model.trunk == "english"
+    assert len(list((tmp_path / "cache").rglob("*.npy"))) == 1

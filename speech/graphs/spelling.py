@@ -1,0 +1,157 @@
+"""An n-gram model of words as a model of letters, for the search of a transducer.
+
+After the words h and the first letters s of another, a letter c has the probability
+
+    P(c | h, s) = M(h, s c) / M(h, s),    M(h, s) = sum of p(w | h) over words w that begin with s,
+
+and the space that of the word s itself, so that the letters of a word multiply to its probability.
+Words that begin alike are neighbors, and so are the n-grams after one history: M is a difference of
+two cumulative sums for each order, whatever the size of the vocabulary.
+
+A little probability, `ESCAPE`, is spread over all letters, so that a word that the model lacks can
+still be spelled; it then counts as ``<unk>``.  The end of a sentence is not scored.
+
+References:
+    T. Hori, J. Cho and S. Watanabe, End-to-end Speech Recognition with Word-based RNN Language
+    Models, 2018, arXiv:1808.02608 (look-ahead by cumulative sums).
+"""
+
+import os
+from pathlib import Path
+
+import numpy as np
+
+from ..text import BLANK_ID, Vocabulary
+from .arpa import read_arpa
+from .ngram import SPECIAL, UNKNOWN, NGram
+
+ESCAPE = 1e-4
+STATE = 4  # whole numbers below 2**24, which float32 holds: context (two), first word, letters
+
+_LONGEST = 32  # letters of a word; longer ones are unknown
+_CODES = 0x110001  # more than any code point
+_HALF = 2**16  # of a context
+_LOST = -1  # in place of the number of letters: no word begins so
+_NEVER = 1e-30  # probability of the blank
+
+
+class Spelling:
+    """Tells the next letter.
+
+    Args:
+        model: of words, in small or in capital letters.
+        vocabulary: the labels, with the space.
+
+    Raises:
+        ValueError: if the labels cannot spell most of what the model expects.
+    """
+
+    def __init__(self, model: NGram, vocabulary: Vocabulary):
+        words = list(model.words[len(SPECIAL) :])
+        if (small := [word.lower() for word in words]) == sorted(set(small)):
+            words = small
+        letters = set(vocabulary.characters)
+        probs = np.exp(model.log_probs[1 + len(SPECIAL) : model.offsets[2]])
+        spelled = probs[[letters.issuperset(word) for word in words]].sum()
+        if " " not in letters or not spelled > probs.sum() / 2:
+            raise ValueError(
+                f"its words must be spelled in the recognizer's letters, with a space, got "
+                f"{''.join(vocabulary.characters)!r}; take the n-grams of normalized text, as by "
+                "`gossamer train ngram`."
+            )
+        self.model, self.width = model, len(vocabulary)
+        self._space = 1 + vocabulary.characters.index(" ")
+        # The code of each label; that of the space is what follows the end of a word.
+        self._codes = np.array([0, *(0 if c == " " else ord(c) for c in vocabulary.characters)])
+        self._num_words, self._keys = len(words), _prefix_keys(words)
+        self._sums = np.cumsum(_excess(model))
+
+    def __call__(self, tokens: np.ndarray, state: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Reads one label in each row.
+
+        Args:
+            tokens: ``[rows]``; the blank is the start, whatever the state.
+            state: ``[rows, STATE]``.
+
+        Returns:
+            Log probabilities of the next label ``[rows, labels]``, and the next state, float32.
+        """
+        high, low, first, length = np.asarray(state).astype(np.int64).T
+        contexts, first, length = self._read(np.asarray(tokens), high * _HALF + low, first, length)
+        masses = self._masses(contexts, self._words(first, length, self._codes[None, 1:]))
+        total = masses.sum(axis=1, keepdims=True)
+        uniform = 1 / masses.shape[1]
+        probs = np.divide(masses, total, out=np.full_like(masses, uniform), where=total > 0)
+        probs = np.insert((1 - ESCAPE) * probs + ESCAPE * uniform, BLANK_ID, _NEVER, axis=1)
+        state = np.column_stack([*np.divmod(contexts, _HALF), first, length])
+        return np.log(probs).astype(np.float32), state.astype(np.float32)
+
+    def _read(
+        self, tokens: np.ndarray, contexts: np.ndarray, first: np.ndarray, length: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """The context, the first word that begins with the letters since, and their number."""
+        begin, end = self._words(first, length, self._codes[tokens, None])[:, :, 0]
+        is_word = (tokens == self._space) & (length != 0)
+        if is_word.any():
+            words = np.where(begin < end, len(SPECIAL) + begin, self.model.ids[UNKNOWN])
+            contexts[is_word] = self.model.advance(contexts[is_word], words[is_word])[1]
+        contexts[tokens == BLANK_ID] = self.model.start
+        length = np.where((begin < end) & (length + 1 < _LONGEST), length + 1, _LOST)
+        is_letter = self._codes[tokens] > 0
+        return contexts, np.where(is_letter, begin, 0), np.where(is_letter, length, 0)
+
+    def _words(self, first: np.ndarray, length: np.ndarray, codes: np.ndarray) -> np.ndarray:
+        """Where the words that go on with each code begin and end, ``[2, rows, codes]``."""
+        before = (length * self._num_words)[:, None]
+        keys = (before + first[:, None]) * _CODES + codes
+        places = np.searchsorted(self._keys, [keys, keys + 1]) - before
+        return np.where(length[:, None] == _LOST, 0, places)
+
+    def _masses(self, contexts: np.ndarray, words: np.ndarray) -> np.ndarray:
+        """Probabilities ``[rows, ranges]`` of ranges of words ``[2, rows, ranges]``."""
+        model = self.model
+        masses, weights = np.zeros(words.shape[1:]), np.ones(len(contexts))
+        while weights.any():
+            keys = contexts[:, None] * len(model.words) + len(SPECIAL) + words
+            begin, end = self._sums[np.searchsorted(model.keys, keys)]
+            masses += weights[:, None] * (end - begin)
+            weights *= np.where(contexts > 0, np.exp(model.log_backoffs[contexts]), 0)
+            contexts = model.suffixes[contexts]
+        return np.maximum(masses, 0)
+
+
+def is_arpa(path: str | os.PathLike[str]) -> bool:
+    """Whether a language model is one of words, by the name of its file."""
+    return ".arpa" in Path(Path(path).name.lower()).suffixes and not Path(path).is_dir()
+
+
+def read(path: str | os.PathLike[str], vocabulary: Vocabulary) -> Spelling:
+    """The `Spelling` of an ARPA file.
+
+    Raises:
+        ValueError: if the file is no model, or none of these labels.
+    """
+    model = read_arpa(path)
+    try:
+        return Spelling(model, vocabulary)
+    except ValueError as error:
+        raise ValueError(f"{os.fspath(path)}: {error}") from None
+
+
+def _prefix_keys(words: list[str]) -> np.ndarray:
+    """For each length and sorted word: the first word that begins alike, and the next letter."""
+    codes = np.array(words, f"U{_LONGEST}").view(np.uint32).reshape(-1, _LONGEST).T
+    differs = np.zeros(codes.shape, bool)  # from the word before, in the letters before this one
+    differs[1:, 1:] = np.logical_or.accumulate(codes[:-1, 1:] != codes[:-1, :-1])
+    first = np.maximum.accumulate(np.where(differs, np.arange(len(words)), 0), axis=1)
+    return ((len(words) * np.arange(_LONGEST)[:, None] + first) * _CODES + codes).ravel()
+
+
+def _excess(model: NGram) -> np.ndarray:
+    """``[nodes]``: what each n-gram has more of probability than backing off would give it."""
+    excess = np.exp(model.log_probs)
+    longer = slice(model.offsets[2], None)
+    parents = model.parents[longer]
+    lower, _ = model.advance(model.suffixes[parents], model.last_words[longer])
+    excess[longer] -= np.exp(model.log_backoffs[parents] + lower)
+    return excess

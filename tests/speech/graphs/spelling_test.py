@@ -1,0 +1,59 @@
+"""Letters of a model of words against sums over its words, one by one."""
+
+import dataclasses
+
+import numpy as np
+import pytest
+
+from gossamer.speech.graphs import arpa, ngram, spelling
+from gossamer.speech.text import Vocabulary
+
+TEXTS = ["a cab", "a cad bad", "bad cab a cad", "ab a bad", "cab a cab", "dab ab's a", "a cab ab"]
+LETTERS = Vocabulary.of(TEXTS)
+MODEL = ngram.train(TEXTS, order=3)
+
+
+def after(speller, *texts):
+    """Probabilities of the next label after texts of one length."""
+    state = np.full((len(texts), spelling.STATE), 1, np.float32)
+    for tokens in np.array([[0, *LETTERS.encode(text)] for text in texts]).T:
+        log_probs, state = speller(tokens, state)
+    return np.exp(log_probs)
+
+
+def by_words(text):
+    *history, begun = text.split(" ")
+    masses = np.zeros(len(LETTERS))
+    for word in MODEL.words[3:]:
+        if word.startswith(begun):
+            log_prob = MODEL.score([" ".join([*history, word])])[0][-2]
+            masses[LETTERS.encode(f"{word} "[len(begun)])] += np.exp(log_prob)
+    return masses / masses.sum()
+
+
+@pytest.mark.parametrize(
+    "texts", [[""], ["a", "c"], ["a ca", "ab's", "bad ", "a ab"], ["a cab a", "cab a c", "ddd a c"]]
+)
+def test_a_letter_has_the_share_of_the_words_that_go_on_with_it(texts):
+    found = after(spelling.Spelling(MODEL, LETTERS), *texts)
+    np.testing.assert_allclose(found, [by_words(text) for text in texts], atol=spelling.ESCAPE)
+    np.testing.assert_allclose(found.sum(axis=1), 1, rtol=1e-6)
+
+
+def test_an_unknown_word_can_be_spelled_to_any_length():
+    speller = spelling.Spelling(MODEL, LETTERS)
+    np.testing.assert_allclose(after(speller, "c")[0, LETTERS.encode("c")], 1e-4 / 7, rtol=1e-4)
+    np.testing.assert_allclose(after(speller, 40 * "c")[0, 1:], 1 / 7, rtol=1e-5)
+
+
+def test_capitals_are_read_as_small_letters():
+    capitals = dataclasses.replace(MODEL, words=(*ngram.SPECIAL, *map(str.upper, MODEL.words[3:])))
+    found, expected = (after(spelling.Spelling(x, LETTERS), "a ca") for x in (capitals, MODEL))
+    np.testing.assert_array_equal(found, expected)
+
+
+def test_words_of_other_letters_are_refused(tmp_path):
+    arpa.write_arpa(tmp_path / "other.arpa.gz", ngram.train(["zwei öfen"]))
+    assert spelling.is_arpa(tmp_path / "other.arpa.gz")
+    with pytest.raises(ValueError, match=r"other\.arpa\.gz: its words must be spelled"):
+        spelling.read(tmp_path / "other.arpa.gz", LETTERS)
