@@ -104,8 +104,8 @@ def _check_letters(arguments: Arguments) -> None:
         )
     if arguments.stream and arguments.beam > 1 and arguments.needs_jax:
         raise ValueError(
-            "`--stream` takes the most likely symbol at every step in JAX; leave out `--beam`, or "
-            "what needs JAX: `--runtime jax`, `--combine`."
+            "`--stream` takes the most likely symbol at every step in JAX; leave out `--beam` or "
+            "set it to 1, or leave out what needs JAX: `--runtime jax`, `--combine`."
         )
 
 

@@ -121,7 +121,9 @@ def find(name: str) -> Trunk:
     Raises:
         ValueError: if there is no such hybrid, or it has no encoder of Whisper.
     """
-    folder = hybrid_folder.find(name)
+    # Packed transducers hold this name, so it must not depend on the working directory.
+    bundled = hybrid_folder.ENGLISH
+    folder = bundled if name == bundled.name else hybrid_folder.find(name)
     if folder is None:
         raise ValueError(
             f"`model.trunk` must be `english` or the folder of a hybrid, got {name!r}, where there "

@@ -123,3 +123,9 @@ def test_what_does_not_suit_a_trunk_is_refused(made, tmp_path):
     for use in (export.export, stablehlo.export, lambda made, _: Stream(made)):
         with pytest.raises(ValueError, match="neither exported nor streamed in JAX"):
             use(made, tmp_path / "out")
+
+
+def test_a_folder_of_its_name_does_not_hide_the_bundled_trunk(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "english").mkdir()
+    assert trunk.find("english").size == 512
