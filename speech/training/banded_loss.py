@@ -12,10 +12,12 @@ References:
         arXiv:2210.16481.
 """
 
+import functools
+
 import jax
 import jax.numpy as jnp
 
-from .lattice import FLOOR, Arcs, arc_posteriors, lattice_loss
+from .lattice import DEAD, FLOOR, Arcs
 from .transducer_loss import Joiner, arc_log_probs
 
 
@@ -47,22 +49,48 @@ def banded_transducer_loss(
         ``[batch]``.
     """
     batch, num_frames, _ = encoded.shape
-    num_nodes = predicted.shape[1]
-    width = min(width, num_nodes)
+    width = min(width, predicted.shape[1])
     starts = band_starts(centers, encoded_paddings, label_paddings, width)
-    rows, frames, places = jnp.indices((batch, num_frames, width), sparse=True)
-    nodes = starts[:, :, None] + places
-    logits = joiner(encoded[:, :, None], jnp.asarray(predicted)[rows, nodes])
+    logits = joiner(encoded[:, :, None], _windows(predicted, starts, width))
     # Each frame is a lattice of its own, with the labels between its nodes.
-    between = jnp.asarray(labels)[rows, nodes[:, :, :-1]].reshape(batch * num_frames, width - 1)
+    between = _windows(labels, starts, width - 1).reshape(batch * num_frames, width - 1)
     arcs = arc_log_probs(logits.reshape(batch * num_frames, 1, width, -1), between)
-    arcs = arcs._replace(label=arcs.label.at[:, :, -1].set(FLOOR))  # it leaves the band
+    arcs = Arcs(*(x.reshape(batch, num_frames, width) for x in arcs))
+    # After its last frame an alignment stands at the whole text.
+    is_last = jnp.pad(encoded_paddings[:, 1:], ((0, 0), (0, 1)), constant_values=1) > 0
+    following = jnp.where(is_last, _count(label_paddings), jnp.roll(starts, -1, axis=1))
+    return -_log_likelihood(arcs, following - starts, encoded_paddings)
 
-    def spread(band: jax.Array) -> jax.Array:
-        whole = jnp.full((batch, num_frames, num_nodes), FLOOR, band.dtype)
-        return whole.at[rows, frames, nodes].set(band.reshape(nodes.shape), unique_indices=True)
 
-    return lattice_loss(jax.tree.map(spread, arcs), encoded_paddings, label_paddings)
+def _log_likelihood(arcs: Arcs, shifts: jax.Array, paddings: jax.Array) -> jax.Array:
+    """The forward recursion from band to band, whose arcs are ``[batch, T, width]``.
+
+    An alignment enters a band at place i, writes labels up to place j, and by a blank enters the
+    next band, which starts `shifts` ``[batch, T]`` later, at place j - shift.
+    """
+    places = jnp.arange(arcs.blank.shape[2])[None, None]
+    written = jnp.cumsum(jnp.pad(arcs.label[:, :, :-1], ((0, 0), (0, 0), (1, 0))), axis=2)
+    exits = places + shifts[:, :, None]
+    leaving = jnp.take_along_axis(written + arcs.blank, exits, 2, mode="fill", fill_value=FLOOR)
+
+    def cross(alpha, frame):
+        written, leaving, exits, padding = frame
+        paths = jnp.where(places <= exits[:, :, None], (alpha - written)[:, None], DEAD)
+        return jnp.where(padding[:, None] > 0, alpha, jax.nn.logsumexp(paths, 2) + leaving), None
+
+    start = jnp.full_like(written[:, 0], FLOOR).at[:, 0].set(0)
+    frames = jax.tree.map(lambda x: jnp.swapaxes(x, 0, 1), (written, leaving, exits, paddings))
+    return jax.lax.scan(cross, start, frames)[0][:, 0]
+
+
+def _windows(x: jax.Array, starts: jax.Array, size: int) -> jax.Array:
+    """``[batch, U, ...] -> [batch, T, size, ...]``; slices have a faster gradient than indices."""
+    cut = functools.partial(jax.lax.dynamic_slice_in_dim, slice_size=size)
+    return jax.vmap(jax.vmap(cut, (None, 0)))(x, starts)
+
+
+def _count(paddings: jax.Array) -> jax.Array:
+    return jnp.sum(1 - paddings.astype(jnp.int32), axis=1, keepdims=True)
 
 
 def band_starts(
@@ -72,9 +100,7 @@ def band_starts(
 
     Bands begin with the empty prefix, end with the whole, never go back, and overlap.
     """
-    num_frames, num_labels = (
-        jnp.sum(1 - x.astype(jnp.int32), axis=1, keepdims=True) for x in (paddings, label_paddings)
-    )
+    num_frames, num_labels = _count(paddings), _count(label_paddings)
     farthest = (width - 1) * jnp.arange(centers.shape[1])[None]
     needed = num_labels - (width - 1) * num_frames + farthest  # to reach the end in time
     starts = jnp.maximum(centers - width // 2, needed)
@@ -87,8 +113,9 @@ def ctc_centers(
 ) -> jax.Array:
     """How many labels are written at each frame, ``[batch, T]``, by the logits of CTC.
 
-    These stand in for a joiner that ignores the prefix.  The posterior knows the whole recording:
-    forward probabilities alone fall behind after every label that is hard to hear.
+    That is the best alignment with a label or a blank in each frame.  It knows the whole recording:
+    forward probabilities alone fall behind after every label that is hard to hear.  A text with
+    more labels than frames is spread evenly.
 
     Args:
         logits: ``[batch, T, vocabulary]``; no gradient reaches them.
@@ -96,8 +123,21 @@ def ctc_centers(
         labels: ``[batch, U]``.
         label_paddings: ``[batch, U]``.
     """
-    log_probs = jax.nn.log_softmax(jax.lax.stop_gradient(logits))
-    label = jnp.take_along_axis(log_probs, jnp.pad(labels, ((0, 0), (0, 1)))[:, None], axis=2)
-    # Every alignment has one blank in each frame, so what blanks cost does not matter.
-    posteriors = arc_posteriors(Arcs(jnp.zeros_like(label), label), paddings, label_paddings)
-    return jnp.argmax(posteriors.blank, axis=2)
+    over_blank = jax.lax.stop_gradient(jnp.maximum(logits, FLOOR).astype(jnp.float32))
+    over_blank -= over_blank[:, :, :1]
+    gains = jnp.take_along_axis(over_blank, labels[:, None], axis=2)
+    gains = jnp.where(paddings[:, :, None] > 0, DEAD, gains)
+
+    def advance(best, gain):
+        moved = jnp.pad(best[:, :-1] + gain, ((0, 0), (1, 0)), constant_values=DEAD)
+        return jnp.maximum(best, moved), moved > best
+
+    def trace(written, writes):
+        return written - jnp.take_along_axis(writes, written, axis=1), written[:, 0]
+
+    num_frames, num_labels = _count(paddings), _count(label_paddings)
+    start = jnp.full_like(gains, DEAD, shape=(len(labels), labels.shape[1] + 1)).at[:, 0].set(0)
+    _, writes = jax.lax.scan(advance, start, gains.swapaxes(0, 1))
+    _, centers = jax.lax.scan(trace, num_labels, writes, reverse=True)
+    evenly = jnp.arange(1, logits.shape[1] + 1)[None] * num_labels // jnp.maximum(num_frames, 1)
+    return jnp.where(num_labels > num_frames, evenly, centers.T)

@@ -81,3 +81,23 @@ def test_centers_count_the_labels_written_also_after_one_that_was_not_heard():
     logits = logits.at[0, :, 3].set(-30).at[0, 3, 3].set(-20)
     rest = jnp.zeros((1, 8)), jnp.array([[1, 3, 2, 1]]), jnp.zeros((1, 4))
     assert ctc_centers(logits, *rest).tolist() == [[0, 1, 1, 2, 3, 3, 4, 4]]
+
+
+def test_centers_leave_padding_alone_and_spread_a_text_that_is_too_long():
+    logits = 10 * jax.nn.one_hot(jnp.array([[0, 1, 0, 1], [0, 0, 0, 0]]), 2).at[0, 3].mul(2)
+    rest = paddings([3, 2], 4), jnp.ones((2, 4), int), paddings([1, 4], 4)
+    centers = ctc_centers(logits, *rest)
+    assert centers[0, :3].tolist() == [0, 1, 1]
+    assert centers[1, :2].tolist() == [2, 4]
+
+
+@pytest.mark.parametrize(("frames", "least", "most"), [(0, 0, 0), (2, 1e4, 1e7)])
+def test_without_an_alignment_loss_and_gradient_are_finite(frames, least, most):
+    rest = paddings([frames] * 2, 6), *REST[1:]
+
+    def loss(vectors):
+        return banded_transducer_loss(jnp.add, *vectors, *rest, centers=CENTERS, width=2).mean()
+
+    value, gradient = jax.jit(jax.value_and_grad(loss))(VECTORS)
+    assert least <= value <= most
+    assert np.isfinite(gradient).all()
