@@ -11,9 +11,8 @@ import dataclasses
 import functools
 from pathlib import Path
 
-import numpy as np
 import plain_errors
-from prompts_paired import difference, wrong_words
+from prompts_paired import print_differences
 
 from gossamer.speech.corpora import corpus
 from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
@@ -31,17 +30,10 @@ def main() -> None:
         raise ValueError("The hybrids must have the same tied states; train them `--from` one run.")
     search = word_search.open_run(folders[0], model=models[0])
     spoken = corpus.manifest(options.list, sample_rate=models[0].data.sample_rate).test
-    lengths = np.array([len(text.split()) for text in spoken.texts])
-    wrong = []
-    for name, model in zip(options.models, models, strict=True):
-        read = functools.partial(word_search.transcribe, dataclasses.replace(search, model=model))
-        errors, heard, _ = evaluation.evaluate_reader(read, spoken, timed=False)
-        wrong.append(wrong_words(spoken.texts, [one.text for one in heard]))
-        print(
-            f"{name}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "
-            f"words wrong, {difference(wrong[-1] - wrong[0], lengths)}",
-            flush=True,
-        )
+    searches = (dataclasses.replace(search, model=model) for model in models)
+    readers = (functools.partial(word_search.transcribe, each) for each in searches)
+    results = (evaluation.evaluate_reader(read, spoken, timed=False) for read in readers)
+    print_differences(spoken.texts, zip(options.models, results, strict=True))
 
 
 if __name__ == "__main__":

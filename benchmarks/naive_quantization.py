@@ -17,7 +17,7 @@ from pathlib import Path
 import jax
 import numpy as np
 import plain_errors
-from prompts_paired import difference, wrong_words
+from prompts_paired import print_differences
 
 from gossamer.core.quantization.policy import dequantize_tree, is_quantized
 from gossamer.core.quantization.sites import deploy_variables
@@ -43,21 +43,17 @@ def main() -> None:
     options = parser.parse_args()
     data = corpus.manifest(options.list, split_by="speakers")
     spoken = data.test[:: options.every]
-    lengths = np.array([len(text.split()) for text in spoken.texts])
     search = word_search.open_run(hybrid_folder.ENGLISH)
-    wrong = []
-    for title, variant in variants(data):
+
+    def score(title: str, variant: hybrid.Hybrid) -> tuple[str, evaluation.Evaluation]:
         with tempfile.TemporaryDirectory() as folder:
             hybrid.save(path := Path(folder) / hybrid_folder.PACKED, variant)
             own = dataclasses.replace(search, model=packed_hybrid.read(path))
         read = functools.partial(word_search.transcribe, own)
-        errors, heard, _ = evaluation.evaluate_reader(read, spoken, timed=False)
-        wrong.append(wrong_words(spoken.texts, [one.text for one in heard]))
-        print(
-            f"{title}: {errors.rate:.1%} of {errors.words} words wrong, "
-            f"{difference(wrong[-1] - wrong[0], lengths)}; {zeros(variant):.0%} of the codes are 0",
-            flush=True,
-        )
+        title += f", {zeros(variant):.0%} of the codes 0"
+        return title, evaluation.evaluate_reader(read, spoken, timed=False)
+
+    print_differences(spoken.texts, (score(*each) for each in variants(data)))
 
 
 def variants(data: corpus.Corpus) -> Iterator[tuple[str, hybrid.Hybrid]]:

@@ -10,7 +10,7 @@ plus between them read together.
 """
 
 import argparse
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 import peers
@@ -20,6 +20,7 @@ from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
 from gossamer.speech.jobs import transducer
+from gossamer.speech.scoring.evaluation import Evaluation
 
 kaldialign = peers.require("kaldialign")
 
@@ -57,6 +58,19 @@ def print_table(counts: dict[str, list[np.ndarray]]) -> None:
     for name in others:
         rate = percent(errors[name].sum() / lengths.sum())
         print(f"{name:40}{rate:8.1f}{difference(errors[name] - errors[first], lengths):>26}")
+
+
+def print_differences(references: Sequence[str], results: Iterable[tuple[str, Evaluation]]) -> None:
+    """Prints a line for each title and result as it comes, with its difference from the first."""
+    lengths = np.array([len(text.split()) for text in references])
+    wrong = []
+    for title, (errors, heard, _) in results:
+        wrong.append(wrong_words(references, [one.text for one in heard]))
+        print(
+            f"{title}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "
+            f"words wrong, {difference(wrong[-1] - wrong[0], lengths)}",
+            flush=True,
+        )
 
 
 def difference(change: np.ndarray, lengths: np.ndarray) -> str:

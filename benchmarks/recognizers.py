@@ -49,6 +49,7 @@ def main() -> None:
     parser.add_argument("list", type=Path, help="recordings with texts, see docs/data.md")
     parser.add_argument("--split", default="test", choices=("dev", "test"))
     parser.add_argument("--arpa", type=Path, help="n-gram language model for a hybrid of ours")
+    parser.add_argument("--rescore", type=Path, help="a larger one, for its best texts")
     parser.add_argument("--stream", action="store_true", help="feed a transducer 0.1 s at a time")
     options = parser.parse_args()
     spoken = getattr(corpus.manifest(options.list), options.split)
@@ -75,7 +76,7 @@ def _open_ours(options: argparse.Namespace) -> tuple[int, Read]:
     if folder is None:
         return _open_transducer(options)
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
-    search = GraphOptions(arpa=options.arpa).open_run(folder, model)
+    search = GraphOptions(arpa=options.arpa, rescore=options.rescore).open_run(folder, model)
     rate = search.model.data.sample_rate
     return rate, lambda waveform: word_search.transcribe_words(search, waveform)[0].text
 

@@ -10,9 +10,8 @@ the first has its 95% interval by a paired bootstrap over recordings.
 import argparse
 from pathlib import Path
 
-import numpy as np
 import plain_errors
-from prompts_paired import difference, wrong_words
+from prompts_paired import print_differences
 
 from gossamer.cli.search import SearchOptions
 from gossamer.speech.corpora import corpus
@@ -34,18 +33,9 @@ def main() -> None:
     fused = search.load_models(models[0].vocabulary)
     data = corpus.manifest(options.list, sample_rate=models[0].config.data.sample_rate)
     spoken = getattr(data, options.split)
-    lengths = np.array([len(text.split()) for text in spoken.texts])
-    wrong = []
-    for name, model in zip(options.models, models, strict=True):
-        errors, heard, _ = evaluation.evaluate(
-            model, spoken, timed=False, beam=search.beam, language_models=fused
-        )
-        wrong.append(wrong_words(spoken.texts, [one.text for one in heard]))
-        print(
-            f"{name}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "
-            f"words wrong, {difference(wrong[-1] - wrong[0], lengths)}",
-            flush=True,
-        )
+    searched = {"timed": False, "beam": search.beam, "language_models": fused}
+    results = (evaluation.evaluate(model, spoken, **searched) for model in models)
+    print_differences(spoken.texts, zip(options.models, results, strict=True))
 
 
 if __name__ == "__main__":

@@ -166,6 +166,8 @@ class GraphOptions:
     what the recognizer was exported with."""
     beam: float | None = None
     """Beam: largest score difference to the best path, in nats; 14 by default."""
+    rescore: Path | None = None
+    """N-gram language model, too large for a graph, that chooses among the 20 best texts."""
 
     def open_run(self, folder: Path, model: "AcousticModel | None" = None) -> "WordSearch":
         """The search of a finished run.
@@ -177,10 +179,12 @@ class GraphOptions:
         Raises:
             ValueError: if there is none, or an option is out of range.
         """
+        from ..speech.graphs.arpa import read_arpa
         from ..speech.hybrids import word_search
 
+        rescorer = None if self.rescore is None else read_arpa(self.rescore)
         found = word_search.open_run(folder, language_model=self.arpa, model=model)
-        options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam}
+        options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam, "rescorer": rescorer}
         given = {name: value for name, value in options.items() if value is not None}
         return dataclasses.replace(found, **given)
 

@@ -43,8 +43,12 @@ cat "$3" $runs/read.txt |
 python tools/modern_english.py $runs/common.arpa $runs/general.arpa
 gossamer train ngram --text $runs/said.txt --output $runs/said.arpa
 gossamer train ngram --text prompts --output $runs/prompts.arpa
-gossamer train ngram --text $runs/novels.txt --min-count 2 --prune 2e-7 --output $runs/words.arpa \
-  --mix $runs/general.arpa $runs/common.arpa $runs/said.arpa $runs/prompts.arpa \
-  --mix-weight 0.285 0.02 0.15 0.2
+mix() { # threshold of pruning, file
+  gossamer train ngram --text $runs/novels.txt --min-count 2 --prune "$1" --output "$2" \
+    --mix $runs/general.arpa $runs/common.arpa $runs/said.arpa $runs/prompts.arpa \
+    --mix-weight 0.285 0.02 0.15 0.2
+}
+mix 2e-7 $runs/words.arpa
+mix 3e-8 $runs/large.arpa # for `--graph.rescore`; it does not ship
 gossamer export $runs/float --quantize int4_weights --arpa $runs/words.arpa --acoustic-scale 0.2 \
   --output speech/pretrained/english --overwrite

@@ -86,7 +86,7 @@ class DecodingGraph:
         if not valid:
             raise ValueError("`automaton` must fit `states`, `phones` and `lexicon`, but does not.")
 
-    @property
+    @functools.cached_property
     def words(self) -> tuple[str, ...]:
         """All words."""
         return tuple(self.lexicon.pronunciations)

@@ -5,9 +5,11 @@ log-probability of the graph. For a network with posteriors p(s | x) the scaled 
 distribution is ``log p(s | x) - log p(s)``.
 
 kaldi-decoder searches, or ``viterbi``, in NumPy. N-best lists are always made in NumPy: the one
-lattice decoder of kaldi-decoder has no limit of active states, and is slower.
+lattice decoder of kaldi-decoder has no limit of active states, and is slower.  They can be
+rescored by a language model that is too large for a graph.
 """
 
+import math
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
@@ -17,6 +19,7 @@ from . import viterbi
 from .automaton import kaldifst
 from .decoding_graph import DecodingGraph
 from .lexicon import SILENCE, Lexicon
+from .ngram import NGram
 from .viterbi import Path
 from .word_lattice import best_texts
 
@@ -97,9 +100,11 @@ def decode_nbest(
     beam: float = 16.0,
     max_active: int = 7000,
     lattice_beam: float = 8.0,
+    rescorer: NGram | None = None,
 ) -> list[Decoded]:
     """Finds the likeliest texts, best first, each with its likeliest path.
 
+    The `n` texts are ranked anew by `rescorer`, if any, in place of the graph's language model.
     Other arguments are those of `decode`.
 
     Returns:
@@ -108,14 +113,31 @@ def decode_nbest(
     """
     if n < 1:
         raise ValueError(f"`n` must be at least 1, got {n}.")
+    costs = -_scale(graph, log_likelihoods, acoustic_scale)
     lattice, final = viterbi.search_lattice(
-        graph.automaton,
-        -_scale(graph, log_likelihoods, acoustic_scale),
-        beam=beam,
-        max_active=max_active,
-        lattice_beam=lattice_beam,
+        graph.automaton, costs, beam=beam, max_active=max_active, lattice_beam=lattice_beam
     )
-    return [_place(graph, path._replace(final=final)) for path in best_texts(lattice, n)]
+    paths = best_texts(lattice, n)
+    if rescorer is not None:
+        paths = _rescore(graph, paths, costs, rescorer)
+    return [_place(graph, path._replace(final=final)) for path in paths]
+
+
+def _rescore(
+    graph: DecodingGraph, paths: Sequence[Path], costs: np.ndarray, model: NGram
+) -> list[Path]:
+    """Paths at the costs that a graph of `model` would give them, cheapest first.
+
+    As by default in `decoding_graph.build`, each frame and each place for a silence halves a
+    probability.
+    """
+    texts = [" ".join(graph.words[output - 1] for output in path.outputs) for path in paths]
+    rescored = []
+    for path, log_probs in zip(paths, model.score(texts), strict=True):
+        heard = costs[np.arange(len(path.inputs)), np.array(path.inputs, int) - 1]
+        halves = math.log(2) * (len(heard) + len(log_probs))
+        rescored.append(path._replace(cost=float(heard.sum() - log_probs.sum() + halves)))
+    return sorted(rescored, key=lambda path: path.cost)
 
 
 def _scale(graph: DecodingGraph, log_likelihoods: np.ndarray, scale: float) -> np.ndarray:

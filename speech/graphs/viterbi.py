@@ -148,25 +148,26 @@ class _History:
 
     def __init__(self, num_states: int):
         self.nodes = np.full(num_states, -1)  # [states] of the present frame, -1 unless live
-        self.last = np.zeros(0, np.int64)  # nodes of the present frame
+        self.live = self.last = np.zeros(0, np.int64)  # states of the present frame, and nodes
         self.number = 0  # of nodes
         self.costs: list[np.ndarray] = []  # of the best path to each node
         self.links: list[_Link] = []
 
     def add(self, run: _Run, tried: tuple[np.ndarray, np.ndarray] | None) -> None:
         """Adds the present frame, and the arcs with their costs that led to it."""
-        automaton, live, before = run.automaton, run.live, self.nodes
-        self.last = self.number + np.arange(len(live))
+        automaton, live = run.automaton, run.live
+        followed = [] if tried is None else [(self.nodes[automaton.sources[tried[0]]], *tried)]
+        self.nodes[self.live] = -1
+        self.live, self.last = live, self.number + np.arange(len(live))
         self.number += len(live)
-        self.nodes = np.full(len(before), -1)
         self.nodes[live] = self.last
         self.costs.append(run.costs[live])
-        silent, _ = run.silent.leaving(live)
-        followed = [] if tried is None else [(before, *tried)]
-        for sources, arcs, costs in [*followed, (self.nodes, silent, automaton.costs[silent])]:
-            link = sources[automaton.sources[arcs]], self.nodes[automaton.targets[arcs]]
-            alive = link[1] >= 0
-            self.links.append(_Link(*(column[alive] for column in (*link, arcs, costs))))
+        silent, places = run.silent.leaving(live)
+        followed.append((self.last[places], silent, automaton.costs[silent]))
+        for sources, arcs, costs in followed:
+            targets = self.nodes[automaton.targets[arcs]]
+            alive = targets >= 0
+            self.links.append(_Link(*(column[alive] for column in (sources, targets, arcs, costs))))
 
     def prune(self, automaton: Automaton, finals: np.ndarray, beam: float) -> Automaton:
         """The lattice of good paths; ``finals`` [live states] are the costs of ending."""

@@ -16,7 +16,7 @@ from ..config.run import DataConfig
 from ..graphs import arpa, decoding_graph, graph_decoding, pronunciations
 from ..graphs.decoding_graph import DecodingGraph
 from ..graphs.graph_decoding import Decoded
-from ..graphs.ngram import SPECIAL
+from ..graphs.ngram import SPECIAL, NGram
 from ..transcript import Transcript, join_pieces
 from ..word_times import Word
 from .confidence import confidences, keep_spoken
@@ -51,6 +51,7 @@ class AcousticModel(Protocol):
 MANY = 5000  # words whose graph takes more than some seconds
 LONGEST_SECONDS = 60.0  # that are read at once
 TOGETHER = 32  # pieces whose likelihoods are held at once
+RESCORED = 20  # texts of a recording; 100 gave no fewer errors on development recordings
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,17 +63,27 @@ class WordSearch:
         graph: of its tied states and the words of a language model.
         acoustic_scale: weight of the log-likelihoods against the language model's.
         beam: how much worse than the best a path may be, at each frame.
+        rescorer: a larger language model, which chooses among the best texts of the graph.
     """
 
     model: AcousticModel
     graph: DecodingGraph
     acoustic_scale: float = DecodingGraph.acoustic_scale
     beam: float = 14.0
+    rescorer: NGram | None = None
 
     def __post_init__(self) -> None:
         for name in ("acoustic_scale", "beam"):
             if getattr(self, name) <= 0:
                 raise ValueError(f"`{name}` must be positive, got {getattr(self, name)}.")
+        if self.rescorer is not None:
+            own, others = self.graph.words, self.rescorer.words[len(SPECIAL) :]
+            if 2 * (shared := len(set(own).intersection(others))) <= min(len(own), len(others)):
+                raise ValueError(
+                    f"`rescorer` (`--graph.rescore`) must spell words as the graph does, but has "
+                    f"only {shared} of them; take the n-grams of normalized text in small letters, "
+                    "as by `gossamer train ngram`."
+                )
 
 
 def open_run(
@@ -194,14 +205,22 @@ def transcribe_nbest(
 def _find_nbest(search: WordSearch, scores: np.ndarray, nbest: int) -> list[Transcript]:
     if not len(scores):
         return [Transcript("", [], 0.0)]
-    paths = graph_decoding.decode_nbest(
-        search.graph, scores, nbest, acoustic_scale=search.acoustic_scale, beam=search.beam
-    )
     texts: dict[str, Transcript] = {}
-    for path in paths:
+    for path in _best_paths(search, scores, nbest):
         found = keep_spoken(search.graph, path, scores, search.model.log_priors)
         texts.setdefault(found.text, _transcript(found))
     return list(texts.values())
+
+
+def _best_paths(search: WordSearch, scores: np.ndarray, number: int) -> list[Decoded]:
+    return graph_decoding.decode_nbest(
+        search.graph,
+        scores,
+        number if search.rescorer is None else max(number, RESCORED),
+        acoustic_scale=search.acoustic_scale,
+        beam=search.beam,
+        rescorer=search.rescorer,
+    )[:number]
 
 
 def decode(search: WordSearch, log_likelihoods: Sequence[np.ndarray]) -> list[Transcript]:
@@ -213,9 +232,12 @@ def find(search: WordSearch, scores: np.ndarray) -> Decoded:
     """The likeliest words with their frames, of likelihoods ``[frames, pdfs]``."""
     if not len(scores):  # too short for a frame
         return Decoded((), (), 0.0, complete=True)
-    found = graph_decoding.decode(
-        search.graph, scores, acoustic_scale=search.acoustic_scale, beam=search.beam
-    )
+    if search.rescorer is None:
+        found = graph_decoding.decode(
+            search.graph, scores, acoustic_scale=search.acoustic_scale, beam=search.beam
+        )
+    else:
+        (found,) = _best_paths(search, scores, 1)
     return keep_spoken(search.graph, found, scores, search.model.log_priors)
 
 

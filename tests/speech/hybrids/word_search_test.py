@@ -112,3 +112,24 @@ def test_the_scale_is_chosen_by_its_errors(search, heard):
 def test_refusals(search, name):
     with pytest.raises(ValueError, match=f"`{name}` must be positive"):
         dataclasses.replace(search, **{name: 0.0})
+
+
+def test_rescoring_gives_what_the_graph_of_the_other_model_finds(search):
+    other = ngram.train(["ba ba"] * 9 + ["ab"], order=1)
+    graph = decoding_graph.build(search.graph.lexicon, other, search.model.tying)
+    unclear = np.maximum(
+        sound(search, ["a", "b", "SIL", "b", "a"]),
+        sound(search, ["b", "a", "SIL", "b", "a"]) - 0.01,
+    )
+    rescored = dataclasses.replace(search, rescorer=other)
+    found, expected, plain = (
+        word_search.find(each, unclear)
+        for each in (rescored, dataclasses.replace(search, graph=graph), search)
+    )
+    assert (found.text, expected.text, plain.text) == ("ba ba", "ba ba", "ab ba")
+    assert found.score == pytest.approx(expected.score, abs=1e-3)
+
+
+def test_a_rescorer_of_other_words_is_refused(search):
+    with pytest.raises(ValueError, match="only 0 of them; take the n-grams of normalized text"):
+        dataclasses.replace(search, rescorer=ngram.train(["AB BA"], order=1))
