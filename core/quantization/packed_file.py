@@ -101,6 +101,9 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
         [1, -1, 7]
     """
     *leading, inputs, outputs = shape
+    if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
+        tops = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
+        return tops.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (8 - bits)
     stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
     words = stream.reshape(*leading, inputs, bits, outputs)
     codes = np.packbits(words, axis=-2, bitorder="little").reshape(shape)

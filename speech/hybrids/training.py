@@ -8,6 +8,7 @@ lattice-free MMI, see `sequence_loss`.
 """
 
 import dataclasses
+import functools
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -75,7 +76,8 @@ def fit(
     steps = dataclasses.replace(config.optimizer, steps=num_steps)
     config = dataclasses.replace(config, optimizer=steps, seed=config.seed + stage)
     fixed = lowest_layers(config.frozen_layers) if config.frozen_layers else []
-    frozen = _select(quantize_variables(model.policy, variables), lambda layer: layer in fixed)
+    quantize = jax.jit(functools.partial(quantize_variables, model.policy))
+    frozen = _select(quantize(variables), lambda layer: layer in fixed) if fixed else None
     task = recipe.make_task(
         config,
         loss=loss_function(config, model, rivals, frozen),

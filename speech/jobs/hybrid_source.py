@@ -3,6 +3,7 @@
 import dataclasses
 import shutil
 from pathlib import Path
+from typing import Any
 
 import cattrs
 import jax
@@ -58,19 +59,22 @@ def read(config: HybridRun) -> Hybrid:
             raise ValueError(
                 f"`data.{name}` must be {there}, that of `--from {config.start_from}`, got {here}."
             )
-    variables = {"params": dequantize_tree(source.params["params"])}
+    variables = {"params": jax.jit(dequantize_tree)(source.params["params"])}
     if source.quantize == config.quantize and (policy := source.model.policy) is not None:
         # Clips that are chosen for the largest codes give the same scales again.
-        largest = jax.tree.map(_largest, source.params["params"], is_leaf=is_quantized)
-        weights = jax.jit(fake_quantize(policy).init)(largest)
+        weights = jax.jit(fake_quantize(policy).init)(_largest(source.params["params"]))
         variables[CLIPS] = source.params.get(CLIPS, {}) | {WEIGHTS: weights}
     return source._replace(params=variables, quantize=None)
 
 
-def _largest(weight: Tensor) -> jax.Array:
-    if not isinstance(weight, Quantized):
-        return weight
-    return dequantize(weight.replace(jnp.full(weight.shape, weight.max_abs_code)))
+@jax.jit
+def _largest(params: dict[str, Any]) -> dict[str, Any]:
+    def fill(weight: Tensor) -> jax.Array:
+        if not isinstance(weight, Quantized):
+            return weight
+        return dequantize(weight.replace(jnp.full(weight.shape, weight.max_abs_code)))
+
+    return jax.tree.map(fill, params, is_leaf=is_quantized)
 
 
 def read_export(config: HybridRun) -> PackedHybrid | None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-import jax.numpy as jnp
+import jax
 import numpy as np
 import rich.console
 
@@ -137,7 +137,8 @@ def showcase(
 
 
 def _prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:
-    log_mel, _ = mel.log_mel(jnp.asarray(utterance.waveform)[None], utterance.sample_rate)
+    extract = jax.jit(mel.log_mel, static_argnums=1)  # or each operation compiles for each length
+    log_mel, _ = extract(utterance.waveform[None], utterance.sample_rate)
     return PromptResult(
         name=utterance.name,
         reference=utterance.text,
