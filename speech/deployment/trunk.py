@@ -26,7 +26,9 @@ from ..hybrids.packed_hybrid import FRAME_SECONDS, PackedHybrid
 from ..networks.whisper_constants import SIZES
 from . import array_whisper
 
-PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 2.56, 0.64, 0.64
+# Chosen by the loss of development recordings: half the past and step lose 1.7 times as much
+# against whole recordings, and twice the future gains little.
+PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 5.12, 1.28, 0.64
 
 _WRITING = threading.Lock()  # the threads of a process share the name of a draft
 
