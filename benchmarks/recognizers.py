@@ -10,8 +10,8 @@
 The test rows of the list are read one by one.  Figures, as Whisper writes them, count as their
 digits, 42 as "four two", words in capitals as their letters, and "Mr." as "mister".  Loading is not
 counted.  Memory is the most that the process held.  All get whole recordings, so the latency of the
-first word is that of the text: the median time for a recording; with `--stream` that time is
-spread over the recording.
+first word is that of the text: the median time for a recording.  For streams see
+`streams.py`.
 """
 
 import argparse
@@ -35,7 +35,7 @@ from gossamer.speech.deployment import packed_transducer
 from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
 from gossamer.speech.scoring.word_error import word_error_rate
 from gossamer.speech.text import normalize
-from gossamer.speech.transcriber.transcriber import Search
+from gossamer.speech.transcriber.transcriber import Search, Transcriber
 
 WIDE_BAND = 16_000  # Hz, what all but ours want
 TITLES = {"Mr.": "mister", "Mrs.": "missus", "Dr.": "doctor"}
@@ -50,7 +50,6 @@ def main() -> None:
     parser.add_argument("--split", default="test", choices=("dev", "test"))
     parser.add_argument("--arpa", type=Path, help="n-gram language model for a hybrid of ours")
     parser.add_argument("--rescore", type=Path, help="a larger one, for its best texts")
-    parser.add_argument("--stream", action="store_true", help="feed a transducer 0.1 s at a time")
     options = parser.parse_args()
     spoken = getattr(corpus.manifest(options.list), options.split)
     rate, read = OPEN[options.kind](options)
@@ -74,28 +73,23 @@ def _open_ours(options: argparse.Namespace) -> tuple[int, Read]:
     """A hybrid or a transducer, which read in NumPy."""
     folder = hybrid_folder.find(options.model)
     if folder is None:
-        return _open_transducer(options)
+        transducer, beam = open_transducer(options.model)
+        return (
+            transducer.sample_rate,
+            lambda waveform: transducer.transcribe(waveform, beam)[0].text,
+        )
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
     search = GraphOptions(arpa=options.arpa, rescore=options.rescore).open_run(folder, model)
     rate = search.model.data.sample_rate
     return rate, lambda waveform: word_search.transcribe_words(search, waveform)[0].text
 
 
-def _open_transducer(options: argparse.Namespace) -> tuple[int, Read]:
-    """With the search that it ships with, if any."""
-    is_run = Path(options.model).is_dir()
-    find = packed_recognizer.run_file if is_run else packed_recognizer.shipped_file
-    own = SearchOptions(**bundled.shipped_search(options.model))
-    transducer = packed_transducer.read(find(options.model), own.weighted_paths, own.length_reward)
-    search, rate = Search(beam=own.beam, prune=math.inf), transducer.sample_rate
-
-    def follow(waveform: np.ndarray) -> str:
-        stream = transducer.stream(search)
-        for first in range(0, len(waveform), rate // 10):
-            stream.feed(waveform[first : first + rate // 10])
-        return stream.finish().text
-
-    return rate, follow if options.stream else lambda x: transducer.transcribe(x, search)[0].text
+def open_transducer(name: str) -> tuple[Transcriber, Search]:
+    """A run or one that ships, with the search that it ships with, if any."""
+    find = packed_recognizer.run_file if Path(name).is_dir() else packed_recognizer.shipped_file
+    own = SearchOptions(**bundled.shipped_search(name))
+    transducer = packed_transducer.read(find(name), own.weighted_paths, own.length_reward)
+    return transducer, Search(beam=own.beam, prune=math.inf)
 
 
 def _open_transformer(options: argparse.Namespace) -> tuple[int, Read]:

@@ -10,7 +10,7 @@
 #
 # What is done stays in runs/, and the same command goes on from there.
 set -eu
-runs=runs/english
+runs=runs/english-hybrid
 mkdir -p $runs
 test -f $runs/speakers.tsv ||
   python tools/merge_lists.py "$1" "$2" speech/prompts/transcripts.tsv --output $runs/speakers.tsv

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Trains `english-transducer`, which ships, on the network of `english`; 90 minutes on one core:
 #
-#     tools/train_english_transducer.sh runs/english/speakers.tsv runs/english/words.arpa
+#     tools/train_english_transducer.sh runs/english-hybrid/speakers.tsv runs/english-hybrid/words.arpa
 #
 # Both files are by tools/train_english.sh. The transducer must be trained anew whenever the network
 # of `english` changes. What is done stays in runs/, and the same command goes on from there.

@@ -286,7 +286,10 @@ def _usable(
         elif seconds > largest.seconds:
             problem = f"lasts {seconds:.2f} s, over {largest.seconds:g} s of the last bucket"
         elif len(text) > largest.labels:
-            problem = f"has {len(text)} letters in {seconds:.2f} s, which nobody speaks"
+            problem = (
+                f"has {len(text)} letters in {seconds:.2f} s, over {largest.labels} of the last "
+                "bucket"
+            )
         elif not text or seconds <= 0:
             problem = "has no text or no samples"
         else:

@@ -25,6 +25,7 @@ from . import loader
 from .batch_reading import Encode
 
 GROWTH = 1.5  # of the seconds from one added bucket to the next, at most
+FASTEST = 1.5  # times the letters a second that a bucket has room for; more is a wrong text
 SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentences come again
 
 
@@ -144,7 +145,12 @@ def fit_buckets(config: Any, data: Corpus) -> Any:
         The run, with buckets for all recordings.
     """
     seconds, rows = config.data.buckets[-1]
-    growth = max([0.0, *data.train.seconds, *data.dev.seconds]) / seconds
+    needed = [0.0, *data.train.seconds, *data.dev.seconds]
+    if isinstance(config, SpeechConfig):  # whose buckets also bound the letters
+        for split in (data.train, data.dev):
+            usual = (len(text) / loader.LABELS_PER_SECOND for text in split.texts)
+            needed += map(min, usual, FASTEST * split.seconds)
+    growth = max(needed) / seconds
     if growth <= 1 or config.data.on_error == "skip":
         return config
     unit = config.learners.number * config.optimizer.microbatches

@@ -62,6 +62,14 @@ def test_long_recordings_get_buckets_with_as_much_sound(config):
     ).data.buckets == ((4.0, 16), (9.0, 8))
 
 
+@pytest.mark.parametrize(("seconds", "last"), [(8.9, 10.0), (2.0, 9.0)])
+def test_a_fast_reader_gets_a_longer_bucket_and_a_wrong_text_none(config, seconds, last):
+    data = training_data.load_corpus(config)
+    fast = replace(data.train[:1], seconds=np.array([seconds]), texts=("a" * 180,))
+    config = replace(config, data=DataConfig(buckets=((9.0, 8),)))
+    assert training_data.fit_buckets(config, replace(data, train=fast)).data.buckets[-1][0] == last
+
+
 def test_what_would_stop_a_run_is_refused_first(config):
     data = training_data.load_corpus(config)
     training_data.check(config, data)
