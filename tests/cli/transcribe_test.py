@@ -83,9 +83,9 @@ def test_a_bundled_search_gives_way_to_options():
         return parse_search(transcribe._parse, [PATH, *words], lambda found: found.model)
 
     own = parse("--stream")
-    assert (own.beam, own.language_model.name) == (8, "words.arpa.gz")
+    assert (own.beam, own.language_model.name) == (16, "words.arpa.gz")
     assert own.source_model.exists()
-    wider = parse("--beam", "16", "--length-reward", "2")
-    assert (wider.beam, wider.length_reward, wider.source_model) == (16, 2, own.source_model)
+    wider = parse("--beam", "32", "--length-reward", "2")
+    assert (wider.beam, wider.length_reward, wider.source_model) == (32, 2, own.source_model)
     assert parse("--stream", "--beam", "1").language_model is None
     assert parse("--beam", "4", "--pretrained", "prompts").language_model is None
