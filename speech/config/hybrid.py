@@ -235,10 +235,10 @@ RUNS = {
     ),
     # The bundled recognizer learns a voice from some minutes of recordings.
     "adapted": _ADAPTED,
-    # The same in 4 bits, by four learners on a ring; a bucket takes as long to compile as 15 steps.
+    # The same in 4 bits, by four learners on a ring; short recordings alone, to compile once.
     "demo": dataclasses.replace(
         _ADAPTED,
-        data=dataclasses.replace(_ADAPTED.data, buckets=((2.5, 12), (9.0, 4))),
+        data=dataclasses.replace(_ADAPTED.data, buckets=((3.0, 8),), on_error="skip"),
         optimizer=OptimizerConfig(steps=40, peak_learning_rate=5e-4, clip_norm=1.0),
         learners=LearnersConfig(number=4),
         quantize="int4_weights",

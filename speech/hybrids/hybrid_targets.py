@@ -1,5 +1,6 @@
 """Frame targets for hybrid training, by forced alignment."""
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -20,7 +21,9 @@ from .packed_hybrid import PackedHybrid
 from .state_graph import StateGraph
 from .tying import Context, Moments, Tying
 
-Targets = list[np.ndarray | None]  # tied states [frames]; None where a recording is too short
+Targets = list[
+    np.ndarray | None
+]  # tied states [frames]; None where a recording is too short or long
 
 FEATURES = 80  # log-mel energies and their differences, by which a flat start and trees go
 PART = 512  # recordings whose features are read at once
@@ -93,7 +96,12 @@ def start_flat(
 
 
 def find_targets(
-    model: Hybrid | PackedHybrid, utterances: Utterances, spoken: Lexicon, console: Console
+    model: Hybrid | PackedHybrid,
+    utterances: Utterances,
+    spoken: Lexicon,
+    console: Console,
+    *,
+    longest: float = math.inf,
 ) -> Targets:
     """The alignment of recordings by a recognizer.
 
@@ -102,12 +110,14 @@ def find_targets(
         utterances: recordings and their texts.
         spoken: pronunciations of all words.
         console: for the progress.
+        longest: seconds; longer recordings get no targets.
 
     Raises:
         ValueError: if words have no pronunciation, or every recording is too short for its text.
     """
-    graphs = build_graphs(model.tying, utterances.texts, spoken)
-    waveforms = [utterance.waveform for utterance in utterances]
+    chosen = np.flatnonzero(np.asarray(utterances.seconds) <= longest).tolist()
+    graphs = build_graphs(model.tying, [utterances.texts[index] for index in chosen], spoken)
+    waveforms = [utterances[index].waveform for index in chosen]
     with Amount(len(graphs), "recordings aligned", console=console) as amount:
         if isinstance(model, Hybrid):
             paths = hybrid.align_graphs(model, waveforms, graphs, advance=amount.advance)
@@ -116,10 +126,13 @@ def find_targets(
             for waveform, graph in zip(waveforms, graphs, strict=True):
                 paths.append(alignment.follow(model.read_parts([waveform]), graph))
                 amount.advance(1)
-    targets = _read_off(graphs, paths)
-    if all(frames is None for frames in targets):
-        raise ValueError("`data` must hold a training recording that is as long as its text needs.")
-    return targets
+    found = dict(zip(chosen, _read_off(graphs, paths), strict=True))
+    if all(frames is None for frames in found.values()):
+        raise ValueError(
+            "`data` must hold a training recording that is as long as its text needs, and fits the "
+            "last of `data.buckets`."
+        )
+    return [found.get(index) for index in range(len(utterances))]
 
 
 def build_graphs(states: Tying, texts: Sequence[str], spoken: Lexicon) -> list[StateGraph]:

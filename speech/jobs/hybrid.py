@@ -122,7 +122,10 @@ def train(config: HybridRun) -> Hybrid:
             found = None if number else hybrid_source.kept_targets(config)
             if found is None:
                 aligner = current if number else hybrid_source.read_export(config) or current
-                found = hybrid_targets.find_targets(aligner, utterances, spoken, console)
+                longest, _ = config.data.buckets[-1]
+                found = hybrid_targets.find_targets(
+                    aligner, utterances, spoken, console, longest=longest
+                )
             runner.write_once(functools.partial(hybrid_targets.save, stored, found))
         targets = hybrid_targets.load(stored)
         if current.config != config.model:  # of which the source gave alignment and priors

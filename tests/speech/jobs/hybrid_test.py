@@ -8,6 +8,7 @@ import jax
 import numpy as np
 import pytest
 import soundfile
+from rich.console import Console
 
 from gossamer.cli.main import main
 from gossamer.core import trees
@@ -27,6 +28,7 @@ from gossamer.speech.hybrids import acoustic, hybrid, hybrid_export, hybrid_targ
 from gossamer.speech.jobs import hybrid as hybrid_run
 from gossamer.speech.jobs import hybrid_source
 from gossamer.speech.networks import whisper, whisper_constants
+from gossamer.speech.training import training_data
 
 WHISPER = AcousticModelConfig(encoder="whisper-tiny", dropout=0.0)
 PITCHES = {"a": 400, "b": 1800}
@@ -327,6 +329,16 @@ def test_only_transformers_in_float_are_rounded(config, rounded, tmp_path):
         with pytest.raises(ValueError, match=message):
             hybrid_export.export(folder, tmp_path / "out", quantize="int8")
     assert not list(tmp_path.iterdir())
+
+
+def test_recordings_over_the_last_bucket_are_not_aligned(config, trained):
+    spoken = training_data.load_corpus(config.speech).train
+    model = hybrid.read_run(config.run)
+    words = pronunciations.of_run(config.run, None, sorted(set(" ".join(spoken.texts).split())))
+    longest = np.median(spoken.seconds)
+    found = hybrid_targets.find_targets(model, spoken, words, Console(quiet=True), longest=longest)
+    assert [each is None for each in found] == list(spoken.seconds > longest)
+    assert any(each is None for each in found)
 
 
 def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
