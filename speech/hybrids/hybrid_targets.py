@@ -21,9 +21,7 @@ from .packed_hybrid import PackedHybrid
 from .state_graph import StateGraph
 from .tying import Context, Moments, Tying
 
-Targets = list[
-    np.ndarray | None
-]  # tied states [frames]; None where a recording is too short or long
+Targets = list[np.ndarray | None]  # tied states [frames]; None where a recording is left out
 
 FEATURES = 80  # log-mel energies and their differences, by which a flat start and trees go
 PART = 512  # recordings whose features are read at once

@@ -137,7 +137,7 @@ def showcase(
 
 
 def _prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:
-    extract = jax.jit(mel.log_mel, static_argnums=1)  # or each operation compiles for each length
+    extract = jax.jit(mel.log_mel, static_argnums=1)  # compiles once a length, not each operation
     log_mel, _ = extract(utterance.waveform[None], utterance.sample_rate)
     return PromptResult(
         name=utterance.name,

@@ -135,7 +135,7 @@ def is_same_list(one: str, other: str) -> bool:
 
 
 def fit_buckets(config: Any, data: Corpus) -> Any:
-    """Adds buckets for recordings over the last one, with as much sound in a batch.
+    """Adds buckets for recordings or texts over the last one, with as much sound in a batch.
 
     Args:
         config: a run of transducers or hybrids; with `data.on_error` "skip" it stays as it is.
