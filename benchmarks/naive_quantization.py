@@ -42,6 +42,8 @@ def main() -> None:
     parser.add_argument("--every", type=int, default=1, help="read only every n-th test recording")
     options = parser.parse_args()
     data = corpus.manifest(options.list, split_by="speakers")
+    if not np.any(data.train.seconds >= SECONDS):
+        raise ValueError(f"Calibration needs training recordings of {SECONDS} s or more; add some.")
     spoken = data.test[:: options.every]
     search = word_search.open_run(hybrid_folder.ENGLISH)
 
