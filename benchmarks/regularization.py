@@ -72,7 +72,7 @@ def main() -> None:
     parser.add_argument("--synthetic", type=Path, help="that list with synthetic rows to train on")
     parser.add_argument("--changes", nargs="*", choices=CHANGES, default=list(CHANGES)[:-1])
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2])
-    parser.add_argument("--steps", type=int, default=STEPS)
+    parser.add_argument("--steps", type=int, default=STEPS, help="of each training")
     parser.add_argument("--folder", type=Path, default=Path("runs/regularization"))
     options = parser.parse_args()
     if "synthetic" in options.changes and options.synthetic is None:
