@@ -101,7 +101,7 @@ def test_every_public_module_has_a_page(api):
     ).stdout.split()
     packages = {"core", "speech", "vision", "language", "physics", "cli"}
     paths = {ROOT / name for name in tracked if name.split("/")[0] in packages}
-    wanted = {path for path in paths if path.stem == "__init__" or not path.stem.startswith("_")}
+    wanted = {path for path in paths if not re.search("/_(?!_)", path.relative_to(ROOT).as_posix())}
     assert set(api.modules) >= wanted
 
 

@@ -32,12 +32,13 @@ FLAGS = [
     "-O3",
     "-fno-math-errno",
     "-fno-trapping-math",
+    "-fno-strict-aliasing",
     "-fPIC",
     "-shared",
     "-pthread",
     "-w",
 ]
-SOURCES = ["products.cpp", "lstm.cpp"]  # compiled for each set of instructions
+SOURCES = ["products.cpp", "numbers.cpp", "lstm.cpp"]  # compiled for each set of instructions
 SETS = {  # of instructions, see `core.quantization.native.library`; the best last
     "x86_64": {
         "avx2": ["-mavx2", "-mfma"],
@@ -92,7 +93,7 @@ def compile_products(*, everywhere: bool = True) -> bool:
     running = {}
     for name, (names, flags) in jobs.items():
         sources, target = [FOLDER / source for source in names], FOLDER / f"_{name}.so"
-        changed = max(file.stat().st_mtime for file in (*sources, FOLDER / "calls.h"))
+        changed = max(file.stat().st_mtime for file in (*sources, *FOLDER.glob("*.h")))
         if flags:
             flags = [*flags, f"-D{name.upper()}"]
         if COMPILER and not (target.exists() and target.stat().st_mtime >= changed):

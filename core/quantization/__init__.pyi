@@ -6,6 +6,7 @@ from .granularity import FILTER as FILTER
 from .granularity import MATRIX as MATRIX
 from .granularity import TENSOR as TENSOR
 from .granularity import gates as gates
+from .granularity import groups as groups
 from .network_file import load as load
 from .network_file import save as save
 from .policy import FakeQuantization as FakeQuantization
@@ -20,6 +21,12 @@ from .policy import fake_quantize as fake_quantize
 from .policy import from_json as from_json
 from .policy import is_quantized as is_quantized
 from .policy import weight_paths as weight_paths
+from .pretrained.distillation import distill as distill
+from .pretrained.network import PretrainedNetwork as PretrainedNetwork
+from .pretrained.network import deployed as deployed
+from .pretrained.network import load_pretrained as load_pretrained
+from .pretrained.post_training import quantize_pretrained as quantize_pretrained
+from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
 from .quantizers import lsq as lsq
 from .quantizers import max_abs as max_abs

@@ -1,10 +1,11 @@
 """Any network in few bits: a function as it stands, with products of codes in place of its own.
 
 The program of the function is read equation by equation.  Where a weight that the policy names
-meets an activation, in whatever order of axes, both become codes and `tensor.matmul` multiplies
-them; everything else runs as it is.  So a network needs no layers of ours, whether it was written
-with flax, equinox or plain JAX, and ``CHANNEL`` is a scale for each output of a product, wherever
-the weight has this axis.
+meets an activation, in whatever order of axes, whole or in parts, both become codes and are
+multiplied as in `tensor.matmul`; everything else runs as it is.  So a network needs no layers of
+ours, whether it was written with flax, equinox or plain JAX.  ``CHANNEL`` is a scale for each
+output of a product, wherever the weight has this axis; for each row of an embedding; and for each
+row of an activation.
 
     network = quantize(apply, policy)
     clips = network.init(params, inputs)               # calibrates activations on a batch
@@ -12,32 +13,25 @@ the weight has this axis.
     weights = network.deploy(params, clips, inputs)    # codes, which `apply` takes as params
 """
 
+import contextlib
 import dataclasses
 import functools
-import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import jax
-import jax.numpy as jnp
-import numpy as np
-from jax.extend.core import (
-    ClosedJaxpr,  # pyright: ignore[reportPrivateImportUsage]  # another name of Jaxpr in new JAX
-    Jaxpr,
-    JaxprEqn,
-    Literal,
-)
-from jax.lax import ConvDimensionNumbers
 
-from ..trees import join, named_leaves
+from ._tracing import activations, weights
+from ._tracing.products import Use
+from ._tracing.reader import Program, is_stored
+from ._tracing.stored import Stored as Stored
 from .audit import site_of
-from .convolution import convolve_by
-from .granularity import CHANNEL, FILTER, Granularity
-from .policy import Policy, deploy, weight_paths
+from .granularity import CHANNEL
+from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Params, Quantizer
-from .tensor import Quantized, Tensor, dequantize, mark, matmul, pack
+from .tensor import _warn_without_machine_code
 
-LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")
+LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some that it follows
 Clips = dict[str, Any]
 
 
@@ -52,18 +46,6 @@ class QuantizedNetwork(NamedTuple):
     """``deploy(params, clips, *inputs) -> params`` with packed codes in place of weights."""
 
 
-@jax.tree_util.register_dataclass
-@dataclasses.dataclass(frozen=True)
-class Stored:
-    """A weight that is there as codes only."""
-
-    codes: Quantized
-    """In the order of axes in which its product takes them."""
-    shape: tuple[int, ...] = dataclasses.field(metadata={"static": True})
-    """That of the parameter."""
-    dtype: Any = dataclasses.field(metadata={"static": True})
-
-
 def quantize(
     function: Callable[..., Any], policy: Policy, *, sites: Callable[[str], str] = site_of
 ) -> QuantizedNetwork:
@@ -74,302 +56,122 @@ def quantize(
             traced for each shape of inputs, so jit what is returned.
         policy: rules for parameters, by their path, and for the activations that they meet.
         sites: from the path of a weight to the site of the activation; by default the last part
-            of the path becomes "input".
+            of the path becomes "input".  Where weights would share a site so, as with the dotted
+            names of PyTorch, each has its own: "a.b/input" for "a.b.weight".
 
     Raises:
-        ValueError: when called, if a rule matches no parameter, or one that it names meets no
-            product.
+        ValueError: when called, if a rule matches no parameter or site, or a parameter that it
+            names is neither multiplied nor looked up.
 
     Example:
         >>> policy = Policy(((".*/kernel", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),))
         >>> network = quantize(model.apply, policy)
     """
 
-    def run(reader: _Reader, params: Any, inputs: Sequence[Any]) -> Any:
-        leaves, tree = jax.tree.flatten(params, is_leaf=_is_stored)
-        # What is stored as codes has no numbers; nothing reads these, and XLA drops them.
-        numbers = [jnp.zeros(x.shape, x.dtype) if _is_stored(x) else x for x in leaves]
-        plain = jax.tree.unflatten(tree, numbers)
-        closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
-        wanted = weight_paths(policy, plain)
-        arguments = [
-            _Weight(name, wanted.get(name), x, leaf.codes if _is_stored(leaf) else None)
-            if name in wanted or _is_stored(leaf)
-            else x
-            for (name, x), leaf in zip(named_leaves(plain), leaves, strict=True)
-        ]
-        outputs = reader.evaluate(closed, [*arguments, *jax.tree.leaves(inputs)])
-        if missed := sorted(wanted.keys() - reader.met):
+    def init(params: Any, *inputs: Any) -> Clips:
+        return _Traced(function, policy, sites, params, {}, inputs).calibrate()
+
+    def apply(params: Any, clips: Clips, *inputs: Any) -> Any:
+        return _Traced(function, policy, sites, params, clips, inputs).apply(clips)
+
+    def deploy(params: Any, clips: Clips, *inputs: Any) -> Any:
+        _warn_without_machine_code()
+        return _Traced(function, policy, sites, params, clips, inputs).deploy(clips)
+
+    return QuantizedNetwork(init, apply, deploy)
+
+
+class _Traced:
+    """A function with its parameters and inputs, and what a policy says of them."""
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        policy: Policy,
+        sites: Callable[[str], str],
+        params: Any,
+        clips: Clips,
+        inputs: Sequence[Any],
+    ):
+        leaves, self._tree = jax.tree.flatten(params, lambda x: is_stored(x) or is_quantized(x))
+        leaves = [weights.of_codes(leaf) if is_quantized(leaf) else leaf for leaf in leaves]
+        self._program = Program.of(function, self._tree.unflatten(leaves), inputs)
+        self._inputs = inputs
+        self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
+        stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
+        wanted = weight_paths(policy, dict.fromkeys(self._leaves, 0))
+        wanted = {name: quantizer for name, quantizer in wanted.items() if name not in stored}
+        names = [name for name in self._leaves if name in wanted or name in stored]
+        self._sites = activations.find_sites(policy, sites, names, stored, clips)
+
+        self._layouts: dict[str, Any] = {name: leaf.layout for name, leaf in stored.items()}
+        for name in (name for name, layout in self._layouts.items() if layout is None):
+            self._leaves[name] = weights.with_layout(stored[name], self._uses.get(name, ()))
+            self._layouts[name] = self._leaves[name].layout
+        self._quantizers: dict[str, Quantizer] = {}
+        for name, quantizer in wanted.items():
+            uses = self._uses.get(name, ())
+            if layout := weights.layout_of(self._leaves[name].shape, uses):
+                self._layouts[name] = layout
+                self._quantizers[name] = weights.adapt(quantizer, layout, uses)
+        if missed := sorted(wanted.keys() - self._layouts.keys()):
             raise ValueError(
                 f"`function` must multiply what `policy` quantizes, but did not multiply "
                 f"{', '.join(missed)}; leave it out of the rules."
             )
-        return jax.tree.unflatten(jax.tree.structure(shapes), map(_numbers, outputs))
 
-    def init(params: Any, *inputs: Any) -> Clips:
-        notes: Clips = {}
-        run(_Reader(policy, sites, {}, notes=notes), params, inputs)
-        return notes
+    def calibrate(self) -> Clips:
+        """The clips of weights and of activations."""
+        clips = {}
+        for name, quantizer in self._quantizers.items():
+            with _named(name):
+                matrices = weights.matrices_of(self._leaves[name], self._layouts[name], quantizer)
+                if found := quantizer.init(matrices):
+                    clips[name] = found
+        leaves = [*self._rounded(clips).values()]
+        run = functools.partial(self._program.run, leaves, self._inputs)
+        return clips | activations.calibrate(run, self._sites, self._layouts, self._uses)
 
-    def apply(params: Any, clips: Clips, *inputs: Any) -> Any:
-        return run(_Reader(policy, sites, clips), params, inputs)
+    def apply(self, clips: Clips) -> Any:
+        """The outputs."""
 
-    def store(params: Any, clips: Clips, *inputs: Any) -> Any:
-        codes: dict[str, Quantized] = {}
-        run(_Reader(policy, sites, clips, codes=codes), params, inputs)
+        def rounding(use: Use) -> tuple[Quantizer | None, Params]:
+            site = self._sites[use.name]
+            return site.quantizer, activations.clips_of(site, clips, self._layouts[use.name], use)
 
-        def replace(path: Any, leaf: Any) -> Any:
-            name = join(path)
-            return Stored(codes[name], leaf.shape, leaf.dtype) if name in codes else leaf
+        leaves = [*self._rounded(clips).values()]
+        return self._program.run(leaves, self._inputs, rounding=rounding)[0]
 
-        return jax.tree.map_with_path(replace, params)
+    def deploy(self, clips: Clips) -> Any:
+        """The parameters with codes alone in place of weights."""
+        leaves = dict(self._leaves)
+        for name in self._quantizers:
+            site, stored = self._sites[name], weights.for_inference(self._round(name, clips), name)
+            leaves[name] = dataclasses.replace(stored, activation=site.quantizer, site=site.name)
+        return self._tree.unflatten(leaves.values())
 
-    return QuantizedNetwork(init, apply, store)
+    @functools.cached_property
+    def _uses(self) -> dict[str, list[Use]]:
+        return self._program.survey([*self._leaves.values()], self._inputs, self._sites)
 
+    def _rounded(self, clips: Clips) -> dict[str, Any]:
+        return self._leaves | {name: self._round(name, clips) for name in self._quantizers}
 
-@dataclasses.dataclass(frozen=True)
-class _Weight:
-    """A parameter on its way to a product."""
-
-    name: str
-    quantizer: Quantizer | None
-    """None where only codes are known."""
-    numbers: jax.Array
-    """In the order of axes that the program has made of them."""
-    codes: Quantized | None = None
-    """Where it is stored as these."""
-
-
-@dataclasses.dataclass
-class _Reader:
-    """Evaluates programs, with codes where a weight meets an activation."""
-
-    policy: Policy
-    sites: Callable[[str], str]
-    clips: Clips
-    notes: Clips | None = None
-    """Where to note the clips that a batch asks for."""
-    codes: dict[str, Quantized] | None = None
-    """Where to note the codes of weights."""
-    met: set[str] = dataclasses.field(default_factory=set)
-    """Weights that were multiplied."""
-
-    def evaluate(self, closed: ClosedJaxpr, arguments: Sequence[Any]) -> list[Any]:
-        """The outputs of a program."""
-        program = closed.jaxpr
-        known = dict(zip(program.constvars, closed.consts, strict=True))
-        known |= zip(program.invars, arguments, strict=True)
-
-        def read(variable: Any) -> Any:
-            return variable.val if isinstance(variable, Literal) else known[variable]
-
-        for equation in program.eqns:
-            outputs = self._run(equation, [read(variable) for variable in equation.invars])
-            known |= zip(equation.outvars, outputs, strict=True)
-        return [read(variable) for variable in program.outvars]
-
-    def _run(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
-        name, weights = equation.primitive.name, [isinstance(x, _Weight) for x in operands]
-        if not any(weights):
-            return _bind(equation, operands)
-        if name in LAYOUT and weights[0]:
-            (numbers,) = _bind(equation, [operands[0].numbers, *operands[1:]])
-            return [dataclasses.replace(operands[0], numbers=numbers)]
-        if name == "dot_general" and not all(weights):
-            return [self._multiply(equation, operands, is_first=weights[0])]
-        if name == "conv_general_dilated" and not weights[0]:
-            return [self._convolve(equation, *operands)]
-        if name == "gather" and weights[0]:
-            return [self._look_up(equation, *operands)]
-        if name == "scan":
-            return self._loop(equation.params, operands)
-        if name not in ("while", "cond"):
-            # A function within: of jit, of a checkpoint, or with a derivative of its own.
-            parts = [x for x in equation.params.values() if isinstance(x, ClosedJaxpr | Jaxpr)]
-            if len(parts) == 1:
-                part = parts[0]
-                part = part if isinstance(part, ClosedJaxpr) else ClosedJaxpr(part, [])
-                return self.evaluate(part, operands)
-        return _bind(equation, [*map(_numbers, operands)])
-
-    def _multiply(self, equation: JaxprEqn, operands: list[Any], *, is_first: bool) -> jax.Array:
-        """A product, computed as rows times a matrix ``[..., in, out]``."""
-        summed, shared = equation.params["dimension_numbers"]
-        if is_first:
-            operands, summed, shared = operands[::-1], summed[::-1], shared[::-1]
-        x, weight = operands
-        (rows, rows_shape), (columns, columns_shape) = (
-            _free_axes(operand, (*own, *both))
-            for operand, own, both in zip(operands, summed, shared, strict=True)
-        )
-        batch = [x.shape[axis] for axis in shared[0]]
-        length = math.prod(x.shape[axis] for axis in summed[0])
-        left = x.transpose(*shared[0], *rows, *summed[0]).reshape(*batch, -1, length)
-        right = weight.numbers.transpose(*shared[1], *summed[1], *columns)
-        codes = self._quantize(weight, right.reshape(*batch, length, -1), packs=True)
-        product = matmul(self._round(weight.name, left), codes, name=weight.name)
-        product = product.reshape(*batch, *rows_shape, *columns_shape)
-        if is_first:  # the axes of the weight come before those of x
-            middle = len(batch) + len(rows)
-            order = *range(len(batch)), *range(middle, product.ndim), *range(len(batch), middle)
-            product = product.transpose(order)
-        return product.astype(_dtype(equation))
-
-    def _convolve(self, equation: JaxprEqn, x: jax.Array, weight: _Weight) -> jax.Array:
-        """A convolution, computed with channels last and a kernel ``[..., in, out]``."""
-        options = dict(equation.params)
-        images, kernel, results = options.pop("dimension_numbers")
-        window = range(x.ndim - 2)
-        last = (0, x.ndim - 1, *range(1, x.ndim - 1))  # where batch, channels and window are then
-        options["dimension_numbers"] = ConvDimensionNumbers(
-            last, (x.ndim - 1, x.ndim - 2, *window), last
-        )
-        codes = self._quantize(
-            weight, weight.numbers.transpose(*kernel[2:], kernel[1], kernel[0]), FILTER
-        )
-        seen = self._round(weight.name, x.transpose(images[0], *images[2:], images[1]))
-        run = functools.partial(jax.lax.conv_general_dilated_p.bind, **options)
-        groups = options["feature_group_count"]
-        found = convolve_by(run, seen, codes, groups=groups, name=weight.name)
-        places = results[0], *results[2:], results[1]
-        order = [places.index(axis) for axis in range(x.ndim)]
-        return found.transpose(order).astype(_dtype(equation))
-
-    def _look_up(self, equation: JaxprEqn, weight: _Weight, indices: Any) -> jax.Array:
-        """Rows of an embedding."""
-        codes, dtype = self._quantize(weight, weight.numbers), _dtype(equation)
-        with mark(weight.name, codes, None):
-            if codes.scale.size > 1:  # which of them belong to a result depends on the lookup
-                return _bind(equation, [dequantize(codes).astype(dtype), indices])[0]
-            (found,) = _bind(equation, [codes.codes.astype(dtype), indices])
-        return found * codes.scale.reshape(()).astype(dtype)
-
-    def _loop(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        """A scan, whose steps know the weights from outside."""
-        known, state, steps = _split_scan(options, operands)
-        state = [*map(_numbers, state)]
-
-        def advance(state: list[Any], numbers: list[Any]) -> tuple[list[Any], list[Any]]:
-            step = [
-                dataclasses.replace(one, numbers=x) if isinstance(one, _Weight) else x
-                for one, x in zip(steps, numbers, strict=True)
-            ]
-            outputs = self.evaluate(options["jaxpr"], [*known, *state, *step])
-            outputs = [*map(_numbers, outputs)]
-            return outputs[: len(state)], outputs[len(state) :]
-
-        scanned = [*map(_numbers, steps)]
-        if self.notes is None and self.codes is None:
-            how = {name: options[name] for name in ("length", "reverse", "unroll")}
-            state, outputs = jax.lax.scan(advance, state, scanned, **how)
-            return [*state, *outputs]
-        # What is noted must not be of a program that is being written: step by step.
-        found = []
-        for index in range(options["length"])[:: -1 if options["reverse"] else 1]:
-            state, outputs = advance(state, [x[index] for x in scanned])
-            found.append(outputs)
-        found = found[:: -1 if options["reverse"] else 1]
-        return [*state, *(jnp.stack(outputs) for outputs in zip(*found, strict=True))]
-
-    def _quantize(
-        self,
-        weight: _Weight,
-        matrix: jax.Array,
-        channel: Granularity = CHANNEL,
-        *,
-        packs: bool = False,
-    ) -> Quantized:
-        """The codes of a weight in the form of its product.
-
-        Args:
-            weight: the weight.
-            matrix: its numbers in that form.
-            channel: the blocks that are an output there.
-            packs: whether the product takes packed codes.
-        """
-        self.met.add(weight.name)
-        if weight.codes is not None:
-            return weight.codes
-        assert weight.quantizer is not None
-        quantizer = weight.quantizer
-        if quantizer.blocks == CHANNEL:
-            quantizer = dataclasses.replace(quantizer, blocks=channel)
-        if self.notes is not None:
-            self._note(weight.name, quantizer.init(matrix))
-        clips = self.clips if self.notes is None else self.notes
-        codes = quantizer.codes(clips.get(weight.name, {}), matrix)
-        if self.codes is not None:
-            stored = pack(deploy(codes)) if packs else deploy(codes)
-            if not _are_equal(self.codes.setdefault(weight.name, stored), stored):
-                raise ValueError(
-                    f"{weight.name} is used in two ways, such as an embedding that also gives the "
-                    "outputs, and cannot be stored in one; leave it out of the rules."
-                )
-        return codes
-
-    def _round(self, name: str, x: jax.Array) -> Tensor:
-        """What meets a weight."""
-        site = self.sites(name)
-        quantizer = self.policy.activation(site)
-        if quantizer is None:
-            return x
-        if self.notes is not None:
-            self._note(site, quantizer.init(x))
-            return x
-        return quantizer.codes(self.clips.get(site, {}), x)
-
-    def _note(self, name: str, clips: Params) -> None:
-        """Keeps the widest clips of all uses."""
-        assert self.notes is not None
-        if clips:
-            before = self.notes.get(name, clips)
-            self.notes[name] = jax.tree.map(
-                lambda a, b: jnp.where(jnp.abs(a) > jnp.abs(b), a, b), before, clips
-            )
+    def _round(self, name: str, clips: Clips) -> Stored:
+        rounds = self._sites[name].quantizer
+        by_row = rounds is not None and rounds.blocks == CHANNEL
+        packs = by_row or not any(use.is_convolved for use in self._uses[name])
+        how = self._quantizers[name], self._layouts[name], packs
+        with _named(name):
+            stored = weights.round_weight(self._leaves[name], clips.get(name, {}), *how)
+        weights.warn_of_ruin(stored, self._leaves[name], name)
+        return stored
 
 
-def _is_stored(leaf: Any) -> bool:
-    return isinstance(leaf, Stored)
-
-
-def _numbers(value: Any) -> Any:
-    """A weight as what it is, for operations that are no products."""
-    if isinstance(value, _Weight) and value.codes is not None:
-        raise ValueError(
-            f"{value.name} is stored as codes, but the function does more than multiply it; leave "
-            "it out of the rules."
-        )
-    return value.numbers if isinstance(value, _Weight) else value
-
-
-def _bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
-    """Runs one equation as it is."""
-    options = equation.primitive.get_bind_params(equation.params)
-    found = equation.primitive.bind(*operands, **options)
-    return found if equation.primitive.multiple_results else [found]
-
-
-def _split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
-    """What stays the same, what is carried, and what comes step by step."""
-    if "ft_in" in options:  # jax from 0.11 on
-        return [*map(list, options["ft_in"].update(operands).unpack())]
-    first, last = options["num_consts"], options["num_consts"] + options["num_carry"]
-    return [operands[:first], operands[first:last], operands[last:]]
-
-
-def _are_equal(left: Any, right: Any) -> bool:
-    """Whether trees have the same form and the same numbers."""
-    if jax.tree.structure(left) != jax.tree.structure(right):
-        return False
-    return all(map(np.array_equal, jax.tree.leaves(left), jax.tree.leaves(right)))
-
-
-def _dtype(equation: JaxprEqn) -> Any:
-    return getattr(equation.outvars[0].aval, "dtype")  # noqa: B009, not of every abstract value
-
-
-def _free_axes(value: Any, used: Sequence[int]) -> tuple[list[int], list[int]]:
-    """Axes that a product leaves, and their sizes."""
-    shape = jnp.shape(value.numbers if isinstance(value, _Weight) else value)
-    free = [axis for axis in range(len(shape)) if axis not in used]
-    return free, [shape[axis] for axis in free]
+@contextlib.contextmanager
+def _named(name: str) -> Iterator[None]:
+    """Tells which weight a quantizer refuses."""
+    try:
+        yield
+    except ValueError as error:
+        raise ValueError(f"{name}: {error}") from error

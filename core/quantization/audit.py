@@ -160,7 +160,10 @@ def _products(
             yield Product(name, "lookup", (rows, indices[:-1]), bits_w, 0, count, 0, open_ended)
         trips = equation.params["length"] if primitive == "scan" else 1
         unknown = open_ended or primitive == "while"
-        for within in _programs(equation.params):
+        programs = _programs(equation.params)
+        if equation.params.get("branches_platforms"):  # one product for each platform
+            programs = programs[-1:]
+        for within in programs:
             yield from _products(within, paths, inner, count * trips, unknown)
 
 

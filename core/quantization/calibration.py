@@ -23,7 +23,7 @@ Axes = tuple[int, ...] | None
 
 def max_clip(x: jax.Array, axes: Axes = None) -> jax.Array:
     """The largest magnitude along the axes, kept with size one; [] without axes."""
-    return jnp.max(jnp.abs(x), axis=axes, keepdims=axes is not None)
+    return jnp.max(jnp.abs(x), axis=axes, keepdims=axes is not None, initial=0)
 
 
 def percentile_clip(

@@ -97,7 +97,7 @@ def _exact(x: Quantized, kernel: Quantized, run: Callable[..., jax.Array]) -> ja
     if len(slices) == 1:
         sums = run(codes_x, codes_w)
     else:
-        parts = (run(codes_x[..., part], codes_w[:, :, part]) for part in slices)
+        parts = (run(codes_x[..., part], codes_w[..., part, :]) for part in slices)
         sums = functools.reduce(jnp.add, parts)
     scale = x.scale.reshape(()) * kernel.scale.reshape(-1)
     return sums * scale.reshape((1,) * (sums.ndim - 1) + (-1,))
@@ -129,16 +129,17 @@ def _dense(x: jax.Array, kernel: jax.Array, stride: int, padding: int, groups: i
         x = x[:, ::stride, ::stride]
         sums = x.reshape(-1, x.shape[-1]) @ kernel[0, 0]
         return sums.reshape(*x.shape[:-1], -1)
-    if groups == 1 and jax.default_backend() == "cpu":
-        return cpu_convolution(x, kernel, stride, padding)
-    return jax.lax.conv_general_dilated(
-        x,
-        kernel,
-        (stride, stride),
-        [(padding, padding)] * 2,
+    plain = functools.partial(
+        jax.lax.conv_general_dilated,
+        window_strides=(stride, stride),
+        padding=[(padding, padding)] * 2,
         dimension_numbers=("NHWC", "HWIO", "NHWC"),
         feature_group_count=groups,
     )
+    if groups > 1:
+        return plain(x, kernel)
+    cpu = functools.partial(cpu_convolution, stride=stride, padding=padding)
+    return jax.lax.platform_dependent(x, kernel, cpu=cpu, default=plain)
 
 
 def _depthwise(x: jax.Array, kernel: jax.Array, stride: int, padding: int) -> jax.Array:

@@ -14,6 +14,8 @@ import functools
 
 import jax
 import jax.numpy as jnp
+import numpy as np
+from jax.core import Tracer
 from jax.scipy.linalg import solve
 
 from .quantizer import Quantizer, positive
@@ -22,7 +24,6 @@ from .tensor import Quantized, dequantize
 DAMPING = 0.05  # of the mean square of the inputs
 
 
-@functools.partial(jax.jit, static_argnums=0)
 def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> Quantized:
     """The codes of a matrix.
 
@@ -37,6 +38,12 @@ def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> 
     """
     if quantizer.max_abs_code > quantizer.levels + 1:
         raise ValueError(f"`quantizer` must be symmetric, such as sawb_plus, got {quantizer}.")
+    _check_finite(weight=weight, inputs=inputs)
+    return _round_matrix(quantizer, weight, inputs)
+
+
+@functools.partial(jax.jit, static_argnums=0)
+def _round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> Quantized:
     nearest = quantizer.codes(quantizer.init(weight), weight)
     scales = dequantize(nearest.replace(jnp.ones_like(weight)))
     hessian = _hessian(inputs)
@@ -53,10 +60,10 @@ def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> 
 
     rows = jnp.arange(len(weight)), weight[order], scales[order], shares
     _, codes = jax.lax.scan(round_row, jnp.zeros_like(weight), rows, reverse=True)
-    return nearest.replace(codes[jnp.argsort(order)])
+    # Codes of NaN would become zeros when they are deployed.
+    return nearest.replace(codes[jnp.argsort(order)], nearest.scale + 0 * jnp.sum(codes))
 
 
-@functools.partial(jax.jit, static_argnums=0)
 def round_layer(
     quantizer: Quantizer, weight: jax.Array, inputs: jax.Array, outputs: jax.Array
 ) -> tuple[Quantized, jax.Array]:
@@ -68,11 +75,25 @@ def round_layer(
         inputs: ``[rows, in]``, what the layer reads in the quantized network.
         outputs: ``[rows, out]``, what it gives in the float network, with its bias.
     """
+    _check_finite(weight=weight, inputs=inputs, outputs=outputs)
+    return _round_layer(quantizer, weight, inputs, outputs)
+
+
+@functools.partial(jax.jit, static_argnums=0)
+def _round_layer(
+    quantizer: Quantizer, weight: jax.Array, inputs: jax.Array, outputs: jax.Array
+) -> tuple[Quantized, jax.Array]:
     centered = inputs - inputs.mean(0, keepdims=True)
     missing = outputs - outputs.mean(0, keepdims=True) - centered @ weight
     weight += solve(_hessian(centered), centered.T @ missing, assume_a="pos")
     codes = round_matrix(quantizer, weight, centered)
     return codes, outputs.mean(0) - inputs.mean(0) @ dequantize(codes)
+
+
+def _check_finite(**arrays: jax.Array) -> None:
+    for name, array in arrays.items():
+        if not isinstance(array, Tracer) and not np.isfinite(array).all():
+            raise ValueError(f"`{name}` must be finite, but is not; leave out the rows with NaN.")
 
 
 def _hessian(inputs: jax.Array) -> jax.Array:

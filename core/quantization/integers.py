@@ -29,6 +29,7 @@ element (jax 0.10.2), and ``numpy.savez`` loses the dtype.
 import functools
 import math
 import operator
+from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -177,6 +178,40 @@ def integer_matmul(
             "`dtype=jnp.int8` or codes of fewer bits, or add the products of shorter slices."
         )
     return _matmul(jnp.asarray(x), jnp.asarray(w), np.dtype(dtype))
+
+
+def _exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
+    """The product of codes of any length: the exact sums, rounded once to float32.
+
+    Deployed codes, those of an integer dtype, meet in int8 or bfloat16 on an accelerator; XLA's
+    fastest on a CPU is float32.
+    """
+    largest = max(max_abs_x, max_abs_w)
+    sums = functools.partial(_sliced_sums, bounds=(max_abs_x, max_abs_w))
+    plain = functools.partial(sums, dtype=jnp.float32)
+    if not jnp.issubdtype(w.dtype, jnp.integer) or largest > 256:
+        return plain(x, w)
+    narrow = functools.partial(sums, dtype=jnp.int8 if largest <= 128 else jnp.bfloat16)
+    return jax.lax.platform_dependent(x, w, cpu=plain, default=narrow)
+
+
+def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any) -> jax.Array:
+    longest, length = max_contraction(*bounds, dtype), x.shape[-1]
+    parts = [
+        _matmul(
+            x[..., start : start + longest], w[..., start : start + longest, :], np.dtype(dtype)
+        )
+        for start in range(0, max(length, 1), longest)
+    ]
+    total = functools.reduce(jnp.add, parts)
+    # Whole numbers have no NaN, which zero times it brings back.
+    if dtype == jnp.int8:
+        flaws = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
+        return total + flaws.reshape((1,) * (total.ndim - flaws.ndim) + flaws.shape)
+    if len(parts) > 2 and length * math.prod(bounds) < 2**31:  # floats would round several times
+        whole = functools.reduce(jnp.add, (part.astype(jnp.int32) for part in parts))
+        return whole.astype(jnp.float32) + 0 * total
+    return total
 
 
 def capabilities() -> dict[str, bool]:

@@ -29,6 +29,7 @@ import jax.numpy as jnp
 
 from ..trees import join, named_leaves
 from . import quantizers
+from ._stepped import Stepped
 from .granularity import Granularity
 from .quantizer import Quantizer
 from .tensor import Quantized, dequantize
@@ -45,6 +46,7 @@ _KINDS: dict[str, type[Quantizer]] = {
         quantizers.Clipped,
         quantizers.AsymmetricClipped,
         quantizers.LearnedStepSize,
+        Stepped,
     )
 }
 
@@ -176,9 +178,7 @@ def as_json(policy: Policy) -> dict[str, Any]:
             raise TypeError(
                 f"`policy` must have regular expressions for patterns to be stored, got {pattern}."
             )
-        if quantizer is None:
-            return [pattern, None]
-        return [pattern, {"kind": quantizer.kind} | dataclasses.asdict(quantizer)]
+        return [pattern, _encode(quantizer)]
 
     return {
         "weights": [encode(rule) for rule in policy.weights],
@@ -188,25 +188,27 @@ def as_json(policy: Policy) -> dict[str, Any]:
 
 def from_json(values: dict[str, Any]) -> Policy:
     """Undoes `as_json`."""
-
-    def decode(rule):
-        pattern, fields = rule
-        if fields is None:
-            return pattern, None
-        fields = dict(fields)
-        kind = fields.pop("kind")
-        fields["blocks"] = Granularity(**fields["blocks"])
-        return pattern, _KINDS[kind](**fields)
-
     return Policy(
-        weights=tuple(decode(rule) for rule in values["weights"]),
-        activations=tuple(decode(rule) for rule in values["activations"]),
+        weights=tuple((pattern, _decode(fields)) for pattern, fields in values["weights"]),
+        activations=tuple((pattern, _decode(fields)) for pattern, fields in values["activations"]),
     )
 
 
 def weight_paths(policy: Policy, params: Any) -> dict[str, Quantizer]:
     """The configured parameters of a tree and their quantizers; each rule must match one."""
     return {path: quantizer for path, _, quantizer in _matches(policy, params)}
+
+
+def _encode(quantizer: Quantizer | None) -> dict[str, Any] | None:
+    return quantizer and {"kind": quantizer.kind} | dataclasses.asdict(quantizer)
+
+
+def _decode(fields: dict[str, Any] | None) -> Quantizer | None:
+    if fields is None:
+        return None
+    options = {name: value for name, value in fields.items() if name != "kind"}
+    options["blocks"] = Granularity(**fields["blocks"])
+    return _KINDS[fields["kind"]](**options)
 
 
 def _matches(policy: Policy, params: Any) -> Iterator[tuple[str, jax.Array, Quantizer]]:

@@ -20,7 +20,7 @@ from typing import Any, cast
 import jax
 import jax.numpy as jnp
 
-from .integers import integer_matmul, max_contraction
+from .integers import _exact_sums
 from .native import library
 from .native.packed_codes import PackedCodes
 
@@ -137,42 +137,74 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
         in bfloat16 in its precision, and sums are in float32.
     """
     with mark(name, weight, x):
-        if isinstance(x, Quantized) and isinstance(weight, Quantized):
-            return _exact_product(x, weight)
-        return product_of_numbers(x, weight)
+        return _unmarked(x, weight)
+
+
+def _unmarked(x: Tensor, weight: Tensor) -> jax.Array:
+    if isinstance(x, Quantized) and isinstance(weight, Quantized):
+        return _exact_product(x, weight)
+    if isinstance(weight, Quantized) and _is_packed_matrix(weight):
+        return _packed_product(x, weight)
+    return product_of_numbers(x, weight)
 
 
 def product_of_numbers(x: Tensor, weight: Tensor) -> jax.Array:
     """`matmul` of what the codes stand for, unknown to the audit."""
     x, weight = dequantize(x), dequantize(weight)
     if weight.ndim == 2 < x.ndim:  # XLA takes twice as long to sum a gradient over several axes
-        return _product(x.reshape(-1, x.shape[-1]), weight).reshape(*x.shape[:-1], -1)
+        rows = x.reshape(-1, x.shape[-1])
+        return _product(rows, weight).reshape(*x.shape[:-1], weight.shape[-1])
     return _product(x, weight)
 
 
 def _product(x: jax.Array, weight: jax.Array) -> jax.Array:
     if weight.dtype == jnp.bfloat16 and x.dtype == jnp.float32:
         return _half_product(x, weight)
-    if x.ndim == weight.ndim == 2 and jax.default_backend() == "cpu":
-        return _cpu_product(x, weight)
+    if x.ndim == weight.ndim == 2:
+        return _matrix_product(x, weight)
     return jnp.matmul(x, weight)
 
 
 @jax.custom_jvp
-def _cpu_product(x: jax.Array, weight: jax.Array) -> jax.Array:
+def _matrix_product(x: jax.Array, weight: jax.Array) -> jax.Array:
     return x @ weight
 
 
-@_cpu_product.defjvp
-def _cpu_product_jvp(primals, tangents):
-    # The weight's gradient sums over rows, which takes half the time where they lie side by side.
-    # The narrower of x and the result's gradient is transposed for that.
+@_matrix_product.defjvp
+def _matrix_product_jvp(primals, tangents):
+    # The weight's gradient sums over rows, which takes a CPU half the time where they lie side by
+    # side.  The narrower of x and the result's gradient is transposed for that.
     (x, weight), (dx, dweight) = primals, tangents
     if weight.shape[0] <= weight.shape[1]:
-        change = jnp.tensordot(jax.lax.optimization_barrier(x.T), dweight, (0, 0))
+        change = jnp.tensordot(_cpu_barrier(x.T), dweight, (0, 0))
     else:
-        change = jax.lax.optimization_barrier(jax.lax.optimization_barrier(dweight.T) @ x.T).T
+        change = _cpu_barrier(_cpu_barrier(dweight.T) @ x.T).T
     return x @ weight, dx @ weight + change
+
+
+def _cpu_barrier(x: jax.Array) -> jax.Array:
+    return jax.lax.platform_dependent(x, cpu=jax.lax.optimization_barrier, default=jnp.asarray)
+
+
+def _is_packed_matrix(weight: Quantized) -> bool:
+    return isinstance(weight.codes, PackedCodes) and weight.ndim == 2
+
+
+@jax.custom_jvp
+def _packed_product(x: jax.Array, weight: Quantized) -> jax.Array:
+    def plain() -> jax.Array:
+        if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
+            return product_of_numbers(x, weight)
+        # Codes of 8 bits are exact in bfloat16, their numbers are not.
+        sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
+        return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
+
+    return cast(PackedCodes, weight.codes)._project(x, weight.scale, library._NUMBERS, plain)
+
+
+@_packed_product.defjvp
+def _packed_product_jvp(primals, tangents):
+    return _packed_product(*primals), jax.jvp(product_of_numbers, primals, tangents)[1]
 
 
 @jax.custom_vjp
@@ -197,13 +229,23 @@ _half_product.defvjp(
 @jax.custom_vjp
 def _exact_product(x: Quantized, weight: Quantized) -> jax.Array:
     groups_x = len(x.scale) if x.scale.ndim == 1 else 1
-    groups = max(groups_x, weight.scale.shape[-2] if weight.scale.ndim >= 2 else 1)
+    groups = max(groups_x, _groups(weight))
+    if x.scale.ndim > 1 and x.scale.shape[-1] not in (1, groups):
+        raise ValueError(
+            f"`x` must have one scale for all inputs of a row, got scales {x.scale.shape} for "
+            f"codes {x.shape}; quantize it as a tensor, or its transpose by channel."
+        )
     product = functools.partial(_sums, max_abs_x=x.max_abs_code, max_abs_w=weight.max_abs_code)
     if groups == 1:
         sums = product(x.codes, weight.codes)
         scale_w = weight.scale[..., 0, :] if x.ndim == 1 < weight.scale.ndim else weight.scale
         return sums * (_per_output(x.scale, sums.ndim) * _per_output(scale_w, sums.ndim))
-    return _grouped(x, weight, groups, product)
+    if not _is_packed_matrix(weight) or x.scale.shape[-1:] not in ((), (1,)):
+        return _grouped(x, weight, groups, product)
+    plain = functools.partial(_grouped, x.replace(x.codes, jnp.ones(())), weight, groups, product)
+    codes = cast(PackedCodes, weight.codes)
+    sums = codes._project(x.codes, weight.scale, library._CODES, plain)
+    return sums * _per_output(x.scale, sums.ndim)
 
 
 _exact_product.defvjp(
@@ -213,20 +255,14 @@ _exact_product.defvjp(
 
 
 def _sums(x: jax.Array, w: jax.Array | PackedCodes, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
-    """The product of codes: one exact product or, where sums could become too long, several.
-
-    Each of these is exact, and they are added in a fixed order: 8-bit codes lose the last bits of
-    sums beyond 2^24, but lose the same ones in every program.
-    """
-    longest = max_contraction(max_abs_x, max_abs_w, jnp.float32)
+    """The product of codes: exact, and rounded once where 8-bit codes make sums beyond 2^24."""
     if isinstance(w, PackedCodes):
-        return w.multiply(x, longest)
-    slices = [slice(start, start + longest) for start in range(0, x.shape[-1], longest)]
-    products = (
-        integer_matmul(x[..., part], w[..., part, :], max_abs_x=max_abs_x, max_abs_w=max_abs_w)
-        for part in slices
-    )
-    return functools.reduce(jnp.add, products)
+        return w._sums(x, max_abs_x, max_abs_w)
+    return _exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
+
+
+def _groups(weight: Quantized) -> int:
+    return weight.scale.shape[-2] if weight.scale.ndim >= 2 else 1
 
 
 def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array:
@@ -239,7 +275,8 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
     *rows, inputs = x.shape
     outputs = weight.shape[-1]
     codes_x = jnp.moveaxis(x.codes.reshape(-1, groups, inputs // groups), 1, 0)
-    codes_w = weight.codes.reshape(groups, inputs // groups, outputs)
+    whole = weight.codes.astype(jnp.int8) if _is_packed_matrix(weight) else weight.codes
+    codes_w = whole.reshape(groups, inputs // groups, outputs)
     scale_x = jnp.broadcast_to(x.scale, (*rows, groups)).reshape(-1, groups)
     scale_x = scale_x.T[..., None]  # [groups, rows, 1]
     scale_w = weight.scale.reshape((-1, 1, weight.scale.shape[-1] if weight.scale.ndim else 1))
@@ -263,27 +300,32 @@ def _per_output(scale: jax.Array, ndim: int) -> jax.Array:
 def pack(tree: Any) -> Any:
     """Packs the deployed weights ``[..., in, out]`` of a tree, which `matmul` multiplies packed.
 
-    On a CPU that is several times as fast for few rows, see docs/quantization.md; sums are the
-    same.  Scales for groups of inputs, and tensors of one axis, stay as they are.
+    On a CPU that is several times as fast, see docs/quantization.md; sums of codes are the same.
+    Tensors of one axis stay as they are.
 
     Example:
         >>> weights = pack(deploy(fake_quantize(policy).codes(params, clips)))
     """
+    _warn_without_machine_code()
+    return jax.tree.map(_pack_one, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))
+
+
+def _pack_one(leaf: Any) -> Any:
+    if not isinstance(leaf, Quantized) or leaf.ndim < 2 or isinstance(leaf.codes, PackedCodes):
+        return leaf
+    if leaf.max_abs_code > 128:  # with a zero point, 8 bits are not a byte
+        return leaf
+    bits = 4 if leaf.bits <= 4 and leaf.max_abs_code <= 8 else 8
+    return leaf.replace(cast(jax.Array, PackedCodes.of(leaf.codes, bits)))
+
+
+def _warn_without_machine_code() -> None:
     if library.load() is None:
         warnings.warn(
             "gossamer was installed without a C++ compiler, so XLA multiplies packed weights, and "
             "they are not faster; install one, then gossamer again.",
-            stacklevel=2,
+            stacklevel=3,
         )
-
-    def pack_one(leaf: Any) -> Any:
-        if not isinstance(leaf, Quantized) or leaf.ndim < 2:
-            return leaf
-        if leaf.scale.ndim >= 2 and leaf.scale.shape[-2] > 1:
-            return leaf
-        return leaf.replace(cast(jax.Array, PackedCodes.of(leaf.codes, leaf.bits)))
-
-    return jax.tree.map(pack_one, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))
 
 
 def mark(name: str, weight: Tensor, x: Tensor | None) -> AbstractContextManager[Any]:

@@ -38,7 +38,8 @@ def read_modules(root: Path) -> dict[Path, Module]:
     inside = [path for package in PACKAGES for path in sorted((root / package).rglob("*.py"))]
     for path in sorted([root / "__init__.py", *inside], key=lambda x: (x.parent, x.stem)):
         is_package = path.stem == "__init__"
-        if path.stem.startswith("_") and not is_package:
+        names = path.relative_to(root).with_suffix("").parts
+        if any(name.startswith("_") for name in names[: -1 if is_package else None]):
             continue
         folder = path.parent.parent if is_package else path.parent
         parent = found.get(folder / "__init__.py")

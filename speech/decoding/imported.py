@@ -15,7 +15,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core.quantization import Policy, quantize
+from ...core.quantization import Policy, Rule, quantize
+from ...core.quantization.audit import site_of
+from ...core.trees import named_leaves
 from .greedy import greedy_decode_part
 
 SHORTEST = 1600  # samples
@@ -84,7 +86,7 @@ def quantize_parts(transducer: Transducer, waveform: np.ndarray, policy: Policy)
     for name, function in zip(
         inputs, (transducer.encode, transducer.predict, transducer.join), strict=True
     ):
-        network = quantize(function, policy)
+        network = quantize(function, _for_part(policy, params[name], transducer.params))
         clips = jax.jit(network.init)(params[name], *inputs[name])
         params[name] = network.deploy(params[name], clips, *inputs[name])
         functions.append(functools.partial(_apply, network.apply, clips))
@@ -109,6 +111,21 @@ def find(tensors: Mapping[str, np.ndarray], name: str, program: str) -> np.ndarr
     if name not in tensors:
         raise ValueError(f"`tensors` must hold {name!r}; it is not {program}.")
     return np.asarray(tensors[name])
+
+
+def _for_part(policy: Policy, part: Params, whole: Params) -> Policy:
+    """Without the rules for activations that are meant for other parts alone."""
+
+    def reaches(rule: Rule, params: Params) -> bool:
+        one = Policy(activations=(rule,))
+        return any(one.activation(site_of(name)) for name, _ in named_leaves(params))
+
+    rules = (
+        rule
+        for rule in policy.activations
+        if reaches(rule, part) or not any(reaches(rule, other) for other in whole.values())
+    )
+    return Policy(policy.weights, tuple(rules))
 
 
 def _apply(function: Callable[..., Any], clips: Any, params: Params, *inputs: Any) -> Any:

@@ -16,13 +16,13 @@ struct ffi::CtxBinding<ffi::ThreadPool> {
   using Ctx = ffi::ThreadPool;
 };
 
-static Multiply* product = nullptr;
+static Project* product = nullptr;
 static LSTMForward* forward = nullptr;
 static LSTMBackward* backward = nullptr;
 
 // What to call, of the library that suits this processor.
-extern "C" void use(Multiply* multiply, LSTMForward* lstm_forward, LSTMBackward* lstm_backward) {
-  product = multiply, forward = lstm_forward, backward = lstm_backward;
+extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward) {
+  product = project, forward = lstm_forward, backward = lstm_backward;
 }
 
 static Helpers helpers_of(ffi::ThreadPool& pool) {
@@ -32,23 +32,49 @@ static Helpers helpers_of(ffi::ThreadPool& pool) {
   return {schedule, &pool, int(pool.num_threads())};
 }
 
-static ffi::Error MultiplyCodes(ffi::ThreadPool pool, ffi::Buffer<ffi::U8> weight, Numbers x, Result y, int32_t bits,
-                                int32_t longest) {
+// What is not given has no element.
+template <ffi::DataType kType>
+static auto given(const ffi::Buffer<kType>& array) {
+  return array.element_count() ? array.typed_data() : nullptr;
+}
+
+// XLA has checked types and ranks; sizes are checked here, since a program may come from anywhere.
+static ffi::Error RunProduct(ffi::ThreadPool pool, ffi::BufferR2<ffi::F32> x, ffi::Buffer<ffi::U8> lines,
+                             ffi::Buffer<ffi::S8> steps, Numbers scales, Numbers smoothing, ffi::ResultBufferR2<ffi::F32> y,
+                             int32_t bits, int32_t kind, int32_t rotation) {
+  const int64_t rows = x.dimensions()[0], inputs = x.dimensions()[1], outputs = y->dimensions()[1];
+  const auto fits = [](int64_t size) { return 0 < size && size < 1 << 30; };
+  if (!fits(rows + 1) || !fits(inputs) || !fits(outputs) || y->dimensions()[0] != rows || (bits != 4 && bits != 8) ||
+      kind < Inputs::kNumbers || kind > Inputs::kCodes)
+    return ffi::Error::InvalidArgument("a product of codes has wrong sizes or options");
+  const int64_t groups = std::max<int64_t>(1, scales.element_count() / outputs);
+  const Weight weight{lines.typed_data(), given(steps), given(scales), nullptr,
+                      bits,               int(inputs),  int(outputs),  int(inputs / groups)};
+  const size_t blocks = weight.blocks();
+  if (lines.element_count() != blocks * ((inputs + 3) / 4) * 64 ||
+      (weight.scales && scales.element_count() != size_t(groups * outputs)) || (groups > 1 && inputs % (4 * groups)) ||
+      (weight.steps && (steps.element_count() != blocks * inputs || inputs % kStepped || bits != 4 || groups > 1)) ||
+      (given(smoothing) && smoothing.element_count() != size_t(inputs)) ||
+      (rotation != 1 && (rotation < 32 || rotation & (rotation - 1) || inputs % rotation)))
+    return ffi::Error::InvalidArgument("the arrays of a packed weight do not fit its shape");
+  const Inputs from{x.typed_data(), given(smoothing), int(rows), Inputs::Kind(kind), rotation};
   const Helpers helpers = helpers_of(pool);
-  const auto from = x.dimensions(), to = y->dimensions();
-  product(weight.typed_data(), bits, x.typed_data(), int(from[0]), int(from[1]), int(to[1]), longest, y->typed_data(),
-          &helpers);
+  product(&weight, &from, y->typed_data(), &helpers);
   return ffi::Error::Success();
 }
 
-XLA_FFI_DEFINE_HANDLER_SYMBOL(multiply_codes, MultiplyCodes,
+XLA_FFI_DEFINE_HANDLER_SYMBOL(run_product, RunProduct,
                               ffi::Ffi::Bind()
                                   .Ctx<ffi::ThreadPool>()
+                                  .Arg<ffi::BufferR2<ffi::F32>>()
                                   .Arg<ffi::Buffer<ffi::U8>>()
+                                  .Arg<ffi::Buffer<ffi::S8>>()
                                   .Arg<Numbers>()
-                                  .Ret<Numbers>()
+                                  .Arg<Numbers>()
+                                  .Ret<ffi::BufferR2<ffi::F32>>()
                                   .Attr<int32_t>("bits")
-                                  .Attr<int32_t>("longest"));
+                                  .Attr<int32_t>("kind")
+                                  .Attr<int32_t>("rotation"));
 
 // Of a layer whose gates are [..., batch, frames, directions, 4 size].
 static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths) {
@@ -58,9 +84,6 @@ static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& len
   for (size_t i = 0; i + 4 <= last; ++i) problems *= int(sizes[i]);
   return {problems, int(sizes[last - 3]), int(sizes[last - 2]), int(sizes[last - 1]), int(sizes[last] / 4), lengths.typed_data()};
 }
-
-// What is not given has no element.
-static const float* given(const Numbers& array) { return array.element_count() ? array.typed_data() : nullptr; }
 
 static ffi::Error RunForward(ffi::ThreadPool pool, ffi::Buffer<ffi::S32> lengths, Numbers projected, Numbers recurrent,
                              Numbers scales, Numbers site, Numbers hidden, Numbers cell, Result hiddens, Result entered,

@@ -6,6 +6,7 @@
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <cstring>
 #include <functional>
 #include <memory>
 #include <thread>
@@ -20,6 +21,10 @@ struct Helpers {
 // Calls `run` for each of some numbers.  Helpers take part as soon as they are free; nobody waits for one that has not
 // begun, so that a pool whose threads all wait here cannot stand still.
 inline void run_each(int number, const Helpers* helpers, const std::function<void(int)>& run) {
+  if (!helpers || number == 1) {
+    for (int i = 0; i < number; ++i) run(i);
+    return;
+  }
   struct Work {
     std::atomic<int> next{0}, done{0};
     const int number;
@@ -30,11 +35,60 @@ inline void run_each(int number, const Helpers* helpers, const std::function<voi
     }
   };
   const auto work = std::make_shared<Work>(number, run);
-  for (int i = 1; helpers && i < std::min(helpers->number, number); ++i)
+  for (int i = 1; i < std::min(helpers->number, number); ++i)
     helpers->schedule(helpers->pool, [work] { work->take_part(); });
   work->take_part();
   while (work->done < number) std::this_thread::yield();
 }
+
+constexpr int kStepped = 32;  // inputs that share a step
+
+// A packed weight [inputs, outputs], code x step x scale; products.cpp has the layout.  `_Weight` of library.py mirrors it.
+struct Weight {
+  const uint8_t* lines;  // [blocks, inputs / 4, 64]
+  const int8_t* steps;   // [blocks, inputs / 32, 32] whole numbers, of 4-bit codes in one group; or null
+  const float* scales;   // [inputs / group, outputs], or null
+  const float* bias;     // [outputs], or null
+  int bits, inputs, outputs;
+  int group;  // inputs that share a scale: all, or a multiple of four
+
+  int width() const { return bits == 4 ? 32 : 16; }  // outputs of a block
+  int blocks() const { return (outputs + width() - 1) / width(); }
+
+  // The 32 numbers of a block, of which those without an output mean nothing.
+  void read_scales(int index, int block, float* to) const { read(scales ? scales + size_t(index) * outputs : nullptr, block, 1, to); }
+  void read_bias(int block, float* to) const { read(bias, block, 0, to); }
+
+  void write(int block, const void* from, float* row) const {
+    float* to = row + block * width();
+    if ((block + 1) * width() > outputs) std::memcpy(to, from, 4 * (outputs - block * width()));
+    else if (bits == 4) std::memcpy(to, from, 4 * 32);
+    else std::memcpy(to, from, 4 * 16);
+  }
+
+ private:
+  void read(const float* row, int block, float otherwise, float* to) const {
+    const int first = block * width();
+    if (row && first + 32 <= outputs) return void(std::memcpy(to, row + first, 4 * 32));
+    for (int i = 0; i < 32; ++i) to[i] = row && first + i < outputs ? row[first + i] : otherwise;
+  }
+};
+
+// What meets a weight.  `_Inputs` of library.py mirrors it.
+struct Inputs {
+  enum Kind : int {
+    kNumbers,  // multiplied as they are
+    kRounded,  // times `smoothing`, rotated, and rounded to 8 bits with a scale for each row
+    kCodes,    // whole numbers that span at most 255
+  };
+  const float* numbers;    // [rows, inputs]
+  const float* smoothing;  // [inputs], or null
+  int rows;
+  Kind kind;
+  int rotation;  // inputs of each Hadamard transform after smoothing, a power of two from 32 on; or 1
+};
+
+void multiply_numbers(const Weight& weight, const Inputs& x, float* y, const Helpers* helpers);
 
 // LSTM layers that run at once.  Arrays of frames are [problems, batch, frames, directions, ...], first and last states
 // [problems, directions, batch, size], weights [problems, directions, ...].
@@ -45,12 +99,9 @@ struct LSTMShape {
 
 extern "C" {
 
-// y = x W of codes: x [rows, inputs] whole numbers, y [rows, outputs].  Sums of `longest` products are exact and added
-// one after the other, as `core.quantization.tensor` does; `longest` is a multiple of four or all inputs.  `helpers` may
-// be null.
-using Multiply = void(const uint8_t* weight, int bits, const float* x, int rows, int inputs, int outputs, int longest,
-                      float* y, const Helpers* helpers);
-Multiply multiply;
+// y [rows, outputs] = x W + bias.  Sums of whole numbers are exact in 32 bits.  `helpers` may be null.
+using Project = void(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers);
+Project project;
 
 // From z = projected + hidden W the hidden states of all frames, and what the gradient needs: the hidden states that
 // entered each frame, cells and gates.  Where `site` is not null, {1 / scale, low, high} for each weight, the weight sees

@@ -7,7 +7,7 @@ import jax
 
 from . import library
 
-MULTIPLY = "gossamer_multiply_codes"
+MULTIPLY = "gossamer_product"
 LSTM_FORWARD = "gossamer_lstm_forward"
 LSTM_BACKWARD = "gossamer_lstm_backward"
 
@@ -20,7 +20,7 @@ def register() -> bool:
         return False
     use(code)
     for target, handler in (
-        (MULTIPLY, calls.multiply_codes),
+        (MULTIPLY, calls.run_product),
         (LSTM_FORWARD, calls.run_lstm_forward),
         (LSTM_BACKWARD, calls.run_lstm_backward),
     ):
@@ -30,7 +30,7 @@ def register() -> bool:
 
 def use(code: ctypes.CDLL) -> None:
     """Directs the calls to a library of one set of instructions."""
-    functions = code.multiply, code.lstm_forward, code.lstm_backward
+    functions = code.project, code.lstm_forward, code.lstm_backward
     pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)
     targets = library.load("calls")
     assert targets is not None

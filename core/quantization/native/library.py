@@ -1,4 +1,4 @@
-"""Exact products of codes in machine code, where it was built; without JAX.
+"""Products with packed weights in machine code, where it was built; without JAX.
 
 Weights stay packed, in four or eight bits, and are unpacked in registers.  `products.cpp` is
 compiled for several sets of vector instructions when gossamer is installed, if there is a C++
@@ -9,13 +9,15 @@ import ctypes
 import functools
 import os
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
 SETS = ("vnni", "avx512", "avx2", "dotprod", "plain")  # of instructions, the best first
 LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
+_LONGEST = 2**31 // (255 * 128)  # inputs of which 32 bits hold any sum
+_NUMBERS, _ROUNDED, _CODES = range(3)  # kinds of inputs, see calls.h
 
 
 class Packed(NamedTuple):
@@ -24,6 +26,24 @@ class Packed(NamedTuple):
     lines: np.ndarray  # [blocks, lines, 64] uint8
     bits: int  # 4 or 8
     shape: tuple[int, ...]  # (inputs, outputs)
+
+
+class _Weight(ctypes.Structure):
+    """`Weight` of calls.h."""
+
+    _fields_ = (
+        *((name, ctypes.c_void_p) for name in ("lines", "steps", "scales", "bias")),
+        *((name, ctypes.c_int) for name in ("bits", "inputs", "outputs", "group")),
+    )
+
+
+class _Inputs(ctypes.Structure):
+    """`Inputs` of calls.h."""
+
+    _fields_ = (
+        *((name, ctypes.c_void_p) for name in ("numbers", "smoothing")),
+        *((name, ctypes.c_int) for name in ("rows", "kind", "rotation")),
+    )
 
 
 @functools.cache
@@ -50,15 +70,8 @@ def pack(codes: np.ndarray, bits: int) -> Packed:
         codes: whole numbers of at most so many bits, with a sign.
         bits: 2 to 8; up to 4 bits take half a byte.
     """
-    inputs, outputs = codes.shape
     bits = 4 if bits <= 4 else 8
-    width, zero = (2 * WIDE, 8) if bits == 4 else (WIDE, 128)
-    blocks, lines = -(-outputs // width), -(-inputs // 4)
-    padded = np.full((lines * 4, blocks * width), zero, np.uint8)
-    padded[:inputs, :outputs] = codes.astype(np.int16) + zero
-    halves = padded.reshape(lines, 4, blocks, width // WIDE, WIDE).transpose(3, 2, 0, 4, 1)
-    joined = halves[0] | halves[1] << 4 if bits == 4 else halves[0]
-    return Packed(np.ascontiguousarray(joined.reshape(blocks, lines, LINE)), bits, codes.shape)
+    return Packed(np.ascontiguousarray(_lines(np.asarray(codes), bits, np)), bits, codes.shape)
 
 
 def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
@@ -71,15 +84,31 @@ def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
     Returns:
         ``[rows, outputs]`` float32; exact below 2^24.
     """
-    library = load()
-    assert library is not None
-    x = np.ascontiguousarray(x, np.float32)
-    inputs, outputs = weight.shape
-    y = np.empty((len(x), outputs), np.float32)
-    library.multiply(
-        _at(weight.lines), weight.bits, _at(x), len(x), inputs, outputs, inputs, _at(y), None
-    )
-    return y
+    return _project(x, weight, None, None, _CODES)
+
+
+def project(
+    x: np.ndarray,
+    weight: Packed,
+    scale: np.ndarray,
+    bias: np.ndarray | None = None,
+    *,
+    rounds: bool = True,
+) -> np.ndarray:
+    """``x W + b`` of numbers, on all cores where that is worth it.
+
+    Args:
+        x: ``[rows, inputs]``.
+        weight: the packed codes.
+        scale: ``[groups, outputs]``, for equal groups of inputs: one, or of a multiple of four.
+        bias: ``[outputs]``.
+        rounds: whether each row becomes codes of 8 bits with a scale of its own, which is more than
+            twice as fast; otherwise the weight becomes numbers.
+
+    Returns:
+        ``[rows, outputs]`` float32.
+    """
+    return _project(x, weight, scale, bias, _ROUNDED if rounds else _NUMBERS)
 
 
 def run_lstm(
@@ -105,13 +134,19 @@ def run_lstm(
     Returns:
         Hidden states ``[frames, rows, size]``, and the hidden and cell state after the last frame.
     """
-    if not isinstance(recurrent, Packed):
+    if isinstance(recurrent, Packed):
+        _check_lines(recurrent)
+    else:
         numbers = np.ascontiguousarray(recurrent, np.float32)
         recurrent = Packed(numbers, 32, recurrent.shape)
     library = load()
     assert library is not None
     frames, rows, _ = projected.shape
     size = recurrent.shape[0]
+    _check_shape("recurrent", recurrent.shape, (size, 4 * size))
+    _check_shape("projected", projected.shape, (frames, rows, 4 * size))
+    _check_shape("hidden", np.shape(hidden), (rows, size))
+    _check_shape("cell", np.shape(cell), (rows, size))
     projected = np.ascontiguousarray(projected, np.float32)
     scale = np.ascontiguousarray(np.broadcast_to(scale, 4 * size), np.float32)
     hidden, cell = (np.array(x, np.float32, order="C") for x in (hidden, cell))
@@ -132,10 +167,82 @@ def run_lstm(
     return outputs, hidden, cell
 
 
+def _project(
+    x: np.ndarray, weight: Packed, scale: np.ndarray | None, bias: np.ndarray | None, kind: int
+) -> np.ndarray:
+    library = load()
+    assert library is not None
+    _check_lines(weight)
+    inputs, outputs = weight.shape
+    x = np.ascontiguousarray(x, np.float32)
+    _check_shape("x", x.shape, (len(x), inputs))
+    groups = 1
+    if scale is not None:
+        scale, groups = np.ascontiguousarray(scale, np.float32), max(len(scale), 1)
+        _check_shape("scale", scale.shape, (groups, outputs))
+        if groups > 1 and inputs % (4 * groups):
+            raise ValueError(
+                f"`scale` must be for equal groups of a multiple of four of the {inputs} inputs, "
+                f"got {groups} groups."
+            )
+    if bias is not None:
+        bias = np.ascontiguousarray(bias, np.float32)
+        _check_shape("bias", bias.shape, (outputs,))
+    y = np.empty((len(x), outputs), np.float32)
+    sizes = weight.bits, inputs, outputs, inputs // groups
+    library.project_alone(
+        ctypes.byref(_Weight(_at(weight.lines), None, _at(scale), _at(bias), *sizes)),
+        ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1)),
+        _at(y),
+        _cores(),
+    )
+    return y
+
+
+def _lines(codes: Any, bits: int, arrays: Any) -> Any:
+    """Codes ``[..., inputs, outputs]`` of 4 or 8 bits as lines, by `arrays`: NumPy or JAX's."""
+    *leading, inputs, outputs = codes.shape
+    blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
+    halves = 8 // bits
+    missing = (0, 4 * lines - inputs), (0, blocks * halves * WIDE - outputs)
+    codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*missing])
+    unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
+    unsigned = unsigned.reshape(-1, lines, 4, blocks, halves, WIDE)
+    joined = unsigned[..., 0, :] | unsigned[..., 1, :] << 4 if bits == 4 else unsigned[..., 0, :]
+    return joined.transpose(0, 3, 1, 4, 2).reshape(*leading, blocks, lines, LINE)
+
+
+def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int]:
+    return -(-outputs * bits // (8 * WIDE)), -(-inputs // 4), LINE
+
+
+def _check_lines(weight: Packed) -> None:
+    lines, bits, (inputs, outputs) = weight
+    if bits not in (4, 8) or lines.dtype != np.uint8 or not lines.flags.c_contiguous:
+        raise ValueError(f"`weight` must be what `pack` gives, got {bits} bits in {lines.dtype}.")
+    if not 0 < inputs <= _LONGEST or outputs < 1:
+        raise ValueError(
+            f"`weight` must have outputs and 1 to {_LONGEST} inputs, got {weight.shape}."
+        )
+    _check_shape("weight.lines", lines.shape, _shape_of_lines(inputs, outputs, bits))
+
+
+def _check_shape(name: str, shape: tuple[int, ...], expected: tuple[int, ...]) -> None:
+    if tuple(shape) != expected:
+        raise ValueError(f"`{name}` must have the shape {expected}, got {tuple(shape)}.")
+
+
+def _cores() -> int:
+    """Those that this process may use; fewer if it is told so as BLAS libraries are."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    limit = os.environ.get("OMP_NUM_THREADS", "")
+    return min(cores or 1, int(limit)) if limit.isdecimal() else cores or 1
+
+
 def _open(name: str) -> ctypes.CDLL | None:
     path = Path(__file__).with_name(f"_{name}.so")
     return ctypes.CDLL(os.fspath(path)) if path.exists() else None
 
 
-def _at(array: np.ndarray) -> ctypes.c_void_p:
-    return ctypes.c_void_p(array.ctypes.data)
+def _at(array: np.ndarray | None) -> ctypes.c_void_p:
+    return ctypes.c_void_p(None if array is None else array.ctypes.data)

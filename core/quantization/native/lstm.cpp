@@ -95,7 +95,7 @@ inline float tangent(float x) {
 inline float logistic(float x) { return 0.5f * tangent(0.5f * x) + 0.5f; }
 
 // y = x W of numbers, four inputs at a time.
-void multiply_numbers(const float* weight, const float* x, int rows, int inputs, int outputs, float* y) {
+void multiply_unpacked(const float* weight, const float* x, int rows, int inputs, int outputs, float* y) {
   std::fill_n(y, size_t(rows) * outputs, 0.0f);
   for (int row = 0; row < rows; ++row, x += inputs, y += outputs) {
     int i = 0;
@@ -179,10 +179,12 @@ extern "C" void lstm(const uint8_t* weight, int bits, const float* scales, float
   std::vector<float> codes(size_t(rows) * size), sums(size_t(rows) * 4 * size), gates(4 * size), next(size);
   for (int frame = 0; frame < frames; ++frame) {
     if (bits == 32) {
-      multiply_numbers(reinterpret_cast<const float*>(weight), hidden, rows, size, 4 * size, sums.data());
+      multiply_unpacked(reinterpret_cast<const float*>(weight), hidden, rows, size, 4 * size, sums.data());
     } else {
       for (int i = 0; i < rows * size; ++i) codes[i] = std::min(std::max(std::nearbyint(hidden[i] * inverse), least), most);
-      multiply(weight, bits, codes.data(), rows, size, 4 * size, size, sums.data(), nullptr);
+      const Weight packed{weight, nullptr, nullptr, nullptr, bits, size, 4 * size, size};
+      const Inputs x{codes.data(), nullptr, rows, Inputs::kCodes, 1};
+      project(&packed, &x, sums.data(), nullptr);
     }
     for (int row = 0; row < rows; ++row, projected += 4 * size, outputs += size) {
       const size_t own = size_t(row) * size;

@@ -1,10 +1,12 @@
 """Weights that stay packed in JAX programs, and are multiplied in machine code on a CPU.
 
 Elsewhere, and where there is no machine code, they are unpacked for XLA's product, which gives the
-same sums.
+same sums.  Which of the two a program takes is decided when it is compiled for a platform.
 """
 
 import functools
+import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -13,14 +15,21 @@ import jax.numpy as jnp
 import numpy as np
 from jax.typing import DTypeLike
 
+from ..integers import _exact_sums
 from . import calls, library
-from .library import WIDE
+from .library import _LONGEST, WIDE
+
+_STEPPED = 32  # inputs that share a step
 
 
 @jax.tree_util.register_dataclass
 @dataclass(frozen=True)
 class PackedCodes:
-    """Codes ``[..., in, out]`` of 4 or 8 bits; in place of the codes of a `Quantized` weight."""
+    """Codes ``[..., in, out]`` of 4 or 8 bits; in place of the codes of a `Quantized` weight.
+
+    With `steps` they stand for bytes, each a code of 4 bits times the step of its group: scales by
+    group that leave the product one of whole numbers.
+    """
 
     lines: jax.Array
     """``[..., blocks, lines, 64]`` uint8, see `library.pack`."""
@@ -28,16 +37,20 @@ class PackedCodes:
     """That of the codes."""
     bits: int = field(metadata={"static": True})
     """4 or 8."""
+    steps: jax.Array | None = None
+    """``[..., blocks, in / 32, 32]`` int8 from -15 to 15, for the 32 outputs of each block."""
 
     @classmethod
-    def of(cls, codes: Any, bits: int) -> "PackedCodes":
-        """Packs whole numbers ``[..., in, out]``, which are known and not traced."""
-        codes = np.asarray(codes)
-        matrices = codes.reshape(-1, *codes.shape[-2:])
-        packed = [library.pack(matrix, bits) for matrix in matrices]
-        lines = np.stack([each.lines for each in packed])
-        lines = lines.reshape(*codes.shape[:-2], *lines.shape[1:])
-        return cls(jnp.asarray(lines), codes.shape, packed[0].bits)
+    def of(cls, codes: Any, bits: int, steps: Any = None) -> "PackedCodes":
+        """Packs whole numbers ``[..., in, out]``, and `steps` ``[..., in / 32, out]``."""
+        bits = 4 if bits <= 4 else 8
+        if steps is not None:
+            missing = [(0, 0)] * (steps.ndim - 1) + [(0, -steps.shape[-1] % (2 * WIDE))]
+            steps = jnp.pad(jnp.asarray(steps, jnp.int8), missing)
+            steps = steps.reshape(*steps.shape[:-1], -1, 2 * WIDE).swapaxes(-2, -3)
+        if isinstance(codes, np.ndarray):  # needs no compiling
+            return cls(jnp.asarray(library._lines(codes, bits, np)), codes.shape, bits, steps)
+        return cls(_lines(codes, bits, jnp), codes.shape, bits, steps)
 
     @property
     def ndim(self) -> int:
@@ -47,35 +60,111 @@ class PackedCodes:
     def __getitem__(self, index: Any) -> Any:
         """One of several matrices, or rows ``[..., out]`` of one."""
         if self.ndim > 2:
-            return PackedCodes(self.lines[index], self.shape[1:], self.bits)
+            steps = None if self.steps is None else self.steps[index]
+            return PackedCodes(self.lines[index], self.shape[1:], self.bits, steps)
         lines = jnp.moveaxis(self.lines, 1, 0)[index // 4]  # [..., blocks, 64]
         lines = lines.reshape(*lines.shape[:-1], WIDE, 4)
         place = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
         halves = self._halves(jnp.take_along_axis(lines, place, axis=-1)[..., 0])
+        if self.steps is not None:
+            halves *= jnp.moveaxis(self.steps, 1, 0)[index // _STEPPED]
         return halves.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
 
     def astype(self, dtype: DTypeLike) -> jax.Array:
         """The codes, unpacked."""
         *leading, inputs, outputs = self.shape
-        lines = self.lines.reshape(*self.lines.shape[:-1], WIDE, 4)
-        lines = jnp.moveaxis(lines, (-3, -1), (-4, -3))  # [..., lines, 4, blocks, 16]
-        codes = self._halves(lines).reshape(*leading, 4 * lines.shape[-4], -1)
-        return codes[..., :inputs, :outputs].astype(dtype)
+        # As words of four inputs, which XLA moves several times as fast as bytes.
+        fours = self.lines.reshape(-1, *self.lines.shape[-3:-1], WIDE, 4)
+        words = jax.lax.bitcast_convert_type(fours, jnp.uint32).swapaxes(1, 2)
+        shifts = 8 * np.arange(4)[:, None, None, None] + np.arange(0, 8, self.bits)[:, None]
+        fields = words[:, :, None, :, None] >> shifts.astype(np.uint32)[None, None]
+        codes = (fields & 2**self.bits - 1).astype(jnp.int32) - 2 ** (self.bits - 1)
+        if self.steps is not None:
+            steps = self.steps.reshape(-1, *self.steps.shape[-3:]).swapaxes(1, 2)
+            codes = codes.reshape(*steps.shape[:2], _STEPPED, *steps.shape[2:]) * steps[:, :, None]
+        codes = codes.astype(dtype).reshape(*leading, 4 * self.lines.shape[-2], -1)
+        return codes[..., :inputs, :outputs]
 
     def multiply(self, x: jax.Array, longest: int) -> jax.Array:
-        """The product x W of codes, of which sums of `longest` products are exact.
+        """The product x W of codes: exact sums, rounded once.
 
         Args:
             x: ``[..., rows, in]`` or ``[in]``, whole numbers that span at most 255.
-            longest: see `core.quantization.tensor`.
+            longest: has no effect on the result.
 
         Returns:
             ``[..., rows, out]`` float32.
         """
+        del longest
+        return self._sums(x, 255, 128)
+
+    def _sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
         if self.ndim > 2:
-            return jnp.stack([self[i].multiply(x[i], longest) for i in range(self.shape[0])])
-        rows = x.reshape(-1, x.shape[-1]).astype(jnp.float32)
-        return _multiply(self, longest)(self.lines, rows).reshape(*x.shape[:-1], self.shape[-1])
+            parts = [self[i]._sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])]
+            return jnp.stack(parts)
+
+        def plain() -> jax.Array:
+            return _exact_sums(x, self.astype(jnp.int8), max_abs_x=max_abs_x, max_abs_w=max_abs_w)
+
+        return self._project(x, None, library._CODES, plain)
+
+    def _project(
+        self,
+        x: jax.Array,
+        scale: jax.Array | None,
+        kind: int,
+        plain: Callable[[], jax.Array],
+        smoothing: jax.Array | None = None,
+        rotation: int = 1,
+    ) -> jax.Array:
+        """A product with one matrix in machine code, or what `plain` gives where there is none.
+
+        Args:
+            x: ``[..., in]``.
+            scale: of the weight, see `Quantized`.
+            kind: what becomes of `x`, see `Inputs` of calls.h.
+            plain: the same product by XLA.
+            smoothing: ``[in]``, see `Inputs`.
+            rotation: likewise.
+        """
+        inputs, outputs = self.shape
+        if x.shape[-1] != inputs:
+            raise ValueError(f"`x` must have the {inputs} inputs of the weight, got {x.shape}.")
+        groups = 1 if scale is None or scale.ndim < 2 else len(scale)
+        suits = groups == 1 or inputs % (4 * groups) == 0
+        is_single = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
+        if not (calls.register() and suits and is_single and x.size and inputs <= _LONGEST):
+            return plain()
+
+        def native() -> jax.Array:
+            nothing = np.zeros(0, np.float32)
+            weight = (
+                self.lines,
+                nothing.astype(np.int8) if self.steps is None else self.steps,
+                nothing if scale is None else jnp.broadcast_to(scale, (groups, outputs)),
+                nothing if smoothing is None else smoothing,
+            )
+            rows = x.reshape(-1, inputs).astype(jnp.float32)
+            y = _call(outputs, self.bits, kind, rotation)(rows, weight)
+            return y.reshape(*x.shape[:-1], outputs)
+
+        return jax.lax.platform_dependent(cpu=native, default=plain)
+
+    def _columns(self, matrices: Any, columns: Any) -> jax.Array:
+        """The codes ``[..., in]`` of some outputs, of matrices counted across leading axes."""
+        blocks, lines, _ = self.lines.shape[-3:]
+        width = 8 // self.bits * WIDE
+        block = matrices * blocks + columns // width
+        found = self.lines.reshape(-1, lines, WIDE, 4)[block, :, columns % WIDE]
+        found = found.reshape(*jnp.shape(block), 4 * lines)[..., : self.shape[-2]]
+        if self.bits == 8:
+            return self._halves(found)
+        is_high = jnp.broadcast_to(columns % width >= WIDE, jnp.shape(block))[..., None]
+        codes = jnp.where(is_high, found >> 4, found & 15).astype(jnp.int8) - 8
+        if self.steps is None:
+            return codes
+        steps = self.steps.reshape(-1, *self.steps.shape[-2:])[block, :, columns % width]
+        return codes * jnp.repeat(steps, _STEPPED, axis=-1)
 
     def _halves(self, lines: jax.Array) -> jax.Array:
         """Codes from bytes ``[..., blocks, 16]``, [..., blocks, outputs of a block]."""
@@ -84,35 +173,30 @@ class PackedCodes:
         return jnp.concatenate([lines & 15, lines >> 4], axis=-1).astype(jnp.int8) - 8
 
 
-def _multiply(codes: PackedCodes, longest: int) -> Any:
-    """``(lines, x [rows, in]) -> x W``; rows may be mapped over."""
-    inputs, outputs = codes.shape
+_lines = jax.jit(library._lines, static_argnums=(1, 2))
 
-    def unpacked(lines: jax.Array, x: jax.Array) -> jax.Array:
-        weight = PackedCodes(lines, codes.shape, codes.bits).astype(jnp.float32)
-        parts = [slice(start, start + longest) for start in range(0, inputs, longest)]
-        sums = (
-            jnp.matmul(x[:, part], weight[part], precision=jax.lax.Precision.HIGHEST)
-            for part in parts
-        )
-        return functools.reduce(jnp.add, sums)
 
-    def native(lines: jax.Array, x: jax.Array) -> jax.Array:
-        result = jax.ShapeDtypeStruct((len(x), outputs), jnp.float32)
-        call = jax.ffi.ffi_call(calls.MULTIPLY, result)
-        return call(lines, x, bits=np.int32(codes.bits), longest=np.int32(min(longest, inputs)))
+@functools.cache
+def _call(outputs: int, bits: int, kind: int, rotation: int) -> Callable[..., jax.Array]:
+    """``(x [rows, in], arrays of a weight) -> x W``; both may be mapped over."""
 
     @jax.custom_batching.custom_vmap
-    def multiply(lines: jax.Array, x: jax.Array) -> jax.Array:
-        if not calls.register() or (longest < inputs and longest % 4):
-            return unpacked(lines, x)
-        return jax.lax.platform_dependent(lines, x, cpu=native, default=unpacked)
+    def multiply(x: jax.Array, weight: tuple[jax.Array, ...]) -> jax.Array:
+        call = jax.ffi.ffi_call(calls.MULTIPLY, jax.ShapeDtypeStruct((len(x), outputs), x.dtype))
+        return call(
+            x, *weight, bits=np.int32(bits), kind=np.int32(kind), rotation=np.int32(rotation)
+        )
 
     @multiply.def_vmap
-    def _(size: int, batched: list[bool], lines: jax.Array, x: jax.Array):
-        if batched[0]:
-            x = x if batched[1] else jnp.broadcast_to(x, (size, *x.shape))
-            return jax.lax.map(lambda pair: multiply(*pair), (lines, x)), True
-        return multiply(lines, x.reshape(-1, inputs)).reshape(size, -1, outputs), True
+    def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[jax.Array, ...]):
+        if not any(batched[1]):
+            rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
+            return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
+
+        def one(index: jax.Array) -> jax.Array:
+            own = jax.tree.map(lambda a, has: a[index] if has else a, [x, weight], list(batched))
+            return multiply(*own)
+
+        return jax.lax.map(one, jnp.arange(size)), True
 
     return multiply

@@ -1,30 +1,24 @@
-// Exact products of rows of codes with packed weights of 4 or 8 bits.
+// Products of rows of bytes with packed weights of 4 or 8 bits, in whole numbers.
 //
 // This file is compiled once for each set of vector instructions, which a macro names; `library.py` picks one of the
 // results.
 //
 // Codes are stored without a sign, plus 8 or 128.  A weight [inputs, outputs] is cut into blocks of outputs, and
-// for each four inputs a block has 64 bytes: the four inputs of 16 outputs, one output after the other.  In 4 bits
-// the high halves of the bytes hold 16 more outputs; in 8 bits a byte is a low half plus 16 times a high one.  So
+// for each four inputs a block has a line of 64 bytes: the four inputs of 16 outputs, one output after the other.  In 4
+// bits the high halves of the bytes hold 16 more outputs; in 8 bits a byte is a low half plus 16 times a high one.  So
 // both take the same path: halves of bytes times bytes with a sign.
+//
+// Lines are summed in runs, as long as 16 bits allow and within one group of inputs.  The sum of a run is then added to
+// that of its output: as it is, times the step of its group, or as a float times the scale of its group.
 
-#include <algorithm>
-#include <cmath>
-#include <cstdint>
-#include <cstring>
-#include <limits>
 #include <string>
-#include <vector>
+#include <system_error>
+#include <thread>
 
 #include "calls.h"
+#include "rows.h"
+#include "vectors.h"
 
-#if defined(VNNI) || defined(AVX512) || defined(AVX2)
-#include <immintrin.h>
-#elif defined(NEON) || defined(DOTPROD) || defined(__ARM_NEON)
-#undef NEON
-#define NEON
-#include <arm_neon.h>
-#endif
 #if defined(__aarch64__) && defined(__linux__)
 #include <asm/hwcap.h>
 #include <sys/auxv.h>
@@ -32,251 +26,259 @@
 
 namespace {
 
-constexpr int kLine = 64;  // bytes of four inputs
-constexpr int kWide = 16;  // outputs in them, of each half
-constexpr double kLarge = 1e6;  // products that are worth a helper
+constexpr int kRun = 8;                           // lines of which 16 bits hold any sum, and of a step
+constexpr int kRows = kRegisters == 16 ? 6 : 8;   // of a tile, each with a sum for both halves
+constexpr int kHalves = 2 * kParts;               // vectors that a line unpacks to
+constexpr size_t kNear = 192 << 10;               // bytes of rows that stay in the cache while blocks pass
+constexpr int kAhead = 1024;                      // bytes of a weight that are asked for before they are needed
+constexpr double kWaking = 3e6, kStarting = 2e7;  // products in the time that a thread takes for that
 
-// `add` adds the products of four inputs to each output's sum, `total` makes whole sums of 32 bits of that; sums that
-// are `kNarrow` have 16 bits until then, two for each output.
-#if defined(VNNI) || defined(AVX512)
-using Vector = __m512i;
-constexpr int kRows = 8;  // as many as the registers hold
-Vector zero() { return _mm512_setzero_si512(); }
-Vector load(const uint8_t* bytes) { return _mm512_loadu_si512(bytes); }
-Vector low(Vector a) { return _mm512_and_si512(a, _mm512_set1_epi8(15)); }
-Vector high(Vector a) { return low(_mm512_srli_epi16(a, 4)); }
-Vector repeat(int32_t four) { return _mm512_set1_epi32(four); }
-Vector sum(Vector a, Vector b) { return _mm512_add_epi32(a, b); }
-void store(int32_t* to, Vector a) { _mm512_storeu_si512(to, a); }
-#if defined(VNNI)
-constexpr bool kNarrow = false;
-Vector add(Vector sums, Vector codes, Vector x) { return _mm512_dpbusd_epi32(sums, codes, x); }
-Vector total(Vector sums) { return sums; }
-#else
-constexpr bool kNarrow = true;
-Vector add(Vector sums, Vector codes, Vector x) { return _mm512_add_epi16(sums, _mm512_maddubs_epi16(codes, x)); }
-Vector total(Vector sums) { return _mm512_madd_epi16(sums, _mm512_set1_epi16(1)); }
-#endif
+enum class Fold { kWhole, kSteps, kScales };
 
-#elif defined(AVX2)
-using Vector = __m256i;
-constexpr int kRows = 4;
-constexpr bool kNarrow = true;
-Vector zero() { return _mm256_setzero_si256(); }
-Vector load(const uint8_t* bytes) { return _mm256_loadu_si256(reinterpret_cast<const Vector*>(bytes)); }
-Vector low(Vector a) { return _mm256_and_si256(a, _mm256_set1_epi8(15)); }
-Vector high(Vector a) { return low(_mm256_srli_epi16(a, 4)); }
-Vector repeat(int32_t four) { return _mm256_set1_epi32(four); }
-Vector sum(Vector a, Vector b) { return _mm256_add_epi32(a, b); }
-void store(int32_t* to, Vector a) { _mm256_storeu_si256(reinterpret_cast<Vector*>(to), a); }
-Vector add(Vector sums, Vector codes, Vector x) { return _mm256_add_epi16(sums, _mm256_maddubs_epi16(codes, x)); }
-Vector total(Vector sums) { return _mm256_madd_epi16(sums, _mm256_set1_epi16(1)); }
-
-#elif defined(NEON)
-using Vector = int32x4_t;
-constexpr int kRows = 4;
-constexpr bool kNarrow = false;
-Vector zero() { return vdupq_n_s32(0); }
-Vector load(const uint8_t* bytes) { return vreinterpretq_s32_u8(vld1q_u8(bytes)); }
-Vector low(Vector a) { return vandq_s32(a, vdupq_n_s32(0x0f0f0f0f)); }
-Vector high(Vector a) { return vreinterpretq_s32_u8(vshrq_n_u8(vreinterpretq_u8_s32(a), 4)); }
-Vector repeat(int32_t four) { return vdupq_n_s32(four); }
-Vector sum(Vector a, Vector b) { return vaddq_s32(a, b); }
-void store(int32_t* to, Vector a) { vst1q_s32(to, a); }
-Vector total(Vector sums) { return sums; }
-Vector add(Vector sums, Vector codes, Vector x) {
-  const int8x16_t a = vreinterpretq_s8_s32(codes), b = vreinterpretq_s8_s32(x);
-#if defined(DOTPROD)
-  return vdotq_s32(sums, a, b);
-#else
-  const int32x4_t first = vpaddlq_s16(vmull_s8(vget_low_s8(a), vget_low_s8(b)));
-  const int32x4_t second = vpaddlq_s16(vmull_s8(vget_high_s8(a), vget_high_s8(b)));
-  return vaddq_s32(sums, vcombine_s32(vpadd_s32(vget_low_s32(first), vget_high_s32(first)),
-                                      vpadd_s32(vget_low_s32(second), vget_high_s32(second))));
-#endif
-}
-
-#else
-struct Vector {
-  int32_t sums[kWide];
-  uint8_t bytes[kLine];
-};
-constexpr int kRows = 4;
-constexpr bool kNarrow = false;
-Vector zero() { return {}; }
-Vector load(const uint8_t* bytes) {
-  Vector a;
-  std::memcpy(a.bytes, bytes, kLine);
-  return a;
-}
-Vector low(Vector a) {
-  for (uint8_t& byte : a.bytes) byte &= 15;
-  return a;
-}
-Vector high(Vector a) {
-  for (uint8_t& byte : a.bytes) byte >>= 4;
-  return a;
-}
-Vector repeat(int32_t four) {
-  Vector a;
-  for (int i = 0; i < kLine; i += 4) std::memcpy(a.bytes + i, &four, 4);
-  return a;
-}
-Vector sum(Vector a, const Vector& b) {
-  for (int i = 0; i < kWide; ++i) a.sums[i] += b.sums[i];
-  return a;
-}
-void store(int32_t* to, const Vector& a) { std::memcpy(to, a.sums, sizeof a.sums); }
-Vector total(const Vector& sums) { return sums; }
-Vector add(Vector a, const Vector& codes, const Vector& x) {
-  for (int i = 0; i < kLine; ++i) a.sums[i / 4] += codes.bytes[i] * static_cast<int8_t>(x.bytes[i]);
-  return a;
-}
-#define VECTOR_BYTES kLine
-#endif
-#ifndef VECTOR_BYTES
-#define VECTOR_BYTES sizeof(Vector)
-#endif
-constexpr int kParts = kLine / VECTOR_BYTES, kLanes = kWide / kParts;
-
-// Rows of codes as bytes with a sign: x = byte + shift, zeros up to a multiple of four.
-struct Rows {
-  std::vector<int8_t> bytes;
-  std::vector<int32_t> shift, sum;  // sum of the bytes
-  std::vector<float> flaw;          // NaN for a row that holds one, which then counts as zeros; else 0
-  int number, stride;
-  int largest = 1;       // magnitude of a byte
-  bool shifted = false;  // whether any shift is not zero; then a row of ones follows
-
-  Rows(const float* codes, int rows, int inputs, int first, int last) : number(rows), stride((last - first + 3) / 4 * 4) {
-    bytes.resize(size_t(rows + 1) * stride);
-    shift.resize(rows + 1);
-    sum.resize(rows + 1);
-    flaw.resize(rows);
-    const int length = last - first;
-    for (int row = 0; row < rows; ++row) {
-      const float* from = codes + size_t(row) * inputs + first;
-      float least = 0, most = 0;
-      for (int i = 0; i < length; ++i) {
-        least = std::min(least, from[i]);
-        most = std::max(most, from[i]);
-        flaw[row] += 0 * from[i];
-      }
-      if (std::isnan(flaw[row])) continue;
-      if (least < -128 || most > 127) shift[row] = int(least) + 128, shifted = true;
-      int8_t* to = bytes.data() + size_t(row) * stride;
-      int32_t all = 0;
-      for (int i = 0; i < length; ++i) {
-        const int32_t code = int32_t(from[i]) - shift[row];
-        to[i] = int8_t(code);
-        all += code;
-      }
-      sum[row] = all;
-      largest = std::max({largest, int(most) - shift[row], shift[row] - int(least)});
-    }
-    if (shifted) std::fill_n(bytes.data() + size_t(rows) * stride, length, 1), sum[rows] = length;
-  }
+// What the tiles of one block share.
+struct Block {
+  const uint8_t* lines;    // packed
+  const Ints* unpacked;    // [parts, lines, 2], where many rows pass
+  const Ints* factors;     // [groups, 2, parts]: steps or scales
+  int length, run, runs;   // lines of the block and of a run, runs of a group
+  Ints low_offset;         // all bits set where the low halves are codes plus 8, as the high ones are
 };
 
-// Adds the products of some lines of a block to `sums`, [kN, kP, 2].  A function of its own, so that no register holds
-// anything else.
-template <int kN, int kP>
-__attribute__((noinline)) void add_lines(const uint8_t* weight, const int8_t* x, int stride, int lines, Vector* sums) {
-  Vector narrow[kN][kP][2];
-  for (auto& row : narrow)
-    for (auto& part : row) part[0] = part[1] = zero();
-#pragma GCC unroll 4  // Otherwise as many instructions move sums between registers as compute them.
-  for (int line = 0; line < lines; ++line, weight += kLine, x += 4)
-    for (int part = 0; part < kP; ++part) {
-      const Vector both = load(weight + part * VECTOR_BYTES);
-      const Vector halves[] = {low(both), high(both)};
-      for (int row = 0; row < kN; ++row) {
-        int32_t four;
-        std::memcpy(&four, x + size_t(row) * stride, 4);
-        const Vector repeated = repeat(four);
-        for (int half = 0; half < 2; ++half)
-          narrow[row][part][half] = add(narrow[row][part][half], halves[half], repeated);
+// Sums [kN, 2, parts] of `kN` rows and `kP` parts of a block, from `first` on.  `starts` [runs] of each row take off what
+// the codes have too much.  `kShort` says that all runs have `kRun` lines.
+template <Fold kFold, bool kShort, bool kUnpacked, int kN, int kP>
+__attribute__((noinline)) void add_tile(const Block& block, int first, const int8_t* x, size_t stride,
+                                        const int32_t* starts, size_t runs, Ints* sums) {
+  const uint8_t* lines = block.lines + first * kBytes;
+  const Ints* unpacked = block.unpacked + size_t(first) * block.length * 2;
+  const Ints* factors = block.factors + first;
+  sums += first;
+  const int run = block.run, runs_of_group = block.runs;
+  const Ints low_offset = block.low_offset;
+  for (int left = block.length, within = 0; left > 0; left -= run, ++starts) {
+    Ints some[kN][kP][2];
+    for (int row = 0; row < kN; ++row)
+      for (auto& part : some[row]) {
+        part[1] = repeat(starts[row * runs]);
+        part[0] = part[1] & low_offset;
       }
+    const auto add_line = [&]() __attribute__((always_inline)) {
+      if (!kUnpacked) __builtin_prefetch(lines + kAhead);
+      for (int part = 0; part < kP; ++part) {
+        const Ints both = kUnpacked ? Ints{} : load<Ints>(lines + part * kBytes);
+        const Ints halves[] = {kUnpacked ? unpacked[0] : low(both), kUnpacked ? unpacked[1] : high(both)};
+        for (int row = 0; row < kN; ++row) {
+          const Ints four = repeat(load<int32_t>(x + row * stride));
+          for (int half = 0; half < 2; ++half) some[row][part][half] = add(some[row][part][half], halves[half], four);
+        }
+      }
+      lines += kLine, unpacked += 2, x += 4;
+    };
+    if constexpr (kShort) {
+#pragma GCC unroll 8
+      for (int line = 0; line < kRun; ++line) add_line();
+    } else {
+#pragma GCC unroll 4
+      for (int count = std::min(left, run); count > 0; --count) add_line();
     }
-  for (auto& row : narrow)
-    for (auto& part : row)
-      for (auto& half : part) *sums = sum(*sums, total(half)), ++sums;
-}
-
-// Sums [kN, 2, kWide] of halves of bytes in one block.
-template <int kN, int kP>
-void add_rows(const uint8_t* weight, const int8_t* x, int stride, int exact, int32_t* sums) {
-  Vector whole[kN][kP][2];
-  for (auto& row : whole)
-    for (auto& part : row) part[0] = part[1] = zero();
-  const int lines = stride / 4;
-  for (int start = 0; start < lines; start += exact)
-    add_lines<kN, kP>(weight + size_t(start) * kLine, x + 4 * start, stride, std::min(exact, lines - start), whole[0][0]);
-  for (int row = 0; row < kN; ++row)
     for (int part = 0; part < kP; ++part)
-      for (int half = 0; half < 2; ++half)
-        store(sums + (row * 2 + half) * kWide + part * kLanes, whole[row][part][half]);
-}
-
-template <int kN>
-void add_some(int rows, const uint8_t* weight, const int8_t* x, int stride, int exact, int32_t* sums) {
-  if constexpr (kN > 1) {
-    if (rows < kN) return add_some<kN - 1>(rows, weight, x, stride, exact, sums);
-  }
-  if constexpr (kN * kParts <= kRows) {
-    add_rows<kN, kParts>(weight, x, stride, exact, sums);
-  } else {
-    for (int part = 0; part < kParts; ++part)
-      add_rows<kN, 1>(weight + part * VECTOR_BYTES, x, stride, exact, sums + part * kLanes);
+      for (int half = 0; half < 2; ++half) {
+        const Ints factor = kFold == Fold::kWhole ? Ints{} : factors[half * kParts + part];
+        for (int row = 0; row < kN; ++row) {
+          Ints& sum = sums[row * kHalves + half * kParts + part];
+          const Ints more = some[row][part][half];
+          if (kFold == Fold::kWhole) sum = Ints(Words(sum) + Words(total(more)));
+          if (kFold == Fold::kSteps) sum = add_times(sum, more, factor);
+          if (kFold == Fold::kScales) sum = Ints(Floats(sum) + __builtin_convertvector(total(more), Floats) * Floats(factor));
+        }
+      }
+    if (kFold != Fold::kWhole && ++within == runs_of_group) within = 0, factors += kHalves;
   }
 }
 
-// Adds x W to y, for inputs from `first` to `last`; weight is that of `first`.
-void add_product(const uint8_t* weight, int bits, int lines, const Rows& x, int outputs, float* y, const Helpers* helpers) {
-  const int width = bits == 4 ? 2 * kWide : kWide, zero_point = bits == 4 ? 8 : 128;
-  const int rows = x.number + x.shifted, blocks = (outputs + width - 1) / width;
-  // 15 x codes of both inputs of a pair must fit into 16 bits.
-  const int exact = kNarrow ? 32767 / (30 * x.largest) : std::numeric_limits<int>::max() / 2;
-  const bool is_large = double(rows) * x.stride * outputs > kLarge;
-  run_each(blocks, is_large ? helpers : nullptr, [&](int block) {
-    std::vector<int32_t> sums(size_t(rows + kRows) * 2 * kWide);
-    for (int row = 0; row < rows; row += kRows)
-      add_some<kRows>(std::min(kRows, rows - row), weight + size_t(block) * lines * kLine,
-                      x.bytes.data() + size_t(row) * x.stride, x.stride, exact, sums.data() + row * 2 * kWide);
-    const int32_t* ones = sums.data() + x.number * 2 * kWide;
-    const int some = std::min(width, outputs - block * width);
-    for (int row = 0; row < x.number; ++row) {
-      const int32_t* mine = sums.data() + row * 2 * kWide;
-      float* to = y + size_t(row) * outputs + block * width;
-      const int32_t offset = zero_point * x.sum[row], shift = x.shift[row];
-      for (int i = 0; i < some; ++i) {
-        int32_t value = (bits == 4 ? mine[i] : mine[i] + 16 * mine[i + kWide]) - offset;
-        if (shift) value += shift * ((bits == 4 ? ones[i] : ones[i] + 16 * ones[i + kWide]) - zero_point * x.sum[x.number]);
-        to[i] += float(value) + x.flaw[row];
+// The product of all rows with one weight.
+template <Fold kFold>
+class Product {
+ public:
+  Product(const Weight& weight, const Rows& x, float* y)
+      : weight_(weight), x_(x), y_(y), length_(x.stride / 4), shifted_(x.is_shifted()) {
+    const int group = kFold == Fold::kSteps ? kRun : weight.group / 4;
+    if (kFold == Fold::kWhole) {  // 15 times two inputs of each line
+      run_ = kNarrow ? 32767 / (30 * x.largest) / kRun * kRun : length_;
+    } else if (kFold == Fold::kSteps) {  // all of a run within 16 bits
+      run_ = x.largest < 128 ? kRun : kRun / 2;
+    } else {
+      for (run_ = kNarrow ? std::min(group, kRun) : group; group % run_;) --run_;
+    }
+    runs_ = (length_ + run_ - 1) / run_;
+    groups_ = kFold == Fold::kWhole ? 0 : (length_ + group - 1) / group;
+    runs_of_group_ = group / run_;
+    starts_.reset(new int32_t[size_t(x.number + 1) * runs_]);
+  }
+
+  void run(const Helpers* helpers) {
+    const int rows = x_.number, blocks = weight_.blocks();
+    const int chunks = int((size_t(rows) * x_.stride + kNear - 1) / kNear);
+    const int some = ((rows + chunks - 1) / chunks + kRows - 1) / kRows * kRows;
+    run_each(chunks, helpers, [&](int chunk) {
+      for (int row = chunk * some; row < std::min(rows, (chunk + 1) * some); ++row) sum_runs(row);
+    });
+    if (shifted_) sum_runs(rows);
+    const int together = helpers ? std::max(1, blocks * chunks / (8 * helpers->number)) : blocks;
+    const int tasks = (blocks + together - 1) / together;
+    run_each(chunks * tasks, helpers, [&](int task) {
+      const int row = task / tasks * some, first = task % tasks * together;
+      for (int block = first; block < std::min(blocks, first + together); ++block)
+        multiply_block(block, row, std::min(rows, row + some));
+    });
+  }
+
+ private:
+  void sum_runs(int row) {
+    const int8_t* bytes = x_.at(row);
+    int32_t* starts = starts_.get() + size_t(row) * runs_;
+    for (int left = x_.stride; left > 0; left -= 4 * run_, bytes += 4 * run_) {
+      int count = std::min(left, 4 * run_);
+      Ints sums = {};
+      const int8_t* at = bytes;
+      for (; count >= kBytes; count -= kBytes, at += kBytes) sums += total(add(Ints{}, repeat(0x01010101), load<Ints>(at)));
+      int sum = 0;
+      for (int lane = 0; lane < kLanes; ++lane) sum += sums[lane];
+      for (int i = 0; i < count; ++i) sum += at[i];
+      *starts++ = as_sum(-8 * sum);
+    }
+  }
+
+  const Ints* factors_of(int block) const {
+    Ints* factors = scratch<Ints, 1>(size_t(groups_) * kHalves);
+    if (kFold == Fold::kSteps) {
+      const int8_t* __restrict steps = weight_.steps + size_t(block) * groups_ * 2 * kWide;
+      const int number = groups_ * 2 * kWide;
+      for (int i = 0; i < number; i += 64) __builtin_prefetch(steps + number + i);  // those of the next block
+      int32_t* __restrict to = reinterpret_cast<int32_t*>(factors);
+      for (int i = 0; i < number; ++i) to[i] = as_step(steps[i]);
+    } else if (kFold == Fold::kScales) {
+      for (int group = 0; group < groups_; ++group) {
+        float scales[2 * kWide];
+        weight_.read_scales(group, block, scales);
+        for (int i = 0; weight_.bits == 8 && i < kWide; ++i) scales[kWide + i] = 16 * scales[i];
+        std::memcpy(factors + group * kHalves, scales, sizeof scales);
       }
     }
-  });
+    return factors;
+  }
+
+  const Ints* unpack(const uint8_t* lines) const {
+    Ints* const unpacked = scratch<Ints, 2>(size_t(length_) * kHalves);
+    for (int line = 0, length = length_; line < length; ++line, lines += kLine) {
+      __builtin_prefetch(lines + kAhead);
+      for (int part = 0; part < kParts; ++part) {
+        const Ints both = load<Ints>(lines + part * kBytes);
+        Ints* to = unpacked + (size_t(part) * length + line) * 2;
+        to[0] = low(both), to[1] = high(both);
+      }
+    }
+    return unpacked;
+  }
+
+  template <int kN>
+  void add_rows(const Block& block, int row, int rows, Ints* sums) const {
+    if constexpr (kN > 1) {
+      if (rows < kN) return add_rows<kN - 1>(block, row, rows, sums);
+    }
+    std::fill_n(sums, kN * kHalves, Ints{});
+    const int32_t* starts = starts_.get() + size_t(row) * runs_;
+    constexpr int kP = kN * kParts <= kRegisters / 4 ? kParts : 1;
+    const bool is_short = run_ == kRun && length_ % kRun == 0;
+    auto add = is_short ? add_tile<kFold, true, false, kN, kP> : add_tile<kFold, false, false, kN, kP>;
+    if (kN == kRows && block.unpacked)
+      add = is_short ? add_tile<kFold, true, true, kRows, 1> : add_tile<kFold, false, true, kRows, 1>;
+    for (int part = 0; part < kParts; part += kP) add(block, part, x_.at(row), x_.stride, starts, runs_, sums);
+  }
+
+  void multiply_block(int index, int first, int last) const {
+    const uint8_t* lines = weight_.lines + size_t(index) * length_ * kLine;
+    const Block block{lines, last - first > 2 * kRows ? unpack(lines) : nullptr, factors_of(index),
+                      length_, run_, runs_of_group_, repeat(weight_.bits == 4 ? -1 : 0)};
+    Floats scales[kHalves], bias[kHalves];
+    weight_.read_bias(index, reinterpret_cast<float*>(bias));
+    if (kFold != Fold::kScales) weight_.read_scales(0, index, reinterpret_cast<float*>(scales));
+    Ints ones[kHalves] = {}, sums[kRows * kHalves];
+    if (shifted_) add_rows<1>(block, x_.number, 1, ones);
+    for (int row = first; row < last; row += kRows) {
+      const int rows = std::min(kRows, last - row);
+      add_rows<kRows>(block, row, rows, sums);
+      for (int i = 0; i < rows; ++i) finish(index, row + i, sums + i * kHalves, ones, scales, bias);
+    }
+  }
+
+  // Numbers from the sums of a row.
+  void finish(int block, int row, Ints* sums, const Ints* ones, const Floats* scales, const Floats* bias) const {
+    if (const int32_t shift = x_.shift[row])
+      for (int i = 0; i < kHalves; ++i)
+        sums[i] = kFold == Fold::kScales ? Ints(Floats(sums[i]) + float(shift) * Floats(ones[i]))
+                                         : Ints(Words(sums[i]) + Words(ones[i]) * uint32_t(shift));
+    if (weight_.bits == 8)
+      for (int i = 0; i < kParts; ++i)
+        sums[i] = kFold == Fold::kScales ? Ints(Floats(sums[i]) + Floats(sums[kParts + i]))
+                                         : Ints(Words(sums[i]) + Words(sums[kParts + i]) * 16);
+    Floats numbers[kHalves];
+    const float scale = x_.scale[row];
+    for (int i = 0; i < kHalves; ++i) {
+      if (kFold == Fold::kScales) numbers[i] = Floats(sums[i]) * scale + bias[i];
+      else numbers[i] = __builtin_convertvector(sums[i], Floats) * (scale * scales[i]) + bias[i];
+    }
+    weight_.write(block, numbers, y_ + size_t(row) * weight_.outputs);
+  }
+
+  const Weight& weight_;
+  const Rows& x_;
+  float* const y_;
+  const int length_;  // lines of a block
+  const bool shifted_;
+  int run_, runs_, groups_, runs_of_group_;
+  std::unique_ptr<int32_t[]> starts_;  // [rows + 1, runs]
+};
+
+// Of some threads those that get more products than it takes to have them join; reading a weight counts as two rows.
+int worth(const Weight& weight, const Inputs& x, int threads, double products) {
+  return int(std::min<double>(threads, (x.rows + 2.0) * weight.inputs * weight.outputs / products));
 }
 
 }  // namespace
 
-extern "C" void multiply(const uint8_t* weight, int bits, const float* x, int rows, int inputs, int outputs, int longest,
-                         float* y, const Helpers* helpers) {
-  std::fill_n(y, size_t(rows) * outputs, 0.0f);
-  const int lines = (inputs + 3) / 4;
-  for (int first = 0; first < inputs; first += longest) {
-    const Rows part(x, rows, inputs, first, std::min(first + longest, inputs));
-    add_product(weight + size_t(first / 4) * kLine, bits, lines, part, outputs, y, helpers);
-  }
+extern "C" void project(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers) {
+  if (!x->rows) return;
+  Helpers some = helpers ? *helpers : Helpers{};
+  some.number = worth(*weight, *x, some.number, kWaking);
+  helpers = some.number > 1 ? &some : nullptr;
+  if (x->kind == Inputs::kNumbers) return multiply_numbers(*weight, *x, y, helpers);
+  const Rows rows(*x, weight->inputs, helpers);
+  if (weight->steps) Product<Fold::kSteps>(*weight, rows, y).run(helpers);
+  else if (weight->group < weight->inputs) Product<Fold::kScales>(*weight, rows, y).run(helpers);
+  else Product<Fold::kWhole>(*weight, rows, y).run(helpers);
+}
+
+// `project` for callers without threads to lend.
+extern "C" void project_alone(const Weight* weight, const Inputs* x, float* y, int threads) {
+  const auto start = [](void*, std::function<void()> task) {
+    try {
+      std::thread(std::move(task)).detach();
+    } catch (const std::system_error&) {  // The caller does what no helper takes.
+    }
+  };
+  const Helpers helpers{start, nullptr, worth(*weight, *x, threads, kStarting)};
+  project(weight, x, y, &helpers);
 }
 
 // Whether this processor has a set of instructions that the file is compiled for.
 extern "C" int runs(const char* instructions) {
   const std::string name = instructions;
 #if defined(__x86_64__)
-  if (name == "avx2") return __builtin_cpu_supports("avx2");
-  if (name == "avx512") return __builtin_cpu_supports("avx512bw");
-  if (name == "vnni") return __builtin_cpu_supports("avx512bw") && __builtin_cpu_supports("avx512vnni");
+  const bool wide = __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw");
+  if (name == "avx2") return __builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma");
+  if (name == "avx512") return wide;
+  if (name == "vnni") return wide && __builtin_cpu_supports("avx512vnni");
 #elif defined(__aarch64__) && defined(__linux__)
   if (name == "dotprod") return (getauxval(AT_HWCAP) & HWCAP_ASIMDDP) != 0;
 #elif defined(__aarch64__) && defined(__APPLE__)

@@ -1,5 +1,7 @@
 """Networks of flax, equinox and plain JAX in few bits, against products of codes written out."""
 
+import re
+
 import equinox
 import flax.linen as nn
 import flax.nnx as nnx
@@ -9,7 +11,17 @@ import numpy as np
 import optax
 import pytest
 
-from gossamer.core.quantization import CHANNEL, Policy, any_network, quantize
+from gossamer.core.quantization import (
+    CHANNEL,
+    TENSOR,
+    Policy,
+    any_network,
+    calibrated,
+    gates,
+    gptq,
+    groups,
+    quantize,
+)
 from gossamer.core.quantization.audit import audit, float_share
 from gossamer.core.quantization.quantizers import max_abs, pact_plus, sawb_plus
 from gossamer.core.quantization.tensor import matmul
@@ -147,15 +159,23 @@ def test_grouped_convolutions_of_many_channels():
         ours.apply(params, {}, images)
 
 
-def test_an_embedding_that_gives_the_outputs_too_is_not_stored():
-    """Its two products need other scales; square, so that nothing else would tell."""
-    policy = Policy((("table", W8),))
-    network = quantize(lambda params, i: params["table"][i] @ params["table"].T, policy)
-    params, labels = {"table": draw(6, 6)}, jnp.arange(3)
-    expected = W8.apply({}, params["table"])[:3] @ W8.apply({}, params["table"].T)
-    np.testing.assert_allclose(network.apply(params, {}, labels), expected, rtol=1e-5, atol=1e-5)
-    with pytest.raises(ValueError, match="table is used in two ways"):
-        network.deploy(params, {}, labels)
+@pytest.mark.parametrize("blocks", [CHANNEL, TENSOR, groups(4)])
+def test_an_embedding_that_gives_the_outputs_too_is_one_table(blocks):
+    """Square, so that nothing but the numbers tells along which axis its scales run."""
+    quantizer = max_abs(4, blocks)
+    network = quantize(lambda p, i: p["table"][i] @ p["table"].T, Policy((("table", quantizer),)))
+    params, labels = {"table": draw(8, 8)}, jnp.arange(3)
+    rounded = quantizer.apply({}, params["table"].T).T
+    found = network.apply(network.deploy(params, {}, labels), {}, labels)
+    np.testing.assert_allclose(found, rounded[:3] @ rounded.T, rtol=1e-5, atol=1e-5)
+
+
+def test_an_embedding_has_a_scale_for_each_token():
+    network = quantize(lambda p, i: p["table"][i], Policy((("table", max_abs(4, groups(4))),)))
+    assert network.deploy({"table": draw(9, 8)}, {}, np.arange(2))["table"].codes.scale.shape == (
+        2,
+        9,
+    )
 
 
 def test_stored_weights_count_without_their_rule():
@@ -202,9 +222,126 @@ def test_weights_that_meet_nothing_are_named():
     params = {"w": draw(6, 4), "b": jnp.zeros((1, 4))}
     with pytest.raises(ValueError, match="did not multiply b; leave it out of the rules"):
         network.apply(params, {}, draw(3, 6))
-    network = quantize(lambda params, x: x @ params["w"] + params["w"].sum(), policy)
-    stored = quantize(lambda params, x: x @ params["w"], policy).deploy(
-        {"w": params["w"]}, {}, draw(3, 6)
+    policy = Policy((("w", W8),), (("inputs", X8),))
+    with pytest.raises(ValueError, match="activations 'inputs' that matches no site; sites are"):
+        quantize(dense, policy).apply(params, {}, draw(3, 6))
+
+
+def dense(params, x):
+    return x @ params["w"]
+
+
+@pytest.mark.parametrize(
+    ("weights", "activations"),
+    [
+        (pact_plus(4, CHANNEL), None),
+        (max_abs(4, groups(8)), None),
+        (max_abs(4, groups(16)), max_abs(8, CHANNEL)),
+        (pact_plus(4, groups(8)), pact_plus(8)),
+        (max_abs(3, groups(6)), X8),
+    ],
+)
+def test_what_is_deployed_is_what_was_trained(weights, activations):
+    """With zero points, and with a shorter last group; gradients are those of rounded numbers."""
+    params, x = {"w": draw(40, 5)}, draw(7, 40, seed=1)
+    network = quantize(dense, Policy((("w", weights),), ((".*", activations),)))
+    clips = network.init(params, x)
+    trained = network.apply(params, clips, x)
+    np.testing.assert_array_equal(
+        network.apply(network.deploy(params, clips, x), clips, x), trained
     )
-    with pytest.raises(ValueError, match="w is stored as codes, but the function does more"):
-        network.apply(stored, {}, draw(3, 6))
+    error = np.linalg.norm(trained - dense(params, x)) / np.linalg.norm(trained)
+    assert 0.01 < error < 2.0 ** (1 - weights.bits)
+    rounded = quantize(dense, Policy((("w", weights),))).apply(
+        params, {"w": clips.get("w")}, jnp.eye(40)
+    )
+    if activations is None:
+        by_x = jax.grad(lambda x: network.apply(params, clips, x).sum())(x)
+        np.testing.assert_allclose(by_x[0], rounded.sum(1), rtol=1e-5, atol=1e-6)
+
+
+def test_a_channel_of_activations_is_a_row():
+    """So that one loud row does not ruin the others."""
+    params, x = {"w": draw(16, 16)}, draw(5, 16, seed=1).at[0, 3].set(3000)
+    found = quantize(dense, Policy((("w", W8),), ((".*", W8),))).apply(params, {}, x)
+    expected = jnp.concatenate([product(row[None], params["w"]) for row in x])
+    np.testing.assert_allclose(found, expected, rtol=1e-6)
+    for quantizer in (max_abs(8, groups(4)), pact_plus(8, CHANNEL)):
+        with pytest.raises(ValueError, match="must give the site input one scale"):
+            quantize(dense, Policy((("w", W8),), ((".*", quantizer),))).init(params, x)
+
+
+@pytest.mark.parametrize("names", [("a.weight", "b.weight"), ("a", "b")])
+def test_weights_side_by_side_have_clips_of_their_own(names):
+    params, x = dict(zip(names, (100 * draw(6, 6), draw(6, 6)), strict=True)), draw(9, 6)
+    policy = Policy(((".*", W8),), ((".*/input", calibrated(8, method="max")),))
+    network = quantize(lambda p, x: x @ p[names[0]] @ p[names[1]], policy)
+    clips = network.init(params, x)
+    assert [*clips] == ["a/input", "b/input"]
+    assert clips["a/input"]["clip"] == jnp.abs(x).max()
+
+
+def test_a_batch_that_is_not_finite_gives_no_such_clips():
+    network = quantize(dense, Policy((("w", W8),), ((".*", pact_plus(4)),)))
+    params, x = {"w": draw(6, 4)}, draw(9, 6).at[2, 3].set(jnp.nan)
+    with pytest.raises(ValueError, match="those of the site input are not"):
+        network.init(params, x)
+    assert np.isfinite(jax.tree.leaves(jax.jit(network.init)(params, x))).all()
+
+
+def test_a_batch_may_be_empty():
+    network = quantize(dense, Policy((("w", W8),), ((".*", X8),)))
+    assert network.apply({"w": draw(6, 4)}, {}, draw(0, 6)).shape == (0, 4)
+
+
+def test_codes_may_stand_in_the_place_of_a_weight():
+    codes, x = gptq.round_matrix(sawb_plus(4, CHANNEL), draw(6, 4), draw(30, 6)), draw(3, 6)
+    found = quantize(dense, Policy((("w", W8),))).apply({"w": codes}, {}, x)
+    np.testing.assert_allclose(found, matmul(x, codes), rtol=1e-6)
+
+
+def test_a_clip_that_ruins_a_weight_is_told():
+    params = {"w": (0.1 * draw(1536, 4)).at[7].set(5.0)}
+    with pytest.warns(UserWarning, match="The clip of w cuts off 6.% of it"):
+        quantize(dense, Policy((("w", sawb_plus(4, CHANNEL)),))).deploy(params, {}, draw(1, 1536))
+
+
+def test_a_quantizer_that_does_not_fit_names_the_weight():
+    with pytest.raises(ValueError, match=r"w: `blocks` of kind 'gate' .* the 5 outputs"):
+        quantize(dense, Policy((("w", max_abs(4, gates(4))),))).apply(
+            {"w": draw(6, 5)}, {}, draw(1, 6)
+        )
+
+
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
+def test_sharded_weights_stay_so(kind):
+    mesh = jax.make_mesh((2,), ("model",), (getattr(jax.sharding.AxisType, kind),))
+    params, x = {"w": draw(8, 128)}, draw(3, 8)
+    network = quantize(dense, Policy((("w", max_abs(4, CHANNEL)),), ((".*", X8),)))
+    expected = network.apply(params, {}, x)
+    with jax.set_mesh(mesh):
+        packed = network.deploy(jax.device_put(params, jax.P(None, "model")), {}, x)
+        lines = packed["w"].codes.codes.lines
+        assert [shard.data.size for shard in lines.addressable_shards] == [8 * 128 // 4] * 2
+        np.testing.assert_allclose(jax.jit(network.apply)(packed, {}, x), expected, rtol=1e-6)
+
+
+@pytest.mark.parametrize("platform", ["cuda", "tpu"])
+@pytest.mark.parametrize(
+    ("weights", "activations", "dtype", "operands"),
+    [
+        (max_abs(4, CHANNEL), W8, jnp.float32, "i8 i8 i32"),
+        (max_abs(4, groups(8)), pact_plus(4), jnp.float32, "i8 i8 i32"),
+        (W8, pact_plus(8), jnp.float32, "bf16 bf16 f32"),
+        (W8, None, jnp.bfloat16, "bf16 bf16 f32"),
+    ],
+)
+def test_accelerators_multiply_few_bits(platform, weights, activations, dtype, operands):
+    params, x = {"w": draw(16, 4).astype(dtype)}, draw(3, 16).astype(dtype)
+    network = quantize(dense, Policy((("w", weights),), ((".*", activations),)))
+    clips = network.init(params, x)
+    traced = jax.jit(network.apply).trace(network.deploy(params, clips, x), clips, x)
+    text = traced.lower(lowering_platforms=(platform,)).as_text()
+    products = [line for line in text.splitlines() if "dot_general" in line]
+    assert {" ".join(re.findall(r"x(\w?\w\d+)>", line)) for line in products} == {operands}
+    assert "custom_call" not in text

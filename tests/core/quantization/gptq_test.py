@@ -1,5 +1,6 @@
 """GPTQ against its definition, one least-squares problem for each row."""
 
+import jax
 import numpy as np
 import pytest
 
@@ -55,3 +56,12 @@ def test_a_layer_undoes_what_happened_to_its_inputs(layer):
 def test_asymmetric_codes_are_refused(layer):
     with pytest.raises(ValueError, match="must be symmetric"):
         gptq.round_matrix(pact_plus(4), *layer)
+
+
+def test_a_sample_that_is_not_finite_is_refused():
+    inputs = np.ones((20, 4), np.float32)
+    inputs[5, 2] = np.nan
+    arguments = QUANTIZER, np.eye(4, dtype=np.float32), inputs
+    with pytest.raises(ValueError, match="`inputs` must be finite"):
+        gptq.round_matrix(*arguments)
+    assert np.isnan(jax.jit(gptq.round_matrix, static_argnums=0)(*arguments).scale).all()

@@ -8,7 +8,17 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.core.quantization import CHANNEL, Policy, load, pact_plus, quantize, save, sawb_plus
+from gossamer.core.quantization import (
+    CHANNEL,
+    Policy,
+    groups,
+    load,
+    max_abs,
+    pact_plus,
+    quantize,
+    save,
+    sawb_plus,
+)
 
 POLICY = Policy(((".*(kernel|weight).*", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),))
 
@@ -53,3 +63,55 @@ def test_another_network_is_refused(tmp_path):
         load(tmp_path / "network", other)
     with pytest.raises(ValueError, match="there is no such file; write it by `save`"):
         load(tmp_path / "none", params)
+
+
+def dense(params, x):
+    return x @ params["w"]
+
+
+def draw(*shape, dtype=jnp.float32):
+    return jnp.asarray(np.random.default_rng(0).normal(size=shape), dtype)
+
+
+@pytest.mark.parametrize(
+    ("quantizer", "bits"), [(pact_plus(4, groups(64)), 5), (pact_plus(4), 4.2), (max_abs(2), 2.2)]
+)
+def test_codes_take_their_bits(quantizer, bits, tmp_path):
+    params, x = {"w": draw(256, 256)}, draw(2, 256)
+    network = quantize(dense, Policy((("w", quantizer),)))
+    clips = network.init(params, x)
+    save(tmp_path / "network", network.deploy(params, clips, x), clips)
+    assert 8 * (tmp_path / "network").stat().st_size < bits * 256**2
+    found = network.apply(*load(tmp_path / "network", params), x)
+    np.testing.assert_array_equal(found, network.apply(params, clips, x))
+
+
+def test_other_parameters_keep_their_type(tmp_path):
+    params = {"table": draw(500, 8, dtype=jnp.bfloat16), "seed": jnp.int32(2**30 + 1)}
+    save(tmp_path / "network", params, {})
+    assert (tmp_path / "network").stat().st_size < 8500
+    jax.tree.map(np.testing.assert_array_equal, load(tmp_path / "network", params)[0], params)
+
+
+def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):
+    params, x, weights = {"w": draw(8, 4)}, draw(9, 8), (("w", max_abs(4)),)
+    network = quantize(dense, Policy(weights, ((".*", pact_plus(4)),)))
+    clips = network.init(params, x)
+    save(tmp_path / "network", network.deploy(params, clips, x), clips)
+    loaded = load(tmp_path / "network", params)
+    found = quantize(dense, Policy(weights)).apply(*loaded, x)
+    np.testing.assert_array_equal(found, network.apply(params, clips, x))
+    with pytest.raises(ValueError, match="must round the inputs of w as when it was deployed"):
+        quantize(dense, Policy(weights, ((".*", pact_plus(8)),))).apply(*loaded, x)
+
+
+def test_no_flipped_bit_goes_unnoticed(tmp_path):
+    params, path = {"w": draw(8, 4)}, tmp_path / "network"
+    save(path, quantize(dense, Policy((("w", max_abs(4)),))).deploy(params, {}, draw(1, 8)), {})
+    whole = path.read_bytes()
+    for place in range(len(whole)):
+        path.write_bytes(
+            whole[:place] + bytes([whole[place] ^ 1 << place % 8]) + whole[place + 1 :]
+        )
+        with pytest.raises(ValueError, match=r"damaged|not a packed|expected"):
+            load(path, params)

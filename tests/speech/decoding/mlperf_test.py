@@ -45,7 +45,8 @@ def test_transcript(reference, transducer):
 
 
 def test_few_bits(reference, transducer, find_logits):
-    policy = Policy(((".*/kernel", max_abs(8, CHANNEL)),), ((".*", max_abs(8)),))
+    activations = ("upper/.*", max_abs(8, CHANNEL)), (".*", max_abs(8))  # one of the encoder alone
+    policy = Policy(((".*/kernel", max_abs(8, CHANNEL)),), activations)
     small = imported.quantize_parts(transducer, reference["waveform"], policy)
     assert small.params["encoder"]["upper"]["layer_2"]["hidden"]["kernel"].codes.bits == 8
     found = find_logits(small, reference["features"], reference["labels"])

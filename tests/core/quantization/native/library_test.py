@@ -7,13 +7,14 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from scipy.linalg import hadamard
 
 from gossamer.core.quantization.native import library
 from gossamer.speech.deployment.array_products import Site, State, Weight
 
-SOURCE = Path(library.__file__).with_name("products.cpp")
+SOURCES = [Path(library.__file__).with_name(name) for name in ("products.cpp", "numbers.cpp")]
 EMULATED = {"VNNI": "immintrin.h", "AVX512": "immintrin.h", "AVX2": "immintrin.h"}
-EMULATED |= {"NEON": "arm_neon.h", "DOTPROD": "arm_neon.h"}
+EMULATED |= {"DOTPROD": "arm_neon.h"}
 HEADERS = {"immintrin.h": "x86/avx512.h", "arm_neon.h": "arm/neon.h"}
 MISSING = """
 #undef _mm512_madd_epi16
@@ -25,6 +26,8 @@ static simde__m512i add_pairs(simde__m512i a, simde__m512i b) {
       simde_mm512_castsi256_si512(simde_mm256_madd_epi16(FIRST(a), FIRST(b))),
       simde_mm256_madd_epi16(SECOND(a), SECOND(b)), 1);
 }
+#undef _mm512_dpwssd_epi32
+#define _mm512_dpwssd_epi32(sums, a, b) simde_mm512_add_epi32(sums, add_pairs(a, b))
 """  # in SIMDe 0.7
 
 needs_library = pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
@@ -50,6 +53,57 @@ def check(products, monkeypatch):
             x[0], x[-1], w[:, 0], w[:, -1] = high, low, most, -most - 1
             expected = (x @ w).astype(np.float32)  # rounded once
             np.testing.assert_array_equal(library.multiply(x, library.pack(w, bits)), expected)
+        for rows, inputs, outputs, groups in (
+            (1, 36, 3, 1),
+            (2, 7, 40, 1),
+            (23, 192, 49, 3),
+            (5, 200, 17, 5),
+            (600, 448, 165, 1),  # in parts, and by threads
+        ):
+            check_numbers(bits, rows, inputs, outputs, groups)
+    check_steps(products)
+
+
+def by_row(x):
+    """Codes of 8 bits and their scales."""
+    scale = np.abs(x).max(1, keepdims=True) * np.float32(1 / 127)
+    return np.rint(x * (1 / scale)).astype(int), scale
+
+
+def check_numbers(bits, rows, inputs, outputs, groups):
+    random = np.random.default_rng(0)
+    x = random.normal(size=(rows, inputs)).astype(np.float32)
+    w = draw(1, -(2 ** (bits - 1)), 2 ** (bits - 1) - 1, inputs, outputs)
+    scale = random.uniform(1, 2, (groups, outputs)).astype(np.float32) / 2**bits
+    bias, numbers = random.normal(size=outputs), w * np.repeat(scale, inputs // groups, axis=0)
+    for rounds, seen in ((True, np.multiply(*by_row(x))), (False, x)):
+        found = library.project(x, library.pack(w, bits), scale, bias, rounds=rounds)
+        # Sums of up to 448 terms near one, each rounded to 2^-24 of some 30.
+        np.testing.assert_allclose(found, seen @ numbers + bias, atol=5e-5)
+
+
+def check_steps(products):
+    """Smoothed and rotated rows, and rows of codes, times codes with steps: exactly."""
+    codes, steps = draw(0, -8, 7, 96, 64), draw(1, -15, 15, 3, 64)
+    codes[:, 0], steps[:, 0] = -8, 15
+    whole, lines = codes * np.repeat(steps, 32, axis=0), library.pack(codes, 4).lines
+    steps = np.ascontiguousarray(steps.reshape(3, 2, 32).swapaxes(0, 1), np.int8)
+    weight = library._Weight(lines.ctypes.data, steps.ctypes.data, None, None, 4, 96, 64, 96)
+    smoothing = np.float32(2.0 ** draw(2, -1, 1, 96))
+    for rows in (1, 19):
+        x, y = np.float32(draw(3, -128, 127, rows, 96)), np.empty((rows, 64), np.float32)
+        x[0] = -128
+        rounded, scale = by_row(
+            np.float32((x * smoothing).reshape(-1, 32) @ hadamard(32)).reshape(x.shape)
+        )
+        for kind, expected in (
+            (library._ROUNDED, np.float32(rounded @ whole) * scale),
+            (library._CODES, x @ whole),
+            (library._NUMBERS, x @ whole),
+        ):
+            inputs = library._Inputs(x.ctypes.data, smoothing.ctypes.data, rows, kind, 32)
+            products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
+            np.testing.assert_array_equal(y, expected)
 
 
 @needs_library
@@ -70,11 +124,11 @@ def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
     header = EMULATED[name]
     (tmp_path / header).write_text(
         f"#define SIMDE_ENABLE_NATIVE_ALIASES\n#include <simde/{HEADERS[header]}>\n"
-        + MISSING * (name == "AVX512")
+        + MISSING * (name in ("AVX512", "VNNI"))
     )
     target = tmp_path / "products.so"
     options = ["-std=c++17", "-O1", "-w", "-shared", "-fPIC", f"-I{tmp_path}", f"-D{name}"]
-    subprocess.run([compiler, *options, SOURCE, "-o", target], check=True)
+    subprocess.run([compiler, *options, *SOURCES, "-o", target], check=True)
     check(ctypes.CDLL(str(target)), monkeypatch)
 
 
@@ -106,3 +160,20 @@ def test_layout_of_four_bits():
     assert block.shape == (2, 64)
     assert (block[0, 1], block[1, 8]) == (11 | 0 << 4, 15 | 8 << 4)
     assert np.sum(block != 0x88) == 2
+
+
+@needs_library
+def test_no_pointer_is_passed_of_what_does_not_fit():
+    weight, x, scale = library.pack(draw(0, -7, 7, 24, 5), 4), np.ones((2, 24)), np.ones((2, 5))
+    for arguments, name in (
+        ((x[:, 1:], weight, scale), "x"),
+        ((x, weight, scale[:, 1:]), "scale"),
+        ((x, weight, np.ones((4, 5))), "scale"),
+        ((x, weight, scale, np.ones(4)), "bias"),
+        ((x, weight._replace(shape=(24, 50)), scale), "weight.lines"),
+        ((x, weight._replace(lines=np.int32(weight.lines)), scale), "weight"),
+    ):
+        with pytest.raises(ValueError, match=f"`{name}` must"):
+            library.project(*arguments)
+    with pytest.raises(ValueError, match="`hidden` must have the shape"):
+        library.run_lstm(np.ones((3, 2, 16)), np.ones((4, 16)), np.ones((1, 4)), np.ones((2, 4)))

@@ -33,7 +33,7 @@ def kind(request, monkeypatch):
 @pytest.mark.usefixtures("kind")
 @pytest.mark.parametrize(("bits", "inputs"), [(4, 70), (8, 70), (8, 2100)])
 def test_products_have_the_same_bits(bits, inputs):
-    """Sums of 8-bit codes are no longer exact over 1,040 inputs, but the same."""
+    """Sums of 8-bit codes no longer fit float32 over 1,040 inputs, and are rounded alike."""
     w, x = weight(bits, inputs, 40), rows(3, inputs, most=7 if bits == 4 else 127)
     found = jax.jit(matmul)(x, pack(w))
     np.testing.assert_array_equal(found, jax.jit(matmul)(x, w))
@@ -73,8 +73,40 @@ def test_codes_are_read_as_from_an_array(bits):
     )
 
 
-def test_only_weights_with_a_scale_for_all_inputs_are_packed():
-    vector = Quantized(jnp.ones(4, jnp.int8), jnp.ones([]))
-    grouped = Quantized(jnp.ones((4, 3), jnp.int8), jnp.ones((2, 1)))
-    tree = {"vector": vector, "grouped": grouped, "number": 1.0}
+def test_vectors_are_not_packed():
+    tree = {"vector": Quantized(jnp.ones(4, jnp.int8), jnp.ones([])), "number": 1.0}
     assert pack(tree) == tree
+
+
+@pytest.mark.usefixtures("kind")
+def test_groups_and_floats_meet_packed_codes():
+    scale = jnp.asarray(np.random.default_rng(0).uniform(0.1, 0.2, (3, 40)), jnp.float32)
+    w, x = weight(4, 24, 40), rows(3, 24)
+    w = w.replace(w.codes, scale)
+    expected = np.float64(dequantize(x)) @ np.float64(dequantize(w))
+    for seen in (x, dequantize(x)):
+        np.testing.assert_allclose(matmul(seen, pack(w)), expected, atol=1e-5)
+    found = jax.grad(lambda x: matmul(x, pack(w)).sum())(dequantize(x))
+    np.testing.assert_allclose(found[0], dequantize(w).sum(1), atol=1e-5)
+
+
+@pytest.mark.usefixtures("kind")
+def test_steps_multiply_their_groups():
+    codes = np.random.default_rng(0).integers(-8, 8, (2, 64, 37))
+    steps = np.random.default_rng(1).integers(-15, 16, (2, 2, 37))
+    packed, whole = PackedCodes.of(codes, 4, steps), codes * np.repeat(steps, 32, axis=1)
+    np.testing.assert_array_equal(packed.astype(jnp.int8), whole)
+    np.testing.assert_array_equal(packed[1][jnp.array([40, 3])], whole[1, [40, 3]])
+    x = rows(2, 3, 64, most=127).codes
+    np.testing.assert_array_equal(packed.multiply(x, 64), np.int64(x) @ whole)
+
+
+def test_arrays_that_do_not_fit_are_not_read():
+    if not calls.register():
+        pytest.skip("no C++ compiler was there")
+    w = pack(weight(4, 8, 40))
+    short = w.replace(PackedCodes(w.codes.lines[:1], w.shape, 4))
+    with pytest.raises(jax.errors.JaxRuntimeError, match="do not fit its shape"):
+        matmul(rows(3, 8), short).block_until_ready()
+    with pytest.raises(ValueError, match="`x` must have the 8 inputs"):
+        matmul(rows(3, 12), w)

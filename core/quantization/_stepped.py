@@ -1,0 +1,44 @@
+"""Activations in few bits with a scale for each group, whose products are still those of bytes."""
+
+from dataclasses import dataclass
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from . import calibration
+from .quantizer import Params, Quantizer, positive
+from .tensor import Quantized
+
+
+@dataclass(frozen=True)
+class Stepped(Quantizer):
+    """Each 32 inputs of a channel have a step of their own, from -15 to 15 times its scale.
+
+    The largest of them gets the lowest code, which has no counterpart above zero.  What `codes`
+    gives is code times step, a byte, so that products remain those of whole numbers.
+    """
+
+    kind = "stepped"
+
+    @property
+    def max_abs_code(self) -> int:
+        """See `Quantizer.max_abs_code`."""
+        return 15 * (self.levels + 1)
+
+    def codes(self, params: Params, x: jax.Array) -> Quantized:
+        """See `Quantizer.codes`."""
+        rows = self._split(x).mT  # activations come transposed
+        scale, low, high = self._range(params, rows.mT)
+        exact = (rows * (1 / scale.mT)).reshape(*rows.shape[:-1], -1, 32)
+        least, most = exact.min(-1, keepdims=True), exact.max(-1, keepdims=True)
+        steps = jnp.clip(jnp.round(jnp.maximum(most, -least) * (1 / -low)), 1, 15)
+        steps = jnp.where(most > -least, -steps, steps)
+        whole = jnp.clip(jnp.round(exact * (1 / steps)), low, high) * steps
+        whole = jax.lax.stop_gradient(whole) + (exact - jax.lax.stop_gradient(exact))
+        return Quantized(whole.reshape(rows.shape).mT, scale, self.bits, self.max_abs_code)
+
+    def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
+        del params
+        clip = calibration.max_clip(jax.lax.stop_gradient(blocked).mT, (-1,)).mT
+        return positive(clip * (1 / self.max_abs_code)), -self.levels - 1, self.levels

@@ -1,0 +1,1 @@
+"""Traced programs with weights in codes: which part of a weight meets what, and their product."""

@@ -1,0 +1,189 @@
+"""What meets the weights of a program: its sites, their quantizers, and their clips."""
+
+import collections
+import re
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.core import Tracer
+
+from ..audit import site_of
+from ..granularity import CHANNEL
+from ..policy import Policy, _matches_path
+from ..quantizer import Params, Quantizer
+from .layouts import Layout, elements
+from .products import Use
+from .stored import Stored
+from .weights import is_layered
+
+Clips = dict[str, Any]
+
+
+class Site(NamedTuple):
+    """Where the inputs of a weight are rounded."""
+
+    name: str
+    quantizer: Quantizer | None
+    shared: str  # a name under which it may have its clips together with others
+
+
+def find_sites(
+    policy: Policy,
+    sites: Callable[[str], str],
+    names: Collection[str],
+    stored: Mapping[str, Stored],
+    clips: Clips,
+) -> dict[str, Site]:
+    """The site of each weight.
+
+    Raises:
+        ValueError: if a rule matches no site, or one whose weight was deployed for another.
+    """
+    shared = {name: sites(name) for name in names}
+    own = {name: _own_site(name) for name in names} if sites is site_of else shared
+    for pattern, quantizer in policy.activations:
+        known = [*dict.fromkeys((*shared.values(), *own.values()))]
+        if quantizer is not None and not any(_matches_path(pattern, site) for site in known):
+            raise ValueError(
+                f"`policy` has a rule for activations {pattern!r} that matches no site; sites are "
+                f"{', '.join(known[:20]) or 'only where it quantizes weights'}."
+            )
+    users, found = collections.Counter(shared.values()), {}
+    for name in names:
+        rules = (
+            quantizer
+            for pattern, quantizer in policy.activations
+            if _matches_path(pattern, own[name]) or _matches_path(pattern, shared[name])
+        )
+        site = Site(
+            own[name] if users[shared[name]] > 1 else shared[name], next(rules, None), shared[name]
+        )
+        found[name] = _as_deployed(site, stored[name], clips, name) if name in stored else site
+    return found
+
+
+def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
+    """Those of one product."""
+    if site.quantizer is None:
+        return {}
+    expected = _shapes(site, use)
+    found = clips.get(site.name) or clips.get(site.shared, {})
+    if found.keys() != expected.keys() and not found.keys() > expected.keys():
+        raise ValueError(
+            f"`clips` must have {', '.join(expected)} for the site {site.name}, got "
+            f"{', '.join(found) or 'nothing'}; take them from `init`."
+        )
+    return {
+        name: jnp.asarray(found[name])[_layer(layout, use)]
+        if jnp.ndim(found[name]) > like.ndim
+        else found[name]
+        for name, like in expected.items()
+    }
+
+
+def calibrate(
+    run: Callable[..., tuple[Any, Any]],
+    sites: Mapping[str, Site],
+    layouts: Mapping[str, Any],
+    uses: Mapping[str, Sequence[Use]],
+) -> Clips:
+    """The widest clips that a batch asks for at each site; stacked layers have one each.
+
+    Args:
+        run: `Program.run` on that batch.
+        sites: of the weights.
+        layouts: likewise.
+        uses: likewise.
+
+    Raises:
+        ValueError: if inputs are not finite.  Within `jax.jit` those count as zeros.
+    """
+    users = collections.Counter(site.name for site in sites.values())
+    first, layers = {}, {}
+    for name, site in sites.items():
+        use = next((use for use in uses.get(name, ()) if use.axes), None)
+        if use is None or site.quantizer is None or not (shapes := _shapes(site, use)):
+            continue
+        is_own = users[site.name] == 1 and is_layered(layouts[name], uses[name])
+        layers[name] = (np.prod(layouts[name].matrices[:-2]),) * is_own
+        zeros = {key: jnp.zeros(layers[name] + x.shape, x.dtype) for key, x in shapes.items()}
+        first[site.name] = zeros, jnp.array(True)
+
+    def watch(use: Use, notes: dict[str, Any]) -> dict[str, Any]:
+        site = sites[use.name]
+        if use.axes is None or site.quantizer is None or not use.x.size:
+            return notes
+        (before, is_finite), finite = notes[site.name], jnp.isfinite(use.x)
+        place = _layer(layouts[use.name], use) if layers[use.name] else ...
+        asked = site.quantizer.init(jnp.where(finite, use.x, 0))
+        wider = {key: x.at[place].set(_wider(x[place], asked[key])) for key, x in before.items()}
+        return notes | {site.name: (wider, is_finite & finite.all())}
+
+    notes = run(watched=layers, watch=watch, notes=first)[1] if first else {}
+    for site in first:
+        if not isinstance(notes[site][1], Tracer) and not notes[site][1]:
+            raise ValueError(
+                f"`inputs` must give finite activations, but those of the site {site} are not; "
+                "look for NaN in this batch."
+            )
+    clips = {site: notes[site][0] for site in first}
+    for site in (sites[name].name for name, stack in layers.items() if stack):
+        clips[site] = jax.tree.map(_fill_unseen, clips[site])
+    return clips
+
+
+def _own_site(name: str) -> str:
+    """A site that no other weight has, also with the dots of PyTorch's names."""
+    return re.sub(r"[./](weight|kernel)(/\.?value)?$", "", name) + "/input"
+
+
+def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
+    if stored.activation is None:
+        if site.quantizer is None and not stored.site and clips.get(site.shared):
+            raise ValueError(
+                f"`policy` must be that of the clips, but has no rule for {site.shared}, the "
+                f"inputs of {name}."
+            )
+        return site
+    if site.quantizer not in (None, stored.activation):
+        raise ValueError(
+            f"`policy` must round the inputs of {name} as when it was deployed, by "
+            f"{stored.activation}, got {site.quantizer}; take that policy, or deploy again."
+        )
+    return Site(stored.site, stored.activation, site.shared)
+
+
+def _shapes(site: Site, use: Use) -> dict[str, Any]:
+    """Those of the clips of a product; refuses scales that a product cannot have."""
+    assert site.quantizer is not None
+    blocks = site.quantizer.blocks
+    # One row stands for all: there may be none.
+    x = jax.ShapeDtypeStruct(tuple(max(size, 1) for size in use.x.shape), use.x.dtype)
+    shapes = (
+        {} if blocks.kind in ("group", "gate", "filter") else jax.eval_shape(site.quantizer.init, x)
+    )
+    if blocks.kind in ("group", "gate", "filter") or (blocks == CHANNEL and shapes):
+        raise ValueError(
+            f"`policy` must give the site {site.name} one scale (TENSOR), or a dynamic one for "
+            f"each row, as max_abs(8, CHANNEL) does, got {site.quantizer}."
+        )
+    return shapes
+
+
+def _layer(layout: Layout, use: Use) -> Any:
+    """The first matrix of a stack that a product takes."""
+    found = layout.locate(use.view)
+    return elements(found[0], ()) if found else 0
+
+
+def _wider(a: jax.Array, b: jax.Array) -> jax.Array:
+    return jnp.where(jnp.abs(a) > jnp.abs(b), a, b)
+
+
+def _fill_unseen(clips: jax.Array) -> jax.Array:
+    """Matrices that the batch did not reach get the widest clip of the others."""
+    widest = jnp.take_along_axis(clips, jnp.abs(clips).argmax(0, keepdims=True), axis=0)
+    return jnp.where(clips == 0, widest, clips)

@@ -1,0 +1,234 @@
+"""The products of a program, ragged ones and convolutions too, as rows times matrices."""
+
+import functools
+import math
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.extend.core import JaxprEqn
+from jax.lax import ConvDimensionNumbers
+
+from ..convolution import convolve_by
+from ..granularity import CHANNEL
+from ..quantizer import Params, Quantizer
+from ..tensor import Tensor, matmul
+from .layouts import Axes, elements
+from .stored import Stored, multiply, read, round_rows
+from .views import View
+
+KINDS = ("dot_general", "ragged_dot_general", "conv_general_dilated")
+Rounding = tuple[Quantizer | None, Params]
+
+
+class Use(NamedTuple):
+    """A place where a program needs a weight."""
+
+    name: str
+    view: View
+    axes: Axes | None = None  # of the view in a product; None where it is read as numbers
+    x: Any = None  # what it meets: rows, or images with channels last
+    rows: Callable[[], jax.Array] | None = None  # [rows, in] or [matrices, rows, in], if there are
+    is_looked_up: bool = False
+    is_convolved: bool = False
+
+
+class Product(NamedTuple):
+    """An equation that multiplies a weight."""
+
+    use: Use
+    run: Callable[[Stored, Rounding], jax.Array]  # gives its result
+
+
+def arrange(
+    equation: JaxprEqn, operands: Sequence[Any], place: int, name: str, view: View
+) -> Product | None:
+    """The product whose operand at some place is a view of a weight; None if it is of no use."""
+    kind, x = equation.primitive.name, jnp.asarray(operands[1 - place])
+    if not jnp.issubdtype(x.dtype, jnp.floating):
+        x = x.astype(_dtype(equation))
+    if kind == "dot_general":
+        product = _dot(equation.params["dimension_numbers"], x, name, view, is_first=place == 0)
+    elif place == 0:
+        return None
+    elif kind == "conv_general_dilated":
+        product = _convolution(equation.params, x, name, view)
+    else:
+        product = _ragged(equation.params, x, name, view, operands[2])
+
+    def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        assert product is not None
+        if not x.size:
+            return jnp.zeros(getattr(equation.outvars[0].aval, "shape"), _dtype(equation))  # noqa: B009
+        return product.run(stored, rounding).astype(_dtype(equation))
+
+    return product and Product(product.use, run)
+
+
+def _dtype(equation: JaxprEqn) -> Any:
+    """That of the first result."""
+    return getattr(equation.outvars[0].aval, "dtype")  # noqa: B009, not of every abstract value
+
+
+def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] | None:
+    """The matrices, rows and columns of a layout that a product takes; None if it takes others."""
+    found = use.axes and stored_layout.find(use.view, use.axes)
+    if not found or use.axes is None:
+        return None
+    matrices, rows, columns = map(elements, found, use.axes)
+    return matrices.ravel() if use.axes.stack else matrices, rows.ravel(), columns.ravel()
+
+
+def _multiply(use: Use, stored: Stored, rounding: Rounding) -> jax.Array:
+    """The rows of a use times its matrices."""
+    assert use.rows is not None and use.axes is not None  # noqa: PT018
+    x: Tensor = use.rows()
+    if where := places(stored.layout, use):
+        return multiply(stored, x, where, rounding, use.name)
+    # The codes are laid out for another product.
+    numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
+    if rounding[0] is not None and stored.smoothing is None:
+        x = round_rows(rounding[0], rounding[1], x)
+    return matmul(x, numbers.reshape(*x.shape[:-2], x.shape[-1], -1), name=use.name)
+
+
+def _dot(numbers: Any, x: jax.Array, name: str, view: View, *, is_first: bool) -> Product:
+    # Axes are labeled as for einsum; the weight's own have their numbers.
+    (summed, shared), order = numbers, slice(None, None, -1 if is_first else 1)
+    (summed_x, summed_w), (shared_x, shared_w) = summed[order], shared[order]
+    common = dict(zip((*summed_x, *shared_x), (*summed_w, *shared_w), strict=True))
+    labels = [common.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
+    sizes = dict(enumerate(view.shape)) | dict(zip(labels, x.shape, strict=True))
+    free_x = [label for label in labels if label >= len(view.shape)]
+    free_w = [axis for axis in range(len(view.shape)) if axis not in labels]
+    # Wherever the program has picked matrices, each has a product of its own.
+    stack = (*shared_w, *sorted(view.picked_axes - {*shared_w}))
+    inputs, outputs = (tuple(n for n in role if n not in stack) for role in (summed_w, free_w))
+
+    def count(axes: Sequence[int]) -> int:
+        return math.prod(sizes[axis] for axis in axes)
+
+    missing = [axis for axis in stack if axis not in labels]
+    wide = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
+    rows = wide.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
+    rows = rows.reshape(*[count(stack)] * bool(stack), count(free_x), count(inputs))
+    use = Use(name, view, Axes(stack, inputs, outputs), rows, lambda: rows)
+
+    def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        there = [*stack, *free_x, *outputs]
+        y = _multiply(use, stored, rounding).reshape([sizes[label] for label in there])
+        first, second = (free_x, free_w)[order]
+        rest = [label for label in there if label in summed_w]
+        y = y.transpose([there.index(label) for label in (*rest, *shared_w, *first, *second)])
+        return y.sum(range(len(rest))) if rest else y
+
+    return Product(use, run)
+
+
+def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Product | None:
+    """Rows in groups, each with a matrix: in tiles of equal length, of which a group fills some."""
+    numbers = options["ragged_dot_dimension_numbers"]
+    summed, shared = numbers.dot_dimension_numbers
+    is_usual = (x.ndim, len(view.shape), *summed[0], *numbers.rhs_group_dimensions) == (2, 3, 1, 0)
+    if not is_usual or [*numbers.lhs_ragged_dimensions, *shared[0]] != [0] or not x.size:
+        return None
+    groups, length = len(sizes), max(1, len(x) // (2 * len(sizes)))
+    tiles = len(x) // length + (min(groups, len(x)) if length > 1 else 0)
+    ends, own = jnp.cumsum(sizes), -(-sizes // length)
+    starts, first_tiles = ends - sizes, jnp.cumsum(own) - own
+    row = jnp.arange(len(x))
+    group = jnp.searchsorted(ends, row, side="right")  # beyond the last for rows of none
+    slots = jnp.where(
+        group < groups, first_tiles[group] * length + row - starts[group], tiles * length
+    )
+    rows = jnp.zeros((tiles * length, x.shape[1]), x.dtype).at[slots].set(x, mode="drop")
+    rows = rows.reshape(tiles, length, -1)
+    chosen = jnp.searchsorted(first_tiles + own, jnp.arange(tiles), side="right")
+    tiled = view.broadcast((tiles, *view.shape), (1, 2, 3))
+    tiled = tiled.pick({1: chosen.reshape(-1, 1, 1, 1)}, (tiles, 1, *view.shape[1:]))
+    tiled = tiled and tiled.reshape((tiles, *view.shape[1:]))
+    if tiled is None or options["group_offset"] is not None:
+        return None
+    (inputs,) = summed[1]
+    use = Use(name, tiled, Axes((0,), (inputs,), (3 - inputs,)), rows, lambda: rows)
+
+    def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        y = _multiply(use, stored, rounding).reshape(tiles * length, -1)
+        return y.at[slots].get(mode="fill", fill_value=0)
+
+    return Product(use, run)
+
+
+def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
+    """Computed with channels last and a kernel ``[..., in, out]``."""
+    options, window = dict(options), range(x.ndim - 2)
+    images, kernel, results = options["dimension_numbers"]
+    last = (0, x.ndim - 1, *range(1, x.ndim - 1))  # where batch, channels and window are then
+    options["dimension_numbers"] = ConvDimensionNumbers(
+        last, (x.ndim - 1, x.ndim - 2, *window), last
+    )
+    x = x.transpose(images[0], *images[2:], images[1])
+    view = view.transpose((*kernel[2:], kernel[1], kernel[0]))
+    groups = options["feature_group_count"]
+    patches = functools.partial(_patches, x, view.shape[:-2], options)
+    has_rows = groups == options["batch_group_count"] == 1
+
+    def rows() -> jax.Array:
+        return patches().reshape(-1, math.prod(view.shape[:-1]))
+
+    axes = Axes((), tuple(range(x.ndim - 1)), (x.ndim - 1,))
+    use = Use(name, view, axes, x, rows if has_rows else None, is_convolved=True)
+
+    def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        quantizer, clips = rounding
+        if quantizer is not None and quantizer.blocks == CHANNEL:
+            if not has_rows:
+                raise ValueError(
+                    f"{name} convolves in groups, whose inputs have no rows to scale; quantize "
+                    "them as a tensor."
+                )
+            y = _multiply(use, stored, rounding).reshape(*jax.eval_shape(patches).shape[:-2], -1)
+        else:
+            seen = x if quantizer is None else quantizer.codes(clips, x)
+
+            def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
+                bind = jax.lax.conv_general_dilated_p.bind
+                return bind(
+                    x.astype(kernel.dtype), kernel, **options | {"preferred_element_type": None}
+                )
+
+            y = convolve_by(convolve, seen, _kernel(stored, use), groups=groups, name=name)
+        return y.transpose(np.argsort((results[0], *results[2:], results[1])))
+
+    return Product(use, run)
+
+
+def _kernel(stored: Stored, use: Use) -> Tensor:
+    """A kernel ``[..., in, out]``: as codes where each output has one scale, else as numbers."""
+    codes, where = stored.codes, places(stored.layout, use)
+    if not where or stored.smoothing is not None or codes.scale.shape[-2:-1] > (1,):
+        return read(use.view, stored, use.name)
+    (matrix, rows, columns), outputs = where, codes.shape[-1]
+    whole = codes.codes.astype(jnp.float32).reshape(-1, *codes.shape[-2:])[matrix]
+    scale = jnp.broadcast_to(codes.scale, (*codes.shape[:-2], 1, outputs)).reshape(-1, outputs)
+    scale = scale[matrix][columns].reshape(*[1] * (len(use.view.shape) - 1), -1)
+    if not np.array_equal(rows, range(len(whole))) or not np.array_equal(columns, range(outputs)):
+        whole = whole[rows][:, columns]
+    return codes.replace(whole.reshape(use.view.shape), scale)
+
+
+def _patches(x: jax.Array, window: Sequence[int], options: Any) -> jax.Array:
+    """What each result is a sum over, ``[batch, ..., taps, in]``."""
+    edges = zip(options["padding"], options["lhs_dilation"], strict=True)
+    padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
+    x = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
+    corners, taps = np.zeros((), int), np.zeros((), int)
+    for size, width, stride, spacing in zip(
+        x.shape[1:-1], window, options["window_strides"], options["rhs_dilation"], strict=True
+    ):
+        corners = np.add.outer(corners * size, np.arange(0, size - (width - 1) * spacing, stride))
+        taps = np.add.outer(taps * size, np.arange(width) * spacing)
+    pixels = x.reshape(len(x), -1, x.shape[-1])
+    return pixels[:, jnp.asarray(corners)[..., None] + taps.reshape(*[1] * corners.ndim, -1)]

@@ -1,0 +1,332 @@
+"""Runs a traced program equation by equation, and follows its weights to what they meet.
+
+A weight is either stored, then the program has no numbers of it and its products are those of its
+codes; or it is only watched, and everything runs as it is.  Loops, branches and checkpoints stay
+what they are, and carry along what a watcher notes.
+"""
+
+import collections
+import dataclasses
+import functools
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+from jax.extend.core import JaxprEqn, Literal
+
+from ...trees import named_leaves
+from ..quantizer import Params
+from . import products, sharding, views
+from .products import Rounding, Use
+from .stored import Stored, read
+from .views import View
+
+# Functions within: of jit, or with a derivative of their own.
+_CALLS = ("jit", "pjit", "closed_call", "custom_jvp_call", "custom_vjp_call")
+Notes = dict[str, Any]
+
+
+@dataclasses.dataclass(frozen=True)
+class Program:
+    """A function of parameters and inputs, traced."""
+
+    jaxpr: Any
+    names: list[str]  # of the parameters
+    outputs: Any  # the tree of their shapes
+
+    @classmethod
+    def of(cls, function: Callable[..., Any], params: Any, inputs: Sequence[Any]) -> "Program":
+        """Traces it; it sees a stored weight as an array."""
+
+        def shown(leaf: Any) -> Any:
+            return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype) if is_stored(leaf) else leaf
+
+        plain = jax.tree.map(shown, params, is_leaf=is_stored)
+        names = [name for name, _ in named_leaves(plain)]
+        if twice := [name for name, number in collections.Counter(names).items() if number > 1]:
+            raise ValueError(f"`params` must differ in their paths, but two are {twice[0]}.")
+        closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
+        return cls(closed, names, shapes)
+
+    def run(
+        self,
+        leaves: Sequence[Any],
+        inputs: Sequence[Any],
+        *,
+        rounding: Callable[[Use], Rounding] = lambda use: (None, {}),
+        watched: Collection[str] = (),
+        watch: Callable[[Use, Notes], Notes] = lambda use, notes: notes,
+        notes: Notes | None = None,
+    ) -> tuple[Any, Notes]:
+        """The outputs, and what was noted.
+
+        Args:
+            leaves: the parameters, arrays or `Stored` with a layout.
+            inputs: the others.
+            rounding: gives the quantizer for what meets a stored weight, and its clips.
+            watched: the weights whose uses `watch` sees.
+            watch: changes notes, but not their shapes.
+            notes: the first ones.
+        """
+        named = dict(zip(self.names, leaves, strict=True))
+        stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
+        arguments = [
+            _Weight(name, View.whole(leaf.shape), like, None if name in stored else leaf)
+            if name in stored or name in watched
+            else leaf
+            for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False)
+        ]
+
+        def observe(use: Use, notes: Notes) -> Notes:
+            return watch(use, notes) if use.name in watched else notes
+
+        reader = _Reader(stored, rounding, observe, notes or {})
+        outputs = reader.numbers_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
+        return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
+
+    def survey(
+        self, leaves: Sequence[Any], inputs: Sequence[Any], names: Collection[str]
+    ) -> dict[str, list[Use]]:
+        """The uses of some weights in the order of the program, for their shapes; nothing runs."""
+        uses: dict[str, list[Use]] = {}
+
+        def watch(use: Use, notes: Notes) -> Notes:
+            uses.setdefault(use.name, []).append(use)
+            return notes
+
+        shapes = [jax.ShapeDtypeStruct(x.shape, x.dtype) if is_stored(x) else x for x in leaves]
+        jax.eval_shape(lambda *given: self.run(*given, watched=names, watch=watch), shapes, inputs)
+        return uses
+
+
+def is_stored(leaf: Any) -> bool:
+    """Whether a node of a tree is a `Stored` weight, for ``is_leaf``."""
+    return isinstance(leaf, Stored)
+
+
+@dataclasses.dataclass(frozen=True)
+class _Weight:
+    """A parameter on its way to a product."""
+
+    name: str
+    view: View
+    like: Any  # the type that the program expects
+    numbers: jax.Array | None  # of the view; None of a stored weight
+    is_frozen: bool = False  # it has passed `stop_gradient`
+
+
+@dataclasses.dataclass
+class _Reader:
+    stored: Mapping[str, Stored]
+    rounding: Callable[[Use], Rounding]
+    watch: Callable[[Use, Notes], Notes]
+    notes: Notes
+
+    def numbers_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
+        """The outputs of a program, as arrays."""
+        return [*map(self._numbers, self._evaluate(closed, arguments))]
+
+    def _evaluate(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
+        program = getattr(closed, "jaxpr", closed)
+        known = dict(zip(program.constvars, getattr(closed, "consts", ()), strict=True))
+        known |= zip(program.invars, arguments, strict=True)
+
+        def value(variable: Any) -> Any:
+            return variable.val if isinstance(variable, Literal) else known[variable]
+
+        for equation in program.eqns:
+            outputs = self._run(equation, [value(variable) for variable in equation.invars])
+            known |= zip(equation.outvars, outputs, strict=True)
+        return [value(variable) for variable in program.outvars]
+
+    def _run(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        name, options = equation.primitive.name, equation.params
+        if not any(isinstance(x, _Weight) for x in operands):
+            return _bind(equation, operands)
+        if name in _CALLS:
+            return self._evaluate(options.get("jaxpr") or options["call_jaxpr"], operands)
+        flows = {
+            "scan": self._scan,
+            "while": self._while,
+            "cond": self._cond,
+            "remat2": self._remat,
+        }
+        if name in flows:
+            return flows[name](options, operands)
+        if name in products.KINDS:
+            return [self._product(equation, operands)]
+        if isinstance(operands[0], _Weight):
+            return self._move(equation, operands[0], [*map(self._numbers, operands[1:])])
+        return _bind(equation, [*map(self._numbers, operands)])
+
+    def _move(self, equation: JaxprEqn, weight: _Weight, others: list[Any]) -> Sequence[Any]:
+        """An operation on a weight, whose results may still be parts of it."""
+        found = views.follow(weight.view, equation, others)
+        if any(view is None for view in found):
+            return _bind(equation, [self._numbers(weight), *others])
+        numbers = [None] * len(found)
+        if weight.numbers is not None:
+            numbers = _bind(equation, [weight.numbers, *others])
+        is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
+        moved = [
+            _Weight(weight.name, view, result.aval, x, is_frozen)
+            for view, x, result in zip(found, numbers, equation.outvars, strict=True)
+            if view is not None
+        ]
+        if equation.primitive.name != "gather":
+            return moved
+        # Matrices that were chosen may yet be multiplied; rows are what a product will meet.
+        view, (indices,) = moved[0].view, others
+        sizes = [size for axis, size in enumerate(view.shape) if axis not in view.picked_axes]
+        if sum(size > 1 for size in sizes) > 1:
+            return moved
+        rows = self._numbers(moved[0], is_looked_up=True)
+        return [views.fill(rows, weight.view.shape, indices, equation.params)]
+
+    def _product(self, equation: JaxprEqn, operands: list[Any]) -> jax.Array:
+        first, second = (isinstance(x, _Weight) for x in operands[:2])
+        # Of two weights, one that the program has picked from is the input.
+        place = int(
+            second and not (first and operands[1].view.picks and not operands[0].view.picks)
+        )
+        weight = operands[place]
+        plain = [x if n == place else self._numbers(x) for n, x in enumerate(operands)]
+        product = None
+        if isinstance(weight, _Weight):
+            product = products.arrange(equation, plain, place, weight.name, weight.view)
+        if product is None:
+            return _bind(equation, [*map(self._numbers, plain)])[0]
+        self.notes = self.watch(product.use, self.notes)
+        if weight.numbers is not None:
+            return _bind(equation, [*plain[:place], weight.numbers, *plain[place + 1 :]])[0]
+        quantizer, clips = self.rounding(product.use)
+
+        def run(view: View, others: list[Any], stored: Stored, clips: Params) -> jax.Array:
+            again = products.arrange(equation, others, place, weight.name, view)
+            assert again is not None
+            return again.run(stored, (quantizer, clips))
+
+        others = [None if n == place else x for n, x in enumerate(plain)]
+        like = equation.outvars[0].aval
+        return sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
+
+    def _numbers(self, value: Any, *, is_looked_up: bool = False) -> Any:
+        """A weight as an array, for what is no product."""
+        if not isinstance(value, _Weight):
+            return value
+        self.notes = self.watch(Use(value.name, value.view, is_looked_up=is_looked_up), self.notes)
+        if value.numbers is not None:
+            return value.numbers
+        numbers = functools.partial(read, name=value.name)
+        found = sharding.like_result(numbers, value.like, value.view, self._stored(value))
+        return found.astype(value.like.dtype)
+
+    def _stored(self, weight: _Weight) -> Stored:
+        stored = self.stored[weight.name]
+        return jax.lax.stop_gradient(stored) if weight.is_frozen else stored
+
+    def _within(
+        self, closed: Any, arguments: Sequence[Any], notes: Notes
+    ) -> tuple[list[Any], Notes]:
+        """The outputs of a program that is traced by itself, and its notes."""
+        reader = dataclasses.replace(self, notes=notes)
+        return reader.numbers_of(closed, arguments), reader.notes
+
+    def _scan(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        known, state, steps = _split_scan(options, operands)
+        state = [*map(self._numbers, state)]
+        steps = [x if _step_of(x, jnp.zeros((), int)) else self._numbers(x) for x in steps]
+        likes = options["jaxpr"].in_avals[len(known) + len(state) :]
+
+        def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
+            (state, notes), (index, numbers) = carry, step
+            own = [
+                dataclasses.replace(x, view=_step_of(x, index), like=like, numbers=n)
+                if isinstance(x, _Weight)
+                else n
+                for x, n, like in zip(steps, numbers, likes, strict=True)
+            ]
+            outputs, notes = self._within(options["jaxpr"], [*known, *state, *own], notes)
+            return (outputs[: len(state)], notes), outputs[len(state) :]
+
+        scanned = [x.numbers if isinstance(x, _Weight) else x for x in steps]
+        (state, self.notes), outputs = jax.lax.scan(
+            advance,
+            (state, self.notes),
+            (jnp.arange(options["length"]), scanned),
+            reverse=options["reverse"],
+            unroll=options["unroll"],
+        )
+        return [*state, *outputs]
+
+    def _while(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        first, last = options["cond_nconsts"], options["cond_nconsts"] + options["body_nconsts"]
+
+        def goes_on(carry: Any) -> jax.Array:
+            return self._within(options["cond_jaxpr"], operands[:first] + carry[0], carry[1])[0][0]
+
+        def advance(carry: Any) -> Any:
+            return self._within(options["body_jaxpr"], operands[first:last] + carry[0], carry[1])
+
+        def advance_some(carry: Any) -> Any:  # `vmap` has left a condition for each row
+            (state, notes), going = advance(carry), goes_on(carry)
+            rows = (going.reshape(going.shape + (1,) * (x.ndim - going.ndim)) for x in state)
+            return [*map(jnp.where, rows, state, carry[0])], notes
+
+        state = [*map(self._numbers, operands[last:])]
+        is_mapped = options["cond_jaxpr"].out_avals[0].shape != ()
+        state, self.notes = jax.lax.while_loop(
+            lambda carry: jnp.any(goes_on(carry)),
+            advance_some if is_mapped else advance,
+            (state, self.notes),
+        )
+        return state
+
+    def _cond(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        index, *arguments = operands
+        branches = [
+            lambda notes, branch=branch: self._within(branch, arguments, notes)
+            for branch in options["branches"]
+        ]
+        if platforms := options.get("branches_platforms"):
+            pairs = zip(platforms, branches, strict=True)
+            chosen = {name: branch for names, branch in pairs for name in names or ["default"]}
+            outputs, self.notes = jax.lax.platform_dependent(self.notes, **chosen)
+        else:
+            outputs, self.notes = jax.lax.switch(index, branches, self.notes)
+        return outputs
+
+    def _remat(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        def run(arrays: list[Any], notes: Notes) -> Any:
+            arguments = [x if n is None else n for x, n in zip(operands, arrays, strict=True)]
+            return self._within(options["jaxpr"], arguments, notes)
+
+        arrays = [None if isinstance(x, _Weight) else x for x in operands]
+        prevent_cse = options["prevent_cse"] is not False
+        run = jax.checkpoint(run, prevent_cse=prevent_cse, policy=options["policy"])
+        outputs, self.notes = run(arrays, self.notes)
+        return outputs
+
+
+def _step_of(value: Any, index: jax.Array) -> View | None:
+    """One of the weights that a scan runs over; None of anything else."""
+    if not isinstance(value, _Weight):
+        return None
+    view = value.view.pick({0: index}, (1, *value.view.shape[1:]))
+    return view and view.reshape(value.view.shape[1:])
+
+
+def _bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
+    """Runs one equation as it is."""
+    options = equation.primitive.get_bind_params(equation.params)
+    found = equation.primitive.bind(*operands, **options)
+    return found if equation.primitive.multiple_results else [found]
+
+
+def _split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
+    """What stays the same, what is carried, and what comes step by step."""
+    if "ft_in" in options:  # jax from 0.11 on
+        return [*map(list, options["ft_in"].update(operands).unpack())]
+    first, last = options["num_consts"], options["num_consts"] + options["num_carry"]
+    return [operands[:first], operands[first:last], operands[last:]]

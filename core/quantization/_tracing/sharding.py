@@ -1,0 +1,53 @@
+"""Weights on several devices: packing reshapes them in ways that explicit sharding refuses.
+
+Within these functions the axes of a mesh are left to the compiler.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import jax
+from jax.sharding import NamedSharding, PartitionSpec, auto_axes
+
+from ..native.packed_codes import PackedCodes
+from .stored import Stored
+from .views import View
+
+
+def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -> Stored:
+    """Rounds a parameter; the devices that share it share the blocks of its packed outputs."""
+    sharding = jax.typeof(parameter).sharding
+    if not sharding.mesh.explicit_axes:
+        return function(parameter, *others)
+    names = tuple(jax.tree.leaves(tuple(sharding.spec)))
+    devices = math.prod(sharding.mesh.shape[name] for name in names)
+
+    def place(node: Any) -> Any:
+        spec = PartitionSpec()
+        if isinstance(node, PackedCodes) and names and node.lines.shape[-3] % devices == 0:
+            spec = PartitionSpec(*[None] * (node.ndim - 2), names)
+        return jax.tree.map(lambda _: NamedSharding(sharding.mesh, spec), node)
+
+    plain = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), (parameter, *others))
+    shapes = jax.eval_shape(function, *plain)
+    places = jax.tree.map(place, shapes, is_leaf=lambda node: isinstance(node, PackedCodes))
+    automatic: Any = auto_axes(function, out_sharding=places)
+    return automatic(parameter, *others)
+
+
+def like_result(
+    function: Callable[..., jax.Array], like: Any, view: View, *others: Any
+) -> jax.Array:
+    """``function(view, *others)``, sharded as a type of the program."""
+    meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(others))
+    mesh = next((mesh for mesh in meshes if mesh.explicit_axes), None)
+    if mesh is None:
+        return function(view, *others)
+
+    def run(indices: list[jax.Array], *others: Any) -> jax.Array:
+        picks = (pick._replace(indices=own) for pick, own in zip(view.picks, indices, strict=True))
+        return function(view._replace(picks=tuple(picks)), *others)
+
+    automatic: Any = auto_axes(run, out_sharding=NamedSharding(mesh, like.sharding.spec))
+    return automatic([pick.indices for pick in view.picks], *others)

@@ -1,0 +1,263 @@
+"""A weight that is there as codes: its products, and the numbers of any view of it.
+
+With a smoothing s and blocks of Hadamard's matrix H, the codes are those of another basis,
+
+    W = diag(s) H (codes * scale),      x W = ((x * s) H) (codes * scale),
+
+in which neither the weight nor its inputs have outliers.
+"""
+
+import dataclasses
+import functools
+import math
+from typing import Any, NamedTuple, cast
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ..granularity import CHANNEL
+from ..native import library
+from ..native.packed_codes import PackedCodes
+from ..quantizer import Params, Quantizer
+from ..quantizers import max_abs
+from ..tensor import Quantized, Tensor, _unmarked, dequantize, mark
+from .layouts import Layout, elements, moving_axes
+from .views import View
+
+BY_ROW = max_abs(8, CHANNEL)  # what the machine code does to inputs by itself
+_STATIC = {"static": True}
+
+
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
+class Stored:
+    """A weight that is there as codes only."""
+
+    codes: Quantized
+    """``[..., in, out]`` as its products take them; inputs may be filled up to whole groups."""
+    shape: tuple[int, ...] = dataclasses.field(metadata=_STATIC)
+    """That of the parameter."""
+    dtype: Any = dataclasses.field(metadata=_STATIC)
+    layout: Layout | None = dataclasses.field(default=None, metadata=_STATIC)
+    """Which axes of the parameter are which of the codes; None for those of its first use."""
+    activation: Quantizer | None = dataclasses.field(default=None, metadata=_STATIC)
+    """That of the inputs with which it was deployed."""
+    site: str = dataclasses.field(default="", metadata=_STATIC)
+    """Where the clips of these inputs are."""
+    smoothing: jax.Array | None = None
+    """``[..., in]``, factors of the inputs."""
+    rotation: int = dataclasses.field(default=1, metadata=_STATIC)
+    """Inputs of each Hadamard transform that follows the smoothing."""
+    numbers: jax.Array | None = None
+    """In training, what packed codes stand for: gradients flow here."""
+
+
+class _Matrix(NamedTuple):
+    """One matrix of a `Stored`; arrays have a leading axis more where it is mapped over."""
+
+    codes: Quantized
+    smoothing: jax.Array | None
+    numbers: jax.Array | None
+
+
+def rotate(x: jax.Array, size: int) -> jax.Array:
+    """The Hadamard transform, not normalized, of each `size` numbers along the last axis."""
+    if size == 1:
+        return x
+    signs = functools.reduce(np.kron, [np.array([[1, 1], [1, -1]])] * (size.bit_length() - 1))
+    blocks = x.reshape(math.prod(x.shape) // size, size)
+    return jnp.matmul(blocks, signs.astype(x.dtype), precision="highest").reshape(x.shape)
+
+
+def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
+    """The codes of inputs ``[..., rows, in]``, of which a channel is a row."""
+    if quantizer.blocks != CHANNEL:
+        return quantizer.codes(clips, x)
+    found = quantizer.codes(clips, x.mT)
+    return found.replace(found.codes.mT, found.scale.mT if found.scale.ndim else None)
+
+
+def widen(x: jax.Array, rows: np.ndarray, inputs: int) -> jax.Array:
+    """Inputs ``[..., len(rows)]`` of some rows of a matrix as those of all, with zeros."""
+    if np.array_equal(rows, np.arange(inputs)):
+        return x
+    if np.array_equal(rows, rows[0] + np.arange(len(rows))):
+        return jnp.pad(x, [(0, 0)] * (x.ndim - 1) + [(rows[0], inputs - 1 - rows[-1])])
+    return jnp.zeros((*x.shape[:-1], inputs), x.dtype).at[..., rows].set(x, unique_indices=True)
+
+
+def multiply(
+    stored: Stored,
+    x: jax.Array,
+    places: tuple[Any, np.ndarray, np.ndarray],
+    rounding: tuple[Quantizer | None, Params],
+    name: str,
+) -> jax.Array:
+    """The product of inputs with a part of a weight.
+
+    Args:
+        stored: the weight.
+        x: ``[rows, in]``, or ``[number, rows, in]`` for as many of its matrices.
+        places: which matrix ``[]`` or ``[number]``, and which of its rows and columns.
+        rounding: the quantizer of `x` and its clips.
+        name: of the weight, for the audit.
+    """
+    (matrices, rows, columns), (quantizer, clips) = places, rounding
+    matrix, columns = _narrow(_choose(stored, matrices), columns)
+    x = widen(x, rows, stored.codes.shape[-2])
+    with mark(name, stored.codes, x if quantizer is None else Quantized(x, x, quantizer.bits)):
+        y = _multiply(matrix, x, clips, quantizer, stored.rotation)
+    return y if np.array_equal(columns, np.arange(y.shape[-1])) else y[..., columns]
+
+
+def read(view: View, stored: Stored, name: str) -> jax.Array:
+    """The numbers of a view; of a lookup, only its rows are unpacked."""
+    assert stored.layout is not None
+    axes, found = range(len(view.shape)), stored.layout.locate(view)
+    along = sorted(moving_axes(found[1])) if found else []
+    with mark(name, stored.codes, None):
+        if (
+            not found
+            or found[1].picks
+            or (moving_axes(found[0]) | moving_axes(found[2])) & {*along}
+        ):
+            return stored.layout.restore(all_numbers(stored)).ravel()[elements(view, axes)]
+        across = [axis for axis in axes if axis not in along]
+        columns = _columns(stored, elements(found[0], across), elements(found[2], across))
+    if stored.smoothing is not None:
+        factors = stored.smoothing.reshape(-1, columns.shape[-1])[elements(found[0], across)]
+        columns = rotate(columns, stored.rotation) * factors
+    rows = elements(found[1], along)
+    if not np.array_equal(rows, np.arange(columns.shape[-1])):
+        columns = columns[..., rows]
+    return columns.transpose(np.argsort([*across, *along]))
+
+
+def all_numbers(stored: Stored) -> jax.Array:
+    """What the codes stand for, in the layout and basis of the parameter: ``[..., in, out]``."""
+    assert stored.layout is not None
+    numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
+    if stored.smoothing is not None:
+        numbers = rotate(numbers.mT, stored.rotation).mT * stored.smoothing[..., None]
+    return numbers[..., : stored.layout.matrices[-2], :]
+
+
+def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
+    """The numbers ``[..., in]`` of some outputs."""
+
+    def take(array: jax.Array) -> jax.Array:
+        return jnp.asarray(array).reshape(-1, *array.shape[-2:])[matrices, :, columns]
+
+    if stored.numbers is not None:
+        return take(stored.numbers)
+    codes = stored.codes.codes
+    found = codes._columns(matrices, columns) if isinstance(codes, PackedCodes) else take(codes)
+    scale = take(_full_scale(stored.codes))
+    return found * jnp.repeat(scale, found.shape[-1] // scale.shape[-1], axis=-1)
+
+
+def _full_scale(codes: Quantized) -> jax.Array:
+    """``[..., groups, out]``."""
+    groups = codes.scale.shape[-2] if codes.scale.ndim > 1 else 1
+    return jnp.broadcast_to(codes.scale, (*codes.shape[:-2], groups, codes.shape[-1]))
+
+
+def _choose(stored: Stored, matrices: Any) -> _Matrix:
+    """Some matrices of a stack, counted across its axes."""
+    stack = stored.codes.shape[:-2]
+    is_all = isinstance(matrices, np.ndarray) and np.array_equal(matrices, range(math.prod(stack)))
+
+    def choose(array: jax.Array) -> jax.Array:
+        if not stack and not jnp.ndim(matrices):
+            return array
+        array = jnp.asarray(array).reshape(-1, *array.shape[len(stack) :])
+        return array if is_all else array[matrices]
+
+    codes = stored.codes.codes
+    if isinstance(codes, PackedCodes):
+        codes = cast(jax.Array, dataclasses.replace(codes, shape=codes.shape[-2:]))
+    whole = stored.codes.replace(codes, _full_scale(stored.codes))
+    return jax.tree.map(choose, _Matrix(whole, stored.smoothing, stored.numbers))
+
+
+def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
+    """Leaves out the blocks of outputs before and after some columns, and counts these anew."""
+    codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
+    width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
+    blocks = slice(int(columns.min()) // width, int(columns.max()) // width + 1)
+    kept = slice(blocks.start * width, min(blocks.stop * width, outputs))
+    if kept == slice(0, outputs):
+        return matrix, columns
+    if isinstance(codes, PackedCodes):
+        codes = dataclasses.replace(codes, shape=(codes.shape[0], kept.stop - kept.start))
+        codes = jax.tree.map(lambda array: array[..., blocks, :, :], codes)
+    else:
+        codes = codes[..., kept]
+    numbers = None if matrix.numbers is None else matrix.numbers[..., kept]
+    narrow = matrix.codes.replace(codes, matrix.codes.scale[..., kept])
+    return _Matrix(narrow, matrix.smoothing, numbers), columns - kept.start
+
+
+@functools.partial(jax.jit, static_argnums=(3, 4))  # layers of one shape are traced once
+def _multiply(
+    matrix: _Matrix, x: jax.Array, clips: Params, quantizer: Quantizer | None, rotation: int
+) -> jax.Array:
+    is_packed = isinstance(matrix.codes.codes, PackedCodes)
+    if is_packed and quantizer == BY_ROW:
+        product, seen = functools.partial(_deployed, rotation), x
+    else:
+        seen = _even(x, matrix.smoothing, rotation)
+        seen = seen if quantizer is None else round_rows(quantizer, clips, seen)
+        matrix = matrix._replace(smoothing=None)
+        product = functools.partial(_deployed, None) if is_packed else _unpacked
+    if x.ndim == 2:
+        return product(seen, matrix)
+    if isinstance(seen, Quantized):
+        seen = seen.replace(seen.codes, jnp.broadcast_to(seen.scale, (*x.shape[:2], 1)))
+    return jax.vmap(product)(seen, matrix)
+
+
+def _even(x: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
+    if smoothing is None:
+        return x
+    with mark("", x, x):  # no product of the weight
+        return rotate(x.astype(smoothing.dtype) * smoothing[..., None, :], rotation)
+
+
+def _unpacked(x: Tensor, matrix: _Matrix) -> jax.Array:
+    return _unmarked(x, matrix.codes)
+
+
+@functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
+def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
+    """The product with packed codes; with a `rotation`, the inputs are yet to be rounded."""
+    weight = matrix.codes
+    if rotation is None:
+        return _unmarked(x, weight)
+
+    def plain() -> jax.Array:
+        whole = cast(PackedCodes, weight.codes).astype(jnp.int8)
+        even = _even(x.astype(weight.scale.dtype), matrix.smoothing, rotation)
+        return _unmarked(round_rows(BY_ROW, {}, even), weight.replace(whole))
+
+    codes = cast(PackedCodes, weight.codes)
+    return codes._project(x, weight.scale, library._ROUNDED, plain, matrix.smoothing, rotation)
+
+
+@_deployed.defjvp
+def _deployed_jvp(rotation: int | None, primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
+    # Straight through all roundings.
+    y, weight = _deployed(rotation, *primals), primals[1].codes
+    # The gradient of a scale for each output needs no product of its own.
+    by_output = primals[1].numbers is None and len(weight.scale) == 1
+
+    def of_numbers(x: Tensor, matrix: _Matrix) -> jax.Array:
+        even = _even(dequantize(x), matrix.smoothing, rotation or 1)
+        if by_output:
+            return even @ weight.codes.astype(y.dtype) * weight.scale
+        numbers = dequantize(matrix.codes) if matrix.numbers is None else matrix.numbers
+        return (even @ numbers).astype(y.dtype)
+
+    change = jax.jvp(of_numbers, primals, tangents)[1]
+    return y, change + y * (tangents[1].codes.scale / weight.scale) if by_output else change

@@ -1,0 +1,193 @@
+"""Views: what a program has made of a parameter by moving and choosing its elements.
+
+The element at (i, j, ...) of a view is the one of the flattened parameter at
+
+    start + offsets[0][i] + offsets[1][j] + ... + sum of pick.indices[i, j, ...] * pick.stride,
+
+whatever transposes, reshapes, flips, splits and slices led to it.  Offsets are known while tracing;
+picks, such as the layer of a scan or the tokens of a lookup, only when the program runs.
+"""
+
+import itertools
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+# Operations that leave each element where it is.
+_SAME = ("copy", "name", "stop_gradient", "sharding_constraint", "pvary", "reshard", "device_put")
+
+
+class Pick(NamedTuple):
+    """A choice among equally spaced elements."""
+
+    indices: jax.Array  # [], or with the axes of the view, of size 1 where it does not vary
+    stride: int
+    choices: int  # indices are below this
+
+
+class View(NamedTuple):
+    """See the module."""
+
+    offsets: tuple[np.ndarray, ...]  # for each axis; the first of each is 0
+    start: int = 0
+    picks: tuple[Pick, ...] = ()
+
+    @classmethod
+    def whole(cls, shape: Sequence[int]) -> "View":
+        """A parameter as it is."""
+        return cls(tuple(np.arange(n) * math.prod(shape[i + 1 :]) for i, n in enumerate(shape)))
+
+    @property
+    def shape(self) -> tuple[int, ...]:
+        """Sizes of the axes."""
+        return tuple(map(len, self.offsets))
+
+    @property
+    def picked_axes(self) -> set[int]:
+        """Those along which picks vary."""
+        return {axis for pick in self.picks for axis, n in enumerate(pick.indices.shape) if n > 1}
+
+    def transpose(self, order: Sequence[int]) -> "View":
+        """As `jnp.transpose`."""
+        picks = self._map_picks(lambda indices: indices.transpose(order))
+        return View(tuple(self.offsets[axis] for axis in order), self.start, picks)
+
+    def cut(self, parts: Sequence[slice]) -> "View | None":
+        """A slice of each axis."""
+        chosen = [offsets[part] for offsets, part in zip(self.offsets, parts, strict=True)]
+        if not all(map(len, chosen)):
+            return None
+        picks = self._map_picks(
+            lambda indices: indices[
+                *(part if n > 1 else slice(1) for part, n in zip(parts, indices.shape, strict=True))
+            ]
+        )
+        start = self.start + sum(int(offsets[0]) for offsets in chosen)
+        return View(tuple(offsets - offsets[0] for offsets in chosen), start, picks)
+
+    def reshape(self, shape: Sequence[int]) -> "View | None":
+        """As `jnp.reshape`; None where the result has no offsets for each axis."""
+        picked = sorted(self.picked_axes)
+        # Axes of picks stay whole: each is found again by the elements before it.
+        places = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
+        kept = {
+            places.get((math.prod(self.shape[:axis]), self.shape[axis])): axis for axis in picked
+        }
+        if None in kept or 0 in shape:
+            return None
+        waiting, rest, found = list(self.offsets), np.zeros(1, int), []
+        for size in shape:
+            while len(rest) % size:
+                rest = np.add.outer(rest, waiting.pop(0)).ravel()
+            table = rest.reshape(size, -1)
+            if not np.array_equal(table, table[:, :1] + table[:1]):
+                return None
+            found.append(table[:, 0])
+            rest = table[0]
+        picks = self._map_picks(
+            lambda indices: indices.reshape(
+                [indices.shape[kept[axis]] if axis in kept else 1 for axis in range(len(shape))]
+            )
+        )
+        return View(tuple(found), self.start, picks)
+
+    def broadcast(self, shape: Sequence[int], places: Sequence[int]) -> "View":
+        """As `jax.lax.broadcast_in_dim`."""
+        own = dict(zip(places, self.offsets, strict=True))
+        offsets = (np.broadcast_to(own.get(axis, 0), size) for axis, size in enumerate(shape))
+        new = [axis for axis in range(len(shape)) if axis not in own]
+        picks = self._map_picks(lambda indices: jnp.expand_dims(indices, new))
+        return View(tuple(offsets), self.start, picks)
+
+    def pick(self, starts: dict[int, jax.Array], sizes: Sequence[int]) -> "View | None":
+        """As `jax.lax.dynamic_slice`; starts are numbers, or arrays with the axes of the view."""
+        picks = []
+        for axis, start in starts.items():
+            offsets, choices = self.offsets[axis], self.shape[axis] - sizes[axis] + 1
+            if choices == 1:
+                continue
+            stride = int(offsets[1])
+            if axis in self.picked_axes or np.any(np.diff(offsets) != stride):
+                return None
+            picks.append(Pick(jnp.clip(start.astype(jnp.int32), 0, choices - 1), stride, choices))
+        first = self.cut([slice(size) for size in sizes])
+        return first and first._replace(picks=(*first.picks, *picks))
+
+    def gather(self, indices: jax.Array, numbers: Any, sizes: Sequence[int]) -> "View | None":
+        """As `jax.lax.gather` with indices clipped."""
+        if self.picked_axes or numbers.operand_batching_dims or 0 in indices.shape:
+            return None
+        batch, axes = indices.shape[:-1], range(len(sizes))
+        shown = (*batch, *self.shape)
+        spread = self.broadcast(shown, range(len(batch), len(shown)))
+        starts = {
+            len(batch) + axis: indices[..., n].reshape(*batch, *[1] * len(axes))
+            for n, axis in enumerate(numbers.start_index_map)
+        }
+        picked = spread.pick(starts, (*batch, *sizes))
+        kept = [sizes[axis] for axis in axes if axis not in numbers.collapsed_slice_dims]
+        picked = picked and picked.reshape((*batch, *kept))
+        total = len(batch) + len(kept)
+        places = [*(n for n in range(total) if n not in numbers.offset_dims), *numbers.offset_dims]
+        return picked and picked.transpose(np.argsort(places).tolist())
+
+    def _map_picks(self, change: Any) -> tuple[Pick, ...]:
+        return tuple(
+            pick._replace(indices=change(pick.indices)) if pick.indices.ndim else pick
+            for pick in self.picks
+        )
+
+
+def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None]:
+    """The results of an equation whose first operand is a view; None for what is none."""
+    name, options = equation.primitive.name, equation.params
+    everything = [slice(None)] * len(view.shape)
+    if name in _SAME and len(equation.outvars) == 1:
+        return [view]
+    if name == "convert_element_type" and jnp.issubdtype(options["new_dtype"], jnp.floating):
+        return [view]
+    if name == "transpose":
+        return [view.transpose(options["permutation"])]
+    if name in ("reshape", "squeeze"):
+        order = options["dimensions"] if name == "reshape" else None
+        return [(view.transpose(order) if order else view).reshape(equation.outvars[0].aval.shape)]
+    if name == "broadcast_in_dim":
+        return [view.broadcast(options["shape"], options["broadcast_dimensions"])]
+    if name == "rev":
+        flipped = options["dimensions"]
+        return [
+            view.cut([slice(None, None, -1 if n in flipped else 1) for n in range(len(everything))])
+        ]
+    if name == "slice":
+        strides = options["strides"] or [1] * len(everything)
+        return [
+            view.cut([*map(slice, options["start_indices"], options["limit_indices"], strides)])
+        ]
+    if name in ("split", "unstack"):
+        axis, results = options["axis"], [variable.aval.shape for variable in equation.outvars]
+        ends = itertools.pairwise(np.cumsum([0, *options.get("sizes", [1] * len(results))]))
+        parts = (
+            view.cut([*everything[:axis], slice(*end), *everything[axis + 1 :]]) for end in ends
+        )
+        return [part and part.reshape(shape) for part, shape in zip(parts, results, strict=True)]
+    if name == "dynamic_slice":
+        return [view.pick(dict(enumerate(map(jnp.asarray, others))), options["slice_sizes"])]
+    if name == "gather":
+        indices = jnp.asarray(others[0])
+        return [view.gather(indices, options["dimension_numbers"], options["slice_sizes"])]
+    return [None]
+
+
+def fill(rows: jax.Array, shape: Sequence[int], indices: Any, options: dict[str, Any]) -> jax.Array:
+    """Puts what a gather from an array of some shape gives for indices beyond it."""
+    if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:
+        return rows
+    numbers, sizes = options["dimension_numbers"], options["slice_sizes"]
+    last = np.array([shape[axis] - sizes[axis] for axis in numbers.start_index_map])
+    inside = jnp.all((indices >= 0) & (indices <= np.broadcast_to(last, indices.shape)), axis=-1)
+    inside = jnp.expand_dims(inside, numbers.offset_dims)
+    return jnp.where(inside, rows, jnp.asarray(options["fill_value"], rows.dtype))

@@ -1,0 +1,147 @@
+"""From a parameter and its uses to a `Stored` weight, by the quantizer of a policy."""
+
+import dataclasses
+import functools
+import math
+import warnings
+from collections.abc import Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.core import Tracer
+
+from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
+from ..native.packed_codes import PackedCodes
+from ..policy import deploy
+from ..quantizer import Params, Quantizer
+from ..tensor import Quantized, _pack_one, dequantize
+from . import sharding
+from .layouts import Layout
+from .products import Use
+from .stored import Stored
+
+_RUINED = 0.4  # relative error of a weight; four bits make a quarter of that
+_WIDE = 128  # inputs among which a large one is an outlier
+
+
+def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
+    """That of the first product, else of a table; None of what is only read as a whole."""
+    for use in uses:
+        if use.axes and (layout := Layout.of_product(shape, use.view, use.axes)):
+            return layout
+    parts = (use for use in uses if use.axes is None)
+    if any(
+        use.is_looked_up or use.view.picks or math.prod(use.view.shape) < math.prod(shape)
+        for use in parts
+    ):
+        return Layout.of_table(shape)
+    return None
+
+
+def is_layered(layout: Layout, uses: Sequence[Use]) -> bool:
+    """Whether products take the matrices of a stack a few at a time, as the layers of a scan."""
+    return math.prod(layout.matrices[:-2]) > 1 and any(
+        math.prod(use.view.shape[axis] for axis in use.axes.stack) < math.prod(layout.matrices[:-2])
+        for use in uses
+        if use.axes and not use.view.picked_axes
+    )
+
+
+def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantizer:
+    """The quantizer for the matrices of a layout."""
+    if quantizer.blocks == FILTER:
+        return dataclasses.replace(quantizer, blocks=CHANNEL)
+    if quantizer.blocks == TENSOR and is_layered(layout, uses):
+        return dataclasses.replace(quantizer, blocks=MATRIX)
+    return quantizer
+
+
+def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> jax.Array:
+    """What a quantizer rounds; a shorter last group repeats its inputs, which will meet zeros."""
+    matrices = layout.arrange(parameter)
+    size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
+    if rest := matrices.shape[-2] % size:
+        last = matrices[..., -rest:, :][..., np.arange(size) % rest, :]
+        matrices = jnp.concatenate([matrices[..., :-rest, :], last], axis=-2)
+    return matrices
+
+
+def round_weight(
+    parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
+) -> Stored:
+    """A weight in training: as it will be deployed, with what gradients flow through."""
+    how = {"quantizer": quantizer, "layout": layout, "packs": packs}
+    return sharding.like_weight(functools.partial(_round_weight, **how), parameter, clips)
+
+
+# Compiled alike in training and for deployment.
+@functools.partial(jax.jit, static_argnames=("quantizer", "layout", "packs"))
+def _round_weight(
+    parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
+) -> Stored:
+    matrices = matrices_of(parameter, layout, quantizer)
+
+    def fit(clip: jax.Array, like: Any) -> jax.Array:  # one for all layers is one for each
+        return (
+            clip.reshape(like.shape)
+            if clip.size == like.size
+            else jnp.broadcast_to(clip, like.shape)
+        )
+
+    clips = jax.tree.map(fit, clips, jax.eval_shape(quantizer.init, matrices)) if clips else clips
+    codes = quantizer.codes(clips, matrices)
+    packed = _pack_one(jax.lax.stop_gradient(codes)) if packs else codes
+    numbers = dequantize(codes) if isinstance(packed.codes, PackedCodes) else None
+    kept = codes if numbers is None else packed
+    return Stored(kept, parameter.shape, parameter.dtype, layout, numbers=numbers)
+
+
+def for_inference(stored: Stored, name: str) -> Stored:
+    """A weight in training without its numbers."""
+    if stored.codes.max_abs_code > 128:
+        raise ValueError(
+            f"{name} must have codes from -128 to 127 to be deployed, got magnitudes up to "
+            f"{stored.codes.max_abs_code}; quantize 8-bit weights symmetrically."
+        )
+    codes = stored.codes if stored.numbers is not None else deploy(stored.codes)
+    return dataclasses.replace(stored, codes=codes, numbers=None)
+
+
+def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
+    """Tells of a clip that cuts off much of a weight, where its numbers are known."""
+    if stored.layout is None or stored.codes.bits < 4 or stored.codes.shape[-2] < _WIDE:
+        return
+    numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
+    if isinstance(numbers, Tracer):
+        return
+    exact = stored.layout.arrange(np.asarray(parameter, np.float32))
+    lost = np.abs(exact) - np.abs(np.asarray(numbers)).max(-2, keepdims=True)
+    share = np.linalg.norm(np.maximum(lost, 0)) / max(np.linalg.norm(exact), 1e-30)
+    if share > _RUINED:
+        warnings.warn(
+            f"The clip of {name} cuts off {share:.0%} of it: it has outliers.  SAWB and learned "
+            "clips are for training; take `quantize_pretrained`, or max_abs(4, groups(32)).",
+            stacklevel=4,
+        )
+
+
+def of_codes(codes: Quantized) -> Stored:
+    """Codes ``[..., in, out]`` that stand in the place of their parameter."""
+    return Stored(codes, codes.shape, codes.scale.dtype, Layout.of_matrices(codes.shape))
+
+
+def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
+    """Gives a weight without a layout that of its first product; a table stays as it stands."""
+    products = [use for use in uses if use.axes]
+    if not products or (layout := layout_of(stored.shape, products)) is None:
+        return dataclasses.replace(stored, layout=Layout.of_matrices(stored.shape))
+    codes, shape = stored.codes, layout.matrices
+    if codes.shape != shape:
+        scale = codes.scale
+        if scale.size > 1:
+            scale = scale.reshape(*shape[:-2], -1, scale.shape[-1])
+        whole = codes.codes.astype(jnp.int8).reshape(shape)
+        codes = codes.replace(whole, scale.reshape(()) if scale.size == 1 else scale)
+    return dataclasses.replace(stored, codes=codes, layout=layout)

@@ -1,0 +1,111 @@
+// The few vector instructions that products of codes need, for the set that a macro names.
+//
+// `add` adds the products of four inputs to the sum of each lane, one output.  Where sums are `kNarrow` a lane has two of
+// 16 bits, of two inputs each, which `total` or `add_times` make one of 32.
+
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <cstring>
+#include <vector>
+
+#if defined(VNNI) || defined(AVX512) || defined(AVX2)
+#include <immintrin.h>
+#elif defined(DOTPROD)
+#include <arm_neon.h>
+#endif
+
+namespace {
+
+#if defined(VNNI) || defined(AVX512)
+constexpr int kBytes = 64, kRegisters = 32;
+#elif defined(AVX2)
+constexpr int kBytes = 32, kRegisters = 16;
+#elif defined(__aarch64__)
+constexpr int kBytes = 16, kRegisters = 32;
+#else
+constexpr int kBytes = 16, kRegisters = 16;
+#endif
+
+using Ints = int32_t __attribute__((vector_size(kBytes)));
+using Words = uint32_t __attribute__((vector_size(kBytes)));
+using Shorts = int16_t __attribute__((vector_size(kBytes)));
+using Floats = float __attribute__((vector_size(kBytes)));
+
+constexpr int kLine = 64;  // bytes of four inputs
+constexpr int kWide = 16;  // outputs in them, of each half of the bytes
+constexpr int kLanes = kBytes / 4, kParts = kWide / kLanes;
+
+template <typename Vector>
+Vector load(const void* from) {
+  Vector a;
+  std::memcpy(&a, from, sizeof a);
+  return a;
+}
+
+inline Ints repeat(int32_t word) { return Ints{} + word; }
+inline Ints low(Ints bytes) { return bytes & 0x0f0f0f0f; }
+inline Ints high(Ints bytes) { return low(Ints(Words(bytes) >> 4)); }
+
+// Else the compiler regroups a row of additions, and runs out of registers.
+inline Ints as_it_stands(Ints a) {
+#if defined(__AVX2__)
+  asm("" : "+v"(a));
+#endif
+  return a;
+}
+
+#if defined(VNNI)
+constexpr bool kNarrow = false;
+inline Ints add(Ints sums, Ints codes, Ints x) {
+  return as_it_stands(Ints(_mm512_dpbusd_epi32(__m512i(sums), __m512i(codes), __m512i(x))));
+}
+inline Ints add_times(Ints whole, Ints sums, Ints steps) {
+  return Ints(_mm512_dpwssd_epi32(__m512i(whole), __m512i(sums), __m512i(steps)));
+}
+inline Ints total(Ints sums) { return sums; }
+inline int32_t as_step(int step) { return uint16_t(step); }  // meets the low half of a sum, which holds all of it
+
+#elif defined(DOTPROD)
+constexpr bool kNarrow = false;
+inline Ints add(Ints sums, Ints codes, Ints x) { return Ints(vdotq_s32(int32x4_t(sums), int8x16_t(codes), int8x16_t(x))); }
+inline Ints add_times(Ints whole, Ints sums, Ints steps) { return whole + sums * steps; }
+inline Ints total(Ints sums) { return sums; }
+inline int32_t as_step(int step) { return step; }
+
+#else
+constexpr bool kNarrow = true;
+#if defined(AVX512)
+inline Shorts pairs_of_bytes(Ints a, Ints b) { return Shorts(_mm512_maddubs_epi16(__m512i(a), __m512i(b))); }
+inline Ints pairs_of_shorts(Ints a, Ints b) { return Ints(_mm512_madd_epi16(__m512i(a), __m512i(b))); }
+#elif defined(AVX2)
+inline Shorts pairs_of_bytes(Ints a, Ints b) { return Shorts(_mm256_maddubs_epi16(__m256i(a), __m256i(b))); }
+inline Ints pairs_of_shorts(Ints a, Ints b) { return Ints(_mm256_madd_epi16(__m256i(a), __m256i(b))); }
+#else
+inline Shorts pairs_of_bytes(Ints a, Ints b) {
+  return (Shorts(a) & 255) * (Shorts(Words(b) << 8) >> 8) + (Shorts(a) >> 8) * (Shorts(b) >> 8);
+}
+inline Ints pairs_of_shorts(Ints a, Ints b) { return ((Ints(Words(a) << 16) >> 16) + (a >> 16)) * (b >> 16); }
+#endif
+inline Ints add(Ints sums, Ints codes, Ints x) { return as_it_stands(Ints(Shorts(sums) + pairs_of_bytes(codes, x))); }
+inline Ints add_times(Ints whole, Ints sums, Ints steps) { return whole + pairs_of_shorts(sums, steps); }
+inline int32_t as_step(int step) { return int32_t(uint16_t(step) * 0x10001u); }
+inline Ints total(Ints sums) { return pairs_of_shorts(sums, repeat(as_step(1))); }
+#endif
+
+// What a lane holds whose total is an even number.
+inline int32_t as_sum(int even) { return kNarrow ? as_step(even / 2) : even; }
+
+// Room for some vectors, which a thread keeps for its next call; one for each `kUse`.
+template <typename Vector, int kUse>
+Vector* scratch(size_t number) {
+  struct alignas(kBytes) Aligned {
+    char bytes[kBytes];
+  };
+  static thread_local std::vector<Aligned> room;
+  if (room.size() < number) room.resize(number);
+  return reinterpret_cast<Vector*>(room.data());
+}
+
+}  // namespace

@@ -1,0 +1,224 @@
+"""Trains a quantized network toward the outputs of the float one, on inputs without labels.
+
+Forward passes are the deployed ones, in machine code, and gradients pass straight through their
+roundings.  What moves is all that is continuous: the scale of each output and the factor of each
+input of a matrix, and the parameters that stayed in float.  Codes stay, so neither the size nor the
+speed changes, and few batches do not overfit.
+
+References:
+    A. Fasoli et al., "Accelerating Inference and Language Model Fusion of Recurrent Neural Network
+        Transducers via End-to-End 4-bit Quantization", 2022, arXiv:2206.07882.
+    M. Chen et al., "EfficientQAT", 2024, arXiv:2407.11062 (training scales alone).
+"""
+
+import dataclasses
+import functools
+import os
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ...learners_config import CompressionConfig, LearnersConfig
+from ...runs.data_digest import digest
+from ...training import distribute, runner
+from ...training.numbered_batches import NumberedBatches
+from ...trees import named_leaves
+from .._tracing.reader import is_stored
+from . import _divergence
+from ._calibration import Batch
+from .network import PretrainedNetwork
+from .post_training import _arrays, _compare, _split
+
+_VALIDATIONS = 4  # of a run
+_MOST_HELD_OUT = 8  # batches of a validation
+
+
+@dataclasses.dataclass(frozen=True)
+class _Config:
+    steps: int
+    learning_rate: float
+    learners: LearnersConfig
+    compression: CompressionConfig
+    seed: int
+    log_every: int
+    checkpoint_every: int
+
+
+def distill(
+    small: PretrainedNetwork,
+    params: Any,
+    batches: Iterable[Any],
+    run: str | os.PathLike[str],
+    *,
+    steps: int | None = None,
+    learning_rate: float = 3e-4,
+    learners: LearnersConfig | None = None,
+    compression: CompressionConfig | None = None,
+    seed: int = 0,
+    show_progress: bool = True,
+) -> PretrainedNetwork:
+    """The network after training; the same call resumes a run that was interrupted.
+
+    Args:
+        small: what `quantize_pretrained` gave.
+        params: the float parameters that it was given.
+        batches: inputs as there, the more the better; the last ones are held out.
+        run: a folder for checkpoints and metrics.
+        steps: in each, every learner takes a batch; by default one pass over them.
+        learning_rate: the peak of Adam's, relative to the size of each parameter.
+        learners: how many, and how they mix; by default one.
+        compression: what they send of gradients; by default all.
+        seed: of the order of batches.
+        show_progress: whether progress and the report go to standard error.
+
+    Returns:
+        The network that was nearest to the float one on the held-out batches; `small` itself, with
+        its divergence on these, if training brought it no nearer.
+
+    Raises:
+        ValueError: if `params` are of another network, or the folder is of another run.
+
+    Example:
+        >>> better = distill(small, variables, batches, "runs/distilled")
+    """
+    seen, held_out = _split(batches)
+    seen, held_out = seen + held_out[:-_MOST_HELD_OUT], held_out[-_MOST_HELD_OUT:]
+    params, logits = _arrays(params), small.report.logits
+    _check_same(small.params, params)
+    learners = learners or LearnersConfig(number=1, algorithm="ssgd")
+    steps = max(1, len(seen) // max(learners.number, 1)) if steps is None else steps
+    if steps < 1 or not learning_rate > 0:
+        raise ValueError(
+            f"`steps` and `learning_rate` must be positive, got {steps}, {learning_rate}."
+        )
+    every = -(-steps // _VALIDATIONS)
+    config = _Config(
+        steps,
+        learning_rate,
+        learners,
+        compression or CompressionConfig(),
+        seed,
+        min(10, every),
+        min(50, every),
+    )
+    runner.check_run(config, os.fspath(run))
+    parts = {"batches": seen + held_out, "quantized parameters": small.params, "parameters": params}
+    arrays = {name: map(np.asarray, jax.tree.leaves(part)) for name, part in parts.items()}
+    folder = runner.open_run(config, os.fspath(run), digest(arrays))
+
+    def loss(changes: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
+        # Behind the barrier, XLA does not unpack constant codes while it compiles.
+        changed = _change(jax.lax.optimization_barrier(small.params), changes)
+        found = _divergence.compared(small.apply(changed, *batch[0]), logits=logits)
+        return _divergence.divergence(batch[1], found, logits=logits), {}
+
+    def schedule(factor: float = 1.0) -> optax.Schedule:
+        return optax.warmup_cosine_decay_schedule(0.0, factor * learning_rate, steps // 20, steps)
+
+    compare, change = _compare(small.function, params, logits=logits), jax.jit(_change)
+    task = runner.Task(
+        loss=loss,
+        params=_no_changes(small.params),
+        optimizer=distribute.learner_optimizer(
+            lambda rate: optax.adam(rate()), schedule, learners, config.compression, num_steps=steps
+        ),
+        schedule=schedule(),
+        batches=_Lessons(small.function, params, seen, config, logits=logits),
+        num_steps=steps,
+        validate=lambda model: {
+            "divergence": compare(change(small.params, model.params), held_out)
+        },
+        validate_every=every,
+        best_metric="divergence",
+        curvature=False,
+    )
+    changes = runner.train(task, config, folder, show_progress=show_progress).model.params
+    both = [
+        (compare(each, held_out), each) for each in (small.params, change(small.params, changes))
+    ]
+    divergence, best = min(both, key=lambda pair: pair[0])
+    report = dataclasses.replace(small.report, divergence=divergence)
+    if show_progress:
+        runner.console().out(f"{report}, from {both[0][0]:.3g}", highlight=False)
+    return PretrainedNetwork(small.function, best, report)
+
+
+class _Lessons(NumberedBatches):
+    """Batches with the outputs of the float network; those of one step have one shape."""
+
+    def __init__(
+        self,
+        apply: Callable[..., Any],
+        params: Any,
+        batches: Sequence[Batch],
+        config: _Config,
+        *,
+        logits: bool,
+    ):
+        self._teach = functools.partial(jax.jit(_teacher(apply, logits=logits)), params)
+        self._seed, self._learners, self._alike = config.seed, config.learners.number, {}
+        for batch in batches:
+            self._alike.setdefault(str(jax.tree.map(np.shape, batch)), []).append(batch)
+
+    def load(self, number: int) -> Any:
+        """See `NumberedBatches.load`."""
+        kinds = [*self._alike.values()]
+        ends = np.cumsum([-(-len(alike) // self._learners) for alike in kinds])  # of their steps
+        epoch, step = divmod(number, int(ends[-1]))
+        step = np.random.default_rng([self._seed, epoch]).permutation(ends[-1])[step]
+        kind = int(np.searchsorted(ends, step, side="right"))
+        order = np.random.default_rng([self._seed, epoch, kind + 1]).permutation(len(kinds[kind]))
+        rows = (ends[kind] - 1 - step) * self._learners + np.arange(self._learners)
+        chosen = (kinds[kind][row] for row in order[rows % len(order)])
+        lessons = [(batch, self._teach(batch)) for batch in chosen]
+        return jax.tree.map(lambda *rows: jnp.stack(rows), *lessons)
+
+
+def _teacher(apply: Callable[..., Any], *, logits: bool) -> Callable[..., list[jax.Array]]:
+    return lambda params, batch: _divergence.compared(apply(params, *batch), logits=logits)
+
+
+def _check_same(small: Any, params: Any) -> None:
+    ours, theirs = (
+        {(name, x.shape) for name, x in named_leaves(tree, is_stored)} for tree in (small, params)
+    )
+    if differing := sorted({name for name, _ in ours ^ theirs}):
+        names = ", ".join(differing)[:200]
+        raise ValueError(f"`params` must be those that were quantized, but differ in {names}.")
+
+
+def _no_changes(small: Any) -> list[dict[str, jax.Array]]:
+    """For each parameter, zeros like those of its arrays that training moves."""
+
+    def moved(leaf: Any) -> dict[str, Any]:
+        if is_stored(leaf):
+            return {"scale": leaf.codes.scale, "smoothing": leaf.smoothing}
+        return {"numbers": leaf if jnp.issubdtype(leaf.dtype, jnp.floating) else None}
+
+    found = (moved(leaf).items() for leaf in jax.tree.leaves(small, is_stored))
+    return [
+        {name: jnp.zeros(x.shape, jnp.float32) for name, x in own if x is not None} for own in found
+    ]
+
+
+def _change(small: Any, changes: Sequence[dict[str, jax.Array]]) -> Any:
+    """Parameters after changes, which are relative to their size."""
+
+    def change(leaf: Any, by: dict[str, jax.Array]) -> Any:
+        if "numbers" in by:
+            size = jnp.abs(leaf.astype(jnp.float32))
+            size = jnp.where(jnp.isfinite(size), size, 0)  # masks stay what they are
+            return (leaf + by["numbers"] * size).astype(leaf.dtype)
+        if "smoothing" in by:
+            leaf = dataclasses.replace(leaf, smoothing=leaf.smoothing * jnp.exp(by["smoothing"]))
+        if "scale" in by:
+            codes = leaf.codes.replace(leaf.codes.codes, leaf.codes.scale * jnp.exp(by["scale"]))
+            leaf = dataclasses.replace(leaf, codes=codes)
+        return leaf
+
+    leaves, tree = jax.tree.flatten(small, is_stored)
+    return tree.unflatten(map(change, leaves, changes))

@@ -1,0 +1,159 @@
+"""A pretrained network in codes: what `quantize_pretrained` gives, and its file."""
+
+import dataclasses
+import functools
+import math
+import os
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from ...trees import named_leaves
+from .. import _weight_file
+from .._tracing.reader import is_stored
+from ..any_network import quantize
+from ..network_file import _place
+from ..policy import Policy
+
+
+@dataclasses.dataclass(frozen=True)
+class Report:
+    """What quantization has made of a network; `print` it."""
+
+    bits: Mapping[str, int]
+    """Of each parameter of two axes or more, by name: 4 or 8, or those of its floats."""
+    bits_per_weight: float
+    """Of all parameters, with their scales."""
+    bytes: int
+    """Of all arrays; the file has a header too."""
+    float_bytes: int
+    """Of the parameters as they were given."""
+    divergence: float
+    """From the float network on the batches that were held out."""
+    logits: bool
+    """Whether that is Kullback and Leibler's, in nats; otherwise a relative squared error."""
+
+    def __str__(self) -> str:
+        widths = [*self.bits.values()]
+        counts = ", ".join(f"{widths.count(bits)} in {bits} bits" for bits in sorted({*widths}))
+        unit = "nats" if self.logits else "of the mean square"
+        return (
+            f"{self.bytes / 1e6:.3g} MB of {self.float_bytes / 1e6:.3g}, "
+            f"{self.bits_per_weight:.2f} bits a weight (matrices: {counts}); "
+            f"divergence from float on held-out batches {self.divergence:.3g} {unit}"
+        )
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class PretrainedNetwork:
+    """A function and its parameters, of which the matrices are packed codes."""
+
+    function: Callable[..., Any]
+    """``(params, *inputs) -> outputs`` as it was written, for float parameters."""
+    params: Any = dataclasses.field(repr=False)
+    """The tree of the float ones."""
+    report: Report
+
+    def apply(self, params: Any, *inputs: Any) -> Any:
+        """What the function gives, with products of codes; jit it."""
+        return deployed(self.function)(params, *inputs)
+
+    def save(self, path: str | os.PathLike[str]) -> None:
+        """Writes a safetensors file with a checksum, all or nothing; see `load_pretrained`."""
+        notes = {"report": dataclasses.asdict(self.report), "tree": _outline(self.params)}
+        leaves = dict(named_leaves(self.params, is_stored))
+        _weight_file.write(path, _weight_file.Contents(leaves, {}, notes))
+
+
+def deployed(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Lets any function of the float parameters take the quantized ones.
+
+    Args:
+        function: ``(params, *inputs) -> outputs``, such as one step of generating.
+
+    Example:
+        >>> logits, cache = jax.jit(deployed(step))(small.params, token, cache)
+    """
+    network = quantize(function, Policy())
+
+    @functools.wraps(function, updated=())
+    def apply(params: Any, *inputs: Any) -> Any:
+        return network.apply(params, {}, *inputs)
+
+    return apply
+
+
+def load_pretrained(
+    path: str | os.PathLike[str], apply: Callable[..., Any], like: Any = None
+) -> PretrainedNetwork:
+    """Reads what `PretrainedNetwork.save` wrote.
+
+    Args:
+        path: the file.
+        apply: the function, as `quantize_pretrained` took it.
+        like: the float parameters or their shapes; needed only where they are more than
+            dictionaries, lists and tuples, as those of equinox and flax nnx are.
+
+    Raises:
+        ValueError: if the file is no such one, damaged, or of another network.
+
+    Example:
+        >>> small = load_pretrained("model.safetensors", apply)
+    """
+    leaves, _, notes = _weight_file.read(path, "write it by `save` of a pretrained network")
+    if "report" not in notes:
+        raise ValueError(f"{os.fspath(path)}: written by `save` of a policy; read it by `load`.")
+    if like is None and notes["tree"] is None:
+        raise ValueError(
+            f"{os.fspath(path)}: its parameters are a tree of classes; give them as `like`, or "
+            "their shapes by jax.eval_shape."
+        )
+    params = _grow(notes["tree"], leaves) if like is None else _place(leaves, like, path)
+    return PretrainedNetwork(apply, params, Report(**notes["report"]))
+
+
+def _report(params: Any, float_bytes: int, divergence: float, *, logits: bool) -> Report:
+    leaves = dict(named_leaves(params, is_stored))
+    bits = {
+        name: leaf.codes.bits if is_stored(leaf) else 8 * leaf.dtype.itemsize
+        for name, leaf in leaves.items()
+        if len(leaf.shape) > 1 and jnp.issubdtype(leaf.dtype, jnp.floating)
+    }
+    size, number = _bytes(params), sum(math.prod(leaf.shape) for leaf in leaves.values())
+    return Report(bits, 8 * size / number, size, float_bytes, divergence, logits)
+
+
+def _bytes(tree: Any) -> int:
+    return sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))
+
+
+def _outline(params: Any) -> Any:
+    """A tree of plain containers in JSON, with the names of its leaves; None of any other."""
+    names = iter(name for name, _ in named_leaves(params, is_stored))
+
+    def outline(node: Any) -> Any:
+        if node is None:
+            return ["none", []]
+        if is_stored(node) or isinstance(node, jax.Array):
+            return ["leaf", next(names)]
+        if type(node) in (list, tuple):
+            return [type(node).__name__, [*map(outline, node)]]
+        if type(node) is dict and all(type(key) in (str, int) for key in node):
+            return ["dict", [[key, outline(node[key])] for key in sorted(node)]]
+        raise TypeError(type(node))
+
+    try:
+        return outline(params)
+    except TypeError:
+        return None
+
+
+def _grow(outline: Any, leaves: Mapping[str, Any]) -> Any:
+    kind, content = outline
+    if kind == "dict":
+        return {key: _grow(branch, leaves) for key, branch in content}
+    if kind in ("list", "tuple"):
+        return (list if kind == "list" else tuple)(_grow(branch, leaves) for branch in content)
+    return leaves[content] if kind == "leaf" else None
