@@ -96,6 +96,12 @@ class Layers:
         rounded = self._round(f"{name}/input", x)
         return self.weight(f"{name}/kernel").multiply(rounded) + self.parameter(f"{name}/bias")
 
+    def project(self, name: str, x: np.ndarray) -> np.ndarray:
+        """`dense` of a wide layer: without a site, packed codes meet rows of 8 bits."""
+        if self.site(f"{name}/input") is not None:
+            return self.dense(name, x)
+        return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
+
     def lstm(
         self, name: str, x: Value, state: State | None = None, *, rounds: bool = False
     ) -> tuple[Value, State]:
@@ -132,8 +138,8 @@ class Layers:
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
         """A layer that reads the embeddings of tokens ``[rows]``, one in each row at a time."""
-        kernel, bias = self.parameter(f"{name}/kernel"), self.parameter(f"{name}/bias")
-        every = self.parameter("embedding/embedding") @ kernel[0] + bias[0]
+        kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
+        every = kernel.multiply(self.parameter("embedding/embedding")) + bias[0]
         return lambda tokens, state: self._step(name, every[tokens], state)
 
     def step(self, name: str, x: Value, state: State) -> State:

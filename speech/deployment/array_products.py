@@ -1,7 +1,7 @@
-"""Products with stored weights in NumPy, and in machine code where codes meet codes.
+"""Products with stored weights in NumPy, and in machine code where weights are codes.
 
 The machine code (`core.quantization.native`) is there where gossamer was installed with a compiler;
-it gives the same sums, exactly, and spares the numbers of large weights.
+it gives the same sums of codes, exactly, and no weight becomes numbers.
 """
 
 import functools
@@ -64,17 +64,26 @@ class Weight:
 
     def __init__(self, stored: np.ndarray | Coded):
         self._stored = stored
-        is_coded = isinstance(stored, Coded) and len(np.atleast_2d(stored.scale)) == 1
-        self._is_native = is_coded and native.load() is not None
+        self._groups = len(np.atleast_2d(stored.scale)) if isinstance(stored, Coded) else 0
+        self._is_native = self._groups > 0 and native.load() is not None
+        if isinstance(stored, Coded) and self._groups > 1:
+            self._is_native &= len(stored.codes) % (4 * self._groups) == 0
         self._packed: dict[int, list[native.Packed]] = {}  # by the number of parts
+
+    def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
+        """``x W + b``; for packed codes each row is rounded to 8 bits, with a scale of its own."""
+        if not self._is_native:
+            return product(x, self._numbers) + bias
+        return native.project(x, self._pack(1)[0], self._scale, bias)
 
     def multiply(self, x: Value) -> np.ndarray:
         """``x W``, ``[rows, in] -> [rows, out]``."""
-        if not isinstance(x, Codes):
-            return product(x, self._numbers)
-        if not self._is_native:
-            return product(x.numbers, self._numbers)
-        packed, scale = self._pack(len(x.scale))
+        if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
+            numbers = x.numbers if isinstance(x, Codes) else x
+            if not self._is_native:
+                return product(numbers, self._numbers)
+            return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
+        packed, scale = self._pack(len(x.scale)), self._scale[0]
         parts = np.split(x.whole, len(packed), axis=1)
         sums = (
             native.multiply(part, codes) * (own * scale)
@@ -96,15 +105,15 @@ class Weight:
         if site is None and native.load() is not None:
             outputs, *last = native.run_lstm(z, self._numbers, *state)
             return outputs, State(*last)
-        if site is not None and self._is_native:
-            (packed,), scale = self._pack(1)
+        if site is not None and self._is_native and self._groups == 1:
+            (packed,), scale = self._pack(1), self._scale[0]
             ends = float(1 / site.scale), float(site.low), float(site.high)
             outputs, *last = native.run_lstm(z, packed, *state, site=ends, scale=site.scale * scale)
             return outputs, State(*last)
         outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
         for frame, incoming in enumerate(z):
             seen = state.hidden if site is None else site(state.hidden)
-            state = advance(incoming + product(seen, self._numbers), state.cell)
+            state = advance(incoming + self.multiply(seen), state.cell)
             outputs[frame] = state.hidden
         return outputs, state
 
@@ -112,13 +121,20 @@ class Weight:
     def _numbers(self) -> np.ndarray:
         return self._stored.numbers if isinstance(self._stored, Coded) else self._stored
 
-    def _pack(self, parts: int) -> tuple[list[native.Packed], np.ndarray]:
-        """The codes for equal parts of the inputs, and the scale of each output."""
+    @functools.cached_property
+    def _scale(self) -> np.ndarray:
+        """``[groups, out]``."""
         assert isinstance(self._stored, Coded)
-        codes, scale, bits = self._stored
+        shape = self._groups, self._stored.codes.shape[1]
+        return np.ascontiguousarray(np.broadcast_to(self._stored.scale, shape))
+
+    def _pack(self, parts: int) -> list[native.Packed]:
+        """The codes for equal parts of the inputs."""
+        assert isinstance(self._stored, Coded)
+        codes, _, bits = self._stored
         if parts not in self._packed:
             self._packed[parts] = [native.pack(part, bits) for part in np.split(codes, parts)]
-        return self._packed[parts], np.atleast_2d(scale)[0]
+        return self._packed[parts]
 
 
 def product(x: np.ndarray, weight: np.ndarray) -> np.ndarray:

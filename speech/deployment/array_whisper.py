@@ -24,21 +24,21 @@ def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: in
     features = read_features(waveform, sample_rate)
     if not len(features):
         return np.zeros((0, len(layers.parameter("states/bias"))), np.float32)
-    return layers.dense("states", encode(layers, encoder, features))
+    return layers.project("states", encode(layers, encoder, features))
 
 
 def encode(layers: Layers, encoder: Encoder, features: np.ndarray) -> np.ndarray:
     """What the last layer reads, ``[frames, size]``, of features ``[frames, 160]``."""
     frames = features.reshape(-1, whisper_mel.FILTERS)
-    x = _gelu(layers.dense("convolution_1", _with_neighbors(frames)))
-    x = _gelu(layers.dense("convolution_2", _with_neighbors(x)[::2]))
+    x = _gelu(layers.project("convolution_1", _with_neighbors(frames)))
+    x = _gelu(layers.project("convolution_2", _with_neighbors(x)[::2]))
     x += sinusoids(*x.shape)
     for layer in range(1, SIZES[encoder][0] + 1):
         seen = _normalize(layers, f"attention_norm_{layer}", x)
-        parts = (layers.dense(f"{name}_{layer}", seen) for name in ("query", "key", "value"))
-        x += layers.dense(f"mixture_{layer}", _attend(*parts))
+        parts = (layers.project(f"{name}_{layer}", seen) for name in ("query", "key", "value"))
+        x += layers.project(f"mixture_{layer}", _attend(*parts))
         seen = _normalize(layers, f"feed_forward_norm_{layer}", x)
-        x += layers.dense(f"contract_{layer}", _gelu(layers.dense(f"expand_{layer}", seen)))
+        x += layers.project(f"contract_{layer}", _gelu(layers.project(f"expand_{layer}", seen)))
     return _normalize(layers, "norm", x)
 
 

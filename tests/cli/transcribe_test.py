@@ -10,8 +10,11 @@ import pytest
 from gossamer.cli import transcribe
 from gossamer.cli.main import main
 from gossamer.cli.search import parse_search
+from gossamer.core.quantization.native import library
+from gossamer.core.quantization.packed_file import Coded
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.decoding import recognizer
+from gossamer.speech.deployment import trunk
 from gossamer.speech.scoring.word_error import word_error_rate
 
 HEAVY = (
@@ -76,6 +79,27 @@ def test_the_bundled_transducer_follows_a_stranger(capsys):
     for options in (["--pretrained", "english-transducer"], ["--stream"]):
         assert main(["transcribe", *options, str(STRANGER)]) == 0
         assert word_error_rate([said], [capsys.readouterr().out.strip()]).rate < 0.4
+
+
+@pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
+@pytest.mark.parametrize(("name", "matrices"), [("english", 38), ("english-transducer", 43)])
+def test_bundled_models_multiply_packed_weights_in_machine_code(
+    name, matrices, monkeypatch, capsys
+):
+    multiplied, unpacked = set(), []
+    project, numbers = library._project, Coded.numbers.fget
+
+    def note_product(x, weight, *others):
+        multiplied.add(weight.lines.ctypes.data)
+        return project(x, weight, *others)
+
+    monkeypatch.setattr(library, "_project", note_product)
+    monkeypatch.setattr(Coded, "numbers", property(lambda x: unpacked.append(x) or numbers(x)))
+    trunk._read.cache_clear()
+    assert main(["transcribe", "--pretrained", name, PATH]) == 0
+    assert "which folder" in capsys.readouterr().out
+    assert len(multiplied) == matrices
+    assert {x.codes.shape for x in unpacked} <= {(29, 32)}  # the embedding of letters
 
 
 def test_a_bundled_search_gives_way_to_options():
