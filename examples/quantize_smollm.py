@@ -55,10 +55,11 @@ def decode(params: Params, tokens: jax.Array, cache: Cache, start: int) -> tuple
     """The last hidden states of tokens from a position on, and the cache with them."""
     batch, time = tokens.shape
     positions = start + jnp.arange(time)
-    angles = jnp.outer(positions, THETA ** -jnp.linspace(0, 1, HEAD // 2, endpoint=False))
-    cos, sin = jnp.cos(angles)[None, None], jnp.sin(angles)[None, None]
+    length = cache[0][0].shape[3]
+    angles = np.outer(range(length), THETA ** -np.linspace(0, 1, HEAD // 2, endpoint=False))
+    cos, sin = (jnp.float32(wave(angles))[None, None, positions] for wave in (np.cos, np.sin))
     asking = jnp.tile(positions, HEADS // SHARED_HEADS)  # heads that share keys ask together
-    is_seen = jnp.arange(cache[0][0].shape[3])[None] <= asking[:, None]
+    is_seen = jnp.arange(length)[None] <= asking[:, None]
 
     def dense(name: str, x: jax.Array) -> jax.Array:
         return x @ params[f"{name}.weight"].astype(x.dtype).T

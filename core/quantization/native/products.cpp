@@ -186,7 +186,8 @@ class Product {
     if constexpr (kN > 1) {
       if (rows < kN) return add_rows<kN - 1>(block, row, rows, sums);
     }
-    std::fill_n(sums, kN * kHalves, Ints{});
+#pragma GCC unroll 64  // a call of memset takes longer
+    for (int i = 0; i < kN * kHalves; ++i) sums[i] = as_it_stands(Ints{});
     const int32_t* starts = starts_.get() + size_t(row) * runs_;
     constexpr int kP = kN * kParts <= kRegisters / 4 ? kParts : 1;
     const bool is_short = run_ == kRun && length_ % kRun == 0;
@@ -208,27 +209,37 @@ class Product {
     for (int row = first; row < last; row += kRows) {
       const int rows = std::min(kRows, last - row);
       add_rows<kRows>(block, row, rows, sums);
-      for (int i = 0; i < rows; ++i) finish(index, row + i, sums + i * kHalves, ones, scales, bias);
+      if (shifted_) unshift(row, rows, sums, ones);
+      weight_.bits == 4 ? finish<4>(index, row, rows, sums, scales, bias) : finish<8>(index, row, rows, sums, scales, bias);
     }
   }
 
-  // Numbers from the sums of a row.
-  void finish(int block, int row, Ints* sums, const Ints* ones, const Floats* scales, const Floats* bias) const {
-    if (const int32_t shift = x_.shift[row])
-      for (int i = 0; i < kHalves; ++i)
-        sums[i] = kFold == Fold::kScales ? Ints(Floats(sums[i]) + float(shift) * Floats(ones[i]))
-                                         : Ints(Words(sums[i]) + Words(ones[i]) * uint32_t(shift));
-    if (weight_.bits == 8)
-      for (int i = 0; i < kParts; ++i)
-        sums[i] = kFold == Fold::kScales ? Ints(Floats(sums[i]) + Floats(sums[kParts + i]))
-                                         : Ints(Words(sums[i]) + Words(sums[kParts + i]) * 16);
-    Floats numbers[kHalves];
-    const float scale = x_.scale[row];
-    for (int i = 0; i < kHalves; ++i) {
-      if (kFold == Fold::kScales) numbers[i] = Floats(sums[i]) * scale + bias[i];
-      else numbers[i] = __builtin_convertvector(sums[i], Floats) * (scale * scales[i]) + bias[i];
+  static Ints plus(Ints sums, Ints more, int32_t times) {
+    return kFold == Fold::kScales ? Ints(Floats(sums) + float(times) * Floats(more)) : Ints(Words(sums) + Words(more) * uint32_t(times));
+  }
+
+  void unshift(int first, int rows, Ints* sums, const Ints* ones) const {
+    for (int i = 0; i < rows * kHalves; ++i) sums[i] = plus(sums[i], ones[i % kHalves], x_.shift[first + i / kHalves]);
+  }
+
+  // Numbers from the sums of some rows.
+  template <int kBits>
+  void finish(int block, int first, int rows, const Ints* sums, const Floats* scales, const Floats* bias) const {
+    constexpr int kVectors = kBits == 4 ? kHalves : kParts, kWidth = kVectors * kLanes;
+    const int outputs = weight_.outputs, some = outputs - block * kWidth;
+    const float* of_rows = x_.scale.data() + first;
+    float* y = y_ + size_t(first) * outputs + block * kWidth;
+    for (int row = 0; row < rows; ++row, sums += kHalves, y += outputs) {
+      const float scale = of_rows[row];
+      float last[kWidth], *const to = some < kWidth ? last : y;
+      for (int i = 0; i < kVectors; ++i) {
+        const Ints sum = kBits == 4 ? sums[i] : plus(sums[i], sums[kParts + i], kFold == Fold::kScales ? 1 : 16);
+        const Floats numbers = kFold == Fold::kScales ? Floats(sum) * scale + bias[i]
+                                                      : __builtin_convertvector(sum, Floats) * (scale * scales[i]) + bias[i];
+        std::memcpy(to + i * kLanes, &numbers, sizeof numbers);
+      }
+      if (some < kWidth) std::copy_n(last, some, y);
     }
-    weight_.write(block, numbers, y_ + size_t(row) * weight_.outputs);
   }
 
   const Weight& weight_;

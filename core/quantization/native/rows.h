@@ -28,18 +28,29 @@ Floats mix(Floats a, std::integer_sequence<int, kLane...> lanes) {
   }
 }
 
-// The Hadamard transform, not normalized, of each `size` numbers, a power of two of at least 32.
-inline void rotate(Floats* x, int vectors, int size) {
-  constexpr auto kAll = std::make_integer_sequence<int, kLanes>();
-  for (int i = 0; i < vectors; i += 2) {
-    const Floats a = mix<1>(x[i], kAll), b = mix<1>(x[i + 1], kAll);
-    x[i] = a + b, x[i + 1] = a - b;
-  }
-  for (int half = 2; half < size / kLanes; half *= 2)
-    for (int i = 0; i < vectors; i = (i + 1 + half) & ~half) {
+// The stages between vectors that are `from` and more, but less than `to` apart.
+__attribute__((always_inline)) inline void combine(Floats* x, int vectors, int from, int to) {
+#pragma GCC unroll 3
+  for (int half = from; half < to; half *= 2)
+#pragma GCC unroll 4
+    for (int pair = 0; pair < vectors / 2; ++pair) {
+      const int i = pair + (pair & -half);
       const Floats a = x[i], b = x[i + half];
       x[i] = a + b, x[i + half] = a - b;
     }
+}
+
+// The Hadamard transform, not normalized, of each `size` numbers times their factors; a power of two of at least 32.
+inline void rotate(const float* x, const float* factors, Floats* y, int vectors, int size) {
+  constexpr int kTogether = 32 / kLanes;
+  for (int first = 0; first < vectors; first += kTogether) {
+    Floats some[kTogether];
+    for (int i = 0; i < kTogether; ++i, x += kLanes, factors += kLanes)
+      some[i] = mix<1>(load<Floats>(x) * load<Floats>(factors), std::make_integer_sequence<int, kLanes>());
+    combine(some, kTogether, 1, kTogether);
+    for (int i = 0; i < kTogether; ++i) y[first + i] = some[i];
+  }
+  combine(y, vectors, kTogether, size / kLanes);
 }
 
 // The largest magnitude; not finite if any number is not.
@@ -47,6 +58,20 @@ inline float largest_of(const float* x, int length) {
   int32_t most = 0;
   for (int i = 0; i < length; ++i) most = std::max(most, load<int32_t>(x + i) & 0x7fffffff);
   return load<float>(&most);
+}
+
+// Rounds the first numbers times a factor to bytes, where compilers do that poorly; returns how many.
+inline int round_vectors(const float* x, float factor, int8_t* to, int length) {
+  int done = 0;
+#if defined(__AVX2__) && (defined(VNNI) || defined(AVX512) || defined(AVX2))
+  for (; done + 32 <= length; done += 32) {
+    const auto whole = [&](int i) { return _mm256_cvtps_epi32(_mm256_loadu_ps(x + done + 8 * i) * factor); };
+    const __m256i mixed = _mm256_packs_epi16(_mm256_packs_epi32(whole(0), whole(1)), _mm256_packs_epi32(whole(2), whole(3)));
+    const __m256i bytes = _mm256_permutevar8x32_epi32(mixed, _mm256_setr_epi32(0, 4, 1, 5, 2, 6, 3, 7));
+    std::memcpy(to + done, &bytes, sizeof bytes);
+  }
+#endif
+  return done;
 }
 
 // x = (byte + shift) scale, with zeros up to a multiple of four.  A row of ones follows the last.
@@ -103,9 +128,8 @@ struct Rows {
     const float* numbers = x.numbers + size_t(row) * inputs;
     if (x.smoothing) {
       float* even = scratch<float, 0>(inputs / kLanes + 1);
-      const float* smoothing = x.smoothing;
-      for (int i = 0; i < inputs; ++i) even[i] = numbers[i] * smoothing[i];
-      if (x.rotation > 1) rotate(reinterpret_cast<Floats*>(even), inputs / kLanes, x.rotation);
+      if (x.rotation > 1) rotate(numbers, x.smoothing, reinterpret_cast<Floats*>(even), inputs / kLanes, x.rotation);
+      else std::transform(numbers, numbers + inputs, x.smoothing, even, std::multiplies<>());
       numbers = even;
     }
     const float clip = largest_of(numbers, inputs);
@@ -113,7 +137,7 @@ struct Rows {
     scale[row] = std::max(clip * float(1.0 / 127), 0x1p-60f);
     const float inverse = 1 / scale[row];
     int8_t* to = clear(row, inputs);
-    for (int i = 0; i < inputs; ++i) to[i] = int8_t(int32_t(std::nearbyint(numbers[i] * inverse)));
+    for (int i = round_vectors(numbers, inverse, to, inputs); i < inputs; ++i) to[i] = int8_t(std::nearbyint(numbers[i] * inverse));
   }
 };
 
