@@ -9,6 +9,6 @@ import sys as _sys
 
 from gossamer.core.moved_names import MovedModules as _MovedModules
 
-__version__ = "0.1.0"
+__version__ = "0.3.0.dev0"
 
 _sys.meta_path.append(_MovedModules())

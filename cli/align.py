@@ -2,12 +2,12 @@
 
 import dataclasses
 import re
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..core._guards.texts import one_word, show
 from ..speech.hybrids import hybrid_folder
 
 if TYPE_CHECKING:
@@ -37,6 +37,8 @@ class Arguments:
     """Transcript, or the path of a text file."""
     channel: int | None = None
     """Channel in which the text is spoken, from 1; needed where there are several."""
+    audio_stream: int | None = None
+    """Audio stream of a video, counted from 1; by default the one that players take."""
     run: Path = Path(hybrid_folder.ENGLISH.name)
     """Run folder of `gossamer train hybrid`; by default the bundled model."""
     lexicon: str | None = None
@@ -58,7 +60,7 @@ def main(words: list[str]) -> int:
     transcript = _read(arguments.text)
     folder = hybrid_folder.find(arguments.run) or arguments.run
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
-    recording = _Recording(arguments.audio, arguments.channel, model.data.sample_rate)
+    recording = _Recording(arguments, model.data.sample_rate)
     said = text.normalize(transcript, language=model.data.language).split()
     if not said:
         raise ValueError("`text` must hold at least one word.")
@@ -69,15 +71,16 @@ def main(words: list[str]) -> int:
             f"{arguments.audio}: its {recording.seconds:.2f} s do not fit the {len(said)} words; "
             "is it the right text?"
         )
-    sys.stdout.write(_format(arguments, *found, recording.seconds))
+    show(_format(arguments, *found, recording.seconds), end="")
     return 0
 
 
 class _Recording:
     """One channel of a recording; tells how far it was read, on a terminal too."""
 
-    def __init__(self, path: Path, channel: int | None, sample_rate: int):
-        self._path, self._channel, self._rate = path, channel, sample_rate
+    def __init__(self, arguments: Arguments, sample_rate: int):
+        self._path, self._channel, self._rate = arguments.audio, arguments.channel, sample_rate
+        self._stream = arguments.audio_stream
         self.seconds = 0.0
 
     def read(self) -> "Iterator[np.ndarray]":
@@ -88,7 +91,7 @@ class _Recording:
         progress = Progress(is_shown=True)
         progress.begin(str(self._path))
         try:
-            for block in audio.stream(self._path, self._rate):
+            for block in audio.stream(self._path, self._rate, audio_stream=self._stream):
                 number = block.shape[1]
                 if self._channel is None and number > 1:
                     raise ValueError(
@@ -113,7 +116,7 @@ def _format(
 
     if arguments.format == "textgrid":
         return textgrid.format_tiers({"words": words, "phones": phones}, seconds)
-    name = arguments.audio.stem.replace(" ", "_")
+    name = one_word(arguments.audio.stem)
     lines = sclite.format_ctm(
         sclite.TimedWord(name, "1", one.start, one.end - one.start, one.label)
         for one in (phones if arguments.phones else words)

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core._guards.texts import show
 from .search import SearchOptions
 
 DESCRIPTION = """Decode n-best lists of a corpus, by one or more recognizers, for n-best label
@@ -83,5 +84,5 @@ def main(words: list[str]) -> int:
                 language_models=arguments.load_models(model.vocabulary),
                 advance=lambda count, task=task: progress.advance(task, count),
             )
-    print(f"{arguments.output}: {total} lists added.", file=sys.stderr)
+    show(f"{arguments.output}: {total} lists added.", file=sys.stderr)
     return 0

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.config.run import PolicyName
 
 DESCRIPTION = """Analyze a quantized recognizer: the bits of every matrix product, model size,
@@ -47,7 +48,7 @@ def main(words: list[str]) -> int:
                 "`--quantize` takes recognizers; quantize a language model by `gossamer train "
                 "language-model --quantize`."
             )
-        print(language_model_audit.describe(path))
+        show(language_model_audit.describe(path))
         return 0
     folder = Path("runs") / f"{path.stem}-{arguments.quantize}"
     if arguments.quantize is None:

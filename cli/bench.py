@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 from ..core import whole_file
+from ..core._guards.texts import show
 from . import benchmark_scripts
 from .benchmark_scripts import Script
 
@@ -38,7 +39,7 @@ def main(words: list[str]) -> int:
         return bench_study.main(words[1:])
     scripts = benchmark_scripts.find()
     if not words or words[0] in ("-h", "--help"):
-        print(USAGE.format(names=_list(scripts)))
+        show(USAGE.format(names=_list(scripts)))
         return 0
     name, *options = words
     if name not in scripts:
@@ -71,7 +72,7 @@ def _run(script: Script, options: list[str]) -> int:
     """Runs a script, shows what it prints, and writes the record."""
     missing = [peer for peer, version in script.versions().items() if not version]
     if missing:
-        print(f"without {', '.join(missing)}: pip install {' '.join(missing)}", file=sys.stderr)
+        show(f"without {', '.join(missing)}: pip install {' '.join(missing)}", file=sys.stderr)
     started, clock = datetime.datetime.now(datetime.UTC), time.perf_counter()
     lines = []
     command = [sys.executable, "-u", str(script.path), *options]
@@ -79,7 +80,7 @@ def _run(script: Script, options: list[str]) -> int:
         assert process.stdout is not None
         try:
             for line in process.stdout:
-                print(line, end="", flush=True)
+                show(line, end="")
                 lines.append(line.rstrip("\n"))
         except BrokenPipeError:  # nobody reads any more
             process.terminate()
@@ -100,9 +101,7 @@ def _run(script: Script, options: list[str]) -> int:
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{script.name}-{started:%Y%m%d-%H%M%S}.json"
     whole_file.write_text(path, json.dumps(record, indent=1) + "\n")
-    print("\n" + ", ".join(f"{what} {value}" for what, value in host.items()))
-    print(
-        ", ".join(f"{name} {version or 'absent'}" for name, version in record["versions"].items())
-    )
-    print(path)
+    show("\n" + ", ".join(f"{what} {value}" for what, value in host.items()))
+    show(", ".join(f"{name} {version or 'absent'}" for name, version in record["versions"].items()))
+    show(path)
     return process.returncode

@@ -6,6 +6,7 @@ from pathlib import Path
 import tyro
 
 from ..benchmarks.analysis.image_study_config import StudyConfig
+from ..core._guards.texts import show
 from .train_vision import offer_devices
 
 DESCRIPTION = """Compare training methods at several batch sizes, with a table and plots at the end.
@@ -47,7 +48,7 @@ def main(words: list[str]) -> int:
             if processes.is_first():
                 _report(study, chosen.run)
     if processes.is_first():
-        print(f"\n{_report(study, chosen.run)}")
+        show(f"\n{_report(study, chosen.run)}")
     return 0
 
 

@@ -7,6 +7,8 @@ from typing import Annotated
 
 import tyro
 
+from ..core._guards.texts import show
+
 USAGE = """usage: gossamer corpus KIND ...
 
 kinds:
@@ -132,7 +134,7 @@ class Voices:
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     if not words or words[0] in ("-h", "--help"):
-        print(USAGE)
+        show(USAGE)
         return 0
     kinds = {
         "check": _check,
@@ -150,10 +152,10 @@ def _check(words: list[str]) -> int:
     from ..speech.jobs import corpus_check
 
     found = corpus_check.check(arguments.corpus, language=arguments.language)
-    print("\n".join(corpus_check.describe(found)))
-    print(f"\nlines that look wrong: {len(found.faults)}")
+    show("\n".join(corpus_check.describe(found)))
+    show(f"\nlines that look wrong: {len(found.faults)}")
     for fault in found.faults:
-        print(f"  {fault}")
+        show(f"  {fault}")
     return 0
 
 
@@ -166,20 +168,20 @@ def _list_switchboard(words: list[str]) -> int:
     options = dataclasses.asdict(arguments)
     output = options.pop("output")
     gathered = ldc.build(output, ldc.Sources(**options))
-    print(f"{'split':<8}{'conversations':>14}{'utterances':>12}{'hours':>8}{'words':>10}")
+    show(f"{'split':<8}{'conversations':>14}{'utterances':>12}{'hours':>8}{'words':>10}")
     for split in ("train", "dev", "test"):
         rows = [row.segment for row in gathered.rows if row.split == split]
         hours = sum(row.end - row.start for row in rows) / 3600
         spoken = sum(len(row.text.split()) for row in rows)
         calls = len({row.recording for row in rows})
-        print(f"{split:<8}{calls:>14}{len(rows):>12}{hours:>8.2f}{spoken:>10}")
+        show(f"{split:<8}{calls:>14}{len(rows):>12}{hours:>8.2f}{spoken:>10}")
     if left_out := gathered.left_out.most_common():
         reasons = ", ".join(f"{number} {reason}" for reason, number in left_out)
-        print(f"Left out: {reasons}.", file=sys.stderr)
+        show(f"Left out: {reasons}.", file=sys.stderr)
     if gathered.missing:
         names = ", ".join(gathered.missing[:5]) + (", ..." if len(gathered.missing) > 5 else "")
-        print(f"No recording of {len(gathered.missing)}: {names}.", file=sys.stderr)
-    print(f"List: {output / f'{ldc.NAME}.tsv'}", file=sys.stderr)
+        show(f"No recording of {len(gathered.missing)}: {names}.", file=sys.stderr)
+    show(f"List: {output / f'{ldc.NAME}.tsv'}", file=sys.stderr)
     return 0
 
 
@@ -213,10 +215,10 @@ def _synthesize(words: list[str]) -> int:
             processes=arguments.processes,
             progress=lambda number, seconds: amount.report(seconds / 3600, f"{number} utterances"),
         )
-    print(f"{result.utterances} utterances, {result.seconds / 3600:.2f} hours: {result.list}")
+    show(f"{result.utterances} utterances, {result.seconds / 3600:.2f} hours: {result.list}")
     if result.left_out:
         reasons = ", ".join(f"{number} {reason}" for reason, number in result.left_out.items())
-        print(f"Left out: {reasons}.", file=sys.stderr)
+        show(f"Left out: {reasons}.", file=sys.stderr)
     return 0
 
 
@@ -225,8 +227,8 @@ def _list_voices(words: list[str]) -> int:
     from ..speech.corpora.synthetic import voices
 
     for voice in voices.find_voices(arguments.engines, language=arguments.language):
-        print(f"{voice.engine:<11}{voice.name:<24}{voice.about}".rstrip())
+        show(f"{voice.engine:<11}{voice.name:<24}{voice.about}".rstrip())
     for engine, (packages, *_) in voices.ENGINES.items():
         if not voices.is_installed(engine):
-            print(f"{engine} is not installed: apt-get install {packages}", file=sys.stderr)
+            show(f"{engine} is not installed: apt-get install {packages}", file=sys.stderr)
     return 0

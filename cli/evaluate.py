@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.hybrids import hybrid_folder
 from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
 
@@ -185,10 +186,10 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
             lambda found: word_error.word_error_rate(texts, [one.text for one in found]).rate,
             SCALES,
         )
-        print(f"{'acoustic_scale':>16}{'dev WER, %':>11}")
+        show(f"{'acoustic_scale':>16}{'dev WER, %':>11}")
         for scale, error in zip(SCALES, errors, strict=True):
-            print(f"{scale:>16g}{100 * error:>11.1f}")
-        print(f"best: --graph.acoustic-scale {search.acoustic_scale:g}")
+            show(f"{scale:>16g}{100 * error:>11.1f}")
+        show(f"best: --graph.acoustic-scale {search.acoustic_scale:g}")
     read = functools.partial(word_search.transcribe, search)
     result = evaluation.evaluate_reader(read, corpus.test)
     _print(corpus, result)
@@ -214,7 +215,7 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
             + ("." if arguments.tune else ", or leave that column out to score the whole list.")
         )
     words = sum(len(text.split()) for text in corpus.test.texts)
-    print(
+    show(
         f"{corpus.name}: scoring {'the whole list' if is_whole else 'the split `test`'}, "
         f"{len(corpus.test)} recordings, {corpus.test.seconds.sum() / 60:.1f} minutes, "
         f"{words} words",
@@ -225,7 +226,7 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
 
 def _print(corpus: "Corpus", result: "Evaluation") -> None:
     errors = result.errors
-    print(
+    show(
         f"{corpus.name}: word error rate {100 * errors.rate:.1f}% "
         f"({100 * errors.low:.1f} to {100 * errors.high:.1f}), "
         f"characters {100 * errors.character_error_rate:.1f}%, "
@@ -243,14 +244,14 @@ def _write_sclite(
     source = None if config.data.corpus == "prompts" else config.data.corpus
     rows = training_data.load_rows(config)
     report = sclite_report.write(folder, corpus.test, transcripts, rows, source=source)
-    print(f"\n{'set':<24}{'segments':>9}{'words':>8}{'WER':>8}   sub / del / ins")
+    show(f"\n{'set':<24}{'segments':>9}{'words':>8}{'WER':>8}   sub / del / ins")
     for title, segments, counts in report.scores:
         _, substitutions, deletions, insertions = counts
         kinds = f"{substitutions} / {deletions} / {insertions}"
-        print(f"{title:<24}{segments:>9}{counts.words:>8}{100 * counts.rate:>7.1f}%   {kinds}")
+        show(f"{title:<24}{segments:>9}{counts.words:>8}{100 * counts.rate:>7.1f}%   {kinds}")
     if report.unread:
-        print(f"{report.unread} segments of the reference were not read; their words are missing.")
-    print(f"The same by NIST's tools: {report.command}")
+        show(f"{report.unread} segments of the reference were not read; their words are missing.")
+    show(f"The same by NIST's tools: {report.command}")
 
 
 def _tune(
@@ -265,7 +266,7 @@ def _tune(
             model, corpus.dev, timed=False, beam=arguments.beam, language_models=models
         )
         row = "".join(f"{column:>16}" for column in columns)
-        print(f"{row}{100 * found.errors.rate:>11.1f}", flush=True)
+        show(f"{row}{100 * found.errors.rate:>11.1f}")
         return found.errors.rate
 
     def error(**weights: float) -> float:
@@ -276,9 +277,9 @@ def _tune(
     grid = dict(WORD_GRID if isinstance(language_models.models[0], fusion.WordModel) else GRID)
     if arguments.source_model is None:
         del grid["source_weight"]
-    print("".join(f"{name:>16}" for name in grid) + f"{'dev WER, %':>11}")
+    show("".join(f"{name:>16}" for name in grid) + f"{'dev WER, %':>11}")
     score(["none"] + [""] * (len(grid) - 1), None)
     weights = fusion.tune(error, **grid).weights
     options = [f"--{name.replace('_', '-')} {value:g}" for name, value in weights.items()]
-    print(f"best: {' '.join(options)}")
+    show(f"best: {' '.join(options)}")
     return dataclasses.replace(arguments, **weights)

@@ -10,6 +10,8 @@ from typing import Annotated, Literal
 import numpy as np
 import tyro
 
+from ..core._guards import limits
+from ..core._guards.texts import show
 from .quantities import UNITS, Duration, Energy, Length, Temperature, split_unit
 
 DESCRIPTION = """Solve the exciton of a monolayer in in-plane electric or perpendicular magnetic
@@ -91,7 +93,7 @@ def main(words: list[str]) -> int:
     from ..physics.excitons import materials
 
     if arguments.list_:
-        print(_describe(materials.MATERIALS))
+        show(_describe(materials.MATERIALS))
         return 0
     is_magnetic = arguments.magnetic_field is not None
     _refuse_idle_options(words, is_magnetic)
@@ -121,8 +123,8 @@ def main(words: list[str]) -> int:
         command = shlex.join(["gossamer", "exciton", *words])
         page = write_report(study, folder, command, arguments.vector)
     for note in study.notes:
-        print(f"note: {note}", file=sys.stderr)
-    print(page)
+        show(f"note: {note}", file=sys.stderr)
+    show(page)
     return 0
 
 
@@ -190,7 +192,7 @@ def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.n
     """Fields of ``START:STOP:STEP``, both ends included, or of one number; ascending.
 
     Raises:
-        ValueError: if it is neither, or runs below zero or backwards.
+        ValueError: if it is neither, runs below zero or backwards, or has too many values.
     """
     try:
         number, given = split_unit(text, unit)
@@ -202,6 +204,11 @@ def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.n
     if len(numbers) == 3:
         start, stop, step = numbers
         if 0 <= start < stop < np.inf and 0 < step <= stop - start:
+            if (stop - start) / step >= limits.FIELDS:
+                raise ValueError(
+                    f"`{option}` must have at most {limits.FIELDS:,} values, got {text!r:.80}; "
+                    "take a larger step."
+                )
             return start + step * np.arange(int((stop - start) / step * (1 + 1e-9)) + 1)
     example = "0:65:5" if unit == "T" else '0:6:0.25 or "0:60:5 kV/cm"'
     raise ValueError(

@@ -1,12 +1,13 @@
 """``gossamer explain RUN "text"``: training-data attribution for a text classifier."""
 
 import dataclasses
-import json
 import shlex
 from pathlib import Path
 from typing import Annotated
 
 import tyro
+
+from ..core._guards.texts import as_json, show
 
 DESCRIPTION = """Explain a text classifier's prediction by supporting and opposing training texts.
 
@@ -63,9 +64,9 @@ def main(words: list[str]) -> int:
     train = data.load_corpus(model.corpus).train
     folder = arguments.run if arguments.run.is_dir() else arguments.run.parent
     if arguments.texts is not None:
-        print(_explain_file(arguments.texts, arguments, model, train, folder))
+        show(_explain_file(arguments.texts, arguments, model, train, folder))
     elif arguments.text is not None:
-        print(_explain_one(arguments.text, arguments, model, train, folder, words))
+        show(_explain_one(arguments.text, arguments, model, train, folder, words))
     return 0
 
 
@@ -134,6 +135,6 @@ def _explain_file(file: Path, arguments: Arguments, model, train, folder: Path) 
             journal=_sketches(arguments.run),
             report=lambda done, total: amount.report(len(texts) * done / total),
         )
-        lines = [json.dumps(explanation.describe(each), ensure_ascii=False) for each in found]
+        lines = [as_json(explanation.describe(each)) for each in found]
     whole_file.write_text(path, "\n".join(lines) + "\n")
     return path

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.config.run import PolicyName
 from ..speech.hybrids import hybrid_folder
 
@@ -90,7 +91,7 @@ def main(words: list[str]) -> int:
             overwrite=arguments.overwrite,
         )
         _print_sizes(sizes)
-        print(f"gossamer transcribe --run {arguments.output} recording.wav", file=sys.stderr)
+        show(f"gossamer transcribe --run {arguments.output} recording.wav", file=sys.stderr)
         return 0
     if arguments.arpa is not None or arguments.acoustic_scale is not None:
         raise ValueError(
@@ -106,7 +107,7 @@ def main(words: list[str]) -> int:
         from ..speech.deployment import stablehlo
 
         size = stablehlo.export(_find(arguments), arguments.stablehlo, seconds=arguments.seconds)
-        print(f"{arguments.stablehlo}: {size / 1e6:.1f} MB", file=sys.stderr)
+        show(f"{arguments.stablehlo}: {size / 1e6:.1f} MB", file=sys.stderr)
         return 0
     try:
         from ..speech.deployment import export
@@ -123,14 +124,14 @@ def main(words: list[str]) -> int:
         overwrite=arguments.overwrite,
     )
     _print_sizes(sizes)
-    print(f"python {arguments.output} recording.wav", file=sys.stderr)
+    show(f"python {arguments.output} recording.wav", file=sys.stderr)
     return 0
 
 
 def _print_sizes(sizes: dict[str, int]) -> None:
     width = max(map(len, sizes)) + 2
     for name, size in sizes.items():
-        print(f"{name:<{width}}{size / 1e6:8.2f} MB", file=sys.stderr)
+        show(f"{name:<{width}}{size / 1e6:8.2f} MB", file=sys.stderr)
 
 
 def _check_few(arguments: Arguments, *used: str, kind: str) -> None:

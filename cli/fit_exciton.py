@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core._guards.texts import show
 from .quantities import Length
 
 DESCRIPTION = """Fit the parameters of an exciton to a file of measured lines or spectra.
@@ -104,8 +105,8 @@ def main(words: list[str]) -> int:
     folder.mkdir(parents=True, exist_ok=True)
     figure = fit_study.write_study(study, folder)
     for note in (*measured.notes, *study.notes):
-        print(f"note: {note}", file=sys.stderr)
+        show(f"note: {note}", file=sys.stderr)
     rows = [(name, *study.describe(name), fit_study.UNITS[name]) for name in FREE]
-    print(text_table.align([("parameter", "value", "error", "unit"), *rows], right=(1,)))
-    print(figure)
+    show(text_table.align([("parameter", "value", "error", "unit"), *rows], right=(1,)))
+    show(figure)
     return 0

@@ -7,9 +7,12 @@ help and mistakes answer at once.
 import importlib
 import os
 import sys
+import warnings
 
+from ..core._guards.texts import show
 from ..core.interruption import closed_pipe
 from ..core.training.host_memory import keep_freed_memory
+from . import _messages
 
 COMMANDS = {
     "train": "train a model and write a run folder",
@@ -69,26 +72,27 @@ def main(arguments: list[str] | None = None) -> int:
     """
     arguments = sys.argv[1:] if arguments is None else arguments
     if not arguments or arguments[0] in ("-h", "--help"):
-        print(_usage())
+        show(_usage())
         return 0
     if arguments[0] in ("-V", "--version"):
         from .. import __version__
 
-        print(f"gossamer {__version__}")
+        show(f"gossamer {__version__}")
         return 0
     cluster = None
     if arguments[0] == "--cluster":
         cluster, arguments = "".join(arguments[1:2]), arguments[2:]
         if not arguments:
-            print("gossamer: `--cluster CLUSTER` stands before a command.", file=sys.stderr)
+            show("gossamer: `--cluster CLUSTER` stands before a command.", file=sys.stderr)
             return 2
     if arguments[0] not in COMMANDS:
-        print(
+        show(
             f"gossamer: no command {arguments[0]!r}; choose from {', '.join(COMMANDS)}.",
             file=sys.stderr,
         )
         return 2
     keep_freed_memory()
+    warnings.formatwarning = _messages.format_warning
     try:
         if cluster is not None:
             _join(cluster, arguments)
@@ -96,10 +100,11 @@ def main(arguments: list[str] | None = None) -> int:
         return command.main(arguments[1:]) or 0
     except KeyboardInterrupt:
         return 130
-    except (ValueError, OSError, FloatingPointError) as error:
-        if isinstance(error, BrokenPipeError) or os.environ.get("GOSSAMER_DEBUG"):
+    except Exception as error:
+        line = _messages.describe(error)
+        if line is None or isinstance(error, BrokenPipeError) or os.environ.get("GOSSAMER_DEBUG"):
             raise
-        print(f"gossamer: {error}", file=sys.stderr)
+        show(f"gossamer: {line}", file=sys.stderr)
         return 1 if isinstance(error, FloatingPointError) else 2
 
 

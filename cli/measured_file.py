@@ -13,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ..core import table_file
+from ..core._guards import limits
 from ..physics.excitons.fitting import Line
 from ..physics.excitons.measured.study import Spectrum
 from .quantities import UNITS
@@ -23,7 +24,9 @@ SEPARATORS: dict[str, Callable[[str], list[str]]] = {
     "commas": lambda line: line.split(","),
     "spaces": str.split,
     "wide spaces": lambda line: re.split(r"\s{2,}", line),  # of names with spaces
-    "spaces before units": lambda line: re.sub(r"\s*([(\[/])\s*", r"\1", line).split(),
+    "spaces before units": lambda line: re.sub(
+        r" ?([(\[/]) ?", r"\1", " ".join(line.split())
+    ).split(),
 }
 COMMENTS = "#%!*'/"
 STATE = re.compile(r"[1-9][a-z]", re.IGNORECASE)
@@ -32,6 +35,7 @@ NUMBER = {  # by its decimal mark; the other one may separate thousands
     ",": re.compile(r"[+-]?(\d+|[1-9]\d{0,2}(\.\d{3})+)?(,\d+)?(e[+-]?\d+)?", re.IGNORECASE),
 }
 MISSING = ("", "nan", "-", "--")
+_LONGEST_TITLE = 300  # characters: a longer cell is prose, and names no column
 PLANCK = 1239841.984  # meV nm
 PLAUSIBLE = (300.0, 10_000.0)  # photon energies, meV
 NAMES = {  # of columns, without their unit
@@ -102,6 +106,7 @@ def _find_table(path: str | os.PathLike[str]) -> _Table:
     text = table_file.read_text(path, otherwise="latin-1")
     if "\0" in text:
         raise ValueError(f"{path}: is no text in UTF-8; export the data as text, such as CSV.")
+    limits.check_digits(path, text)
     lines = [line.strip(" ") for line in re.split(r"\r\n?|\n", text.replace("\u2212", "-"))]
 
     def split(line: str, separator: str) -> list[str]:
@@ -126,6 +131,11 @@ def _find_table(path: str | os.PathLike[str]) -> _Table:
     ]
     table_file.refuse(path, faults, "remove or mend them")
     width = max(at + 1 for row in rows for at, cell in enumerate(row) if cell)
+    if width > limits.COLUMNS or width * len(rows) > limits.NUMBERS:
+        raise ValueError(
+            f"{path}: has {len(rows):,} rows and {width:,} columns, where {limits.COLUMNS:,} "
+            f"columns and {limits.NUMBERS:,} cells are read; leave some out."
+        )
     rows = [(row + [""] * width)[:width] for row in rows]
     above = [line.lstrip(COMMENTS + " ") for line in lines[: data[0]] if line.strip("\t,; ")]
     headers = [
@@ -150,7 +160,7 @@ def _split_header(line: str, width: int, separator: str, split) -> list[str] | N
         cells = split(line, each)
         while len(cells) > width and not cells[-1]:
             cells.pop()
-        if len(cells) == width:
+        if len(cells) == width and max(map(len, cells)) <= _LONGEST_TITLE:
             return cells
     return None
 

@@ -8,6 +8,8 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core._guards import limits
+from ..core._guards.texts import show
 from .quantities import Energy, Field, Temperature
 
 DESCRIPTION = """Monte Carlo simulation of a layered magnet: Curie temperature, order, hysteresis.
@@ -90,7 +92,7 @@ def main(words: list[str]) -> int:
     from ..physics.spins.study import study
 
     if arguments.list_:
-        print(_describe(materials.MAGNETS))
+        show(_describe(materials.MAGNETS))
         return 0
     magnet = _choose(arguments)
     settings = study.Settings(
@@ -103,15 +105,18 @@ def main(words: list[str]) -> int:
         loop_steps=arguments.loop_steps,
         seed=arguments.seed,
     )
-    parts = study.list_parts(magnet, settings)
-    known = study.loop_temperature(magnet, settings)
-    settings = dataclasses.replace(settings, temperature=known)
+    study.check(magnet, settings)
 
     from ..core import interruption
     from ..core.runs import progress, run_folder
     from ..physics.spins.study import report, textures
 
     folder = arguments.run or Path("runs") / f"spins-{arguments.material.replace('/', '-')}"
+    if settings.temperature is None and (folder / "config.json").exists():  # the run goes on
+        kept = run_folder.read_config(folder).get("settings", {}).get("temperature")
+        settings = dataclasses.replace(settings, temperature=kept)
+    settings = dataclasses.replace(settings, temperature=study.loop_temperature(magnet, settings))
+    parts = study.list_parts(magnet, settings)
     config = {"magnet": magnet, "settings": settings}
     folder = run_folder.open_run(folder, config, seed=settings.seed)
     found = study.read_parts(folder)
@@ -129,7 +134,7 @@ def main(words: list[str]) -> int:
                     failed[name] = error
             amount.report(number, name)
             if stop.received and number < len(parts):
-                print(
+                show(
                     f"Received {stop.received.name}: stopped after part {number} of {len(parts)}, "
                     f"saved in {folder}; the same command continues from there.",
                     file=sys.stderr,
@@ -140,9 +145,9 @@ def main(words: list[str]) -> int:
     if arguments.export:
         textures.write_pictures(ordered, folder / "textures", arguments.export)
     command = shlex.join(["gossamer", "spins", *words])
-    print(report.write_figures(magnet, settings, ordered, folder, command))
+    show(report.write_figures(magnet, settings, ordered, folder, command))
     for name, error in failed.items():
-        print(f"gossamer: {name} failed: {error}", file=sys.stderr)
+        show(f"gossamer: {name} failed: {error}", file=sys.stderr)
     return 1 if failed else 0
 
 
@@ -157,6 +162,10 @@ def parse_layers(text: str) -> tuple[int, ...]:
     except ValueError:
         numbers = [0]
     rises = numbers[0] >= 1 and numbers == sorted(set(numbers))
+    if rises and numbers[-1] > limits.LAYERS:
+        raise ValueError(
+            f"`--layers` must be at most {limits.LAYERS}, got {text!r:.80}; take thinner films."
+        )
     if rises and ":" not in text:
         return tuple(numbers)
     if rises and len(numbers) == 2:

@@ -6,6 +6,8 @@ from typing import Annotated
 
 import tyro
 
+from ..core._guards.texts import show, visible
+
 DESCRIPTION = """Find training texts whose labels look wrong.
 
 Models that were fitted without a text judge its label. The most suspect texts are printed with the
@@ -73,7 +75,7 @@ def main(words: list[str]) -> int:
         lines = suspects.as_table(corpus, found, relabel=arguments.relabel)
         separator = "," if arguments.output.suffix == ".csv" else "\t"
         whole_file.write_table(arguments.output, lines, separator=separator)
-        print(arguments.output)
+        show(arguments.output)
     return 0
 
 
@@ -84,13 +86,13 @@ def _show(model, corpus, found, number: int) -> None:
 
     from ..language.explanation import suspects
 
-    console, classes, rows = Console(), corpus.classes, found.first(number)
+    console, classes, rows = Console(), [*map(visible, corpus.classes)], found.first(number)
     shown = suspects.find_evidence(model, corpus.train, rows)
     for row, evidence in zip(rows, shown, strict=True):
         text = corpus.train[row]
         head = f"{found.scores[row]:+.2f}  {classes[text.label]} -> {classes[found.suggested[row]]}"
-        line = Text(head, style="bold") + Text(f"  {text.text[:WIDTH]}", style="not bold")
+        line = Text(head, style="bold") + Text(f"  {visible(text.text[:WIDTH])}", style="not bold")
         console.print(line, soft_wrap=True)
         for each in evidence:
-            line = Text(f"       {classes[each.label]}: {each.text[:WIDTH]}", style="dim")
+            line = Text(f"       {classes[each.label]}: {visible(each.text[:WIDTH])}", style="dim")
             console.print(line, soft_wrap=True)

@@ -3,6 +3,8 @@
 import importlib
 from typing import Any
 
+from ..core._guards.texts import show
+
 FIELDS = {
     "speech": "an LSTM transducer on telephone prompts or on your own recordings",
     "language-model": "an LSTM language model of a recognizer's labels, on any text",
@@ -64,7 +66,7 @@ examples:
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     if not words or words[0] in ("-h", "--help"):
-        print(USAGE.format(fields="\n".join(f"  {n:<18}{what}" for n, what in FIELDS.items())))
+        show(USAGE.format(fields="\n".join(f"  {n:<18}{what}" for n, what in FIELDS.items())))
         return 0
     field, *rest = words
     if field not in FIELDS:
@@ -75,7 +77,7 @@ def main(words: list[str]) -> int:
             "language-model and vision; Transformers train in float."
         )
     if field in USUAL and not {"-h", "--help"}.isdisjoint(rest):
-        print(f"common options:{USUAL[field]}\n{COMMON}\n")
+        show(f"common options:{USUAL[field]}\n{COMMON}\n")
     module = importlib.import_module(f".train_{field.replace('-', '_')}", __package__)
     return module.main(rest)
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.config import hybrid as hybrid_config
 from . import train
 
@@ -46,6 +47,6 @@ def main(words: list[str]) -> int:
     hybrid_run.train(config)
     folder = config.run or Path("runs/hybrid")
     if processes.is_first():
-        print(f"Packed model: {folder / hybrid_folder.PACKED}", file=sys.stderr)
+        show(f"Packed model: {folder / hybrid_folder.PACKED}", file=sys.stderr)
         hybrid_report.score(folder, command)
     return 0

@@ -4,6 +4,7 @@ import sys
 
 import tyro
 
+from ..core._guards.texts import show
 from ..language.config import LanguageRun
 from . import train
 
@@ -29,6 +30,6 @@ def main(words: list[str]) -> int:
     found = training.train(config)
     if processes.is_first():
         majority = f"(the largest class alone: {found.majority:.1%})"
-        print(f"Test accuracy: {found.accuracy:.1%} {majority}")
-        print(f"Packed model: {config.folder / classifier.PACKED}", file=sys.stderr)
+        show(f"Test accuracy: {found.accuracy:.1%} {majority}")
+        show(f"Packed model: {config.folder / classifier.PACKED}", file=sys.stderr)
     return 0

@@ -2,6 +2,7 @@
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.config.language_model_run import LanguageModelRun
 from . import train
 
@@ -26,5 +27,5 @@ def main(words: list[str]) -> int:
 
     found = language_model.train(config)
     if processes.is_first():
-        print(f"Held-out perplexity: {found.label:.2f} for a label, {found.word:.0f} for a word")
+        show(f"Held-out perplexity: {found.label:.2f} for a label, {found.word:.0f} for a word")
     return 0

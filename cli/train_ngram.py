@@ -6,6 +6,8 @@ from pathlib import Path
 
 import tyro
 
+from ..core._guards.texts import show
+
 DESCRIPTION = """Estimate an n-gram language model of words (modified Kneser-Ney) and write it in
 ARPA format, for `gossamer evaluate` and `transcribe` with a hybrid recognizer.
 
@@ -74,14 +76,14 @@ def main(words: list[str]) -> int:
         parts = [model, *map(arpa.read_arpa, arguments.mix)]
         shares = [1 - sum(given), *given] if given else mixing.weigh(parts, texts.dev)
         for path, share in zip(arguments.mix, shares[1:], strict=True):
-            print(f"{path} has a share of {share:.3f}")
+            show(f"{path} has a share of {share:.3f}")
         model = mixing.mix(parts, shares)
     if arguments.prune:
         model = pruning.prune(model, arguments.prune)
     arpa.write_arpa(arguments.output, model)
     found = model.perplexity(texts.dev)
     total = found.tokens + found.unknown
-    print(
+    show(
         f"{len(texts.train)} sentences, {len(model.words) - len(ngram.SPECIAL)} words, "
         f"{len(model.parents) - 1} n-grams; held out: "
         f"perplexity {found.value:.1f}, {100 * found.unknown / total:.1f}% unknown"

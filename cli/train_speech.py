@@ -7,6 +7,7 @@ from pathlib import Path
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.config.presets import CONFIGS
 from ..speech.config.run import SpeechConfig
 from . import train
@@ -45,7 +46,7 @@ def main(words: list[str]) -> int:
 
     transducer.train(config, folder, command=shlex.join(["gossamer", "train", "speech", *words]))
     if processes.is_first():
-        print(f"Packed model: {folder / transducer.PACKED}", file=sys.stderr)
+        show(f"Packed model: {folder / transducer.PACKED}", file=sys.stderr)
     return 0
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import tyro
 
+from ..core._guards.texts import show
 from ..language.translation.config import TranslationConfig
 from . import train
 
@@ -46,5 +47,5 @@ def main(words: list[str]) -> int:
 
     experiment.train(config, folder)
     if processes.is_first():
-        print(f"Packed model: {folder / experiment.PACKED}", file=sys.stderr)
+        show(f"Packed model: {folder / experiment.PACKED}", file=sys.stderr)
     return 0

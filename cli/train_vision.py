@@ -6,6 +6,7 @@ from pathlib import Path
 
 import tyro
 
+from ..core._guards.texts import show
 from ..vision.config import VisionConfig
 from . import train
 
@@ -42,7 +43,7 @@ def main(words: list[str]) -> int:
 
     experiment.train(config, folder)
     if processes.is_first():
-        print(f"Packed model: {folder / experiment.PACKED}", file=sys.stderr)
+        show(f"Packed model: {folder / experiment.PACKED}", file=sys.stderr)
     return 0
 
 

@@ -34,6 +34,7 @@ examples:
   gossamer transcribe --runtime onnx --run exported recording.wav
   gossamer transcribe --pretrained prompts --beam 8 --nbest 5 recording.wav
   arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --stream -"""
+_EXAMPLE = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -43,10 +44,13 @@ class Arguments(SearchOptions, Options):
     audio: Annotated[tuple[Path, ...], tyro.conf.Positional]
     """Audio files (WAV, FLAC, Ogg, MP3; M4A, AMR, WMA and video if ffmpeg is installed), folders to
     search for them, or `-` for standard input."""
+    example: bool = False
+    """Transcribe a bundled recording, a telephone prompt."""
     pretrained: str | None = None
     """Bundled model: `english` or `english-transducer`, which have learned from hundreds of
     speakers, or `prompts` or `hybrid`, which know one voice. By default `english`; with options of
-    transducers, such as `--beam` or `--stream`, `english-transducer`."""
+    transducers, such as `--beam` or `--stream`, `english-transducer`; `prompts` where `--combine`
+    names models of its kind."""
     run: Path | None = None
     """Run folder of your own model, instead of `pretrained`."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
@@ -66,7 +70,20 @@ class Arguments(SearchOptions, Options):
         """The run folder, or the name of the bundled model."""
         transducer = self.is_transducer or self.stream or self.runtime == "onnx"
         default = bundled.ENGLISH if transducer else hybrid_folder.ENGLISH.name
+        if self.combine and not _has_trunk(self.combine[0]):
+            default = "prompts"  # an ensemble needs the same frames of all
         return str(self.run or self.pretrained or default)
+
+
+def _has_trunk(name: str) -> bool:
+    """Whether a transducer, as `--combine` names it, reads through the network of a hybrid."""
+    from ..core.quantization.packed_file import read_format
+    from ..speech.decoding.packed_recognizer import TRUNK_FORMAT
+
+    path = Path(name)
+    if not path.exists() and name in bundled.shipped():
+        path = bundled.shipped_file(name)
+    return read_format(path / bundled.PACKED if path.is_dir() else path) == TRUNK_FORMAT
 
 
 def _parse(words: list[str]) -> Arguments:
@@ -78,6 +95,8 @@ def main(words: list[str]) -> int:
     # Before NumPy is there: threads would wait for each other longer than they compute.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     arguments = parse_search(_parse, words, lambda x: "" if x.run else x.model)
+    if arguments.example:
+        arguments = dataclasses.replace(arguments, audio=(_EXAMPLE, *arguments.audio))
     if not arguments.audio:
         raise ValueError(
             "no audio file given; name one or more, as in `gossamer transcribe a.wav`."

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import tyro
 
+from ..core._guards.texts import show
 from .quantities import Energy
 
 DESCRIPTION = """Find the temperature at which a magnet orders, by Monte Carlo simulation.
@@ -52,11 +53,11 @@ def main(words: list[str]) -> int:
     crystal = crystals.read(arguments.file, materials=arguments.materials)
     easy = np.diag([0.0, 0.0, arguments.axis])
     crystal = dataclasses.replace(crystal, anisotropy=crystal.anisotropy + easy)
-    print(f"{len(crystal.positions)} sites, H = - sum_<ij> S J S', unit spins, each pair once")
-    print(f"{'distance nm':>12}{'bonds a cell':>14}{'J meV':>10}")
+    show(f"{len(crystal.positions)} sites, H = - sum_<ij> S J S', unit spins, each pair once")
+    show(f"{'distance nm':>12}{'bonds a cell':>14}{'J meV':>10}")
     for distance, number, exchange in crystal.shells():
-        print(f"{distance:>12.4f}{number:>14}{exchange:>10.4f}")
-    print(f"mean field: {crystals.mean_field(crystal):.4g} K", flush=True)
+        show(f"{distance:>12.4f}{number:>14}{exchange:>10.4f}")
+    show(f"mean field: {crystals.mean_field(crystal):.4g} K")
     with Console(stderr=True).status("Simulating ..."):
         found = crystals.transition_temperature(
             crystal,
@@ -66,9 +67,9 @@ def main(words: list[str]) -> int:
             replicas=arguments.replicas,
         )
     period, small, large = (" x ".join(map(str, each)) for each in (found.period, *found.sizes))
-    print(f"order repeats after {period} cells")
+    show(f"order repeats after {period} cells")
     digits = max(0, 1 - int(np.floor(np.log10(found.error)))) if found.error > 0 else 1
-    print(
+    show(
         f"transition: {found.temperature:.{digits}f} +- {found.error:.{digits}f} K "
         f"(blocks of {small} and {large} cells)"
     )

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import tyro
 
+from ..core._guards.texts import show
+
 DESCRIPTION = """Translate sentences, or the lines of standard input if none are given.
 
 examples:
@@ -38,5 +40,5 @@ def main(words: list[str]) -> int:
     kept = [text for text in texts if text]
     found = iter(translator.translate(model, kept, beam=arguments.beam))
     for text in texts:
-        print(next(found).text if text else "")
+        show(next(found).text if text else "")
     return 0

@@ -62,6 +62,8 @@ def plain_failures(name: str, data_dir: str | os.PathLike[str]) -> Iterator[None
             "TFDS_DATA_DIR to a folder where it is prepared as array_record."
         ) from error
     except Exception as error:
+        if isinstance(error, OSError) and error.filename:  # of this machine's disk
+            raise
         reason = (str(error).splitlines() or [type(error).__name__])[0]
         raise ValueError(
             f"`data` {name} is not prepared in {data_dir} and could not be downloaded "

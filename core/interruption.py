@@ -11,6 +11,8 @@ import sys
 import threading
 from collections.abc import Iterator
 
+from ._guards.texts import show
+
 
 class Interruption:
     """Context in which SIGINT and SIGTERM are noted instead of obeyed.
@@ -57,7 +59,7 @@ def closed_pipe() -> Iterator[None]:
         try:
             yield
         finally:
-            print(end="", flush=True)  # Python's own flush at the end could only complain
+            show(end="")  # Python's own flush at the end could only complain
     except BrokenPipeError:
         nowhere = os.open(os.devnull, os.O_WRONLY)
         for stream in (sys.__stdout__, sys.__stderr__):

@@ -17,6 +17,8 @@ import jax.numpy as jnp
 import numpy as np
 from jax.experimental import multihost_utils
 
+from ._guards.texts import show
+
 DETECTED = ("slurm", "ompi", "mpi4py", "k8s", "auto")
 PACKAGES = {"mpi4py": "mpi4py", "k8s": "kubernetes"}  # that JAX asks about the processes
 SHUTDOWN_SECONDS = 30  # that a process which failed waits for the others, which then fail too
@@ -92,7 +94,7 @@ def _meet(cluster: str) -> None:
             f"`cluster` must start with the address of the first process, got {address!r}: "
             f"{error.strerror}."
         ) from error
-    print(f"process {index} of {number} waits for the others at {address}", file=sys.stderr)
+    show(f"process {index} of {number} waits for the others at {address}", file=sys.stderr)
     jax.distributed.initialize(
         address,
         number,

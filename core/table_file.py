@@ -4,7 +4,8 @@ Columns are known by the names in the first line, in any letter case, separated 
 semicolons: whichever gives the names that are asked for.  Text is UTF-8, UTF-16 with a byte-order
 mark, or in a code page that `code_pages` knows for certain.  Cells may stand in quotes, as the
 module `csv` writes them; a quotation mark that does not close at the end of its cell is part of the
-text.
+text.  An apostrophe before ``=``, ``+``, ``-`` or ``@`` keeps spreadsheets from computing a cell,
+and is dropped.  Lines end as on Unix, on Windows, or in CR alone.
 """
 
 import codecs
@@ -20,11 +21,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from . import code_pages
+from ._guards import limits, texts
 
 SEPARATORS = ("\t", ",", ";")
 NAMED = 5  # of several bad lines, those that a message names
 MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
-QUOTED = re.compile(r'"((?:[^"]|"")*)"')
+QUOTED = re.compile(r'"((?:[^"]++|"")*+)"')
 
 
 class Line(NamedTuple):
@@ -60,6 +62,10 @@ def read(
     text = read_text(path)
     named = (pair for pair in enumerate(text.split("\n"), start=1) if pair[1].strip(" \t,;\r"))
     start, first = next(named, (0, ""))
+    if max(map(first.count, SEPARATORS)) >= limits.COLUMNS:
+        raise ValueError(
+            f"{path}: has more than {limits.COLUMNS:,} columns; leave out those of no use."
+        )
     found = {mark: _header(_cells(first, mark), aliases or {}) for mark in SEPARATORS}
     separator = max(SEPARATORS, key=lambda mark: len(set(columns) & set(found[mark])))
     header = found[separator]
@@ -74,8 +80,8 @@ def read(
             continue
         if any(cells[len(header) :]) or len(cells) < len(header):
             faults.append((number, f"has {len(cells)} cells, the first line {len(header)}"))
-        filled = {name: cell for name, cell in zip(header, cells, strict=False) if cell}
-        lines.append(Line(number, filled))
+        pairs = zip(header, cells, strict=False)
+        lines.append(Line(number, {name: texts.read_cell(cell) for name, cell in pairs if cell}))
     refuse(path, faults)
     return lines
 
@@ -91,34 +97,19 @@ def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> 
         otherwise: the encoding of what is not in Unicode, where it is known.
 
     Raises:
-        ValueError: if it is damaged or in an unknown encoding; the message names the lines.
+        ValueError: if it is damaged, too large or in an unknown encoding; the message names the
+            lines.
     """
-    content = pathlib.Path(path).read_bytes()
-    if pathlib.Path(path).suffix == ".gz":
-        try:
-            content = gzip.decompress(content)
-        except (OSError, EOFError, zlib.error):
-            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
-    encoding = next((name for mark, name in MARKS.items() if content.startswith(mark)), "utf-8")
-    try:
-        return content.decode(encoding)
-    except UnicodeDecodeError:
-        if encoding == "utf-16":
-            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
-    if otherwise is not None:
-        return content.decode(otherwise)
-    if found := code_pages.decode(content):
-        text, page = found
-        word = next(word for word in text.split() if not word.isascii())
-        print(
-            f"{path}: is not UTF-8; read as {page.replace('cp', 'Windows-')}, as in {word!r}.",
-            file=sys.stderr,
-        )
-        return text
-    lines = enumerate(content.split(b"\n"), start=1)
-    foreign = [(number, "is not UTF-8") for number, line in lines if _is_foreign(line)]
-    refuse(path, foreign, "save the file in that encoding (in spreadsheets `CSV UTF-8`)")
-    raise AssertionError("a file that is not UTF-8 has such a line")
+    text = _decode(path, _read_bytes(pathlib.Path(path)), otherwise)
+    if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
+        text = re.sub(r"\r\n?", "\n", text)
+    start = 0
+    while len(text) - start > limits.CHARACTERS:
+        end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
+        if end < 0:
+            raise limits.long_line(path, text.count("\n", 0, start) + 1)
+        start = end + 1
+    return text
 
 
 def refuse(
@@ -142,6 +133,39 @@ def refuse(
     raise ValueError(f"{path}: {'; '.join([*named, *([remedy] if remedy else [])])}.")
 
 
+def _read_bytes(path: pathlib.Path) -> bytes:
+    if path.suffix != ".gz":
+        return path.read_bytes()
+    with path.open("rb") as packed, limits.unpack(packed, gzip.open) as file:
+        try:
+            return b"".join(iter(lambda: file.read(1 << 20), b""))
+        except (OSError, EOFError, zlib.error):
+            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
+
+
+def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
+    encoding = next((name for mark, name in MARKS.items() if content.startswith(mark)), "utf-8")
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError:
+        if encoding == "utf-16":
+            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
+    if otherwise is not None:
+        return content.decode(otherwise)
+    if found := code_pages.decode(content):
+        text, page = found
+        word = next(word for word in re.findall(r"\S+", text, re.ASCII) if not word.isascii())
+        texts.show(
+            f"{path}: is not UTF-8; read as {page.replace('cp', 'Windows-')}, as in {word[:40]!r}.",
+            file=sys.stderr,
+        )
+        return text
+    lines = enumerate(content.split(b"\n"), start=1)
+    foreign = [(number, "is not UTF-8") for number, line in lines if _is_foreign(line)]
+    refuse(path, foreign, "save the file in that encoding (in spreadsheets `CSV UTF-8`)")
+    raise AssertionError("a file that is not UTF-8 has such a line")
+
+
 def _is_foreign(line: bytes) -> bool:
     try:
         line.decode()
@@ -152,7 +176,8 @@ def _is_foreign(line: bytes) -> bool:
 
 def _header(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
     names = [cell.strip().lower() for cell in cells]
-    return [name if aliases.get(name, name) in names else aliases[name] for name in names]
+    known = set(names)
+    return [name if aliases.get(name, name) in known else aliases[name] for name in names]
 
 
 def _records(
@@ -164,13 +189,15 @@ def _records(
         if all(len(cells) == width for cells in lines if any(cells)):
             yield from enumerate(lines, start=1)
             return
-    csv.field_size_limit(max(csv.field_size_limit(), len(text) + 1))  # of all readers
+    csv.field_size_limit(max(csv.field_size_limit(), limits.CHARACTERS))  # of all readers
     table, start = csv.reader(io.StringIO(text, newline=""), delimiter=separator, strict=True), 1
     try:
         for cells in table:
             yield start, [cell.strip() for cell in cells]
             start = table.line_num + 1
-    except csv.Error:
+    except csv.Error as error:
+        if "field limit" in str(error):
+            raise limits.long_line(path, start) from None
         raise ValueError(
             f"{path}, line {start}: has a quotation mark within a cell; write it twice there, and "
             "put the cell in quotes."

@@ -2,6 +2,8 @@
 
 from collections.abc import Collection, Sequence
 
+from ._guards import texts
+
 
 def align(rows: Sequence[Sequence[str]], *, right: Collection[int] = ()) -> str:
     """Rows of cells as lines with aligned columns.
@@ -10,6 +12,7 @@ def align(rows: Sequence[Sequence[str]], *, right: Collection[int] = ()) -> str:
         rows: cells, the same number in each row; the first row is the head.
         right: indices of the columns that stand to the right, such as numbers.
     """
+    rows = [[texts.one_line(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = []
     for row in rows:

@@ -6,11 +6,13 @@ be read, `reason` says why.
 """
 
 import contextlib
-import csv
 import os
+import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+
+from ._guards import texts
 
 
 @contextlib.contextmanager
@@ -26,18 +28,25 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     Example:
         >>> with draft("table.csv") as part:
         ...     part.write_text("1,2")
+        3
     """
-    path = Path(path)
     check_folder(path)
-    part = path.with_name(f".{path.name}.{os.getpid()}.part")
+    target = Path(os.path.realpath(path))  # a link stays a link
+    if target.exists() and not target.is_file():
+        raise FileExistsError(f"{path}: is there, and is no ordinary file; choose another name.")
+    part = _draft_name(target)
     try:
-        part.touch()
-        mode = part.stat().st_mode  # as usual: some writers make files for their owner alone
-        yield part
-        part.chmod(mode)
-        os.replace(part, path)
-    except BaseException:
-        part.unlink(missing_ok=True)
+        part.touch(exist_ok=False)
+        try:
+            mode = part.stat().st_mode  # as usual: some writers make files for their owner alone
+            yield part
+            part.chmod(mode)
+            os.replace(part, target)
+        finally:
+            part.unlink(missing_ok=True)
+    except OSError as error:
+        if error.errno and error.filename in (None, os.fspath(part)):
+            error.filename = os.fspath(path)
         raise
 
 
@@ -51,7 +60,7 @@ def check_folder(path: str | os.PathLike[str]) -> None:
 def write_text(path: str | os.PathLike[str], text: str) -> None:
     """Writes a text in UTF-8, all of it or nothing."""
     with draft(path) as part:
-        part.write_text(text, encoding="utf-8")
+        part.write_text(text, encoding="utf-8", errors="backslashreplace")  # of names of files
 
 
 def write_bytes(path: str | os.PathLike[str], content: bytes | bytearray) -> None:
@@ -63,10 +72,12 @@ def write_bytes(path: str | os.PathLike[str], content: bytes | bytearray) -> Non
 def write_table(
     path: str | os.PathLike[str], rows: Iterable[Sequence[Any]], *, separator: str = ","
 ) -> None:
-    """Writes rows as CSV, numbers in six digits, all of them or none."""
-    with draft(path) as part, part.open("w", newline="", encoding="utf-8") as file:
-        table = csv.writer(file, delimiter=separator)
-        table.writerows([f"{x:.6g}" if isinstance(x, float) else x for x in row] for row in rows)
+    """Writes rows as CSV, numbers in six digits, all of them or none.
+
+    Text that a spreadsheet would take for a formula gets an apostrophe, which `table_file` drops.
+    """
+    cells = ((f"{x:.6g}" if isinstance(x, float) else x for x in row) for row in rows)
+    write_text(path, "".join(f"{texts.format_row(row, separator)}\r\n" for row in cells))
 
 
 def reason(error: Exception) -> str:
@@ -74,3 +85,8 @@ def reason(error: Exception) -> str:
     if isinstance(error, FileNotFoundError):
         return "there is no such file"
     return (isinstance(error, OSError) and error.strerror) or str(error)
+
+
+def _draft_name(path: Path) -> Path:
+    """A name beside a file or folder that nobody else has; short, however long its own is."""
+    return path.with_name(f".{path.name[:40]}.{secrets.token_hex(8)}.part")

@@ -3,8 +3,10 @@
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
+
+from .whole_file import _draft_name
 
 
 @contextlib.contextmanager
@@ -13,16 +15,40 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
 
     When the block fails, the draft is removed, and the folder at `path` stays as it was.
     """
-    path = Path(path)
-    part, former = (path.with_name(f"{path.name}.{kind}") for kind in ("partial", "former"))
-    shutil.rmtree(part, ignore_errors=True)
+    path = Path(os.path.realpath(path))  # a link stays a link
+    part, former = _draft_name(path), _draft_name(path)
     part.mkdir(parents=True)
     try:
         yield part
         if path.exists():  # Two names, since no folder takes the place of one that is not empty.
-            shutil.rmtree(former, ignore_errors=True)
-            path.replace(former)
-        part.replace(path)
+            path.rename(former)
+        part.rename(path)
     finally:
         shutil.rmtree(part, ignore_errors=True)
+        if former.exists() and not path.exists():
+            former.rename(path)
     shutil.rmtree(former, ignore_errors=True)
+
+
+def _check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None:
+    """Refuses a place that is taken, unless by an export that may go.
+
+    Args:
+        path: the folder to write.
+        names: all that the export there may hold; none if it is no export.
+        overwrite: whether an export may go.
+    """
+    if not path.exists():
+        return
+    if not names:
+        raise ValueError(f"{path}: exists, and is no export; choose another folder.")
+    if others := sorted(entry.name for entry in path.iterdir() if entry.name not in names):
+        raise ValueError(
+            f"{path}: holds what is no part of an export ({', '.join(others):.80}); choose another "
+            "folder."
+        )
+    if not overwrite:
+        raise ValueError(
+            f"{path}: exists; choose another folder, or replace it with `overwrite` "
+            "(`--overwrite`)."
+        )

@@ -13,10 +13,10 @@ from pathlib import Path
 import jax
 import jax.numpy as jnp
 import numpy as np
-from huggingface_hub import hf_hub_download
 from safetensors.flax import load_file
 from tokenizers import Tokenizer
 
+from gossamer.core import hub
 from gossamer.core.quantization import deployed, quantize_pretrained
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -29,8 +29,8 @@ Cache = list[tuple[jax.Array, jax.Array]]  # keys [batch, heads, 64, time] and v
 
 def load() -> tuple[Params, Tokenizer]:
     """The checkpoint and its tokenizer."""
-    params = load_file(hf_hub_download(NAME, "model.safetensors"))
-    return params, Tokenizer.from_file(hf_hub_download(NAME, "tokenizer.json"))
+    params = load_file(hub.download(NAME, "model.safetensors"))
+    return params, Tokenizer.from_file(str(hub.download(NAME, "tokenizer.json")))
 
 
 def apply(params: Params, tokens: jax.Array) -> jax.Array:

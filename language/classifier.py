@@ -15,11 +15,10 @@ import cattrs
 import jax
 import jax.numpy as jnp
 import numpy as np
-from safetensors.numpy import save_file
 
 from ..core import whole_file
 from ..core.attribution.blocks import Blocks
-from ..core.quantization import packing
+from ..core.quantization import packed_file, packing
 from ..core.trees import named_leaves, nest
 from .config import EncoderConfig
 from .losses import Predict
@@ -81,13 +80,12 @@ def save(path: str | os.PathLike, trained: TrainedClassifier) -> None:
         "classes": json.dumps(trained.classes),
         "vocabulary": json.dumps(trained.tokenizer.vocabulary, ensure_ascii=False),
         "max_length": str(trained.tokenizer.max_length),
-        "corpus": trained.corpus,
+        "corpus": trained.corpus.encode(errors="replace").decode(),
+        "corpus_bytes": os.fsencode(trained.corpus).hex(),  # the name of a file need not be UTF-8
         "texts": trained.texts,
     }
     trees["gradient_norms"] = trained.gradient_norms
-    tensors = {name: np.asarray(leaf, order="C") for name, leaf in named_leaves(trees)}
-    with whole_file.draft(path) as part:
-        save_file(tensors, part, metadata=header)
+    whole_file.write_bytes(path, packed_file._serialize(dict(named_leaves(trees)), header))
 
 
 def load(path: str | os.PathLike) -> TrainedClassifier:
@@ -104,13 +102,18 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
         gradient_norms = tensors.pop("gradient_norms")
         trees = jax.tree.map(jnp.asarray, nest(tensors))
         trees.pop("common", None)  # of files of an earlier version
-        return TrainedClassifier(
+        trained = TrainedClassifier(
             cattrs.structure(json.loads(header["config"]), EncoderConfig),
             tuple(json.loads(header["classes"])),
             Tokenizer(json.loads(header["vocabulary"]), int(header["max_length"])),
             trees.pop("params"),
             [trees[name] for name in sorted(trees, key=lambda name: int(name.split("_")[1]))],
             gradient_norms,
-            header["corpus"],
+            os.fsdecode(bytes.fromhex(header.get("corpus_bytes", ""))) or header["corpus"],
             header.get("texts", ""),
         )
+        ids = jax.ShapeDtypeStruct((1, trained.tokenizer.max_length), jnp.int32)
+        like = jax.eval_shape(trained.model.init, jax.random.key(0), ids)["params"]
+        for tree in (trained.params, *trained.variants):
+            packing._check_like(tree, like)
+        return trained

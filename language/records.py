@@ -15,6 +15,7 @@ from typing import Any, cast
 import tensorflow_datasets as tfds
 
 from ..core import data_folder
+from ..core._guards import paths
 
 Row = Any  # a NamedTuple of strings with a field "split"
 SPLITS = ("train", "dev", "test")
@@ -28,8 +29,8 @@ class Texts(tfds.core.GeneratorBasedBuilder):
     def __init__(self, name: str, rows: Sequence[Row], data_dir: str | os.PathLike[str]):
         self._rows = rows
         # The instance's own name, instead of the class's, gives it a folder of its own.
-        vars(self)["name"] = name
-        super().__init__(data_dir=os.fspath(data_dir), file_format="array_record")
+        vars(self)["name"] = paths.plain_name(name)
+        super().__init__(data_dir=paths.plain_path(data_dir), file_format="array_record")
 
     def _info(self) -> tfds.core.DatasetInfo:
         fields = _fields(self._rows)
@@ -81,7 +82,7 @@ def load_translations(config: str, split: str, data_dir: str | os.PathLike[str])
     # The import makes the data set known: data sets are registered one by one.
     importlib.import_module("tensorflow_datasets.translate.wmt14")
     with data_folder.plain_failures(config, data_dir):
-        return cast(Any, tfds).data_source(config, split=split, data_dir=os.fspath(data_dir))
+        return cast(Any, tfds).data_source(config, split=split, data_dir=paths.plain_path(data_dir))
 
 
 def _fields(rows: Sequence[Row]) -> list[str]:

@@ -17,7 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ..core import learners
+from ..core import hub, learners
 from ..core.attribution import Blocks, continued_variants
 from ..core.gossip.gossip import MixState
 from ..core.runs import checkpoint, data_digest, progress, run_folder
@@ -65,6 +65,8 @@ def train(config: LanguageRun) -> Result:
         length = _make_tokenizer(config, corpus).max_length
         config = dataclasses.replace(config, max_length=length)
     folder = runner.open_run(config, config.folder, _digest(corpus))
+    if config.encoder == "minilm" and runner.is_new(folder):
+        run_folder._note_revisions(folder, hub._describe(minilm.FOLDER))
     start = initial_classifier(config, corpus)
     examples = data.as_arrays(corpus.train, start.tokenizer)
     held_out = data.as_arrays(corpus.dev or corpus.train, start.tokenizer)

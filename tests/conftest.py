@@ -345,3 +345,12 @@ def translation_run(tmp_path_factory) -> dict[str, Any]:
         patch.setenv("GOSSAMER_CACHE", str(folder / "cache"))
         score = experiment.train(config, folder / "run", show_progress=False)
     return {"config": config, "folder": folder / "run", "score": score}
+
+
+@pytest.fixture
+def odd_folder(tmp_path) -> Path:
+    """A folder named with signs of patterns and templates; on Linux not in UTF-8."""
+    name = b"thesis [2026] *100%s {a}" + b"\xe9" * (sys.platform == "linux")
+    folder = tmp_path / os.fsdecode(name)
+    folder.mkdir()
+    return folder

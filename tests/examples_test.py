@@ -41,7 +41,7 @@ def test_two_layers_of_smollm_come_out_near_their_floats(tmp_path, monkeypatch, 
     example = runpy.run_path(str(SMOLLM))["main"].__globals__
     try:
         params, tokenizer = example["load"]()
-    except OSError as error:
+    except ValueError as error:
         pytest.skip(f"the hub cannot be reached: {error}")
     few = {name: x for name, x in params.items() if not re.search(r"layers\.([2-9]|\d\d)", name)}
     example["load"] = lambda: (few, tokenizer)

@@ -4,6 +4,7 @@ Without a C++ compiler the package is the same but for the machine code, see
 `core.quantization.native`.
 """
 
+import hashlib
 import importlib.util
 import os
 import platform
@@ -11,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +28,9 @@ from setuptools.build_meta import (
 
 FOLDER = Path("core/quantization/native")
 COMPILER = os.environ.get("CXX") or shutil.which("c++") or shutil.which("g++")
-HEADERS = ["jaxlib>=0.10.2"]  # those of XLA's foreign functions
+# Those of XLA's foreign functions, of the oldest jaxlib that pyproject.toml allows: a newer one
+# takes older handlers, but not the other way round.  Later Pythons have no wheel of it.
+HEADERS = ["jaxlib==0.10.2; python_version < '3.15'", "jaxlib>=0.10.2"]
 FLAGS = [
     "-std=c++17",
     "-O3",
@@ -75,7 +79,7 @@ def build_editable(folder: str, config_settings: Any = None, metadata: str | Non
 
 
 def compile_products(*, everywhere: bool = True) -> bool:
-    """Compiles what is older than its source; returns whether there is any machine code.
+    """Compiles what is missing or stale; returns whether there is any machine code.
 
     Args:
         everywhere: for all processors of this kind, or for the one that is here, in half the time.
@@ -87,33 +91,36 @@ def compile_products(*, everywhere: bool = True) -> bool:
     jobs |= {name: (SOURCES, flags) for name, flags in sets.items()}
     for target in FOLDER.glob("_*.so"):
         if target.stem.removeprefix("_") not in jobs:
-            target.unlink()  # It would be older than its source one day.
+            target.unlink()  # It would be stale one day.
     jaxlib = importlib.util.find_spec("jaxlib")
-    headers = [f"-I{Path(jaxlib.origin).parent}/include"] if jaxlib and jaxlib.origin else []
+    include = Path(jaxlib.origin).parent / "include" if jaxlib and jaxlib.origin else FOLDER
+    sources = digest(file for file in FOLDER.iterdir() if file.suffix in (".cpp", ".h"))
     running = {}
     for name, (names, flags) in jobs.items():
-        sources, target = [FOLDER / source for source in names], FOLDER / f"_{name}.so"
-        changed = max(file.stat().st_mtime for file in (*sources, *FOLDER.glob("*.h")))
-        if flags:
-            flags = [*flags, f"-D{name.upper()}"]
-        if COMPILER and not (target.exists() and target.stat().st_mtime >= changed):
-            target.unlink(missing_ok=True)
-            command = [
-                COMPILER,
-                *FLAGS,
-                *flags,
-                *headers,
-                *map(os.fspath, sources),
-                "-o",
-                f"{target}.part",
-            ]
-            running[target] = subprocess.Popen(command)
+        target = FOLDER / f"_{name}.so"
+        flags = [*FLAGS, *flags, *[f"-D{name.upper()}"] * bool(flags), f'-DSOURCES="{sources}"']
+        headers = include.glob("xla/ffi/api/*.h") if name == "calls" else ()
+        recipe = digest(headers, " ".join([platform.machine(), *flags]))
+        if target.exists() and recipe.encode() in target.read_bytes():
+            continue
+        target.unlink(missing_ok=True)
+        if COMPILER:
+            files = [FOLDER / source for source in (*names, "stamp.cpp")]
+            command = [COMPILER, *flags, f'-DRECIPE="{recipe}"', f"-I{include}", *files]
+            running[target] = subprocess.Popen([*command, "-o", f"{target}.part"])
     for target, process in running.items():
         if process.wait() == 0:
             os.replace(f"{target}.part", target)
+        else:
+            print(f"{target} cannot be compiled: slower code does its work.", file=sys.stderr)
     if not COMPILER:
         print("No C++ compiler: products of codes are left to XLA and NumPy.", file=sys.stderr)
     return any(FOLDER.glob("_*.so"))
+
+
+def digest(files: Iterable[Path], more: str = "") -> str:
+    """SHA-256 of files in the order of their names, and of a text."""
+    return hashlib.sha256(b"".join(map(Path.read_bytes, sorted(files))) + more.encode()).hexdigest()
 
 
 def runs_here(flags: list[str]) -> bool:

@@ -110,12 +110,18 @@ def load(path: str | os.PathLike) -> Classifier:
     """
 
     def build(header: dict[str, str], variables: dict[str, Any]) -> Classifier:
-        return Classifier(
+        found = Classifier(
             cattrs.structure(json.loads(header["config"]), VisionConfig),
             tuple(json.loads(header["classes"])),
             cattrs.structure(json.loads(header["scale"]), Scale),
             variables,
         )
+        size = found.config.data.size
+        images = jax.ShapeDtypeStruct((1, size, size, len(found.scale.mean)), "float32")
+        like = jax.eval_shape(found.network.init, jax.random.key(0), images)
+        for part in ("params", "batch_stats"):
+            packing._check_like(variables.get(part, {}), like.get(part, {}))
+        return found
 
     remedy = "`gossamer train vision` with its run folder packs it"
     return packing.read(path, [FORMAT], "classifier", remedy, build)

@@ -22,6 +22,7 @@ import tensorflow_datasets as tfds
 from PIL import Image
 
 from ..core import data_folder, whole_file
+from ..core._guards import paths
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".bmp", ".webp")
 TEST_SHARE = 0.1  # where a folder has no split of its own
@@ -52,8 +53,8 @@ class Folder(tfds.core.GeneratorBasedBuilder):
         self._rows = rows
         self._on_error = on_error
         # The instance's own name, instead of the class's, gives it a folder of its own.
-        vars(self)["name"] = name
-        super().__init__(data_dir=data_dir, file_format="array_record")
+        vars(self)["name"] = paths.plain_name(name)
+        super().__init__(data_dir=paths.plain_path(data_dir), file_format="array_record")
 
     def __reduce__(self) -> Any:  # for learners in other processes
         return Folder, (self.name, self._rows, self._on_error, os.fspath(self.data_dir_root))
@@ -152,7 +153,7 @@ def open_named(name: str, splits: Mapping[str, str], data_dir: str | os.PathLike
         ValueError: if it cannot be prepared.
     """
     with data_folder.plain_failures(name, data_dir):
-        options: Any = {"data_dir": os.fspath(data_dir), "file_format": "array_record"}
+        options: Any = {"data_dir": paths.plain_path(data_dir), "file_format": "array_record"}
         builder = _prepare(lambda: tfds.builder(name, **options))
     return _open(builder, splits)
 
@@ -188,7 +189,7 @@ def list_images(path: pathlib.Path) -> list[Row]:
 
 
 def _choose_split(relative: pathlib.Path) -> str:
-    digest = hashlib.sha256(relative.as_posix().encode()).digest()
+    digest = hashlib.sha256(os.fsencode(relative.as_posix())).digest()
     return "test" if int.from_bytes(digest[:8], "big") < TEST_SHARE * 2**64 else "train"
 
 

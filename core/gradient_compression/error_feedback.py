@@ -89,7 +89,8 @@ def error_feedback(
         dense: which arrays are not compressed: a tree of booleans that is a prefix of the
             parameters', or a function from the parameters to it, as for ``optax.masked``; False
             compresses all.  By default those of fewer than `SMALL` elements, such as biases and
-            norms, if the model has larger ones and `rate` is one number for all.
+            norms, if the model has larger ones and `rate` is one number for all; a state that has
+            residuals of those goes on with them, see `as_stored`.
         warmup_steps: number of first steps that are dense.
         specs: tree of ``jax.P`` like the parameters', where a learner has several devices: how
             these share its arrays.  Each then compresses its own part.  Arrays on explicit axes of
@@ -127,7 +128,7 @@ def error_feedback(
         axis: str = axis_name
         mixing.check_own(updates if params is None else params, axis)
         leaves, tree = jax.tree.flatten(mixing.leave_out_bad(updates))
-        rates = resolve_rates(updates, rate, dense)
+        rates = resolve_rates(updates, rate, _dense_in(state) if dense is None else dense)
         gradients, kept_rates = _compressed(leaves, rates)
         gradients = [g.astype(_wide(g)) for g in gradients]
         step = mixing.share_step(state.step, axis)
@@ -165,6 +166,51 @@ def error_feedback(
         return tree.unflatten(averaged), ErrorFeedbackState(next_step, residual, memory)
 
     return optax.GradientTransformationExtraArgs(init, update)
+
+
+def as_stored(template: Any, stored: Any) -> Any:
+    """A template to restore into, with a residual wherever a checkpoint has one.
+
+    Release 0.1.0 compressed small arrays too, and orbax drops in silence what a template lacks.
+    `checkpoint.restore` calls this itself.
+
+    Args:
+        template: any tree with states of `error_feedback` in it.
+        stored: the tree of the checkpoint, of anything with shape and dtype; of orbax
+            ``checkpointer.metadata(path).item_metadata.tree``.
+
+    Example:
+        >>> params = {"kernel": jnp.zeros((64, 32)), "bias": jnp.zeros(32)}
+        >>> then, now = (scalecom(8, dense=dense).init(params) for dense in (False, None))
+        >>> as_stored(now, then).residual["bias"].shape
+        (32,)
+    """
+    found = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
+
+    def widen(start: Any, state: Any) -> Any:
+        if not isinstance(state, ErrorFeedbackState):
+            return state
+
+        def like(path: Any, leaf: Any) -> Any:
+            there = found.get(_name((*start, *path)))
+            if there is None:
+                return leaf
+            zeros = jnp.zeros(there.shape, there.dtype)
+            is_placed = getattr(state.step, "committed", False)  # its axis is that of the learners
+            return jax.device_put(zeros, state.step.sharding) if is_placed else zeros
+
+        def if_masked(path: Any, leaf: Any) -> Any:
+            return like(("residual", *path), leaf) if _is_masked(leaf) else leaf
+
+        residual = jax.tree.map_with_path(if_masked, state.residual, is_leaf=_is_masked)
+        number, memory = len(jax.tree.leaves(residual)), state.memory
+        if isinstance(memory, list) and len(memory) < number:  # something for each array, or None
+            memory = [like(("memory", place), None) for place in range(number)]
+        return state._replace(residual=residual, memory=memory)
+
+    return jax.tree.map_with_path(
+        widen, template, is_leaf=lambda node: isinstance(node, ErrorFeedbackState)
+    )
 
 
 def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
@@ -210,6 +256,19 @@ def traffic(
 def all_reduce_bytes(num_bytes: float, num_learners: int) -> float:
     """What a device sends in a ring all-reduce of `num_bytes`: 2 (n - 1) / n of them."""
     return 2.0 * (num_learners - 1) / num_learners * num_bytes
+
+
+def _name(path: Any) -> str:
+    return jax.tree_util.keystr(path, simple=True, separator=".")
+
+
+def _is_masked(node: Any) -> bool:
+    return isinstance(node, optax.MaskedNode)
+
+
+def _dense_in(state: ErrorFeedbackState) -> Any:
+    """Which arrays have no residual."""
+    return jax.tree.map(_is_masked, state.residual, is_leaf=_is_masked)
 
 
 def _compressed(leaves: list[Any], rates: list[float]) -> tuple[list[Any], list[float]]:

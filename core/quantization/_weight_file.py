@@ -11,7 +11,6 @@ each weight.  Its tensors are the name of the parameter with these endings:
 Other parameters are stored as they are, in their own dtype.
 """
 
-import hashlib
 import json
 import os
 from typing import Any, NamedTuple, cast
@@ -19,7 +18,6 @@ from typing import Any, NamedTuple, cast
 import jax
 import jax.numpy as jnp
 import numpy as np
-from safetensors.numpy import save_file
 
 from .. import whole_file
 from . import integers, packed_file
@@ -54,11 +52,9 @@ def write(path: str | os.PathLike[str], contents: Contents) -> None:
             tensors[f"params/{name}"] = leaf
     for number, clips in enumerate(contents.clips.values()):
         tensors |= {f"clips/{number}/{name}": clip for name, clip in clips.items()}
-    tensors = {name: np.asarray(array, order="C") for name, array in tensors.items()}
     text = json.dumps({"weights": weights, "sites": [*contents.clips], "notes": contents.notes})
-    header = {"format": FORMAT, "contents": text, "sha256": _checksum(text, tensors)}
-    with whole_file.draft(path) as part:
-        save_file(tensors, part, metadata=header)
+    header = {"format": FORMAT, "contents": text}
+    whole_file.write_bytes(path, packed_file._serialize(tensors, header))
 
 
 def read(path: str | os.PathLike[str], remedy: str) -> Contents:
@@ -68,30 +64,20 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
         ValueError: if the file is no such one, or damaged.
     """
     header, tensors = packed_file.read_tensors(path, (FORMAT,), KIND, remedy)
-    if header.get("sha256") != _checksum(header.get("contents", ""), tensors):
-        raise ValueError(
-            f"{os.fspath(path)}: a damaged {KIND} (its checksum differs); copy it again."
-        )
 
     def below(start: str) -> dict[str, jax.Array]:
         own = (name for name in tensors if name.startswith(start))
         return {name.removeprefix(start): jnp.asarray(tensors[name]) for name in own}
 
     with packed_file.refuse_damage(path, KIND):
+        if "sha256" not in header:
+            raise KeyError("sha256")
         found = json.loads(header["contents"])
         leaves: dict[str, Any] = below("params/")
         for name, fields in found["weights"].items():
             leaves[name] = _put_together(fields, tensors, f"weights/{name}.")
         clips = {site: below(f"clips/{n}/") for n, site in enumerate(found["sites"])}
         return Contents(leaves, clips, found["notes"])
-
-
-def _checksum(text: str, tensors: Tensors) -> str:
-    digest = hashlib.sha256(text.encode())
-    for name, tensor in sorted(tensors.items()):
-        digest.update(f"{name} {tensor.dtype.name} {tensor.shape}".encode())
-        digest.update(tensor.reshape(-1).view(np.uint8).data)
-    return digest.hexdigest()
 
 
 def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:

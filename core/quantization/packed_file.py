@@ -1,15 +1,19 @@
 """Packed parameters without JAX: the named tensors of a file, and the numbers that they stand for.
 
-`packing` describes the file, and `integers` how codes of few bits lie in bytes.
+`packing` describes the file, and `integers` how codes of few bits lie in bytes.  The header's
+"sha256" is that of all else in the file; files of releases up to 0.2.0 have none.
 """
 
 import contextlib
+import hashlib
+import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 from safetensors import SafetensorError, safe_open
+from safetensors.numpy import save
 
 from .. import whole_file
 
@@ -27,14 +31,18 @@ def read_tensors(
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
     except FileNotFoundError as error:
         raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
-    except (OSError, SafetensorError) as error:
+    except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last of dtypes
         raise ValueError(
-            f"{os.fspath(path)}: not a packed {kind} ({whole_file.reason(error)})."
+            f"{os.fspath(path)}: not a packed {kind} ({whole_file.reason(error):.200})."
         ) from error
     if header.get("format") not in formats:
         raise ValueError(
-            f"{os.fspath(path)}: format {header.get('format')!r}, expected {formats[-1]!r}; "
+            f"{os.fspath(path)}: format {header.get('format')!r:.80}, expected {formats[-1]!r}; "
             f"{remedy}."
+        )
+    if "sha256" in header and header["sha256"] != _checksum(header, tensors):
+        raise ValueError(
+            f"{os.fspath(path)}: a damaged {kind} (its checksum differs); copy it again."
         )
     return header, tensors
 
@@ -45,8 +53,9 @@ def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
+        reason = f"{error} is missing" if isinstance(error, KeyError) else str(error).rstrip(".")
         raise ValueError(
-            f"{os.fspath(path)}: a damaged {kind} ({error!r:.200}); copy it again."
+            f"{os.fspath(path)}: a damaged {kind} ({' '.join(reason.split()):.200}); copy it again."
         ) from error
 
 
@@ -89,7 +98,11 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
     }
     for name, fields in table.items():
         codes = unpack(tensors[f"{name}.codes"], fields["width"], tuple(fields["shape"]))
-        found[name] = Coded(codes, tensors[f"{name}.scale"], fields["width"])
+        scale = tensors[f"{name}.scale"]
+        pairs = zip(reversed(codes.shape), reversed(scale.shape), strict=False)
+        if scale.ndim > codes.ndim or any(not some or size % some for size, some in pairs):
+            raise ValueError(f"{name} has the shape {codes.shape}, and its scale {scale.shape}")
+        found[name] = Coded(codes, scale, fields["width"])
     return found
 
 
@@ -101,6 +114,10 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
         [1, -1, 7]
     """
     *leading, inputs, outputs = shape
+    if packed.dtype != np.uint8 or packed.shape != (*leading, -(-inputs * bits // 8), outputs):
+        raise ValueError(
+            f"`packed` must hold {shape} codes of {bits} bits, got {packed.dtype} {packed.shape}."
+        )
     if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
         tops = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
         return tops.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (8 - bits)
@@ -109,3 +126,31 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
     codes = np.packbits(words, axis=-2, bitorder="little").reshape(shape)
     # Moves the sign bit of the code to the top; the arithmetic shift back repeats it.
     return (codes << (8 - bits)).view(np.int8) >> (8 - bits)
+
+
+def _serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
+    """What a file holds, with its checksum."""
+    tensors = {name: np.asarray(x, order="C") for name, x in tensors.items()}  # strides are ignored
+    return save(tensors, {**header, "sha256": _checksum(header, tensors)})
+
+
+def _checksum(header: Mapping[str, str], tensors: Tensors) -> str:
+    rest = {name: text for name, text in header.items() if name != "sha256"}
+    # Files of `quantize` say all in one entry.
+    digest = hashlib.sha256(rest.get("contents", json.dumps(rest, sort_keys=True)).encode())
+    for name, tensor in sorted(tensors.items()):
+        digest.update(f"{name} {tensor.dtype.name} {tensor.shape}".encode())
+        digest.update(tensor.reshape(-1).view(np.uint8).data)
+    return digest.hexdigest()
+
+
+def _check_shapes(
+    found: Mapping[str, tuple[int, ...]], expected: Iterable[tuple[str, tuple[int, ...]]]
+) -> None:
+    """Refuses arrays other than those that a header implies, which may be without end."""
+    left = dict(found)
+    for name, shape in expected:
+        if (there := left.pop(name)) != shape:
+            raise ValueError(f"{name} has the shape {there}, by the header {shape}")
+    if left:
+        raise ValueError(f"the header has no place for {min(left)}")

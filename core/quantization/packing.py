@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 
 import jax.numpy as jnp
 import numpy as np
-from safetensors.numpy import save_file
 
 from .. import whole_file
 from ..trees import named_leaves, nest
@@ -30,10 +29,10 @@ Built = TypeVar("Built")
 
 
 def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
-    """Packs a tree into one file, atomically, with a header that names its "format"."""
+    """Packs a tree into one file, atomically, with a checksum; the header names its "format"."""
     tensors, table = pack_tree(params)
-    with whole_file.draft(path) as part:
-        save_file(tensors, part, metadata=header | {"codes": json.dumps(table)})
+    header = header | {"codes": json.dumps(table)}
+    whole_file.write_bytes(path, packed_file._serialize(tensors, header))
 
 
 def read(
@@ -84,18 +83,21 @@ def pack_tree(params: Any) -> tuple[Tensors, Table]:
 
 def unpack_tree(tensors: Tensors, table: Table) -> dict[str, Any]:
     """Nested dictionaries of float32 arrays and int8 codes; undoes `pack_tree`."""
-    leaves: dict[str, Any] = {
-        name: jnp.asarray(tensor, jnp.float32)
-        for name, tensor in tensors.items()
-        if name.removesuffix(".codes").removesuffix(".scale") not in table
-    }
-    for name, fields in table.items():
-        shape = tuple(fields["shape"])
-        codes = packed_file.unpack(tensors[f"{name}.codes"], fields["width"], shape)
-        leaves[name] = Quantized(
-            jnp.asarray(codes),
-            jnp.asarray(tensors[f"{name}.scale"]),
-            fields["bits"],
-            fields["max_abs_code"],
-        )
+    leaves: dict[str, Any] = {}
+    for name, leaf in packed_file.decode(tensors, table).items():
+        if isinstance(leaf, packed_file.Coded):
+            codes, scale, fields = jnp.asarray(leaf.codes), jnp.asarray(leaf.scale), table[name]
+            leaves[name] = Quantized(codes, scale, int(fields["bits"]), int(fields["max_abs_code"]))
+        else:
+            leaves[name] = jnp.asarray(leaf)
     return nest(leaves)
+
+
+def _by_name(tree: Any) -> dict[str, Any]:
+    return dict(named_leaves(tree, is_leaf=is_quantized))
+
+
+def _check_like(tree: Any, like: Any) -> None:
+    """Refuses a tree whose names or shapes are not those of another one."""
+    found, expected = ({n: tuple(x.shape) for n, x in _by_name(t).items()} for t in (tree, like))
+    packed_file._check_shapes(found, expected.items())

@@ -320,7 +320,7 @@ def _pack_one(leaf: Any) -> Any:
 
 
 def _warn_without_machine_code() -> None:
-    if library.load() is None:
+    if library.load() is None and not library._WARNED.is_set():
         warnings.warn(
             "gossamer was installed without a C++ compiler, so XLA multiplies packed weights, and "
             "they are not faster; install one, then gossamer again.",

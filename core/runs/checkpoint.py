@@ -11,9 +11,15 @@ model names the leaves that differ.  Nothing is pickled.
     checkpoints/<step>/record  the metadata, the manifest of the leaves and their checksums, as JSON
 """
 
+import contextlib
+import errno
 import json
+import logging
+import os
+import shutil
 import warnings
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -22,14 +28,19 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import processes
+from .._guards import paths
+from ..gradient_compression import error_feedback
+
+_PARTS = {"state", "record", "_CHECKPOINT_METADATA", "commit_success.txt", ".DS_Store"}
 
 
 def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, keep: int = 2) -> None:
     """Writes a checkpoint, all of it or nothing.
 
     The history in a folder is linear: checkpoints of this step or of later ones, left by a run
-    that had to go back, are removed first.  With several processes all must call this: each gathers
-    the whole state, the first one writes it, and the others wait.
+    that had to go back, are removed first; earlier ones when the new one was read back.  With
+    several processes all must call this: each gathers the whole state, the first one writes it, and
+    the others wait.
 
     Args:
         folder: the folder of all checkpoints of a run.
@@ -37,6 +48,9 @@ def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, kee
         state: pytree of arrays; typed random keys are allowed.
         metadata: what JSON can express.
         keep: number of newest checkpoints that stay, >= 1.
+
+    Raises:
+        OSError: if it cannot be written, or not read back.
     """
     if keep < 1:
         raise ValueError(f"`keep` must be at least 1, got {keep}.")
@@ -57,16 +71,24 @@ def _write(
 ) -> None:
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
-    with _open(folder, keep=keep) as manager:
-        for existing in manager.all_steps():
-            if existing >= step:
-                manager.delete(existing)
-        # The store takes no array without elements; the manifest is enough to restore those.
-        stored = {name: x for name, x in leaves.items() if x.size}
-        arguments = orbax.args.Composite(
-            state=orbax.args.StandardSave(stored), record=orbax.args.JsonSave(record)
-        )
-        manager.save(step, args=arguments, force=True)
+    folder, path = Path(folder), Path(folder, str(step))
+    folder.mkdir(parents=True, exist_ok=True)
+    if path.exists() and not _is_checkpoint(path):
+        raise FileExistsError(f"{path}: is there, and is no checkpoint; choose another folder.")
+    for later in steps(folder):
+        if later >= step:
+            shutil.rmtree(folder / str(later))
+    # The store takes no array without elements; the manifest is enough to restore those.
+    stored = {name: x for name, x in leaves.items() if x.size}
+    arguments = orbax.args.Composite(
+        state=orbax.args.StandardSave(stored), record=orbax.args.JsonSave(record)
+    )
+    with _one_error(path):
+        with _open(folder, writes=True) as manager:
+            manager.save(step, args=arguments, force=True)
+        _read(folder, step)
+    for earlier in steps(folder)[:-keep]:
+        shutil.rmtree(folder / str(earlier))
 
 
 def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
@@ -85,8 +107,8 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         ValueError: if all checkpoints are damaged, or the stored tree is not the template's.
 
     Example:
-        >>> save(folder, 3, {"weight": jnp.ones(2)}, {"note": "three steps"})
-        >>> restore(folder, {"weight": jnp.zeros(2)})
+        >>> save("checkpoints", 3, {"weight": jnp.ones(2)}, {"note": "three steps"})
+        >>> restore("checkpoints", {"weight": jnp.zeros(2)})
         (3, {'weight': Array([1., 1.], dtype=float32)}, {'note': 'three steps'})
     """
     found = steps(folder)
@@ -94,9 +116,8 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         try:
             leaves, content = _read(folder, step)
         except Exception as error:  # A store can break in as many ways as it has layers.
-            reason = str(error).splitlines()[0] if str(error) else type(error).__name__
             warnings.warn(
-                f"checkpoint {Path(folder) / str(step)} is damaged ({reason:.200}); "
+                f"checkpoint {Path(folder) / str(step)} is damaged ({_reason(error)}); "
                 "trying the one before.",
                 stacklevel=2,
             )
@@ -116,17 +137,46 @@ def steps(folder: str | Path) -> list[int]:
     folder = Path(folder)
     if not folder.is_dir():
         return []
-    return sorted(int(entry.name) for entry in folder.iterdir() if entry.name.isdecimal())
+    return sorted(int(entry.name) for entry in folder.iterdir() if _is_checkpoint(entry))
 
 
-def _open(folder: str | Path, *, keep: int | None = None):
+def _is_checkpoint(entry: Path) -> bool:
+    """Whether `save` wrote it; a folder of the user's may have a number for its name too."""
+    is_step = entry.name.isdecimal() and entry.name == str(int(entry.name))
+    return is_step and entry.is_dir() and {each.name for each in entry.iterdir()} <= _PARTS
+
+
+def _reason(error: Exception) -> str:
+    return (str(error).splitlines() or [type(error).__name__])[0][:200]
+
+
+@contextlib.contextmanager
+def _one_error(path: Path) -> Iterator[None]:
+    """A checkpoint that fails is removed, with one error; orbax logs one for each of its tasks."""
+    loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
+    levels = [logger.level for logger in loggers]
+    for logger in loggers:
+        logger.setLevel(logging.CRITICAL)
+    try:
+        yield
+    except Exception as error:
+        shutil.rmtree(path, ignore_errors=True)
+        for code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES):
+            if os.strerror(code) in str(error):  # the store passes on words alone
+                raise OSError(code, os.strerror(code), os.fspath(path)) from error
+        raise OSError(
+            f"{path}: the checkpoint cannot be written and read back ({_reason(error)}); earlier "
+            "ones stay. Move the run to another disk or folder."
+        ) from error
+    finally:
+        for logger, level in zip(loggers, levels, strict=True):
+            logger.setLevel(level)
+
+
+def _open(folder: str | Path, *, writes: bool = False):
     from orbax import checkpoint as orbax
 
-    writes = keep is not None
-    if writes:
-        Path(folder).mkdir(parents=True, exist_ok=True)
     options = orbax.CheckpointManagerOptions(
-        max_to_keep=keep,
         create=False,
         cleanup_tmp_directories=writes,
         enable_async_checkpointing=False,
@@ -135,7 +185,7 @@ def _open(folder: str | Path, *, keep: int | None = None):
             primary_host=jax.process_index(), active_processes={jax.process_index()}
         ),
     )
-    return orbax.CheckpointManager(Path(folder).resolve(), options=options)
+    return orbax.CheckpointManager(paths.plain_path(Path(folder).resolve()), options=options)
 
 
 def _read(folder: str | Path, step: int) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
@@ -174,6 +224,7 @@ def _flatten(tree: Any) -> dict[str, Any]:
 
 
 def _unflatten(template, leaves, manifest, path):
+    template = error_feedback.as_stored(template, leaves)
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
     stored = {
         name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in manifest.items()

@@ -15,6 +15,8 @@ from typing import Any
 
 import numpy as np
 
+from .._guards.texts import show
+
 FILE = "data.json"
 Digests = Mapping[str, Mapping[str, Any]]
 
@@ -72,7 +74,7 @@ def check(folder: str | Path, found: Digests) -> None:
 def tell(folder: str | Path, found: Digests) -> None:
     """Says on standard error that a score is that of other data than the run was trained on."""
     if changed := changes(folder, found):
-        print(
+        show(
             f"the data changed since the run in {folder} was trained: {changed}; the score is that "
             "of the data as they are now.",
             file=sys.stderr,

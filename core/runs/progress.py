@@ -12,6 +12,8 @@ import math
 import time
 from collections.abc import Mapping
 
+from .._guards import texts
+
 COMPILES = "compiling"
 COMPILED = ("/jax/core/compile/backend_compile", "/jax/core/compile/jaxpr_to_mlir")  # events of JAX
 
@@ -104,7 +106,7 @@ class Display:
     def say(self, line: str) -> None:
         """Prints one line, above the bar where there is one."""
         if self._console is not None:
-            self._console.out(line, highlight=False)
+            self._console.out(texts.visible(line), highlight=False)
 
     def _rate(self, step: int) -> float | None:
         """Steps per second since the last mark; None where there were none."""
@@ -173,10 +175,10 @@ class Amount:
         shown = f"{done}" if isinstance(done, int) else f"{done:.2f}"
         line = f"{shown} of {self._total:g} {self._unit}  {note}".rstrip()
         if self._bar is not None:
-            self._bar.update(self._task, completed=done, description=line)
+            self._bar.update(self._task, completed=done, description=texts.one_line(line))
         elif self._console is not None and done * self.LINES >= (self._lines + 1) * self._total:
             self._lines = int(done / self._total * self.LINES)
-            self._console.out(line, highlight=False)
+            self._console.out(texts.visible(line), highlight=False)
 
 
 def _make_bar(console):

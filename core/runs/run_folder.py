@@ -1,7 +1,7 @@
 """Run folders: configuration, versions and seed of a run.
 
     config.json        the configuration, a dataclass as JSON
-    versions.json      Python and package versions, platform and devices
+    versions.json      Python and package versions, platform and devices; revisions of hub models
     seed               the seed of the run, in decimal digits
     data.json          digests of what it was trained on, see `data_digest`
     metrics.jsonl      see `metrics`; beside it the event files of TensorBoard
@@ -90,6 +90,24 @@ def check_run(
         )
 
 
+def _note_revisions(folder: Path, revisions: dict[str, str]) -> None:
+    """Adds to versions.json the commits of the hub's models that a run starts from."""
+    path = folder / "versions.json"
+    if processes.is_first():
+        whole_file.write_text(path, json.dumps(_read_json(path) | revisions, indent=2) + "\n")
+
+
+def _read_json(path: Path) -> dict[str, Any]:
+    """An object that a run has written."""
+    try:
+        found = json.loads(path.read_text(encoding="utf-8"))
+    except (ValueError, RecursionError):
+        found = None
+    if not isinstance(found, dict):
+        raise ValueError(f"{path}: is damaged; restore it from a backup, or train anew.")
+    return found
+
+
 def _begin(folder: Path, content: Any, seed: int, data: data_digest.Digests | None) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     whole_file.write_text(folder / "versions.json", json.dumps(versions(), indent=2) + "\n")
@@ -105,7 +123,7 @@ def read_config(folder: str | os.PathLike[str]) -> dict[str, Any]:
     path = Path(folder) / "config.json"
     if not path.exists():
         raise ValueError(f"`folder` must hold a run, got {folder} without config.json.")
-    return json.loads(path.read_text(encoding="utf-8"))
+    return _read_json(path)
 
 
 def as_json(config: Any) -> Any:
@@ -172,7 +190,7 @@ def _show(fields: dict[str, Any], name: str) -> str:
 
 
 def _warn_of_other_versions(folder: Path) -> None:
-    stored = json.loads((folder / "versions.json").read_text(encoding="utf-8"))
+    stored = _read_json(folder / "versions.json")
     now = versions()
     different = [
         f"{name} {stored.get(name)} -> {now[name]}" for name in now if stored.get(name) != now[name]

@@ -28,6 +28,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
+from .._guards.texts import show
 from ..asynchrony import traces
 from ..asynchrony.event_scan import AsyncState
 from ..asynchrony.journal import Update
@@ -161,7 +162,7 @@ class Steps:
                 cause = getattr(failure, "cause", None) or failure  # what Ray wraps
                 reason = str(cause).strip().splitlines() or [type(cause).__name__]
                 line = f"learner {i} died ({reason[0]:.200}); the others go on."
-                print(line, file=sys.stderr)
+                show(line, file=sys.stderr)
             self._num_failures[i] = len(found)
 
 

@@ -18,6 +18,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import interruption, processes
+from .._guards.texts import show
 from ..runs import checkpoint, metrics, progress, run_start
 from .step import TrainState as TrainState
 from .step import init_state as init_state
@@ -168,7 +169,7 @@ def fit(
                 break
     if signal and memory.step < num_steps:
         if processes.is_first():
-            print(
+            show(
                 f"Received {signals.Signals(signal).name}: stopped after step {memory.step} "
                 f"of {num_steps}, saved in {folder}; the same command continues from there.",
                 file=sys.stderr,

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from rich.console import Console
 
 from .. import learners, processes, whole_file
+from .._guards.texts import show
 from ..runs import checkpoint, data_digest, run_folder
 from ..runs.data_digest import Digests
 from . import loop
@@ -169,7 +170,7 @@ def write_result(path: Path, facts: dict[str, Any], seconds: float | None = None
 def say(line: str) -> None:
     """Prints a line of results, once for all processes."""
     if processes.is_first():
-        print(line, flush=True)
+        show(line)
 
 
 def console() -> Console:

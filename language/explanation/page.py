@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ...core import page, whole_file
+from ...core._guards.texts import visible
 from ..tokens import split_words
 from .evidence import Evidence, Scored
 from .prediction import Explanation
@@ -24,13 +25,17 @@ def show(explanation: Explanation, console) -> None:
     from rich.text import Text
 
     def line(text: str, span: Scored, read: int | None, style: str) -> Text:
-        shown = Text(text)
-        shown.stylize(style, span.start, span.end)
+        def place(index: int) -> int:
+            return len(visible(text[:index]))
+
+        shown = Text(visible(text))
+        shown.stylize(style, place(span.start), place(span.end))
         if read is not None:
-            shown.stylize("dim strike", read)
+            shown.stylize("dim strike", place(read))
         return shown
 
-    label = explanation.classes[explanation.label]
+    classes = [visible(name) for name in explanation.classes]
+    label = classes[explanation.label]
     share = 100 * explanation.probabilities[explanation.label]
     console.print(Text(f"{label} ({share:.1f}%)", style="bold"))
     console.print(line(explanation.text, explanation.span, explanation.read, "bold reverse"))
@@ -46,7 +51,7 @@ def show(explanation: Explanation, console) -> None:
         if not evidence:
             console.print("  none")
         for each in evidence:
-            head = f"  {each.score:+9.3g}  {explanation.classes[each.text.label]:<12} "
+            head = f"  {each.score:+9.3g}  {classes[each.text.label]:<12} "
             console.print(Text(head) + line(each.text.text, each.span, each.read, style))
     evidence = explanation.supporting + explanation.opposing
     if any(each.read is not None for each in (explanation, *evidence)):

@@ -19,6 +19,7 @@ import jax
 import jax.numpy as jnp
 
 from ...core import processes, whole_file
+from ...core._guards.texts import show
 from ...core.runs import data_digest
 from ...core.training import loop, runner
 from ...core.training.runner import Task
@@ -63,7 +64,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
     model = Transformer(config.network.sizes, len(tokenizer))
     encoded = batches.encode(text.train, tokenizer, config.data.max_length)
     if len(encoded) < len(text.train) and processes.is_first():
-        print(
+        show(
             f"{len(text.train) - len(encoded)} of {len(text.train)} training pairs have more than "
             f"{config.data.max_length} tokens and are left out; see `--data.max-length`.",
             file=sys.stderr,

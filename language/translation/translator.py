@@ -160,12 +160,16 @@ def load(path: str | os.PathLike[str]) -> Translator:
     path = path / PACKED if path.is_dir() else path
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Translator:
-        return Translator(
+        found = Translator(
             cattrs.structure(json.loads(header["config"]), TransformerConfig),
             BytePairs(json.loads(header["characters"]), json.loads(header["merges"])),
             int(header["max_length"]),
             params,
         )
+        ids = jax.ShapeDtypeStruct((1, 2), jnp.int32)
+        like = jax.eval_shape(found.model.init, jax.random.key(0), ids, ids)
+        packing._check_like(params, like["params"])
+        return found
 
     remedy = "train it by `gossamer train translation`"
     return packing.read(path, (FORMAT,), "translator", remedy, build)

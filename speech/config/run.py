@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ...core._guards import limits
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from .language_model import LanguageModelConfig
 from .transducer import PRESETS, TransducerConfig
@@ -48,6 +49,11 @@ class DataConfig:
     letters: str | None = None
     """Letters that the recognizer writes; by default those of the model to start from, or else of
     the corpus."""
+
+    def __post_init__(self):
+        low, high = limits.MODEL_RATES
+        if not low <= self.sample_rate <= high:
+            raise ValueError(f"`sample_rate` must be {low} to {high} Hz, got {self.sample_rate}.")
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 import numpy as np
 import soundfile
 
+from ...core._guards import limits
 from .containers import BLOCK, MOST_FRAMES, open_audio, read_blocks
 from .containers import AudioError as AudioError
 
@@ -27,6 +28,7 @@ def read(
     end: float | None = None,
     channel: int | None = None,
     max_seconds: float = MAX_SECONDS,
+    audio_stream: int | None = None,
 ) -> np.ndarray:
     """Reads a recording, or a part of it.
 
@@ -38,6 +40,7 @@ def read(
         end: where to stop, in seconds; the end if ``None``.
         channel: which channel to take, from 0; ``None`` accepts mono files only.
         max_seconds: longest part to accept.
+        audio_stream: which of several, as of a video, from 1; by default the one that players take.
 
     Returns:
         ``[samples]`` float32 in [-1, 1].
@@ -53,7 +56,7 @@ def read(
     if sample_rate <= 0:
         raise ValueError(f"`sample_rate` must be positive, got {sample_rate}.")
     path = pathlib.Path(path)
-    with open_audio(path) as file:
+    with open_audio(path, audio_stream=audio_stream) as file:
         first, last = _find_range(path, file, start, end, max_seconds)
         chosen = _choose_channel(path, file.channels, channel)
         blocks = convert(path, file, sample_rate, first, last, slice(chosen, chosen + 1))
@@ -63,12 +66,15 @@ def read(
     return samples
 
 
-def stream(path: str | os.PathLike[str], sample_rate: int) -> Iterator[np.ndarray]:
+def stream(
+    path: str | os.PathLike[str], sample_rate: int, *, audio_stream: int | None = None
+) -> Iterator[np.ndarray]:
     """Reads a recording of any length and number of channels block by block.
 
     Args:
         path: as in `read`.
         sample_rate: as in `read`.
+        audio_stream: as in `read`.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
@@ -77,7 +83,7 @@ def stream(path: str | os.PathLike[str], sample_rate: int) -> Iterator[np.ndarra
         AudioError: if the file is missing, unreadable, empty, or holds other than finite samples.
     """
     path = pathlib.Path(path)
-    with open_audio(path) as file:
+    with open_audio(path, audio_stream=audio_stream) as file:
         first, last = _find_range(path, file, None, None, math.inf)
         yield from convert(path, file, sample_rate, first, last)
 
@@ -109,6 +115,12 @@ def convert(
     Raises:
         AudioError: as `stream`.
     """
+    low, high = limits.SAMPLE_RATES
+    if not low <= file.samplerate <= high:
+        raise AudioError(
+            f"{path}: claims {file.samplerate:,} samples per second, not {low:,} to {high:,}; "
+            "correct its header, or convert it."
+        )
     blocks = _read_finite(path, file, first, last, channels, size)
     if file.subtype in ("FLOAT", "DOUBLE"):
         blocks = _scale(path, blocks, first, last, channels)
@@ -173,8 +185,8 @@ def _find_range(
     seconds = file.frames / file.samplerate
     if file.frames <= 0:
         raise AudioError(f"{path}: holds 0 samples; leave it out or record it again.")
-    first = 0 if start is None else round(start * file.samplerate)
-    last = None if end is None else round(end * file.samplerate)
+    first = 0 if start is None else round(min(start * file.samplerate, MOST_FRAMES))
+    last = None if end is None else round(min(end * file.samplerate, MOST_FRAMES))
     if is_known:
         last = file.frames if last is None else min(last, file.frames)
     elif last is None and max_seconds < math.inf:

@@ -7,10 +7,9 @@ video, is decoded by the program ffmpeg, where it is installed.
 
 import contextlib
 import io
+import os
 import pathlib
-import shutil
 import struct
-import subprocess
 import tempfile
 import warnings
 from collections.abc import Iterator
@@ -19,11 +18,11 @@ from typing import BinaryIO
 import numpy as np
 import soundfile
 
-from . import sphere
+from . import _ffmpeg, _lengths, sphere
+from ._lengths import UNKNOWN as UNKNOWN
 
 MOST_FRAMES = 1 << 40  # no recording is longer: such a length stands for an unknown one
 BLOCK = 1 << 16  # frames that are read at once
-UNKNOWN = (1 << 32) - BLOCK  # bytes in a WAV header from which on a length is none
 
 
 class AudioError(ValueError):
@@ -39,11 +38,14 @@ class Sequential(soundfile.SoundFile):
 
 
 @contextlib.contextmanager
-def open_audio(path: pathlib.Path) -> Iterator[soundfile.SoundFile]:
-    """Opens a recording.
+def open_audio(
+    path: pathlib.Path, *, audio_stream: int | None = None
+) -> Iterator[soundfile.SoundFile]:
+    """Opens a recording; warns of one that is cut off.
 
     Args:
         path: a file of any format that libsndfile or an installed ffmpeg reads.
+        audio_stream: which of several, as of a video, from 1; by default the one that players take.
 
     Yields:
         The open file; a `Sequential` one where it cannot seek or its length is unknown.
@@ -51,25 +53,22 @@ def open_audio(path: pathlib.Path) -> Iterator[soundfile.SoundFile]:
     Raises:
         AudioError: if it is no recording.
     """
-    if not path.is_file():
+    if not os.path.isfile(path):
         raise AudioError(f"{path}: there is no such file; correct the path.")
     with contextlib.ExitStack() as stack:
+        file, reason = None, "libsndfile reads only the first audio stream"
         try:
-            file = stack.enter_context(soundfile.SoundFile(path))
-            start, promised, found = _wave_data(path)
-            if file.frames == 0 and found:
-                file = stack.enter_context(soundfile.SoundFile(_with_length(path, start, found)))
-            elif file.frames > MOST_FRAMES or not file.seekable():
-                file = stack.enter_context(Sequential(path))
-            if found < promised < UNKNOWN:
-                warnings.warn(f"{path}: is cut off after {100 * found // promised}%.", stacklevel=3)
+            if audio_stream in (None, 1):
+                file = _open_plain(path, stack)
         except TypeError:  # of a name in .raw
             raise AudioError(
                 f"{path}: not readable as audio: of no known format; convert it to FLAC or WAV."
             ) from None
         except soundfile.LibsndfileError as error:
-            decoded = stack.enter_context(_decoded(path, error.error_string.strip()))
-            file = stack.enter_context(soundfile.SoundFile(decoded))
+            reason = error.error_string.strip()
+        if file is None:
+            decoded = stack.enter_context(tempfile.TemporaryFile())
+            file = stack.enter_context(_open_decoded(path, decoded, audio_stream, reason))
         yield file
 
 
@@ -99,15 +98,18 @@ def read_blocks(
             break
 
 
-def _wave_data(path: pathlib.Path) -> tuple[int, int, int]:
-    """Where the data of a WAV file begin, their bytes by the header, and those that are there."""
-    with path.open("rb") as file:
-        head = file.read(BLOCK)
-    start = head.find(b"data", 12) + 8
-    if head[:4] != b"RIFF" or not 12 < start <= len(head):
-        return 0, 0, 0
-    (promised,) = struct.unpack_from("<I", head, start - 4)
-    return start, promised, path.stat().st_size - start
+def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.SoundFile:
+    """What libsndfile reads itself."""
+    name = os.fsencode(path)  # which need not be UTF-8
+    file = stack.enter_context(soundfile.SoundFile(name))
+    if cut := _lengths.describe_cut(path, file):
+        warnings.warn(f"{path}: is cut off {cut}.", stacklevel=4)
+    start, _, found = _lengths.find_wave_data(path)
+    if file.frames == 0 and 0 < found < UNKNOWN:
+        return stack.enter_context(soundfile.SoundFile(_with_length(path, start, found)))
+    if file.frames > MOST_FRAMES or not file.seekable():
+        return stack.enter_context(Sequential(name))
+    return file
 
 
 def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
@@ -116,25 +118,20 @@ def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
     return io.BytesIO(content[: start - 4] + struct.pack("<I", length) + content[start:])
 
 
-@contextlib.contextmanager
-def _decoded(path: pathlib.Path, reason: str) -> Iterator[BinaryIO]:
-    """What ffmpeg makes of a file that libsndfile refuses, as AU, which may pass 4 GB."""
+def _open_decoded(
+    path: pathlib.Path, target: BinaryIO, audio_stream: int | None, reason: str
+) -> soundfile.SoundFile:
+    """What ffmpeg makes of a file that libsndfile refuses for some reason."""
     remedy = sphere.find_remedy(path)
-    program = shutil.which("ffmpeg")
-    if remedy is None and program is None:
+    if remedy is None and not _ffmpeg.is_installed():
         remedy = f"{reason}; convert it to FLAC or WAV, or install ffmpeg, which reads most formats"
-    if remedy is not None:
-        raise AudioError(f"{path}: not readable as audio: {remedy}.") from None
-    with tempfile.TemporaryFile() as target:
-        # Playlists may name files elsewhere: only this one is opened.
-        command = [program, "-nostdin", "-v", "error", "-protocol_whitelist", "file,pipe"]
-        command += ["-i", f"file:{path}", "-map", "0:a:0", "-f", "au", "-c:a", "pcm_s16be", "-"]
-        run = subprocess.run(command, stdout=target, stderr=subprocess.PIPE, check=False)
-        if run.returncode or not target.tell():
-            reason = (run.stderr.decode(errors="replace").strip().splitlines() or ["no sound"])[0]
-            reason = reason.removeprefix(f"file:{path}: ").rstrip(".")
-            raise AudioError(
-                f"{path}: not readable as audio: ffmpeg says: {reason}; convert it to FLAC or WAV."
-            ) from None
-        target.seek(0)
-        yield target
+    if remedy is None:
+        try:
+            _ffmpeg.decode(path, target, audio_stream)
+            target.seek(0)
+            return soundfile.SoundFile(target)
+        except ValueError as error:
+            remedy = str(error)
+        except soundfile.LibsndfileError:
+            remedy = "ffmpeg finds no sound in it; convert it to FLAC or WAV"
+    raise AudioError(f"{path}: not readable as audio: {remedy}.") from None

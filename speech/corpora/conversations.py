@@ -7,7 +7,6 @@ what reaches beyond their ends, and leaves out, with the reason, what cannot be 
 """
 
 import collections
-import csv
 import dataclasses
 import hashlib
 import os
@@ -18,6 +17,7 @@ from typing import NamedTuple
 import soundfile
 
 from ...core import whole_file
+from ...core._guards import texts
 from ..text import normalize
 from . import sphere
 from .audio import AudioError
@@ -169,19 +169,17 @@ def write(path: str | os.PathLike[str], rows: Sequence[Row]) -> None:
         path: a ``.tsv`` file.
         rows: its lines.
     """
-    path = pathlib.Path(path)
-    with whole_file.draft(path) as part, part.open("w", encoding="utf-8", newline="") as file:
-        table = csv.writer(file, delimiter="\t", lineterminator="\n", quoting=csv.QUOTE_NONE)
-        table.writerow(COLUMNS)
-        for (name, _, side, start, end, text), split, audio in rows:
-            channel = SIDES.index(side)
-            table.writerow((name, audio, channel, f"{start:.3f}", f"{end:.3f}", split, text))
+    lines = [
+        (name, os.fspath(audio), SIDES.index(side), f"{start:.3f}", f"{end:.3f}", split, text)
+        for (name, _, side, start, end, text), split, audio in rows
+    ]
+    whole_file.write_text(path, texts.format_tsv([COLUMNS, *lines]))
 
 
 def _measure(path: pathlib.Path) -> float:
     """Seconds of a recording of two channels."""
     try:
-        info = soundfile.info(path)
+        info = soundfile.info(os.fsencode(path))
     except soundfile.LibsndfileError:
         remedy = sphere.find_remedy(path) or "convert it to WAV or FLAC"
         raise AudioError(f"{path}: not readable as audio: {remedy}.") from None

@@ -10,6 +10,7 @@ Each becomes lines of the same columns, see `manifest_file`.
 """
 
 import json
+import os
 import pathlib
 import re
 import sys
@@ -17,6 +18,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ...core import table_file
+from ...core._guards.texts import show
 
 Columns = dict[str, Any]  # by name, without empty ones
 Lines = Iterable[tuple[int, Columns | ValueError]]  # by number in the file, from 1
@@ -35,6 +37,7 @@ ALIASES = {
     "speaker_id": "speaker",
 }
 JSON = (".jsonl", ".json", ".jsonl.gz")
+_TIMES = ("start", "end", "duration")
 
 
 def open_list(path: pathlib.Path) -> Lines:
@@ -59,6 +62,7 @@ def open_list(path: pathlib.Path) -> Lines:
         lines = table_file.read(path, ["text"], aliases=ALIASES)
         if lines and not {"audio", "name"} & set().union(*(cells for _, cells in lines)):
             raise ValueError(f"{path}: the first line must name a column `audio`.")
+        _set_points([cells for _, cells in lines])
     return _tell_unused(path, [(number, _with_end(columns)) for number, columns in lines])
 
 
@@ -81,7 +85,7 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
             continue
         try:
             columns = json.loads(line)
-        except (json.JSONDecodeError, RecursionError) as error:
+        except (ValueError, RecursionError) as error:
             reason = str(error).partition(":")[0]
             yield number, ValueError(f"must be one JSON object ({reason}).")
             continue
@@ -90,7 +94,11 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
             yield number, ValueError(f"must be a JSON object, got {kind}.")
             continue
         if "supervisions" in columns and "recording" in columns:
-            columns = _lhotse(columns)
+            try:
+                columns = _lhotse(path.parent, columns)
+            except ValueError as error:
+                yield number, error
+                continue
         yield (
             number,
             {
@@ -101,18 +109,61 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
         )
 
 
-def _lhotse(cut: Columns) -> Columns:
+def _lhotse(folder: pathlib.Path, cut: Columns) -> Columns:
     """A cut as columns; of several supervisions the texts follow each other."""
+    try:
+        said = sorted(cut["supervisions"], key=lambda each: each.get("start", 0))
+        if {each["name"] for each in cut["recording"].get("transforms") or ()} & {"Speed", "Tempo"}:
+            raise ValueError("its times are those of another speed; take the cuts before that.")
+        source, channel = _find_source(cut)
+        start = cut.get("start", 0.0)
+        return {
+            "name": cut["id"],
+            "audio": _locate(source, folder),
+            "text": " ".join(each.get("text") or "" for each in said),
+            "start": start,
+            "end": start + cut["duration"],
+            "channel": channel,
+        }
+    except (KeyError, IndexError, TypeError, AttributeError, OverflowError) as error:
+        fault = f"has no {error}" if isinstance(error, KeyError) else "has a field of another type"
+        raise ValueError(f"must be a cut of lhotse, but {fault}; export it again.") from None
+
+
+def _find_source(cut: Columns) -> tuple[str, int | None]:
+    """The file of a cut, and its channel there: lhotse numbers channels across all files."""
     sources = cut["recording"]["sources"]
-    start = cut.get("start", 0.0)
-    return {
-        "name": cut["id"],
-        "audio": sources[0]["source"],
-        "text": " ".join(each.get("text") or "" for each in cut["supervisions"]),
-        "start": start,
-        "end": start + cut["duration"],
-        "channel": cut.get("channel") if len(sources[0].get("channels", [0])) > 1 else None,
-    }
+    channels = _as_set(cut.get("channel", sources[0].get("channels", 0)))
+    if len(channels) > 1:
+        channels = set().union(*(_as_set(each.get("channel", 0)) for each in cut["supervisions"]))
+    if len(channels) != 1:
+        raise ValueError("must be a cut of one channel; split it by lhotse's `to_mono`.")
+    (channel,) = channels
+    for source in sources:
+        if channel in (own := source.get("channels", [channel])):
+            if (kind := source.get("type", "file")) != "file":
+                raise ValueError(f"its sound must be in a file, got {kind!r:.40}; save it as one.")
+            return source["source"], own.index(channel) if len(own) > 1 else None
+    raise ValueError(f"no source has its channel {channel!r:.40}; export it again.")
+
+
+def _as_set(channels: int | list[int]) -> set[int]:
+    return set(channels) if isinstance(channels, list) else {channels}
+
+
+def _locate(audio: str, *folders: pathlib.Path) -> str:
+    """A path of Kaldi or lhotse, who look in the working folder; else it is sought in others."""
+    places = (os.path.join(folder, audio) for folder in ("", *folders))
+    found = next(filter(os.path.isfile, places), os.path.join(folders[0], audio))
+    return audio if found == os.path.join(folders[0], audio) else os.path.abspath(found)
+
+
+def _set_points(lines: list[Columns]) -> None:
+    """Gives times with a decimal comma a point, unless others have one and leave a doubt."""
+    times = [(line, name) for line in lines for name in _TIMES if name in line]
+    if not any("." in line[name] for line, name in times):
+        for line, name in times:
+            line[name] = line[name].replace(",", ".")
 
 
 def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
@@ -125,7 +176,7 @@ def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
         return columns
     try:
         return columns | {"end": float(columns["start"]) + float(columns["duration"])}
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, OverflowError):
         return ValueError("`start` and `duration` must be numbers of seconds.")
 
 
@@ -133,7 +184,7 @@ def _tell_unused(path: pathlib.Path, lines: list[tuple[int, Columns | ValueError
     """Names the columns that nothing reads: a part of a recording may hide in one."""
     names = dict.fromkeys(name for _, line in lines if isinstance(line, dict) for name in line)
     if unused := [name for name in names if name not in COLUMNS and name]:
-        print(f"{path}: not used: {', '.join(unused):.200}.", file=sys.stderr)
+        show(f"{path}: not used: {', '.join(unused):.200}.", file=sys.stderr)
     return lines
 
 
@@ -146,14 +197,15 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
 
 def _ljspeech(path: pathlib.Path) -> Lines:
     folder = path.parent / ("wavs" if (path.parent / "wavs").is_dir() else ".")
-    lines = table_file.read_text(path).splitlines()
+    lines = table_file.read_text(path).replace("\r\n", "\n").split("\n")
     cells = [
         (number, line.split("|")) for number, line in enumerate(lines, start=1) if line.strip()
     ]
-    known = {file.stem: file.suffix for file in folder.iterdir()}
+    known = {file.stem: file for file in folder.iterdir()}
+    files = [(number, known.get(name, folder / name), rest) for number, (name, *rest) in cells]
     return [
-        (number, {"audio": str(folder / f"{name}{known.get(name, '')}"), "text": rest[-1]})
-        for number, (name, *rest) in cells
+        (number, {"name": str(file), "audio": os.path.abspath(file), "text": rest[-1]})
+        for number, file, rest in files
         if rest
     ]
 
@@ -164,14 +216,22 @@ def _kaldi(path: pathlib.Path) -> Lines:
     speakers = _read_pairs(path / "utt2spk") if (path / "utt2spk").is_file() else {}
     lines = []
     for number, (name, text) in enumerate(_read_pairs(path / "text").items(), start=1):
-        recording, *times = segments.get(name, name).split()
+        recording, *part = (segments.get(name) or name).split()
         source = recordings.get(recording, "")
         if not source or source.endswith("|"):
             reason = "is made by a command" if source else "is missing"
-            lines.append((number, ValueError(f"{recording} {reason} in wav.scp; name a file.")))
+            lines.append((number, ValueError(f"{recording:.80} {reason} in wav.scp; name a file.")))
             continue
-        columns = {"name": name, "audio": source, "text": text, "speaker": speakers.get(name, name)}
-        lines.append((number, columns | dict(zip(("start", "end"), times, strict=False))))
+        if name in segments and len(part) not in (2, 3):
+            rule = "a recording, start, end and perhaps a channel"
+            lines.append((number, ValueError(f"{name:.80} must have {rule} in `segments`.")))
+            continue
+        audio = _locate(source, path, path / ".." / "..")  # recipes keep lists in data/NAME
+        columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
+        columns |= zip(("start", "end", "channel"), part, strict=False)
+        if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # that of the recording
+            del columns["end"]
+        lines.append((number, columns))
     return lines
 
 
@@ -188,5 +248,5 @@ def _librispeech(path: pathlib.Path, found: Iterable[pathlib.Path]) -> Lines:
 
 def _read_pairs(path: pathlib.Path) -> dict[str, str]:
     """Lines of a name, a blank and the rest, as Kaldi has them."""
-    pairs = (line.split(maxsplit=1) for line in table_file.read_text(path).splitlines())
+    pairs = (line.split(maxsplit=1) for line in table_file.read_text(path).split("\n"))
     return {pair[0]: pair[1].strip() if len(pair) > 1 else "" for pair in pairs if pair}

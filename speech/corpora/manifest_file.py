@@ -156,7 +156,7 @@ def _parse_seconds(columns: Columns, column: str) -> float | None:
         return None
     try:
         seconds = float(value)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, OverflowError):
         seconds = -1.0
     if not 0 <= seconds < float("inf"):
         raise ValueError(f"`{column}` must be a number of seconds >= 0, got {value!r:.80}.")
@@ -166,7 +166,7 @@ def _parse_seconds(columns: Columns, column: str) -> float | None:
 def _parse_channel(value: Any) -> int | None:
     if value is None:
         return None
-    if not re.fullmatch("[0-9]+", str(value)):
+    if not re.fullmatch("[0-9]{1,9}", str(value)):
         raise ValueError(f"`channel` must be a whole number >= 0, got {value!r:.80}.")
     return int(value)
 
@@ -199,4 +199,6 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
 
 def _hash(seed: int, name: str) -> int:
     """64 bits."""
-    return int.from_bytes(hashlib.sha256(f"{seed}:{name}".encode()).digest()[:8], "big")
+    return int.from_bytes(
+        hashlib.sha256(f"{seed}:{name}".encode(errors="surrogatepass")).digest()[:8], "big"
+    )

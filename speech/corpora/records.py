@@ -20,6 +20,7 @@ import numpy as np
 import tensorflow_datasets as tfds
 
 from ...core import data_folder
+from ...core._guards import paths
 from . import audio
 
 SPLITS = ("train", "dev", "test")
@@ -61,8 +62,8 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
         self._rows = rows
         self._reading = reading
         # The instance's own name, instead of the class's, gives it a folder of its own.
-        vars(self)["name"] = name
-        super().__init__(data_dir=os.fspath(data_dir), file_format="array_record")
+        vars(self)["name"] = paths.plain_name(name)
+        super().__init__(data_dir=paths.plain_path(data_dir), file_format="array_record")
 
     def __reduce__(self) -> Any:  # for learners in other processes
         return Recordings, (self.name, self._rows, self._reading, self.data_dir_root)
@@ -110,7 +111,7 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
             yield (
                 number,
                 {
-                    "name": row.name,
+                    "name": row.name.encode(errors="backslashreplace"),  # it may be that of a file
                     "text": row.text,
                     "waveform": pulses.astype(np.int16),
                 },

@@ -22,6 +22,7 @@ from ..config.run import DataConfig, SpeechConfig
 from ..deployment import trunk
 from ..features.front_end import batch_inputs
 from ..features.mel import HOP_SECONDS, STACK
+from ..networks import _shapes
 from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
 from ..text import Vocabulary
@@ -276,7 +277,12 @@ def load(path: str | os.PathLike) -> Recognizer:
         return Recognizer(*read_header(header), params), header
 
     found, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
-    trunk.check(path, found.config.model.trunk, header.get("trunk"))
+    name = found.config.model.trunk
+    trunk.check(path, name, header.get("trunk"))
+    with packing.refuse_damage(path, "recognizer"):
+        size = None if name is None else trunk.find(name).size
+        expected = _shapes.of_transducer(found.config.model, len(found.vocabulary), size)
+        _shapes.check(packing._by_name(found.params), expected)
     return found
 
 

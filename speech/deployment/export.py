@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 from importlib import resources
 from pathlib import Path
@@ -25,8 +26,12 @@ CODE = (
     "core/__init__.py",
     "core/moved_names.py",
     "core/interruption.py",
+    "core/whole_file.py",
+    "core/_guards",
     "speech/__init__.py",
     "speech/corpora/__init__.py",
+    "speech/corpora/_ffmpeg.py",
+    "speech/corpora/_lengths.py",
     "speech/corpora/audio.py",
     "speech/corpora/containers.py",
     "speech/pauses.py",
@@ -35,6 +40,10 @@ CODE = (
     "speech/transcript.py",
     "speech/word_times.py",
     "speech/transcriber",
+)
+_FILES = (
+    *(f"{name}.onnx" for name in ("encoder", "predictor", "joiner", "external", "source")),
+    *(exported.MANIFEST, "front_end.npz", "__main__.py", "gossamer", "__pycache__"),
 )
 START = '''"""Reads speech: python {name} recording.wav"""
 
@@ -92,9 +101,7 @@ def export(
     check_whole(recognizer.config)
     path = Path(path)
     is_export = (path / exported.MANIFEST).exists()
-    if path.exists() and not (overwrite and is_export):
-        remedy = "replace it with `overwrite` (`--overwrite`)" if is_export else "remove it"
-        raise ValueError(f"{path}: exists; choose another folder, or {remedy}.")
+    whole_folder._check_export(path, _FILES if is_export else (), overwrite=overwrite)
     for name in ("external_weight", "source_weight"):
         if not getattr(fusion, name) >= 0:
             raise ValueError(f"`fusion.{name}` must be at least 0, got {getattr(fusion, name)}.")
@@ -156,4 +163,5 @@ def copy_code(path: Path, name: str) -> None:
                 shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
             else:
                 shutil.copyfile(source, target)
-    (path / "__main__.py").write_text(START.format(name=name), encoding="utf-8")
+    start = START.format(name=re.sub(r"[^\w .+-]", "_", name))  # the name stands in a docstring
+    (path / "__main__.py").write_text(start, encoding="utf-8")

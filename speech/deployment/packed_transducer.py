@@ -15,6 +15,7 @@ from ..config.transducer import TransducerConfig
 from ..decoding import packed_language_model
 from ..decoding.packed_recognizer import FORMATS, REMEDY, read_header
 from ..graphs import spelling
+from ..networks import _shapes
 from ..text import Vocabulary
 from ..transcriber.transcriber import Transcriber
 from . import description, trunk
@@ -43,13 +44,17 @@ def read(
     with packed_file.refuse_damage(path, "recognizer"):
         config, vocabulary = read_header(header)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+    name = config.model.trunk
+    trunk.check(path, name, header.get("trunk"))
+    with packed_file.refuse_damage(path, "recognizer"):
+        size = None if name is None else trunk.find(name).size
+        _shapes.check(numbers, _shapes.of_transducer(config.model, len(vocabulary), size))
         layers = Layers(numbers, config.quantize)
         networks = {
             "encoder": encoder(layers, config.model),
             "predictor": predictor(layers, config.model),
             "joiner": joiner(layers, config.model),
         }
-    trunk.check(path, config.model.trunk, header.get("trunk"))
     models = models or {}
     networks |= {name: _read_language_model(each, vocabulary) for name, (each, _) in models.items()}
     manifest = description.describe(config, vocabulary)
@@ -57,7 +62,6 @@ def read(
         "weights": {name: weight for name, (_, weight) in models.items()},
         "length_reward": length_reward,
     }
-    name = config.model.trunk
     front_end = description.front_end(config.data) if name is None else trunk.find(name)
     return Transcriber.of(manifest, front_end, networks)
 
@@ -72,6 +76,7 @@ def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arr
     with packed_file.refuse_damage(file, kind):
         config, letters, quantize = packed_language_model.read_header(header)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+        _shapes.check(numbers, _shapes.of_language_model(config, len(letters)))
         network = language_model(Layers(numbers, quantize), config)
     if letters != vocabulary:
         raise ValueError(

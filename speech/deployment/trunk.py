@@ -13,7 +13,6 @@ import functools
 import hashlib
 import math
 import os
-import threading
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,8 +28,8 @@ from . import array_whisper
 # Chosen by the loss of development recordings: half the past and step lose 1.7 times as much
 # against whole recordings, and twice the future gains little.
 PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 5.12, 1.28, 0.64
-
-_WRITING = threading.Lock()  # the threads of a process share the name of a draft
+# Transducers know `english` by its file of release 0.2.0, which lacks the checksum.
+_SAME = {"b5a41d7748d04f8f": "836079decc295db8"}
 
 
 class Trunk(NamedTuple):
@@ -71,7 +70,7 @@ class Trunk(NamedTuple):
         except (FileNotFoundError, EOFError, ValueError):  # not there, or damaged
             frames = self.encode(waveform)
         path.parent.mkdir(parents=True, exist_ok=True)
-        with _WRITING, whole_file.draft(path) as draft, draft.open("wb") as file:
+        with whole_file.draft(path) as draft, draft.open("wb") as file:
             np.save(file, frames)
         return frames
 
@@ -152,4 +151,5 @@ def check(path: str | os.PathLike, name: str | None, digest: str | None) -> None
 @functools.lru_cache(maxsize=2)
 def _read(path: Path, written: int) -> Trunk:
     del written  # a file that was replaced is read anew
-    return Trunk(packed_hybrid.read(path), hashlib.sha256(path.read_bytes()).hexdigest()[:16])
+    digest = hashlib.sha256(path.read_bytes()).hexdigest()[:16]
+    return Trunk(packed_hybrid.read(path), _SAME.get(digest, digest))

@@ -25,7 +25,9 @@ References:
 """
 
 import collections
+import functools
 import gzip
+import io
 import itertools
 import math
 import os
@@ -38,6 +40,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ...core import whole_file
+from ...core._guards import limits
 from .ngram import BEGIN, END, NEVER, SPECIAL, UNKNOWN, NGram
 
 _LONGEST = 9  # words of an n-gram
@@ -132,12 +135,15 @@ class _Lines:
         """Lines with their numbers."""
         try:
             with self.path.open("rb") as file:
-                is_packed = self.path.suffix == ".gz" or file.read(2) == b"\x1f\x8b"
-            opener = gzip.open if is_packed else open
-            with opener(self.path, "rt", encoding="utf-8-sig") as file:
-                for number, line in enumerate(file, start=1):
-                    if line := line.strip(" \t\r\n"):
-                        yield number, line
+                is_packed = self.path.suffix == ".gz" or file.peek(2)[:2] == b"\x1f\x8b"
+                content = limits.unpack(file, gzip.open) if is_packed else file
+                with io.TextIOWrapper(content, encoding="utf-8-sig") as text:
+                    lines = iter(functools.partial(text.readline, limits.CHARACTERS + 1), "")
+                    for number, line in enumerate(lines, start=1):
+                        if len(line) > limits.CHARACTERS:
+                            raise limits.long_line(self.path, number)
+                        if line := line.strip(" \t\r\n"):
+                            yield number, line
         except (OSError, UnicodeDecodeError, EOFError, zlib.error) as error:
             raise ValueError(
                 f"{self.path}: must be a model in UTF-8 ({whole_file.reason(error)})."

@@ -26,9 +26,10 @@ from typing import Any
 
 import numpy as np
 from safetensors import SafetensorError, safe_open
-from safetensors.numpy import save_file
 
 from ...core import whole_file
+from ...core._guards import limits
+from ...core.quantization import packed_file
 from . import graph_parts
 from .automaton import NOTHING, Automaton, from_fst, kaldifst, to_fst
 from .graph_parts import Tying
@@ -43,7 +44,7 @@ _XZ = b"\xfd7zXZ"  # how compressed files begin
 _NUMBERS = [{"id": lzma.FILTER_LZMA2, "preset": 6, "lc": 0, "lp": 2, "pb": 2}]  # of 32 bits
 _DAMAGE = (
     *(OSError, EOFError, lzma.LZMAError, SafetensorError),
-    *(KeyError, TypeError, AttributeError, ValueError),
+    *(KeyError, TypeError, AttributeError, ValueError, RecursionError),
 )
 
 
@@ -71,6 +72,8 @@ class DecodingGraph:
         sources, targets, inputs, outputs, costs, finals = self.automaton
         valid = (
             len({len(column) for column in self.automaton[:5]}) == 1
+            and all(column.ndim == 1 for column in self.automaton)
+            and all(x.dtype.kind == "i" for x in (*self.automaton[:4], self.states))
             and self.states.ndim == 2
             and self.states.shape[1] == 3
             and _within(sources, len(finals))
@@ -163,10 +166,8 @@ def write(path: str | os.PathLike[str], graph: DecodingGraph, *, small: bool = F
         )
         automaton = automaton._replace(costs=costs, finals=finals)
     tensors = automaton._asdict() | {"states": graph.states}
-    with whole_file.draft(path) as part:
-        save_file({k: np.ascontiguousarray(x) for k, x in tensors.items()}, part, header)
-        if small:
-            part.write_bytes(lzma.compress(part.read_bytes(), filters=_NUMBERS))
+    content = packed_file._serialize(tensors, header)
+    whole_file.write_bytes(path, lzma.compress(content, filters=_NUMBERS) if small else content)
 
 
 def read(path: str | os.PathLike[str]) -> DecodingGraph:
@@ -179,11 +180,14 @@ def read(path: str | os.PathLike[str]) -> DecodingGraph:
         with _plain(path) as plain, safe_open(plain, framework="numpy") as file:
             header = file.metadata() or {}
             if header.get("format") != FORMAT:
-                raise ValueError(f"its format is {header.get('format')!r}, not {FORMAT!r}")
+                raise ValueError(f"its format is {header.get('format')!r:.80}, not {FORMAT!r}")
+            tensors = {name: file.get_tensor(name) for name in (*Automaton._fields, "states")}
+            if "sha256" in header and header["sha256"] != packed_file._checksum(header, tensors):
+                raise ValueError("it is damaged: its checksum differs")
             pronunciations = json.loads(header["lexicon"])
             return DecodingGraph(
-                Automaton(*(file.get_tensor(name) for name in Automaton._fields)),
-                file.get_tensor("states"),
+                Automaton(*(tensors[name] for name in Automaton._fields)),
+                tensors["states"],
                 tuple(json.loads(header["phones"])),
                 Lexicon({word: tuple(map(tuple, said)) for word, said in pronunciations.items()}),
                 int(header["num_pdfs"]),
@@ -191,7 +195,7 @@ def read(path: str | os.PathLike[str]) -> DecodingGraph:
             )
     except _DAMAGE as error:
         raise ValueError(
-            f"{os.fspath(path)}: must be a decoding graph ({whole_file.reason(error)})."
+            f"{os.fspath(path)}: must be a decoding graph ({whole_file.reason(error):.200})."
         ) from error
 
 
@@ -199,13 +203,13 @@ def read(path: str | os.PathLike[str]) -> DecodingGraph:
 def _plain(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]:
     """The name of the same file, not compressed."""
     with open(path, "rb") as file:
-        if file.read(len(_XZ)) != _XZ:
+        if not file.peek().startswith(_XZ):
             yield path
             return
-    with tempfile.NamedTemporaryFile() as plain, lzma.open(path) as compressed:
-        shutil.copyfileobj(compressed, plain)
-        plain.flush()
-        yield plain.name
+        with tempfile.NamedTemporaryFile() as plain, limits.unpack(file, lzma.open) as unpacked:
+            shutil.copyfileobj(unpacked, plain)
+            plain.flush()
+            yield plain.name
 
 
 def _compose(left: Any, right: Any) -> Any:

@@ -26,7 +26,7 @@ from . import acoustic, alignment, state_graph
 from .acoustic import Network
 from .alignment import Alignment, Segment
 from .hybrid_folder import PACKED
-from .packed_hybrid import FORMAT, FRAME_SECONDS, REMEDY, WHISPER_FORMAT, read_header
+from .packed_hybrid import FORMAT, FRAME_SECONDS, REMEDY, WHISPER_FORMAT, _check, read_header
 from .state_graph import Pronunciations, StateGraph
 from .tying import Tying
 
@@ -165,7 +165,9 @@ def load(path: str | os.PathLike) -> Hybrid:
     """
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Hybrid:
-        return Hybrid(params=params, **read_header(header))
+        fields = read_header(header)
+        _check(packing._by_name(params), fields)
+        return Hybrid(params=params, **fields)
 
     return packing.read(path, [FORMAT, WHISPER_FORMAT], "hybrid recognizer", REMEDY, build)
 

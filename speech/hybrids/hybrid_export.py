@@ -43,7 +43,7 @@ def export(
         acoustic_scale: weight of the acoustic log-likelihoods by default; None leaves it as it is.
         quantize: policy for an encoder of Whisper in float, which is rounded on training
             recordings of the run, see `rounding`.
-        overwrite: whether to take the place of a folder that is there, when this one is complete.
+        overwrite: whether to take the place of an export that is there, when this one is complete.
 
     Returns:
         Bytes of each file.
@@ -53,9 +53,9 @@ def export(
             a pronunciation, or the network cannot be quantized.
     """
     folder, path = Path(folder), Path(path)
-    if path.exists() and not (overwrite and (path / PACKED).exists()):
-        remedy = "`overwrite` (`--overwrite`)" if (path / PACKED).exists() else "another folder"
-        raise ValueError(f"{path}: exists; choose {remedy}.")
+    is_export = (path / PACKED).exists() and not (path / "seed").exists()  # else it is a run
+    names = ("config.json", PACKED, LEXICON, GRAPH) if is_export else ()
+    whole_folder._check_export(path, names, overwrite=overwrite)
     model = packed_hybrid.read(folder / PACKED)
     search = word_search.open_run(folder, language_model=language_model, model=model)
     scale = search.acoustic_scale if acoustic_scale is None else acoustic_scale

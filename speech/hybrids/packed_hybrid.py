@@ -14,6 +14,7 @@ from ..config.run import DataConfig
 from ..deployment import array_whisper, description
 from ..deployment.array_layers import Layers, log_softmax
 from ..features.filter_bank import HOP_SECONDS, STACK
+from ..networks import _shapes
 from ..transcriber.front_end import FeatureStream
 from . import alignment, state_graph
 from .alignment import Segment
@@ -125,6 +126,7 @@ def read(path: str | os.PathLike) -> PackedHybrid:
     with packed_file.refuse_damage(path, "hybrid recognizer"):
         fields = read_header(header)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+        _check(numbers, fields)
         return PackedHybrid(layers=Layers(numbers, fields.pop("quantize")), **fields)
 
 
@@ -137,3 +139,11 @@ def read_header(header: Mapping[str, str]) -> dict[str, Any]:
         "log_priors": np.array(json.loads(header["log_priors"]), np.float32),
         "quantize": json.loads(header["quantize"]),
     }
+
+
+def _check(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> None:
+    """Refuses variables, by their paths, that do not fit what `read_header` gave."""
+    num_pdfs = fields["tying"].num_pdfs
+    if fields["log_priors"].shape != (num_pdfs,):
+        raise ValueError(f"it has {num_pdfs} states, and {fields['log_priors'].size} priors")
+    _shapes.check(variables, _shapes.of_acoustic_model(fields["config"], num_pdfs))

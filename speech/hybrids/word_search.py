@@ -73,6 +73,11 @@ class WordSearch:
     rescorer: NGram | None = None
 
     def __post_init__(self) -> None:
+        if self.graph.num_pdfs != self.model.tying.num_pdfs:
+            raise ValueError(
+                f"`graph` has {self.graph.num_pdfs} tied states and `model` "
+                f"{self.model.tying.num_pdfs}; take both from one run or export."
+            )
         for name in ("acoustic_scale", "beam"):
             if getattr(self, name) <= 0:
                 raise ValueError(f"`{name}` must be positive, got {getattr(self, name)}.")
@@ -122,7 +127,10 @@ def open_run(
             decoding_graph.write(kept, graph)
         except OSError:  # it is built again where nothing can be kept
             return WordSearch(model, graph)
-    return WordSearch(model, decoding_graph.read(kept))
+    try:
+        return WordSearch(model, decoding_graph.read(kept))
+    except ValueError as error:
+        raise ValueError(f"{error} Remove it: it is made anew.") from None
 
 
 def _build(model: AcousticModel, folder: Path, source: Path) -> DecodingGraph:

@@ -109,7 +109,7 @@ def _listen(row: Row) -> Sound:
     """Reads a recording at its own rate."""
     try:
         try:
-            sample_rate = soundfile.info(row.path).samplerate
+            sample_rate = soundfile.info(os.fsencode(row.path)).samplerate
         except (soundfile.LibsndfileError, TypeError):  # `audio` may know it
             sample_rate = 16000
         samples = audio.read(

@@ -28,7 +28,7 @@ from typing import Any
 import jax
 from rich.console import Console
 
-from ...core import whole_file
+from ...core import hub, whole_file
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import run_folder
 from ...core.training import runner
@@ -105,6 +105,9 @@ def train(config: HybridRun) -> Hybrid:
     else:
         spoken = pronunciations.of_run(config.start_from, None, words)
     folder = runner.open_run(config, folder, training_data.digest(corpus))
+    is_fresh = config.start_from is None and runner.is_new(folder / "stages" / "0")
+    if is_fresh and config.model.encoder != "lstm":
+        run_folder._note_revisions(folder, hub._describe(f"openai/{config.model.encoder}"))
     _write_words(config, folder, corpus.train.texts, spoken)
     console = runner.console()
     utterances = training_data.training_utterances(config.speech, corpus)

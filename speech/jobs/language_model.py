@@ -33,6 +33,7 @@ from ..config.run import PolicyName
 from ..corpora import sentences
 from ..decoding.packed_language_model import FORMATS, PACKED, REMEDY, find, read_header
 from ..decoding.recognizer_folder import find_recognizer
+from ..networks import _shapes
 from ..networks.calibration import calibrate, draw_variables
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
@@ -195,6 +196,7 @@ def load(path: str | os.PathLike) -> TrainedLanguageModel:
 
     def build(header: dict[str, str], params: dict[str, Any]) -> TrainedLanguageModel:
         config, vocabulary, quantize = read_header(header)
+        _shapes.check(packing._by_name(params), _shapes.of_language_model(config, len(vocabulary)))
         return TrainedLanguageModel(config, vocabulary, params, quantize)
 
     return packing.read(find(path), FORMATS, "language model", REMEDY, build)

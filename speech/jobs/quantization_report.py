@@ -18,6 +18,7 @@ from rich.console import Console
 from rich.progress import Progress
 
 from ...core import whole_file
+from ...core._guards.texts import show
 from ...core.quantization import audit, model_size
 from ...core.quantization.sites import WEIGHTS, deploy_variables
 from ...core.runs import metrics, run_folder
@@ -76,7 +77,7 @@ def write_report(
         f"({100 * errors.low:.1f} to {100 * errors.high:.1f}), character error rate "
         f"{100 * errors.character_error_rate:.1f}%."
     )
-    print(text)
+    show(text)
     folder = Path(folder)
     folder.mkdir(parents=True, exist_ok=True)
     whole_file.write_text(folder / "audit.txt", f"{text}\n")
@@ -93,7 +94,7 @@ def write_report(
     for name, figure in figures.items():
         with whole_file.draft(folder / f"{name}.png") as part:
             figure.savefig(part, format="png")
-    print(f"Tables and plots: {folder}", file=sys.stderr)
+    show(f"Tables and plots: {folder}", file=sys.stderr)
     return found
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import cattrs
 import jax
 
+from ...core._guards.texts import show as show_text
 from ...core.quantization.policy import is_quantized
 from ...core.runs import run_folder
 from ..config.hybrid import HybridRun
@@ -56,7 +57,7 @@ def show(
     """Writes the report into the run folder and prints the result; see `report.write_report`."""
     report.write_report(folder / "report.html", run, prompts, log)
     summary.print_summary(run, prompts)
-    print(f"\nReport: {folder / 'report.html'}")
+    show_text(f"\nReport: {folder / 'report.html'}")
 
 
 def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -> str | None:

@@ -18,6 +18,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from ...core._guards.texts import one_line, visible
 from ..scoring import word_error
 
 _STYLES = {"": "", "S": "bold yellow", "D": "bold red", "I": "bold magenta"}
@@ -165,16 +166,16 @@ def print_summary(
         console: Where to print; None prints to the standard output.
     """
     console = console or Console()
-    table = Table(title=Text(summary.title), show_header=False, title_justify="left")
+    table = Table(title=Text(visible(summary.title)), show_header=False, title_justify="left")
     table.add_column(style="dim")
     table.add_column(justify="right", overflow="fold")
     for label, value in list_facts(summary):
-        table.add_row(label, Text(value))
+        table.add_row(label, Text(visible(value)))
     console.print(table)
     for prompt in prompts:
         columns = word_error.align(prompt.reference, prompt.hypothesis)
         console.print()
-        console.print(Text(f"{prompt.name}: {describe_errors(columns)}", style="dim"))
+        console.print(Text(f"{one_line(prompt.name)}: {describe_errors(columns)}", style="dim"))
         for line in layout_alignment(columns, width=console.width):
             console.print(line)
 
@@ -193,7 +194,7 @@ def layout_alignment(columns: Sequence[word_error.Column], *, width: int) -> lis
     lines = [Text().append(head, style="dim") for head in heads]
     for reference, hypothesis in columns:
         mark = classify(reference, hypothesis)
-        cells = (reference or _GAP, hypothesis or _GAP, mark)
+        cells = (visible(reference or _GAP), visible(hypothesis or _GAP), mark)
         cell_width = max(map(cell_len, cells))
         if lines[-1].cell_len > len(heads[0]) and lines[-1].cell_len + cell_width > width:
             lines += [Text().append(head, style="dim") for head in heads]

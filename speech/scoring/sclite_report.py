@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ...core import whole_file
+from ...core._guards.texts import format_tsv, one_word
 from .. import word_times
 from ..corpora import hub5, sclite
 from ..corpora.conversations import SIDES
@@ -167,12 +168,12 @@ def _lower(text: str) -> str:
 def _name_recordings(paths: Sequence[pathlib.Path]) -> dict[pathlib.Path, str]:
     """The stems of files, or as much of their paths as tells them apart, without spaces."""
     different = list(dict.fromkeys(paths))
-    names = {path: re.sub(r"\s", "_", path.stem) for path in different}
+    names = {path: one_word(path.stem) for path in different}
     if len(set(names.values())) == len(names):
         return names
     parent = os.path.commonpath([path.parent for path in different])
     parts = {path: path.relative_to(parent).as_posix() for path in different}
-    return {path: re.sub(r"[\s/]", "_", name) for path, name in parts.items()}
+    return {path: one_word(name.replace("/", "_")) for path, name in parts.items()}
 
 
 def _write_scores(path: pathlib.Path, scores: Sequence[SetScore]) -> None:
@@ -181,4 +182,4 @@ def _write_scores(path: pathlib.Path, scores: Sequence[SetScore]) -> None:
     lines += [
         (s.title, str(s.segments), *map(str, s.counts), f"{s.counts.rate:.4f}") for s in scores
     ]
-    whole_file.write_text(path, "".join("\t".join(line) + "\n" for line in lines))
+    whole_file.write_text(path, format_tsv(lines))

@@ -13,6 +13,8 @@ from typing import Any, NamedTuple, TextIO
 
 import numpy as np
 
+from ...core import whole_file
+from ...core._guards import texts
 from .. import pauses
 from ..transcript import Transcript
 from ..word_times import Word, join_words
@@ -95,7 +97,7 @@ def run(paths: Iterable[Path], reader: Reader, options: Options, *, prefix: str 
     is_free = not (is_text and sys.stdout.isatty()) and not options.stream
     progress = terminal.Progress(is_shown=is_free)
     if options.output is None:
-        print(end=formats.HEADS.get(options.format, ""), flush=True)
+        texts.show(formats.HEADS.get(options.format, ""), end="")
     failures = 0
     for number, entry in enumerate(found, start=1):
         progress.begin(f"{number} of {len(found)}, {entry.path}")
@@ -105,14 +107,14 @@ def run(paths: Iterable[Path], reader: Reader, options: Options, *, prefix: str 
             with _open_results(options, entry.name) as file:
                 for last in write(Recording(entry.path, entry.name, channels)):
                     progress.clear()
-                    print(last, end="", file=file, flush=True)
+                    texts.show(last, end="", file=file)
         except BrokenPipeError:
             raise
         except (ValueError, OSError) as error:
             progress.clear()
             if options.output is None and not last.endswith("\n"):
-                print(flush=True)
-            print(f"{prefix}{error}", file=sys.stderr)
+                texts.show()
+            texts.show(f"{prefix}{error}", file=sys.stderr)
             failures += 1
     progress.clear()
     return 2 if failures else 0
@@ -159,7 +161,13 @@ def _read_channels(
     path: Path, reader: Reader, options: Options, show: Callable[[float], None]
 ) -> list[Iterator[Part]]:
     """Starts to read a recording; those that cannot be read fail here."""
-    blocks = inputs.read(path, reader.sample_rate, stream=options.stream, raw=options.raw)
+    blocks = inputs.read(
+        path,
+        reader.sample_rate,
+        stream=options.stream,
+        raw=options.raw,
+        audio_stream=options.audio_stream,
+    )
     first = next(blocks, np.zeros((0, 1), np.float32))
     number = first.shape[1]
     chosen = range(number) if options.channel is None else [options.channel - 1]
@@ -196,11 +204,9 @@ def _open_results(options: Options, name: str) -> Iterator[TextIO]:
         return
     path = options.output / f"{name}.{options.suffix}"
     path.parent.mkdir(parents=True, exist_ok=True)
-    part = path.with_name(f"{path.name}.part")
-    with part.open("w", encoding="utf-8") as file:
+    with whole_file.draft(path) as part, part.open("w", encoding="utf-8") as file:
         file.write(formats.HEADS.get(options.format, ""))
         yield file
-    part.replace(path)
 
 
 def _check_names(found: list[inputs.Input]) -> None:

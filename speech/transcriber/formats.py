@@ -5,11 +5,12 @@ with times merge the channels of a call; the others give one channel after the o
 """
 
 import heapq
-import json
+import html
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ...core._guards import texts
 from ..transcript import Transcript, join_pieces
 from ..word_times import Word
 from . import terminal
@@ -61,7 +62,7 @@ def segments(recording: Recording) -> Iterator[Segment]:
 
 def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
     """A line of text for each channel, after the path if `is_named`."""
-    before = head = f"{recording.path}\t" if is_named else ""
+    before = head = f"{texts.one_line(recording.path)}\t" if is_named else ""
     for part in _in_order(recording):
         if part is None:
             yield f"{before}\n" if before == head else "\n"
@@ -94,22 +95,23 @@ def srt(recording: Recording) -> Iterator[str]:
     for number, segment in enumerate(segments(recording), start=1):
         speaker = f"Channel {segment.channel}: " if len(recording.channels) > 1 else ""
         times = f"{_clock(segment.start, ',')} --> {_clock(segment.end, ',')}"
-        yield f"{number}\n{times}\n{speaker}{segment.text}\n\n"
+        text = segment.text.replace("-->", "->")  # SubRip has no escapes
+        yield f"{number}\n{times}\n{speaker}{text}\n\n"
 
 
 def vtt(recording: Recording) -> Iterator[str]:
     """WebVTT subtitles, with a voice for each of several channels."""
     for segment in segments(recording):
         voice = f"<v Channel {segment.channel}>" if len(recording.channels) > 1 else ""
-        text = segment.text.replace("&", "&amp;").replace("<", "&lt;")
+        text = html.escape(segment.text, quote=False)
         yield f"{_clock(segment.start)} --> {_clock(segment.end)}\n{voice}{text}\n\n"
 
 
 def tsv(recording: Recording) -> Iterator[str]:
     """Segments with times in milliseconds."""
     for segment in segments(recording):
-        times = f"{round(1000 * segment.start)}\t{round(1000 * segment.end)}"
-        yield f"{times}\t{segment.text}\t{segment.channel}\t{recording.path}\n"
+        times = round(1000 * segment.start), round(1000 * segment.end)
+        yield texts.format_tsv([(*times, segment.text, segment.channel, str(recording.path))])
 
 
 def jsonl(recording: Recording) -> Iterator[str]:
@@ -132,12 +134,12 @@ def jsonl(recording: Recording) -> Iterator[str]:
             for segment in found
         ],
     }
-    yield json.dumps(line, ensure_ascii=False) + "\n"
+    yield texts.as_json(line) + "\n"
 
 
 def ctm(recording: Recording) -> Iterator[str]:
     """Words as sclite reads them: recording, channel, start, duration, text, confidence."""
-    name = "_".join(recording.name.split())
+    name = texts.one_word(recording.name)
     for part in filter(None, _in_order(recording)):
         for word in part.words:
             confidence = "" if word.confidence is None else f" {word.confidence:.3f}"

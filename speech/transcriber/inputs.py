@@ -58,7 +58,9 @@ def find(paths: Iterable[Path]) -> list[Input]:
     ]
 
 
-def read(path: Path, sample_rate: int, *, stream: bool, raw: bool) -> Iterator[np.ndarray]:
+def read(
+    path: Path, sample_rate: int, *, stream: bool, raw: bool, audio_stream: int | None = None
+) -> Iterator[np.ndarray]:
     """The samples of a recording.
 
     Args:
@@ -67,6 +69,7 @@ def read(path: Path, sample_rate: int, *, stream: bool, raw: bool) -> Iterator[n
         stream: give samples of standard input as they come; of formats whose header says what they
             are, or raw ones.
         raw: standard input holds raw samples of 16 bits at this rate.
+        audio_stream: see `audio.read`.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
@@ -75,7 +78,7 @@ def read(path: Path, sample_rate: int, *, stream: bool, raw: bool) -> Iterator[n
         AudioError: if they cannot be read.
     """
     if path != STANDARD_INPUT:
-        yield from audio.stream(path, sample_rate)
+        yield from audio.stream(path, sample_rate, audio_stream=audio_stream)
     elif raw:
         yield from _as_columns(terminal.raw_samples(sys.stdin.buffer))
     elif stream:
@@ -85,7 +88,7 @@ def read(path: Path, sample_rate: int, *, stream: bool, raw: bool) -> Iterator[n
             shutil.copyfileobj(sys.stdin.buffer, copy)
             copy.flush()
             try:
-                yield from audio.stream(copy.name, sample_rate)
+                yield from audio.stream(copy.name, sample_rate, audio_stream=audio_stream)
             except audio.AudioError as error:
                 message = str(error).replace(copy.name, "standard input")
                 raise audio.AudioError(f"{message} Raw samples need `--raw`.") from None

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from typing import Any, get_args
 
+from ...core._guards.texts import show
 from ...core.interruption import closed_pipe
 from ..corpora import audio
 from ..transcript import Transcript, join_pieces
@@ -32,8 +33,10 @@ def main(folder: Path, words: list[str]) -> int:
         options = Options(**_select(Options, arguments))
         reader = batch.open_transducer(transcriber, search, stream=options.stream)
         return batch.run(arguments["audio"], reader, options)
-    except ValueError as error:
-        print(error, file=sys.stderr)
+    except BrokenPipeError:
+        raise
+    except (ValueError, OSError) as error:
+        show(error, file=sys.stderr)
         return 2
 
 
@@ -88,6 +91,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument("--format", choices=get_args(Format), help="of the results; txt by default")
     parser.add_argument("--output", type=Path, help="folder for a file of results per recording")
     parser.add_argument("--channel", type=int, help="to transcribe, from 1; all by default")
+    parser.add_argument("--audio-stream", type=int, help="of a video, from 1; by default its own")
     parser.add_argument("--beam", type=int, help="hypotheses of the beam search; 1 is greedy")
     parser.add_argument("--nbest", type=int, help="texts for each file, with log probabilities")
     parser.add_argument("--external-weight", type=float, help="of the external language model")

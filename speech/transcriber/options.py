@@ -18,6 +18,8 @@ class Options:
     """Folder for a file of results for each recording; by default all go to standard output."""
     channel: int | None = None
     """Channel to transcribe, counted from 1; by default each one by itself."""
+    audio_stream: int | None = None
+    """Audio stream of a video, counted from 1; by default the one that players take."""
     times: bool = False
     """Print JSON Lines with the second at which each word begins."""
     nbest: int = 1

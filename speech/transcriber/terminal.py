@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from ...core._guards import texts
 from .. import word_times
 from ..transcript import Transcript
 
@@ -44,14 +45,14 @@ def follow(
     live = sys.stderr.isatty()
     for piece in pieces:
         seconds += len(piece) / sample_rate
-        text = stream.feed(piece).text
+        text = texts.visible(stream.feed(piece).text)
         if text != shown:
             line = f"\r\033[K{text}" if live else f"{seconds:.2f} s  {text}\n"
-            print(line, end="", file=sys.stderr, flush=True)
+            _draw(line)
             shown = text
     transcript = stream.finish()
     if live and shown:
-        print("\r\033[K", end="", file=sys.stderr, flush=True)
+        _draw("\r\033[K")
     return transcript
 
 
@@ -88,7 +89,7 @@ class Progress:
 
     def begin(self, name: str) -> None:
         """Goes on to a recording."""
-        self._name = name
+        self._name = texts.one_line(name)
 
     def show(self, seconds: float) -> None:
         """Tells how much of it was read."""
@@ -100,7 +101,7 @@ class Progress:
 
     def _print(self, text: str) -> None:
         if self._is_live:
-            print(f"\r\033[K{text}", end="", file=sys.stderr, flush=True)
+            _draw(f"\r\033[K{text}")
 
 
 def format_line(
@@ -130,6 +131,12 @@ def format_line(
         line = {"audio": str(path), "text": transcript.text, "words": starts}
         line |= {} if channel is None else {"channel": channel}
         return json.dumps(line | ({"score": round(transcript.score, 3)} if scored else {}))
-    columns = [str(path)] if named else []
+    columns = [texts.one_line(path)] if named else []
     columns += [f"{transcript.score:.2f}"] if scored else []
     return "\t".join([*columns, transcript.text])
+
+
+def _draw(text: str) -> None:
+    """Writes to standard error, escapes too."""
+    sys.stderr.write(text)
+    sys.stderr.flush()

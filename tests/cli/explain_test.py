@@ -1,10 +1,12 @@
 """The commands about texts, from their words to their files."""
 
+import csv
 import json
 
 import pytest
 
 from gossamer.cli.main import main
+from gossamer.language import classifier, data
 
 
 def test_a_prediction_is_explained(phrases, tmp_path, monkeypatch, capsys):
@@ -82,3 +84,26 @@ def test_an_unknown_corpus_is_told(tmp_path, capsys):
     assert main(words) == 2
     assert "no corpus 'imdb'" in capsys.readouterr().err
     assert not (tmp_path / "run").exists()
+
+
+def test_escapes_are_shown_and_formulas_stay_text(phrases, odd_folder, monkeypatch, capsys):
+    monkeypatch.setenv("GOSSAMER_CACHE", str(odd_folder / "cache"))
+    corpus, names = phrases["corpus"], ("=2+2", "@\x1b[5m")
+    rows = [
+        (f"+ {text.text} \x1b[2J", names[text.label], split)
+        for split in ("train", "test")
+        for text in getattr(corpus, split)
+    ]
+    table, mended = odd_folder / "odd.csv", odd_folder / "mended.csv"
+    with table.open("w", newline="") as file:
+        csv.writer(file).writerows([("text", "label", "split"), *rows])
+    model = phrases["model"]._replace(corpus=str(table), classes=names, texts="")
+    classifier.save(odd_folder / classifier.PACKED, model)
+    assert main(["suspects", str(odd_folder), "--words-only", "--output", str(mended)]) == 0
+    assert main(["explain", str(odd_folder), "\x07 awful", "--top", "2", "--candidates", "2"]) == 0
+    printed = capsys.readouterr().out
+    assert printed.replace("\n", "").isprintable()
+    assert r"@\x1b[5m" in printed
+    with mended.open(newline="") as file:
+        assert {cell[0] for row in list(csv.reader(file))[1:] for cell in row[:2]} == {"'"}
+    assert sorted((x.text, x.label, x.split) for x in data.read_table(mended)) == sorted(rows)

@@ -113,3 +113,14 @@ def test_a_bundled_search_gives_way_to_options():
     assert (wider.beam, wider.length_reward, wider.source_model) == (32, 2, own.source_model)
     assert parse("--stream", "--beam", "1").language_model is None
     assert parse("--beam", "4", "--pretrained", "prompts").language_model is None
+
+
+@pytest.mark.parametrize("name", ["prompts", "english-transducer"])
+def test_an_ensemble_gets_the_bundled_model_of_its_kind(name):
+    assert transcribe._parse(["--combine", name, "--", "a.wav"]).model == name
+
+
+def test_the_example_is_found_from_any_folder(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert main(["transcribe", "--example"]) == 0
+    assert capsys.readouterr().out == "please enter your password followed by the pound key\n"

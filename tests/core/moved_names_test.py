@@ -12,11 +12,8 @@ from gossamer.core import moved_names
 @pytest.fixture
 def forget():
     """Lets a test import an old path as if for the first time."""
-    known = set(sys.modules)
-    yield
-    for name in set(sys.modules) - known:
-        if name.removeprefix("gossamer.") in [*moved_names.MOVED, *moved_names.PACKAGES]:
-            del sys.modules[name]
+    for old in [*moved_names.MOVED, *moved_names.PACKAGES]:
+        sys.modules.pop(f"gossamer.{old}", None)
 
 
 def test_an_old_path_gives_the_module_and_warns_at_its_line(forget):

@@ -1,5 +1,8 @@
 """A file is there whole, or as it was before."""
 
+import errno
+import os
+
 import pytest
 
 from gossamer.core import whole_file
@@ -60,3 +63,21 @@ def test_others_may_read_what_a_writer_kept_to_itself(tmp_path):
         part.write_text("a")
         part.chmod(0o600)
     assert (tmp_path / "a").stat().st_mode == (tmp_path / "usual").stat().st_mode
+
+
+def test_long_names_and_links_are_written_and_devices_stay(tmp_path):
+    target, link, pipe = tmp_path / ("a" * 255), tmp_path / "link", tmp_path / "pipe"
+    link.symlink_to(target)
+    whole_file.write_text(link, "text")
+    assert (link.is_symlink(), target.read_text()) == (True, "text")
+    os.mkfifo(pipe)
+    with pytest.raises(FileExistsError, match="no ordinary file"):
+        whole_file.write_text(pipe, "text")
+
+
+def test_errors_of_the_disk_name_the_file_not_its_draft(tmp_path):
+    with (
+        pytest.raises(OSError, match=r"No space: '.*/a\.txt'"),
+        whole_file.draft(tmp_path / "a.txt"),
+    ):
+        raise OSError(errno.ENOSPC, "No space")

@@ -24,3 +24,12 @@ def test_what_fails_leaves_the_old_folder_and_nothing_else(tmp_path, error):
         raise error
     assert [each.name for each in path.iterdir()] == ["old"]
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_neighbors_are_left_alone(tmp_path):
+    for name in ("small", "small.former", "small.partial"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "notes.txt").touch()
+    with whole_folder.draft(tmp_path / "small"):
+        pass
+    assert len(list(tmp_path.glob("*/notes.txt"))) == 2

@@ -38,9 +38,10 @@ def test_every_tensor_has_its_place():
 
 
 def test_a_failed_download_is_told(monkeypatch):
-    def fail(*_):
+    def fail(*_, **__):
         raise FileNotFoundError("No connection.\nTraceback")
 
+    monkeypatch.setattr(huggingface_hub, "try_to_load_from_cache", lambda *_, **__: None)
     monkeypatch.setattr(huggingface_hub, "hf_hub_download", fail)
     with pytest.raises(ValueError, match=r"could not be downloaded: No connection\. Once"):
         minilm.load_minilm.__wrapped__()

@@ -1,4 +1,4 @@
-"""What the release wrote, unpacked anew for each test; paths in it are relative to that folder."""
+"""What a release wrote, unpacked anew for each test; paths in it are relative to that folder."""
 
 import re
 import tarfile
@@ -11,13 +11,14 @@ HERE = Path(__file__).parent
 
 
 @pytest.fixture
-def unpack(tmp_path, monkeypatch) -> Callable[[str], None]:
-    """Unpacks an archive and goes into its folder."""
+def unpack(tmp_path, odd_folder, monkeypatch) -> Callable[..., None]:
+    """Unpacks an archive and goes into its folder, whose odd name all commands must bear."""
 
-    def go(name: str) -> None:
+    def go(name: str, *, odd: bool = True) -> None:
+        folder = odd_folder if odd else tmp_path
         with tarfile.open(HERE / f"{name}.tar.xz") as archive:
-            archive.extractall(tmp_path, filter="data")
-        monkeypatch.chdir(tmp_path)
+            archive.extractall(folder, filter="data")
+        monkeypatch.chdir(folder)
         monkeypatch.setenv("GOSSAMER_CACHE", "cache")
 
     return go

@@ -1,14 +1,15 @@
 """What programs and command lines are written against: names with their arguments, and options.
 
-    python tests/released/interface.py names | gzip -9n > names.txt.gz
-    python tests/released/interface.py options | gzip -9n > options.txt.gz
+    python tests/released/interface.py names | gzip -9n > names-0.2.0.txt.gz
+    python tests/released/interface.py options | gzip -9n > options-0.2.0.txt.gz
 
-Both files come from the release that must keep working.  Each block begins
-with a module or a command; then come its names, of classes also their members, or its options.
+Both files come from a release that must keep working.  Each block begins with
+a module or a command; then come its names, of classes also their members, or its options.
 """
 
 import ast
 import contextlib
+import functools
 import gzip
 import importlib
 import inspect
@@ -29,6 +30,9 @@ COMMANDS = [
     *("corpus switchboard", "corpus synthetic", "corpus voices", "bench study", "exciton", "spins"),
     *("train language-model", "train hybrid", "train ngram", "train vision", "train language"),
     *("train translation", *(f"train speech {preset}" for preset in PRESETS.split())),
+    *("suspects", "fit-exciton", "transition", "corpus check"),
+    *(f"train speech {preset}" for preset in ("english", "english-quantized", "speakers")),
+    *(f"train hybrid {preset}" for preset in ("demo", "adapted", "whisper", "speakers")),
 ]
 
 
@@ -43,7 +47,7 @@ def list_modules() -> Iterator[str]:
     """All modules of the package, as it is installed or in a checkout."""
     others = {"benchmarks", "docs", "examples", "notebooks", "tests", "tools"}
     for found in pkgutil.walk_packages(gossamer.__path__, "gossamer."):
-        if found.name.split(".")[1] not in others and not found.name.endswith("__main__"):
+        if found.name.split(".")[1] not in others and "._" not in found.name:
             yield found.name
 
 
@@ -52,6 +56,8 @@ def list_names(module: Any) -> Iterator[str]:
     for name in _own_names(module):
         value = getattr(module, name)
         yield name + describe_arguments(value)
+        if inspect.isclass(value) and issubclass(value, tuple) and hasattr(value, "_fields"):
+            yield f"{name} has {len(value._fields)} fields"  # programs unpack it
         for member in _members(value) if inspect.isclass(value) else ():
             yield f"{name}.{member}{describe_arguments(find(value, member))}"
 
@@ -65,7 +71,7 @@ def find(value: Any, path: str) -> Any:
 
 
 def describe_arguments(value: Any) -> str:
-    """The arguments as ``(first, *, second=0)``, in which 0 stands for any default."""
+    """The arguments as ``(first, *, second=2, third=...)``, with defaults that are plain."""
     try:
         arguments = inspect.signature(value).parameters.values() if callable(value) else None
     except ValueError:  # it is built in
@@ -75,13 +81,22 @@ def describe_arguments(value: Any) -> str:
     plain = [
         each.replace(
             annotation=inspect.Parameter.empty,
-            default=each.default if each.default is each.empty else 0,
+            default=each.default if is_plain(each.default) else ...,
         )
         for each in arguments
     ]
     return str(inspect.Signature(plain))
 
 
+def is_plain(default: Any) -> bool:
+    """Whether there is no default, or one that is written as it is."""
+    if type(default) is tuple:
+        return all(map(is_plain, default))
+    kinds = (bool, int, float, str, type(None))
+    return default is inspect.Parameter.empty or type(default) in kinds
+
+
+@functools.cache
 def list_options(command: str) -> list[str]:
     """The options in a command's help."""
     from gossamer.cli.main import main
@@ -120,7 +135,7 @@ def main() -> None:
     if sys.argv[1:] == ["names"]:
         below = {name: list_names(importlib.import_module(name)) for name in list_modules()}
     else:
-        below = {command: list_options(command) for command in COMMANDS}
+        below = {command: found for command in COMMANDS if (found := list_options(command))}
     for heading, lines in below.items():
         print(heading, *lines, sep="\n  ", end="\n\n")
 

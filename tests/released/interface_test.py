@@ -1,10 +1,12 @@
-"""Programs and command lines that were written against the release still work."""
+"""Programs and command lines that were written against a release still work."""
 
 import enum
 import importlib
 import inspect
+import math
 import re
 from inspect import Parameter
+from pathlib import Path
 
 import pytest
 
@@ -18,11 +20,30 @@ BY_POSITION = (
     Parameter.VAR_POSITIONAL,
 )
 OPEN = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+RELEASES = ["0.1.0", "0.2.0"]
+# Release 0.2.0 made these changes itself, and the changelog tells what to do about each.
+GROWN = {"Evidence": 4, "Explanation": 9, "PhoneGraph": 5, "RunSummary": 17, "Snapshot": 6}
+GROWN |= {"Study": 13, "TrainedClassifier": 7}
+UPGRADES = {
+    "0.1.0": {
+        *(f"{name}: had {length} fields" for name, length in GROWN.items()),
+        "Arguments: the default of pretrained was 'prompts'",
+        "Arguments: the default of temperature was 300.0",
+        "LanguageRun: the default of max_length was 48",
+        "Settings: the default of temperature was 300.0",
+        "decode: the default of engine was None",
+        "scan: the default of start was 'up'",
+        "transcribe: the default of max_seconds was 12.0",
+        "transcribe_nbest: the default of max_seconds was 12.0",
+    },
+    "0.2.0": set(),
+}
 
 
 def find_broken_call(old: str, value: object) -> str | None:
     """Why a call that the old arguments allowed fails now: the longest, by name, the shortest."""
-    arguments = inspect.signature(eval(f"lambda {old}: None")).parameters.values()
+    function = eval(f"lambda {old}: None", {"inf": math.inf})
+    arguments = inspect.signature(function).parameters.values()
     required = [x for x in arguments if x.default is x.empty and x.kind not in OPEN]
     named = [x for x in arguments if x.kind is not Parameter.VAR_POSITIONAL]
     calls = [(arguments, BY_POSITION), (named, BY_POSITION[:1]), (required, BY_POSITION)]
@@ -37,6 +58,10 @@ def find_broken_call(old: str, value: object) -> str | None:
         for name, passed in bound.arguments.items():
             if isinstance(passed, str) and passed != name:  # others are of *args and **options
                 return f"{name} stands where {passed} was"
+    for name, now in inspect.signature(value).parameters.items():
+        then = next((x.default for x in arguments if x.name == name), ...)
+        if then not in (..., Parameter.empty) and now.default != then:
+            return f"the default of {name} was {then!r}"
     return None
 
 
@@ -45,6 +70,10 @@ def find_faults(module_name: str, names: list[str]) -> list[str]:
     module = importlib.import_module(module_name)
     faults = []
     for line in names:
+        if tuple_ := re.fullmatch(r"(\w+) has (\d+) fields", line):
+            if len(getattr(getattr(module, tuple_[1], None), "_fields", ())) != int(tuple_[2]):
+                faults.append(f"{module_name}.{tuple_[1]}: had {tuple_[2]} fields")
+            continue
         name, has_arguments, arguments = line.removesuffix(")").partition("(")
         try:
             value = interface.find(module, name)
@@ -58,15 +87,24 @@ def find_faults(module_name: str, names: list[str]) -> list[str]:
 
 
 @pytest.mark.filterwarnings(r"ignore:gossamer\.\S+ has moved to:DeprecationWarning")
-def test_names_and_arguments():
-    modules = interface.read("names.txt.gz")
+@pytest.mark.parametrize("release", RELEASES)
+def test_names_arguments_defaults_and_lengths(release):
+    modules = interface.read(f"names-{release}.txt.gz")
     assert len(modules) > 300
     faults = [fault for name, names in modules.items() for fault in find_faults(name, names)]
-    assert not faults
+    assert {re.sub(r"^[\w.]+\.", "", fault) for fault in faults} == UPGRADES[release], faults
 
 
-def test_options(capsys):
-    commands = interface.read("options.txt.gz")
+@pytest.mark.checkout
+def test_the_changelog_tells_of_each_upgrade():
+    changes = (Path(__file__).parents[2] / "CHANGELOG.md").read_text(encoding="utf-8")
+    for fault in set().union(*UPGRADES.values()):
+        assert f"`{fault.partition(':')[0]}`" in changes
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_options(release, capsys):
+    commands = interface.read(f"options-{release}.txt.gz")
     assert len(commands) > 25
     for command, options in commands.items():
         listed = interface.list_options(command)
@@ -102,6 +140,7 @@ def test_options_are_understood_or_not(capsys):
         ("a, b, d, *, c=0", "missing a required argument: 'd'"),
         ("a, b, *, c", "missing a required (keyword-only )?argument: 'c'"),
         ("a, b", "got an unexpected keyword argument 'c'"),
+        ("a, b, *, c=1", "the default of c was 0"),
         ("a, *, b, c=0", "too many positional arguments"),
     ],
 )

@@ -1,4 +1,4 @@
-"""A study of a magnet that the release left after its first part."""
+"""Studies of magnets that release 0.1.0 left after their first part."""
 
 from pathlib import Path
 
@@ -9,8 +9,16 @@ from gossamer.physics.spins.study import study
 
 
 @pytest.mark.filterwarnings("ignore:the run in .* continues under other versions:UserWarning")
-def test_finished_parts_stay(unpack, monkeypatch):
-    unpack("physics")
+@pytest.mark.parametrize(
+    ("archive", "options", "following", "temperature"),
+    [
+        ("physics", "--layers 1,2 --run runs/spins", "curie-constant-2", 487.5),
+        # Its loops are at 300 K, where those of a new run are at 31 K.
+        ("cri3", "--material CrI3 --layers 1 --run runs/cri3", "order-axis", 41.5),
+    ],
+)
+def test_finished_parts_stay(archive, options, following, temperature, unpack, monkeypatch):
+    unpack(archive)
     started = []
 
     def interrupt(name, compute, seed):
@@ -18,8 +26,8 @@ def test_finished_parts_stay(unpack, monkeypatch):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(study, "run_part", interrupt)
-    words = "--layers 1,2 --sizes 6 12 --measurements 40 --loop-steps 5 --run runs/spins"
-    assert main(["spins", *words.split()]) == 130
-    assert started == ["curie-constant-2"]
-    (part,) = study.read_parts(Path("runs/spins")).values()
-    assert round(part["temperature"], 1) == 487.5  # K
+    words = f"--sizes 6 12 --measurements 40 --loop-steps 5 {options}".split()
+    assert main(["spins", *words]) == 130
+    assert started == [following]
+    (part,) = study.read_parts(Path(words[-1])).values()
+    assert round(part["temperature"], 1) == temperature  # K

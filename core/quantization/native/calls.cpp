@@ -2,6 +2,7 @@
 
 #include "calls.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "xla/ffi/api/ffi.h"
@@ -85,11 +86,33 @@ static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& len
   return {problems, int(sizes[last - 3]), int(sizes[last - 2]), int(sizes[last - 1]), int(sizes[last] / 4), lengths.typed_data()};
 }
 
+// Whether lengths and arrays are those of the layer whose gates are given.
+static bool fit(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths, const Numbers& recurrent,
+                std::initializer_list<size_t> of_frames, std::initializer_list<size_t> of_states) {
+  const auto sizes = gates.dimensions();
+  if (sizes.size() < 4 || sizes.back() % 4 || gates.element_count() >= size_t(1) << 40) return false;
+  const LSTMShape shape = shape_of(gates, lengths);
+  const size_t rows = size_t(shape.problems) * shape.batch, width = size_t(shape.directions) * shape.size;
+  const auto all = [](auto counts, size_t count) { return size_t(std::count(counts.begin(), counts.end(), count)) == counts.size(); };
+  return shape.directions <= 2 && lengths.element_count() == rows && all(of_frames, rows * shape.frames * width) &&
+         all(of_states, rows * width) && recurrent.element_count() == shape.problems * width * 4 * shape.size &&
+         std::all_of(shape.lengths, shape.lengths + rows, [&](int32_t length) { return 0 <= length && length <= shape.frames; });
+}
+
+static ffi::Error misfit() { return ffi::Error::InvalidArgument("the arrays or lengths of an LSTM layer do not fit each other"); }
+
 static ffi::Error RunForward(ffi::ThreadPool pool, ffi::Buffer<ffi::S32> lengths, Numbers projected, Numbers recurrent,
                              Numbers scales, Numbers site, Numbers hidden, Numbers cell, Result hiddens, Result entered,
                              Result cells, Result gates, Result last_hidden, Result last_cell) {
+  if (!fit(projected, lengths, recurrent, {hiddens->element_count(), entered->element_count(), cells->element_count()},
+           {hidden.element_count(), cell.element_count(), last_hidden->element_count(), last_cell->element_count()}) ||
+      gates->element_count() != projected.element_count())
+    return misfit();
+  const LSTMShape shape = shape_of(projected, lengths);
+  const size_t weights = size_t(shape.problems) * shape.directions;
+  if (given(site) && (site.element_count() != 3 * weights || scales.element_count() != weights * 4 * shape.size)) return misfit();
   const Helpers helpers = helpers_of(pool);
-  forward(shape_of(projected, lengths), projected.typed_data(), recurrent.typed_data(), given(scales), given(site),
+  forward(shape, projected.typed_data(), recurrent.typed_data(), given(scales), given(site),
           hidden.typed_data(), cell.typed_data(), hiddens->typed_data(), entered->typed_data(), cells->typed_data(),
           gates->typed_data(), last_hidden->typed_data(), last_cell->typed_data(), &helpers);
   return ffi::Error::Success();
@@ -100,6 +123,11 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_lstm_forward, RunForward);
 static ffi::Error RunBackward(ffi::ThreadPool pool, ffi::Buffer<ffi::S32> lengths, Numbers recurrent, Numbers cell,
                               Numbers cells, Numbers gates, Numbers slope, Numbers gradients, Numbers last_hidden,
                               Numbers last_cell, Result dz, Result seen, Result dhidden, Result dcell) {
+  if (!fit(gates, lengths, recurrent, {cells.element_count(), gradients.element_count(), seen->element_count()},
+           {cell.element_count(), last_hidden.element_count(), last_cell.element_count(), dhidden->element_count(),
+            dcell->element_count()}) ||
+      dz->element_count() != gates.element_count() || (given(slope) && slope.element_count() != cells.element_count()))
+    return misfit();
   const Helpers helpers = helpers_of(pool);
   backward(shape_of(gates, lengths), recurrent.typed_data(), cell.typed_data(), cells.typed_data(), gates.typed_data(),
            given(slope), gradients.typed_data(), last_hidden.typed_data(), last_cell.typed_data(), dz->typed_data(),

@@ -14,17 +14,27 @@ LSTM_BACKWARD = "gossamer_lstm_backward"
 
 @functools.cache
 def register() -> bool:
-    """Makes the machine code known to XLA; False where there is none."""
+    """Makes the machine code known to XLA; False where there is none that it takes."""
     code, calls = library.load(), library.load("calls")
     if code is None or calls is None:
         return False
     use(code)
-    for target, handler in (
-        (MULTIPLY, calls.run_product),
-        (LSTM_FORWARD, calls.run_lstm_forward),
-        (LSTM_BACKWARD, calls.run_lstm_backward),
-    ):
-        jax.ffi.register_ffi_target(target, jax.ffi.pycapsule(handler), platform="cpu")
+    handlers = {
+        MULTIPLY: calls.run_product,
+        LSTM_FORWARD: calls.run_lstm_forward,
+        LSTM_BACKWARD: calls.run_lstm_backward,
+    }
+    try:
+        # Else handlers wait for the CPU's back end, which a refused one would keep from starting.
+        jax.devices("cpu")
+    except RuntimeError:  # JAX was told to leave out the CPU
+        return False
+    try:
+        for target, handler in handlers.items():
+            jax.ffi.register_ffi_target(target, jax.ffi.pycapsule(handler), platform="cpu")
+    except RuntimeError as error:
+        library._warn_unusable(f"jaxlib refuses it: {error}")
+        return False
     return True
 
 

@@ -7,7 +7,10 @@ compiler; the best that this processor has is loaded.  All give the same integer
 
 import ctypes
 import functools
+import hashlib
 import os
+import threading
+import warnings
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,6 +21,7 @@ LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
 _LONGEST = 2**31 // (255 * 128)  # inputs of which 32 bits hold any sum
 _NUMBERS, _ROUNDED, _CODES = range(3)  # kinds of inputs, see calls.h
+_WARNED = threading.Event()  # one warning is enough for all libraries
 
 
 class Packed(NamedTuple):
@@ -48,7 +52,7 @@ class _Inputs(ctypes.Structure):
 
 @functools.cache
 def load(instructions: str | None = None) -> ctypes.CDLL | None:
-    """The compiled products; None where there are none.
+    """The compiled products; None where there are none, or with a warning where they are unusable.
 
     Args:
         instructions: one of `SETS`, by default the best one that was built and runs here; or
@@ -59,8 +63,8 @@ def load(instructions: str | None = None) -> ctypes.CDLL | None:
     plain = _open("plain")
     if plain is None:
         return None
-    runs = (name for name in SETS if plain.runs(name.encode()))
-    return next(filter(None, map(_open, runs)))
+    runs = (name for name in SETS[:-1] if plain.runs(name.encode()))
+    return next(filter(None, map(_open, runs)), plain)
 
 
 def pack(codes: np.ndarray, bits: int) -> Packed:
@@ -241,7 +245,32 @@ def _cores() -> int:
 
 def _open(name: str) -> ctypes.CDLL | None:
     path = Path(__file__).with_name(f"_{name}.so")
-    return ctypes.CDLL(os.fspath(path)) if path.exists() else None
+    if not path.exists():
+        return None
+    try:
+        library = ctypes.CDLL(os.fspath(path))
+        if ctypes.c_char_p.in_dll(library, "sources").value == _digest_sources().encode():
+            return library
+        _warn_unusable(f"{path} is older than its sources")
+    except (OSError, ValueError) as error:  # the second of a library that names no sources
+        _warn_unusable(str(error))
+    return None
+
+
+def _digest_sources() -> str:
+    """What tools/build_backend.py compiles into each library."""
+    files = (file for file in Path(__file__).parent.iterdir() if file.suffix in (".cpp", ".h"))
+    return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(files))).hexdigest()
+
+
+def _warn_unusable(reason: str) -> None:
+    if not _WARNED.is_set():
+        _WARNED.set()
+        warnings.warn(
+            f"a native kernel cannot be used ({reason:.200}), so slower code computes the same; "
+            "install gossamer again.",
+            stacklevel=2,
+        )
 
 
 def _at(array: np.ndarray | None) -> ctypes.c_void_p:

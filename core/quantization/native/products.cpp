@@ -286,12 +286,16 @@ extern "C" void project_alone(const Weight* weight, const Inputs* x, float* y, i
 extern "C" int runs(const char* instructions) {
   const std::string name = instructions;
 #if defined(__x86_64__)
-  const bool wide = __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw");
-  if (name == "avx2") return __builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma");
+  // The flag of a set lets the compiler use the older ones too.
+  const bool older = __builtin_cpu_supports("sse4.2") && __builtin_cpu_supports("popcnt") && __builtin_cpu_supports("avx");
+  const bool narrow = older && __builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma");
+  const bool wide = narrow && __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw");
+  if (name == "avx2") return narrow;
   if (name == "avx512") return wide;
   if (name == "vnni") return wide && __builtin_cpu_supports("avx512vnni");
 #elif defined(__aarch64__) && defined(__linux__)
-  if (name == "dotprod") return (getauxval(AT_HWCAP) & HWCAP_ASIMDDP) != 0;
+  const unsigned long needed = HWCAP_ASIMDDP | HWCAP_ASIMDRDM | HWCAP_ATOMICS | HWCAP_CRC32;  // with Armv8.2's own
+  if (name == "dotprod") return (getauxval(AT_HWCAP) & needed) == needed;
 #elif defined(__aarch64__) && defined(__APPLE__)
   if (name == "dotprod") return 1;
 #endif

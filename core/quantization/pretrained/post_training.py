@@ -22,6 +22,7 @@ import jax.numpy as jnp
 import numpy as np
 from rich.console import Console
 
+from ..._guards.texts import visible
 from ...runs.progress import Amount
 from ...trees import named_leaves
 from .._stepped import Stepped
@@ -127,7 +128,7 @@ def quantize_pretrained(
         )
     logits = _divergence.are_logits(exact, logits=logits)
     report = _report(small, _bytes(params), divergence, logits=logits)
-    console.out(str(report), highlight=False)
+    console.out(visible(report), highlight=False)
     return PretrainedNetwork(apply, small, report)
 
 

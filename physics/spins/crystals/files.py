@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ....core._guards import limits
 from ....core.table_file import read_text
 from ...units import BOLTZMANN
 from .crystal import Bond, Crystal, cross_matrix, join_ends
@@ -32,7 +33,7 @@ from .crystal import Bond, Crystal, cross_matrix, join_ends
 JOULE = 1 / 1.602176634e-22  # meV
 ANGSTROM = 0.1  # nm
 BOHR = 0.0529177210903  # nm
-NUMBER = r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
+NUMBER = r"[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?"
 PAIR = re.compile(rf"^\s*(\S+)\s+(\S+)\s+\(([-\d\s,]+)\)\s+({NUMBER})\s+\(")  # of TB2J
 AXES = "xyz"
 ESPINS_PARTS = {
@@ -52,6 +53,7 @@ class Sites(NamedTuple):
     anisotropy: np.ndarray  # [sites, 3, 3], meV
 
 
+@np.errstate(over="raise", divide="raise", invalid="raise")
 def read(
     path: str | os.PathLike[str], *, materials: str | os.PathLike[str] | None = None
 ) -> Crystal:
@@ -66,6 +68,7 @@ def read(
     """
     lines = read_text(path).splitlines()
     text = "\n".join(lines)
+    limits.check_digits(path, text)
     try:
         if "J_iso" in text:
             sites, bonds = _read_tb2j(lines)
@@ -78,9 +81,15 @@ def read(
         else:
             raise ValueError("this is no file of TB2J, VAMPIRE, mcsolver or ESpinS.")
         return Crystal(sites.cell, sites.positions, join_ends(bonds), sites.anisotropy)
-    except (ValueError, IndexError, StopIteration) as error:
-        reason = str(error) or "it ends early"
-        raise ValueError(f"{os.fspath(path)}: {reason}") from None
+    except KeyError as error:
+        reason = f"{error} is missing in it; export the couplings again."
+    except (IndexError, StopIteration):
+        reason = "it ends early, or a line of it does; export the couplings again."
+    except (OverflowError, FloatingPointError):
+        reason = "a number of it is out of range; correct it."
+    except ValueError as error:
+        reason = f"{error!s:.300}"
+    raise ValueError(f"{os.fspath(path)}: {reason}")
 
 
 def _numbers(line: str) -> list[float]:
@@ -118,7 +127,8 @@ def _read_tb2j(lines: list[str]) -> tuple[Sites, list[Bond]]:
         elif "J_ani:" in line:
             numbers = [_numbers(next(rows)) for _ in AXES]
             found[-1][3][:] += 2 * np.array(numbers)
-    names = sorted({name for pair in found for name in pair[:2]}, key=list(atoms).index)
+    coupled = {name for pair in found for name in pair[:2]}
+    names = {name: place for place, name in enumerate(x for x in atoms if x in coupled)}
     values = [atoms[name] for name in names]
     anisotropy = np.zeros((len(names), 3, 3))
     for place, name in enumerate(names):
@@ -130,7 +140,7 @@ def _read_tb2j(lines: list[str]) -> tuple[Sites, list[Bond]]:
         np.array([value[:3] for value in values]) * ANGSTROM @ np.linalg.inv(cell),
         anisotropy,
     )
-    bonds = [Bond(names.index(a), names.index(b), step, matrix) for a, b, step, matrix in found]
+    bonds = [Bond(names[a], names[b], step, matrix) for a, b, step, matrix in found]
     return sites, bonds
 
 

@@ -11,7 +11,6 @@ on, and one of more hours begins with the same utterances.
 
 import collections
 import concurrent.futures
-import csv
 import dataclasses
 import hashlib
 import itertools
@@ -26,6 +25,7 @@ import numpy as np
 import soundfile
 
 from ....core import whole_file
+from ....core._guards.texts import format_tsv
 from . import synthesis, telephone
 from .telephone import Line
 from .voices import SynthesisError, Voice
@@ -216,7 +216,7 @@ def render(folder: pathlib.Path, job: Job) -> Rendered:
     """
     path = folder / job.path
     if path.is_file():
-        return Rendered(soundfile.info(path).duration, "")
+        return Rendered(soundfile.info(os.fsencode(path)).duration, "")
     rate = telephone.SAMPLE_RATE
     try:
         speech = synthesis.speak(
@@ -232,7 +232,7 @@ def render(folder: pathlib.Path, job: Job) -> Rendered:
         return Rendered(0.0, f"not rendered: {error}")
     path.parent.mkdir(parents=True, exist_ok=True)
     with whole_file.draft(path) as part:
-        soundfile.write(part, sound, rate, format="FLAC", subtype="PCM_16")
+        soundfile.write(os.fsencode(part), sound, rate, format="FLAC", subtype="PCM_16")
     return Rendered(len(sound) / rate, "")
 
 
@@ -276,13 +276,10 @@ def _claim(folder: pathlib.Path, plan: Plan) -> None:
 
 
 def _write_list(path: pathlib.Path, jobs: Sequence[Job]) -> None:
-    with whole_file.draft(path) as part, part.open("w", encoding="utf-8", newline="") as file:
-        table = csv.writer(file, delimiter="\t", lineterminator="\n", quoting=csv.QUOTE_NONE)
-        table.writerow(COLUMNS)
-        for job in jobs:
-            line = [f"{x:.4g}" if isinstance(x, float) else x for x in job.line]
-            voice = f"{job.voice.engine}:{job.voice.name}"
-            name = f"synthetic-{job.number:06d}"
-            table.writerow(
-                (name, job.path, job.split, job.text, voice, job.speed, job.pitch, *line)
-            )
+    rows: list[Sequence[object]] = [COLUMNS]
+    for job in jobs:
+        line = [f"{x:.4g}" if isinstance(x, float) else x for x in job.line]
+        voice = f"{job.voice.engine}:{job.voice.name}"
+        name = f"synthetic-{job.number:06d}"
+        rows.append((name, job.path, job.split, job.text, voice, job.speed, job.pitch, *line))
+    whole_file.write_text(path, format_tsv(rows))

@@ -1,6 +1,8 @@
 """Checkpoints give back the same bits, and damage of any file in them is noticed."""
 
 import json
+import subprocess
+import sys
 import warnings
 from typing import NamedTuple
 
@@ -169,3 +171,56 @@ def test_record_is_plain_json(tmp_path):
     record = json.loads((tmp_path / "1" / "record" / "metadata").read_text())
     assert record["content"]["metadata"] == {"note": "here"}
     assert record["content"]["leaves"]["x"]["shape"] == [3]
+
+
+def test_any_name_of_a_folder_will_do(odd_folder):
+    checkpoint.save(odd_folder / "try[1]", 1, {"weight": np.ones(2, np.float32)})
+    moved = (odd_folder / "try[1]").rename(odd_folder.parent / "moved")
+    assert checkpoint.restore(moved, {"weight": jnp.zeros(2)})[1]["weight"].tolist() == [1, 1]
+
+
+def test_what_cannot_be_read_back_stops_at_once_and_costs_no_earlier_one(tmp_path, monkeypatch):
+    folder, state = tmp_path / "[1]", {"weight": jnp.ones(2)}
+    checkpoint.save(folder, 1, state, keep=1)
+    with monkeypatch.context() as patch:
+        patch.setattr(checkpoint.paths, "plain_path", str)  # then orbax leaves out a file
+        with pytest.raises(OSError, match="cannot be written and read back"):
+            checkpoint.save(folder, 2, state, keep=1)
+    assert checkpoint.steps(folder) == [1]
+    assert checkpoint.restore(folder, state)[0] == 1
+
+
+def test_folders_of_the_user_stay(tmp_path):
+    for name in ("1", "2026"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "notes.txt").touch()
+    checkpoint.save(tmp_path, 3, {"weight": jnp.ones(2)}, keep=1)
+    assert checkpoint.steps(tmp_path) == [3]
+    with pytest.raises(FileExistsError, match="is no checkpoint"):
+        checkpoint.save(tmp_path, 1, {"weight": jnp.ones(2)})
+    assert len(list(tmp_path.glob("*/notes.txt"))) == 2
+    assert checkpoint.steps(tmp_path) == [3]
+
+
+FULL_DISK = """
+import resource, sys
+import numpy as np
+from gossamer.cli import main, translate
+from gossamer.core.runs import checkpoint
+
+def save(_):
+    checkpoint.save("run", 1, {"weight": np.float32([1])})
+    resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, 10_000))
+    checkpoint.save("run", 2, {"weight": np.random.default_rng(0).random(100_000, np.float32)})
+
+translate.main = save
+sys.exit(main.main(["translate"]))
+"""
+
+
+def test_a_full_disk_is_one_line(tmp_path):
+    command = [sys.executable, "-c", FULL_DISK]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    line = "gossamer: run/2: File too large; make room, and give the same command again.\n"
+    assert (done.returncode, done.stderr) == (2, line)
+    assert checkpoint.steps(tmp_path / "run") == [1]

@@ -98,3 +98,77 @@ def test_without_ffmpeg_the_message_names_it(tmp_path, monkeypatch):
     (tmp_path / "a.m4a").write_bytes(b"\0\0\0\x20ftypM4A " + bytes(100))
     with pytest.raises(audio.AudioError, match="or install ffmpeg"):
         audio.read(tmp_path / "a.m4a", 8000)
+
+
+def ffmpeg(folder, words):
+    soundfile.write(folder / "tone.wav", TONE, 8000)
+    subprocess.run(["ffmpeg", "-nostdin", "-v", "error", *words.split()], cwd=folder, check=True)
+    return folder / words.split()[-1]
+
+
+def find_sound(path, **options):
+    """The first and the last second with sound."""
+    return np.flatnonzero(abs(audio.read(path, 8000, **options)) > 0.2)[[0, -1]] / 8000
+
+
+@needs_ffmpeg
+@pytest.mark.parametrize("name", ["late.mp4", "late.mkv", "late.ts"])
+def test_times_are_those_of_the_video(tmp_path, name):
+    picture = "-f lavfi -i color=s=16x16:r=25:d=4"
+    path = ffmpeg(
+        tmp_path, f"{picture} -itsoffset 2 -i tone.wav -c:v mpeg4 -c:a aac -ar 48000 {name}"
+    )
+    assert find_sound(path) == pytest.approx([2, 3], abs=0.05)  # AAC's frames have 21 ms
+
+
+@needs_ffmpeg
+def test_gaps_are_silence_and_endless_ones_are_refused(tmp_path):
+    words = "-y -i tone.wav -af asetpts='PTS+gte(T,0.5)*{}/TB' -c:a flac -frame_size 400 gap.mkv"
+    assert find_sound(ffmpeg(tmp_path, words.format(3))) == pytest.approx([0, 4], abs=0.005)
+    with pytest.raises(audio.AudioError, match="claims 277 hours"):
+        find_sound(ffmpeg(tmp_path, words.format(1_000_000)))
+
+
+@needs_ffmpeg
+def test_the_default_audio_stream_is_read_or_the_one_asked_for(tmp_path):
+    streams = "-f lavfi -i anullsrc=r=8000:cl=mono:d=1 -i tone.wav -map 0 -map 1 -c:a flac"
+    path = ffmpeg(tmp_path, f"{streams} -disposition:a:0 0 -disposition:a:1 default two.mkv")
+    np.testing.assert_allclose(audio.read(path, 8000), TONE, atol=1e-4)  # of 16 bits
+    assert not audio.read(path, 8000, audio_stream=1).any()
+    for file, number in ((path, 2), (tmp_path / "tone.wav", 1)):
+        with pytest.raises(audio.AudioError, match=f"has {number} audio stream"):
+            audio.read(file, 8000, audio_stream=3)
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        *["WAV", "AIFF", "AU", "W64", "RF64", "NIST", "OGG", "MP3"],
+        pytest.param("webm", marks=needs_ffmpeg),
+    ],
+)
+def test_half_a_file_is_read_with_a_warning(tmp_path, kind):
+    path = tmp_path / "whole"
+    if kind == "webm":
+        path = ffmpeg(tmp_path, "-stream_loop 9 -i tone.wav whole.webm")
+    else:
+        soundfile.write(
+            path, np.random.default_rng(0).uniform(-0.5, 0.5, 80_000), 8000, format=kind
+        )
+    assert len(audio.read(path, 8000)) == pytest.approx(80_000, rel=0.01)
+    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
+    with pytest.warns(UserWarning, match="cut off"):
+        assert 20_000 < len(audio.read(path, 8000)) < 45_000
+
+
+def test_a_comment_is_no_chunk_of_data(wave):
+    path = wave(16_000)
+    content, comment = path.read_bytes(), b"call center data from May."
+    chunk = b"JUNK" + struct.pack("<I", len(comment)) + comment
+    size = struct.pack("<I", len(content) + len(chunk) - 8)
+    path.write_bytes(b"RIFF" + size + content[8:36] + chunk + content[36:])
+    assert len(audio.read(path, 8000)) == 8000
+
+
+def test_any_name_of_a_file_will_do(wave, odd_folder):
+    assert len(audio.read(wave(16_000).rename(odd_folder / "a.wav"), 8000)) == 8000

@@ -3,6 +3,7 @@
 import dataclasses
 import gzip
 import json
+import os
 
 import numpy as np
 import pytest
@@ -128,3 +129,63 @@ def test_folders_of_no_corpus_and_commands_are_refused(tmp_path):
     (tmp_path / "wav.scp").write_text("r-anna-1 sph2pipe a.sph |\nr-anna-2 b.flac\n")
     with pytest.raises(manifest_file.ManifestError, match="made by a command"):
         manifest_file.read(tmp_path, language="en", split_seed=0)
+
+
+@pytest.fixture
+def read_files(tmp_path, monkeypatch):
+    """Writes files into the working folder; gives the parts that a list names."""
+    monkeypatch.chdir(tmp_path)
+
+    def read(path, files):
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text, newline="")
+        rows = manifest_file.read(path, language="en", split_seed=0)
+        return [(os.path.relpath(row.path), row.start, row.end, row.channel) for row in rows]
+
+    return read
+
+
+KALDI = {"data/train/wav.scp": "r waves/a.wav\n", "data/train/text": "a one\n"}
+
+
+def test_kaldi_looks_in_the_working_folder_and_knows_ends_and_channels(read_files):
+    files = KALDI | {"data/train/segments": "a r 0.5 -1 1\n", "data/train/waves/a.wav": ""}
+    assert read_files("data/train", files) == [("data/train/waves/a.wav", 0.5, None, 1)]
+    assert read_files("data/train", {"waves/a.wav": ""}) == [("waves/a.wav", 0.5, None, 1)]
+    elsewhere = {f"recipe/{name}": text for name, text in files.items() if "wave" not in name}
+    elsewhere |= {"recipe/data/train/wav.scp": "r b.wav", "recipe/b.wav": ""}
+    assert read_files("recipe/data/train", elsewhere)[0][0] == "recipe/b.wav"
+    with pytest.raises(ValueError, match="must have a recording, start, end"):
+        read_files("data/train", {"data/train/segments": "a r 0.5\n"})
+
+
+def cut(channel, *sources, **recording):
+    files = [{"type": "file", "channels": x, "source": f"{i}.wav"} for i, x in enumerate(sources)]
+    line = {"id": "a", "start": 1, "duration": 2, "channel": channel}
+    line |= {"supervisions": [{"text": "one", "channel": 3}]}
+    return {"cuts.jsonl": json.dumps(line | {"recording": {"sources": files, **recording}})}
+
+
+def test_channels_of_lhotse_count_across_files(read_files):
+    assert read_files("cuts.jsonl", cut(1, [0], [1])) == [("1.wav", 1, 3, None)]
+    assert read_files("cuts.jsonl", cut(2, [0, 1], [2, 3])) == [("1.wav", 1, 3, 0)]
+    assert read_files("cuts.jsonl", cut([2, 3], [0, 1], [2, 3])) == [("1.wav", 1, 3, 1)]
+    with pytest.raises(ValueError, match="no source has its channel 2"):
+        read_files("cuts.jsonl", cut(2, [0], [1]))
+    with pytest.raises(ValueError, match="another speed"):
+        read_files("cuts.jsonl", cut(0, [0], transforms=[{"name": "Speed"}]))
+
+
+@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
+def test_decimal_commas_and_ends_of_lines(read_files, end):
+    lines = ["audio;text;start;duration", "a.wav;one;0,5;1,250", "b.wav;two;2;1", ""]
+    expected = [("a.wav", 0.5, 1.75, None), ("b.wav", 2, 3, None)]
+    assert read_files("a.csv", {"a.csv": end.join(lines)}) == expected
+    with pytest.raises(ValueError, match="line 2: `start` and `duration` must be numbers"):
+        read_files("a.csv", {"a.csv": "\n".join(lines).replace("2;1", "2.5;1")})
+
+
+def test_ljspeech_by_a_relative_path(read_files):
+    files = {"lj/metadata.csv": "a|1|one\n", "lj/wavs/a.wav": ""}
+    assert read_files("lj", files) == [("lj/wavs/a.wav", None, None, None)]

@@ -32,7 +32,7 @@ def test_an_export_knows_the_words_of_its_language_model(tmp_path, capsys):
     said = "please enter your password followed by the pound key"
     assert said in capsys.readouterr().out
     assert main(words) == 2
-    assert f"{small}: exists; choose `overwrite`" in capsys.readouterr().err
+    assert f"{small}: exists; choose another folder, or replace it" in capsys.readouterr().err
     assert main([*words, "--overwrite", "--acoustic-scale", "0.3"]) == 0
     assert word_search.open_run(small).acoustic_scale == 0.3
 
@@ -50,4 +50,16 @@ def test_options_of_transducers_are_refused(tmp_path, capsys):
 def test_other_folders_are_left_alone(tmp_path, capsys, name):
     (tmp_path / name).mkdir()
     assert main(["export", "hybrid", "--output", str(tmp_path / name), "--overwrite"]) == 2
-    assert "exists; choose another folder" in capsys.readouterr().err
+    assert "is no export; choose another folder" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("name", "reason"), [("seed", "is no export"), ("mine.txt", "(mine.txt)")])
+def test_only_an_export_is_overwritten(tmp_path, capsys, name, reason):
+    for file in ("hybrid.safetensors", name):
+        (tmp_path / file).write_text("kept")
+    for more in ([], ["--overwrite"]):
+        assert main(["export", "hybrid", "--output", str(tmp_path), *more]) == 2
+        said = capsys.readouterr().err
+        assert reason in said
+        assert "--overwrite" not in said
+    assert [file.read_text() for file in tmp_path.iterdir()] == ["kept", "kept"]

@@ -108,3 +108,11 @@ def test_printing_takes_texts_literally():
     summary.print_summary(make_run(title="[red]Demo"), prompts, console=Console(file=screen))
     for text in ("[red]Demo", "press [bold]one", "[/bold]one", "1 error in 2 words", "690 kB"):
         assert text in screen.getvalue()
+
+
+def test_escapes_in_names_are_shown():
+    console = Console(file=io.StringIO())
+    prompt = make_prompt("one", "one")._replace(name="red\x1b[31m")
+    summary.print_summary(make_run(title="\x1b[2J"), [prompt], console=console)
+    assert "\x1b" not in console.file.getvalue()
+    assert r"red\x1b[31m" in console.file.getvalue()

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from gossamer.core import table_file
 from gossamer.speech.transcriber import formats
 from gossamer.speech.transcriber.formats import Part, Recording
 from gossamer.speech.transcript import Transcript
@@ -49,7 +50,7 @@ def test_subtitles_merge_channels_by_time(call, voicemail):
         "4\n01:02:05,500 --> 01:02:06,000\nChannel 1: <bye>\n\n"
     )
     *_, last = formats.vtt(voicemail)
-    assert last == "01:02:05.500 --> 01:02:06.000\n&lt;bye>\n\n"
+    assert last == "01:02:05.500 --> 01:02:06.000\n&lt;bye&gt;\n\n"
 
 
 def test_tables(call):
@@ -109,3 +110,22 @@ def test_hypotheses_of_several_channels(call, times):
         assert [json.loads(line)["channel"] for line in lines] == [1, 2]
     else:
         assert lines == ["-3.00\tgood day <bye>\n", "-2.00\thi there\n"]
+
+
+def write(form, name="a", word="one"):
+    recording = Recording(Path(name), name, [iter([part(1, 0.0, Word(word, 0.0, 1.0))])])
+    return formats.HEADS.get(form, "") + "".join(formats.FORMATS[form](recording))
+
+
+def test_an_arrow_is_no_line_of_times():
+    assert write("vtt", word="-->").splitlines()[3] == "--&gt;"
+    assert write("srt", word="-->").count("-->") == 1
+
+
+@pytest.mark.parametrize("name", ["=1+1", "tab\there", "line\nbreak", '"quoted', ";;comment"])
+def test_names_break_no_table(name, tmp_path):
+    (tmp_path / "a.tsv").write_text(write("tsv", name))
+    assert "\t=" not in write("tsv", name)
+    assert table_file.read(tmp_path / "a.tsv", ["audio"])[0].cells["audio"] == name
+    assert len(write("ctm", name).split()) == 5
+    assert not write("ctm", name).startswith(";;")

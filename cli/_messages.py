@@ -1,0 +1,47 @@
+"""Errors and warnings of commands as lines for their users, with the remedy."""
+
+import errno
+import os
+from pathlib import Path
+from typing import Any
+
+from ..core._guards import texts
+
+_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_LOCKED = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOTDIR)
+
+
+def describe(error: Exception) -> str | None:
+    """What to tell of an error; None for a fault of the program, which keeps its traceback."""
+    if isinstance(error, OSError) and error.strerror:
+        return _describe_system(error)
+    if isinstance(error, MemoryError) or str(error).startswith("RESOURCE_EXHAUSTED"):
+        return "there is not enough memory; choose smaller sizes or batches."
+    return str(error) if isinstance(error, ValueError | OSError | FloatingPointError) else None
+
+
+def format_warning(message: Warning | str, *_: Any, **__: Any) -> str:
+    """See `warnings.formatwarning`: without the place in the source."""
+    return f"gossamer: warning: {texts.visible(message)}\n"
+
+
+def _describe_system(error: OSError) -> str:
+    path = (
+        Path(os.fsdecode(error.filename))
+        if isinstance(error.filename, str | bytes | Path)
+        else None
+    )
+    line = f"{path}: {error.strerror}" if path else f"{error.strerror}"
+    if error.errno in _FULL + _LOCKED and path and _is_cache(path):
+        return f"{line}; set GOSSAMER_CACHE to a folder in which prepared data can be kept."
+    if error.errno in _FULL:
+        return f"{line}; make room, and give the same command again."
+    return f"{line}."
+
+
+def _is_cache(path: Path) -> bool:
+    """Whether a path lies in the cache folder, or is one of those that lead to it."""
+    from ..core.data_folder import cache_dir
+
+    path, cache = path.resolve(), cache_dir().resolve()
+    return path.is_relative_to(cache) or (cache.is_relative_to(path) and not cache.exists())

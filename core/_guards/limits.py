@@ -1,0 +1,68 @@
+"""Limits of input, far above what people bring; docs/limits.md lists them for users."""
+
+import io
+import os
+import re
+from typing import Any, BinaryIO
+
+FIELDS = 10_000  # values of a range START:STOP:STEP
+LAYERS = 200  # of a film
+COLUMNS = 10_000  # of a table
+CHARACTERS = 10_000_000  # of a line, and of a cell
+NUMBERS = 20_000_000  # cells of a table of measurements
+DIGITS = 100  # in a row, in files of numbers
+SAMPLE_RATES = 1_000, 1_000_000  # Hz, of recordings
+MODEL_RATES = 1_000, 96_000  # Hz, of what a recognizer reads
+HOURS = 200  # of a recording that ffmpeg decodes
+UNPACKED = 64_000_000, 100  # bytes of a compressed file: so many, and so many for each one read
+
+_MANY_DIGITS = re.compile(rf"(?<!\d)\d{{{DIGITS + 1}}}")
+
+
+def check_digits(path: str | os.PathLike[str], text: str) -> None:
+    """Refuses a file of numbers that has more than `DIGITS` in a row."""
+    if found := _MANY_DIGITS.search(text):
+        line = text.count("\n", 0, found.start()) + 1
+        raise ValueError(
+            f"{path}, line {line}: has a number of more than {DIGITS} digits; shorten it."
+        )
+
+
+def long_line(path: str | os.PathLike[str], number: int) -> ValueError:
+    """The error of a line of more than `CHARACTERS`."""
+    return ValueError(
+        f"{path}, line {number}: has more than {CHARACTERS:,} characters; break it into lines."
+    )
+
+
+def unpack(file: BinaryIO, opener: Any) -> BinaryIO:
+    """Reads a compressed file as long as it keeps within `UNPACKED`.
+
+    Args:
+        file: open at its beginning; whoever opened it closes it.
+        opener: such as `gzip.open`.
+    """
+    return io.BufferedReader(_Unpacking(file, opener(file)), 1 << 20)
+
+
+class _Unpacking(io.RawIOBase):
+    def __init__(self, packed: BinaryIO, unpacked: Any):
+        self._packed, self._unpacked, self._size = packed, unpacked, 0
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        size = self._unpacked.readinto(buffer)
+        self._size += size
+        least, ratio = UNPACKED
+        if self._size > least + ratio * self._packed.tell():
+            raise ValueError(
+                f"{self._packed.name}: unpacks to more than {ratio} times its size; if it is what "
+                "you mean, unpack it yourself."
+            )
+        return size
+
+    def close(self) -> None:
+        self._unpacked.close()
+        super().close()

@@ -1,0 +1,79 @@
+"""Users' text stays text: terminals do not obey it, and spreadsheets do not compute it."""
+
+import csv
+import io
+import json
+import re
+from collections.abc import Iterable
+from typing import Any, TextIO
+
+_ACTING = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
+_BREAKING = re.compile(r"[\t\n]")
+_FORMULA = re.compile(r"'*[=+\-@]")
+_NEGATIVE = re.compile(r"-(\d+(\.\d+)?(e[+-]\d+)?|inf)")  # numbers, as Python writes them
+
+
+def visible(text: object) -> str:
+    r"""A text with control characters spelled out, but for tabs and line breaks.
+
+    So are the bytes of a file's name that are no UTF-8.
+
+    Example:
+        >>> print(visible("red\x1b[31m"))
+        red\x1b[31m
+    """
+    return _ACTING.sub(_spell, str(text).replace("\r\n", "\n"))
+
+
+def one_line(text: object) -> str:
+    """`visible`, with tabs and line breaks spelled out too."""
+    return _BREAKING.sub(_spell, visible(text))
+
+
+def one_word(name: str) -> str:
+    """A name as a field of NIST's formats, where blanks end a field and ``;;`` begins a comment."""
+    return visible(re.sub(r"\s|^;", "_", name))
+
+
+def show(text: object = "", *, end: str = "\n", file: TextIO | None = None) -> None:
+    """Prints what may hold users' text, at once."""
+    print(visible(text), end=end, file=file, flush=True)
+
+
+def as_json(content: Any) -> str:
+    """One line of JSON with letters as they are, and nothing for a terminal to obey."""
+    text = json.dumps(content, ensure_ascii=False)
+    return _ACTING.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def format_row(cells: Iterable[Any], separator: str) -> str:
+    """A line of a table without its end; what looks like a formula gets an apostrophe first.
+
+    Example:
+        >>> print(format_row(["=1+1", -2, "a, b"], ","))
+        '=1+1,-2,"a, b"
+    """
+    line = io.StringIO()
+    csv.writer(line, delimiter=separator).writerow(map(_write_cell, cells))
+    return line.getvalue().removesuffix("\r\n")
+
+
+def format_tsv(rows: Iterable[Iterable[Any]]) -> str:
+    """Lines of `format_row` with tabs."""
+    return "".join(format_row(row, "\t") + "\n" for row in rows)
+
+
+def read_cell(cell: str) -> str:
+    """Undoes the apostrophe of `format_row`."""
+    return cell[1:] if cell[:1] == "'" and _FORMULA.match(cell) else cell
+
+
+def _write_cell(cell: Any) -> Any:
+    if isinstance(cell, str) and _FORMULA.match(cell) and not _NEGATIVE.fullmatch(cell):
+        return f"'{cell}"
+    return cell
+
+
+def _spell(found: re.Match[str]) -> str:
+    code = ord(found[0])
+    return f"\\x{code & 0xFF:02x}" if 0xDC80 <= code <= 0xDCFF else ascii(found[0])[1:-1]

@@ -1,0 +1,68 @@
+"""Decodes by the program ffmpeg, so that the sound keeps the times that a player shows."""
+
+import pathlib
+import re
+import shutil
+import subprocess
+import warnings
+from typing import BinaryIO
+
+from ...core._guards import limits
+
+_STREAM = re.compile(r"^ {2,4}Stream #0:\d+\S*: Audio: .*", re.MULTILINE)
+_DURATION = re.compile(r"^  Duration: (\d+):", re.MULTILINE)
+_ORIGIN = re.compile(r"^(\[[^]]*\] )+")  # of a message
+# Silence stands for a late start and for gaps, but for the few milliseconds of a codec's delay.
+_IN_TIME = "aresample=min_comp=0.05:min_hard_comp=0.05:first_pts=0"
+
+
+def is_installed() -> bool:
+    """Whether there is the program."""
+    return shutil.which("ffmpeg") is not None
+
+
+def decode(path: pathlib.Path, target: BinaryIO, audio_stream: int | None) -> None:
+    """Writes the sound of a file as AU, which may pass 4 GB; warns of what is damaged.
+
+    Args:
+        path: the file.
+        target: an empty one.
+        audio_stream: from 1; by default the one that the file marks, else the first.
+
+    Raises:
+        ValueError: with the reason and the remedy, if there is no such sound.
+    """
+    stream = f"0:a:{_choose_stream(path, audio_stream)}"
+    sound = ["-map", stream, "-af", _IN_TIME, "-t", f"{limits.HOURS}:00:00", "-c:a", "pcm_s16be"]
+    # In a transport stream time begins with the first of the streams that are used.
+    picture = ["-map", "0:v:0?", "-map", stream, "-c", "copy", "-t", "0.1", "-f", "null", "-"]
+    run = _run(path, "error", *sound, "-f", "au", "-", *picture, stdout=target)
+    lines = run.stderr.decode(errors="replace").strip().splitlines()
+    said = _ORIGIN.sub("", (lines or ["no sound"])[0]).split(f"{path.name}: ")[-1].rstrip(".")
+    if run.returncode or not target.tell():
+        raise ValueError(f"ffmpeg says: {said:.200}; convert it to FLAC or WAV")
+    if lines:
+        warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {said:.200}.", stacklevel=2)
+
+
+def _choose_stream(path: pathlib.Path, asked: int | None) -> int:
+    """The index among the audio streams."""
+    listed = _run(path, "info").stderr.decode(errors="replace")
+    if (hours := _DURATION.search(listed)) and int(hours[1]) >= limits.HOURS:
+        raise ValueError(f"it claims {hours[1]} hours; cut it into parts below {limits.HOURS}")
+    streams = _STREAM.findall(listed)
+    if asked is None:
+        return next((index for index, line in enumerate(streams) if " (default)" in line), 0)
+    if streams and not 1 <= asked <= len(streams):
+        raise ValueError(f"it has {len(streams)} audio stream(s), from 1 on, and no {asked}")
+    return asked - 1
+
+
+def _run(
+    path: pathlib.Path, level: str, *words: str, stdout: BinaryIO | None = None
+) -> subprocess.CompletedProcess[bytes]:
+    # Playlists may name files on other hosts: those are not opened.  The silence of a gap is made
+    # at once, in memory.
+    command = ["ffmpeg", "-nostdin", "-hide_banner", "-v", level, "-max_alloc", "900000000"]
+    command += ["-protocol_whitelist", "file,pipe", "-i", f"file:{path}", *words]
+    return subprocess.run(command, stdout=stdout, stderr=subprocess.PIPE, check=False)

@@ -1,0 +1,53 @@
+"""What the headers of recordings promise, which libsndfile passes over when a file is cut off."""
+
+import pathlib
+import re
+import struct
+
+import soundfile
+
+from . import sphere
+
+UNKNOWN = (1 << 32) - (1 << 16)  # bytes in a header from which on a length is none
+# How libsndfile logs the lengths of AIFF, AU, W64 and RF64 that it corrects.
+_CORRECTED = re.compile(r"^ *(?:SSND|Data Size|riff|Riff size) *: (\d+) \(should be (\d+)\)", re.M)
+
+
+def find_wave_data(path: pathlib.Path) -> tuple[int, int, int]:
+    """Where the data of a WAV file begin, their bytes by the header, and those that are there."""
+    with path.open("rb") as file:
+        if file.read(12)[:4] != b"RIFF":
+            return 0, 0, 0
+        while len(head := file.read(8)) == 8:
+            name, size = struct.unpack("<4sI", head)
+            if name == b"data":
+                return file.tell(), size, path.stat().st_size - file.tell()
+            file.seek(size + size % 2, 1)
+    return 0, 0, 0
+
+
+def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
+    """Where a recording is cut off, in words; None if it is whole, or does not tell."""
+    if file.format == "OGG":
+        return "before its last page" if "lacks an end-of-stream" in file.extra_info else None
+    if file.format == "NIST":
+        count = sphere.read_header(path).get("sample_count")
+        promised, found = count if isinstance(count, int) else 0, file.frames
+    elif file.format == "MP3":
+        promised, found = _measure_mp3(path)
+    elif corrected := _CORRECTED.search(file.extra_info):
+        promised, found = map(int, corrected.groups())
+    else:
+        _, promised, found = find_wave_data(path)
+    return f"after {100 * found // promised}%" if found < promised < UNKNOWN else None
+
+
+def _measure_mp3(path: pathlib.Path) -> tuple[int, int]:
+    """Bytes of the frames by the Xing header in the first one, and those that are there."""
+    with path.open("rb") as file:
+        tag = file.read(10)
+        size = sum(byte << 7 * (3 - place) for place, byte in enumerate(tag[6:]))
+        start = file.seek(10 + size if tag.startswith(b"ID3") else 0)
+        # The flags tell of the numbers of frames and of bytes, which follow them.
+        xing = re.search(rb"(?:Xing|Info)\0\0\0[\3\7\13\17].{4}(.{4})", file.read(64), re.DOTALL)
+    return int.from_bytes(xing[1], "big") if xing else 0, path.stat().st_size - start

@@ -1,0 +1,50 @@
+"""A full disk, a locked cache and too little memory are told in one line, with the remedy."""
+
+import errno
+import os
+import warnings
+
+import pytest
+
+from gossamer.cli import _messages, translate
+from gossamer.cli.main import main
+
+
+@pytest.mark.parametrize(
+    ("error", "line"),
+    [
+        (
+            OSError(errno.ENOSPC, "No space left on device", "runs/a"),
+            "runs/a: No space left on device; make room, and give the same command again.",
+        ),
+        (MemoryError(), "there is not enough memory; choose smaller sizes or batches."),
+        (ValueError("no class \x1b[2J"), r"no class \x1b[2J"),
+    ],
+)
+def test_errors_are_one_line(error, line, monkeypatch, capsys):
+    def fail(_):
+        raise error
+
+    monkeypatch.setattr(translate, "main", fail)
+    assert main(["translate"]) == 2
+    assert capsys.readouterr().err == f"gossamer: {line}\n"
+
+
+def test_a_home_that_is_read_only_names_the_cache(tmp_path, monkeypatch, capsys):
+    def mkdir(path, *others, make=os.mkdir, **options):
+        if str(path).startswith(str(tmp_path)):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS), path)
+        make(path, *others, **options)
+
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("GOSSAMER_CACHE", "TFDS_DATA_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(os, "mkdir", mkdir)
+    assert main(["evaluate", "hybrid"]) == 2
+    assert "Read-only file system; set GOSSAMER_CACHE" in capsys.readouterr().err
+
+
+def test_warnings_are_one_line(monkeypatch):
+    monkeypatch.setattr(warnings, "formatwarning", _messages.format_warning)
+    shown = warnings.formatwarning("a\x1b: is cut off.", UserWarning, "audio.py", 3)
+    assert shown == "gossamer: warning: a\\x1b: is cut off.\n"

@@ -1,0 +1,81 @@
+// Calls the kernels with random shapes, on arrays of exactly their size, for a sanitizer to watch: fuzz SEED NUMBER
+
+#include <cmath>
+#include <cstdlib>
+#include <random>
+#include <vector>
+
+#include "calls.h"
+
+extern "C" void project_alone(const Weight*, const Inputs*, float*, int cores);
+extern "C" void lstm(const uint8_t*, int, const float*, float, float, float, const float*, int, int, int, float*, float*, float*);
+
+static std::mt19937 generator;
+static int between(int low, int high) { return low + generator() % (high - low + 1); }
+
+template <typename Number = float>
+static std::vector<Number> draw(size_t size, int low = -8, int high = 7) {
+  std::vector<Number> numbers(size);
+  for (Number& number : numbers) number = between(low, high);
+  return numbers;
+}
+
+static std::vector<uint8_t> draw_lines(int bits, int inputs, int outputs) {
+  const int width = bits == 4 ? 32 : 16;
+  return draw<uint8_t>(size_t((outputs + width - 1) / width) * ((inputs + 3) / 4) * 64, 0, 255);
+}
+
+template <typename Number>
+static const Number* perhaps(const std::vector<Number>& numbers) {
+  return between(0, 1) ? numbers.data() : nullptr;
+}
+
+static void multiply() {
+  const bool has_steps = !between(0, 2), has_groups = !has_steps && between(0, 1);
+  const int bits = has_steps ? 4 : 4 * between(1, 2), outputs = between(1, 100);
+  const int group = has_groups ? 4 * between(1, 20) : has_steps ? kStepped * between(1, 8) : between(1, 300);
+  const int inputs = has_groups ? group * between(1, 5) : group, rows = between(0, between(0, 30) ? 20 : 700);
+  const auto kind = Inputs::Kind(between(0, 2));
+  const auto lines = draw_lines(bits, inputs, outputs);
+  const auto steps = draw<int8_t>(size_t((outputs + 31) / 32) * inputs, -15, 15);
+  const auto scales = draw(size_t(inputs / group) * outputs), bias = draw(outputs), smoothing = draw(inputs);
+  const int lowest = between(-255, 0);
+  auto x = draw(size_t(rows) * inputs, lowest, lowest + (between(0, 1) ? 255 : 15)), y = draw(size_t(rows) * outputs);
+  if (rows && !between(0, 9)) x[between(0, x.size() - 1)] = between(0, 1) ? NAN : INFINITY;  // of a damaged model
+  int rotation = 32 << between(0, 2);
+  if (kind != Inputs::kRounded || inputs % rotation) rotation = 1;
+  const Weight weight{lines.data(), has_steps ? steps.data() : nullptr, has_groups ? scales.data() : perhaps(scales),
+                      perhaps(bias), bits, inputs, outputs, group};
+  const Inputs from{x.data(), kind == Inputs::kRounded ? perhaps(smoothing) : nullptr, rows, kind, rotation};
+  project_alone(&weight, &from, y.data(), between(1, 2));
+}
+
+static void recur() {
+  const int bits = between(0, 2) ? 4 * between(1, 2) : 32, size = between(1, 40), frames = between(0, 4), rows = between(0, 5);
+  const auto lines = draw_lines(bits, size, 4 * size);
+  const auto numbers = draw(4 * size * size), scales = draw(4 * size), projected = draw(frames * rows * 4 * size);
+  auto hidden = draw(rows * size), cell = draw(rows * size), outputs = draw(frames * rows * size);
+  lstm(bits == 32 ? reinterpret_cast<const uint8_t*>(numbers.data()) : lines.data(), bits, scales.data(), 7, -7, 7,
+       projected.data(), frames, rows, size, hidden.data(), cell.data(), outputs.data());
+}
+
+static void train() {
+  LSTMShape shape{between(1, 2), between(1, 11), between(0, 4), between(1, 2), between(1, 40), nullptr};
+  const auto lengths = draw<int32_t>(shape.problems * shape.batch, 0, shape.frames);
+  shape.lengths = lengths.data();
+  const size_t weights = shape.problems * shape.directions, state = weights * shape.batch * shape.size, all = state * shape.frames;
+  const auto recurrent = draw(weights * 4 * shape.size * shape.size), scales = draw(weights * 4 * shape.size);
+  const auto site = draw(3 * weights), projected = draw(4 * all), hidden = draw(state), cell = draw(state), slope = draw(all);
+  auto hiddens = draw(all), entered = draw(all), cells = draw(all), gates = draw(4 * all), dz = draw(4 * all);
+  auto last_hidden = draw(state), last_cell = draw(state);
+  const float* rounds = perhaps(site);
+  lstm_forward(shape, projected.data(), recurrent.data(), rounds ? scales.data() : nullptr, rounds, hidden.data(), cell.data(),
+               hiddens.data(), entered.data(), cells.data(), gates.data(), last_hidden.data(), last_cell.data(), nullptr);
+  lstm_backward(shape, recurrent.data(), cell.data(), cells.data(), gates.data(), perhaps(slope), hiddens.data(), hidden.data(),
+                cell.data(), dz.data(), entered.data(), last_hidden.data(), last_cell.data(), nullptr);
+}
+
+int main(int, char** words) {
+  generator.seed(std::atoi(words[1]));
+  for (int left = std::atoi(words[2]); left > 0; --left) multiply(), recur(), train();
+}
