@@ -36,7 +36,7 @@ def join(cluster: str) -> None:
             there are, and which one this is, from 0.
 
     Example:
-        >>> join("localhost:12345,2,0")
+        The first of two processes calls ``join("localhost:12345,2,0")``, and waits for the second.
     """
     _meet(cluster)
     if _have_only_cpus():

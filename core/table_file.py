@@ -56,7 +56,7 @@ def read(
         ValueError: if the file is no such table; the message names the cause, and the lines.
 
     Example:
-        >>> read("reviews.csv", ["text", "label"])[0].cells["label"]  # doctest: +SKIP
+        >>> read("reviews.csv", ["text", "label"])[0].cells["label"]
         'positive'
     """
     text = read_text(path)

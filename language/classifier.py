@@ -112,6 +112,7 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
             os.fsdecode(bytes.fromhex(header.get("corpus_bytes", ""))) or header["corpus"],
             header.get("texts", ""),
         )
+        packing._check_layers(trained.params, trained.config.layers)
         ids = jax.ShapeDtypeStruct((1, trained.tokenizer.max_length), jnp.int32)
         like = jax.eval_shape(trained.model.init, jax.random.key(0), ids)["params"]
         for tree in (trained.params, *trained.variants):

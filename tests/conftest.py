@@ -26,9 +26,11 @@ os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(Path(__file__).parents[1]
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")
 os.environ["JAX_DISABLE_MOST_OPTIMIZATIONS"] = "1"
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # which SciPy reads when it is loaded
+# Splitting a program for several threads costs a third more, and the other core is busy.
+FLAGS = [os.environ.get("XLA_FLAGS", ""), "--xla_cpu_parallel_codegen_split_count=1"]
 if jax.__version_info__ < (0, 11):  # whose old emitter of fused loops takes half the time
-    flags = os.environ.get("XLA_FLAGS", "")
-    os.environ["XLA_FLAGS"] = f"{flags} --xla_cpu_use_fusion_emitters=false"
+    FLAGS.append("--xla_cpu_use_fusion_emitters=false")
+os.environ["XLA_FLAGS"] = " ".join(FLAGS)
 
 gc.freeze()
 gc.set_threshold(200_000, 50, 1000)
@@ -73,11 +75,18 @@ def float64():
 @pytest.fixture
 def optimized_code():
     """Machine code as users have it: for tests of last bits, and of how much memory is used."""
-    jax.clear_caches()
-    jax.config.update("jax_disable_most_optimizations", False)
-    yield
-    jax.config.update("jax_disable_most_optimizations", True)
-    jax.clear_caches()
+
+
+def pytest_collection_modifyitems(items):
+    """Tests of optimized code come together, since each change of it forgets all programs."""
+    items.sort(key=lambda item: "optimized_code" not in item.fixturenames)
+
+
+def pytest_runtest_setup(item):
+    is_plain = "optimized_code" not in item.fixturenames
+    if jax.config.read("jax_disable_most_optimizations") != is_plain:
+        jax.clear_caches()
+        jax.config.update("jax_disable_most_optimizations", is_plain)
 
 
 @pytest.fixture

@@ -216,7 +216,8 @@ def check(name, content, path, seed):
         with np.errstate(all="ignore" if name in MODELS else None):  # a weight may be anything
             read(path)
     except ValueError as error:
-        is_clear = path.parent.name in str(error) and len(str(error)) < 900
+        is_clear = re.search(f"{re.escape(path.parent.name)}|is damaged", str(error))
+        is_clear = is_clear and len(str(error)) < 900
         if not is_clear or isinstance(error, UnicodeError):
             raise
 

@@ -230,8 +230,11 @@ def delay_by_one(
 
     Example:
         >>> optimizer = delay_by_one(optax.sgd(0.1), 8, form="B")
-        >>> gradient = jax.grad(loss)(gradient_params(state, params))
-        >>> updates, state = optimizer.update(gradient, state, params)
+        >>> def step(params, state):
+        ...     gradient = jax.grad(lambda w: w @ w)(gradient_params(state, params))
+        ...     return optimizer.update(gradient, state, params)
+        >>> first = learners.replicate((jnp.ones(3), optimizer.init(jnp.ones(3))), 8)
+        >>> updates, states = learners.parallelize(step, 8)(*first)
     """
     if form not in get_args(Form):
         raise ValueError(f'`form` must be "A" or "B", got {form!r}.')

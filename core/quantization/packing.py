@@ -101,3 +101,9 @@ def _check_like(tree: Any, like: Any) -> None:
     """Refuses a tree whose names or shapes are not those of another one."""
     found, expected = ({n: tuple(x.shape) for n, x in _by_name(t).items()} for t in (tree, like))
     packed_file._check_shapes(found, expected.items())
+
+
+def _check_layers(tree: Any, layers: int) -> None:
+    """Refuses more layers than a tree can hold, before a network of so many is traced."""
+    if layers > len(_by_name(tree)):
+        raise ValueError(f"its header has {layers} layers, more than it has arrays")

@@ -37,7 +37,7 @@ def moving_average(decay: float) -> optax.GradientTransformation:
 
     Example:
         >>> optimizer = optax.chain(optax.sgd(0.1), moving_average(0.99))
-        >>> averaged = averaged_params(state, params)
+        >>> averaged = averaged_params(optimizer.init(params), params)
     """
     if not 0 <= decay < 1:
         raise ValueError(f"`decay` must be in [0, 1), got {decay}.")

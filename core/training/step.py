@@ -108,8 +108,8 @@ def init_state(
             f"`key` must be a typed random key, got {key.dtype}{list(key.shape)}; make it with "
             "jax.random.key(seed)."
         )
-    zero = jnp.zeros([], jnp.int32)
-    state = TrainState(zero, params, optimizer.init(params), key, zero, statistics)
+    step, skipped = (jnp.zeros([], jnp.int32) for _ in range(2))  # no array is donated twice
+    state = TrainState(step, params, optimizer.init(params), key, skipped, statistics)
     if num_learners is None:
         return state
     shared = learners.replicate(state._replace(key=None), num_learners)
@@ -157,7 +157,9 @@ def train_step(
         it.  A skipped step advances ``state.step`` and ``state.skipped`` and nothing else.
 
     Example:
-        >>> step = jax.jit(train_step(loss, optax.adam(1e-3)), donate_argnums=0)
+        >>> optimizer = optax.adam(1e-3)
+        >>> step = jax.jit(train_step(loss, optimizer), donate_argnums=0)
+        >>> state, metrics = step(init_state(params, optimizer, key), batch)
         >>> optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(8))
         >>> step = learners.parallelize(
         ...     train_step(loss, optimizer, axis_name="learner"), 8, donate_argnums=0)

@@ -153,7 +153,7 @@ def explain(
         FloatingPointError: if a score is not finite.
 
     Example:
-        >>> explanation = explain(classifier.load("runs/one"), corpus.train, "A dull film.")
+        >>> explanation = explain(classifier.load("runs/reviews"), corpus.train, "A dull film.")
         >>> explanation.supporting[0].text
     """
     _check(model, train, top, candidates, shortlist)

@@ -102,7 +102,7 @@ def load_parallel(
 
     Example:
         >>> load_parallel("sentences").train[0].source
-        'No doctors must look for no apple.'
+        'Because an uncle forgets thirty beautiful letters in a kitchen, ...'
     """
     if name.startswith(WMT14):
         return _wmt14(name, data_dir)

@@ -104,8 +104,9 @@ def absorption(
         ``[..., num]``, nm^-2 meV^-1.
 
     Example:
-        >>> spectrum = solve_exciton(find("WSe2/hBN"), field=2.0)
-        >>> absorption(spectrum, jnp.linspace(1700.0, 1900.0, 400))
+        >>> with jax.enable_x64(True):
+        ...     spectrum = solve_exciton(find("WSe2/hBN"), field=[0.0, 2.0, 4.0])
+        ...     absorption(spectrum, jnp.linspace(1700.0, 1900.0, 400))
     """
     return sum_poles(spectrum, spectrum.strengths, photon_energy, broadening, disorder)
 

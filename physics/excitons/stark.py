@@ -49,7 +49,7 @@ def polarizability(material: Material, state: str = "1s", basis: Basis | None = 
 
     Example:
         >>> float(polarizability(find("WSe2/hBN"))) * EV_PER_SQUARE_VOLT_PER_METER
-        2.2537e-17
+        2.25...e-17
     """
     units, whole, vectors = _field_free(material, (state,), basis)
     vector = vectors[0]

@@ -51,7 +51,7 @@ def read(
         ValueError: if ``sample_rate`` is not positive.
 
     Example:
-        >>> waveform = read("greeting.flac", 8000, end=2.0)  # doctest: +SKIP
+        >>> waveform = read("greeting.flac", 8000, end=2.0)
     """
     if sample_rate <= 0:
         raise ValueError(f"`sample_rate` must be positive, got {sample_rate}.")

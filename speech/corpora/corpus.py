@@ -156,9 +156,9 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
         The corpus at 8 kHz.
 
     Example:
-        >>> corpus = telephone_prompts()  # doctest: +SKIP
-        >>> corpus.dev[0].text  # doctest: +SKIP
-        'agent login please enter your agent number followed by the pound key'
+        >>> corpus = telephone_prompts()
+        >>> corpus.dev[0].text
+        'all circuits are busy now'
     """
     rows = prompt_rows()
     reading = records.Reading(PROMPTS_SAMPLE_RATE)
@@ -263,7 +263,7 @@ def switchboard(
 
     Example:
         >>> sources = ldc.Sources(["LDC97S62"], ["swb_ms98_transcriptions"])
-        >>> corpus = switchboard("swb", sources)  # doctest: +SKIP
+        >>> corpus = switchboard("swb", sources)
     """
     ldc.build(folder, sources)
     path = pathlib.Path(folder) / f"{ldc.NAME}.tsv"

@@ -43,8 +43,8 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
         ValueError: if there is no transcript, or a line of one has another form.
 
     Example:
-        >>> segments = read_transcripts("LDC2004T19")  # doctest: +SKIP
-        >>> next(segments).recording  # doctest: +SKIP
+        >>> segments = read_transcripts("LDC2004T19")
+        >>> next(segments).recording
         'fe_03_00001'
     """
     paths = [path for path in find_files(folder, [".txt"]) if path.stem.startswith("fe_03_")]

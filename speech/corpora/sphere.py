@@ -31,7 +31,7 @@ def read_header(path: str | os.PathLike[str]) -> dict[str, Value]:
         OSError: if the file cannot be read.
 
     Example:
-        >>> read_header("sw02001.sph")["sample_rate"]  # doctest: +SKIP
+        >>> read_header("sw02001.sph")["sample_rate"]
         8000
     """
     with pathlib.Path(path).open("rb") as file:

@@ -71,8 +71,8 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
         ValueError: if there is no transcript, or a line of one has another form.
 
     Example:
-        >>> segments = read_transcripts("swb_ms98_transcriptions")  # doctest: +SKIP
-        >>> next(segments).recording  # doctest: +SKIP
+        >>> segments = read_transcripts("swb_ms98_transcriptions")
+        >>> next(segments).recording
         'sw02001'
     """
     paths = find_files(folder, [TRANSCRIPT_SUFFIX, DICTIONARY])
@@ -145,7 +145,7 @@ def find_acronyms(lines: Iterable[str]) -> dict[str, str]:
 
     Example:
         >>> find_acronyms(["IBM ay b iy eh m", "NASA n ae s ax", "TVs t iy v iy z"])
-        {'IBM': 'i b m', 'TVs': "t v's"}
+        {'AT&T': 'a t and t', 'IBM': 'i b m', 'TVs': "t v's"}
     """
     found = {"AT&T": "a t and t"}
     for line in lines:

@@ -48,10 +48,10 @@ class Stream:
             the encoder.
 
     Example:
-        >>> stream = Stream(recognizer)  # doctest: +SKIP
-        >>> for samples in microphone:  # doctest: +SKIP
+        >>> stream = Stream(recognizer)
+        >>> for samples in microphone:
         ...     print(stream.feed(samples).text)
-        >>> print(stream.finish().text)  # doctest: +SKIP
+        >>> print(stream.finish().text)
     """
 
     def __init__(self, recognizer: Recognizer, *, part_seconds: float = 0.32):

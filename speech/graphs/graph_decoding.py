@@ -189,6 +189,11 @@ def _match(
                 heard = tuple(phones[begin : begin + len(said)])
                 if heard == said or (cut and heard == said[: len(heard)]):
                     ends.setdefault(begin + len(heard), (done, begin))
+        if not ends:
+            raise ValueError(
+                f"`graph` is damaged: its phones are not those of {word!r:.80}; copy or build it "
+                "again."
+            )
         reached.append(ends)
     found, end = [], max(reached[-1])
     for ends in reached[:0:-1]:

@@ -104,7 +104,7 @@ def cmu() -> Lexicon:
         ValueError: if pocketsphinx is not installed.
 
     Example:
-        >>> cmu()["tomato"]  # doctest: +SKIP
+        >>> cmu()["tomato"]
         (('T', 'AH', 'M', 'EY', 'T', 'OW'), ('T', 'AH', 'M', 'AA', 'T', 'OW'))
     """
     try:

@@ -43,7 +43,7 @@ class AcousticModel(nn.Module):
         policy: where activations are quantized, see `layers`; weights come as they are to be used.
 
     Example:
-        >>> model = AcousticModel(acoustic_model_config.PRESETS["tiny"], num_pdfs=100)
+        >>> model = AcousticModel(AcousticModelConfig(layers=1, size=8), num_pdfs=100)
         >>> features, paddings = jnp.zeros((1, 20, 240)), jnp.zeros((1, 20))
         >>> params = model.init(jax.random.key(0), features, paddings)
         >>> model.apply(params, features, paddings).shape

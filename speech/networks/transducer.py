@@ -47,12 +47,12 @@ class Transducer(nn.Module):
         policy: where activations are quantized, see `layers`; weights come as they are to be used.
 
     Example:
-        >>> model = Transducer(transducer_config.PRESETS["tiny"], vocabulary_size=29)
+        >>> model = Transducer(TransducerConfig(encoder_layers=1), vocabulary_size=29)
         >>> features, paddings = jnp.zeros((1, 20, 240)), jnp.zeros((1, 20))
         >>> params = model.init(jax.random.key(0), features, paddings, jnp.zeros((1, 5), jnp.int32))
         >>> encoded, _ = model.apply(params, features, paddings, method="encode")
         >>> encoded.shape
-        (1, 10, 128)
+        (1, 20, 256)
     """
 
     config: TransducerConfig

@@ -95,8 +95,8 @@ def batches(
         An iterator over batches.
 
     Example:
-        >>> stream = batches(corpus.train, corpus.vocabulary, sample_rate=8000)  # doctest: +SKIP
-        >>> batch = next(stream)  # doctest: +SKIP
+        >>> stream = batches(corpus.train, corpus.vocabulary, sample_rate=8000)
+        >>> batch = next(stream)
     """
     plan, load = _prepare(
         utterances,
@@ -140,8 +140,8 @@ def shards(
     Example:
         >>> shard = shards(
         ...     corpus.train, corpus.vocabulary, num_learners=4, sample_rate=8000
-        ... )  # doctest: +SKIP
-        >>> batch = shard(3, 0)  # doctest: +SKIP
+        ... )
+        >>> batch = shard(3, 0)
     """
     plan, load = _prepare(utterances, vocabulary, num_learners=num_learners, **options)
 

@@ -66,8 +66,8 @@ class Transcriber:
         folder.ExportError: if the folder holds no intact recognizer.
 
     Example:
-        >>> transcriber = Transcriber("exported")  # doctest: +SKIP
-        >>> print(transcriber.transcribe(waveform)[0].text)  # doctest: +SKIP
+        >>> transcriber = Transcriber("exported")
+        >>> print(transcriber.transcribe(waveform)[0].text)
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):

@@ -122,9 +122,10 @@ def create(
         batch; networks with dropout need the random key "dropout".
 
     Example:
-        >>> network = create("resnet18", 10, width=0.25)
-        >>> variables = network.init(jax.random.key(0), jnp.zeros((1, 32, 32, 3)))
-        >>> logits = network.apply(variables, images)
+        >>> network = create("resnet6", 10, width=0.25)
+        >>> images = jnp.zeros((1, 32, 32, 3))
+        >>> variables = jax.jit(network.init)(jax.random.key(0), images)
+        >>> logits = jax.jit(network.apply)(variables, images)
     """
     if name not in CATALOG:
         raise ValueError(f"`name` must be one of {', '.join(CATALOG)}, got {name!r}.")

@@ -82,7 +82,7 @@ def read(
             raise ValueError("this is no file of TB2J, VAMPIRE, mcsolver or ESpinS.")
         return Crystal(sites.cell, sites.positions, join_ends(bonds), sites.anisotropy)
     except KeyError as error:
-        reason = f"{error} is missing in it; export the couplings again."
+        reason = f"{error!s:.80} is missing in it; export the couplings again."
     except (IndexError, StopIteration):
         reason = "it ends early, or a line of it does; export the couplings again."
     except (OverflowError, FloatingPointError):

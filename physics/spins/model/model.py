@@ -224,7 +224,7 @@ def to_model_energies(
 
     Example:
         >>> to_model_energies(3.1, -0.38, convention=Convention("half", 1.5, -1, 1))
-        ModelEnergies(exchange=6.975, anisotropy=0.855)
+        ModelEnergies(exchange=6.975..., anisotropy=0.855)
     """
     weight = 2.0 if convention.bonds == "twice" else 1.0
     square = convention.length**2

@@ -9,6 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
+import ray
 
 from gossamer.core.asynchrony import ray_runtime, simulation, traces
 from gossamer.core.asynchrony.traces import NOBODY
@@ -24,7 +25,6 @@ OPTIMIZER = optax.sgd(0.05, momentum=0.9)
 @pytest.fixture(scope="module")
 def cluster():
     """A small cluster for the tests of this module."""
-    ray = pytest.importorskip("ray")
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     ray.init(num_cpus=N, include_dashboard=False, log_to_driver=False, logging_level="ERROR")
     yield
