@@ -19,7 +19,7 @@ from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, V
 STEPS = 30
 CONFIG = VisionConfig(
     data=DataConfig(size=16, batch_size=64),
-    network=NetworkConfig("resnet18", width=0.125),
+    network=NetworkConfig("resnet6", width=0.5),
     optimizer=OptimizerConfig(steps=STEPS, learning_rate=0.1, schedule="cosine"),
     learners=LearnersConfig(number=4, engine="shard_map"),
     statistics_images=1000,

@@ -84,7 +84,8 @@ def pytest_collection_modifyitems(items):
 
 def pytest_runtest_setup(item):
     is_plain = "optimized_code" not in item.fixturenames
-    if jax.config.read("jax_disable_most_optimizations") != is_plain:
+    is_full = len(jax.devices()[0].client.live_executables()) > 2500  # of memory maps and of memory
+    if is_full or jax.config.read("jax_disable_most_optimizations") != is_plain:
         jax.clear_caches()
         jax.config.update("jax_disable_most_optimizations", is_plain)
 

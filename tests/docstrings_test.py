@@ -53,6 +53,8 @@ NAMES = {
     "vision.data": "open_data",
 }
 SLOW = ("distill", "run_ray", "judge_labels", "_temperature", "fit_material", "quantize_parts")
+SLOW += (".explain", "Transducer", "Transformer", "Classifier", "Model", "Stream", "run_threads")
+SLOW += ("solve_exciton", "absorption")
 
 
 def list_examples():
@@ -127,7 +129,8 @@ def loss(params, batch=INPUTS, key=None):
 
 
 def apply_to_codes(variables, x):
-    return imported("core.quantization.tensor.matmul")(x, variables["params"]["layers_0"]["kernel"])
+    kernel = variables["params"]["layers_0"]["kernel"]
+    return imported("core.quantization.tensor.matmul")(x, kernel, name="layers_0/kernel")
 
 
 def gradient(_):

@@ -21,6 +21,7 @@ def test_there_are_examples():
     assert {"README.md", "docs/gossip.md"} <= set(EXAMPLES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", EXAMPLES)
 def test_examples_run(page, monkeypatch, tmp_path):
     (tmp_path / "speech").symlink_to(ROOT / "speech")  # its recordings; runs stay apart

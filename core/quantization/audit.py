@@ -221,7 +221,7 @@ def _check_weights(
         raise ValueError(
             "`function` must multiply what `policy` quantizes as codes of these bits, but did not "
             f"with {', '.join(wrong)}. Give it the tree of `fake_quantize(policy).codes`, multiply "
-            "by `quantized.matmul(x, weight, name=path)`, and name in `allow_unused` what it need "
+            "by `tensor.matmul(x, weight, name=path)`, and name in `allow_unused` what it need "
             "not use."
         )
 

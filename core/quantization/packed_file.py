@@ -7,6 +7,7 @@
 import contextlib
 import hashlib
 import json
+import math
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -114,7 +115,9 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
         [1, -1, 7]
     """
     *leading, inputs, outputs = shape
-    if packed.dtype != np.uint8 or packed.shape != (*leading, -(-inputs * bits // 8), outputs):
+    group = 8 // math.gcd(8, bits)  # codes that fill whole bytes
+    rows = -(-inputs // group) * group * bits // 8
+    if packed.dtype != np.uint8 or packed.shape != (*leading, rows, outputs):
         raise ValueError(
             f"`packed` must hold {shape} codes of {bits} bits, got {packed.dtype} {packed.shape}."
         )

@@ -16,6 +16,7 @@ def check_starts(lines):
     assert np.median(np.abs(np.subtract(starts, STARTS))) < 0.06
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", [None, "utf-8", "utf-16"])
 def test_words_start_where_they_are_spoken(tmp_path, capsys, encoding):
     text = TEXT
@@ -39,6 +40,7 @@ def test_another_text_is_told(capsys):
     assert "s do not fit the 120 words; is it the right text?" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_one_channel_of_a_call(tmp_path, capsys):
     samples, rate = soundfile.read(RECORDING)
     soundfile.write(tmp_path / "call.wav", np.stack([0 * samples, samples], 1), rate)

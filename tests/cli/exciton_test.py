@@ -9,6 +9,7 @@ from gossamer.cli.exciton import parse_fields
 from gossamer.cli.main import main
 
 
+@pytest.mark.slow
 def test_a_run(tmp_path, capsys, exciton_study, monkeypatch):
     from gossamer.physics.excitons import study as module
 

@@ -9,6 +9,7 @@ from gossamer.cli.main import main
 from gossamer.language import classifier, data
 
 
+@pytest.mark.slow
 def test_a_prediction_is_explained(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     page = tmp_path / "page.html"
@@ -86,6 +87,7 @@ def test_an_unknown_corpus_is_told(tmp_path, capsys):
     assert not (tmp_path / "run").exists()
 
 
+@pytest.mark.slow
 def test_escapes_are_shown_and_formulas_stay_text(phrases, odd_folder, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(odd_folder / "cache"))
     corpus, names = phrases["corpus"], ("=2+2", "@\x1b[5m")

@@ -63,6 +63,7 @@ def test_a_closed_pipe_ends_a_command_in_silence(words):
     assert (done.returncode, done.stderr) == (128 + signal.SIGPIPE, "")
 
 
+@pytest.mark.slow
 def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
     words = ["train", "speech", "demo", "--run", "run", "--data.corpus", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
@@ -149,6 +150,7 @@ def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
     assert "seed" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path, capsys):
     words = ["train", "speech", "streaming", "--run", "run", "--data.corpus", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
@@ -179,6 +181,7 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
     assert "gossamer train speech streaming" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_train_without_a_barrier(manifest, tmp_path, capsys):
     words = ["train", "speech", "demo", "--run", "try [/old]", "--data.corpus", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
@@ -198,6 +201,7 @@ def test_train_without_a_barrier(manifest, tmp_path, capsys):
     assert not (tmp_path / "other").exists()
 
 
+@pytest.mark.slow
 def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, capsys):
     (tmp_path / "text.wav").write_text("not audio")
     soundfile.write(tmp_path / "stereo.wav", np.zeros((800, 2)), 8000)

@@ -51,6 +51,7 @@ print(json.dumps([name for name in sys.modules]))
     return set(json.loads(modules)), lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--pretrained", "hybrid"], ["--beam", "4"]])
 def test_a_recording_needs_no_jax(options, capsys):
     modules, lines = loaded("transcribe", *options, PATH)
@@ -73,6 +74,7 @@ def test_help_needs_no_numpy():
         assert any("examples" in line for line in lines)
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_the_bundled_transducer_follows_a_stranger(capsys):
     said = "she was so old that she only had one eye and one tooth left"
@@ -81,6 +83,7 @@ def test_the_bundled_transducer_follows_a_stranger(capsys):
         assert word_error_rate([said], [capsys.readouterr().out.strip()]).rate < 0.4
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
 @pytest.mark.parametrize(("name", "matrices"), [("english", 38), ("english-transducer", 43)])
 def test_bundled_models_multiply_packed_weights_in_machine_code(

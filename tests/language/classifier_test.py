@@ -3,6 +3,7 @@
 import jax
 import numpy as np
 import pytest
+from safetensors.numpy import save_file
 
 from gossamer.language import classifier
 
@@ -28,6 +29,6 @@ def test_what_is_no_classifier_is_refused(tmp_path):
     with pytest.raises(ValueError, match="no such file; train it by `gossamer train language`"):
         classifier.load(tmp_path)
     other = tmp_path / "other.safetensors"
-    classifier.save_file({"x": np.zeros(1)}, other, metadata={"format": "other"})
+    save_file({"x": np.zeros(1)}, other, metadata={"format": "other"})
     with pytest.raises(ValueError, match="format 'other'"):
         classifier.load(other)

@@ -94,6 +94,7 @@ def test_rows_of_predictions_give_the_gauss_newton_matrix(params, key):
     jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=1e-6 * scale), found, wanted)
 
 
+@pytest.mark.slow
 def test_ekfac_inverts_all_parameters(params):
     train = jax.tree.map(lambda leaf: jnp.stack([leaf, leaf]), EXAMPLE)
     train["ids"] = train["ids"].at[1, 1].set(7)

@@ -62,6 +62,7 @@ def test_several_learners_learn_with_and_without_a_barrier(phrases, tmp_path, mo
         assert training.train(config).accuracy > 0.9
 
 
+@pytest.mark.slow
 def test_texts_decide_how_far_is_read(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     corpus = phrases["corpus"]

@@ -46,6 +46,7 @@ def test_recognizers_read_the_same(model, options, capsys):
     assert scores[0] == pytest.approx(scores[1], abs=0.05 if "trunk" in model else 1.5e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", ["vision", "numbers"])
 def test_networks_score_the_same(run):
     before = read_result(run)

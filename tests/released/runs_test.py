@@ -26,6 +26,7 @@ def read_losses(run):
     return [row["loss"] for row in metrics.read_log(Path("runs", run, stage)) if "loss" in row]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("archive", "run"), RUNS)
 def test_interrupted_runs_end_like_others(archive, run, unpack, commands):
     unpack(archive)
@@ -36,6 +37,7 @@ def test_interrupted_runs_end_like_others(archive, run, unpack, commands):
     assert read_losses(f"{run}-stopped") == pytest.approx(expected, rel=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("archive", "run"), [("vision", "vision"), ("vision4", "vision4"), ("translation", "numbers")]
 )

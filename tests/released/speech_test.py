@@ -62,6 +62,7 @@ def test_lists_without_splits_stay_split_by_texts(run):
     assert (kept.split_by, new.split_by) == (None, "speakers")
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:the run in .* continues under other versions:UserWarning")
 def test_interrupted_run_without_barrier(commands):
     folder = Path("runs/threads-stopped")

@@ -43,6 +43,7 @@ def run(tmp_path_factory, short_resnet):
     return folder, experiment.train(CONFIG, folder, show_progress=False)
 
 
+@pytest.mark.slow
 def test_a_run_leaves_its_score_and_its_classifier(run):
     folder, score = run
     result = json.loads((folder / "result.json").read_text())
@@ -57,6 +58,7 @@ def test_a_run_leaves_its_score_and_its_classifier(run):
     assert log[-1]["validation/accuracy"] == pytest.approx(score.accuracy, abs=0.005)
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_continues_bit_for_bit(run, tmp_path, monkeypatch):
     folder, _ = run
 

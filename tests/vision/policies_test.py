@@ -23,6 +23,7 @@ CONFIG = VisionConfig(
 IMAGES = jax.ShapeDtypeStruct((2, 32, 32, 3), jnp.float32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["resnet18", "mobilenet_v2", "shufflenet", "vgg11_bn"])
 def test_every_product_is_in_the_bits_of_the_policy(name):
     policy = named_policy("int4")
@@ -88,6 +89,7 @@ def test_training_in_four_bits_lowers_the_loss(state):
     assert moved.item() != 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_give_the_same_bits(state):
     policy = named_policy("int4")

@@ -36,6 +36,7 @@ def poles(field, energies, basis):
     return absorption(spectrum, energies + TUNGSTEN.band_gap, broadening=BROADENING)
 
 
+@pytest.mark.slow
 def test_three_ways_agree_without_field():
     """Lines and continuum; the levels of the real matrix lie closer than the broadening."""
     energies = np.linspace(-180.0, 20.0, 101)
@@ -50,6 +51,7 @@ def test_three_ways_agree_without_field():
     np.testing.assert_allclose(by_time, expected, **CLOSE)
 
 
+@pytest.mark.slow
 def test_two_ways_agree_in_a_field():
     """Below the edge: above it the real matrix has too few levels."""
     energies = np.linspace(-180.0, -30.0, 76)

@@ -147,6 +147,7 @@ def test_grids_that_would_fail_are_refused(options, message, tmp_path):
         next(study.run(StudyConfig(networks=("resnet18",), **options), tmp_path))
 
 
+@pytest.mark.slow
 def test_the_command_ends_with_a_table_and_plots(tmp_path, trained, monkeypatch, capsys):
     monkeypatch.setattr(bench_study, "offer_devices", lambda config: None)  # tests have theirs
     folder = tmp_path / "study"

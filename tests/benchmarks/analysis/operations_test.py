@@ -165,6 +165,7 @@ def paper(name):
     return model, search_parts(model), search_parts(model, models)
 
 
+@pytest.mark.slow
 def test_the_paper_s_sizes_on_the_published_chip():
     """Widths are the only difference, and fusion makes the search a matter of memory."""
     scenario, machine = Scenario(seconds=1.0), PRESETS["rapid"]

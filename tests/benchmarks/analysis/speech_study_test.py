@@ -36,6 +36,7 @@ def test_recordings_are_encoded_once_and_others_anew(frames, recordings, folder)
         encoded_speech.cached(ENGLISH, recordings[:0], folder)
 
 
+@pytest.mark.slow
 def test_learners_learn_recordings_by_heart(frames, tmp_path):
     search = word_search.open_run(ENGLISH, model=packed_hybrid.read(ENGLISH / PACKED))
     num_states = len(search.model.log_priors)

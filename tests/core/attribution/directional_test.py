@@ -54,6 +54,7 @@ def test_regression_in_closed_form(regression, engine, number):
     np.testing.assert_allclose(found, expected, rtol=1e-10, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["forward", "gradient"])
 def test_every_parameter_counts(float64, key, engine):
     params = draw_network(key)

@@ -72,6 +72,7 @@ def test_battery(family, n, engine):
             assert leaf.sharding.is_equivalent_to(learners.learner_sharding(n), leaf.ndim)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "inner", "order"),
     [

@@ -66,6 +66,7 @@ def test_follows_the_dense_matrices(family, size, order, engine):
         np.testing.assert_allclose(found[name].reshape(N, -1), x, rtol=1e-6, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [*ENGINES, "pmap"])
 @pytest.mark.parametrize("graph", GRAPHS.values(), ids=GRAPHS)
 def test_learners_of_a_node_stay_the_same_bit_for_bit(graph, engine):

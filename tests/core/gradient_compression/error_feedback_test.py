@@ -52,6 +52,7 @@ def mean(tree):
     return jax.tree.map(lambda x: np.asarray(x, np.float64).mean(0), tree)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 @pytest.mark.parametrize("name", COMPRESSORS)
 def test_battery(name, engine):

@@ -86,10 +86,11 @@ class Attention(nn.Module):
         return nn.Dense(5)(nn.gelu(x))
 
 
+@pytest.mark.slow
 def test_a_flax_network_trains_in_four_bits_and_is_deployed(key):
     """Embedding, attention, a scan and a convolution, each product in codes."""
     tokens = jax.random.randint(key, (4, 6), 0, 9)
-    params = Attention().init(key, tokens)["params"]
+    params = jax.jit(Attention().init)(key, tokens)["params"]
     policy = Policy(
         ((".*(kernel|embedding)", sawb_plus(4, CHANNEL)),), ((".*/input", pact_plus(4)),)
     )

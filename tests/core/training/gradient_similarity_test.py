@@ -85,6 +85,7 @@ def test_an_optimizer_without_error_feedback_is_refused():
         gradient_similarity.find_state(optax.adam(1e-3).init(jnp.zeros(3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("correlation", [0.99, 0.0])
 def test_contraction_of_the_mean_is_within_its_bound(correlation, float64):
     """E ||y - sent||^2 <= (1 - gamma_0 (1 - d / 2k)) ||y||^2, averaged over the leaders."""

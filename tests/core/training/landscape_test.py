@@ -171,6 +171,7 @@ def trained(diagnostics, key, engine="vmap", num_steps=3):
 REFERENCE = (draw(7, N, 20, FEATURES).astype(np.float32), draw(8, N, 20).astype(np.float32))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_diagnostics_agree_between_engines_and_leave_the_training_alone(engine, key):
     diagnostics = landscape.diagnose(

@@ -84,6 +84,7 @@ def cut():
     raise PowerCut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps_per_life", [5, 7])
 def test_power_cuts_leave_no_trace(steps_per_life, reference, tmp_path, assert_same_run):
     def wrap(batches):
@@ -125,6 +126,7 @@ def test_sigkill_at_random_moments_leaves_no_trace(tmp_path, assert_same_run):
     assert_same_run(tmp_path / "killed", tmp_path / "reference")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_saves_and_the_same_call_continues(
     number, reference, tmp_path, capsys, assert_same_run

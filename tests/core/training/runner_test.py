@@ -61,6 +61,7 @@ def make_task(config, **options):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["vmap", "shard_map", "pmap", "threads"])
 def test_learners_find_the_mean_under_every_engine(engine, tmp_path):
     config = Config(LearnersConfig(topology="complete", engine=engine))

@@ -37,6 +37,7 @@ def test_the_deciding_word_is_found_on_both_sides(phrases, number):
     assert all(evidence.text.label != found.label for evidence in found.opposing)
 
 
+@pytest.mark.slow
 def test_training_spans_are_the_deciding_words(phrases):
     shown = []
     for text in phrases["corpus"].test[:12]:
@@ -137,6 +138,7 @@ def test_bad_input_is_refused(phrases, options, message):
         explain(phrases["model"], **(arguments | options))
 
 
+@pytest.mark.slow
 def test_a_shortlist_holds_what_matters(phrases):
     train = phrases["corpus"].train
     texts = [*(each.text for each in phrases["corpus"].test[:4]), train[7].text]

@@ -43,6 +43,7 @@ def all_translations():
     return np.array(pad), np.array([len(x) for x in [*ended, *cut]]), len(ended)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alpha", [0.0, 0.6])
 def test_a_wide_beam_finds_the_best_of_all(params, alpha):
     targets, lengths, num_ended = all_translations()
@@ -71,6 +72,7 @@ def greedy(params, source, length):
     return tokens + [PAD] * (length - len(tokens))
 
 
+@pytest.mark.slow
 def test_a_beam_of_one_is_greedy(params):
     found = beam_search(MODEL, params, SOURCE, beam=1, max_length=8)
     for row in range(3):

@@ -22,6 +22,7 @@ def without_times(folder):
     return [{k: v for k, v in row.items() if k != "time"} for row in metrics.read_log(folder)]
 
 
+@pytest.mark.slow
 def test_a_run_leaves_its_scores_and_its_translator(translation_run):
     folder, score = translation_run["folder"], translation_run["score"]
     result = json.loads((folder / "result.json").read_text())
@@ -37,6 +38,7 @@ def test_a_run_leaves_its_scores_and_its_translator(translation_run):
     assert [row["step"] for row in validations] == [15, 30]
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_continues_bit_for_bit(translation_run, tmp_path, monkeypatch):
     config, folder = translation_run["config"], translation_run["folder"]
 

@@ -40,6 +40,7 @@ def test_the_rate_is_that_of_the_paper():
         np.testing.assert_allclose(rate(step - 1), expected, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_the_loss_is_that_of_smoothed_targets(key, params):
     value, metrics = jax.jit(recipe.loss_function(MODEL, 0.1))(params, BATCH, key)
     logits = jax.jit(MODEL.apply)({"params": params}, BATCH["source"], BATCH["target"])
@@ -53,6 +54,7 @@ def test_the_loss_is_that_of_smoothed_targets(key, params):
     np.testing.assert_allclose(metrics["accuracy"], right, rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["none", "scalecom"])
 def test_learners_that_average_gradients_stay_equal(key, params, scheme):
     config = TranslationConfig(

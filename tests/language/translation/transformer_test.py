@@ -77,6 +77,7 @@ def translate(p, source, target):
     return x @ p["tokens"].T
 
 
+@pytest.mark.slow
 def test_numpy_agrees(float64, params):
     found = jax.jit(MODEL.apply)({"params": params}, SOURCE, TARGET)
     plain = jax.tree.map(np.asarray, params)
@@ -86,6 +87,7 @@ def test_numpy_agrees(float64, params):
         np.testing.assert_allclose(found[row, : lengths[1]], expected, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_the_cache_changes_nothing(params):
     whole = jax.jit(MODEL.apply)({"params": params}, SOURCE, TARGET)
     variables = {"params": params}

@@ -25,6 +25,7 @@ def lines(float64):
     ]
 
 
+@pytest.mark.slow
 def test_four_parameters_come_back(lines):
     start = dataclasses.replace(
         TUNGSTEN, reduced_mass=0.23, dielectric=4.1, screening_length=4.0, band_gap=1895.0

@@ -4,9 +4,12 @@ import base64
 import dataclasses
 import re
 
+import pytest
+
 from gossamer.physics.excitons import report
 
 
+@pytest.mark.slow
 def test_figures_and_page(tmp_path, float64, exciton_study):
     page = report.write_figures(exciton_study, tmp_path, "gossamer exciton")
     text = page.read_text()

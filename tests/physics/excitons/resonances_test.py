@@ -42,6 +42,7 @@ def test_eigensystem(kind):
 def test_derivatives_against_differences(kind):
     matrix, change = symmetric(0, kind), symmetric(1, kind)
 
+    @jax.jit
     def value(t):
         energies, vectors = eigensystem(matrix + t * change)
         first = jnp.argmin(energies.real)
@@ -92,6 +93,7 @@ def test_states_are_told_apart():
     np.testing.assert_array_equal(resonances._match(overlaps), [1, 0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("solve", [solve_exciton, solve_magnetoexciton])
 def test_batches_of_matrices_are_decomposed_in_turn(solve, optimized_code):
     """In the machine code, each batch needs what comes from the one before."""

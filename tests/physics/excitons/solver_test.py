@@ -108,6 +108,7 @@ def test_rydberg_series_of_nine_materials(float64):
         assert d_state < p_state < s_state
 
 
+@pytest.mark.slow
 def test_field_dressed_states(float64, dressed):
     for field, rows in DRESSED.items():
         for name, (energy, width, strength) in zip(("1s", "2p", "2s"), rows, strict=True):
@@ -164,6 +165,7 @@ def test_curvature_is_the_polarizability(float64):
     np.testing.assert_allclose(-curvature * 1e-15, 2.2537e-17, rtol=2e-4)
 
 
+@pytest.mark.slow
 def test_gradients_of_a_width_by_material(float64):
     def width(material):
         options = {"states": ("2p",), "steps": 3, "basis": SMALL}
@@ -180,12 +182,14 @@ def test_gradients_of_a_width_by_material(float64):
         assert float(getattr(gradient, name)) == pytest.approx(difference, rel=5e-3), name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rotation", [0.3])
 def test_resonances_do_not_depend_on_the_rotation(float64, dressed, rotation):
     turned = solve_exciton(TUNGSTEN, 5.0, basis=Basis(rotation=rotation))
     np.testing.assert_allclose(turned.energies, dressed.energies[5], atol=1e-3)
 
 
+@pytest.mark.slow
 def test_ionization_of_the_ground_state(float64):
     spectrum = solve_exciton(TUNGSTEN, [20.0, 40.0], states=("1s",), steps=2)
     np.testing.assert_allclose(spectrum["1s"].width, [0.8800, 20.916], atol=1e-3)
@@ -194,6 +198,7 @@ def test_ionization_of_the_ground_state(float64):
     np.testing.assert_allclose(spectrum["1s"].lifetime[0], 0.748, rtol=1e-3)
 
 
+@pytest.mark.slow
 def test_traced_fields_give_what_given_ones_do(float64, dressed):
     one = jax.vmap(lambda field: solve_exciton(TUNGSTEN, field, steps=4))(jnp.array([2.0]))
     np.testing.assert_allclose(one.energies[0], dressed.energies[2], rtol=1e-9)
@@ -212,6 +217,7 @@ def test_the_opposite_field_is_the_mirror_image(float64):
     np.testing.assert_allclose(ratio, ratio[0], rtol=1e-9)
 
 
+@pytest.mark.slow
 def test_wave_function_of_the_ground_state(float64):
     basis = Basis(radial=24, angular=2, rotation=0.0)
     spectrum = solve_exciton(TUNGSTEN, states=("1s", "2p"), steps=1, basis=basis)
@@ -299,6 +305,7 @@ def test_bare_material_needs_no_gap(float64):
     assert line > absorption(spectrum, jnp.array([-150.0]))
 
 
+@pytest.mark.slow
 def test_a_followed_level_does_not_depend_on_other_fields(float64):
     """3s crosses the levels of its shell at weak fields already."""
     alone, among = (
@@ -308,6 +315,7 @@ def test_a_followed_level_does_not_depend_on_other_fields(float64):
     assert alone[0] == among[2] == pytest.approx(-29.51, abs=0.01)
 
 
+@pytest.mark.slow
 def test_radii_are_those_of_the_wave_function(float64):
     """The 1s exciton of WSe2 in hBN has a radius of 1.7 nm (Stier et al. 2018)."""
     spectrum = solve_exciton(find("WSe2/hBN"), states=("1s", "2p"))

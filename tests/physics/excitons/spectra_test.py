@@ -82,6 +82,7 @@ def test_disorder_folds_with_a_gaussian(float64, solved):
     np.testing.assert_allclose(found, expected, rtol=1e-4)  # the sum over shifts
 
 
+@pytest.mark.slow
 def test_it_differentiates(float64):
     def value(mass):
         material = dataclasses.replace(TUNGSTEN, reduced_mass=mass)

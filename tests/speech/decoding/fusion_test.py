@@ -118,6 +118,7 @@ def test_the_blank_gets_nothing():
     assert float(found.scores[0, 0]) == pytest.approx(acoustic(()), rel=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [None, "int4_paper"])
 def test_an_lstm_model_scores_as_it_does_on_whole_sequences(name):
     config = LanguageModelConfig(layers=2, size=5, embedding_size=4)

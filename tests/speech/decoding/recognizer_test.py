@@ -56,6 +56,7 @@ def waveforms():
     ]
 
 
+@pytest.mark.slow
 def test_reading_together_equals_reading_alone(model, waveforms):
     together = recognizer.transcribe(model, waveforms)
     assert any(transcript.text for transcript in together)
@@ -75,6 +76,7 @@ def test_long_recordings_are_read_piece_by_piece(model, waveforms):
     assert max(times) > 2.0
 
 
+@pytest.mark.slow
 def test_a_beam_reads_together_as_alone_and_no_worse_than_greedy(model, waveforms):
     greedy = recognizer.transcribe(model, waveforms)
     together = recognizer.transcribe_nbest(model, waveforms, beam=4, nbest=3)
@@ -126,6 +128,7 @@ def partner(model):
     return Recognizer(config, model.vocabulary, params)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beam", [1, 4])
 def test_recognizers_read_together(model, partner, waveforms, beam):
     alone, other, twice, both = (
@@ -224,6 +227,7 @@ def quantized(model):
     return Recognizer(config, model.vocabulary, deploy_variables(policy, variables))
 
 
+@pytest.mark.slow
 def test_packing_gives_the_quantized_model_back(quantized, waveforms, tmp_path):
     path = tmp_path / "model.safetensors"
     recognizer.save(path, quantized)

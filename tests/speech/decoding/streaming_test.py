@@ -53,6 +53,7 @@ def model():
     return make_recognizer()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.0, 0.01, 0.6, 0.82, 2.0, 2.013])
 def test_a_stream_gives_the_text_of_the_whole(model, seconds):
     waveform = noise(seconds)
@@ -107,6 +108,7 @@ def test_samples_that_come_later_change_nothing_before(model):
     assert texts[0] == texts[1] != []
 
 
+@pytest.mark.slow
 def test_recognizers_of_whole_recordings_are_refused():
     both = dataclasses.replace(CONFIG, bidirectional=True, lookahead=0)
     late = dataclasses.replace(CONFIG, reduce_after=(0, 1))

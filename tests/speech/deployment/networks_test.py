@@ -37,6 +37,7 @@ def apply(made, *arguments, method):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize("quantize", [None, "int4_paper", "int8"])
 @pytest.mark.parametrize("reduce_after", [(0,), (), (1, 2)])
@@ -52,6 +53,7 @@ def test_encoder(make_recognizer, quantize, kind, reduce_after):
         np.testing.assert_allclose(found, expected[padding == 0], **CLOSE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 @pytest.mark.parametrize("lookahead", [0, 3])
 def test_encoder_in_parts(make_recognizer, quantize, lookahead):
@@ -110,6 +112,7 @@ def test_joiner(make_recognizer, quantize, joiner):
     np.testing.assert_allclose(found, np.asarray(jax.nn.log_softmax(logits)), **CLOSE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layers", [1, 2])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_language_model(quantize, layers):

@@ -7,6 +7,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from safetensors.numpy import save_file
 
 from gossamer.core.quantization import packed_file, packing
 from gossamer.core.quantization.sites import deploy_variables
@@ -81,6 +82,7 @@ def check_encoder(made, frames=13):
     np.testing.assert_allclose(state.run(x, is_last=True), np.asarray(expected)[0], **CLOSE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -95,6 +97,7 @@ def test_kinds_of_encoders(pack, quantize, options):
     check_encoder(pack(quantize, **options)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quantize", [None, *POLICIES])
 def test_policies(pack, quantize):
     made, _ = pack(quantize)
@@ -122,6 +125,7 @@ def check_steps(made):
     np.testing.assert_allclose(found, np.asarray(jax.nn.log_softmax(logits)), **CLOSE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.0, 0.02, 2.4])
 def test_texts_are_those_of_jax(pack, noise, seconds):
     made, path = pack()
@@ -134,6 +138,7 @@ def test_texts_are_those_of_jax(pack, noise, seconds):
         check(ours, theirs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lookahead", [0, 3])
 @pytest.mark.parametrize("seconds", [0.04, 1.713])
 def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):
@@ -155,11 +160,13 @@ def test_other_files_are_refused(pack, tmp_path):
         packed_transducer.read(tmp_path / "none")
     header, tensors = packed_file.read_tensors(pack()[1], ["gossamer-recognizer-2"], "", "")
     del tensors["params/output/bias"]
-    packing.save_file(tensors, tmp_path / "damaged", header)
+    del header["sha256"]
+    save_file(tensors, tmp_path / "damaged", header)
     with pytest.raises(ValueError, match=r"damaged: a damaged recognizer .*copy it again"):
         packed_transducer.read(tmp_path / "damaged")
 
 
+@pytest.mark.slow
 def test_language_models_count_as_in_jax(pack, noise, tmp_path):
     """Two layers in 4 bits against another in float; and one of other letters is refused."""
     made, path = pack()
@@ -191,7 +198,7 @@ def test_language_models_count_as_in_jax(pack, noise, tmp_path):
     alone = packed_transducer.read(path).transcribe(waveform, Search(beam=4, prune=math.inf))
     assert alone[0].score != found[0].score
 
-    other = loaded[1]._replace(vocabulary=Vocabulary.of(["xyz"]))
+    other = loaded[1]._replace(vocabulary=Vocabulary.of(["uvw xy"]))
     language_model.save(tmp_path / "other", other)
     with pytest.raises(ValueError, match="other: a language model of other labels"):
         packed_transducer.read(path, {"external": (tmp_path / "other", 1.0)})

@@ -15,7 +15,7 @@ from gossamer.speech.decoding.fusion import FusedModels, WordModel
 from gossamer.speech.decoding.streaming import Stream
 from gossamer.speech.deployment import export, packed_transducer, stablehlo, trunk
 from gossamer.speech.graphs import arpa, ngram, spelling
-from gossamer.speech.hybrids import hybrid_folder
+from gossamer.speech.hybrids import hybrid, hybrid_folder
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.training import training_data
 from gossamer.speech.transcriber.transcriber import Search
@@ -101,8 +101,8 @@ def test_a_trunk_that_was_changed_or_removed_is_refused(made, tmp_path):
     shutil.copyfile(hybrid_folder.ENGLISH / own.name, own)
     model = replace(made.config.model, trunk=str(own.parent))
     recognizer.save(path, made._replace(config=replace(made.config, model=model)))
-    content = own.read_bytes()
-    own.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+    other = hybrid.load(own)
+    hybrid.save(own, other._replace(log_priors=other.log_priors + 1))
     for read in (recognizer.load, packed_transducer.read):
         with pytest.raises(ValueError, match="has learned from another network"):
             read(path)

@@ -103,6 +103,7 @@ def test_best_alignment_takes_the_likeliest_phones():
     assert aligned[2][0] == ("a", ("AA",))
 
 
+@pytest.mark.slow
 def test_english_words_are_mostly_read_right():
     cmu = lexicon.cmu()
     words = sorted(cmu.pronunciations)

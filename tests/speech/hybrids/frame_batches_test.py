@@ -1,3 +1,4 @@
+import jax
 import numpy as np
 import pytest
 
@@ -46,7 +47,7 @@ def rows(batch):
 def test_frames_are_those_of_the_features(samples):
     sound = np.zeros(max(samples, 200), np.float32)
     if samples >= 200:
-        inputs, _ = mel.extract(sound[:samples])
+        inputs, _ = jax.eval_shape(mel.extract, sound[:samples])
         assert num_frames(samples, 8000) == len(inputs)
     else:
         assert num_frames(samples, 8000) == 0

@@ -14,6 +14,7 @@ from gossamer.speech.hybrids.hybrid_folder import PACKED, PRETRAINED
 from gossamer.speech.networks import whisper_constants
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "config",
     [

@@ -60,6 +60,7 @@ def test_silence_is_no_word_however_large_its_prior(search, heard):
     assert [each.text for each in word_search.transcribe_nbest(search, [unsure], 3)[0]] == [""]
 
 
+@pytest.mark.slow
 def test_the_bundled_recognizer_hears_no_words_in_noise():
     model = packed_hybrid.read(hybrid_folder.ENGLISH / hybrid_folder.PACKED)
     search = word_search.open_run(hybrid_folder.ENGLISH, model=model)

@@ -82,6 +82,7 @@ def trained(config):
     return hybrid_run.train(config)
 
 
+@pytest.mark.slow
 def test_it_learns_where_the_tones_are(config, trained):
     facts = json.loads((config.run / "result.json").read_text())
     assert facts["frame_error"] < 0.35
@@ -199,6 +200,7 @@ def test_the_command_line_refuses(config, trained, capsys, options, message):
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [
@@ -219,6 +221,7 @@ def test_learners_share_the_work(config, tmp_path, options):
     assert found.tying.num_pdfs == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["int4_paper", "int4_max"])
 def test_training_goes_on_in_four_bits(config, trained, policy):
     options = dataclasses.replace(
@@ -251,6 +254,7 @@ def test_training_goes_on_in_four_bits(config, trained, policy):
         hybrid_run.train(dataclasses.replace(options, start_from=options.run))
 
 
+@pytest.mark.slow
 def test_a_quantized_export_is_adapted_and_keeps_words_and_priors(config, trained, tmp_path):
     idle = OptimizerConfig(steps=1, peak_learning_rate=1e-9)
     options = dataclasses.replace(config, realignments=0, optimizer=idle)
@@ -305,6 +309,7 @@ def rounded(pretrained):
     return folder
 
 
+@pytest.mark.slow
 def test_frozen_layers_stay_as_they_are(pretrained):
     found = hybrid.read_run(pretrained.run).params["params"]
     for name, layer in whisper.load_weights("whisper-tiny").items():
@@ -314,6 +319,7 @@ def test_frozen_layers_stay_as_they_are(pretrained):
         hybrid_run.train(dataclasses.replace(pretrained, frozen_layers=3))
 
 
+@pytest.mark.slow
 def test_a_rounded_export_is_closer_to_float_than_the_nearest_codes(pretrained, rounded):
     exact, found = hybrid.read_run(pretrained.run), hybrid.read_run(rounded)
     assert found.params["params"]["expand_1"]["kernel"].bits == 4
@@ -341,6 +347,7 @@ def test_recordings_over_the_last_bucket_are_not_aligned(config, trained):
     assert any(each is None for each in found)
 
 
+@pytest.mark.slow
 def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
     config, rounded, tmp_path, capsys
 ):
@@ -357,6 +364,7 @@ def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
         assert "ring" in shown
 
 
+@pytest.mark.slow
 def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, pretrained):
     options, found = pretrained, hybrid.read_run(pretrained.run)
     assert found.config == WHISPER
@@ -376,6 +384,7 @@ def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, p
         hybrid_run.train(dataclasses.replace(options, quantize="int8", run=None))
 
 
+@pytest.mark.slow
 def test_mmi_parts_the_alignment_from_its_rivals(config, trained, tmp_path):
     options = dataclasses.replace(
         config,

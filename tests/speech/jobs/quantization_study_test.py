@@ -51,6 +51,7 @@ def variables():
     return {"params": params, "clips": clips}
 
 
+@pytest.mark.slow
 def test_study(variables):
     batches, calls = [make_batch(2), make_batch(3)], []
     found = study(

@@ -19,6 +19,7 @@ def draw(model):
     return jax.jit(model.init)(jax.random.key(0), jnp.zeros((1, 3, 7)), jnp.zeros((1, 3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 2, 3])
 def test_padding_changes_nothing(step):
     model = AcousticModel(dataclasses.replace(CONFIG, frames_per_step=step), num_pdfs=4)

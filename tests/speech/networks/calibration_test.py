@@ -111,6 +111,7 @@ def test_learners_are_more_rows(params, clips):
     chex.assert_trees_all_close(found, clips, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_every_site_with_clips_has_them(params, clips):
     inputs = np.zeros((1, 8, 240)), np.zeros((1, 8)), np.zeros((1, 2), np.int32)
     expected = jax.eval_shape(lambda: first_clips(NETWORK, params, *inputs))

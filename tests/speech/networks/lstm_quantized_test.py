@@ -134,6 +134,7 @@ def test_a_quantized_stack_agrees_with_plain_fake_quantization(stack, batch):
     assert len(np.unique(outputs[0])) > 15  # numbers, not codes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_gradients_of_a_quantized_stack_equal_automatic_differentiation(stack):
     blocks, *variables = stack

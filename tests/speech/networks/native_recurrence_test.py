@@ -50,11 +50,13 @@ def compare(hidden=None, weights=None, *, size=35, bidirectional=True):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hidden", HIDDEN.values(), ids=HIDDEN)
 def test_training_is_that_of_xla(hidden):
     compare(hidden, quantizers.sawb_plus(4, granularity.gates(4)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", library.SETS)
 def test_every_set_of_instructions(name):
     code = library.load(name)
@@ -79,6 +81,7 @@ def test_other_layers_are_left_to_xla():
     assert not native_recurrence.suits(half, state, {}, None)
 
 
+@pytest.mark.slow
 def test_learners_are_mapped_over():
     layer = LSTM(7, bidirectional=True)
     inputs = draw(0, 3, 4, 12, 5)

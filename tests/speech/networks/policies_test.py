@@ -130,6 +130,7 @@ def test_without_policy_variables_stay_as_they_are():
     assert deploy_variables(None, variables) is variables
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_give_the_same_bits():
     policy, model, inputs = named_policy("int4_paper"), network("int4_paper"), arguments()

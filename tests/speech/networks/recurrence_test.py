@@ -71,6 +71,7 @@ def test_gradient_equals_automatic_differentiation(problem, float64):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer):
     projected, recurrent, state, weights = problem
@@ -100,6 +101,7 @@ def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer)
         assert all(jnp.any(leaf != 0) for leaf in jax.tree.leaves(gradients[3]))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_deployed_codes_give_the_same_bits_for_a_thousand_frames(key, quantizer):

@@ -135,6 +135,7 @@ STREAMING = TransducerConfig(
 )
 
 
+@pytest.mark.slow
 def test_parts_of_a_recording_are_encoded_as_the_whole(key):
     model = Transducer(STREAMING, vocabulary_size=9)
     features = jax.random.normal(key, (2, 31, 3))

@@ -38,6 +38,7 @@ def params():
     }
 
 
+@pytest.mark.slow
 def test_each_gate_and_matrix_has_a_panel_with_its_error(params):
     clips = fake_quantize(POLICY).init(params)
     figure = draw_weights(params, POLICY, clips)

@@ -22,6 +22,7 @@ def train(folder, **options):
     return language_model.train(MODEL, TEXTS, VOCABULARY, folder, **options)
 
 
+@pytest.mark.slow
 def test_it_learns_the_circle_and_a_finished_run_is_there_at_once(tmp_path):
     variables = train(tmp_path / "run")
     logits = jax.jit(MODEL.apply)(variables, jnp.asarray([VOCABULARY.encode("abcab")]))

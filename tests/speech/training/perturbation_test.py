@@ -64,6 +64,7 @@ def test_masks_differ_by_key_and_only_when_asked_for(batch):
     assert np.any(first != second)
 
 
+@pytest.mark.slow
 def test_length_perturbation_only_moves_the_stacked_frames_with_the_same_masks(batch, key):
     length = LengthPerturbationConfig(probability=1.0, drop_run=3, insert_run=2)
     masks = with_augmentation(num_frequency_masks=2)

@@ -70,6 +70,7 @@ def params():
     return transducer.initial_parameters(NETWORK, seed=0)
 
 
+@pytest.mark.slow
 def test_loss_equals_the_sum_of_its_parts(params, key):
     batch = make_batch(0)
     total, parts = loss_of(params, batch, key)
@@ -129,6 +130,7 @@ def test_sampling_needs_a_language_model():
         recipe.loss_function(config, NETWORK)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "algorithm", ["dpsgd", "ssgd", pytest.param("delay_by_one", marks=pytest.mark.slow)]
 )
@@ -155,6 +157,7 @@ def test_learners_learn_together(params, algorithm):
         np.testing.assert_allclose(np.asarray(rates)[measured], expected, rtol=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["scalecom", pytest.param("power_sgd", marks=pytest.mark.slow)])
 def test_learners_learn_from_compressed_gradients(params, scheme):
     config = dataclasses.replace(
@@ -209,6 +212,7 @@ def test_schedule_rises_to_the_peak_and_falls():
     assert rates[-1] < rates[0] < rates[np.argmax(rates)]
 
 
+@pytest.mark.slow
 def test_initialization_trains_the_encoder_by_the_auxiliary_loss_alone(params, key):
     batch = make_batch(0)
     _, parts = loss_of(params, batch, key)
@@ -221,6 +225,7 @@ def test_initialization_trains_the_encoder_by_the_auxiliary_loss_alone(params, k
     assert moved == {"encoder_1", "encoder_projection", "ctc_output"}
 
 
+@pytest.mark.slow
 def test_bfloat16_products_barely_change_loss_and_gradients(params, key):
     batch = make_batch(0)
     half = dataclasses.replace(CONFIG, precision="bfloat16")

@@ -119,6 +119,7 @@ def check(found, expected):
     np.testing.assert_allclose([hypothesis.score for hypothesis in found], scores, atol=2e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(("width", "nbest"), [(2, 1), (5, 5)])
 def test_the_nbest_list_is_that_of_jax(seed, width, nbest):
@@ -128,6 +129,7 @@ def test_the_nbest_list_is_that_of_jax(seed, width, nbest):
     check(search.best(nbest), case.expected(beam=width, nbest=nbest))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("weights", [(0.6,), (0.8, -0.5)])
 def test_so_it_is_with_language_models(seed, weights):

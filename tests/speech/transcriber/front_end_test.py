@@ -1,3 +1,4 @@
+import jax
 import numpy as np
 import pytest
 
@@ -13,7 +14,7 @@ CLOSE = {"rtol": 1e-4, "atol": 2e-4}
 @pytest.mark.parametrize("normalization", ["recording", "running"])
 def test_features_equal_those_in_jax(make_recognizer, noise, normalization, seconds):
     waveform = noise(seconds)
-    expected, _ = mel.extract(waveform, 8000, normalization=normalization)
+    expected, _ = jax.jit(lambda x: mel.extract(x, 8000, normalization=normalization))(waveform)
     constants = front_end(make_recognizer(normalization=normalization))
     found = FeatureStream(constants).feed(waveform, is_last=True)
     np.testing.assert_allclose(found, np.asarray(expected), **CLOSE)

@@ -55,6 +55,7 @@ def test_folders_are_searched_and_sorted(tmp_path):
         inputs.find([tmp_path / "empty"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", [True, False])
 @pytest.mark.parametrize("options", [{"format": "WAV"}, {"format": "FLAC"}, {"format": "OGG"}])
 @pytest.mark.parametrize("rate", [8000, 16000])

@@ -61,6 +61,7 @@ def test_beam_search_of_a_long_recording(read, noise):
         check(ours, theirs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lookahead", [0, 3])
 @pytest.mark.parametrize("seconds", [0.0, 0.04, 0.5, 1.713])
 def test_a_stream_gives_the_whole(read, noise, lookahead, seconds):

@@ -29,6 +29,7 @@ def test_number_of_parameters_is_that_of_the_definition(name):
     assert count(variables_of(network, SIDES[entry.form])["params"]) == entry.num_parameters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CATALOG)
 def test_a_narrow_network_trains_on_gray_images(name):
     network = models.create(name, 7, width=0.1, dtype="bfloat16")
@@ -48,6 +49,7 @@ def test_a_narrow_network_trains_on_gray_images(name):
     assert {leaf.dtype for leaf in jax.tree.leaves(variables)} == {jnp.dtype("float32")}
 
 
+@pytest.mark.slow
 def test_training_reports_the_statistics_of_the_batch():
     network = models.create("shufflenet", 3, width=0.1)
     images = jnp.asarray(np.random.default_rng(0).normal(size=(4, 8, 8, 1)), jnp.float32)

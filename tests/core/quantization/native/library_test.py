@@ -115,6 +115,7 @@ def test_products_are_exact(name, monkeypatch):
     check(products, monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EMULATED)
 def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
     """By SIMDe, where it is installed (libsimde-dev)."""

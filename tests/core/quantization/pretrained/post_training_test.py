@@ -86,6 +86,7 @@ def test_outliers_and_correlations_cost_less_than_with_nearest_codes():
     assert found.report.divergence == pytest.approx(ours**2, rel=1e-2)
 
 
+@pytest.mark.slow
 def test_xla_gives_what_the_machine_code_gives(small, monkeypatch):
     """But for a few inputs that fall on the other side of a code's edge."""
     expected = jax.jit(small.apply)(small.params, BATCHES[0])
@@ -208,6 +209,7 @@ def test_bad_input_is_told(changes, message):
         quietly(**arguments | changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "learners", [None, LearnersConfig(2, engine="shard_map"), LearnersConfig(2, engine="threads")]
 )

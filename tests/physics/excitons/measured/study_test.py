@@ -9,6 +9,7 @@ from gossamer.physics.excitons import Basis, absorption, find, solve_exciton
 from gossamer.physics.excitons.measured.study import Spectrum, run_study, write_study
 
 
+@pytest.mark.slow
 def test_a_spectrum_gives_its_material(float64, tmp_path):
     truth = find("WSe2/hBN")
     solved = solve_exciton(truth, states=("1s",), basis=Basis(angular=2))

@@ -22,6 +22,7 @@ def cubic(exchange, axis=0.0):
     return Crystal(np.eye(3), np.zeros((1, 3)), join_ends(bonds), np.diag([0, 0, axis])[None])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sign", "axis"), [(1, 0.0), (-1, 0.01)])
 def test_a_cubic_magnet(sign, axis):
     """K_c = 0.693035 (Chen, Ferrenberg, Landau 1993), whatever the sign of J.

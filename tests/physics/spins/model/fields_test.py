@@ -58,6 +58,7 @@ def sum_pairs(model, spins):
     return total
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BASIS)
 @pytest.mark.parametrize("stacking", ["AA", "AB"])
 def test_energy_is_the_sum_over_pairs(key, kind, stacking):
@@ -75,6 +76,7 @@ def test_field_is_the_derivative(key):
     np.testing.assert_allclose(field, -slope, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("periodic", [True, False])
 @pytest.mark.parametrize("kind", BASIS)
 def test_dipoles_against_sums_over_pairs(key, kind, periodic):

@@ -32,6 +32,7 @@ def find_pairs(lattice):
                     yield (*pair, bond.across)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", BASIS)
 @pytest.mark.parametrize(("layers", "stacking"), [(1, "AA"), (2, "AA"), (3, "AA"), (3, "AB")])
 def test_neighbors_stand_beside_each_other(kind, layers, stacking):

@@ -27,6 +27,7 @@ def ising(kind):
 CLOSE = 0.033  # four times the scatter of such runs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["triangular", pytest.param("honeycomb", marks=pytest.mark.slow)])
 def test_ising(kind, key):
     model, exact, temperatures = ising(kind)
@@ -37,6 +38,7 @@ def test_ising(kind, key):
     assert found.binder == pytest.approx(0.611, abs=0.04)
 
 
+@pytest.mark.slow
 def test_an_antiferromagnet_has_the_temperature_of_the_ferromagnet(key):
     model, exact, temperatures = ising("square")
     options = {"sizes": (6, 12), "temperatures": temperatures, "measurements": 1000}
@@ -62,6 +64,7 @@ def test_errors_are_those_of_repetitions():
     assert 0.7 < np.sqrt(np.mean(np.square(pulls))) < 1.3
 
 
+@pytest.mark.slow
 def test_an_easy_axis():
     """Against 16 to 64 sites wide lattices of another program, known to 0.005.
 
@@ -93,6 +96,7 @@ def test_competing_couplings_are_refused(key):
         curie_temperature(SpinModel(Lattice(), exchange=-1.0, anisotropy=0.1), key=key)
 
 
+@pytest.mark.slow
 def test_refusals_and_the_warning(key):
     model = SpinModel(Lattice("triangular", (3, 3)))
     with pytest.raises(ValueError, match="`sizes` must be at least two rising"):

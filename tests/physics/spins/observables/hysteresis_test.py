@@ -15,6 +15,7 @@ ANISOTROPY = 0.1  # meV
 SWITCHING = 2 * ANISOTROPY / BOHR_MAGNETON  # T, 2 K / mu
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("angle", [0.01, np.pi / 4])
 def test_stoner_wohlfarth(angle):
     """A single domain switches at 2 K / mu along its axis and at K / mu 45 degrees off it.
@@ -40,6 +41,7 @@ def test_stoner_wohlfarth(angle):
     assert 0 <= -switched / SWITCHING - part < 0.04
 
 
+@pytest.mark.slow
 def test_loops_close_with_temperature_and_open_with_rate():
     model = SpinModel(Lattice("triangular", (6, 6)), exchange=5.0, anisotropy=2.0)
     options = {"key": jax.random.key(0), "amplitude": 120.0, "num": 61, "replicas": 8}

@@ -79,11 +79,10 @@ def test_averages_of_made_up_runs():
 def test_order_is_that_of_the_mirrored_ferromagnet(lattice, couplings, key):
     """For any spins: energy, order and structure are those of s S with couplings |J|."""
     model = SpinModel(lattice, anisotropy=0.1, **couplings)
-    spins = heat_bath(model).init(key, 10.0).spins
-    signs = stagger(model)
+    spins = jax.jit(heat_bath(model).init)(key, 10.0).spins
+    signs, mirrored = stagger(model), mirror(model)
     assert np.any(signs == -1)
-    found = snapshot(model, spins)
-    expected = snapshot(mirror(model), spins * signs)
+    found, expected = jax.jit(lambda x: (snapshot(model, x), snapshot(mirrored, x * signs)))(spins)
     np.testing.assert_allclose(found.energy, expected.energy, atol=1e-5)
     np.testing.assert_allclose(found.order, expected.magnetization, atol=1e-6)
     np.testing.assert_allclose(found.structure, expected.structure, rtol=1e-4, atol=1e-5)

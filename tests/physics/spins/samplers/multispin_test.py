@@ -46,6 +46,7 @@ def test_decisions_compare_numbers():
     np.testing.assert_array_equal(bits, numbers < threshold)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TINY)
 def test_replicas_against_enumeration(kind):
     lattice = Lattice(kind, TINY[kind])

@@ -47,6 +47,7 @@ def agree(series, exact, sigmas=4.0):
     assert abs(found.value - exact) < sigmas * found.error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TINY)
 @pytest.mark.parametrize("make", [metropolis, heat_bath, wolff, swendsen_wang])
 def test_ising_against_enumeration(make, kind):
@@ -58,6 +59,7 @@ def test_ising_against_enumeration(make, kind):
     agree(np.abs(series.magnetization[..., 2]), exact_order)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [metropolis, heat_bath])
 def test_layers_in_a_field_against_enumeration(make):
     lattice = Lattice("honeycomb", (2, 2), 2, "AB", (False, True, False))
@@ -70,6 +72,7 @@ def test_layers_in_a_field_against_enumeration(make):
     agree(np.abs(series.magnetization[..., 2]), exact_order)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [metropolis, lambda m: metropolis(m, width=0.8), heat_bath])
 def test_free_spins_have_the_distribution_of_boltzmann(make):
     """The cosine to a field along z with an easy axis has the density exp((h z + K z^2) / kT)."""
@@ -100,6 +103,7 @@ MAGNETS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     ["axis", *(pytest.param(name, marks=pytest.mark.slow) for name in ("plane", "film"))],

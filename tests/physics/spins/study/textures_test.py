@@ -1,10 +1,9 @@
 """Pictures of spins: what colors mean, and where they are."""
 
-import jax
 import numpy as np
 import pytest
 
-from gossamer.physics.spins import Lattice, SpinModel, draw_spins, heat_bath
+from gossamer.physics.spins import Lattice, draw_spins
 from gossamer.physics.spins.observables.configurations import locate_sites
 from gossamer.physics.spins.study.textures import to_colors
 
@@ -20,7 +19,8 @@ def test_colors_are_directions():
 @pytest.mark.parametrize("periodic", [True, False])
 def test_each_site_has_its_color_at_its_place_and_an_equal_share(kind, periodic):
     lattice = Lattice(kind, (12, 12), 3, "AB", (periodic, periodic, False), constant=0.5)
-    spins = heat_bath(SpinModel(lattice)).init(jax.random.key(0), 10.0).spins
+    spins = np.random.default_rng(0).normal(size=(3, *lattice.shape)).astype(np.float32)
+    spins /= np.linalg.norm(spins, axis=0)
     panels = draw_spins(lattice, spins).axes[:3]
     assert [panel.get_title() for panel in panels] == [f"layer {n} of 3" for n in (1, 2, 3)]
     for layer, panel in enumerate(panels):

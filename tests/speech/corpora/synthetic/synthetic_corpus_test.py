@@ -67,6 +67,7 @@ def test_more_hours_begin_with_the_same(make_plan, tmp_path):
     assert read(tmp_path / "a/synthetic.tsv")[: len(some)] == some
 
 
+@pytest.mark.slow
 def test_processes_and_interruptions_change_nothing(make_plan, tmp_path, monkeypatch):
     plan = make_plan(seed=2)
     synthetic_corpus.build(tmp_path / "a", plan, hours=4 / 3600, processes=0)
