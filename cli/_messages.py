@@ -26,11 +26,8 @@ def format_warning(message: Warning | str, *_: Any, **__: Any) -> str:
 
 
 def _describe_system(error: OSError) -> str:
-    path = (
-        Path(os.fsdecode(error.filename))
-        if isinstance(error.filename, str | bytes | Path)
-        else None
-    )
+    name = error.filename2 or error.filename  # of a copy, its target
+    path = Path(os.fsdecode(name)) if isinstance(name, str | bytes | Path) else None
     line = f"{path}: {error.strerror}" if path else f"{error.strerror}"
     if error.errno in _FULL + _LOCKED and path and _is_cache(path):
         return f"{line}; set GOSSAMER_CACHE to a folder in which prepared data can be kept."

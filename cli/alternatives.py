@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core._guards.texts import one_line, show
 from .search import SearchOptions
 
 DESCRIPTION = """Decode n-best lists of a corpus, by one or more recognizers, for n-best label
@@ -73,7 +73,7 @@ def main(words: list[str]) -> int:
             )  # as a new run splits it
             config = dataclasses.replace(model.config, data=options)
             utterances = getattr(training_data.load_corpus(config), arguments.split)
-            task = progress.add_task(name, total=len(utterances))
+            task = progress.add_task(one_line(name), total=len(utterances))
             total += alternatives.decode(
                 arguments.output,
                 name,

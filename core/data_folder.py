@@ -9,6 +9,8 @@ from typing import Any, TypeVar
 
 from absl import logging
 
+from . import whole_file
+
 Builder = TypeVar("Builder", bound=Any)  # a `tfds.core.DatasetBuilder`, which core does not import
 
 
@@ -47,6 +49,10 @@ def prepare(make: Callable[[], Builder]) -> Builder:
                 builder = make()
                 if not builder.is_prepared():
                     raise
+            except RuntimeError as error:
+                if system := whole_file._as_system_error(error, builder.data_dir):
+                    raise system from error
+                raise
     return builder
 
 

@@ -5,6 +5,7 @@ signal only sets a flag, which the training loop reads after each step; a second
 """
 
 import contextlib
+import errno
 import os
 import signal
 import sys
@@ -53,16 +54,20 @@ def closed_pipe() -> Iterator[None]:
     """Ends the program without a traceback when nobody reads its output, as behind ``| head``.
 
     Raises:
-        SystemExit: with the status 141, that of programs which SIGPIPE stops.
+        SystemExit: with the status 141, that of programs which SIGPIPE stops; with 2 where the
+            output goes to a full disk, which the program has told.
     """
     try:
         try:
             yield
         finally:
             show(end="")  # Python's own flush at the end could only complain
-    except BrokenPipeError:
+    except OSError as error:
+        is_full = error.errno == errno.ENOSPC and not error.filename
+        if not is_full and not isinstance(error, BrokenPipeError):
+            raise
         nowhere = os.open(os.devnull, os.O_WRONLY)
         for stream in (sys.__stdout__, sys.__stderr__):
             if stream is not None:
                 os.dup2(nowhere, stream.fileno())
-        sys.exit(128 + signal.SIGPIPE)
+        sys.exit(2 if is_full else 128 + signal.SIGPIPE)

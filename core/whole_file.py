@@ -6,6 +6,7 @@ be read, `reason` says why.
 """
 
 import contextlib
+import errno
 import os
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
@@ -90,3 +91,10 @@ def reason(error: Exception) -> str:
 def _draft_name(path: Path) -> Path:
     """A name beside a file or folder that nobody else has; short, however long its own is."""
     return path.with_name(f".{path.name[:40]}.{secrets.token_hex(8)}.part")
+
+
+def _as_system_error(error: Exception, path: str | os.PathLike[str]) -> OSError | None:
+    """The error of a full or locked disk, where a library passes on its words alone."""
+    codes = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES
+    told = (code for code in codes if os.strerror(code) in str(error))
+    return next((OSError(code, os.strerror(code), os.fspath(path)) for code in told), None)

@@ -1,6 +1,7 @@
 """Atomic writing of folders; see `whole_file` for single files."""
 
 import contextlib
+import errno
 import os
 import shutil
 from collections.abc import Collection, Iterator
@@ -23,6 +24,10 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         if path.exists():  # Two names, since no folder takes the place of one that is not empty.
             path.rename(former)
         part.rename(path)
+    except OSError as error:
+        if error.errno == errno.ENOSPC:
+            error.filename, error.filename2 = os.fspath(path), None
+        raise
     finally:
         shutil.rmtree(part, ignore_errors=True)
         if former.exists() and not path.exists():

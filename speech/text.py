@@ -20,7 +20,7 @@ _DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight
 _LETTERS = str.maketrans(  # those that no accent makes of English ones
     {"ß": "ss", "æ": "ae", "œ": "oe", "ø": "o", "ł": "l", "đ": "d", "ð": "d", "þ": "th"}
 )
-_MARKS = re.compile(r"\[[^]]*\]|<[^>]*>|\{[^}]*\}|\(\w+\)")
+_MARKS = re.compile(r"\[[^]]{0,500}+\]|<[^>]{0,500}+>|\{[^}]{0,500}+\}|\(\w+\)")
 _APOSTROPHES = str.maketrans(dict.fromkeys("\u2018\u2019\u02bc\uff07`", "'"))
 
 
@@ -81,7 +81,7 @@ def normalize(text: str, *, language: str = "en") -> str:
     # An apostrophe is a letter inside or at the edge of a word, a quotation mark around one.
     if "'" not in text:
         return " ".join(text.split())
-    words = (re.sub(r"^'+(.*?)'+$", r"\1", word) for word in text.split())
+    words = (word.strip("'") if word[0] == word[-1] == "'" else word for word in text.split())
     return " ".join(word for word in words if word.strip("'"))
 
 

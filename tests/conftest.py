@@ -364,3 +364,9 @@ def odd_folder(tmp_path) -> Path:
     folder = tmp_path / os.fsdecode(name)
     folder.mkdir()
     return folder
+
+
+@pytest.fixture
+def nnx() -> Any:
+    """``flax.nnx``, which flax 0.12.12 cannot import beside jax 0.12.2."""
+    return pytest.importorskip("flax.nnx", exc_type=ImportError)

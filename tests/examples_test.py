@@ -25,7 +25,9 @@ def test_there_are_examples():
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
-def test_example_runs(path, tmp_path):
+def test_example_runs(path, tmp_path, request):
+    if "nnx" in path.read_text(encoding="utf-8"):
+        request.getfixturevalue("nnx")
     run = subprocess.run(
         [sys.executable, path],
         cwd=tmp_path,

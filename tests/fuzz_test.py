@@ -141,6 +141,7 @@ CUT = {
     "recording": {"sources": [{"type": "file", "channels": [0, 1], "source": "a.wav"}]},
 }
 TABLE = b'audio\ttext\tstart\tend\tsplit\na.wav\t"a b"\t.5\t1.25\ttrain\nb.wav\tthree\t\t\tdev\n'
+GLM = b';; INPUT_DEPENDENT_APPLICATION = "ctm|hyp"\n[a] => [b] / [ ] __ [ ]\n'
 SOUNDS = ("WAV", "FLAC", "OGG", "AIFF", "AU", "W64", "RF64", "CAF", "NIST", "MP3")
 READERS = {  # the reader, and a content or the path of one among `samples`
     **{f"a.{kind.lower()}": (read_audio, encode_audio(kind)) for kind in SOUNDS},
@@ -159,7 +160,7 @@ READERS = {  # the reader, and a content or the path of one among `samples`
     "words.arpa.gz": (arpa.read_arpa, "words.arpa.gz"),
     "words.dict": (lexicon.read, b"one 1.0 W AH1 N\none(2) 0.5 HH W AH N\n# no\ntwo 1 T UW\n"),
     "a.stm": (sclite.read_stm, b";; head\nsw1 A one 0.5 1.5 <O> one two\nsw1 B two 1 2 three\n"),
-    "a.glm": (lambda path: word_mapping.read(path, "hypothesis"), b"[a] => [b]\n"),
+    "a.glm": (lambda path: word_mapping.read(path, "hypothesis"), GLM),
     "fe_03_00001.txt": (lambda path: list(fisher.read_file(path)), b"# head\n\n1.5 2.5 A: one\n"),
     "texts.tsv": (texts.read_table, b"label\ttext\tsplit\n1\ta\ttrain\n0\tb\ttrain\n0\tc\ttest\n"),
     "pairs.tsv": (parallel.read_table, b"source\ttarget\tsplit\none\teins\ttrain\n"),

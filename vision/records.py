@@ -171,7 +171,8 @@ def list_images(path: pathlib.Path) -> list[Row]:
         for file in sorted(root.glob("*/*")):
             if file.suffix.lower() in SUFFIXES:
                 relative = file.relative_to(root)
-                rows.append(Row(split or _choose_split(relative), relative.parts[0], file))
+                label = os.fsencode(relative.parts[0]).decode(errors="backslashreplace")
+                rows.append(Row(split or _choose_split(relative), label, file))
     labels = {
         split: {row.label for row in rows if row.split == split} for split in ("train", "test")
     }

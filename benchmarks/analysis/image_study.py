@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ...core import processes, whole_file
+from ...core._guards.texts import show
 from ...core.training import runner
 from ...vision import experiment
 from ...vision.data import open_data
@@ -37,7 +38,7 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
         where = Path(folder) / each.name
         if not _is_finished(each, where):
             if processes.is_first():
-                print(f"\n{where}", flush=True)
+                show(f"\n{where}")
             try:
                 experiment.train(each.config, where, data=images())
             except FloatingPointError as error:

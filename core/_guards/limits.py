@@ -9,6 +9,7 @@ FIELDS = 10_000  # values of a range START:STOP:STEP
 LAYERS = 200  # of a film
 COLUMNS = 10_000  # of a table
 CHARACTERS = 10_000_000  # of a line, and of a cell
+RULE = 300  # characters of one that maps words for scoring
 NUMBERS = 20_000_000  # cells of a table of measurements
 DIGITS = 100  # in a row, in files of numbers
 SAMPLE_RATES = 1_000, 1_000_000  # Hz, of recordings

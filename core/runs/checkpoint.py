@@ -12,11 +12,10 @@ model names the leaves that differ.  Nothing is pickled.
 """
 
 import contextlib
-import errno
 import json
 import logging
-import os
 import shutil
+import sys
 import warnings
 import zlib
 from collections.abc import Iterator
@@ -27,7 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import processes
+from .. import processes, whole_file
 from .._guards import paths
 from ..gradient_compression import error_feedback
 
@@ -154,17 +153,22 @@ def _reason(error: Exception) -> str:
 def _one_error(path: Path) -> Iterator[None]:
     """A checkpoint that fails is removed, with one error; orbax logs one for each of its tasks."""
     loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
-    levels = [logger.level for logger in loggers]
+    levels, hook = [logger.level for logger in loggers], sys.unraisablehook
+
+    def without_orphans(caught: Any) -> None:
+        """Writes that end after the first one has failed find nobody to tell."""
+        if str(caught.exc_value) != "Event loop is closed":
+            hook(caught)
+
     for logger in loggers:
         logger.setLevel(logging.CRITICAL)
+    sys.unraisablehook = without_orphans
     try:
         yield
+        sys.unraisablehook = hook
     except Exception as error:
         shutil.rmtree(path, ignore_errors=True)
-        for code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES):
-            if os.strerror(code) in str(error):  # the store passes on words alone
-                raise OSError(code, os.strerror(code), os.fspath(path)) from error
-        raise OSError(
+        raise whole_file._as_system_error(error, path) or OSError(
             f"{path}: the checkpoint cannot be written and read back ({_reason(error)}); earlier "
             "ones stay. Move the run to another disk or folder."
         ) from error

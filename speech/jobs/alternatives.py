@@ -82,7 +82,7 @@ def _append(path: Path, source: str, chunk: list[Utterance], found: list[list[Tr
         )
         for utterance, transcripts in zip(chunk, found, strict=True)
     ]
-    with path.open("a", encoding="utf-8") as file:
+    with path.open("a", encoding="utf-8", errors="backslashreplace") as file:
         file.write("".join(f"{line}\n" for line in lines))
 
 

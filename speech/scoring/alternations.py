@@ -155,7 +155,8 @@ def _is_same(word: str, other: str) -> bool:
 
 def _parse(text: str) -> _Network:
     """The network of a text."""
-    text = re.sub(r"\{.*\}", lambda braces: braces[0].replace("/", " / "), text)
+    if 0 <= (first := text.find("{")) < (last := text.rfind("}")):
+        text = text[:first] + text[first:last].replace("/", " / ") + text[last:]
     tokens = re.sub(r"([{}()])", r" \1 ", text.lower()).split()
     words = [_Word("", False, ())]
     last = _parse_sequence(tokens[::-1], words, (0,), text, inside=False)

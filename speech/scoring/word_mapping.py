@@ -22,6 +22,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from ...core._guards import limits
 from ..corpora.sclite import read_text
 
 KINDS = {"reference": ("stm", "ref"), "hypothesis": ("ctm", "hyp")}
@@ -58,12 +59,18 @@ def read(path: str | os.PathLike[str], kind: str) -> list[Rule]:
     rules, holds = [], True
     for number, line in enumerate(read_text(path).splitlines(), start=1):
         if condition := _CONDITION.match(line):
-            holds = any(re.search(condition[1].lower(), name) for name in KINDS[kind])
+            try:
+                holds = any(re.search(condition[1].lower(), name) for name in KINDS[kind])
+            except re.error:
+                raise ValueError(
+                    f"{os.fspath(path)}, line {number}: must name kinds of input by a regular "
+                    f"expression, got {condition[1][:80]!r}."
+                ) from None
         content = line.split(";;")[0]
         if not content.strip() or content.lstrip().startswith("*") or not holds:
             continue
-        match = _RULE.fullmatch(content.upper())
-        if match is None:
+        match = len(content) <= limits.RULE and _RULE.fullmatch(content.upper())
+        if not match:
             raise ValueError(
                 f"{os.fspath(path)}, line {number}: must be `A => B / C __ D`, got {line[:80]!r}."
             )

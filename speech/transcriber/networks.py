@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, Protocol
 
 import numpy as np
@@ -46,8 +47,8 @@ class Network:
         options.inter_op_num_threads = 1
         options.log_severity_level = 3  # errors
         try:
-            self._session = onnxruntime.InferenceSession(
-                os.fspath(path), options, providers=["CPUExecutionProvider"]
+            self._session = onnxruntime.InferenceSession(  # which takes no name that is not UTF-8
+                Path(path).read_bytes(), options, providers=["CPUExecutionProvider"]
             )
         except Exception as error:  # ONNX Runtime has many kinds, none of them public
             raise ExportError(

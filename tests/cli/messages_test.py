@@ -2,6 +2,8 @@
 
 import errno
 import os
+import subprocess
+import sys
 import warnings
 
 import pytest
@@ -48,3 +50,12 @@ def test_warnings_are_one_line(monkeypatch):
     monkeypatch.setattr(warnings, "formatwarning", _messages.format_warning)
     shown = warnings.formatwarning("a\x1b: is cut off.", UserWarning, "audio.py", 3)
     assert shown == "gossamer: warning: a\\x1b: is cut off.\n"
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs the full device of Linux")
+def test_output_to_a_full_disk_is_one_line():
+    code = "import sys; from gossamer.cli.main import main; sys.exit(main(['spins', '--list']))"
+    with open("/dev/full", "w") as full:
+        done = subprocess.run([sys.executable, "-c", code], stdout=full, stderr=subprocess.PIPE)
+    assert (done.returncode, done.stderr.count(b"\n")) == (2, 1)
+    assert b"No space left on device" in done.stderr

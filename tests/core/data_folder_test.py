@@ -1,5 +1,7 @@
 """The folder of prepared data, and silence while it is filled."""
 
+import types
+
 import pytest
 import tensorflow_datasets as tfds
 from absl import logging
@@ -42,3 +44,12 @@ def test_what_cannot_be_prepared_is_one_line(error, reason):
         data_folder.plain_failures("birds", "data"),
     ):
         raise error
+
+
+def test_a_full_disk_is_the_error_of_the_system():
+    def fail():
+        raise RuntimeError('Failed to finalize "train": write() failed: No space left on device')
+
+    builder = types.SimpleNamespace(is_prepared=bool, download_and_prepare=fail, data_dir="cache")
+    with pytest.raises(OSError, match="No space left on device: 'cache'"):
+        data_folder.prepare(lambda: builder)

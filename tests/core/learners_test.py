@@ -13,7 +13,6 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
-from flax import nnx
 
 from gossamer.core import gossip, learners
 from gossamer.core.gossip import topology
@@ -192,7 +191,7 @@ def test_static_arguments(engine):
     np.testing.assert_array_equal(run(jnp.ones(3), "sum", jnp.arange(3), 2)["sum"], [1, 2, 5])
 
 
-def test_changes_of_a_module_must_be_returned():
+def test_changes_of_a_module_must_be_returned(nnx):
     def step(model, x):
         gradients = nnx.grad(lambda model: jnp.sum(model(x)))(model)
         nnx.update(model, jax.tree.map(jnp.subtract, nnx.state(model, nnx.Param), gradients))

@@ -5,7 +5,6 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-from flax import nnx
 
 from gossamer.core.attribution import gradient_dot, influence_function, self_influence
 
@@ -27,7 +26,7 @@ def test_equinox_modules():
     np.testing.assert_allclose(scores[0, 1], scores[1, 0], rtol=1e-5)
 
 
-def test_nnx_modules():
+def test_nnx_modules(nnx):
     model = nnx.Linear(3, 1, rngs=nnx.Rngs(0))
     with pytest.raises(ValueError, match=r"a Linear; .*`flax\.nnx\.split"):
         gradient_dot(squared(lambda params, x: params(x)[0]), model, TRAIN, QUERIES)

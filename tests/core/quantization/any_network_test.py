@@ -4,7 +4,6 @@ import re
 
 import equinox
 import flax.linen as nn
-import flax.nnx as nnx
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -190,7 +189,7 @@ def test_stored_weights_count_without_their_rule():
     np.testing.assert_allclose(found, network.apply(params, {}, x), rtol=1e-6)
 
 
-def test_modules_of_equinox_and_nnx(key):
+def test_modules_of_equinox_and_nnx(key, nnx):
     x = draw(7, 6)
     model = equinox.nn.MLP(6, 4, 8, 1, key=key)
     weights, rest = equinox.partition(model, equinox.is_array)

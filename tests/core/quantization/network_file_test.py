@@ -2,7 +2,6 @@
 
 import equinox
 import flax.linen as nn
-import flax.nnx as nnx
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -35,6 +34,7 @@ def equinox_module():
 
 
 def nnx_module():
+    nnx = pytest.importorskip("flax.nnx", exc_type=ImportError)
     graph, params = nnx.split(nnx.Linear(4, 3, rngs=nnx.Rngs(0)))
     return lambda params, x: nnx.merge(graph, params)(x), params
 

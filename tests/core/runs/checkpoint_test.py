@@ -211,7 +211,7 @@ from gossamer.core.runs import checkpoint
 def save(_):
     checkpoint.save("run", 1, {"weight": np.float32([1])})
     resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, 10_000))
-    checkpoint.save("run", 2, {"weight": np.random.default_rng(0).random(100_000, np.float32)})
+    checkpoint.save("run", 2, list(np.random.default_rng(0).random((30, 10_000), np.float32)))
 
 translate.main = save
 sys.exit(main.main(["translate"]))
