@@ -131,11 +131,7 @@ def _find_table(path: str | os.PathLike[str]) -> _Table:
     ]
     table_file.refuse(path, faults, "remove or mend them")
     width = max(at + 1 for row in rows for at, cell in enumerate(row) if cell)
-    if width > limits.COLUMNS or width * len(rows) > limits.NUMBERS:
-        raise ValueError(
-            f"{path}: has {len(rows):,} rows and {width:,} columns, where {limits.COLUMNS:,} "
-            f"columns and {limits.NUMBERS:,} cells are read; leave some out."
-        )
+    limits.check_cells(path, len(rows), width)
     rows = [(row + [""] * width)[:width] for row in rows]
     above = [line.lstrip(COMMENTS + " ") for line in lines[: data[0]] if line.strip("\t,; ")]
     headers = [

@@ -62,10 +62,7 @@ def read(
     text = read_text(path)
     named = (pair for pair in enumerate(text.split("\n"), start=1) if pair[1].strip(" \t,;\r"))
     start, first = next(named, (0, ""))
-    if max(map(first.count, SEPARATORS)) >= limits.COLUMNS:
-        raise ValueError(
-            f"{path}: has more than {limits.COLUMNS:,} columns; leave out those of no use."
-        )
+    limits.check_cells(path, 1, 1 + max(map(first.count, SEPARATORS)))
     found = {mark: _header(_cells(first, mark), aliases or {}) for mark in SEPARATORS}
     separator = max(SEPARATORS, key=lambda mark: len(set(columns) & set(found[mark])))
     header = found[separator]

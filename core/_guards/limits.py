@@ -29,6 +29,15 @@ def check_digits(path: str | os.PathLike[str], text: str) -> None:
         )
 
 
+def check_cells(path: str | os.PathLike[str], rows: int, columns: int) -> None:
+    """Refuses a table of more than `COLUMNS` columns or `NUMBERS` cells."""
+    if columns > COLUMNS or rows * columns > NUMBERS:
+        raise ValueError(
+            f"{path}: is too large, with {columns:,} columns; leave some out, so that at most "
+            f"{COLUMNS:,} columns and {NUMBERS:,} cells stay."
+        )
+
+
 def long_line(path: str | os.PathLike[str], number: int) -> ValueError:
     """The error of a line of more than `CHARACTERS`."""
     return ValueError(

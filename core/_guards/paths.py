@@ -10,6 +10,7 @@ import os
 import re
 import tempfile
 from pathlib import Path
+from typing import Any
 
 _ODD = re.compile(r"[][*?{}%\\\x00-\x1f\ud800-\udfff]")
 
@@ -17,6 +18,11 @@ _ODD = re.compile(r"[][*?{}%\\\x00-\x1f\ud800-\udfff]")
 def plain_name(name: str) -> str:
     """A name without the signs of patterns and templates."""
     return _ODD.sub("_", name)
+
+
+def as_bytes(path: str | os.PathLike[str]) -> Any:
+    """A name for soundfile, which takes any as bytes, though its types do not say so."""
+    return os.fsencode(path)
 
 
 def plain_path(folder: str | os.PathLike[str]) -> str:

@@ -18,6 +18,7 @@ from typing import BinaryIO
 import numpy as np
 import soundfile
 
+from ...core._guards.paths import as_bytes
 from . import _ffmpeg, _lengths, sphere
 from ._lengths import UNKNOWN as UNKNOWN
 
@@ -100,7 +101,7 @@ def read_blocks(
 
 def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.SoundFile:
     """What libsndfile reads itself."""
-    name = os.fsencode(path)  # which need not be UTF-8
+    name = as_bytes(path)
     file = stack.enter_context(soundfile.SoundFile(name))
     if cut := _lengths.describe_cut(path, file):
         warnings.warn(f"{path}: is cut off {cut}.", stacklevel=4)

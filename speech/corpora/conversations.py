@@ -18,6 +18,7 @@ import soundfile
 
 from ...core import whole_file
 from ...core._guards import texts
+from ...core._guards.paths import as_bytes
 from ..text import normalize
 from . import sphere
 from .audio import AudioError
@@ -179,7 +180,7 @@ def write(path: str | os.PathLike[str], rows: Sequence[Row]) -> None:
 def _measure(path: pathlib.Path) -> float:
     """Seconds of a recording of two channels."""
     try:
-        info = soundfile.info(os.fsencode(path))
+        info = soundfile.info(as_bytes(path))
     except soundfile.LibsndfileError:
         remedy = sphere.find_remedy(path) or "convert it to WAV or FLAC"
         raise AudioError(f"{path}: not readable as audio: {remedy}.") from None

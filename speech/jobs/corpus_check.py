@@ -10,6 +10,7 @@ from typing import NamedTuple
 import numpy as np
 import soundfile
 
+from ...core._guards.paths import as_bytes
 from ..corpora import audio, manifest_file
 from ..corpora.records import SPLITS, Row
 
@@ -109,7 +110,7 @@ def _listen(row: Row) -> Sound:
     """Reads a recording at its own rate."""
     try:
         try:
-            sample_rate = soundfile.info(os.fsencode(row.path)).samplerate
+            sample_rate = soundfile.info(as_bytes(row.path)).samplerate
         except (soundfile.LibsndfileError, TypeError):  # `audio` may know it
             sample_rate = 16000
         samples = audio.read(

@@ -1,6 +1,7 @@
 """Reading a file loads what reads, not what trains; and gives what JAX gives."""
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -127,3 +128,14 @@ def test_the_example_is_found_from_any_folder(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     assert main(["transcribe", "--example"]) == 0
     assert capsys.readouterr().out == "please enter your password followed by the pound key\n"
+
+
+@pytest.mark.skipif(shutil.which("ffmpeg") is None, reason="ffmpeg is missing")
+def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
+    video = str(tmp_path / ";;a\tb.mkv")
+    streams = ["-i", PATH, "-i", PROMPTS / "auth-thankyou.flac", "-map", "0", "-map", "1"]
+    subprocess.run(["ffmpeg", "-nostdin", "-v", "error", *streams, "-c", "copy", video], check=True)
+    assert main(["transcribe", "--pretrained", "hybrid", "--audio-stream", "2", video]) == 0
+    assert capsys.readouterr().out == "thank you\n"
+    assert main(["align", "--run", "hybrid", "--audio-stream", "2", video, "thank you"]) == 0
+    assert capsys.readouterr().out.startswith("_;a_b 1 0.0")

@@ -25,6 +25,7 @@ import numpy as np
 import soundfile
 
 from ....core import whole_file
+from ....core._guards.paths import as_bytes
 from ....core._guards.texts import format_tsv
 from . import synthesis, telephone
 from .telephone import Line
@@ -216,7 +217,7 @@ def render(folder: pathlib.Path, job: Job) -> Rendered:
     """
     path = folder / job.path
     if path.is_file():
-        return Rendered(soundfile.info(os.fsencode(path)).duration, "")
+        return Rendered(soundfile.info(as_bytes(path)).duration, "")
     rate = telephone.SAMPLE_RATE
     try:
         speech = synthesis.speak(
@@ -232,7 +233,7 @@ def render(folder: pathlib.Path, job: Job) -> Rendered:
         return Rendered(0.0, f"not rendered: {error}")
     path.parent.mkdir(parents=True, exist_ok=True)
     with whole_file.draft(path) as part:
-        soundfile.write(os.fsencode(part), sound, rate, format="FLAC", subtype="PCM_16")
+        soundfile.write(as_bytes(part), sound, rate, format="FLAC", subtype="PCM_16")
     return Rendered(len(sound) / rate, "")
 
 

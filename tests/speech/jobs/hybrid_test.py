@@ -368,6 +368,8 @@ def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
 def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, pretrained):
     options, found = pretrained, hybrid.read_run(pretrained.run)
     assert found.config == WHISPER
+    versions = json.loads((options.run / "versions.json").read_text())
+    assert versions["openai/whisper-tiny"].startswith("169d4a43")  # the commit on the hub
     idle = OptimizerConfig(steps=1, peak_learning_rate=1e-9)
     probed = dataclasses.replace(options, optimizer=idle, run=config.run.with_name("probed"))
     hybrid_run.train(probed)

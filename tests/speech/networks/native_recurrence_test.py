@@ -96,3 +96,12 @@ def test_learners_are_mapped_over():
         alone = jax.jit(jax.grad(value))(own, inputs[i])
         mapped = jax.tree.map(lambda x, i=i: x[i], together)
         chex.assert_trees_all_close(mapped, alone, rtol=1e-5, atol=1e-6)
+
+
+@pytest.mark.parametrize(("length", "size"), [(4, 2), (-1, 2), (3, 1)])
+def test_lengths_and_arrays_that_do_not_fit_are_refused(length, size):
+    assert calls.register()
+    state = (jnp.zeros((2, 1, 2)),) * 2
+    operands = jnp.zeros((1, 3, 2, 8)), jnp.zeros((2, size, 8)), jnp.array([length])
+    with pytest.raises(Exception, match="do not fit each other"):
+        jax.block_until_ready(native_recurrence.run(*operands, state, {}, None))
