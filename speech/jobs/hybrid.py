@@ -105,9 +105,6 @@ def train(config: HybridRun) -> Hybrid:
     else:
         spoken = pronunciations.of_run(config.start_from, None, words)
     folder = runner.open_run(config, folder, training_data.digest(corpus))
-    is_fresh = config.start_from is None and runner.is_new(folder / "stages" / "0")
-    if is_fresh and config.model.encoder != "lstm":
-        run_folder._note_revisions(folder, hub._describe(f"openai/{config.model.encoder}"))
     _write_words(config, folder, corpus.train.texts, spoken)
     console = runner.console()
     utterances = training_data.training_utterances(config.speech, corpus)
@@ -135,6 +132,7 @@ def train(config: HybridRun) -> Hybrid:
             current = _draw(config, current.tying)._replace(log_priors=current.log_priors)
         drawn = number == 0 and current is not source
         if drawn and config.model.encoder != "lstm" and runner.is_new(path):
+            run_folder._note_revisions(folder, hub._describe(f"openai/{config.model.encoder}"))
             current = _probe(config, current, utterances, targets, console)
         rivals = _rivals(current, utterances, spoken) if config.mmi else None
         current = _fit(config, number, last - first, path, current, utterances, targets, rivals)
