@@ -43,6 +43,7 @@ def test_a_cubic_magnet(sign, axis):
     assert found.error < 0.02 * expected
 
 
+@pytest.mark.filterwarnings("ignore:the order remembers")  # as so few measurements may
 def test_free_spins_of_a_layer_are_warned_about():
     layer = with_shells("square", [Shell(1.0)])
     with pytest.warns(UserWarning, match="Mermin"), contextlib.suppress(ValueError):
