@@ -83,6 +83,7 @@ def test_every_page_is_in_a_toctree():
     assert listed == wanted | {ROOT / "docs/api/index"}
 
 
+@pytest.mark.slow
 def test_tour_prints_what_it_says():
     text = (ROOT / "docs/tour.md").read_text(encoding="utf-8")
     blocks = re.findall(r"^```(python|text)\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)

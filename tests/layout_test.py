@@ -81,10 +81,8 @@ def test_every_folder_of_code_is_a_listed_package():
     assert not [path for path in folders if not (path / "__init__.py").exists()]
 
 
-@pytest.mark.parametrize(("package", "glob"), DATA_GLOBS)
+@pytest.mark.parametrize(("package", "glob"), [x for x in DATA_GLOBS if x[1] != "*.so"])
 def test_every_data_pattern_matches_a_file(package, glob):
-    if glob == "*.so":
-        pytest.skip("machine code is there where a C++ compiler is")
     assert next(folder(package).glob(glob), None) is not None
 
 

@@ -22,6 +22,7 @@ def test_a_prediction_is_explained(phrases, tmp_path, monkeypatch, capsys):
     assert "gossamer explain" in page.read_text()
 
 
+@pytest.mark.slow
 def test_a_file_of_texts_is_explained(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     texts, output = tmp_path / "texts.txt", tmp_path / "found.jsonl"

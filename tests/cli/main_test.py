@@ -51,6 +51,7 @@ def test_help_of_everything(capsys):
         assert "examples:" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["--help"], ["train", "speech", "--help"], ["spins", "--list"]])
 def test_a_closed_pipe_ends_a_command_in_silence(words):
     reader, writer = os.pipe()

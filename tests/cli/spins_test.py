@@ -55,6 +55,7 @@ def test_a_run(tmp_path, capsys, asked, spin_parts):
     assert "run seed" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_stopped_run_is_continued(tmp_path, capsys, asked, spin_parts):
     words = ["spins", "--run", str(tmp_path / "run")]
     computed, asked_to = asked

@@ -61,6 +61,7 @@ def test_a_recording_needs_no_jax(options, capsys):
     assert capsys.readouterr().out.splitlines() == lines
 
 
+@pytest.mark.slow
 def test_neither_does_a_run(make_recognizer, tmp_path):
     recognizer.save(tmp_path / "recognizer.safetensors", make_recognizer("int4_paper"))
     modules, lines = loaded("transcribe", "--run", str(tmp_path), "--times", PATH)
@@ -124,6 +125,7 @@ def test_an_ensemble_gets_the_bundled_model_of_its_kind(name):
     assert transcribe._parse(["--combine", name, "--", "a.wav"]).model == name
 
 
+@pytest.mark.slow
 def test_the_example_is_found_from_any_folder(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     assert main(["transcribe", "--example"]) == 0

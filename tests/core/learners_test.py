@@ -329,7 +329,7 @@ def run_together(results, address, time_limit=120.0):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("num_processes", [2, pytest.param(4, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("num_processes", [2, 4])
 def test_processes_train_as_the_simulation_does(num_processes, tmp_path, free_address):
     results = [tmp_path / f"process_{i}.npz" for i in range(num_processes)]
     run_together(results, free_address())

@@ -38,6 +38,7 @@ def params(key):
     return jax.jit(MODEL.init)(key, EXAMPLE["ids"][None])["params"]
 
 
+@pytest.mark.slow
 def test_losses_are_what_they_say(params):
     whole = jax.jit(Predict(MODEL))(params, EXAMPLE)
     hidden = jax.jit(Predict(MODEL))(params, EXAMPLE | {"ids": EXAMPLE["masked"]})
@@ -73,6 +74,7 @@ def test_taps_add_to_outputs(params):
     np.testing.assert_allclose(loss, -jax.nn.log_softmax(logits)[1], rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_rows_of_predictions_give_the_gauss_newton_matrix(params, key):
     vector = jax.tree.map(lambda leaf: jax.random.normal(key, leaf.shape), params)
 

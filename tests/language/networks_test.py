@@ -3,6 +3,7 @@
 import jax
 import jax.numpy as jnp
 import numpy as np
+import pytest
 from scipy import special
 
 from gossamer.language.config import EncoderConfig
@@ -86,6 +87,7 @@ def encode(p, ids):
     return norm(x + dense(wide, layer["contract"]), layer["output_norm"])
 
 
+@pytest.mark.slow
 def test_numpy_agrees(float64, key):
     model = Encoder(CONFIG, 9)
     params = jax.jit(model.init)(key, jnp.asarray(IDS))["params"]

@@ -138,6 +138,7 @@ def test_scoring_again_gives_the_same(run):
         experiment.score_run(folder.parent)
 
 
+@pytest.mark.slow
 def test_a_slice_passes_through_the_model(run):
     folder, _ = run
     images = data.fashion()

@@ -65,6 +65,7 @@ def test_clips_are_calibrated_on_images(state):
     assert high.item() > 0.5
 
 
+@pytest.mark.slow
 def test_training_in_four_bits_lowers_the_loss(state):
     network = models.create("resnet18", 10, width=0.1, policy=named_policy("int4"))
     loss, optimizer = recipe.loss_function(CONFIG, network), recipe.optimizer(CONFIG, None)

@@ -45,6 +45,7 @@ def train(optimizer, engine, num_steps=7):
     return jax.device_get(state.params), targets
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "engine"), [(1, "vmap"), (2, "vmap"), (2, "shard_map"), (4, "shard_map")]
 )

@@ -262,6 +262,7 @@ def test_bytes_do_not_grow_with_learners_but_those_of_local_top_k_do():
     assert growing[-1] > dense > 75 * constant[-1]
 
 
+@pytest.mark.slow
 def test_composes_with_gossip_between_nodes():
     """Two nodes of four learners: compressed means inside, gossip of weights across."""
     graph = topology.ring(2)

@@ -37,6 +37,7 @@ def product(x, w):
     return matmul(X8.codes({}, x), W8.codes({}, w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("subscripts", "shapes"),
     [
@@ -231,6 +232,7 @@ def dense(params, x):
     return x @ params["w"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("weights", "activations"),
     [

@@ -85,6 +85,7 @@ def test_clip_labels():
     assert clip_labels({"model": 1, "clips": {}}) == {"model": "weights", "clips": {}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_training_under_gossip_is_the_same_on_devices_as_simulated(engine):
     """Weights, clips and codes of four learners on a ring, bit for bit."""

@@ -69,6 +69,7 @@ def test_all_training_texts_have_a_score(phrases):
     np.testing.assert_allclose(found.scores / scale, expected / scale, atol=1e-4)
 
 
+@pytest.mark.slow
 def test_many_texts_are_explained_as_one_by_one(phrases):
     texts = [each.text for each in phrases["corpus"].test[:5]]
     options = {"candidates": 8, "top": 3}

@@ -135,6 +135,7 @@ def test_parameters_are_as_many_as_the_formula_says(name, vocabulary):
         assert found == 63_082_496  # the paper rounds its own to 65 million
 
 
+@pytest.mark.slow
 def test_dropout_needs_a_key_and_changes_logits(key, params):
     model = Transformer(dataclasses.replace(CONFIG, dropout=0.5), 9)
 

@@ -65,6 +65,7 @@ def test_equal_energies_have_no_derivative_of_their_mixing():
     assert gradient(1.0) == pytest.approx(4.0)
 
 
+@pytest.mark.slow
 def test_hydrogen_resonances():
     forces = jnp.array([0.25, 0.5, 1.0, 2.0])
     whole = hamiltonian.build(0.0, 0.0, Basis(radial=20, angular=14, rotation=0.4, decay=4.0))

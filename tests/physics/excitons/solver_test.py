@@ -92,6 +92,7 @@ def dressed():
         return solve_exciton(TUNGSTEN, np.arange(7.0))
 
 
+@pytest.mark.slow
 def test_rydberg_series_of_nine_materials(float64):
     materials = stack([find(name) for name in RYDBERG])
     basis = Basis(radial=36, angular=3, rotation=0.0)
@@ -144,6 +145,7 @@ def test_2s_and_2p_mix(float64, dressed):
     assert (np.diff(state.composition[:4, place]) > 0).all()
 
 
+@pytest.mark.slow
 def test_hellmann_feynman(float64):
     """dE/dF = <x>, also where the state is ionized."""
 
@@ -156,6 +158,7 @@ def test_hellmann_feynman(float64):
     np.testing.assert_allclose(slope, dipole, rtol=1e-8)
 
 
+@pytest.mark.slow
 def test_curvature_is_the_polarizability(float64):
     def energy(field):
         options = {"states": ("1s",), "steps": 1, "basis": Basis(angular=3)}
@@ -205,6 +208,7 @@ def test_traced_fields_give_what_given_ones_do(float64, dressed):
     assert one["2p"].energy.shape == (1,)
 
 
+@pytest.mark.slow
 def test_the_opposite_field_is_the_mirror_image(float64):
     options = {"states": ("2p", "2s"), "steps": 2, "basis": SMALL}
     both = solve_exciton(TUNGSTEN, [-1.5, 1.5], **options)

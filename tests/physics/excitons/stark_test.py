@@ -47,6 +47,7 @@ def test_two_levels():
     np.testing.assert_allclose(levels.share, [0, 0.0704, np.sin(np.pi / 8) ** 2], atol=2e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("radial", [16, 28])  # half the distance is 0, or all but 0
 def test_degenerate_levels_share_evenly(radial):
     def levels(length, field):

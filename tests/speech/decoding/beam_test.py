@@ -132,6 +132,7 @@ def test_another_blank():
     assert (found.labels[found.label_paddings == 1] == 2).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("beam", "fused", "max_symbols"),
     [(1, False, 1), (2, True, None), (5, False, None), (5, True, 2)],

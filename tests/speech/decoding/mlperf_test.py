@@ -44,6 +44,7 @@ def test_transcript(reference, transducer):
     assert imported.transcribe(transducer, reference["waveform"]) == expected.strip()
 
 
+@pytest.mark.slow
 def test_few_bits(reference, transducer, find_logits):
     activations = ("upper/.*", max_abs(8, CHANNEL)), (".*", max_abs(8))  # one of the encoder alone
     policy = Policy(((".*/kernel", max_abs(8, CHANNEL)),), activations)

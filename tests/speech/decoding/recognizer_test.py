@@ -90,6 +90,7 @@ def test_a_beam_reads_together_as_alone_and_no_worse_than_greedy(model, waveform
         assert alone.score == pytest.approx(transcripts[0].score, rel=1e-4)
 
 
+@pytest.mark.slow
 def test_alternatives_of_a_long_recording_combine_those_of_its_pieces(model, waveforms):
     cut = {"max_seconds": 1.0, "beam": 4}
     (transcripts,) = recognizer.transcribe_nbest(model, [waveforms[3]], nbest=4, **cut)

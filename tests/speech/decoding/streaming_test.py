@@ -123,6 +123,7 @@ def test_recognizers_of_whole_recordings_are_refused():
         Stream(make_recognizer(), part_seconds=0.01)
 
 
+@pytest.mark.slow
 def test_quantized_encoders_look_ahead():
     config = SpeechConfig(
         data=DataConfig(normalization="running"), model=CONFIG, quantize="int4_paper"

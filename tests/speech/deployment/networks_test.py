@@ -101,6 +101,7 @@ def test_predictor(make_recognizer, quantize, kind):
         np.testing.assert_allclose(ours, np.asarray(theirs), **CLOSE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("joiner", ["additive", "multiplicative"])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_joiner(make_recognizer, quantize, joiner):

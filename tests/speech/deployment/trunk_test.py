@@ -79,6 +79,7 @@ def test_batches_hold_frames_and_only_those_of_plain_recordings_are_kept(noise, 
     np.testing.assert_array_equal(frames, np.load(*cache.rglob("*.npy")))
 
 
+@pytest.mark.slow
 def test_jax_and_numpy_read_alike_with_a_model_of_words(made, noise, tmp_path, cache):
     path, words = tmp_path / "made.safetensors", tmp_path / "words.arpa"
     recognizer.save(path, made)

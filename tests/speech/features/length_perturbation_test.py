@@ -56,6 +56,7 @@ def frames_of(features, paddings):
     return [row[padding == 0, 0].tolist() for row, padding in zip(features, paddings, strict=True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes", [{}, {"drop_run": 0}, {"insert_run": 0}, {"drop_fraction": 0.5}]
 )

@@ -173,6 +173,7 @@ def test_log_mel_names_the_bad_argument(options, argument):
         features.log_mel(jnp.zeros(1000), **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sample_rate", "expected"),
     [(8000, (200, 80)), (16000, (400, 160)), (22050, (551, 220)), (11060, (276, 110))],

@@ -44,6 +44,7 @@ def enumerate_paths(graph, walk):
     return find
 
 
+@pytest.mark.slow
 def test_the_sum_is_that_of_all_paths(graph, scores, enumerate_paths):
     expected = [np.logaddexp.reduce(list(enumerate_paths(x).values())) for x in scores]
     found = jax.jit(lambda x: log_total(graph, x, jnp.ones(x.shape[:2], bool)))(scores)

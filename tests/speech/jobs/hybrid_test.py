@@ -404,6 +404,7 @@ def test_mmi_parts_the_alignment_from_its_rivals(config, trained, tmp_path):
     assert json.loads((tmp_path / "run/result.json").read_text())["frame_error"] < 0.35
 
 
+@pytest.mark.slow
 def test_other_recordings_are_aligned_by_the_run_to_go_on_from(config, trained, tmp_path):
     same = dataclasses.replace(config, data=trained.data, start_from=config.run, seed=1)
     assert hybrid_source.kept_targets(same)

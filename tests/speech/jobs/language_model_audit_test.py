@@ -31,6 +31,7 @@ def save(tmp_path):
     return write
 
 
+@pytest.mark.slow
 def test_tables_of_a_quantized_model(save):
     folder = save("int4_paper")
     text = describe(folder)

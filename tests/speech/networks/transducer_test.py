@@ -46,6 +46,7 @@ def run(model, *arguments, **options):
     return jax.jit(functools.partial(model.apply, **options))(*arguments)
 
 
+@pytest.mark.slow
 def test_shapes_and_paddings(setup):
     model, params, features, paddings, labels = setup
     logits, frame_paddings, connectionist = run(model, params, features, paddings, labels)
@@ -86,6 +87,7 @@ def test_the_predictor_sees_only_earlier_labels(setup):
     assert np.all(np.any(before[:, 2:] != after[:, 2:], axis=-1))
 
 
+@pytest.mark.slow
 def test_padding_changes_no_valid_frame(setup):
     model, params, features, paddings, _ = setup
     encoded, _ = run(model, params, features, paddings, method="encode")
@@ -107,6 +109,7 @@ def test_joiners_are_sum_and_product(setup):
     np.testing.assert_allclose(logits, expected, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_dropout_acts_in_training_only(setup):
     model, params, features, paddings, labels = setup
     rngs = {"dropout": jax.random.key(3)}

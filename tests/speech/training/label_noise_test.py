@@ -36,6 +36,7 @@ def assert_law(found, probabilities):
         assert abs(seen - number * probability) < bound
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exact", [False, True])
 @pytest.mark.parametrize("temperature", [0.3, 0.8, 5.0])
 def test_the_number_of_replacements_has_its_law(key, temperature, exact):
@@ -65,6 +66,7 @@ def test_each_position_and_each_other_label_is_as_likely(key):
         assert_law(found, [0.0 if x in (0, own) else 0.25 for x in range(VOCABULARY)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exact", [False, True])
 def test_switchout_leaves_padding_alone_and_low_temperature_everything(key, exact):
     options = {"vocabulary_size": VOCABULARY, "exact": exact}

@@ -96,6 +96,7 @@ def test_sequence_noise_comes_before_normalization(batch, key):
         assert abs(static.mean()) < 0.1
 
 
+@pytest.mark.slow
 def test_the_frames_needed_are_those_of_the_auxiliary_loss():
     labels = jnp.asarray([[1, 1, 2, 2, 2], [1, 2, 3, 1, 2], [3, 0, 0, 0, 0]])
     paddings = jnp.asarray([[0, 0, 0, 0, 0], [0, 0, 0, 0, 0], [0, 1, 1, 1, 1]], jnp.float32)

@@ -96,6 +96,7 @@ def test_more_labels_than_frames_leaves_the_auxiliary_loss_out(params, key):
     assert np.isfinite(float(total))
 
 
+@pytest.mark.slow
 def test_an_empty_batch_costs_nothing(params, key):
     batch = jax.tree.map(jnp.zeros_like, make_batch(0))
     batch["waveform_paddings"] = jnp.ones_like(batch["waveform_paddings"])
@@ -131,9 +132,7 @@ def test_sampling_needs_a_language_model():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "algorithm", ["dpsgd", "ssgd", pytest.param("delay_by_one", marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("algorithm", ["dpsgd", "ssgd", "delay_by_one"])
 def test_learners_learn_together(params, algorithm):
     noise = 1e-3 if algorithm == "ssgd" else 0.0
     chosen = LearnersConfig(number=2, algorithm=algorithm, weight_noise=noise, diagnose_every=5)
@@ -158,7 +157,7 @@ def test_learners_learn_together(params, algorithm):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scheme", ["scalecom", pytest.param("power_sgd", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("scheme", ["scalecom", "power_sgd"])
 def test_learners_learn_from_compressed_gradients(params, scheme):
     config = dataclasses.replace(
         CONFIG,

@@ -106,6 +106,7 @@ def test_equals_the_sum_over_all_alignments(frames, labels, float64):
     np.testing.assert_allclose(loss_of(*arguments), expected, rtol=1e-12)
 
 
+@pytest.mark.slow
 @hypothesis.settings(max_examples=8, deadline=None)
 @hypothesis.given(
     seed=strategies.integers(0, 2**32 - 1),
@@ -271,6 +272,7 @@ def assert_trees_close(actual, expected, atol):
     jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=atol), actual, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frames_per_tile", [None, 1, 3])
 def test_tiles_equal_the_dense_loss(frames_per_tile, float64):
     arguments = joint_problem(10)
@@ -287,6 +289,7 @@ def test_learners_under_vmap_equal_a_loop(float64):
     assert_trees_close(jax.jit(jax.vmap(tiled))(*stacked), expected, atol=1e-12)
 
 
+@pytest.mark.slow
 def test_learners_under_shard_map_equal_vmap(float64):
     stacked = jax.tree.map(lambda *x: jnp.stack(x), *(joint_problem(seed) for seed in range(4)))
     mesh = jax.make_mesh((4,), ("learner",), axis_types=(AxisType.Auto,))

@@ -34,6 +34,7 @@ def test_a_missing_network_is_noticed(exported):
         Transcriber(exported)
 
 
+@pytest.mark.slow
 def test_networks_of_another_export_are_noticed(exported, make_recognizer, tmp_path):
     export(make_recognizer("int8"), tmp_path / "other")
     (tmp_path / "other/encoder.onnx").replace(exported / "encoder.onnx")

@@ -2,6 +2,7 @@ import gc
 import weakref
 
 import numpy as np
+import pytest
 
 from gossamer.speech.transcriber.prefixes import Prefix, Rows, Table
 
@@ -29,6 +30,7 @@ def test_equal_sequences_are_one():
     assert (first.labels(), first.length, root.labels()) == ([3, 1], 2, [])
 
 
+@pytest.mark.slow
 def test_what_nobody_holds_is_forgotten():
     root = Prefix()
     reference = weakref.ref(root.extend(1))

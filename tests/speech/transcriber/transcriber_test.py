@@ -40,6 +40,7 @@ def check(found, expected):
     np.testing.assert_allclose(found.score, expected.score, rtol=1e-4, atol=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.0, 0.02, 0.05, 0.9, 2.0])
 def test_greedy_search(read, noise, seconds):
     model, transcriber = read()

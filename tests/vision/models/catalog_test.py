@@ -22,6 +22,7 @@ def count(tree):
     return sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(tree))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CATALOG)
 def test_number_of_parameters_is_that_of_the_definition(name):
     entry = CATALOG[name]
@@ -66,6 +67,7 @@ def test_training_reports_the_statistics_of_the_batch():
     np.testing.assert_allclose(first["var"], outputs.var((0, 1, 2)), rtol=1e-5)  # a sum of 256
 
 
+@pytest.mark.slow
 def test_evaluation_is_the_same_for_each_image():
     network = models.create("resnet18", 3, width=0.1)
     images = jnp.asarray(np.random.default_rng(0).normal(size=(4, 8, 8, 1)), jnp.float32)

@@ -42,6 +42,7 @@ def test_gradient_of_the_largest_goes_to_its_place():
     np.testing.assert_array_equal(gradient, x == largest)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", [2, 7, 9])
 def test_adaptive_mean(side):
     x = draw(2, side, side, 3)

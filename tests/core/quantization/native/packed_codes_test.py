@@ -58,6 +58,7 @@ def test_rows_are_mapped_over():
     np.testing.assert_array_equal(matmul(x, pack(several)), matmul(x, several))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [2, 4, 8])
 def test_codes_are_read_as_from_an_array(bits):
     w = weight(bits, 3, 21, 35)

@@ -69,6 +69,7 @@ def divergence(network, tokens):
     return float(np.mean(np.sum(np.exp(p) * (p - q), axis=-1)))
 
 
+@pytest.mark.slow
 def test_the_report_is_true(small):
     assert small.report.bits == {"layers/w": 4, "table": 4}
     assert small.report.bytes == sum(x.nbytes for x in jax.tree.leaves(small.params))

@@ -28,7 +28,7 @@ CLOSE = 0.033  # four times the scatter of such runs
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["triangular", pytest.param("honeycomb", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["triangular", "honeycomb"])
 def test_ising(kind, key):
     model, exact, temperatures = ising(kind)
     options = {"sizes": (6, 12), "temperatures": temperatures, "measurements": 1000}
@@ -131,6 +131,7 @@ def test_noise_that_hides_a_crossing(make_scan):
         cross(*(make_scan(temperatures, curve, np.full(5, 0.1)) for curve in curves))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transition", [93.0, 97.0, 100.0, 106.0])
 def test_what_is_far_away_does_not_move_a_crossing(transition, make_scan):
     """Both curves are flat there, and in the ordered phase known a hundred times as well."""

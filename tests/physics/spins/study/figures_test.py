@@ -15,6 +15,7 @@ DRAWINGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("draw", DRAWINGS)
 def test_figures(spin_parts, draw):
     figure = draw(spin_parts)

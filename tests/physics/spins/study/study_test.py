@@ -64,6 +64,7 @@ def test_loops_of_a_film_reach_its_own_field():
     assert max(part["field"]) == pytest.approx(1.3 * magnet.switching_field(2))
 
 
+@pytest.mark.slow
 def test_a_part_again_is_the_same_bits(tmp_path):
     settings = Settings(layers=(1, 2), loop_size=3, loop_steps=2, replicas=2, seed=3)
     name = "loop-layers-2"
