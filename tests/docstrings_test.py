@@ -81,6 +81,8 @@ class Checker(doctest.OutputChecker):
 
 def look_up(name, module, request):
     """What a name means that an example does not define."""
+    if name in dir(own := importlib.import_module(f"gossamer.{module}")):  # which loads it lazily
+        return getattr(own, name)
     for bringer in (BY_MODULE.get(module, {}), BROUGHT):
         if name in bringer:
             return bringer[name](request)
@@ -91,6 +93,7 @@ def look_up(name, module, request):
     return {"jax": jax, "jnp": jnp, "np": np, "optax": optax}[name]
 
 
+@pytest.mark.filterwarnings("ignore:.*the order remembers")  # advice that depends on the draw
 @pytest.mark.parametrize(("module", "text"), list(list_examples()))
 def test_example_runs(module, text, request, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
