@@ -34,7 +34,7 @@ from gossamer.benchmarks.analysis.operations import (
     search_parts,
     search_stage,
 )
-from gossamer.core import text_table
+from gossamer.core.files import text_table
 from gossamer.speech.config import language_model as language_model_config
 from gossamer.speech.config import transducer as transducer_config
 from gossamer.speech.config.run import PolicyName

@@ -43,12 +43,16 @@ from attribution_methods import CONFIG, METHODS, OPTIMIZER, SUSPICIONS, Problem,
 
 from gossamer.benchmarks.analysis import agreement
 from gossamer.benchmarks.analysis.agreement import semantic_agreement
-from gossamer.core import attribution, whole_file
+from gossamer.core import attribution
 from gossamer.core.attribution import faithfulness
 from gossamer.core.attribution.blocks import fingerprint
+from gossamer.core.files import whole_file
 from gossamer.core.training import host_memory
-from gossamer.language import config, data, losses, minilm, tokens
+from gossamer.language import config
+from gossamer.language.classification import losses
+from gossamer.language.hub import minilm
 from gossamer.language.networks import Classifier
+from gossamer.language.texts import data, tokens
 
 BATCH, REMOVED = 32, 0.05
 VOCABULARY = 2004  # embeddings; the same for all seeds, which thus share compiled programs

@@ -9,10 +9,11 @@ import optax
 
 from gossamer.benchmarks.analysis import agreement
 from gossamer.core import attribution
-from gossamer.language import data, losses, tokens
+from gossamer.language.classification import losses
 from gossamer.language.config import EncoderConfig
 from gossamer.language.explanation import spans
 from gossamer.language.networks import Classifier
+from gossamer.language.texts import data, tokens
 
 CONFIG = EncoderConfig(layers=1, size=32, heads=2, hidden=64, max_length=24, dropout=0.0)
 OPTIMIZER = optax.adam(3e-3, eps_root=1e-8)

@@ -23,8 +23,8 @@ import peers
 import torch_classifier
 
 from gossamer.core.attribution import Blocks, Padding, gradient_dot, sketch_gradients
-from gossamer.language.losses import Nll
-from gossamer.language.tokens import TEXTS
+from gossamer.language.classification.losses import Nll
+from gossamer.language.texts.tokens import TEXTS
 
 
 def main():

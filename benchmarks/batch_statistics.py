@@ -15,10 +15,10 @@ import cattrs
 from rich.console import Console
 from rich.table import Table
 
-from gossamer.benchmarks.analysis.image_study_config import StudyConfig
 from gossamer.core.runs import checkpoint
 from gossamer.vision import classifier, experiment
 from gossamer.vision.data import open_data
+from gossamer.vision.study_config import StudyConfig
 
 NUMBERS = (0, 1, 10, 100)
 

@@ -12,8 +12,9 @@ import itertools
 import time
 from pathlib import Path
 
-from gossamer.language import classifier, data
+from gossamer.language.classification import classifier
 from gossamer.language.explanation import Explanation, explain_all
+from gossamer.language.texts import data
 
 
 def main() -> None:

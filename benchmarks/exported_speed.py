@@ -37,16 +37,15 @@ from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.config import language_model as language_model_config
 from gossamer.speech.config import transducer as transducer_config
 from gossamer.speech.corpora.corpus import telephone_prompts
-from gossamer.speech.decoding import beam_search, greedy_decode, recognizer
+from gossamer.speech.decoding import beam_search, greedy_decode, language_model, recognizer
 from gossamer.speech.decoding.fusion import FusedModels
 from gossamer.speech.decoding.recognizer import Recognizer
-from gossamer.speech.deployment import packed_transducer
 from gossamer.speech.deployment.arithmetic import Arithmetic
 from gossamer.speech.deployment.export import Fusion, export
 from gossamer.speech.features.front_end import recognizer_inputs
-from gossamer.speech.jobs import language_model as language_model_run
 from gossamer.speech.jobs import transducer
 from gossamer.speech.jobs.language_model import TrainedLanguageModel
+from gossamer.speech.runtime import packed_transducer
 from gossamer.speech.transcriber.transcriber import EncoderState, Search, Transcriber
 
 PAPER = transducer_config.PRESETS["paper"]
@@ -276,7 +275,7 @@ def main():
             parser.error(f"--{kind} lacks the runs of {', '.join(sorted(missing))}")
     found = {name: transducer.find_recognizer(run) for name, run in recognizers.items()}
     trained = {
-        kind: {name: language_model_run.load(runs[name]) for name in recognizers}
+        kind: {name: language_model.load(runs[name]) for name in recognizers}
         for kind, runs in models.items()
     }
     waveforms, total = [], 0.0
@@ -336,7 +335,7 @@ def pack_up(whole: Recognizer, fusion: Fusion, folder: Path) -> tuple[Transcribe
     folder.mkdir()
     recognizer.save(folder / "recognizer", whole)
     for name, model in fusion.models().items():
-        language_model_run.save(folder / name, model)
+        language_model.save(folder / name, model)
     weights = {"external": fusion.external_weight, "source": fusion.source_weight}
     models = {name: (folder / name, weights[name]) for name in fusion.models()}
     files = folder / "recognizer", *(folder / name for name in models)

@@ -20,9 +20,9 @@ import numpy as np
 import plain_errors
 
 from gossamer.speech.corpora import corpus
+from gossamer.speech.decoding import hybrid
+from gossamer.speech.decoding.hybrid import Hybrid
 from gossamer.speech.graphs import pronunciations
-from gossamer.speech.hybrids import hybrid
-from gossamer.speech.hybrids.hybrid import Hybrid
 from gossamer.speech.jobs import hybrid as hybrid_run
 
 TOLERANCES = (0.02, 0.05, 0.1)  # s

@@ -27,16 +27,17 @@ import plain_errors
 import rate_figure
 from rich.console import Console
 
-from gossamer.core import whole_file
+from gossamer.core.files import whole_file
 from gossamer.speech.config.hybrid import PRESETS, HybridRun
 from gossamer.speech.corpora import corpus
+from gossamer.speech.decoding import hybrid, word_search
+from gossamer.speech.decoding.word_search import WordSearch
 from gossamer.speech.graphs import pronunciations
-from gossamer.speech.hybrids import hybrid, hybrid_targets, training, word_search
-from gossamer.speech.hybrids.word_search import WordSearch
 from gossamer.speech.jobs import hybrid as hybrid_run
 from gossamer.speech.networks.acoustic_model import AcousticModel, count_priors
 from gossamer.speech.scoring import word_error
 from gossamer.speech.training import training_data
+from gossamer.speech.training.hybrid import frame_loss, hybrid_targets
 
 METHODS: dict[str, dict[str, Any]] = {
     "SSGD": {"algorithm": "ssgd"},
@@ -135,7 +136,7 @@ class Study:
         shape = jnp.zeros((1, 8, 240)), jnp.zeros((1, 8))
         params: Any = model.init(jax.random.key(config.seed), *shape)
         try:
-            params = training.fit(
+            params = frame_loss.fit(
                 config,
                 model,
                 params,

@@ -14,9 +14,11 @@ from pathlib import Path
 import plain_errors
 from prompts_paired import print_differences
 
+from gossamer.speech.config import hybrid_folder
 from gossamer.speech.corpora import corpus
-from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
-from gossamer.speech.scoring import evaluation
+from gossamer.speech.decoding import word_search
+from gossamer.speech.jobs import evaluation
+from gossamer.speech.runtime import packed_hybrid
 
 
 def main() -> None:

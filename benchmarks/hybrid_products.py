@@ -16,10 +16,12 @@ import numpy as np
 import plain_errors
 from prompts_paired import difference, wrong_words
 
-from gossamer.core.quantization import packed_file
+from gossamer.core.quantization.files import packed_file
+from gossamer.speech.config import hybrid_folder
 from gossamer.speech.corpora import corpus
-from gossamer.speech.deployment.array_layers import Layers
-from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
+from gossamer.speech.decoding import word_search
+from gossamer.speech.runtime import packed_hybrid
+from gossamer.speech.runtime.array_layers import Layers
 
 
 class TimedLayers(Layers):

@@ -21,8 +21,8 @@ import peers
 import torch_classifier
 
 from gossamer.core.attribution import CG, Blocks, Hessian, influence_function
-from gossamer.language.losses import Nll
-from gossamer.language.tokens import TEXTS
+from gossamer.language.classification.losses import Nll
+from gossamer.language.texts.tokens import TEXTS
 
 TOLERANCE = 1e-4
 

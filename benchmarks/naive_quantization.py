@@ -21,12 +21,14 @@ from prompts_paired import print_differences
 
 from gossamer.core.quantization.policy import dequantize_tree, is_quantized
 from gossamer.core.quantization.sites import deploy_variables
+from gossamer.speech.config import hybrid_folder
 from gossamer.speech.corpora import corpus
+from gossamer.speech.decoding import hybrid, word_search
 from gossamer.speech.features.front_end import WHISPER, recognizer_inputs
-from gossamer.speech.hybrids import hybrid, hybrid_folder, packed_hybrid, word_search
+from gossamer.speech.jobs import evaluation
 from gossamer.speech.networks.calibration import calibrate
 from gossamer.speech.networks.policies import named_policy
-from gossamer.speech.scoring import evaluation
+from gossamer.speech.runtime import packed_hybrid
 
 SECONDS = 10  # of each recording that calibrates, without padding
 BOTH = ("weights", "activations")

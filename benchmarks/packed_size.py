@@ -18,7 +18,7 @@ import jax.numpy as jnp
 from safetensors.numpy import load_file, save_file
 
 from gossamer.core.quantization.audit import audit, table
-from gossamer.core.quantization.packing import pack_tree, unpack_tree
+from gossamer.core.quantization.files.packing import pack_tree, unpack_tree
 from gossamer.core.quantization.sites import deploy_variables, quantize_variables
 from gossamer.core.trees import named_leaves
 from gossamer.speech.config import language_model as language_model_config

@@ -18,8 +18,7 @@ from prompts_paired import difference, percent, wrong_words
 
 from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding.fusion import FusedModels
-from gossamer.speech.jobs import language_model, transducer
-from gossamer.speech.scoring import evaluation
+from gossamer.speech.jobs import evaluation, language_model, transducer
 
 BEAM = 8
 

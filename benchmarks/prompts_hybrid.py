@@ -18,11 +18,11 @@ import jax
 import plain_errors
 
 from gossamer.speech.corpora import corpus
+from gossamer.speech.decoding import word_search
+from gossamer.speech.decoding.word_search import WordSearch
 from gossamer.speech.graphs import decoding_graph, ngram, pronunciations
-from gossamer.speech.hybrids import word_search
-from gossamer.speech.hybrids.word_search import WordSearch
-from gossamer.speech.jobs import hybrid
-from gossamer.speech.scoring import evaluation, word_error
+from gossamer.speech.jobs import evaluation, hybrid
+from gossamer.speech.scoring import word_error
 
 SCALES = (0.1, 0.15, 0.2, 0.3, 0.4, 0.6)
 

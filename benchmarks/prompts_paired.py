@@ -20,7 +20,7 @@ from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
 from gossamer.speech.jobs import transducer
-from gossamer.speech.scoring.evaluation import Evaluation
+from gossamer.speech.jobs.evaluation import Evaluation
 
 kaldialign = peers.require("kaldialign")
 

@@ -35,8 +35,7 @@ from rich.table import Table
 
 from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import recognizer
-from gossamer.speech.jobs import transducer
-from gossamer.speech.scoring import evaluation
+from gossamer.speech.jobs import evaluation, transducer
 from gossamer.speech.scoring.word_error import WordErrorRate, word_error_rate
 from gossamer.speech.text import normalize
 

@@ -23,7 +23,7 @@ import numpy as np
 import plain_errors
 import prompts_paired
 
-from gossamer.core import whole_file
+from gossamer.core.files import whole_file
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.corpora import corpus

@@ -29,10 +29,10 @@ import plain_errors
 import soxr
 
 from gossamer.cli.search import GraphOptions, SearchOptions
+from gossamer.speech.config import bundled, hybrid_folder, packed_recognizer
 from gossamer.speech.corpora import corpus
-from gossamer.speech.decoding import bundled, packed_recognizer
-from gossamer.speech.deployment import packed_transducer
-from gossamer.speech.hybrids import hybrid_folder, packed_hybrid, word_search
+from gossamer.speech.decoding import word_search
+from gossamer.speech.runtime import packed_hybrid, packed_transducer
 from gossamer.speech.scoring.word_error import word_error_rate
 from gossamer.speech.text import normalize
 from gossamer.speech.transcriber.transcriber import Search, Transcriber

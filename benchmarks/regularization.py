@@ -25,8 +25,7 @@ from prompts_recipe import merge, read_results, store_result
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.corpora.corpus import Corpus
-from gossamer.speech.jobs import alternatives, transducer
-from gossamer.speech.scoring import evaluation
+from gossamer.speech.jobs import alternatives, evaluation, transducer
 from gossamer.speech.training import training_data
 
 RESULTS = Path(__file__).with_suffix(".json")

@@ -21,10 +21,11 @@ import numpy as np
 import plain_errors
 
 from gossamer.core.attribution import Blocks, directional_scores, example_gradients
-from gossamer.language import classifier, data
+from gossamer.language.classification import classifier
+from gossamer.language.classification.losses import Importance, Margin, Nll
 from gossamer.language.explanation import spans
-from gossamer.language.losses import Importance, Margin, Nll
-from gossamer.language.tokens import TEXTS, WORDS
+from gossamer.language.texts import data
+from gossamer.language.texts.tokens import TEXTS, WORDS
 
 FIRST = 10
 

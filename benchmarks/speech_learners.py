@@ -17,12 +17,13 @@ from pathlib import Path
 import plain_errors
 
 from gossamer.benchmarks.analysis import encoded_speech, speech_study
-from gossamer.benchmarks.analysis.image_study_config import METHODS
 from gossamer.core.runs import data_digest
 from gossamer.core.training import host_memory, runner
+from gossamer.speech.config.hybrid_folder import ENGLISH, PACKED
 from gossamer.speech.corpora import corpus
-from gossamer.speech.hybrids import packed_hybrid, word_search
-from gossamer.speech.hybrids.hybrid_folder import ENGLISH, PACKED
+from gossamer.speech.decoding import word_search
+from gossamer.speech.runtime import packed_hybrid
+from gossamer.vision.study_config import METHODS
 
 BEAM = 10.0  # with the default, the search takes as long as the training
 

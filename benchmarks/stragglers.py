@@ -22,13 +22,14 @@ import numpy as np
 import optax
 from matplotlib.figure import Figure
 
-from gossamer.core import learners, text_table
+from gossamer.core import learners
 from gossamer.core.asynchrony import schemes, simulation, stragglers, traces
 from gossamer.core.asynchrony.ray_actor import import_ray
 from gossamer.core.asynchrony.ray_runtime import run_ray
 from gossamer.core.asynchrony.runtime import run_threads
 from gossamer.core.asynchrony.schemes import Pairwise, Ring, Synchronous
 from gossamer.core.asynchrony.traces import Trace
+from gossamer.core.files import text_table
 from gossamer.core.gossip import topology
 
 N, DIM, BATCH = 4, 50, 8

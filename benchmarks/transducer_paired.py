@@ -14,10 +14,10 @@ import plain_errors
 from prompts_paired import print_differences
 
 from gossamer.cli.search import SearchOptions
+from gossamer.speech.config import bundled
 from gossamer.speech.corpora import corpus
-from gossamer.speech.decoding import bundled
 from gossamer.speech.decoding.recognizer_folder import find_recognizer
-from gossamer.speech.scoring import evaluation
+from gossamer.speech.jobs import evaluation
 
 
 def main() -> None:

@@ -27,13 +27,15 @@ from sklearn.feature_extraction.text import TfidfVectorizer
 from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import cross_val_predict
 
-from gossamer.core import whole_file
 from gossamer.core.attribution import Blocks, faithfulness, sketch_gradients
-from gossamer.language import classifier, data, minilm, training
+from gossamer.core.files import whole_file
+from gossamer.language.classification import classifier, training
+from gossamer.language.classification.losses import Nll
 from gossamer.language.config import LanguageRun
 from gossamer.language.explanation import suspects
-from gossamer.language.losses import Nll
-from gossamer.language.tokens import TEXTS
+from gossamer.language.hub import minilm
+from gossamer.language.texts import data
+from gossamer.language.texts.tokens import TEXTS
 
 
 def plant(corpus: data.Corpus, share: float, seed: int) -> tuple[data.Corpus, np.ndarray]:

@@ -38,7 +38,7 @@ def _describe_system(error: OSError) -> str:
 
 def _is_cache(path: Path) -> bool:
     """Whether a path lies in the cache folder, or is one of those that lead to it."""
-    from ..core.data_folder import cache_dir
+    from ..core.files.data_folder import cache_dir
 
     path, cache = path.resolve(), cache_dir().resolve()
     return path.is_relative_to(cache) or (cache.is_relative_to(path) and not cache.exists())

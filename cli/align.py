@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import tyro
 
 from ..core._guards.texts import one_word, show
-from ..speech.hybrids import hybrid_folder
+from ..speech.config import hybrid_folder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     import numpy as np
 
-    from ..speech.hybrids.alignment import Segment
+    from ..speech.graphs.hmm.alignment import Segment
 
 DESCRIPTION = """Force-align a transcript to audio: times of words and phones, by a hybrid
 recognizer.
@@ -55,7 +55,7 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(Arguments, prog="gossamer align", description=DESCRIPTION, args=words)
     from ..speech import text
     from ..speech.graphs import pronunciations
-    from ..speech.hybrids import packed_hybrid
+    from ..speech.runtime import packed_hybrid
 
     transcript = _read(arguments.text)
     folder = hybrid_folder.find(arguments.run) or arguments.run
@@ -85,7 +85,7 @@ class _Recording:
 
     def read(self) -> "Iterator[np.ndarray]":
         """Its samples in order, ``[samples]`` each."""
-        from ..speech.corpora import audio
+        from ..speech import audio
         from ..speech.transcriber.terminal import Progress
 
         progress = Progress(is_shown=True)
@@ -112,7 +112,7 @@ def _format(
     arguments: Arguments, phones: "list[Segment]", words: "list[Segment]", seconds: float
 ) -> str:
     from ..speech.corpora import sclite
-    from ..speech.hybrids import textgrid
+    from ..speech.graphs.hmm import textgrid
 
     if arguments.format == "textgrid":
         return textgrid.format_tiers({"words": words, "phones": phones}, seconds)
@@ -126,7 +126,7 @@ def _format(
 
 def _read(text: str) -> str:
     """A text, or what a file of that name holds."""
-    from ..core import table_file
+    from ..core.files import table_file
 
     try:
         if Path(text).is_file():

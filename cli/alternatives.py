@@ -55,7 +55,7 @@ def main(words: list[str]) -> int:
     from rich.console import Console
     from rich.progress import Progress, TextColumn
 
-    from ..core import whole_file
+    from ..core.files import whole_file
     from ..speech.jobs import alternatives, transducer
     from ..speech.training import training_data
 

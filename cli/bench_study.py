@@ -5,8 +5,8 @@ from pathlib import Path
 
 import tyro
 
-from ..benchmarks.analysis.image_study_config import StudyConfig
 from ..core._guards.texts import show
+from ..vision.study_config import StudyConfig
 from .train_vision import offer_devices
 
 DESCRIPTION = """Compare training methods at several batch sizes, with a table and plots at the end.
@@ -40,8 +40,8 @@ def main(words: list[str]) -> int:
     study = StudyConfig(**{name: getattr(chosen, name) for name in names})
     study.check()
     offer_devices(study.runs()[0].config)
-    from ..benchmarks.analysis import image_study as studies
     from ..core import processes
+    from ..vision import study as studies
 
     if not chosen.table_only:
         for _ in studies.run(study, chosen.run, part=chosen.part):
@@ -54,9 +54,9 @@ def main(words: list[str]) -> int:
 
 def _report(study: StudyConfig, folder: Path) -> str:
     """Writes the table and the plots of what is finished, and returns the table."""
-    from ..benchmarks.analysis import image_study as studies
-    from ..benchmarks.analysis import image_study_results as study_results
-    from ..core import whole_file
+    from ..core.files import whole_file
+    from ..vision import study as studies
+    from ..vision import study_results as study_results
 
     rows = studies.finished(study, folder)
     if not rows:
@@ -77,7 +77,7 @@ def _report(study: StudyConfig, folder: Path) -> str:
 
 
 def _comparisons(rows: list, number: int) -> list[str]:
-    from ..benchmarks.analysis import image_study_results as study_results
+    from ..vision import study_results as study_results
 
     methods = list(dict.fromkeys(row.method for row in rows))
     if "SSGD" not in methods:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import tyro
 
 from ..core._guards.texts import show
-from ..speech.hybrids import hybrid_folder
+from ..speech.config import hybrid_folder
 from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..speech.corpora.corpus import Corpus
     from ..speech.decoding.fusion import FusedModels
     from ..speech.decoding.recognizer import Recognizer
-    from ..speech.scoring.evaluation import Evaluation
+    from ..speech.jobs.evaluation import Evaluation
     from ..speech.transcript import Transcript
 
 DESCRIPTION = """Evaluate a model on held-out data; for a run folder, also rewrite its report.
@@ -94,8 +94,8 @@ def main(words: list[str]) -> int:
     check_transducer(arguments.graph, arguments.run)
     if arguments.tune and arguments.language_model is None:
         raise ValueError("`--tune` chooses the weights of language models; name one.")
+    from ..speech.jobs import evaluation
     from ..speech.jobs import transducer as experiment
-    from ..speech.scoring import evaluation
 
     model = experiment.find_recognizer(arguments.run, others=hybrid_folder.shipped())
     model = arguments.join_partners(model)
@@ -133,8 +133,8 @@ def main(words: list[str]) -> int:
 
 def _evaluate_classifier(arguments: Arguments) -> int:
     """Scores an image classifier again."""
-    from ..core.quantization import packing
-    from ..language.classifier import FORMAT
+    from ..core.quantization.files import packing
+    from ..language.classification.classifier import FORMAT
     from ..vision import experiment
 
     path = Path(arguments.run) / experiment.PACKED
@@ -165,8 +165,10 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     check_hybrid(arguments, arguments.run)
     from ..core.runs import data_digest
     from ..speech.config.run import SpeechConfig
-    from ..speech.hybrids import packed_hybrid, word_search
-    from ..speech.scoring import evaluation, word_error
+    from ..speech.decoding import word_search
+    from ..speech.jobs import evaluation
+    from ..speech.runtime import packed_hybrid
+    from ..speech.scoring import word_error
     from ..speech.training import training_data
 
     model = packed_hybrid.read(folder / hybrid_folder.PACKED)
@@ -259,7 +261,7 @@ def _tune(
 ) -> Arguments:
     """Tries a grid of weights on the development recordings, prints it and takes the best."""
     from ..speech.decoding import fusion
-    from ..speech.scoring import evaluation
+    from ..speech.jobs import evaluation
 
     def score(columns: list[str], models: "FusedModels | None") -> float:
         found = evaluation.evaluate(

@@ -58,7 +58,8 @@ def main(words: list[str]) -> int:
         raise ValueError("give one text, or a file of them by `--texts`.")
     if arguments.texts is not None and (arguments.span or arguments.label):
         raise ValueError("`--span` and `--label` are of one text, not of `--texts`.")
-    from ..language import classifier, data
+    from ..language.classification import classifier
+    from ..language.texts import data
 
     model = classifier.load(arguments.run)
     train = data.load_corpus(model.corpus).train
@@ -80,7 +81,7 @@ def _explain_one(
 ) -> Path:
     from rich.console import Console
 
-    from ..core import whole_file
+    from ..core.files import whole_file
     from ..core.runs.progress import Amount
     from ..language import explanation
     from ..language.explanation import page
@@ -116,9 +117,10 @@ def _explain_one(
 
 
 def _explain_file(file: Path, arguments: Arguments, model, train, folder: Path) -> Path:
-    from ..core import whole_file
+    from ..core.files import whole_file
     from ..core.runs.progress import Amount
-    from ..language import data, explanation
+    from ..language import explanation
+    from ..language.texts import data
 
     texts = data.read_texts(file)
     path = arguments.output or folder / "explanations.jsonl"

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import tyro
 
 from ..core._guards.texts import show
+from ..speech.config import hybrid_folder
 from ..speech.config.run import PolicyName
-from ..speech.hybrids import hybrid_folder
 
 if TYPE_CHECKING:
     from ..speech.decoding.recognizer import Recognizer
@@ -80,7 +80,7 @@ def main(words: list[str]) -> int:
     hybrid = hybrid_folder.find(arguments.model)
     if hybrid is not None:
         _check_few(arguments, *_OF_HYBRIDS, kind="a hybrid is exported with its graph alone")
-        from ..speech.hybrids import hybrid_export
+        from ..speech.deployment import hybrid_export
 
         sizes = hybrid_export.export(
             hybrid,
@@ -153,11 +153,11 @@ def _find(arguments: Arguments) -> "Recognizer":
 
 
 def _fusion(arguments: Arguments):
+    from ..speech.decoding import language_model
     from ..speech.deployment.export import Fusion
-    from ..speech.jobs import language_model as language_model_run
 
     def load(path: Path | None):
-        return None if path is None else language_model_run.load(path)
+        return None if path is None else language_model.load(path)
 
     return Fusion(
         load(arguments.language_model),

@@ -69,7 +69,7 @@ def main(words: list[str]) -> int:
     import jax
     from rich.console import Console
 
-    from ..core import text_table
+    from ..core.files import text_table
     from ..physics.excitons.fitting import FREE
     from ..physics.excitons.materials import find
     from ..physics.excitons.measured import study as fit_study

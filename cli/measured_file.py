@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..core import table_file
 from ..core._guards import limits
+from ..core.files import table_file
 from ..physics.excitons.fitting import Line
 from ..physics.excitons.measured.study import Spectrum
 from .quantities import UNITS

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ..speech.decoding import bundled
+from ..speech.config import bundled
 
 if TYPE_CHECKING:
     from ..speech.decoding.fusion import FusedModels
     from ..speech.decoding.recognizer import Recognizer
-    from ..speech.hybrids.word_search import AcousticModel, WordSearch
+    from ..speech.decoding.word_search import AcousticModel, WordSearch
     from ..speech.text import Vocabulary
 
 
@@ -139,13 +139,13 @@ def parse_search(
 
 def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
     """A language model of words or of letters, and its variables."""
+    from ..speech.decoding import language_model
     from ..speech.decoding.fusion import WordModel
     from ..speech.graphs import spelling
-    from ..speech.jobs import language_model as language_model_run
 
     if spelling.is_arpa(path):
         return WordModel(spelling.read(path, vocabulary)), None
-    trained = language_model_run.load(path)
+    trained = language_model.load(path)
     if trained.vocabulary != vocabulary:
         raise ValueError(
             f"{path}: a language model of other labels than the recognizer's; train it with "
@@ -179,8 +179,8 @@ class GraphOptions:
         Raises:
             ValueError: if there is none, or an option is out of range.
         """
+        from ..speech.decoding import word_search
         from ..speech.graphs.arpa import read_arpa
-        from ..speech.hybrids import word_search
 
         rescorer = None if self.rescore is None else read_arpa(self.rescore)
         found = word_search.open_run(folder, language_model=self.arpa, model=model)

@@ -190,7 +190,7 @@ def _choose(arguments: Arguments):
 
 
 def _describe(magnets) -> str:
-    from ..core.text_table import align
+    from ..core.files.text_table import align
 
     rows = [["set", "lattice", "J meV", "K meV", "K bulk", "J_perp", "moment", "tag: source"]]
     for name, each in magnets.items():

@@ -51,10 +51,12 @@ def main(words: list[str]) -> int:
             raise ValueError(f"`--{name}` must be at least 0, got {getattr(arguments, name)}.")
     if arguments.relabel and arguments.output is None:
         raise ValueError("`--relabel` needs a table to write; name it by `--output`.")
-    from ..core import whole_file
+    from ..core.files import whole_file
     from ..core.runs.progress import Amount
-    from ..language import classifier, data, minilm
+    from ..language.classification import classifier
     from ..language.explanation import suspects
+    from ..language.hub import minilm
+    from ..language.texts import data
 
     if arguments.output is not None:
         whole_file.check_folder(arguments.output)

@@ -40,7 +40,7 @@ def main(words: list[str]) -> int:
     )
     train.offer_devices(config)
     from ..core import processes
-    from ..speech.hybrids import hybrid_folder
+    from ..speech.config import hybrid_folder
     from ..speech.jobs import hybrid as hybrid_run  # after parsing, for quick help
     from ..speech.jobs import hybrid_report
 

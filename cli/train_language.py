@@ -25,7 +25,10 @@ def main(words: list[str]) -> int:
     )
     train.offer_devices(config)
     from ..core import processes
-    from ..language import classifier, training  # after parsing, so that help answers at once
+    from ..language.classification import (  # after parsing, so that help answers at once
+        classifier,
+        training,
+    )
 
     found = training.train(config)
     if processes.is_first():

@@ -52,9 +52,9 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(
         Arguments, prog="gossamer train ngram", description=DESCRIPTION, args=words
     )
+    from ..speech.config import hybrid_folder
     from ..speech.corpora import sentences
     from ..speech.graphs import arpa, lexicon, mixing, ngram, pruning
-    from ..speech.hybrids import hybrid_folder
 
     given = arguments.mix_weight
     if given and not (len(given) == len(arguments.mix) and min(given) > 0 and sum(given) < 1):

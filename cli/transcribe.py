@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
-from ..speech.decoding import bundled
-from ..speech.hybrids import hybrid_folder
+from ..speech.config import bundled, hybrid_folder
 from ..speech.transcriber.options import Options
 from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
 
@@ -18,8 +17,7 @@ if TYPE_CHECKING:
 
     from ..speech.transcriber.batch import Reader
     from ..speech.transcriber.transcriber import Transcriber
-    from ..speech.transcript import Transcript
-    from ..speech.word_times import Word
+    from ..speech.transcript import Transcript, Word
 
 
 DESCRIPTION = """Transcribe audio files, or folders of them, as text, subtitles, tables or JSON.
@@ -77,8 +75,8 @@ class Arguments(SearchOptions, Options):
 
 def _has_trunk(name: str) -> bool:
     """Whether a transducer, as `--combine` names it, reads through the network of a hybrid."""
-    from ..core.quantization.packed_file import read_format
-    from ..speech.decoding.packed_recognizer import TRUNK_FORMAT
+    from ..core.quantization.files.packed_file import read_format
+    from ..speech.config.packed_recognizer import TRUNK_FORMAT
 
     path = Path(name)
     if not path.exists() and name in bundled.shipped():
@@ -138,7 +136,8 @@ def _open_hybrid(folder: Path, arguments: Arguments) -> "Reader":
         )
     if arguments.nbest < 1:
         raise ValueError(f"`--nbest` must be at least 1, got {arguments.nbest}.")
-    from ..speech.hybrids import packed_hybrid, word_search
+    from ..speech.decoding import word_search
+    from ..speech.runtime import packed_hybrid
     from ..speech.transcriber.batch import Reader
 
     model = None if arguments.needs_jax else packed_hybrid.read(folder / hybrid_folder.PACKED)
@@ -155,7 +154,7 @@ def _open_hybrid(folder: Path, arguments: Arguments) -> "Reader":
 
 def _find(arguments: Arguments) -> Path:
     """The file of a transducer."""
-    from ..speech.decoding import packed_recognizer
+    from ..speech.config import packed_recognizer
 
     if arguments.run is not None:
         return packed_recognizer.run_file(arguments.run)
@@ -177,7 +176,7 @@ def _open_transducer(arguments: Arguments) -> "Reader":
         transcriber = _open_export(arguments)
         search = Search(beam=arguments.beam, nbest=arguments.nbest)
     else:
-        from ..speech.deployment import packed_transducer
+        from ..speech.runtime import packed_transducer
 
         transcriber = packed_transducer.read(
             _find(arguments), arguments.weighted_paths, arguments.length_reward
@@ -218,7 +217,7 @@ def _open_jax(arguments: Arguments) -> "Reader":
     from ..speech.decoding import recognizer, streaming
     from ..speech.features.mel import HOP_SECONDS, STACK
     from ..speech.transcriber.batch import Reader
-    from ..speech.word_times import join_words
+    from ..speech.transcript import join_words
 
     model = arguments.join_partners(recognizer.load(_find(arguments)))
     language_models = arguments.load_models(model.vocabulary)

@@ -13,10 +13,11 @@ will do; `gossamer train hybrid` makes a recognizer of your own recordings. The 
 
 import sys
 
-from gossamer.speech.corpora import audio, corpus
+from gossamer.speech import audio
+from gossamer.speech.config.hybrid_folder import ENGLISH
+from gossamer.speech.corpora import corpus
+from gossamer.speech.decoding import hybrid
 from gossamer.speech.graphs import pronunciations
-from gossamer.speech.hybrids import hybrid
-from gossamer.speech.hybrids.hybrid_folder import ENGLISH
 from gossamer.speech.text import normalize
 
 RECORDING = "vm-savefolder"  # of the bundled test prompts

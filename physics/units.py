@@ -12,12 +12,11 @@ An electric field of 1 V/um moves an elementary charge by 1 meV per nm: `F` in V
 meV/nm are the same number.
 """
 
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import jax
 import jax.numpy as jnp
-
-from .excitons.materials import Material
+from jax.typing import ArrayLike
 
 HARTREE = 27211.386245988  # meV, CODATA 2018
 BOHR = 0.0529177210903  # nm
@@ -27,6 +26,17 @@ BOHR_MAGNETON = 0.057883818060  # meV / T
 GYROMAGNETIC = 0.1760859630  # of the electron, rad / (ps T)
 DIPOLE = 5.36815112e-5  # mu0 mu_B^2 / 4 pi, meV nm^3
 COULOMB = HARTREE * BOHR  # e^2 / (4 pi eps0), meV nm
+
+
+class _Material(Protocol):
+    """What the units need of an `excitons.Material`."""
+
+    @property
+    def reduced_mass(self) -> ArrayLike: ...
+    @property
+    def dielectric(self) -> ArrayLike: ...
+    @property
+    def screening_length(self) -> ArrayLike: ...
 
 
 class Scales(NamedTuple):
@@ -41,7 +51,7 @@ class Scales(NamedTuple):
         return field * self.length / self.energy
 
 
-def scales(material: Material) -> Scales:
+def scales(material: _Material) -> Scales:
     """The units in which the exciton of a material depends on one number.
 
     Args:
@@ -58,6 +68,6 @@ def scales(material: Material) -> Scales:
     )
 
 
-def hbar_squared_over_mass(material: Material) -> jax.Array:
+def hbar_squared_over_mass(material: _Material) -> jax.Array:
     """hbar^2 / mu in meV nm^2."""
     return COULOMB * BOHR / jnp.asarray(material.reduced_mass)

@@ -1,6 +1,9 @@
-"""Transcripts of recordings, and the joining of their segments."""
+"""Transcripts of recordings, their words with times, and the joining of their pieces."""
 
 import heapq
+import itertools
+import math
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 
@@ -14,6 +17,23 @@ class Transcript(NamedTuple):
     def after(self, seconds: float) -> "Transcript":
         """The same, of a part that begins so many seconds after the recording does."""
         return self._replace(labels=[(label, seconds + second) for label, second in self.labels])
+
+
+class EmittedWord(NamedTuple):
+    """A word of a hypothesis."""
+
+    text: str
+    start: float  # s, when its first character was emitted
+    end: float  # s, when its last one was
+
+
+class Word(NamedTuple):
+    """A word that was recognized."""
+
+    text: str
+    start: float  # s
+    end: float  # s
+    confidence: float | None = None  # probability of its characters; None where it is not known
 
 
 def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
@@ -47,3 +67,59 @@ def _concatenate(left: Transcript, right: Transcript) -> Transcript:
         left.labels + between + right.labels,
         left.score + right.score,
     )
+
+
+def join_characters(labels: Iterable[tuple[str, float]]) -> list[EmittedWord]:
+    """Joins emitted characters to words; white space stands between them.
+
+    Args:
+        labels: characters with the second at which each was emitted, in order.
+
+    Returns:
+        The words in order.
+
+    Example:
+        >>> join_characters([("h", 0.1), ("i", 0.2), (" ", 0.3), ("a", 0.4)])
+        [EmittedWord(text='hi', start=0.1, end=0.2), EmittedWord(text='a', start=0.4, end=0.4)]
+    """
+    labels = list(labels)
+    return [
+        EmittedWord(
+            "".join(character for character, _ in labels[place]),
+            labels[place.start][1],
+            labels[place.stop - 1][1],
+        )
+        for place in _find_words(labels)
+    ]
+
+
+def join_words(
+    labels: Sequence[tuple[str, float]],
+    frame_seconds: float,
+    log_probs: Sequence[float] | None = None,
+) -> list[Word]:
+    """Joins emitted characters to words that last until the frame of the last one is over.
+
+    Args:
+        labels: as in `join_characters`.
+        frame_seconds: of the network that emitted them.
+        log_probs: of each character after those before it; their sum is the word's.
+    """
+    return [
+        Word(
+            word.text,
+            word.start,
+            word.end + frame_seconds,
+            None if log_probs is None else math.exp(sum(log_probs[place])),
+        )
+        for word, place in zip(join_characters(labels), _find_words(labels), strict=True)
+    ]
+
+
+def _find_words(labels: Sequence[tuple[str, float]]) -> Iterator[slice]:
+    """Where the characters of each word are."""
+    places = itertools.groupby(range(len(labels)), lambda place: labels[place][0].isspace())
+    for is_space, members in places:
+        if not is_space:
+            first, *others = members
+            yield slice(first, first + len(others) + 1)

@@ -293,8 +293,9 @@ def spin_parts() -> dict[str, Any]:
 @pytest.fixture(scope="session")
 def phrases(tmp_path_factory):
     """A small classifier of made-up phrases with its corpus; training it is a test of its own."""
-    from gossamer.language import classifier, data, training
+    from gossamer.language.classification import classifier, training
     from gossamer.language.config import EncoderConfig, LanguageRun
+    from gossamer.language.texts import data
 
     folder = tmp_path_factory.mktemp("phrases")
     with pytest.MonkeyPatch.context() as patch:

@@ -41,14 +41,14 @@ NAMES = {
     "core.quantization": "CHANNEL fixed gates max_abs pact_plus sawb sawb_plus",
     "core.quantization.policy": "Policy deploy fake_quantize weight_paths",
     "core.quantization.tensor": "matmul",
-    "language": "classifier",
-    "language.minilm": "load_minilm",
+    "language.classification": "classifier",
+    "language.hub.minilm": "load_minilm",
     "physics.excitons": "solve_exciton",
     "physics.excitons.materials": "find",
     "physics.spins": "Lattice SpinModel heat_bath",
     "physics.spins.crystals": "read",
     "speech.graphs": "ngram",
-    "speech.hybrids.tying": "monophones",
+    "speech.graphs.hmm.tying": "monophones",
     "speech.graphs.ngram": "train",
     "vision.data": "open_data",
 }
@@ -165,7 +165,7 @@ def spin_state(_):
 def mlperf_transducer(_):
     with np.load(Path(__file__).parent / "speech/decoding/mlperf.npz") as file:
         tensors = {x[6:]: file[x].astype(np.float32) for x in file if x.startswith("state/")}
-    return imported("speech.decoding.mlperf.load")(tensors)
+    return imported("speech.hub.mlperf.load")(tensors)
 
 
 def torch_model(_):

@@ -24,16 +24,17 @@ import soundfile
 
 from gossamer.cli import measured_file
 from gossamer.core.runs import run_folder
-from gossamer.language import classifier
-from gossamer.language import data as texts
+from gossamer.language.classification import classifier
+from gossamer.language.texts import data as texts
 from gossamer.language.translation import parallel, translator
 from gossamer.physics.spins import crystals
-from gossamer.speech.corpora import alternatives, audio, fisher, manifest_file, sclite, sphere
+from gossamer.speech import audio
+from gossamer.speech.audio import sphere
+from gossamer.speech.corpora import alternatives, fisher, manifest_file, sclite
 from gossamer.speech.decoding import recognizer
-from gossamer.speech.deployment import packed_transducer
 from gossamer.speech.graphs import arpa, decoding_graph, graph_decoding, lexicon
-from gossamer.speech.hybrids import packed_hybrid
 from gossamer.speech.jobs import language_model
+from gossamer.speech.runtime import packed_hybrid, packed_transducer
 from gossamer.speech.scoring import word_mapping
 from gossamer.speech.transcriber import batch
 from gossamer.speech.transcriber.transcriber import Search

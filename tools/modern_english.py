@@ -20,7 +20,7 @@ from pathlib import Path
 import numpy as np
 import pocketsphinx
 
-from gossamer.core import whole_file
+from gossamer.core.files import whole_file
 from gossamer.speech.graphs import lexicon
 
 END = 0.1  # probability of the end of a sentence

@@ -1,7 +1,7 @@
 """A trained image classifier and its packed file.
 
 A packed classifier is one safetensors file: parameters and statistics in half precision or as
-packed codes (``core.quantization.packing``), and in the header the configuration, the names of the
+packed codes (see `packing`), and in the header the configuration, the names of the
 classes and the scale of pixels as JSON.
 """
 
@@ -13,7 +13,7 @@ import cattrs
 import jax
 import numpy as np
 
-from ..core.quantization import packing
+from ..core.quantization.files import packing
 from . import models
 from .config import NetworkConfig, VisionConfig
 from .data import ImageData, Scale

@@ -16,7 +16,7 @@ from typing import Literal
 
 import numpy as np
 
-from ..core.data_folder import default_data_dir
+from ..core.files.data_folder import default_data_dir
 from . import records
 
 BUNDLED = pathlib.Path(__file__).parent / "bundled" / "fashion.npz"
@@ -98,7 +98,7 @@ def open_data(
     Args:
         name: "fashion" (bundled), "cifar10", "cifar100", "fashion_mnist", "imagenet2012", or the
             path of a folder, see `folder`.
-        data_dir: folder of prepared data; by default that of `core.data_folder.default_data_dir`.
+        data_dir: folder of prepared data; by default that of `data_folder.default_data_dir`.
         on_error: see `folder`.
 
     Raises:

@@ -6,7 +6,7 @@ from typing import Any
 
 from matplotlib.figure import Figure
 
-from ..core import whole_file
+from ..core.files import whole_file
 
 
 def draw_run(log: Sequence[Mapping[str, Any]], path: str | os.PathLike[str]) -> None:

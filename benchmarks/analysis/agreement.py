@@ -30,8 +30,8 @@ from typing import NamedTuple
 import numpy as np
 
 from ...core.attribution.faithfulness import datamodeling_score
-from ...language.data import Text
-from ...language.tokens import split_words
+from ...language.texts.data import Text
+from ...language.texts.tokens import split_words
 
 K1, B = 1.2, 0.75  # the usual values
 

@@ -8,15 +8,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core import whole_file
+from ...core.files import whole_file
 from ...core.runs import data_digest
 from ...core.runs.progress import Amount
 from ...core.training import runner
+from ...speech.config import hybrid_folder
 from ...speech.corpora.corpus import Utterances
-from ...speech.deployment import array_whisper
-from ...speech.deployment.array_layers import log_softmax
 from ...speech.graphs import pronunciations
-from ...speech.hybrids import alignment, hybrid_folder, packed_hybrid, state_graph
+from ...speech.graphs.hmm import alignment, state_graph
+from ...speech.runtime import array_whisper, packed_hybrid
+from ...speech.runtime.array_layers import log_softmax
 
 
 class Frames(NamedTuple):

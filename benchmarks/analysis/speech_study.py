@@ -20,10 +20,10 @@ from ...core.quantization.tensor import product_of_numbers
 from ...core.training import distribute, runner
 from ...core.training.numbered_batches import NumberedBatches
 from ...core.training.turns import in_turns
-from ...speech.hybrids import word_search
+from ...speech.decoding import word_search
 from ...speech.scoring import word_error
+from ...vision.study_config import METHODS
 from .encoded_speech import Frames
-from .image_study_config import METHODS
 
 Layers = list[dict[str, jax.Array]]  # "kernel" and "bias" of each
 

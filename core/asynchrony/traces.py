@@ -27,7 +27,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from .. import whole_file
+from ..files import whole_file
 
 ALL = -1
 """The `learner` of an event in which all learners act together."""

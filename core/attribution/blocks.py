@@ -18,7 +18,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import whole_file
+from ..files import whole_file
 
 
 class Padding(NamedTuple):

@@ -23,10 +23,10 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import integers
 from ..gossip import mixing, surroundings
 from ..gossip.messages import find_messages
 from ..gossip.mixing_matrix import Topology
-from ..quantization import integers
 from .selection import CHUNKWISE, Selection
 
 

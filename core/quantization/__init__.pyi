@@ -1,14 +1,14 @@
 from . import audit as audit
 from .any_network import QuantizedNetwork as QuantizedNetwork
 from .any_network import quantize as quantize
+from .files.network_file import load as load
+from .files.network_file import save as save
 from .granularity import CHANNEL as CHANNEL
 from .granularity import FILTER as FILTER
 from .granularity import MATRIX as MATRIX
 from .granularity import TENSOR as TENSOR
 from .granularity import gates as gates
 from .granularity import groups as groups
-from .network_file import load as load
-from .network_file import save as save
 from .policy import FakeQuantization as FakeQuantization
 from .policy import Pattern as Pattern
 from .policy import Policy as Policy

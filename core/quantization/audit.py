@@ -19,7 +19,7 @@ from typing import Any, Literal
 import jax
 from jax.extend.core import Jaxpr, JaxprEqn
 
-from .. import text_table
+from ..files import text_table
 from ..trees import named_leaves
 from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Quantizer

@@ -20,8 +20,8 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ..integers import max_contraction
 from .cpu_convolution import cpu_convolution, taps
-from .integers import max_contraction
 from .tensor import TAPS, Quantized, Tensor, dequantize, mark
 
 FEW_GROUPS = 4  # groups that are computed one by one

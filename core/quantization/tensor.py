@@ -20,7 +20,7 @@ from typing import Any, cast
 import jax
 import jax.numpy as jnp
 
-from .integers import _exact_sums
+from ..integers import _exact_sums
 from .native import library
 from .native.packed_codes import PackedCodes
 

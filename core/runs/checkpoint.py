@@ -26,8 +26,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import processes, whole_file
+from .. import processes
 from .._guards import paths
+from ..files import whole_file
 from ..gradient_compression import error_feedback
 
 _PARTS = {"state", "record", "_CHECKPOINT_METADATA", "commit_success.txt", ".DS_Store"}

@@ -17,7 +17,8 @@ from typing import Any
 import jax
 import numpy as np
 
-from .. import processes, whole_file
+from .. import processes
+from ..files import whole_file
 
 LOG_NAME = "metrics.jsonl"
 

@@ -23,7 +23,8 @@ from typing import Any
 
 import numpy as np
 
-from .. import processes, whole_file
+from .. import processes
+from ..files import whole_file
 from . import data_digest
 
 PACKAGES = ("gossamer", "jax", "jaxlib", "flax", "optax", "orbax-checkpoint", "grain", "numpy")

@@ -18,7 +18,7 @@ from .. import learners, trees
 from ..asynchrony import simulation
 from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.runtime import Runtime, Threads
-from ..data_folder import cache_dir
+from ..files.data_folder import cache_dir
 from . import asynchronous, distribute, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from ...core.attribution import Blocks, directional_scores
-from .. import text_gradients
-from ..classifier import TrainedClassifier, predict_ids
-from ..data import Text
-from ..losses import Margin
-from ..tokens import TEXTS, Encoded, unread
+from ..classification import text_gradients
+from ..classification.classifier import TrainedClassifier, predict_ids
+from ..classification.losses import Margin
+from ..texts.data import Text
+from ..texts.tokens import TEXTS, Encoded, unread
 from . import spans
 from .spans import Span
 

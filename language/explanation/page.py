@@ -10,9 +10,9 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from ...core import page, whole_file
 from ...core._guards.texts import visible
-from ..tokens import split_words
+from ...core.files import page, whole_file
+from ..texts.tokens import split_words
 from .evidence import Evidence, Scored
 from .prediction import Explanation
 

@@ -37,10 +37,10 @@ import numpy as np
 
 from ...core.attribution import Blocks, example_gradients
 from ...core.attribution.directional import fit_blocks
-from ..classifier import TrainedClassifier, predict
-from ..data import Text, as_arrays, check_texts
-from ..losses import Margin
-from ..tokens import Encoded, split_words, unread
+from ..classification.classifier import TrainedClassifier, predict
+from ..classification.losses import Margin
+from ..texts.data import Text, as_arrays, check_texts
+from ..texts.tokens import Encoded, split_words, unread
 from . import spans
 from .evidence import (
     Evidence,

@@ -13,10 +13,10 @@ import jax
 import numpy as np
 
 from ...core.attribution import Blocks
-from .. import text_gradients
-from ..classifier import TrainedClassifier
-from ..losses import Margin, Nll
-from ..tokens import TEXTS
+from ..classification import text_gradients
+from ..classification.classifier import TrainedClassifier
+from ..classification.losses import Margin, Nll
+from ..texts.tokens import TEXTS
 from .evidence import mean_scores, raise_norms
 
 SIZE = 8  # of a sketch: each matrix of the parameters counts with its square

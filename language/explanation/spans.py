@@ -25,9 +25,9 @@ import jax
 import numpy as np
 
 from ...core.attribution import Blocks, tracin_f
-from ..losses import Importance, Removal
+from ..classification.losses import Importance, Removal
 from ..networks import Classifier
-from ..tokens import TEXTS, WORDS, Encoded, fold
+from ..texts.tokens import TEXTS, WORDS, Encoded, fold
 
 BREAKS = frozenset(
     "and or but yet so because although though while whereas however which who that".split()  # noqa: SIM905

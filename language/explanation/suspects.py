@@ -21,11 +21,11 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from ...core.attribution import Blocks, directional_scores, example_gradients
-from ..classifier import TrainedClassifier
-from ..data import Corpus, Text, as_arrays
-from ..losses import Nll
-from ..minilm import SentenceEncoder, embed
-from ..tokens import TEXTS, split_words
+from ..classification.classifier import TrainedClassifier
+from ..classification.losses import Nll
+from ..hub.minilm import SentenceEncoder, embed
+from ..texts.data import Corpus, Text, as_arrays
+from ..texts.tokens import TEXTS, split_words
 from .evidence import raise_norms
 
 

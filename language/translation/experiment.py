@@ -18,8 +18,9 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from ...core import processes, whole_file
+from ...core import processes
 from ...core._guards.texts import show
+from ...core.files import whole_file
 from ...core.runs import data_digest
 from ...core.training import loop, runner
 from ...core.training.runner import Task

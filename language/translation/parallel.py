@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, overload
 
-from ...core import whole_file
-from ...core.data_folder import default_data_dir
-from .. import corpora, data, records, table
+from ...core.files import whole_file
+from ...core.files.data_folder import default_data_dir
+from ..texts import corpora, data, records, table
 from . import grammar
 
 WMT14 = "wmt14/"  # followed by two languages, such as en-de

@@ -12,7 +12,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core.quantization import packing
+from ...core.quantization.files import packing
 from .batches import Encoded, encode, evaluation_batches, padded_length
 from .bleu import bleu
 from .byte_pairs import PAD, BytePairs, as_rows

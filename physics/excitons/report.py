@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-from ...core import page, whole_file
+from ...core.files import page, whole_file
 from . import figures
 from .materials import Material
 from .study import Study

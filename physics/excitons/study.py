@@ -14,7 +14,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import whole_file
+from ...core.files import whole_file
 from ..panels import Axes
 from ..units import scales
 from .line_shapes import Spot, abrupt_junction, average_over_junction

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import numpy as np
 
-from ...core import whole_file
+from ...core.files import whole_file
+from ..audio.waveform_batches import pad_rows
 from ..text import Vocabulary
-from ..waveform_batches import pad_rows
 
 Alternatives = Mapping[str, Sequence[str]]  # texts by the name of the utterance
 

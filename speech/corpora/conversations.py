@@ -16,12 +16,12 @@ from typing import NamedTuple
 
 import soundfile
 
-from ...core import whole_file
 from ...core._guards import texts
 from ...core._guards.paths import as_bytes
+from ...core.files import whole_file
+from ..audio import sphere
+from ..audio.reading import AudioError
 from ..text import normalize
-from . import sphere
-from .audio import AudioError
 
 SIDES = ("A", "B")  # of the channels 0 and 1
 AUDIO_SUFFIXES = (".sph", ".wav", ".flac")

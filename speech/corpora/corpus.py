@@ -7,7 +7,7 @@
     switchboard(...)     Switchboard-1, Fisher and Hub5'00 from the discs of the LDC
 
 They are written once as array_record files (see ``records``) and then read by random access.  The
-preparation folder is ``data_dir``, else that of `core.data_folder`.
+preparation folder is ``data_dir``, else that of `core.files.data_folder`.
 """
 
 import contextlib
@@ -22,8 +22,8 @@ from typing import Literal, NamedTuple, overload
 
 import numpy as np
 
-from ...core import whole_file
-from ...core.data_folder import default_data_dir
+from ...core.files import whole_file
+from ...core.files.data_folder import default_data_dir
 from ..text import Vocabulary
 from . import ldc, manifest_file, records
 

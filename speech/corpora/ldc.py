@@ -15,7 +15,7 @@ import pathlib
 import shutil
 from collections.abc import Iterable, Sequence
 
-from ...core import whole_file
+from ...core.files import whole_file
 from ..text import normalize
 from . import conversations, fisher, hub5, sclite, switchboard
 from .conversations import Gathered

@@ -17,8 +17,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from ...core import table_file
 from ...core._guards.texts import show
+from ...core.files import table_file
 
 Columns = dict[str, Any]  # by name, without empty ones
 Lines = Iterable[tuple[int, Columns | ValueError]]  # by number in the file, from 1

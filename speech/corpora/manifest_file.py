@@ -17,7 +17,7 @@ import re
 from collections.abc import Sequence
 from typing import Any, Literal
 
-from ...core.table_file import NAMED
+from ...core.files.table_file import NAMED
 from ..text import Vocabulary, normalize, remove_marks
 from .list_formats import Columns, Lines, open_list
 from .records import SPLITS, Row

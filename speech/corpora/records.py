@@ -19,9 +19,10 @@ from typing import Any, Literal, NamedTuple, cast
 import numpy as np
 import tensorflow_datasets as tfds
 
-from ...core import data_folder
 from ...core._guards import paths
-from . import audio
+from ...core.files import data_folder
+from .. import audio
+from ..audio.reading import MAX_SECONDS
 
 SPLITS = ("train", "dev", "test")
 _FULL_SCALE = 32768  # of 16-bit samples
@@ -47,7 +48,7 @@ class Reading:
     sample_rate: int  # Hz
     channel: int | None = None  # see audio.read
     min_seconds: float = 0.0
-    max_seconds: float = audio.MAX_SECONDS
+    max_seconds: float = MAX_SECONDS
     on_error: Literal["raise", "skip"] = "raise"
 
 

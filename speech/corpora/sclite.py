@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ...core import table_file, whole_file
+from ...core.files import table_file, whole_file
 
 IGNORED = "IGNORE_TIME_SEGMENT_IN_SCORING"  # in place of a text
 

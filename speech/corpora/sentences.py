@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core import table_file, whole_file
+from ...core.files import table_file, whole_file
 from ...core.training.numbered_batches import NumberedBatches
 from ..text import Vocabulary, normalize
 from . import corpus

@@ -1,6 +1,6 @@
-"""Transducers that other programs trained, as functions of their own parameters.
+"""Decoding and quantization of transducers that other programs trained.
 
-`mlperf` and `icefall` load them.  Any transform of functions takes them, such as that to few bits:
+`hub.mlperf` and `hub.icefall` load them:
 
     transducer = mlperf.load(tensors)
     print(transcribe(transducer, waveform))  # [samples] at 16 kHz, within -1 and 1
@@ -8,8 +8,8 @@
 """
 
 import functools
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -18,33 +18,13 @@ import numpy as np
 from ...core.quantization import Policy, Rule, quantize
 from ...core.quantization.audit import site_of
 from ...core.trees import named_leaves
+from ..hub.transducer import Params as Params
+from ..hub.transducer import Transducer as Transducer
+from ..hub.transducer import dense as dense
+from ..hub.transducer import find as find
 from .greedy import greedy_decode_part
 
 SHORTEST = 1600  # samples
-Params = dict[str, Any]
-
-
-class Transducer(NamedTuple):
-    """Parameters, and the functions that take them; quantizing replaces both."""
-
-    params: dict[str, Params]
-    """Of "features", "encoder", "predictor" and "joiner"."""
-    extract: Callable[[Params, np.ndarray], np.ndarray]
-    """Features ``[frames, size]`` of a waveform ``[samples]``."""
-    encode: Callable[..., Any]
-    """Vectors ``[batch, fewer frames, size]`` of features ``[batch, frames, size]``."""
-    predict: Callable[..., Any]
-    """Vectors ``[batch, labels, size]`` after each of ``[batch, labels]``, and the state.
-
-    The first label is the blank; a third argument is the state of the labels before.
-    """
-    join: Callable[..., Any]
-    """Logits ``[..., labels]`` of vectors of both."""
-    symbols: tuple[str, ...]
-    """Of each label; a low bar begins a word, as sentencepiece writes it."""
-    blank: int
-    max_symbols: int
-    """Labels after which a frame is left."""
 
 
 def transcribe(transducer: Transducer, waveform: np.ndarray) -> str:
@@ -92,25 +72,6 @@ def quantize_parts(transducer: Transducer, waveform: np.ndarray, policy: Policy)
         functions.append(functools.partial(_apply, network.apply, clips))
     encode, predict, join = functions
     return transducer._replace(params=params, encode=encode, predict=predict, join=join)
-
-
-def dense(params: Params, x: jax.Array) -> jax.Array:
-    """``x`` times "kernel", with "bias" if there is one."""
-    product = x @ params["kernel"]
-    if "bias" in params:
-        product += jnp.broadcast_to(params["bias"], product.shape)
-    return product
-
-
-def find(tensors: Mapping[str, np.ndarray], name: str, program: str) -> np.ndarray:
-    """A tensor of a checkpoint.
-
-    Raises:
-        ValueError: if it is missing.
-    """
-    if name not in tensors:
-        raise ValueError(f"`tensors` must hold {name!r}; it is not {program}.")
-    return np.asarray(tensors[name])
 
 
 def _for_part(policy: Policy, part: Params, whole: Params) -> Policy:

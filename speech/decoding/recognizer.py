@@ -16,15 +16,23 @@ import cattrs
 import jax
 import numpy as np
 
-from ...core.quantization import packing
-from .. import pauses, waveform_batches
+from ...core.quantization.files import packing
+from ..audio import pauses, waveform_batches
+from ..config.packed_recognizer import (
+    FORMAT,
+    FORMATS,
+    REMEDY,
+    TRUNK_FORMAT,
+    read_header,
+    shipped_file,
+)
+from ..config.packed_recognizer import shipped as shipped
 from ..config.run import DataConfig, SpeechConfig
-from ..deployment import trunk
 from ..features.front_end import batch_inputs
 from ..features.mel import HOP_SECONDS, STACK
-from ..networks import _shapes
 from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
+from ..runtime import _shapes, trunk
 from ..text import Vocabulary
 from ..transcriber.transcriber import Search
 from ..transcript import Transcript, join_pieces
@@ -33,8 +41,6 @@ from .beam import NBest, beam_search
 from .ensemble import Network
 from .fusion import FusedModels
 from .greedy import greedy_decode
-from .packed_recognizer import FORMAT, FORMATS, REMEDY, TRUNK_FORMAT, read_header, shipped_file
-from .packed_recognizer import shipped as shipped
 
 
 class Recognizer(NamedTuple):

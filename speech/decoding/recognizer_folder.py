@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..hybrids import hybrid_folder
-from . import packed_recognizer, recognizer
-from .packed_recognizer import PACKED as PACKED
+from ..config import hybrid_folder, packed_recognizer
+from ..config.packed_recognizer import PACKED as PACKED
+from . import recognizer
 from .recognizer import Recognizer
 
 

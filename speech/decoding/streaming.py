@@ -19,13 +19,13 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ..audio.waveform_batches import pad_rows
+from ..config.packed_recognizer import check_whole
 from ..features import mel, running_moments
 from ..features.mel import HOP_SECONDS, STACK
 from ..networks.transducer import EncoderState, Transducer
 from ..transcript import Transcript
-from ..waveform_batches import pad_rows
 from .greedy import Hypotheses, greedy_decode_part
-from .packed_recognizer import check_whole
 from .recognizer import Recognizer, check_alone
 
 

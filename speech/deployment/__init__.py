@@ -1,1 +1,1 @@
-"""Recognizers without JAX: in NumPy from their packed files, exported to ONNX; and as StableHLO."""
+"""Exports for other machines: ONNX, StableHLO, and small folders of hybrids."""

@@ -11,13 +11,14 @@ from typing import Any, NamedTuple
 import onnx
 
 from ... import __version__
-from ...core import whole_folder
-from ..decoding.packed_recognizer import check_whole
+from ...core.files import whole_folder
+from ..config.packed_recognizer import check_whole
+from ..decoding.language_model import TrainedLanguageModel
 from ..decoding.recognizer import Recognizer, check_alone
-from ..jobs.language_model import TrainedLanguageModel
+from ..runtime import description
 from ..transcriber import folder as exported
 from ..transcriber.front_end import FrontEnd
-from . import description, networks
+from . import networks
 from .arithmetic import Arithmetic
 
 # What travels along: this code, run by NumPy, ONNX Runtime and soundfile.
@@ -26,19 +27,13 @@ CODE = (
     "core/__init__.py",
     "core/moved_names.py",
     "core/interruption.py",
-    "core/whole_file.py",
+    "core/files/__init__.py",
+    "core/files/whole_file.py",
     "core/_guards",
     "speech/__init__.py",
-    "speech/corpora/__init__.py",
-    "speech/corpora/_ffmpeg.py",
-    "speech/corpora/_lengths.py",
-    "speech/corpora/audio.py",
-    "speech/corpora/containers.py",
-    "speech/pauses.py",
-    "speech/corpora/sphere.py",
+    "speech/audio",
     "speech/text.py",
     "speech/transcript.py",
-    "speech/word_times.py",
     "speech/transcriber",
 )
 _FILES = (

@@ -255,7 +255,7 @@ class Network:
         return graph.add("Reshape", outputs, shape), last
 
     def _advance(self, graph, projected, seen, cell, recurrent):
-        """One frame; see `speech.networks.recurrence`."""
+        """One frame; see `core.layers.recurrence`."""
         product = arithmetic.product(graph, self._kind, seen, recurrent)
         parts = graph.add_all(
             "Split", graph.add("Add", projected, product), outputs=4, axis=1, num_outputs=4

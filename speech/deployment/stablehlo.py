@@ -12,10 +12,10 @@ from collections.abc import Sequence
 import jax
 import jax.numpy as jnp
 
-from ...core import whole_file
+from ...core.files import whole_file
+from ..config.packed_recognizer import check_whole
 from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
-from ..decoding.packed_recognizer import check_whole
 from ..decoding.recognizer import Recognizer
 
 

@@ -27,9 +27,9 @@ from typing import Any
 import numpy as np
 from safetensors import SafetensorError, safe_open
 
-from ...core import whole_file
 from ...core._guards import limits
-from ...core.quantization import packed_file
+from ...core.files import whole_file
+from ...core.quantization.files import packed_file
 from . import graph_parts
 from .automaton import NOTHING, Automaton, from_fst, kaldifst, to_fst
 from .graph_parts import Tying

@@ -20,7 +20,7 @@ import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from ...core import table_file, whole_file
+from ...core.files import table_file, whole_file
 from ..text import normalize, remove_marks
 
 SILENCE = "SIL"

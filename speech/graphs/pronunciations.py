@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
-from ..hybrids.hybrid_folder import LEXICON
+from ..config.hybrid_folder import LEXICON
 from . import letter_to_sound, lexicon
 from .lexicon import Lexicon
 

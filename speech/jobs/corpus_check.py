@@ -11,7 +11,8 @@ import numpy as np
 import soundfile
 
 from ...core._guards.paths import as_bytes
-from ..corpora import audio, manifest_file
+from .. import audio
+from ..corpora import manifest_file
 from ..corpora.records import SPLITS, Row
 
 FASTEST = 25.0  # letters a second that somebody can say

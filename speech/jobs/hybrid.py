@@ -28,37 +28,32 @@ from typing import Any
 import jax
 from rich.console import Console
 
-from ...core import hub, whole_file
+from ...core import hub
+from ...core.files import whole_file
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import run_folder
 from ...core.training import runner
+from ..config import hybrid_folder
 from ..config.hybrid import HybridRun
+from ..config.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, TYING, WORDS
 from ..corpora.corpus import Utterances
+from ..decoding import hybrid, word_search
+from ..decoding.hybrid import Hybrid
+from ..decoding.hybrid import read_run as read_run
 from ..features.front_end import recognizer_inputs
 from ..graphs import arpa, decoding_graph, lexicon, ngram, pronunciations
+from ..graphs.hmm.tying import Tying
 from ..graphs.lexicon import Lexicon
-from ..hybrids import (
-    acoustic,
-    hybrid,
-    hybrid_folder,
-    hybrid_targets,
-    linear_probe,
-    packed_hybrid,
-    phone_graph,
-    training,
-    word_search,
-)
-from ..hybrids.acoustic import Network
-from ..hybrids.hybrid import Hybrid
-from ..hybrids.hybrid import read_run as read_run
-from ..hybrids.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, TYING, WORDS
-from ..hybrids.hybrid_targets import Targets
-from ..hybrids.training import Rivals
-from ..hybrids.tying import Tying
+from ..hub.whisper_constants import SIZES
+from ..networks import acoustic
+from ..networks.acoustic import Network
 from ..networks.acoustic_model import count_priors
 from ..networks.calibration import calibrate, first_clips
-from ..networks.whisper_constants import SIZES
+from ..runtime import packed_hybrid
 from ..training import training_data
+from ..training.hybrid import frame_loss, hybrid_targets, linear_probe, phone_graph
+from ..training.hybrid.frame_loss import Rivals
+from ..training.hybrid.hybrid_targets import Targets
 from . import hybrid_source
 
 
@@ -210,7 +205,7 @@ def _probe(
 ) -> Hybrid:
     """The recognizer with a last layer that suits its pretrained encoder."""
     console.print("Fitting the last layer to the pretrained encoder")
-    batches = training.training_batches(config, utterances, targets, seed=config.seed + 1)
+    batches = frame_loss.training_batches(config, utterances, targets, seed=config.seed + 1)
     some = batches.first(linear_probe.SECONDS)
     return linear_probe.fit(config.speech, current, some, jax.random.key(config.seed))
 
@@ -231,7 +226,7 @@ def _fit(
     if model.policy is not None and "clips" not in variables:  # an export brings its own
         clips = _clips(config, model, current, path, utterances, targets)
         variables = variables | {"clips": clips}
-    variables = training.fit(
+    variables = frame_loss.fit(
         config,
         model,
         variables,
@@ -269,7 +264,7 @@ def _clips(
     params = current.params["params"]
     if not runner.is_new(path) and not config.frozen_layers:  # the checkpoint has them all
         return first_clips(model, params, *acoustic.shapes(current.config))
-    batches = training.training_batches(config, utterances, targets, seed=config.seed)
+    batches = frame_loss.training_batches(config, utterances, targets, seed=config.seed)
     front_end = acoustic.front_end(current.config)
 
     def read(batch: dict[str, jax.Array]) -> tuple[jax.Array, jax.Array]:

@@ -7,12 +7,12 @@ import cattrs
 
 from ...core.runs import metrics, run_folder
 from ..config.hybrid import HybridRun
+from ..config.hybrid_folder import PACKED
 from ..corpora.corpus import Utterances
-from ..hybrids import hybrid, packed_hybrid, word_search
-from ..hybrids.hybrid_folder import PACKED
-from ..scoring import evaluation
+from ..decoding import hybrid, word_search
+from ..runtime import packed_hybrid
 from ..training import training_data
-from . import hybrid_source, run_report
+from . import evaluation, hybrid_source, run_report
 
 
 def score(folder: Path, command: str) -> None:

@@ -9,20 +9,21 @@ import cattrs
 import jax
 import jax.numpy as jnp
 
-from ...core import whole_file
+from ...core.files import whole_file
 from ...core.quantization.policy import dequantize_tree, fake_quantize, is_quantized
 from ...core.quantization.sites import CLIPS, WEIGHTS
 from ...core.quantization.tensor import Quantized, Tensor, dequantize
 from ...core.runs import run_folder
 from ..config.hybrid import HybridRun
+from ..config.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, WORDS
 from ..config.run import DataConfig
+from ..decoding.hybrid import Hybrid, read_run
 from ..graphs import lexicon
 from ..graphs.lexicon import Lexicon
-from ..hybrids import hybrid_targets, packed_hybrid
-from ..hybrids.hybrid import Hybrid, read_run
-from ..hybrids.hybrid_folder import ALIGNMENT, GRAPH, LEXICON, PACKED, WORDS
-from ..hybrids.hybrid_targets import Targets
-from ..hybrids.packed_hybrid import PackedHybrid
+from ..runtime import packed_hybrid
+from ..runtime.packed_hybrid import PackedHybrid
+from ..training.hybrid import hybrid_targets
+from ..training.hybrid.hybrid_targets import Targets
 
 
 def is_export(folder: Path | None) -> bool:

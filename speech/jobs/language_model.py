@@ -9,52 +9,33 @@ scratch, after a calibration of its clips on training sentences; the packed file
 and clips. Without a step it is only calibrated.
 """
 
-import json
 import math
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import cattrs
 import jax
 import jax.numpy as jnp
 import numpy as np
 import optax
 
-from ...core.quantization import packing
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import data_digest
 from ...core.training import runner
 from ...core.training.runner import Model
-from ..config.language_model import LanguageModelConfig
 from ..config.language_model_run import LanguageModelRun
-from ..config.run import PolicyName
+from ..config.packed_language_model import PACKED
 from ..corpora import sentences
-from ..decoding.packed_language_model import FORMATS, PACKED, REMEDY, find, read_header
+from ..decoding.language_model import TrainedLanguageModel as TrainedLanguageModel
+from ..decoding.language_model import load as load
+from ..decoding.language_model import save as save
 from ..decoding.recognizer_folder import find_recognizer
-from ..networks import _shapes
 from ..networks.calibration import calibrate, draw_variables
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
 from ..text import Vocabulary
 from ..training import recipe, warm_start
 from ..training.language_model import loss_function
-
-
-class TrainedLanguageModel(NamedTuple):
-    """A language model with its labels."""
-
-    config: LanguageModelConfig
-    vocabulary: Vocabulary
-    params: Any  # the variables of `model`: float32, or codes and clips if quantized
-    quantize: PolicyName | None = None  # name of the policy that the codes are by
-
-    @property
-    def model(self) -> LanguageModel:
-        """The network that ``params`` belong to."""
-        policy = named_policy(self.quantize)
-        return LanguageModel(self.config, len(self.vocabulary), policy)
 
 
 class Perplexity(NamedTuple):
@@ -171,35 +152,6 @@ def measure_perplexity(trained: TrainedLanguageModel, encoded: list[np.ndarray])
         num_labels += sum(map(len, rows))
         num_words += sum(trained.vocabulary.decode(row).count(" ") + 1 for row in rows)
     return Perplexity(math.exp(total / num_labels), _exp(total / num_words))
-
-
-def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
-    """Packs a language model into one file, atomically, in half precision or as codes."""
-    header = {
-        "format": FORMATS[-1],
-        "config": json.dumps(cattrs.unstructure(trained.config)),
-        "quantize": json.dumps(trained.quantize),
-        "vocabulary": json.dumps(trained.vocabulary.characters, ensure_ascii=False),
-    }
-    packing.write(path, trained.params, header)
-
-
-def load(path: str | os.PathLike) -> TrainedLanguageModel:
-    """Unpacks a language model.
-
-    Args:
-        path: the file, or the folder of its run.
-
-    Raises:
-        ValueError: if there is none.
-    """
-
-    def build(header: dict[str, str], params: dict[str, Any]) -> TrainedLanguageModel:
-        config, vocabulary, quantize = read_header(header)
-        _shapes.check(packing._by_name(params), _shapes.of_language_model(config, len(vocabulary)))
-        return TrainedLanguageModel(config, vocabulary, params, quantize)
-
-    return packing.read(find(path), FORMATS, "language model", REMEDY, build)
 
 
 @jax.jit(static_argnums=0)

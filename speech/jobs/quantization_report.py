@@ -17,9 +17,10 @@ import cattrs
 from rich.console import Console
 from rich.progress import Progress
 
-from ...core import whole_file
 from ...core._guards.texts import show
-from ...core.quantization import audit, model_size
+from ...core.files import whole_file
+from ...core.quantization import audit
+from ...core.quantization.files import model_size
 from ...core.quantization.sites import WEIGHTS, deploy_variables
 from ...core.runs import metrics, run_folder
 from ..config.run import PolicyName, SpeechConfig
@@ -28,9 +29,8 @@ from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate
 from ..networks.policies import named_policy
 from ..reports import quantization_figures
-from ..scoring import evaluation
 from ..training import loader, training_data
-from . import transducer
+from . import evaluation, transducer
 from .quantization_study import Study, study
 
 

@@ -14,7 +14,7 @@ import jax.numpy as jnp
 
 from ...core.quantization.audit import Audit, audit
 from ...core.quantization.bit_allocation import OnStep, Sensitivity, sensitivity
-from ...core.quantization.model_size import Compression, compression_report
+from ...core.quantization.files.model_size import Compression, compression_report
 from ...core.quantization.policy import Policy, weight_paths
 from ...core.quantization.sites import deploy_variables, quantize_variables
 from ..config.run import DataConfig

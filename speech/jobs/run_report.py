@@ -15,7 +15,7 @@ from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
 from ..corpora.corpus import Corpus
 from ..reports import report, summary
 from ..reports.summary import PromptResult, RunSummary
-from ..scoring.evaluation import Evaluation
+from .evaluation import Evaluation
 
 
 def summarize(

@@ -19,7 +19,8 @@ import cattrs
 import jax
 import jax.numpy as jnp
 
-from ...core import learners, processes, whole_file
+from ...core import learners, processes
+from ...core.files import whole_file
 from ...core.quantization.sites import deploy_variables
 from ...core.runs import checkpoint, data_digest, metrics, run_folder
 from ...core.training import engines, runner
@@ -34,17 +35,16 @@ from ..decoding.fusion import FusedModels
 from ..decoding.recognizer import Recognizer
 from ..decoding.recognizer_folder import PACKED, find_recognizer
 from ..decoding.recognizer_folder import read_run as read_run
-from ..deployment import trunk
 from ..features.front_end import transducer_inputs
 from ..networks.calibration import calibrate, draw_variables
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
 from ..reports import summary
-from ..scoring import evaluation
+from ..runtime import trunk
 from ..training import language_model, recipe, training_data, warm_start
 from ..training.perturbation import TokenLogits
-from . import run_report
+from . import evaluation, run_report
 
 LANGUAGE_MODEL = "language_model"
 

@@ -17,12 +17,12 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ..config.language_model import LanguageModelConfig
 from . import layers
 from .layers import Dense, Embedding
 from .lstm import LSTM
-from .recurrence import LSTMState
 
 State = tuple[LSTMState, ...]  # of each layer, both parts [batch, size]
 

@@ -19,13 +19,13 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ...core.layers import native_recurrence
+from ...core.layers.recurrence import LSTMState, lstm_scan, quantize_frames
 from ...core.quantization.native.packed_codes import PackedCodes
 from ...core.quantization.policy import Policy
 from ...core.quantization.sites import calibrate_site, quantize_site, site_name, site_quantizer
 from ...core.quantization.tensor import Quantized, Tensor, map_codes, matmul, select
-from . import native_recurrence
 from .layers import dropout, zero_padding
-from .recurrence import LSTMState, lstm_scan, quantize_frames
 
 
 def flip_sequences(inputs: jax.Array, paddings: jax.Array) -> jax.Array:

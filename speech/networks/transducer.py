@@ -22,13 +22,13 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, Tensor, dequantize, map_codes
 from ..config.transducer import TransducerConfig
 from . import layers
 from .layers import Dense, Embedding
 from .lstm import LSTM
-from .recurrence import LSTMState
 
 
 class EncoderState(NamedTuple):

@@ -25,8 +25,8 @@ from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import product_of_numbers
 from ..config.hybrid import AcousticModelConfig, Encoder
 from ..features.whisper_mel import FILTERS
+from ..hub.whisper_constants import EPSILON, HEAD, SIZES, sinusoids
 from .layers import Dense, zero_padding
-from .whisper_constants import EPSILON, HEAD, SIZES, sinusoids
 
 DENSE = {
     "query": "self_attn.q_proj",

@@ -15,9 +15,9 @@ from collections.abc import Sequence
 import numpy as np
 import soundfile
 
-from ...core import page
-from .. import word_times
+from ...core.files import page
 from ..scoring import word_error
+from ..transcript import join_characters
 from . import figures, summary
 
 _FRAMES_PER_SECOND = 100
@@ -67,7 +67,7 @@ def place_words(
     """
     ends = [-math.inf] * _MAX_LANES
     placed = []
-    for word, time, _ in word_times.join_characters(labels):
+    for word, time, _ in join_characters(labels):
         extent = (len(word) + 1.5) * _LETTER_PIXELS
         start = min(time / seconds * width, width - extent)
         free = [lane for lane, end in enumerate(ends) if end <= start]

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...core import page, whole_file
+from ...core.files import page, whole_file
 from . import figures, prompt_card, summary
 
 VALIDATED = " Beneath it the word error rate on the validation prompts."

@@ -20,14 +20,13 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ...core import whole_file
 from ...core._guards.texts import format_tsv, one_word
-from .. import word_times
+from ...core.files import whole_file
 from ..corpora import hub5, sclite
 from ..corpora.conversations import SIDES
 from ..corpora.corpus import Utterances
 from ..corpora.records import Row
-from ..transcript import Transcript
+from ..transcript import Transcript, join_characters
 from . import by_set
 from .by_set import SetScore
 
@@ -81,7 +80,7 @@ def write(
         reference, given = sclite.Reference(segments, {}), None
     respells = given is not None and by_set.is_hub5(reference)
     for segment, transcript in zip(segments, transcripts, strict=True):
-        heard = word_times.join_characters(transcript.labels)
+        heard = join_characters(transcript.labels)
         texts = [word.text for word in heard]
         texts = hub5.respell(texts) if respells else texts
         timed = [

@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
+from ..audio.waveform_batches import pad_rows
 from ..corpora.alternatives import Alternatives, join
 from ..corpora.alternatives import encode as encode_alternatives
 from ..corpora.corpus import Utterance, Utterances
-from ..deployment.trunk import num_frames
 from ..features.augmentation import speed_perturb, tempo_perturb
+from ..runtime.trunk import num_frames
 from ..text import Vocabulary
-from ..waveform_batches import pad_rows
 from .batch_plan import Bucket, Item, PlannedBatch
 
 Batch = dict[str, np.ndarray]

@@ -19,7 +19,7 @@ from ..corpora import alternatives, corpus, manifest_file
 from ..corpora.corpus import Corpus, Utterances
 from ..corpora.records import Row
 from ..corpora.synthetic import splicing
-from ..deployment import trunk
+from ..runtime import trunk
 from ..text import Vocabulary
 from . import loader
 from .batch_reading import Encode

@@ -13,11 +13,10 @@ from typing import Any, NamedTuple, TextIO
 
 import numpy as np
 
-from ...core import whole_file
 from ...core._guards import texts
-from .. import pauses
-from ..transcript import Transcript
-from ..word_times import Word, join_words
+from ...core.files import whole_file
+from ..audio import pauses
+from ..transcript import Transcript, Word, join_words
 from . import formats, inputs, terminal
 from .formats import Part, Recording
 from .greedy import GreedySearch

@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ...core._guards import texts
-from ..transcript import Transcript, join_pieces
-from ..word_times import Word
+from ..transcript import Transcript, Word, join_pieces
 from . import terminal
 
 PAUSE = 0.6  # s without a word that end a segment

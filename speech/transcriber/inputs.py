@@ -11,8 +11,9 @@ from typing import Any, BinaryIO, NamedTuple
 import numpy as np
 import soundfile
 
-from ..corpora import audio
-from ..corpora.containers import Sequential
+from .. import audio
+from ..audio.containers import Sequential
+from ..audio.reading import convert
 from . import terminal
 
 STANDARD_INPUT = Path("-")
@@ -140,7 +141,7 @@ def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
         try:
             with Sequential(pipe) as sound:
                 path = Path("standard input")
-                yield from audio.convert(path, sound, sample_rate, size=terminal.PIECE)
+                yield from convert(path, sound, sample_rate, size=terminal.PIECE)
         except soundfile.LibsndfileError:
             raise audio.AudioError(
                 "standard input: has a format that is not read while it comes; leave out "

@@ -8,7 +8,7 @@ from typing import Any, get_args
 
 from ...core._guards.texts import show
 from ...core.interruption import closed_pipe
-from ..corpora import audio
+from .. import audio
 from ..transcript import Transcript, join_pieces
 from . import batch, inputs, terminal
 from .options import Format, Options

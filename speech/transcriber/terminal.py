@@ -9,8 +9,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from ...core._guards import texts
-from .. import word_times
-from ..transcript import Transcript
+from ..transcript import Transcript, join_characters
 
 PIECE = 800  # samples that a stream is given at once
 
@@ -126,7 +125,7 @@ def format_line(
     if times:
         starts = [
             {"word": word.text, "seconds": round(word.start, 2)}
-            for word in word_times.join_characters(transcript.labels)
+            for word in join_characters(transcript.labels)
         ]
         line = {"audio": str(path), "text": transcript.text, "words": starts}
         line |= {} if channel is None else {"channel": channel}

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from .. import pauses
+from ..audio import pauses
 from ..text import Vocabulary
 from ..transcript import Transcript, join_pieces
 from . import folder

@@ -6,7 +6,8 @@ import json
 import pytest
 
 from gossamer.cli.main import main
-from gossamer.language import classifier, data
+from gossamer.language.classification import classifier
+from gossamer.language.texts import data
 
 
 @pytest.mark.slow

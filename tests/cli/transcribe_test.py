@@ -11,11 +11,11 @@ import pytest
 from gossamer.cli import transcribe
 from gossamer.cli.main import main
 from gossamer.cli.search import parse_search
+from gossamer.core.quantization.files.packed_file import Coded
 from gossamer.core.quantization.native import library
-from gossamer.core.quantization.packed_file import Coded
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.decoding import recognizer
-from gossamer.speech.deployment import trunk
+from gossamer.speech.runtime import trunk
 from gossamer.speech.scoring.word_error import word_error_rate
 
 HEAVY = (

@@ -7,7 +7,8 @@ import pytest
 
 from gossamer.cli.main import main
 from gossamer.core.runs import metrics
-from gossamer.language import classifier, data
+from gossamer.language.classification import classifier
+from gossamer.language.texts import data
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
 

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from gossamer.benchmarks.analysis import image_study as study
-from gossamer.benchmarks.analysis import image_study_results as study_results
-from gossamer.benchmarks.analysis.image_study_config import StudyConfig
+from gossamer.vision import study as study
+from gossamer.vision import study_results as study_results
+from gossamer.vision.study_config import StudyConfig
 
 
 def test_table(unpack):

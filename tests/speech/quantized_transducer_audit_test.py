@@ -5,8 +5,8 @@ import jax.numpy as jnp
 import pytest
 
 from gossamer.core.quantization.audit import audit, float_share, table
+from gossamer.core.quantization.files.model_size import compression_report
 from gossamer.core.quantization.granularity import MATRIX, gates
-from gossamer.core.quantization.model_size import compression_report
 from gossamer.core.quantization.policy import Policy, deploy, fake_quantize
 from gossamer.core.quantization.quantizers import fixed, max_abs, pact_plus, sawb_plus
 from gossamer.speech.config.transducer import TransducerConfig

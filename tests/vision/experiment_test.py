@@ -11,11 +11,11 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.benchmarks.analysis import image_study_results as study_results
 from gossamer.core import learners
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.runs import metrics
 from gossamer.vision import classifier, data, experiment
+from gossamer.vision import study_results as study_results
 from gossamer.vision.config import DataConfig, NetworkConfig, OptimizerConfig, VisionConfig
 
 CONFIG = VisionConfig(

@@ -1,5 +1,5 @@
 // The recursion of LSTM layers, with hidden states as numbers or as codes: `lstm` for recognition, with packed weights, and
-// `lstm_forward` and `lstm_backward` for training, what `speech.networks.recurrence` defines.
+// `lstm_forward` and `lstm_backward` for training, what `core.layers.recurrence` defines.
 //
 // Compiled for each set of vector instructions, like products.cpp.  In training a direction and some rows of the batch make
 // one task, all frames of which run on one thread with the weights in its cache.

@@ -15,7 +15,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.typing import DTypeLike
 
-from ..integers import _exact_sums
+from ...integers import _exact_sums
 from . import calls, library
 from .library import _LONGEST, WIDE
 

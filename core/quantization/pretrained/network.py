@@ -11,10 +11,10 @@ import jax
 import jax.numpy as jnp
 
 from ...trees import named_leaves
-from .. import _weight_file
 from .._tracing.reader import is_stored
 from ..any_network import quantize
-from ..network_file import _place
+from ..files import _weight_file
+from ..files.network_file import _place
 from ..policy import Policy
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from ....core import page, whole_file
+from ....core.files import page, whole_file
 from ...panels import COOL, GRAY, INK, WARM, blend, make_panels, tidy
 from ...units import BOHR_MAGNETON
 from ..report import describe_material

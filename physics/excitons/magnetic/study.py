@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import jax
 import numpy as np
 
-from ....core import whole_file
+from ....core.files import whole_file
 from ...panels import Axes
 from ..materials import Material
 from .levels import Level, diamagnetic_coefficient, solve_magnetoexciton

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from ....core import page, whole_file
+from ....core.files import page, whole_file
 from ...panels import COOL, GRAY, INK, WARM, make_panels, tidy
 from ..fitting import FREE, POSITIVE, Fit, Line, choose_free, fit_material
 from ..materials import Material

@@ -26,7 +26,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ....core._guards import limits
-from ....core.table_file import read_text
+from ....core.files.table_file import read_text
 from ...units import BOLTZMANN
 from .crystal import Bond, Crystal, cross_matrix, join_ends
 

@@ -19,7 +19,7 @@ from typing import Any
 
 import numpy as np
 
-from ....core import whole_file
+from ....core.files import whole_file
 from ..model.lattice import Lattice
 
 

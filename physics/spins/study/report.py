@@ -8,7 +8,7 @@ import html
 import os
 from pathlib import Path
 
-from ....core import page, whole_file
+from ....core.files import page, whole_file
 from ..model.materials import Magnet
 from . import figures
 from .study import Part, Settings, name_transition

@@ -16,7 +16,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from ....core import whole_file
+from ....core.files import whole_file
 from ..model.materials import LAWS, Law, Magnet
 from ..model.model import SpinModel
 from ..model.pattern import find_pattern, mirror

@@ -10,7 +10,7 @@ import tempfile
 import numpy as np
 import soxr
 
-from .. import audio
+from ... import audio
 from .voices import ENGINES, SynthesisError, Voice, run
 
 SILENCE = -45.0  # dB, below the loudest 10 ms

@@ -5,7 +5,7 @@ import pytest
 
 from gossamer.benchmarks.analysis import agreement
 from gossamer.benchmarks.analysis.agreement import compare, semantic_agreement
-from gossamer.language.data import Text
+from gossamer.language.texts.data import Text
 
 EMBEDDINGS = np.array([[1.0, 0.0], [0.6, 0.8], [0.0, 1.0], [-1.0, 0.0]])
 

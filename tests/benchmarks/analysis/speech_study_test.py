@@ -7,9 +7,10 @@ import jax
 import pytest
 
 from gossamer.benchmarks.analysis import encoded_speech, speech_study
+from gossamer.speech.config.hybrid_folder import ENGLISH, PACKED
 from gossamer.speech.corpora import corpus
-from gossamer.speech.hybrids import packed_hybrid, word_search
-from gossamer.speech.hybrids.hybrid_folder import ENGLISH, PACKED
+from gossamer.speech.decoding import word_search
+from gossamer.speech.runtime import packed_hybrid
 
 
 @pytest.fixture(scope="module")

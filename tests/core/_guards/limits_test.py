@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from gossamer.cli import exciton, measured_file, spins
-from gossamer.core import table_file
 from gossamer.core._guards import limits
+from gossamer.core.files import table_file
 from gossamer.physics.spins import crystals
+from gossamer.speech import audio
 from gossamer.speech.config.run import DataConfig
-from gossamer.speech.corpora import audio, manifest_file
+from gossamer.speech.corpora import manifest_file
 from gossamer.speech.graphs import arpa, decoding_graph, lexicon
 
 TB2J = "J_iso\nCell\n3 0 0\n0 3 0\n0 0 9\nFe1 0 0 0 1 1\nExchange\nFe1 Fe1 (1, 0, 0) "

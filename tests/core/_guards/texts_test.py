@@ -8,8 +8,8 @@ import hypothesis
 import pytest
 from hypothesis import strategies as st
 
-from gossamer.core import table_file, text_table, whole_file
 from gossamer.core._guards import texts
+from gossamer.core.files import table_file, text_table, whole_file
 
 ESCAPES = "\x1b]0;title\x07\x1b[2J\x9b31m\rover"
 

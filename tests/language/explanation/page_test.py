@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from rich.console import Console
 
-from gossamer.language.data import Text
 from gossamer.language.explanation import Evidence, Explanation, Scored
 from gossamer.language.explanation.page import render_page, show, write_page
+from gossamer.language.texts.data import Text
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ import numpy as np
 import pytest
 
 from gossamer.core.attribution import example_gradients
-from gossamer.language.data import BAD, GOOD, as_arrays
+from gossamer.language.classification.losses import Margin, Nll
 from gossamer.language.explanation import describe, explain, explain_all
-from gossamer.language.losses import Margin, Nll
+from gossamer.language.texts.data import BAD, GOOD, as_arrays
 
 
 def explain_phrase(phrases, text, **options):

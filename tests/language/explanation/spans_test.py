@@ -7,7 +7,7 @@ import pytest
 
 from gossamer.language.explanation import spans
 from gossamer.language.explanation.spans import Span
-from gossamer.language.tokens import SPECIAL, Tokenizer
+from gossamer.language.texts.tokens import SPECIAL, Tokenizer
 
 TEXT = "A dull plot, but the un-usual end shines."
 WORDS = ["a", "dull", "plot", ",", "but", "the", "un", "##usual", "-", "usual", "end", "shines"]

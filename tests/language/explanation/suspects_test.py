@@ -3,10 +3,11 @@
 import numpy as np
 import pytest
 
-from gossamer.core import whole_file
 from gossamer.core.attribution import faithfulness
-from gossamer.language import data, minilm
+from gossamer.core.files import whole_file
 from gossamer.language.explanation import suspects
+from gossamer.language.hub import minilm
+from gossamer.language.texts import data
 
 
 @pytest.fixture(scope="module")

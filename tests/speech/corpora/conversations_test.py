@@ -2,8 +2,8 @@ import numpy as np
 import pytest
 import soundfile
 
+from gossamer.speech.audio.reading import AudioError
 from gossamer.speech.corpora import conversations
-from gossamer.speech.corpora.audio import AudioError
 from gossamer.speech.corpora.conversations import Segment
 
 

@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.speech.corpora import audio, corpus, manifest_file
+from gossamer.speech import audio
+from gossamer.speech.corpora import corpus, manifest_file
 from gossamer.speech.text import Vocabulary
 
 

@@ -4,8 +4,8 @@ import csv
 import pytest
 import soundfile
 
+from gossamer.speech.audio.reading import AudioError
 from gossamer.speech.corpora import corpus, ldc, sclite
-from gossamer.speech.corpora.audio import AudioError
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@ import json
 
 import pytest
 
+from gossamer.speech.config import hybrid_folder
 from gossamer.speech.graphs import pronunciations
-from gossamer.speech.hybrids import hybrid_folder
 
 DICTIONARY = """garage G AA ZH
 garage(2) G AA JH

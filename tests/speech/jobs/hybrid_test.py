@@ -23,12 +23,15 @@ from gossamer.speech.config.run import (
     LearnersConfig,
     OptimizerConfig,
 )
+from gossamer.speech.decoding import hybrid, word_search
+from gossamer.speech.deployment import hybrid_export
 from gossamer.speech.graphs import arpa, decoding_graph, ngram, pronunciations
-from gossamer.speech.hybrids import acoustic, hybrid, hybrid_export, hybrid_targets, word_search
+from gossamer.speech.hub import whisper_constants
 from gossamer.speech.jobs import hybrid as hybrid_run
 from gossamer.speech.jobs import hybrid_source
-from gossamer.speech.networks import whisper, whisper_constants
+from gossamer.speech.networks import acoustic, whisper
 from gossamer.speech.training import training_data
+from gossamer.speech.training.hybrid import hybrid_targets
 
 WHISPER = AcousticModelConfig(encoder="whisper-tiny", dropout=0.0)
 PITCHES = {"a": 400, "b": 1800}

@@ -7,10 +7,12 @@ import onnxruntime
 import pytest
 
 from gossamer.core import hub, trees
+from gossamer.speech import audio
 from gossamer.speech.config.hybrid import AcousticModelConfig
-from gossamer.speech.corpora import audio, corpus
+from gossamer.speech.corpora import corpus
 from gossamer.speech.features import whisper_mel
-from gossamer.speech.networks import whisper, whisper_constants
+from gossamer.speech.hub import whisper_constants
+from gossamer.speech.networks import whisper
 from gossamer.speech.networks.whisper import WhisperModel
 
 CONFIG = AcousticModelConfig(encoder="whisper-tiny", dropout=0.0)

@@ -9,8 +9,7 @@ import soundfile
 
 from gossamer.speech.transcriber import batch
 from gossamer.speech.transcriber.options import Options
-from gossamer.speech.transcript import Transcript
-from gossamer.speech.word_times import Word
+from gossamer.speech.transcript import Transcript, Word
 
 longest = []
 

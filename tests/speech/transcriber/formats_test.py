@@ -5,11 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.core import table_file
+from gossamer.core.files import table_file
 from gossamer.speech.transcriber import formats
 from gossamer.speech.transcriber.formats import Part, Recording
-from gossamer.speech.transcript import Transcript
-from gossamer.speech.word_times import Word
+from gossamer.speech.transcript import Transcript, Word
 
 
 def part(channel, start, *words):

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.speech.corpora import audio
+from gossamer.speech import audio
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.transcriber import inputs
 

@@ -10,7 +10,7 @@ import pytest
 from scipy.linalg import hadamard
 
 from gossamer.core.quantization.native import library
-from gossamer.speech.deployment.array_products import Site, State, Weight
+from gossamer.speech.runtime.array_products import Site, State, Weight
 
 SOURCES = [Path(library.__file__).with_name(name) for name in ("products.cpp", "numbers.cpp")]
 EMULATED = {"VNNI": "immintrin.h", "AVX512": "immintrin.h", "AVX2": "immintrin.h"}

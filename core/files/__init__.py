@@ -1,0 +1,1 @@
+"""Atomic writes, tables, HTML pages and the cache folder."""

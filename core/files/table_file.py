@@ -1,0 +1,207 @@
+"""Reads tables as spreadsheets, pandas and people save them.
+
+Columns are known by the names in the first line, in any letter case, separated by tabs, commas or
+semicolons: whichever gives the names that are asked for.  Text is UTF-8, UTF-16 with a byte-order
+mark, or in a code page that `code_pages` knows for certain.  Cells may stand in quotes, as the
+module `csv` writes them; a quotation mark that does not close at the end of its cell is part of the
+text.  An apostrophe before ``=``, ``+``, ``-`` or ``@`` keeps spreadsheets from computing a cell,
+and is dropped.  Lines end as on Unix, on Windows, or in CR alone.
+"""
+
+import codecs
+import csv
+import gzip
+import io
+import os
+import pathlib
+import re
+import sys
+import zlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from .._guards import limits, texts
+from . import code_pages
+
+SEPARATORS = ("\t", ",", ";")
+NAMED = 5  # of several bad lines, those that a message names
+MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
+QUOTED = re.compile(r'"((?:[^"]++|"")*+)"')
+
+
+class Line(NamedTuple):
+    """A line of a table."""
+
+    number: int  # in the file, from 1
+    cells: dict[str, str]  # by the lower-case name of the column; empty cells are left out
+
+
+def read(
+    path: str | os.PathLike[str],
+    columns: Collection[str],
+    *,
+    aliases: Mapping[str, str] | None = None,
+) -> list[Line]:
+    """Reads a table.
+
+    Args:
+        path: the file.
+        columns: names in lower case, all of which the first line must have.
+        aliases: other names of columns, where the usual one is not there.
+
+    Returns:
+        The lines that are not blank.
+
+    Raises:
+        ValueError: if the file is no such table; the message names the cause, and the lines.
+
+    Example:
+        >>> read("reviews.csv", ["text", "label"])[0].cells["label"]
+        'positive'
+    """
+    text = read_text(path)
+    named = (pair for pair in enumerate(text.split("\n"), start=1) if pair[1].strip(" \t,;\r"))
+    start, first = next(named, (0, ""))
+    limits.check_cells(path, 1, 1 + max(map(first.count, SEPARATORS)))
+    found = {mark: _header(_cells(first, mark), aliases or {}) for mark in SEPARATORS}
+    separator = max(SEPARATORS, key=lambda mark: len(set(columns) & set(found[mark])))
+    header = found[separator]
+    if missing := [name for name in columns if name not in header]:
+        raise ValueError(
+            f"{path}: the first line must name the columns {', '.join(columns)}, separated by "
+            f"tabs, commas or semicolons; {', '.join(missing)} is not among {header!s:.80}."
+        )
+    lines, faults = [], []
+    for number, cells in _records(path, text, separator, len(header)):
+        if not any(cells) or number == start:
+            continue
+        if any(cells[len(header) :]) or len(cells) < len(header):
+            faults.append((number, f"has {len(cells)} cells, the first line {len(header)}"))
+        pairs = zip(header, cells, strict=False)
+        lines.append(Line(number, {name: texts.read_cell(cell) for name, cell in pairs if cell}))
+    refuse(path, faults)
+    return lines
+
+
+def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
+    """The text of a file; one ending in .gz is unpacked.
+
+    Standard error tells of a code page that is taken for that of the file, with a word that it
+    decides.
+
+    Args:
+        path: the file.
+        otherwise: the encoding of what is not in Unicode, where it is known.
+
+    Raises:
+        ValueError: if it is damaged, too large or in an unknown encoding; the message names the
+            lines.
+    """
+    text = _decode(path, _read_bytes(pathlib.Path(path)), otherwise)
+    if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
+        text = re.sub(r"\r\n?", "\n", text)
+    start = 0
+    while len(text) - start > limits.CHARACTERS:
+        end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
+        if end < 0:
+            raise limits.long_line(path, text.count("\n", 0, start) + 1)
+        start = end + 1
+    return text
+
+
+def refuse(
+    path: str | os.PathLike[str], faults: Sequence[tuple[int, str]], remedy: str = ""
+) -> None:
+    """Raises one error for all bad lines of a file; none for none.
+
+    Args:
+        path: the file.
+        faults: numbers of lines, and what is wrong there.
+        remedy: what to do about all of them.
+
+    Raises:
+        ValueError: if there are any.
+    """
+    if not faults:
+        return
+    named = [f"line {number} {fault}" for number, fault in faults[:NAMED]]
+    if len(faults) > NAMED:
+        named.append(f"and {len(faults) - NAMED} more lines")
+    raise ValueError(f"{path}: {'; '.join([*named, *([remedy] if remedy else [])])}.")
+
+
+def _read_bytes(path: pathlib.Path) -> bytes:
+    if path.suffix != ".gz":
+        return path.read_bytes()
+    with path.open("rb") as packed, limits.unpack(packed, gzip.open) as file:
+        try:
+            return b"".join(iter(lambda: file.read(1 << 20), b""))
+        except (OSError, EOFError, zlib.error):
+            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
+
+
+def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
+    encoding = next((name for mark, name in MARKS.items() if content.startswith(mark)), "utf-8")
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError:
+        if encoding == "utf-16":
+            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
+    if otherwise is not None:
+        return content.decode(otherwise)
+    if found := code_pages.decode(content):
+        text, page = found
+        word = next(word for word in re.findall(r"\S+", text, re.ASCII) if not word.isascii())
+        texts.show(
+            f"{path}: is not UTF-8; read as {page.replace('cp', 'Windows-')}, as in {word[:40]!r}.",
+            file=sys.stderr,
+        )
+        return text
+    lines = enumerate(content.split(b"\n"), start=1)
+    foreign = [(number, "is not UTF-8") for number, line in lines if _is_foreign(line)]
+    refuse(path, foreign, "save the file in that encoding (in spreadsheets `CSV UTF-8`)")
+    raise AssertionError("a file that is not UTF-8 has such a line")
+
+
+def _is_foreign(line: bytes) -> bool:
+    try:
+        line.decode()
+    except UnicodeDecodeError:
+        return True
+    return False
+
+
+def _header(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
+    names = [cell.strip().lower() for cell in cells]
+    known = set(names)
+    return [name if aliases.get(name, name) in known else aliases[name] for name in names]
+
+
+def _records(
+    path: str | os.PathLike[str], text: str, separator: str, width: int
+) -> Iterator[tuple[int, list[str]]]:
+    """Cells by line; a record whose quotes hold line breaks has the number of its first line."""
+    if separator == "\t":
+        lines = [_cells(line, separator) for line in text.split("\n")]
+        if all(len(cells) == width for cells in lines if any(cells)):
+            yield from enumerate(lines, start=1)
+            return
+    csv.field_size_limit(max(csv.field_size_limit(), limits.CHARACTERS))  # of all readers
+    table, start = csv.reader(io.StringIO(text, newline=""), delimiter=separator, strict=True), 1
+    try:
+        for cells in table:
+            yield start, [cell.strip() for cell in cells]
+            start = table.line_num + 1
+    except csv.Error as error:
+        if "field limit" in str(error):
+            raise limits.long_line(path, start) from None
+        raise ValueError(
+            f"{path}, line {start}: has a quotation mark within a cell; write it twice there, and "
+            "put the cell in quotes."
+        ) from None
+
+
+def _cells(line: str, separator: str) -> list[str]:
+    """The cells of a line, without the quotes around a whole cell."""
+    cells = [cell.strip() for cell in line.split(separator)]
+    return [m[1].replace('""', '"') if (m := QUOTED.fullmatch(cell)) else cell for cell in cells]

@@ -1,0 +1,1 @@
+"""Layers as pure functions, which the fields share: attention and LSTM recurrence."""

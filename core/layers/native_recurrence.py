@@ -1,0 +1,125 @@
+"""The recursion of a layer in machine code, for training on a CPU.
+
+XLA starts a product and a handful of loops for every frame, and copies frames into the order of the
+recursion.  Here all frames run in one call where they lie, each direction and part of the batch on
+a thread of its own.  Results are those of `recurrence` up to the last digits of the gates.
+"""
+
+import functools
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from ..integers import max_contraction
+from ..quantization.native import calls
+from ..quantization.native.packed_codes import PackedCodes
+from ..quantization.quantizer import Params, Quantizer
+from ..quantization.tensor import Quantized, Tensor, dequantize
+from .recurrence import LSTMState, differentiate
+
+
+def suits(recurrent: Tensor, state: LSTMState, clips: Params, quantizer: Quantizer | None) -> bool:
+    """Whether there is machine code, and for such a layer; see `run`."""
+    if state[0].dtype != jnp.float32 or not calls.register():
+        return False
+    if isinstance(recurrent, Quantized):
+        has_groups = recurrent.scale.ndim > 1 and recurrent.scale.shape[-2] > 1
+        if isinstance(recurrent.codes, PackedCodes) or has_groups:
+            return False
+    elif recurrent.dtype != jnp.float32:
+        return False
+    if quantizer is None:
+        return True
+    if isinstance(recurrent, Quantized):
+        longest = max_contraction(quantizer.max_abs_code, recurrent.max_abs_code, jnp.float32)
+        if recurrent.shape[-2] > longest:
+            return False
+    scale = jax.eval_shape(quantizer.codes, clips, state[0]).scale
+    return scale.ndim == 0 or scale.shape[-2:] == (1, 1)
+
+
+@functools.partial(jax.custom_vjp, nondiff_argnums=(5,))
+def run(
+    projected: jax.Array,
+    recurrent: Tensor,
+    lengths: jax.Array,
+    state: LSTMState,
+    clips: Params,
+    quantizer: Quantizer | None,
+) -> tuple[jax.Array, LSTMState]:
+    """Runs the recursion, the second direction from the last valid frame to the first.
+
+    Args:
+        projected: ``x W_x + b``, ``[batch, time, directions, 4 size]``.
+        recurrent: ``W_h``, ``[directions, size, 4 size]``, in float or quantized.
+        lengths: ``[batch]`` int32, valid frames of each row.
+        state: hidden and cell state before the first frame, each ``[directions, batch, size]``.
+        clips: parameters of the quantizer.
+        quantizer: of the hidden state, see `recurrence.lstm_scan`.
+
+    Returns:
+        The hidden states ``[batch, time, directions, size]``, and the state after the last frame.
+    """
+    return _forward(projected, recurrent, lengths, state, clips, quantizer)[0]
+
+
+def _forward(projected, recurrent, lengths, state, clips, quantizer):
+    weights, scales, site = _operands(recurrent, state, clips, quantizer)
+    size = state[0].shape[-1]
+    frames = (*projected.shape[:3], size)
+    shapes = frames, frames, frames, projected.shape, state[0].shape, state[0].shape
+    hidden, entered, cells, gates, *last = _call(
+        calls.LSTM_FORWARD, shapes, lengths, projected, weights, scales, site, *state
+    )
+    return (hidden, tuple(last)), (recurrent, lengths, state[1], clips, entered, cells, gates)
+
+
+def _backward(quantizer, residuals, gradients):
+    recurrent, lengths, cell, clips, entered, cells, gates = residuals
+    weights, weights_vjp = jax.vjp(dequantize, recurrent)
+    frames = entered.shape[0] * entered.shape[1], entered.shape[2], 1, entered.shape[3]
+    seen, slope, clips_vjp = differentiate(quantizer, clips, entered.reshape(frames))
+    slope = jnp.zeros([0]) if slope is None else slope.reshape(entered.shape)
+    shapes = gates.shape, cells.shape, cell.shape, cell.shape
+    hidden_gradients, last = gradients
+    operands = lengths, weights, cell, cells, gates, slope, hidden_gradients, *last
+    dz, dseen, *first = _call(calls.LSTM_BACKWARD, shapes, *operands)
+    seen = seen.reshape(entered.shape)
+    dweights = jnp.stack([_sum_products(seen[:, :, i], dz[:, :, i]) for i in range(len(weights))])
+    return (
+        dz,
+        *weights_vjp(dweights),
+        None,
+        tuple(first),
+        clips_vjp(dseen.reshape(frames)),
+    )
+
+
+run.defvjp(_forward, _backward)
+
+
+def _operands(recurrent, state, clips, quantizer):
+    """Weights; and where hidden states become codes, how, and the scales of products."""
+    if quantizer is None:
+        return dequantize(recurrent), jnp.zeros([0]), jnp.zeros([0])
+    low, high = (
+        quantizer.codes(clips, jnp.full_like(state[0], end)) for end in (-jnp.inf, jnp.inf)
+    )
+    weights, scale = recurrent, low.scale
+    if isinstance(recurrent, Quantized):
+        weights, scale = recurrent.codes.astype(jnp.float32), scale * recurrent.scale
+    directions, _, gates = recurrent.shape
+    ends = 1 / low.scale, low.codes[:, :1, :1], high.codes[:, :1, :1]
+    site = jnp.concatenate([jnp.broadcast_to(end, (directions, 1, 1)) for end in ends], axis=-1)
+    return weights, jnp.broadcast_to(scale, (directions, 1, gates)), site
+
+
+def _sum_products(x: jax.Array, dz: jax.Array) -> jax.Array:
+    """``sum x^T dz`` over a batch of frames."""
+    return x.reshape(-1, x.shape[-1]).T @ dz.reshape(-1, dz.shape[-1])
+
+
+def _call(target: str, shapes: tuple[tuple[int, ...], ...], *operands: jax.Array) -> Any:
+    results = [jax.ShapeDtypeStruct(shape, jnp.float32) for shape in shapes]
+    return jax.ffi.ffi_call(target, results, vmap_method="broadcast_all")(*operands)

@@ -1,0 +1,1 @@
+"""Files of quantized networks, and their sizes."""

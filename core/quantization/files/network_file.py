@@ -1,0 +1,98 @@
+"""Files of networks that `quantize` deployed: packed weights and clips of activations.
+
+A safetensors file with a checksum.  Of each weight in codes it tells shape and type of the
+parameter that they stand for, and how its inputs are rounded; other parameters keep their type.
+"""
+
+import json
+import os
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from ...trees import join, named_leaves
+from .._tracing.reader import is_stored
+from .._tracing.weights import of_codes
+from ..any_network import Clips, Stored
+from ..policy import is_quantized
+from ..tensor import pack
+from . import _weight_file, packing
+
+FORMAT = _weight_file.FORMAT
+CLIPS = "[clips]"  # where files of the first format have them
+_FIRST = "gossamer-quantized-network-1"
+
+
+def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
+    """Writes what `deploy` gave, and the clips that belong to it, all or nothing.
+
+    Args:
+        path: the file.
+        params: packed weights, and other parameters.
+        clips: as `apply` takes them.  Those of weights in groups are left out: their codes need
+            none, and they would take a bit for each weight.
+
+    Example:
+        >>> save("network.safetensors", network.deploy(params, clips, batch), clips)
+        >>> packed, clips = load("network.safetensors", params)
+    """
+    leaves = {
+        name: of_codes(leaf) if is_quantized(leaf) else leaf
+        for name, leaf in named_leaves(params, lambda leaf: is_stored(leaf) or is_quantized(leaf))
+    }
+    grouped = {
+        name
+        for name, leaf in leaves.items()
+        if is_stored(leaf) and leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
+    }
+    kept = {name: found for name, found in clips.items() if name not in grouped}
+    _weight_file.write(path, _weight_file.Contents(leaves, kept, {}))
+
+
+def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
+    """Reads what `save` wrote.
+
+    Args:
+        path: the file.
+        like: the parameters that `deploy` was given, or their shapes.
+
+    Returns:
+        Packed weights in the tree of `like`, and clips, for `apply`.
+
+    Raises:
+        ValueError: if the file is no such one, damaged, or of another network.
+    """
+    remedy = "write it by `save` of core.quantization"
+    if packing.read_format(path) == _FIRST:
+        leaves, clips = packing.read(path, (_FIRST,), _weight_file.KIND, remedy, _build_first)
+    else:
+        leaves, clips, _ = _weight_file.read(path, remedy)
+    return _place(leaves, like, path), clips
+
+
+def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str, Any], Clips]:
+    found = tree.pop(CLIPS, {})
+    clips = {site: found.get(str(n), {}) for n, site in enumerate(json.loads(header["sites"]))}
+    leaves = dict(named_leaves(tree, is_leaf=lambda leaf: not isinstance(leaf, dict)))
+    for name, kept in json.loads(header["stored"]).items():
+        leaves[name] = Stored(pack(leaves[name]), tuple(kept["shape"]), jnp.dtype(kept["dtype"]))
+    return leaves, clips
+
+
+def _place(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
+    """The leaves of a file in the tree of their parameters."""
+    there = {name: leaf.shape for name, leaf in leaves.items()}
+    asked = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in named_leaves(like)}
+    if there != asked:
+        differing = sorted({name for name, _ in there.items() ^ asked.items()})
+        raise ValueError(
+            f"{os.fspath(path)}: of another network than `like`, which differs in "
+            f"{', '.join(differing)[:200]}."
+        )
+
+    def place(key: Any, leaf: Any) -> Any:
+        found = leaves[join(key)]
+        return found if is_stored(found) else jnp.asarray(found, jnp.result_type(leaf))
+
+    return jax.tree.map_with_path(place, like)

@@ -1,0 +1,159 @@
+"""Packed parameters without JAX: the named tensors of a file, and the numbers that they stand for.
+
+`packing` describes the file, and `integers` how codes of few bits lie in bytes.  The header's
+"sha256" is that of all else in the file; files of releases up to 0.2.0 have none.
+"""
+
+import contextlib
+import hashlib
+import json
+import math
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from safetensors import SafetensorError, safe_open
+from safetensors.numpy import save
+
+from ...files import whole_file
+
+Tensors = dict[str, np.ndarray]
+Table = dict[str, dict[str, Any]]
+
+
+def read_tensors(
+    path: str | os.PathLike, formats: Sequence[str], kind: str, remedy: str
+) -> tuple[dict[str, str], Tensors]:
+    """The header and the named tensors of a file; see `read`."""
+    try:
+        with safe_open(path, framework="numpy") as file:
+            header = file.metadata() or {}
+            tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+    except FileNotFoundError as error:
+        raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
+    except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last of dtypes
+        raise ValueError(
+            f"{os.fspath(path)}: not a packed {kind} ({whole_file.reason(error):.200})."
+        ) from error
+    if header.get("format") not in formats:
+        raise ValueError(
+            f"{os.fspath(path)}: format {header.get('format')!r:.80}, expected {formats[-1]!r}; "
+            f"{remedy}."
+        )
+    if "sha256" in header and header["sha256"] != _checksum(header, tensors):
+        raise ValueError(
+            f"{os.fspath(path)}: a damaged {kind} (its checksum differs); copy it again."
+        )
+    return header, tensors
+
+
+@contextlib.contextmanager
+def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
+    """Whatever a header that does not fit its tensors raises becomes one ValueError."""
+    try:
+        yield
+    except Exception as error:
+        reason = f"{error} is missing" if isinstance(error, KeyError) else str(error).rstrip(".")
+        raise ValueError(
+            f"{os.fspath(path)}: a damaged {kind} ({' '.join(reason.split()):.200}); copy it again."
+        ) from error
+
+
+def read_format(path: str | os.PathLike) -> str | None:
+    """The format that a packed file names, None if it is no such file."""
+    try:
+        with safe_open(path, framework="numpy") as file:
+            return (file.metadata() or {}).get("format")
+    except (OSError, SafetensorError):
+        return None
+
+
+class Coded(NamedTuple):
+    """A weight ``[..., in, out]`` in codes."""
+
+    codes: np.ndarray  # int8
+    scale: np.ndarray  # float32, broadcastable, or one for each group of inputs
+    bits: int
+
+    @property
+    def numbers(self) -> np.ndarray:
+        """What the codes stand for, float32."""
+        scale = self.scale
+        if scale.ndim > 1:
+            scale = np.repeat(scale, self.codes.shape[-2] // scale.shape[-2], axis=-2)
+        return self.codes * scale
+
+    def matrix(self, index: int) -> "Coded":
+        """One of ``[number, in, out]``."""
+        scale = self.scale if self.scale.ndim < self.codes.ndim else self.scale[index]
+        return Coded(self.codes[index], scale, self.bits)
+
+
+def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
+    """What tensors stand for, by their names: float32 numbers, and codes that `table` lists."""
+    found: dict[str, np.ndarray | Coded] = {
+        name: tensor.astype(np.float32)
+        for name, tensor in tensors.items()
+        if name.removesuffix(".codes").removesuffix(".scale") not in table
+    }
+    for name, fields in table.items():
+        codes = unpack(tensors[f"{name}.codes"], fields["width"], tuple(fields["shape"]))
+        scale = tensors[f"{name}.scale"]
+        pairs = zip(reversed(codes.shape), reversed(scale.shape), strict=False)
+        if scale.ndim > codes.ndim or any(not some or size % some for size, some in pairs):
+            raise ValueError(f"{name} has the shape {codes.shape}, and its scale {scale.shape}")
+        found[name] = Coded(codes, scale, fields["width"])
+    return found
+
+
+def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
+    """Codes ``[..., in, out]`` of so many bits, int8; undoes `integers.pack`.
+
+    Example:
+        >>> unpack(np.array([[241], [7]], np.uint8), bits=4, shape=(3, 1)).ravel().tolist()
+        [1, -1, 7]
+    """
+    *leading, inputs, outputs = shape
+    group = 8 // math.gcd(8, bits)  # codes that fill whole bytes
+    rows = -(-inputs // group) * group * bits // 8
+    if packed.dtype != np.uint8 or packed.shape != (*leading, rows, outputs):
+        raise ValueError(
+            f"`packed` must hold {shape} codes of {bits} bits, got {packed.dtype} {packed.shape}."
+        )
+    if 8 % bits == 0:  # no code crosses a byte: many times as fast as bit by bit
+        tops = np.stack([packed << shift for shift in range(8 - bits, -1, -bits)], axis=-2)
+        return tops.reshape(*leading, -1, outputs)[..., :inputs, :].view(np.int8) >> (8 - bits)
+    stream = np.unpackbits(packed, axis=-2, bitorder="little")[..., : inputs * bits, :]
+    words = stream.reshape(*leading, inputs, bits, outputs)
+    codes = np.packbits(words, axis=-2, bitorder="little").reshape(shape)
+    # Moves the sign bit of the code to the top; the arithmetic shift back repeats it.
+    return (codes << (8 - bits)).view(np.int8) >> (8 - bits)
+
+
+def _serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
+    """What a file holds, with its checksum."""
+    tensors = {name: np.asarray(x, order="C") for name, x in tensors.items()}  # strides are ignored
+    return save(tensors, {**header, "sha256": _checksum(header, tensors)})
+
+
+def _checksum(header: Mapping[str, str], tensors: Tensors) -> str:
+    rest = {name: text for name, text in header.items() if name != "sha256"}
+    # Files of `quantize` say all in one entry.
+    digest = hashlib.sha256(rest.get("contents", json.dumps(rest, sort_keys=True)).encode())
+    for name, tensor in sorted(tensors.items()):
+        digest.update(f"{name} {tensor.dtype.name} {tensor.shape}".encode())
+        digest.update(tensor.reshape(-1).view(np.uint8).data)
+    return digest.hexdigest()
+
+
+def _check_shapes(
+    found: Mapping[str, tuple[int, ...]], expected: Iterable[tuple[str, tuple[int, ...]]]
+) -> None:
+    """Refuses arrays other than those that a header implies, which may be without end."""
+    left = dict(found)
+    for name, shape in expected:
+        if (there := left.pop(name)) != shape:
+            raise ValueError(f"{name} has the shape {there}, by the header {shape}")
+    if left:
+        raise ValueError(f"the header has no place for {min(left)}")

@@ -1,0 +1,110 @@
+"""Packed model files: quantized parameters as named tensors.
+
+Numbers are stored under their path in the tree, in half precision; beside codes, which promise
+results to the last bit, in float32. A tensor of codes becomes two: ``path.codes``, the codes packed
+into bytes along the axis of the inputs (``core.integers``), and ``path.scale``,
+float32; what else is needed to unpack it goes into a table of plain values,
+
+    {path: {"bits": 4, "width": 4, "shape": [2, 240, 1024], "max_abs_code": 7}}.
+"""
+
+import json
+import os
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import jax.numpy as jnp
+import numpy as np
+
+from ... import integers
+from ...files import whole_file
+from ...trees import named_leaves, nest
+from ..policy import is_quantized
+from ..tensor import Quantized
+from . import packed_file
+from .model_size import storage_bits
+from .packed_file import Table, Tensors, read_tensors, refuse_damage
+from .packed_file import read_format as read_format
+
+Built = TypeVar("Built")
+
+
+def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
+    """Packs a tree into one file, atomically, with a checksum; the header names its "format"."""
+    tensors, table = pack_tree(params)
+    header = header | {"codes": json.dumps(table)}
+    whole_file.write_bytes(path, packed_file._serialize(tensors, header))
+
+
+def read(
+    path: str | os.PathLike,
+    formats: Sequence[str],
+    kind: str,
+    remedy: str,
+    build: Callable[[dict[str, str], dict[str, Any]], Built],
+) -> Built:
+    """What a file by `write` holds.
+
+    Args:
+        path: the file.
+        formats: those that are read, the newest last.
+        kind: what the file should hold, for the error.
+        remedy: what helps where there is no such file, or one of another format.
+        build: makes it of the header and the tree.
+
+    Raises:
+        ValueError: if there is no such file, or it holds none of this kind, or is damaged.
+    """
+    header, tensors = read_tensors(path, formats, kind, remedy)
+    with refuse_damage(path, kind):
+        return build(header, unpack_tree(tensors, json.loads(header.get("codes", "{}"))))
+
+
+def pack_tree(params: Any) -> tuple[Tensors, Table]:
+    """Named tensors, and the table of those that are codes."""
+    tensors: Tensors = {}
+    table: Table = {}
+    leaves = named_leaves(params, is_leaf=is_quantized)
+    dtype = np.float32 if any(is_quantized(leaf) for _, leaf in leaves) else np.float16
+    for name, leaf in leaves:
+        if not is_quantized(leaf):
+            tensors[name] = np.asarray(leaf, dtype, order="C")  # safetensors ignores strides
+            continue
+        width = storage_bits(leaf, name)
+        tensors[f"{name}.codes"] = np.asarray(integers.pack(np.asarray(leaf.codes), width))
+        tensors[f"{name}.scale"] = np.asarray(leaf.scale, np.float32, order="C")
+        table[name] = {
+            "bits": leaf.bits,
+            "width": width,
+            "shape": list(leaf.shape),
+            "max_abs_code": leaf.max_abs_code,
+        }
+    return tensors, table
+
+
+def unpack_tree(tensors: Tensors, table: Table) -> dict[str, Any]:
+    """Nested dictionaries of float32 arrays and int8 codes; undoes `pack_tree`."""
+    leaves: dict[str, Any] = {}
+    for name, leaf in packed_file.decode(tensors, table).items():
+        if isinstance(leaf, packed_file.Coded):
+            codes, scale, fields = jnp.asarray(leaf.codes), jnp.asarray(leaf.scale), table[name]
+            leaves[name] = Quantized(codes, scale, int(fields["bits"]), int(fields["max_abs_code"]))
+        else:
+            leaves[name] = jnp.asarray(leaf)
+    return nest(leaves)
+
+
+def _by_name(tree: Any) -> dict[str, Any]:
+    return dict(named_leaves(tree, is_leaf=is_quantized))
+
+
+def _check_like(tree: Any, like: Any) -> None:
+    """Refuses a tree whose names or shapes are not those of another one."""
+    found, expected = ({n: tuple(x.shape) for n, x in _by_name(t).items()} for t in (tree, like))
+    packed_file._check_shapes(found, expected.items())
+
+
+def _check_layers(tree: Any, layers: int) -> None:
+    """Refuses more layers than a tree can hold, before a network of so many is traced."""
+    if layers > len(_by_name(tree)):
+        raise ValueError(f"its header has {layers} layers, more than it has arrays")

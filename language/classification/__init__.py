@@ -1,0 +1,1 @@
+"""Text classifiers: their files, losses and training."""

@@ -1,0 +1,324 @@
+"""Training of a text classifier in a run folder.
+
+The loop is that of `core.training`.  Some tokens of each batch are masked at random, so that the
+model knows [MASK] before an explanation hides spans behind it.  After the last step training goes
+on for a little at a small learning rate, and gives the variants near the final parameters that
+TracInF and TracIn++ ask for.
+"""
+
+import contextlib
+import dataclasses
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ...core import hub, learners
+from ...core.attribution import Blocks, continued_variants
+from ...core.gossip.gossip import MixState
+from ...core.runs import checkpoint, data_digest, progress, run_folder
+from ...core.training import distribute, loop, runner
+from ...core.training.numbered_batches import NumberedBatches
+from ...core.training.runner import Model, Task, Trained
+from ..config import MINILM, LanguageRun
+from ..hub import minilm
+from ..networks import Classifier
+from ..texts import data, tokens
+from ..texts.tokens import TEXTS
+from . import classifier, text_gradients
+from .classifier import TrainedClassifier
+from .losses import Nll, nll
+
+Batch = dict[str, Any]
+LENGTHS = (48, 64, 96, 128, 192, 256)  # of texts, to choose from
+WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
+
+
+class Result(NamedTuple):
+    """How good a classifier is."""
+
+    accuracy: float  # on the test texts
+    majority: float  # share of the largest class among them
+
+
+def train(config: LanguageRun) -> Result:
+    """Trains, or continues an interrupted run, and packs the final model with its variants.
+
+    Returns:
+        Accuracy on the test texts, or on dev where there are none.
+
+    Raises:
+        ValueError: if an option is out of range, the corpus cannot be read or the folder belongs to
+            another run.
+        FloatingPointError: if training diverged.
+    """
+    config.check()
+    if config.max_length is None and (config.folder / "config.json").exists():  # it goes on
+        kept = run_folder.read_config(config.folder).get("max_length")
+        config = dataclasses.replace(config, max_length=kept)
+    config = runner.as_begun(config, config.folder)
+    runner.check_run(config, config.folder)
+    corpus = data.load_corpus(config.corpus)
+    if config.max_length is None:
+        length = _make_tokenizer(config, corpus).max_length
+        config = dataclasses.replace(config, max_length=length)
+    folder = runner.open_run(config, config.folder, _digest(corpus))
+    if config.encoder == "minilm" and runner.is_new(folder):
+        run_folder._note_revisions(folder, hub._describe(minilm.FOLDER))
+    start = initial_classifier(config, corpus)
+    examples = data.as_arrays(corpus.train, start.tokenizer)
+    held_out = data.as_arrays(corpus.dev or corpus.train, start.tokenizer)
+    _tell_of_cuts(corpus.train, examples["ids"], start.tokenizer)
+
+    def validate(found: Model) -> dict[str, float]:
+        logits = classifier.predict_ids(start.model, found.params, held_out["ids"])
+        return {"accuracy": float(np.mean(logits.argmax(1) == held_out["label"]))}
+
+    number = config.learners.number
+    task = Task(
+        loss=loss_function(start.model, config.masked, start.tokenizer.mask_id),
+        params=start.params,
+        optimizer=optimizer(config),
+        schedule=_schedule(config),
+        batches=TextBatches(examples, config.batch_size, num_learners=number, seed=config.seed),
+        num_steps=config.steps,
+        num_parts=config.microbatches,
+        validate=validate,
+        validate_every=config.validate_every,
+    )
+    add_learner_axis(config, start, folder)
+    found = runner.train(task, config, folder)
+    with progress.Amount(
+        len(corpus.train), "lengths of gradients", console=runner.console()
+    ) as amount:
+        blocks = Blocks(
+            config.batch_size, report=lambda done, of: amount.report(done), padding=TEXTS
+        )
+        norms = text_gradients.norms(Nll(start.model), found.model.params, examples, blocks)
+    final = _one_learner(config, start, found)
+    trained = start._replace(
+        params=final.params,
+        variants=make_variants(config, start, final, examples),
+        gradient_norms=norms,
+    )
+    runner.write_once(lambda: classifier.save(folder / classifier.PACKED, trained))
+    result = measure(trained, corpus.test or corpus.dev)
+    runner.write_result(folder / "result.json", result._asdict(), found.seconds)
+    return result
+
+
+def _digest(corpus: data.Corpus) -> data_digest.Digests:
+    """What a run remembers of its texts."""
+    splits = {"training texts": corpus.train, "dev texts": corpus.dev, "test texts": corpus.test}
+    parts = {name: [(x.text, x.label) for x in texts] for name, texts in splits.items()}
+    return data_digest.digest({"classes": corpus.classes, **parts})
+
+
+def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClassifier:
+    """The classifier before training; its variants are the parameters themselves."""
+    tokenizer = _make_tokenizer(config, corpus)
+    if config.encoder == "minilm":
+        sizes = dataclasses.replace(MINILM, dropout=config.model.dropout)
+    else:
+        sizes = dataclasses.replace(config.model, max_length=tokenizer.max_length)
+    model = Classifier(sizes, len(tokenizer.vocabulary), len(corpus.classes))
+    init: Callable[..., Any] = jax.jit(model.init)
+    ids = jnp.ones((1, tokenizer.max_length), jnp.int32)
+    params = init(jax.random.key(config.seed), ids)["params"]
+    if config.encoder == "minilm":
+        params = params | {"encoder": minilm.load_minilm().params}
+    norms = np.ones(len(corpus.train), np.float32)
+    return TrainedClassifier(
+        sizes,
+        corpus.classes,
+        tokenizer,
+        params,
+        variants=[params],
+        gradient_norms=norms,
+        corpus=_find(config.corpus),
+        texts=data.digest(corpus.train),
+    )
+
+
+def _make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:
+    """The tokenizer of a run; by default it reads as far as nearly all training texts go."""
+    if config.encoder == "minilm":
+        vocabulary = minilm.load_minilm().tokenizer.vocabulary
+    else:
+        texts = (each.text for each in corpus.train)
+        vocabulary = tokens.count_vocabulary(texts, size=config.vocabulary)
+    if config.max_length is not None:
+        return tokens.Tokenizer(vocabulary, config.max_length)
+    longest = tokens.Tokenizer(vocabulary, LENGTHS[-1])
+    lengths = [len(longest.encode(each.text).ids) for each in corpus.train]
+    needed = np.quantile(lengths, WHOLE, method="higher")
+    return tokens.Tokenizer(vocabulary, next(each for each in LENGTHS if each >= needed))
+
+
+def _tell_of_cuts(texts: list[data.Text], ids: np.ndarray, tokenizer: tokens.Tokenizer) -> None:
+    """Tells how many texts the model does not read to their end."""
+    full = (texts[row].text for row in np.flatnonzero(ids[:, -1]))
+    cut = sum(tokens.unread(text, tokenizer.encode(text)) is not None for text in full)
+    if cut:
+        runner.console().print(
+            f"{cut:,} of {len(texts):,} training texts are longer than {tokenizer.max_length} "
+            "tokens; the model reads their beginnings. `--max-length` sets it.",
+            highlight=False,
+        )
+
+
+def make_step(
+    config: LanguageRun, start: TrainedClassifier, schedule: optax.Schedule
+) -> tuple[Callable[[Any, Batch], tuple[Any, Any]], loop.TrainState]:
+    """The jitted training step of one learner and the state before it."""
+    loss = loss_function(start.model, config.masked, start.tokenizer.mask_id)
+    rule = _rule(config, schedule)
+    state = loop.init_state(start.params, rule, jax.random.key(config.seed + 1))
+    return jax.jit(loop.train_step(loss, rule)), state
+
+
+def optimizer(config: LanguageRun) -> optax.GradientTransformation:
+    """AdamW and what the learners exchange, as one optax chain."""
+    return distribute.learner_optimizer(
+        lambda rate: _rule(config, rate()),
+        lambda: _schedule(config),
+        config.learners,
+        config.compression,
+        num_steps=config.steps,
+    )
+
+
+def _schedule(config: LanguageRun) -> optax.Schedule:
+    return optax.cosine_onecycle_schedule(config.steps, config.peak_learning_rate)
+
+
+def _rule(config: LanguageRun, rate: optax.ScalarOrSchedule) -> optax.GradientTransformation:
+    """The optimizer of one learner."""
+    return optax.chain(
+        optax.clip_by_global_norm(1.0),
+        optax.adamw(rate, b2=0.98, weight_decay=config.weight_decay),
+    )
+
+
+def _one_learner(config: LanguageRun, start: TrainedClassifier, found: Trained) -> loop.TrainState:
+    """The state of a learner that goes on alone: mean weights, and mean moments of Adam."""
+
+    def is_adam(node: Any) -> bool:
+        return isinstance(node, optax.ScaleByAdamState)
+
+    learned = next(filter(is_adam, jax.tree.leaves(found.state.opt_state, is_leaf=is_adam)))
+    mu, nu = learners.average((learned.mu, learned.nu))
+    _, state = make_step(config, start, optax.constant_schedule(0.0))
+    step = jnp.full_like(state.step, config.steps)
+    opt_state = jax.tree.map(
+        lambda node: node._replace(count=step, mu=mu, nu=nu) if is_adam(node) else node,
+        state.opt_state,
+        is_leaf=is_adam,
+    )
+    return state._replace(params=found.model.params, opt_state=opt_state, step=step)
+
+
+def add_learner_axis(config: LanguageRun, start: TrainedClassifier, folder: Path) -> None:
+    """Rewrites the newest checkpoint of a run that began when classifiers had one learner only.
+
+    Its state had no axis of learners, and no link of gossip behind the optimizer.
+    """
+    if "learners" in run_folder.read_config(folder) or runner.is_new(folder):
+        return
+    _, template = make_step(config, start, _schedule(config))
+    with contextlib.suppress(ValueError):  # it has been rewritten
+        step, state, metadata = checkpoint.restore(folder / "checkpoints", template) or (0, 0, 0)
+        rows = jax.tree.map(lambda x: x[None], state)
+        link = MixState(step=rows.step)
+        found = rows._replace(opt_state=(rows.opt_state, link))
+        checkpoint.save(folder / "checkpoints", step, found, metadata)
+
+
+def loss_function(model: Classifier, masked: float, mask_id: int) -> Callable[..., Any]:
+    """``loss(params, batch, key)``: mean -log p of the labels, with tokens masked at random."""
+
+    def loss(params: Any, batch: Batch, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
+        mask_key, dropout_key = jax.random.split(key)
+        ids = batch["ids"]
+        # Special tokens, which stand before [MASK] in every vocabulary here, stay.
+        chosen = jax.random.bernoulli(mask_key, masked, ids.shape) & (ids > mask_id)
+        logits = model.apply(
+            {"params": params},
+            jnp.where(chosen, mask_id, ids),
+            deterministic=False,
+            rngs={"dropout": dropout_key},
+        )
+        logits = jnp.asarray(logits)
+        correct = jnp.mean(logits.argmax(-1) == batch["label"])
+        return jnp.mean(jax.vmap(nll)(logits, batch)), {"accuracy": correct}
+
+    return loss
+
+
+def make_variants(
+    config: LanguageRun, start: TrainedClassifier, final: loop.TrainState, examples: Batch
+) -> list[Any]:
+    """Parameters near the final ones, by training on at a small learning rate."""
+    schedule = optax.constant_schedule(config.peak_learning_rate / 50)
+    step, state = make_step(config, start, schedule)
+    # The optimizer's moments go on as well: new ones would take large first steps.
+    state = state._replace(params=final.params, opt_state=final.opt_state, step=final.step)
+    batches = draw_batches(examples, config.batch_size, seed=config.seed + 1)
+    return continued_variants(
+        step, state, batches, number=config.variants, spacing=config.variant_spacing
+    )
+
+
+class TextBatches(NumberedBatches):
+    """Batches without end: each pass takes the examples in another order.
+
+    Args:
+        examples: see `data.as_arrays`.
+        batch_size: rows over all learners; fewer where there are fewer examples.
+        num_learners: size of the leading axis.
+        seed: of the order.
+    """
+
+    def __init__(self, examples: Batch, batch_size: int, *, num_learners: int = 1, seed: int = 0):
+        self._examples, self._learners, self._seed = examples, num_learners, seed
+        self._number = len(examples["label"])
+        self._size = min(batch_size, self._number) // num_learners * num_learners
+        if not self._size:
+            raise ValueError(
+                f"`learners.number` must not exceed the {self._number} training texts, got "
+                f"{num_learners}."
+            )
+        self._pass: tuple[int, np.ndarray] = (-1, np.arange(0))
+
+    def load(self, number: int) -> Batch:
+        """See `NumberedBatches.load`."""
+        around, place = divmod(number, self._number // self._size)
+        if self._pass[0] != around:
+            generator = np.random.default_rng(self._seed)
+            orders = (generator.permutation(self._number) for _ in range(around + 1))
+            *_, order = orders
+            self._pass = around, order
+        rows = self._pass[1][place * self._size :][: self._size].reshape(self._learners, -1)
+        return {name: leaf[rows] for name, leaf in self._examples.items()}
+
+
+def draw_batches(examples: Batch, batch_size: int, *, seed: int) -> Iterator[Batch]:
+    """The batches of one learner, without the axis of learners; see `TextBatches`."""
+    for batch in TextBatches(examples, batch_size, seed=seed):
+        yield {name: rows[0] for name, rows in batch.items()}
+
+
+def measure(trained: TrainedClassifier, texts: list[data.Text]) -> Result:
+    """Accuracy on texts."""
+    labels = np.array([each.label for each in texts])
+    found = classifier.predict(trained, [each.text for each in texts]).argmax(1)
+    return Result(float(np.mean(found == labels)), float(np.bincount(labels).max() / len(labels)))
+
+
+def _find(corpus: str) -> str:
+    """The corpus by a name that holds in every folder."""
+    return corpus if corpus in data.CORPORA else str(Path(corpus).resolve())

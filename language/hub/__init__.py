@@ -1,0 +1,1 @@
+"""Pretrained text networks of others."""

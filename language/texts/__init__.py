@@ -1,0 +1,1 @@
+"""Text corpora, tables and tokens."""

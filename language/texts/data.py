@@ -1,0 +1,214 @@
+"""Corpora of labeled texts: downloaded, generated, or from a table.
+
+Every corpus is written once as array_record files by a tensorflow-datasets builder (`records`) and
+read from there.
+
+A generated corpus in which the span that decides the class is known.
+
+A text joins two remarks about things; the class is that of the first remark, which says something
+good or bad of its thing; the second one is indifferent.  Each adjective is learned from a few
+training texts, so that an explanation is right if it points to the adjective, and to training texts
+with the same one.  It needs no download: for tests, tutorials and first steps.
+"""
+
+import os
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from ...core.files import table_file
+from ...core.files.data_folder import default_data_dir
+from ...core.runs import data_digest
+from . import corpora, records, table
+from .corpora import Row
+from .tokens import Tokenizer
+
+THINGS = ("soup", "music", "service", "plot", "garden", "coffee", "room", "story", "view", "car")
+GOOD = ("lovely", "superb", "charming", "brilliant", "delicious", "moving", "perfect", "fresh")
+BAD = ("awful", "dull", "horrible", "stale", "clumsy", "boring", "broken", "bitter")
+INDIFFERENT = ("large", "red", "new", "old", "round", "local", "quiet", "daily")
+JOINS = (", and", ", while", "; besides,", ", though")
+
+
+def make_phrases(number: int, *, seed: int = 0) -> list[Row]:
+    """Draws different texts.
+
+    Returns:
+        Rows with the classes positive and negative; a tenth each for dev and test.
+    """
+    most = len(GOOD + BAD) * len(THINGS) * (len(THINGS) - 1) * len(INDIFFERENT) * len(JOINS)
+    if not 20 <= number <= most // 2:
+        raise ValueError(f"`number` must be from 20 to {most // 2}, got {number}.")
+    generator = np.random.default_rng(seed)
+    rows: dict[str, Row] = {}
+    while len(rows) < number:
+        thing, other = generator.choice(THINGS, 2, replace=False)
+        label = ("negative", "positive")[int(generator.integers(2))]
+        adjective = generator.choice(GOOD if label == "positive" else BAD)
+        join, plain = generator.choice(JOINS), generator.choice(INDIFFERENT)
+        text = f"The {thing} was {adjective}{join} the {other} was {plain}."
+        split = {0: "dev", 1: "test"}.get(len(rows) % 10, "train")
+        if text not in rows:
+            rows[text] = Row(f"phrase-{len(rows)}", text, label, split)
+    return list(rows.values())
+
+
+CORPORA: dict[str, Callable[[], list[Row]]] = {
+    "sentiment": lambda: corpora.read_sentiment("movie"),
+    "sentiment-all": lambda: corpora.read_sentiment("all"),
+    "news": corpora.read_news,
+    "questions": corpora.read_questions,
+    "spam": corpora.read_spam,
+    "phrases": lambda: make_phrases(1200),
+}
+
+
+class Text(NamedTuple):
+    """A text with its class."""
+
+    name: str
+    text: str
+    label: int  # index into the classes of its corpus
+
+
+class Corpus(NamedTuple):
+    """Texts by split, and what their classes are called."""
+
+    name: str
+    classes: tuple[str, ...]
+    train: list[Text]
+    dev: list[Text]
+    test: list[Text]
+
+
+def load_corpus(name: str, data_dir: str | os.PathLike[str] | None = None) -> Corpus:
+    """A corpus by its name, or a table of one's own.
+
+    Args:
+        name: one of `CORPORA`, or the path of a table with the columns ``text`` and ``label``, and
+            optionally ``split`` (train, dev or test; else a tenth of the texts goes to dev and a
+            tenth to test).
+        data_dir: folder of prepared data, by default in the cache.
+
+    Raises:
+        ValueError: if there is none, or the table is unusable.
+
+    Example:
+        >>> corpus = load_corpus("phrases")
+        >>> corpus.classes
+        ('negative', 'positive')
+    """
+    if name in CORPORA:
+        rows, label = CORPORA[name](), name
+    elif Path(name).is_file():
+        rows, label = read_table(name), "table"
+    else:
+        raise ValueError(f"no corpus {name!r}: give a table, or one of {', '.join(CORPORA)}.")
+    classes = tuple(sorted({row.label for row in rows}))
+    numbers = {label: number for number, label in enumerate(classes)}
+    builder = records.prepare(label, rows, data_dir or default_data_dir() / "texts")
+
+    def read(split: str) -> list[Text]:
+        found = (
+            {field: records.decode(value) for field, value in example.items()}
+            for example in builder.open(split)
+        )
+        return [Text(each["name"], each["text"], numbers[each["label"]]) for each in found]
+
+    return Corpus(name, classes, *(read(split) for split in records.SPLITS))
+
+
+def digest(texts: Sequence[Text]) -> str:
+    """Hexadecimal digits that change with the texts, their classes or their order."""
+    rows = [(each.text, each.label) for each in texts]
+    return data_digest.digest({"texts": rows})["texts"]["sha256"]
+
+
+def check_texts(name: str, train: Sequence[Text], kept: str) -> None:
+    """Refuses training texts that are not those a model was trained on.
+
+    Args:
+        name: of their corpus.
+        train: the texts.
+        kept: their `digest` when the model was trained; "" if it was not kept.
+    """
+    if kept and digest(train) != kept:
+        raise ValueError(
+            f"{name} changed since the model was trained on it: `train` must hold the same texts "
+            "in the same order. Put it back as it was, or train anew."
+        )
+
+
+def read_table(path: str | os.PathLike[str]) -> list[Row]:
+    """Rows of a table, see `load_corpus`.
+
+    Raises:
+        ValueError: if a column, a class or the training split is missing, naming the line.
+    """
+    rows = [
+        Row(f"line-{number}", text, label, split)
+        for number, (text, label), split in table.read(path, ("text", "label"))
+    ]
+    if len({row.label for row in rows if row.split == "train"}) < 2:
+        raise ValueError(f"{path}: the training texts must have at least two classes.")
+    if not any(row.split in ("dev", "test") for row in rows):
+        raise ValueError(
+            f"{path}: no texts for dev or test; give more, or name splits in a column."
+        )
+    return rows
+
+
+def read_texts(path: str | os.PathLike[str]) -> list[str]:
+    """Texts of a file: the column ``text`` of a table, else a text in each line.
+
+    Raises:
+        ValueError: if it has none, or the table is unusable.
+    """
+    lines = table_file.read_text(path).splitlines()
+    if lines and "text" in re.split(r"[\t,;]", lines[0].lower().replace('"', "")):
+        lines = [line.cells.get("text", "") for line in table_file.read(path, ["text"])]
+    texts = [line.strip() for line in lines if line.strip()]
+    if not texts:
+        raise ValueError(f"{path}: has no texts.")
+    return texts
+
+
+def wmt14(
+    languages: str = "de-en",
+    split: str = "train",
+    data_dir: str | os.PathLike[str] | None = None,
+) -> Sequence[Any]:
+    """Sentence pairs of WMT14, as tensorflow-datasets prepares them (gigabytes, network needed).
+
+    Args:
+        languages: one of its configurations: cs-en, de-en, fr-en, hi-en, ru-en.
+        split: train, validation or test.
+        data_dir: folder of prepared data, by default that of `core.files.data_folder`.
+
+    Returns:
+        Random access to ``{"de": ..., "en": ...}``.
+
+    Raises:
+        ValueError: if there is no such configuration, or it cannot be downloaded.
+    """
+    known = ("cs-en", "de-en", "fr-en", "hi-en", "ru-en")
+    if languages not in known:
+        raise ValueError(f"`languages` must be one of {', '.join(known)}, got {languages!r}.")
+    return records.load_translations(
+        f"wmt14_translate/{languages}", split, data_dir or default_data_dir()
+    )
+
+
+def as_arrays(texts: Sequence[Text], tokenizer: Tokenizer) -> dict[str, np.ndarray]:
+    """Texts as examples of the losses in `losses`.
+
+    Returns:
+        "ids" [N, max_length] int32 and "label" [N] int32.
+    """
+    return {
+        "ids": tokenizer.encode_all(each.text for each in texts),
+        "label": np.array([each.label for each in texts], np.int32),
+    }

@@ -1,0 +1,53 @@
+"""How sure a hybrid recognizer is of the words that it found."""
+
+import itertools
+
+import numpy as np
+
+from ..graphs.decoding_graph import DecodingGraph
+from ..graphs.graph_decoding import Decoded
+from ..graphs.lexicon import SILENCE
+from ..runtime.array_layers import log_softmax
+
+_LEAST = 1e-10  # probability of a phone
+
+
+def confidences(
+    graph: DecodingGraph, found: Decoded, log_likelihoods: np.ndarray, log_priors: np.ndarray
+) -> list[float]:
+    """For each word the geometric mean of the probabilities of its phones, frame by frame.
+
+    Args:
+        graph: in which the words were found.
+        found: the words.
+        log_likelihoods: ``[frames, pdfs]`` by which they were.
+        log_priors: ``[pdfs]`` of the recognizer, which these lack.
+    """
+    return np.exp(_mean_logs(graph, found, log_likelihoods + log_priors)[0]).tolist()
+
+
+def keep_spoken(
+    graph: DecodingGraph, found: Decoded, log_likelihoods: np.ndarray, log_priors: np.ndarray
+) -> Decoded:
+    """Leaves out words whose frames the network takes for silence rather than for their phones.
+
+    Silence has by far the largest prior.  Where nobody speaks and the network is unsure, a rare
+    state thus has a larger likelihood, and the search stretches a word over all of it.  Arguments
+    are those of `confidences`; phones and score stay those of the path.
+    """
+    own, silent = _mean_logs(graph, found, log_likelihoods + log_priors)
+    return found._replace(words=tuple(itertools.compress(found.words, own >= silent)))
+
+
+def _mean_logs(graph: DecodingGraph, found: Decoded, logits: np.ndarray) -> np.ndarray:
+    """``[2, words]``: mean log probabilities of a word's phones, and of silence in their place."""
+    probs = np.exp(log_softmax(logits))
+    owners = np.full(graph.num_pdfs, -1)  # the phone of each pdf that the graph has
+    owners[graph.states[:, 2]] = graph.states[:, 0]
+    own = np.ones(len(probs))
+    for phone in found.phones:
+        frames = slice(phone.start, phone.end)
+        own[frames] = probs[frames, owners == graph.phones.index(phone.text)].sum(axis=1)
+    silent = probs[:, owners == graph.phones.index(SILENCE)].sum(axis=1)
+    logs = np.log(np.maximum([own, silent], _LEAST))
+    return np.array([[row[word.start : word.end].mean() for word in found.words] for row in logs])

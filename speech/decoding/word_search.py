@@ -1,0 +1,279 @@
+"""Decoding with a hybrid recognizer and a word graph."""
+
+import dataclasses
+import hashlib
+import itertools
+import json
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Protocol
+
+import numpy as np
+
+from ...core.files.data_folder import cache_dir
+from ..audio import pauses
+from ..config.hybrid_folder import GRAPH, LEXICON, WORDS
+from ..config.run import DataConfig
+from ..graphs import arpa, decoding_graph, graph_decoding, pronunciations
+from ..graphs.decoding_graph import DecodingGraph
+from ..graphs.graph_decoding import Decoded
+from ..graphs.hmm.tying import Tying
+from ..graphs.ngram import SPECIAL, NGram
+from ..runtime.packed_hybrid import FRAME_SECONDS
+from ..transcript import Transcript, Word, join_pieces
+from .confidence import confidences, keep_spoken
+
+
+class AcousticModel(Protocol):
+    """What tells how likely each tied state is: a `Hybrid`, or a `PackedHybrid` without JAX."""
+
+    @property
+    def data(self) -> DataConfig:
+        """The sample rate, among others."""
+        ...
+
+    @property
+    def tying(self) -> Tying:
+        """Its tied states."""
+        ...
+
+    @property
+    def log_priors(self) -> np.ndarray:
+        """[pdfs], by which its likelihoods differ from probabilities."""
+        ...
+
+    def log_likelihoods(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """See `hybrid.log_likelihoods`."""
+        ...
+
+
+MANY = 5000  # words whose graph takes more than some seconds
+LONGEST_SECONDS = 60.0  # that are read at once
+TOGETHER = 32  # pieces whose likelihoods are held at once
+RESCORED = 20  # texts of a recording; 100 gave no fewer errors on development recordings
+
+
+@dataclasses.dataclass(frozen=True)
+class WordSearch:
+    """A hybrid recognizer and what can be said.
+
+    Attributes:
+        model: the recognizer.
+        graph: of its tied states and the words of a language model.
+        acoustic_scale: weight of the log-likelihoods against the language model's.
+        beam: how much worse than the best a path may be, at each frame.
+        rescorer: a larger language model, which chooses among the best texts of the graph.
+    """
+
+    model: AcousticModel
+    graph: DecodingGraph
+    acoustic_scale: float = DecodingGraph.acoustic_scale
+    beam: float = 14.0
+    rescorer: NGram | None = None
+
+    def __post_init__(self) -> None:
+        if self.graph.num_pdfs != self.model.tying.num_pdfs:
+            raise ValueError(
+                f"`graph` has {self.graph.num_pdfs} tied states and `model` "
+                f"{self.model.tying.num_pdfs}; take both from one run or export."
+            )
+        for name in ("acoustic_scale", "beam"):
+            if getattr(self, name) <= 0:
+                raise ValueError(f"`{name}` must be positive, got {getattr(self, name)}.")
+        if self.rescorer is not None:
+            own, others = self.graph.words, self.rescorer.words[len(SPECIAL) :]
+            if 2 * (shared := len(set(own).intersection(others))) <= min(len(own), len(others)):
+                raise ValueError(
+                    f"`rescorer` (`--graph.rescore`) must spell words as the graph does, but has "
+                    f"only {shared} of them; take the n-grams of normalized text in small letters, "
+                    "as by `gossamer train ngram`."
+                )
+
+
+def open_run(
+    folder: str | Path,
+    *,
+    language_model: str | Path | None = None,
+    model: AcousticModel | None = None,
+) -> WordSearch:
+    """The search of a finished run.
+
+    A graph is built once, which takes minutes for a large vocabulary, and kept in `cache_dir`.
+
+    Args:
+        folder: of the run.
+        language_model: ARPA file; None stands for that of the run's own training transcripts.
+        model: the recognizer of the run; read by default, to run with JAX.
+
+    Raises:
+        ValueError: if the folder holds no finished run, the language model cannot be read, or a
+            word of it has no pronunciation.
+    """
+    if model is None:
+        from . import hybrid
+
+        model = hybrid.read_run(folder)
+    folder = Path(folder)
+    if language_model is None and (folder / GRAPH).exists():
+        graph = decoding_graph.read(folder / GRAPH)
+        return WordSearch(model, graph, acoustic_scale=graph.acoustic_scale)
+    source = folder / WORDS if language_model is None else Path(language_model)
+    kept = cache_dir() / "graphs" / f"{_identify(model, folder, source)}.safetensors"
+    if not kept.exists():
+        graph = _build(model, folder, source)
+        try:
+            kept.parent.mkdir(parents=True, exist_ok=True)
+            decoding_graph.write(kept, graph)
+        except OSError:  # it is built again where nothing can be kept
+            return WordSearch(model, graph)
+    try:
+        return WordSearch(model, decoding_graph.read(kept))
+    except ValueError as error:
+        raise ValueError(f"{error} Remove it: it is made anew.") from None
+
+
+def _build(model: AcousticModel, folder: Path, source: Path) -> DecodingGraph:
+    """The graph of an n-gram model, which reports its progress where there are many words."""
+    from rich.console import Console
+
+    from ...core.runs.progress import Amount
+
+    words = arpa.read_arpa(source)
+    names = words.words[len(SPECIAL) :]
+    console = Console(stderr=True, quiet=len(names) < MANY)
+    with Amount(2, "parts of the decoding graph", console=console) as amount:
+        spoken = pronunciations.of_run(folder, None, names)
+        amount.report(1, f"{len(names)} words have pronunciations")
+        graph = decoding_graph.build(spoken, words, model.tying)
+        amount.report(2, f"{len(graph.automaton.sources)} arcs")
+    return graph
+
+
+def _identify(model: AcousticModel, folder: Path, language_model: Path) -> str:
+    """A name for all that a graph is made of."""
+    lexicon = json.loads((folder / "config.json").read_text(encoding="utf-8"))["lexicon"]
+    digest = hashlib.sha256(decoding_graph.FORMAT.encode())
+    digest.update(json.dumps([model.tying.to_json(), lexicon]).encode())
+    for path in (folder / LEXICON, Path(lexicon), language_model):
+        if path.is_file():
+            with path.open("rb") as file:
+                digest.update(hashlib.file_digest(file, "sha256").digest())
+    return digest.hexdigest()[:32]
+
+
+def transcribe(search: WordSearch, waveforms: Sequence[np.ndarray]) -> list[Transcript]:
+    """Reads recordings.
+
+    Args:
+        search: the recognizer and its graph.
+        waveforms: recordings ``[samples]`` in [-1, 1] at its sample rate.
+
+    Returns:
+        The likeliest words of each; a label's second is that at which its word begins.  Recordings
+        longer than `LONGEST_SECONDS` are cut at their pauses.
+    """
+    sample_rate = search.model.data.sample_rate
+    cuts = [pauses.cut(each, sample_rate, max_seconds=LONGEST_SECONDS) for each in waveforms]
+    pieces = [
+        (start / sample_rate, waveform[start:end])
+        for waveform, cut in zip(waveforms, cuts, strict=True)
+        for start, end in itertools.pairwise(cut)
+    ]
+    heard: list[list[Transcript]] = []
+    for first in range(0, len(pieces), TOGETHER):
+        starts, sounds = zip(*pieces[first : first + TOGETHER], strict=True)
+        found = decode(search, search.model.log_likelihoods(sounds))
+        heard += [[one.after(start)] for start, one in zip(starts, found, strict=True)]
+    parts = iter(heard)
+    return [join_pieces(list(itertools.islice(parts, len(cut) - 1)), 1)[0] for cut in cuts]
+
+
+def transcribe_words(search: WordSearch, waveform: np.ndarray) -> tuple[Transcript, list[Word]]:
+    """Reads a recording; tells when its words begin and end, and how sure they are."""
+    (scores,) = search.model.log_likelihoods([waveform])
+    found = find(search, scores)
+    sure = confidences(search.graph, found, scores, search.model.log_priors)
+    words = [
+        Word(word.text, word.start * FRAME_SECONDS, word.end * FRAME_SECONDS, confidence)
+        for word, confidence in zip(found.words, sure, strict=True)
+    ]
+    return _transcript(found), words
+
+
+def transcribe_nbest(
+    search: WordSearch, waveforms: Sequence[np.ndarray], nbest: int
+) -> list[list[Transcript]]:
+    """The `nbest` likeliest texts of each recording, best first; see `transcribe`."""
+    return [
+        _find_nbest(search, scores, nbest) for scores in search.model.log_likelihoods(waveforms)
+    ]
+
+
+def _find_nbest(search: WordSearch, scores: np.ndarray, nbest: int) -> list[Transcript]:
+    if not len(scores):
+        return [Transcript("", [], 0.0)]
+    texts: dict[str, Transcript] = {}
+    for path in _best_paths(search, scores, nbest):
+        found = keep_spoken(search.graph, path, scores, search.model.log_priors)
+        texts.setdefault(found.text, _transcript(found))
+    return list(texts.values())
+
+
+def _best_paths(search: WordSearch, scores: np.ndarray, number: int) -> list[Decoded]:
+    return graph_decoding.decode_nbest(
+        search.graph,
+        scores,
+        number if search.rescorer is None else max(number, RESCORED),
+        acoustic_scale=search.acoustic_scale,
+        beam=search.beam,
+        rescorer=search.rescorer,
+    )[:number]
+
+
+def decode(search: WordSearch, log_likelihoods: Sequence[np.ndarray]) -> list[Transcript]:
+    """As `transcribe`, of likelihoods ``[frames, pdfs]`` that are known already."""
+    return [_transcript(find(search, scores)) for scores in log_likelihoods]
+
+
+def find(search: WordSearch, scores: np.ndarray) -> Decoded:
+    """The likeliest words with their frames, of likelihoods ``[frames, pdfs]``."""
+    if not len(scores):  # too short for a frame
+        return Decoded((), (), 0.0, complete=True)
+    if search.rescorer is None:
+        found = graph_decoding.decode(
+            search.graph, scores, acoustic_scale=search.acoustic_scale, beam=search.beam
+        )
+    else:
+        (found,) = _best_paths(search, scores, 1)
+    return keep_spoken(search.graph, found, scores, search.model.log_priors)
+
+
+def tune(
+    search: WordSearch,
+    waveforms: Sequence[np.ndarray],
+    error: Callable[[list[Transcript]], float],
+    scales: Sequence[float],
+) -> tuple[WordSearch, list[float]]:
+    """Chooses the acoustic scale on held-out recordings.
+
+    Args:
+        search: what to search.
+        waveforms: the recordings.
+        error: of their transcripts, the smaller the better.
+        scales: what to try.
+
+    Returns:
+        The search with the best scale, of equal ones the first, and the error of each.
+    """
+    scores = search.model.log_likelihoods(waveforms)
+    tried = [dataclasses.replace(search, acoustic_scale=scale) for scale in scales]
+    errors = [error(decode(one, scores)) for one in tried]
+    return tried[int(np.argmin(errors))], errors
+
+
+def _transcript(found: Decoded) -> Transcript:
+    labels: list[tuple[str, float]] = []
+    for word in found.words:
+        start = word.start * FRAME_SECONDS
+        labels += [(letter, start) for letter in (" " if labels else "") + word.text]
+    return Transcript(found.text, labels, found.score)

@@ -1,0 +1,104 @@
+"""A hybrid recognizer in a small folder: what is needed to transcribe, and no more."""
+
+import dataclasses
+import math
+import os
+import shutil
+from pathlib import Path
+
+import numpy as np
+
+from ...core.files import whole_folder
+from ..config.hybrid_folder import GRAPH, LEXICON, PACKED
+from ..config.run import PolicyName, SpeechConfig
+from ..corpora.corpus import Utterances
+from ..decoding import hybrid, word_search
+from ..graphs import decoding_graph, lexicon
+from ..graphs.lexicon import Lexicon
+from ..networks.policies import named_policy
+from ..networks.rounding import round_network
+from ..networks.whisper import WhisperModel
+from ..runtime import packed_hybrid
+from ..runtime.array_whisper import read_features
+from ..runtime.packed_hybrid import ATTENTION_SECONDS, CONTEXT_SECONDS, FRAME_SECONDS
+from ..training import training_data
+
+FRAMES = 32_000  # on which a network is rounded, padding included
+
+
+def export(
+    folder: str | os.PathLike[str],
+    path: str | os.PathLike[str],
+    *,
+    language_model: str | Path | None = None,
+    acoustic_scale: float | None = None,
+    quantize: PolicyName | None = None,
+    overwrite: bool = False,
+) -> dict[str, int]:
+    """Writes the network of a finished run, its words and their pronunciations.
+
+    Args:
+        folder: of the run, or of another export.
+        path: folder to write.
+        language_model: ARPA file of what will be recognized; None stands for the words of the run.
+        acoustic_scale: weight of the acoustic log-likelihoods by default; None leaves it as it is.
+        quantize: policy for an encoder of Whisper in float, which is rounded on training
+            recordings of the run, see `rounding`.
+        overwrite: whether to take the place of an export that is there, when this one is complete.
+
+    Returns:
+        Bytes of each file.
+
+    Raises:
+        ValueError: if the folder exists, or the language model cannot be read or has words without
+            a pronunciation, or the network cannot be quantized.
+    """
+    folder, path = Path(folder), Path(path)
+    is_export = (path / PACKED).exists() and not (path / "seed").exists()  # else it is a run
+    names = ("config.json", PACKED, LEXICON, GRAPH) if is_export else ()
+    whole_folder._check_export(path, names, overwrite=overwrite)
+    model = packed_hybrid.read(folder / PACKED)
+    search = word_search.open_run(folder, language_model=language_model, model=model)
+    scale = search.acoustic_scale if acoustic_scale is None else acoustic_scale
+    graph = dataclasses.replace(search.graph, acoustic_scale=scale)
+    known = lexicon.read(folder / LEXICON, language=None)
+    spoken = Lexicon({**graph.lexicon.pronunciations, **known.pronunciations})
+    rounded = None if quantize is None else _round(folder, quantize)
+    with whole_folder.draft(path) as part:
+        for name in ("config.json", PACKED):
+            shutil.copyfile(folder / name, part / name)
+        if rounded is not None:
+            hybrid.save(part / PACKED, rounded)
+        lexicon.write(part / LEXICON, spoken)
+        decoding_graph.write(part / GRAPH, graph, small=True)
+    return {each.name: each.stat().st_size for each in sorted(path.iterdir())}
+
+
+def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
+    model = hybrid.read_run(folder)
+    if model.quantize is not None:
+        raise ValueError(f"{folder} is quantized already; leave out `--quantize`.")
+    if not isinstance(network := model.model, WhisperModel):
+        raise ValueError(
+            f"{folder} has an LSTM, which is quantized in training: gossamer train hybrid --from "
+            f"{folder} --quantize {policy}."
+        )
+    corpus = training_data.load_corpus(SpeechConfig(data=model.data))
+    rules = named_policy(policy, "transformer")
+    assert rules is not None
+    variables = round_network(network, model.params["params"], rules, *_draw_rows(corpus.train))
+    return model._replace(params=variables, quantize=policy)
+
+
+def _draw_rows(utterances: Utterances) -> tuple[np.ndarray, np.ndarray]:
+    """Features ``[rows, frames, 160]`` of some recordings, and their paddings."""
+    # Whole ones: what is fitted to their beginnings is wrong at later positions.
+    seconds = min(2 * ATTENTION_SECONDS + CONTEXT_SECONDS, utterances.seconds.max())
+    length = math.ceil(seconds / FRAME_SECONDS)
+    number = min(FRAMES // length, len(utterances))
+    shares = utterances.seconds / utterances.seconds.sum()
+    order = np.random.default_rng(0).choice(len(utterances), number, replace=False, p=shares)
+    chosen = (utterances[int(index)] for index in order)
+    rows = [read_features(each.waveform, each.sample_rate)[:length] for each in chosen]
+    features = np.stack([np.pad(row, [(0, length - len(row)), (0, 0)]) for row in rows])
+    return features, np.array([np.arange(length) >= len(row) for row in rows], np.float32)

@@ -1,0 +1,358 @@
+"""Batched forced alignment: the HMM state of every frame of a known text, by Viterbi.
+
+    score[t, s] = log p(x_t | s) + max(score[t - 1, s] + log stay,
+                                       max_{s' before s} score[t - 1, s'] + log(1 - stay))
+
+over the states of each utterance's graph (see `state_graph`).  The states of all utterances of a
+batch stand in one row, the longest utterance first, so that those which have ended are cut off.
+Most states have one predecessor, the state on their left: one shift of the row serves them all, and
+only the others are looked up.
+
+`follow` aligns one recording of any length: of a graph with many states it keeps, at each frame,
+those around the likeliest.
+"""
+
+import itertools
+import math
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import ArrayLike
+
+from ..lexicon import SILENCE
+from .state_graph import NO_WORD, StateGraph
+
+STAY = 0.5  # probability of staying in a state, which hardly matters
+LARGEST = 4096  # states of a graph in a batch
+SIZES = (LARGEST,)  # the same, for programs that read it from 0.1.0
+BAND = 2048  # states that `follow` keeps at each frame: some 75 words behind and 25 ahead
+
+
+class Alignment(NamedTuple):
+    """Where the frames of an utterance belong."""
+
+    states: np.ndarray  # [frames] int32, states of its graph
+    score: float  # log likelihood of the path
+
+
+class Segment(NamedTuple):
+    """A phone or a word of an utterance."""
+
+    label: str
+    start: float  # s
+    end: float  # s
+    word: int  # which word of the utterance, or NO_WORD for silence
+
+
+class _Row(NamedTuple):
+    """The graphs of several utterances side by side."""
+
+    begins: np.ndarray  # [utterances + 1] first state of each, and the number of all
+    enter: np.ndarray  # [states] log probability of coming from the state on the left
+    joints: np.ndarray  # [joints] states that have other predecessors
+    sources: np.ndarray  # [K, joints + 1] these, some twice; the last column is for other states
+    places: np.ndarray  # [states] column of each
+
+
+def align(
+    log_likelihoods: ArrayLike, paddings: ArrayLike, graphs: Sequence[StateGraph]
+) -> list[Alignment | None]:
+    """The best path of each utterance.
+
+    Args:
+        log_likelihoods: ``[batch, frames, pdfs]``, up to a constant for each frame.
+        paddings: ``[batch, frames]``, 1 at padded frames, which stand on the right.
+        graphs: of each utterance.
+
+    Returns:
+        Alignments; None where an utterance has fewer frames than its words need.
+
+    Raises:
+        ValueError: if the shapes do not match.
+    """
+    scores, padded = np.asarray(log_likelihoods), np.asarray(paddings)
+    if scores.ndim != 3 or padded.shape != scores.shape[:2]:
+        raise ValueError(
+            "`log_likelihoods` must be [batch, frames, pdfs] and `paddings` [batch, frames], got "
+            f"{scores.shape} and {padded.shape}."
+        )
+    if len(graphs) != len(padded):
+        raise ValueError(f"`graphs` must be one for each of {len(padded)} utterances.")
+    lengths = np.sum(padded == 0, axis=1)
+    if any(len(graph.pdfs) > LARGEST for graph in graphs):
+        rows = zip(scores, lengths, graphs, strict=True)
+        return [follow([one[:length]], graph) for one, length, graph in rows]
+    emitted = [
+        one[:length, graph.pdfs] for one, length, graph in zip(scores, lengths, graphs, strict=True)
+    ]
+    return align_states(emitted, graphs)
+
+
+def align_states(
+    log_likelihoods: Sequence[np.ndarray], graphs: Sequence[StateGraph]
+) -> list[Alignment | None]:
+    """As `align`, of the log likelihoods ``[frames, states]`` of each graph's states."""
+    largest = max((len(graph.pdfs) for graph in graphs), default=0)
+    if largest > LARGEST:
+        raise ValueError(
+            f"`graphs` must have at most {LARGEST} states, got {largest}; cut the recording and "
+            "its text into sentences."
+        )
+    lengths = np.array([len(scores) for scores in log_likelihoods])
+    order = np.argsort(-lengths, kind="stable")
+    order = order[lengths[order] > 0]
+    found: list[Alignment | None] = [None] * len(graphs)
+    if not len(order):
+        return found
+    row = _join([graphs[index] for index in order])
+    lengths = lengths[order]
+    scores = np.full((lengths[0], row.begins[-1]), -np.inf, np.float32)  # of the best path to each
+    for index, begin, length in zip(order, row.begins, lengths, strict=False):
+        end = begin + len(graphs[index].pdfs)
+        scores[:length, begin:end] = log_likelihoods[index]
+        scores[0, begin:end][~graphs[index].is_first] = -np.inf
+    _run(row, scores, lengths)
+    last = np.zeros(len(order), np.int64)
+    for place, (index, length) in enumerate(zip(order, lengths, strict=True)):
+        ends = row.begins[place] + np.flatnonzero(graphs[index].is_last)
+        last[place] = ends[np.argmax(scores[length - 1, ends])]
+    paths = _trace(row, scores, lengths, last)
+    for place, (index, length) in enumerate(zip(order, lengths, strict=True)):
+        score = float(scores[length - 1, last[place]])
+        if np.isfinite(score):
+            states = paths[:length, place] - row.begins[place]
+            found[index] = Alignment(states.astype(np.int32), score)
+    return found
+
+
+def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) -> Alignment | None:
+    """The best path of one recording of any length.
+
+    Memory is that of the frames whose states are open, `band` bytes for each: paths to different
+    states of now have a beginning in common, which is decided.
+
+    Args:
+        parts: log likelihoods ``[frames, pdfs]`` of its parts, in order.
+        graph: of its words.
+        band: states that are kept at each frame; of more, only those around the likeliest.
+
+    Returns:
+        The alignment; None if no path that was kept reaches the end.
+    """
+    stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
+    row, size = _join([graph]), len(graph.pdfs)
+    band, low, total = min(band, size), 0, 0.0
+    scores = np.where(graph.is_first, 0, -np.inf).astype(np.float32)  # -inf outside of the band
+    ways = _Ways(row)
+    for part in parts:
+        for frame in part:
+            choice = np.zeros(band, np.uint8)
+            if ways.has_begun:
+                likeliest = low + int(np.argmax(scores[low : low + band]))
+                # In noise the likeliest state runs ahead, so that most of the band is behind it.
+                low, former = max(low, min(likeliest - 3 * band // 4, size - band)), low
+                scores[former:low] = -np.inf
+                best = scores[low : low + band] + stay
+                left = scores[low : low + band - 1] + row.enter[low + 1 : low + band]
+                choice[1:] = left > best[1:]
+                np.maximum(best[1:], left, out=best[1:])
+                joints = slice(*np.searchsorted(row.joints, (low, low + band)))
+                entering = scores[row.sources[:, joints]] + leave
+                places = row.joints[joints] - low
+                better = entering.max(axis=0) > best[places]
+                best[places[better]] = entering.max(axis=0)[better]
+                choice[places[better]] = 2 + entering.argmax(axis=0)[better]
+                scores[low : low + band] = best
+            kept = scores[low : low + band]  # a view
+            kept += frame[graph.pdfs[low : low + band]]
+            ways.append(low, choice)
+            highest = kept.max()
+            if np.isfinite(highest):  # so that numbers stay small
+                total += float(highest)
+                kept -= highest
+        ways.decide(low + np.flatnonzero(np.isfinite(scores[low : low + band])))
+    ends = np.flatnonzero(graph.is_last)
+    state = int(ends[np.argmax(scores[ends])])
+    if not ways.has_begun or not np.isfinite(scores[state]):
+        return None
+    ways.decide(np.array([state]))
+    return Alignment(np.concatenate(ways.decided), total + float(scores[state]))
+
+
+class _Ways:
+    """How the best path to each state of a band came there, frame by frame.
+
+    Args:
+        row: the graph.
+    """
+
+    def __init__(self, row: _Row):
+        self._row = row
+        self._lows: list[int] = []  # of the frames that are open: the first state of the band
+        self._choices: list[np.ndarray] = []  # [band]: 0 stays, 1 is from the left, 2.. a source
+        self.decided: list[np.ndarray] = []  # states of the frames before
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether there was a frame."""
+        return bool(self._choices or self.decided)
+
+    def append(self, low: int, choice: np.ndarray) -> None:
+        """Adds a frame."""
+        self._lows.append(low)
+        self._choices.append(choice)
+
+    def decide(self, states: np.ndarray) -> None:
+        """Settles the frames in which the best paths to all of these states are one.
+
+        Args:
+            states: those of the last frame that any path may go on from.
+        """
+        number = len(self._choices)
+        while number and len(states) > 1:
+            number -= 1
+            states = np.unique(self._step_back(number, states))
+        if not len(states) or not number:
+            return
+        path = np.zeros(number, np.int32)
+        for place in range(number - 1, -1, -1):
+            path[place] = states[0]
+            states = self._step_back(place, states)
+        self.decided.append(path)
+        del self._lows[:number], self._choices[:number]
+
+    def _step_back(self, place: int, states: np.ndarray) -> np.ndarray:
+        """The states of the frame before an open one."""
+        choice = self._choices[place][states - self._lows[place]].astype(int)
+        sources = self._row.sources[np.maximum(choice - 2, 0), self._row.places[states]]
+        return np.where(choice < 2, states - choice, sources)
+
+
+def segments(
+    alignment: Alignment, graph: StateGraph, words: Sequence[str], *, frame_seconds: float
+) -> tuple[list[Segment], list[Segment]]:
+    """An alignment in seconds.
+
+    Args:
+        alignment: of an utterance.
+        graph: its graph.
+        words: its words.
+        frame_seconds: from frame to frame.
+
+    Returns:
+        The phones, silence among them, and the words, in order.
+    """
+    slots = graph.slots[alignment.states]
+    changes = np.flatnonzero(np.diff(slots)) + 1
+    bounds = [0, *changes.tolist(), len(slots)]
+    phones, spoken = [], []
+    for start, end in itertools.pairwise(bounds):
+        if start == end:
+            continue
+        phone, word = graph.phones[int(slots[start])]
+        times = start * frame_seconds, end * frame_seconds
+        phones.append(Segment(phone, *times, word))
+        if word == NO_WORD:
+            continue
+        if spoken and spoken[-1].word == word:
+            spoken[-1] = spoken[-1]._replace(end=times[1])
+        else:
+            spoken.append(Segment(words[word], *times, word))
+    return phones, spoken
+
+
+def uniform(graph: StateGraph, num_frames: int, *, silence: float = 0.1) -> Alignment | None:
+    """A first alignment that knows nothing: equal parts for all states of one pronunciation.
+
+    Args:
+        graph: of the utterance.
+        num_frames: its frames.
+        silence: share of the frames at each end.
+
+    Returns:
+        The alignment with score 0; None if there are fewer frames than states.
+    """
+    path = [int(np.flatnonzero(graph.is_last)[-1])]
+    while True:  # backward from the last silence, by the first predecessor that is no silence
+        before = graph.predecessors[path[-1]]
+        before = before[before >= 0]
+        spoken = [state for state in before if graph.contexts[state].phone != SILENCE]
+        if not spoken:
+            break
+        path.append(int(spoken[0]))
+    first = [
+        state
+        for state in graph.predecessors[path[-1]]
+        if state >= 0 and graph.contexts[state].phone == SILENCE
+    ]
+    path += [int(first[0])] if first else []
+    path.reverse()
+    if num_frames < len(path):
+        return None
+    is_silence = np.array([graph.contexts[state].phone == SILENCE for state in path])
+    inner = max(1, int(np.sum(~is_silence)))
+    weights = np.where(is_silence, silence / max(1, int(is_silence.sum()) / 2), 1.0)
+    weights = np.where(is_silence, weights, (1 - 2 * silence) / inner)
+    free = num_frames - len(path)
+    ends = np.round(np.cumsum(weights / weights.sum()) * free).astype(int)
+    lengths = 1 + np.diff(ends, prepend=0)
+    return Alignment(np.repeat(np.array(path, np.int32), lengths), 0.0)
+
+
+def _join(graphs: Sequence[StateGraph]) -> _Row:
+    """Graphs side by side."""
+    begins = np.cumsum([0, *(len(graph.pdfs) for graph in graphs)])
+    width = max(graph.predecessors.shape[1] for graph in graphs)
+    table = np.full((begins[-1], width), -1)
+    for begin, graph in zip(begins, graphs, strict=False):
+        known = graph.predecessors >= 0
+        part = table[begin : begin + len(known), : known.shape[1]]
+        part[known] = graph.predecessors[known] + begin
+    left = table == np.arange(begins[-1])[:, None] - 1
+    left &= table >= 0
+    table[left] = -1
+    joints = np.flatnonzero((table >= 0).any(axis=1))
+    sources = table[joints]
+    sources = np.where(sources < 0, sources.max(axis=1, initial=-1, keepdims=True), sources)
+    sources = np.ascontiguousarray(np.pad(sources, ((0, 1), (0, 0))).T)
+    places = np.full(begins[-1], len(joints))
+    places[joints] = np.arange(len(joints))
+    enter = np.where(left.any(axis=1), math.log(1 - STAY), -np.inf).astype(np.float32)
+    return _Row(begins, enter, joints, sources, places)
+
+
+def _run(row: _Row, scores: np.ndarray, lengths: np.ndarray) -> None:
+    """Adds to the log likelihoods ``[frames, states]`` the best way to each state, in place."""
+    stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
+    live = np.searchsorted(-lengths, -np.arange(len(scores)))  # utterances that have frame t
+    ends = row.begins[live]
+    joint_ends = np.searchsorted(row.joints, ends)
+    for t in range(1, len(scores)):
+        end, joints = ends[t], row.joints[: joint_ends[t]]
+        before = scores[t - 1, :end]
+        best = before + stay
+        np.maximum(best[1:], before[:-1] + row.enter[1:end], out=best[1:])
+        entering = before[row.sources[:, : joint_ends[t]]].max(axis=0, initial=-np.inf) + leave
+        best[joints] = np.maximum(best[joints], entering)
+        scores[t, :end] += best
+
+
+def _trace(row: _Row, scores: np.ndarray, lengths: np.ndarray, last: np.ndarray) -> np.ndarray:
+    """The states ``[frames, utterances]`` of the best paths that end in `last`."""
+    stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
+    states, paths = last.copy(), np.zeros((len(scores), len(last)), np.int64)
+    paths[0] = last
+    for t in range(len(scores) - 1, 0, -1):
+        live = np.searchsorted(-lengths, -t)
+        now = states[:live]
+        paths[t, :live] = now
+        places = row.places[now]
+        options = np.vstack((now, now - 1, row.sources[:, places]))
+        costs = np.full(options.shape, leave)
+        costs[0], costs[1] = stay, row.enter[now]
+        costs[2:, places == len(row.joints)] = -np.inf
+        choice = np.argmax(scores[t - 1, options] + costs, axis=0)
+        states[:live] = options[choice, np.arange(live)]
+    paths[0] = states
+    return paths

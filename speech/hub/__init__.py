@@ -1,0 +1,1 @@
+"""Pretrained speech networks of others, as pure functions of their own weights."""

@@ -1,0 +1,239 @@
+"""The LSTM transducers of icefall, with the weights of their PyTorch checkpoints.
+
+    checkpoint = torch.load("pretrained.pt", map_location="cpu")["model"]
+    tensors = {name: x.numpy() for name, x in checkpoint.items()}
+    transducer = load(tensors, read_symbols("data/lang_bpe_500/tokens.txt"))
+
+These are the recipes `lstm_transducer_stateless`, 1 to 3, and others with the same network.  Three
+convolutions halve the rate of frames twice; each layer is an LSTM with a projection and two dense
+ones, added to what they read, and divides by the root of the mean square.  The predictor sees the
+last labels only.  See `imported` for what can be done with it.
+
+References:
+    https://github.com/k2-fsa/icefall, egs/librispeech/ASR, whose RESULTS.md names the weights.
+"""
+
+import functools
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ..features import filter_bank
+from .transducer import Params, Transducer, dense, find
+
+SAMPLE_RATE = 16000
+HIGHEST = 7600.0  # Hz, of the last filter
+STRIDES = 1, 2, 2  # of the convolutions
+MAX_SYMBOLS = 1  # at a frame
+
+
+def read_symbols(path: str | Path) -> list[str]:
+    """The symbols of labels from a file `tokens.txt`.
+
+    Raises:
+        ValueError: if a line is no symbol with its number, or a number is missing.
+    """
+    rows = [line.rsplit(maxsplit=1) for line in Path(path).read_text("utf-8-sig").splitlines()]
+    try:
+        numbered = {int(number): symbol for symbol, number in filter(None, rows)}
+        return [numbered[number] for number in range(len(numbered))]
+    except (ValueError, KeyError) as error:
+        raise ValueError(
+            f"{path}: each line must hold a symbol and its number, from 0 on; {error!r}"
+        ) from None
+
+
+def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transducer:
+    """A transducer from the arrays of the checkpoint, by their names there.
+
+    Args:
+        tensors: with or without the scales that icefall trains apart.
+        symbols: of labels, the blank first; see `read_symbols`.
+
+    Raises:
+        ValueError: if a tensor is missing, or the number of symbols is not that of the labels.
+    """
+
+    def tensor(name: str) -> np.ndarray:
+        scale = tensors.get(f"{name}_scale", np.zeros((), np.float32))
+        return find(tensors, name, "an LSTM transducer of icefall") * np.exp(scale)
+
+    def affine(name: str) -> Params:
+        return {"kernel": tensor(f"{name}.weight").T, "bias": tensor(f"{name}.bias")}
+
+    def layer(name: str) -> Params:
+        bias = tensor(f"{name}.lstm.bias_ih_l0") + tensor(f"{name}.lstm.bias_hh_l0")
+        found = {
+            "input": {"kernel": tensor(f"{name}.lstm.weight_ih_l0").T, "bias": bias},
+            "hidden": {"kernel": tensor(f"{name}.lstm.weight_hh_l0").T},
+            "expand": affine(f"{name}.feed_forward.0"),
+            "contract": affine(f"{name}.feed_forward.4"),
+            "floor": np.exp(tensor(f"{name}.norm_final.eps")),
+        }
+        if f"{name}.lstm.weight_hr_l0" in tensors:
+            found["project"] = {"kernel": tensor(f"{name}.lstm.weight_hr_l0").T}
+        return found
+
+    embed = "encoder.encoder_embed"
+    convolutions = {
+        f"layer_{number}": {
+            "kernel": tensor(f"{embed}.conv.{place}.weight").transpose(2, 3, 1, 0),
+            "bias": tensor(f"{embed}.conv.{place}.bias"),
+        }
+        for number, place in enumerate((0, 3, 6))
+    }
+    # Channels come before filters there, and after them here.
+    flat = affine(f"{embed}.out")
+    channels, size = convolutions["layer_2"]["kernel"].shape[-1], flat["kernel"].shape[1]
+    by_channel = flat["kernel"].reshape(channels, -1, size)
+    flat["kernel"] = by_channel.swapaxes(0, 1).reshape(-1, size)
+    layers = {name.split(".")[3] for name in tensors if name.startswith("encoder.encoder.layers.")}
+    output = affine("joiner.output_linear")
+    if len(symbols) != len(output["bias"]):
+        raise ValueError(
+            f"`symbols` must be those of {len(output['bias'])} labels, got {len(symbols)}; take "
+            "the tokens.txt of this checkpoint."
+        )
+    scale = np.exp(tensors.get("decoder.embedding.scale", np.zeros((), np.float32)))
+    predictor = {
+        "embedding": tensor("decoder.embedding.weight") * scale,
+        "output": affine("joiner.decoder_proj"),
+    }
+    # One weight for each place and channel.
+    context = tensors.get("decoder.conv.weight")
+    predictor["context"] = (
+        np.ones((1, predictor["embedding"].shape[1]), np.float32)
+        if context is None
+        else tensor("decoder.conv.weight")[:, 0].T
+    )
+    params = {
+        "features": {},
+        "encoder": {
+            "convolutions": convolutions,
+            "embed": flat | {"floor": np.exp(tensor(f"{embed}.out_norm.eps"))},
+            "layers": {
+                f"layer_{number}": layer(f"encoder.encoder.layers.{number}")
+                for number in range(len(layers))
+            },
+            "output": affine("joiner.encoder_proj"),
+        },
+        "predictor": predictor,
+        "joiner": {"output": output},
+    }
+    return Transducer(
+        jax.tree.map(lambda x: jnp.asarray(x, jnp.float32), params),
+        extract,
+        encode,
+        predict,
+        join,
+        symbols=tuple(symbols),
+        blank=0,
+        max_symbols=MAX_SYMBOLS,
+    )
+
+
+def extract(params: Params, waveform: np.ndarray) -> np.ndarray:
+    """Kaldi's log-mel energies of a recording whose ends are mirrored, ``[frames, 80]``.
+
+    Args:
+        params: none.
+        waveform: ``[samples]`` at 16 kHz, within -1 and 1.
+    """
+    del params
+    window, hop = filter_bank.frame_size(SAMPLE_RATE)
+    number = (len(waveform) + hop // 2) // hop
+    before = (window - hop) // 2
+    after = (number - 1) * hop + window - before - len(waveform)
+    padded = np.pad(waveform, (before, max(after, 0)), mode="symmetric")
+    frames = np.lib.stride_tricks.sliding_window_view(padded, window)[::hop][:number]
+    analysis, filters = _filters(window)
+    real, imaginary = np.split(frames @ analysis, 2, axis=1)
+    energies = (real**2 + imaginary**2) @ filters
+    return np.log(np.maximum(energies, filter_bank.ENERGY_FLOOR)).astype(np.float32)
+
+
+@functools.cache
+def _filters(window: int) -> tuple[np.ndarray, np.ndarray]:
+    return filter_bank.build(SAMPLE_RATE, window, num_filters=80, high_frequency=HIGHEST)
+
+
+def encode(params: Params, features: jax.Array) -> jax.Array:
+    """Vectors for the joiner, ``[batch, about frames / 4, size]``, of ``[batch, frames, 80]``."""
+    x = features[..., None]
+    for stride, layer in zip(STRIDES, params["convolutions"].values(), strict=True):
+        x = jax.lax.conv_general_dilated(
+            x,
+            layer["kernel"],
+            (stride, stride),
+            "VALID",
+            dimension_numbers=("NHWC", "HWIO", "NHWC"),
+        )
+        x = _swish(x + jnp.broadcast_to(layer["bias"], x.shape))
+    x = x.reshape(*x.shape[:2], -1)
+    x = _normalize(dense(params["embed"], x), params["embed"]["floor"])
+    x = jnp.swapaxes(x, 0, 1)
+    for layer in params["layers"].values():
+        x += _lstm(layer, x)
+        x += dense(layer["contract"], _swish(dense(layer["expand"], x)))
+        x = _normalize(x, layer["floor"])
+    return dense(params["output"], jnp.swapaxes(x, 0, 1))
+
+
+def predict(
+    params: Params, labels: jax.Array, state: jax.Array | None = None
+) -> tuple[jax.Array, jax.Array]:
+    """Vectors for the joiner after each label, ``[batch, labels, size]``, and the last labels.
+
+    Args:
+        params: of the predictor.
+        labels: ``[batch, labels]``; the blank is the start.
+        state: the labels before, as many as it looks back; None at the start.
+    """
+    context = params["context"]
+    reach = len(context) - 1
+    before = jnp.full((len(labels), reach), -1) if state is None else state
+    seen = jnp.concatenate([before, labels], axis=1)
+    embedded = params["embedding"][jnp.maximum(seen, 0)] * (seen >= 0)[..., None]
+    count = labels.shape[1]
+    parts = [
+        embedded[:, place : place + count] * context[None, None, place]
+        for place in range(reach + 1)
+    ]
+    hidden = jax.nn.relu(functools.reduce(jnp.add, parts))
+    return dense(params["output"], hidden), seen[:, count:]
+
+
+def join(params: Params, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
+    """Logits, ``[..., labels]``, the blank first."""
+    return dense(params["output"], jnp.tanh(encoded + predicted))
+
+
+def _lstm(layer: Params, x: jax.Array) -> jax.Array:
+    """An LSTM over ``[time, batch, size]`` whose hidden state may be projected."""
+    weights = layer["hidden"]["kernel"]
+
+    def step(state: tuple[jax.Array, jax.Array], projected: jax.Array) -> Any:
+        hidden, cell = state
+        gates = jnp.split(projected + hidden @ weights, 4, axis=-1)
+        into, kept, candidate, out = gates
+        cell = jax.nn.sigmoid(kept) * cell + jax.nn.sigmoid(into) * jnp.tanh(candidate)
+        hidden = jax.nn.sigmoid(out) * jnp.tanh(cell)
+        if "project" in layer:
+            hidden = hidden @ layer["project"]["kernel"]
+        return (hidden, cell), hidden
+
+    size, gates = weights.shape
+    start = jnp.zeros((x.shape[1], size)), jnp.zeros((x.shape[1], gates // 4))
+    return jax.lax.scan(step, start, dense(layer["input"], x))[1]
+
+
+def _swish(x: jax.Array) -> jax.Array:
+    return x * jax.nn.sigmoid(x - 1)
+
+
+def _normalize(x: jax.Array, floor: jax.Array) -> jax.Array:
+    return x * jax.lax.rsqrt(jnp.mean(x**2, axis=-1, keepdims=True) + floor)

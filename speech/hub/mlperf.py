@@ -1,0 +1,162 @@
+"""The LSTM transducer of the MLPerf benchmarks, with the weights of its PyTorch checkpoint.
+
+    checkpoint = torch.load("rnnt.pt", map_location="cpu")["state_dict"]
+    transducer = load({name: x.numpy() for name, x in checkpoint.items()})
+
+It has been trained on LibriSpeech.  It differs from `transducer.Transducer`: the predictor has
+several layers and starts from zeros, the joiner has a ReLU, and the blank is the last label.  See
+`imported` for what can be done with it.
+
+References:
+    https://github.com/mlcommons/inference, speech_recognition/rnnt, whose README names the weights.
+"""
+
+import functools
+import re
+from collections.abc import Mapping
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ...core.layers.recurrence import LSTMState, lstm_scan
+from .transducer import Params, Transducer, dense, find
+
+CHARACTERS = " abcdefghijklmnopqrstuvwxyz'"  # the blank follows
+HOP, FFT = 160, 512  # samples
+SPLICED = 3  # frames of the spectrum in one of the encoder
+JOINED = 2  # frames in one of its upper layers
+PREEMPHASIS, FLOOR = 0.97, 1e-5
+MAX_SYMBOLS = 30  # at a frame
+
+
+def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
+    """A transducer from the arrays of the checkpoint, by their names there.
+
+    Raises:
+        ValueError: if one is missing.
+    """
+    named = {name.replace("joint_net", "joint.net"): x for name, x in tensors.items()}
+    numbers = [re.findall(r"^(.*\D)(\d+)(?:\.weight)?$", name) for name in named]
+    last = {found[0][0]: int(found[0][1]) for found in numbers if found}  # of layers by their name
+    tensor = functools.partial(find, named, program="MLPerf's transducer")
+
+    def affine(name: str) -> Params:
+        return {"kernel": tensor(f"{name}.weight").T, "bias": tensor(f"{name}.bias")}
+
+    def lstm(name: str) -> Params:
+        def layer(number: int) -> Params:
+            bias = tensor(f"{name}.bias_ih_l{number}") + tensor(f"{name}.bias_hh_l{number}")
+            return {
+                "input": {"kernel": tensor(f"{name}.weight_ih_l{number}").T, "bias": bias},
+                "hidden": {"kernel": tensor(f"{name}.weight_hh_l{number}").T},
+            }
+
+        count = 1 + last.get(f"{name}.weight_ih_l", 0)
+        return {f"layer_{number}": layer(number) for number in range(count)}
+
+    joint = affine("joint.net.0")  # of both vectors side by side
+    embedding = tensor("prediction.embed.weight")
+    above = joint["kernel"].shape[0] - embedding.shape[1]
+    params = {
+        "features": {
+            "window": tensor("audio_preprocessor.featurizer.window"),
+            "filters": tensor("audio_preprocessor.featurizer.fb")[0],
+        },
+        "encoder": {
+            "lower": lstm("encoder.pre_rnn.lstm"),
+            "upper": lstm("encoder.post_rnn.lstm"),
+            "output": {"kernel": joint["kernel"][:above], "bias": joint["bias"]},
+        },
+        "predictor": {
+            "embedding": embedding,
+            "layers": lstm("prediction.dec_rnn.lstm"),
+            "output": {"kernel": joint["kernel"][above:]},
+        },
+        "joiner": {"output": affine(f"joint.net.{last['joint.net.']}")},
+    }
+    return Transducer(
+        jax.tree.map(jnp.asarray, params),
+        extract,
+        encode,
+        predict,
+        join,
+        symbols=(*CHARACTERS, ""),
+        blank=len(CHARACTERS),
+        max_symbols=MAX_SYMBOLS,
+    )
+
+
+def extract(params: Params, waveform: np.ndarray) -> np.ndarray:
+    """Log-mel energies of a recording, three frames side by side, each normalized over time.
+
+    Args:
+        params: "window" and "filters".
+        waveform: ``[samples]`` at 16 kHz.
+
+    Returns:
+        ``[frames, features]``, 33 frames a second.
+    """
+    emphasized = np.append(waveform[:1], waveform[1:] - PREEMPHASIS * waveform[:-1])
+    samples = np.lib.stride_tricks.sliding_window_view(
+        np.pad(emphasized, FFT // 2, mode="reflect"), FFT
+    )[::HOP]
+    window = np.asarray(params["window"])
+    before = (FFT - len(window)) // 2
+    spectrum = np.fft.rfft(samples * np.pad(window, (before, FFT - len(window) - before)))
+    energies = (np.abs(spectrum) ** 2 + FLOOR**2) @ np.asarray(params["filters"]).T
+    logs = np.log(energies + 1e-20)
+    later = [np.pad(logs[n:], ((0, n), (0, 0))) for n in range(SPLICED)]
+    frames = np.hstack(later)[::SPLICED][: -(-len(waveform) // (HOP * SPLICED))]
+    deviation = frames.std(0, ddof=1) + FLOOR
+    return ((frames - frames.mean(0)) / deviation).astype(np.float32)
+
+
+def encode(params: Params, features: jax.Array) -> jax.Array:
+    """Vectors for the joiner, ``[batch, ceil(frames / 2), size]``, of ``[batch, frames, ...]``."""
+    hidden = _run_layers(params["lower"], jnp.swapaxes(features, 0, 1))[0]
+    hidden = jnp.pad(hidden, ((0, -len(hidden) % JOINED), (0, 0), (0, 0)))
+    frames, batch, size = hidden.shape
+    joined = hidden.reshape(frames // JOINED, JOINED, batch, size).swapaxes(1, 2)
+    joined = joined.reshape(frames // JOINED, batch, JOINED * size)
+    upper = _run_layers(params["upper"], joined)[0]
+    return dense(params["output"], jnp.swapaxes(upper, 0, 1))
+
+
+def predict(
+    params: Params, labels: jax.Array, state: tuple[LSTMState, ...] | None = None
+) -> tuple[jax.Array, tuple[LSTMState, ...]]:
+    """Vectors for the joiner after each label, ``[batch, labels, size]``, and the state.
+
+    Args:
+        params: of the predictor.
+        labels: ``[batch, labels]``; the blank is the start.
+        state: before the first label; None at the start.
+    """
+    embedding = params["embedding"]
+    is_label = (labels < len(embedding))[..., None]
+    embedded = is_label * embedding[jnp.minimum(labels, len(embedding) - 1)]
+    hidden, state = _run_layers(params["layers"], jnp.swapaxes(embedded, 0, 1), state)
+    return dense(params["output"], jnp.swapaxes(hidden, 0, 1)), state
+
+
+def join(params: Params, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
+    """Logits, ``[..., labels + 1]``, the blank last."""
+    return dense(params["output"], jax.nn.relu(encoded + predicted))
+
+
+def _run_layers(
+    layers: Params, x: jax.Array, state: tuple[LSTMState, ...] | None = None
+) -> tuple[jax.Array, tuple[LSTMState, ...]]:
+    """LSTM layers over ``[time, batch, features]``; what they give, and their states."""
+    after = []
+    for layer, before in zip(layers.values(), state or _zeros(layers, x.shape[1]), strict=True):
+        x, last = lstm_scan(dense(layer["input"], x), layer["hidden"]["kernel"], before, {})
+        after.append(last)
+    return x, tuple(after)
+
+
+def _zeros(layers: Params, batch: int) -> tuple[LSTMState, ...]:
+    """The states at the start."""
+    sizes = [layer["hidden"]["kernel"].shape[0] for layer in layers.values()]
+    return tuple((jnp.zeros((batch, size)), jnp.zeros((batch, size))) for size in sizes)

@@ -1,1 +1,0 @@
-"""Hybrid recognizers: a neural acoustic model with hidden Markov models."""

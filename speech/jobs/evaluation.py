@@ -1,0 +1,150 @@
+"""Scoring a recognizer on held-out recordings."""
+
+import math
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import jax
+import numpy as np
+import rich.console
+
+from ...core.runs.progress import Amount
+from ..corpora.corpus import Utterance, Utterances
+from ..decoding import recognizer
+from ..decoding.fusion import FusedModels
+from ..features import mel
+from ..reports.summary import PromptResult
+from ..scoring import word_error
+from ..transcript import Transcript
+
+PART_MINUTES = 10.0  # of speech that are in memory at once
+TIMED_MINUTES = 5.0  # that measure the speed
+
+
+class Evaluation(NamedTuple):
+    """What a recognizer made of a set of recordings."""
+
+    errors: word_error.WordErrorRate
+    transcripts: list[Transcript]  # in the order of the recordings
+    real_time_factor: float  # seconds of computing per second of speech, compilation excluded
+
+
+def evaluate(
+    model: recognizer.Recognizer,
+    utterances: Sequence[Utterance],
+    *,
+    timed: bool = True,
+    beam: int = 1,
+    language_models: FusedModels | None = None,
+) -> Evaluation:
+    """Reads recordings with a transducer and compares with their transcripts.
+
+    Args:
+        model: the recognizer.
+        utterances: recordings with texts, at the recognizer's sample rate.
+        timed: see `evaluate_reader`.
+        beam: hypotheses of the beam search; 1 is greedy search.
+        language_models: what adds to the scores of the beam search.
+
+    Returns:
+        The `Evaluation`.
+    """
+    read = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
+    found = evaluate_reader(partial(read, cached=True), utterances, timed=False)
+    return found._replace(real_time_factor=_measure_speed(read, utterances)) if timed else found
+
+
+def evaluate_reader(
+    read: Callable[[list[np.ndarray]], list[Transcript]],
+    utterances: Sequence[Utterance],
+    *,
+    timed: bool = True,
+) -> Evaluation:
+    """Reads recordings and compares with their transcripts.
+
+    Those of like length are read together, ten minutes at a time; where there is more, it shows how
+    far it is.
+
+    Args:
+        read: from waveforms to their transcripts.
+        utterances: recordings with texts, at the reader's sample rate.
+        timed: reads some minutes of them again, so that this second reading measures speed without
+            compilation; otherwise the real-time factor is NaN.
+
+    Returns:
+        The `Evaluation`.
+    """
+    if not len(utterances):
+        raise ValueError("`utterances` must not be empty; the corpus has no such split.")
+    if not isinstance(utterances, Utterances):
+        utterances = Utterances.of(utterances)
+    order = np.argsort(utterances.seconds, kind="stable")
+    minutes = np.cumsum(utterances.seconds[order]) / 60
+    transcripts: dict[int, Transcript] = {}
+    console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
+    with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as amount:
+        for part in np.split(order, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
+            heard = read([utterances[int(index)].waveform for index in part])
+            transcripts |= zip(part.tolist(), heard, strict=True)
+            amount.report(minutes[len(transcripts) - 1])
+    ordered = [transcripts[index] for index in range(len(utterances))]
+    errors = word_error.word_error_rate(utterances.texts, [heard.text for heard in ordered])
+    real_time_factor = _measure_speed(read, utterances) if timed else float("nan")
+    return Evaluation(errors, ordered, real_time_factor)
+
+
+def _measure_speed(
+    read: Callable[[list[np.ndarray]], list[Transcript]], utterances: Sequence[Utterance]
+) -> float:
+    """Seconds of computing per second of speech, from a few minutes of all lengths."""
+    if not isinstance(utterances, Utterances):
+        utterances = Utterances.of(utterances)
+    every = max(1, math.ceil(utterances.seconds.sum() / 60 / TIMED_MINUTES))
+    chosen = [
+        utterances[int(index)] for index in np.argsort(utterances.seconds, kind="stable")[::every]
+    ]
+    waveforms = [each.waveform[: int(60 * TIMED_MINUTES * each.sample_rate)] for each in chosen]
+    if every > 1:
+        read(waveforms)  # compiles for these numbers of recordings
+    start = time.perf_counter()
+    read(waveforms)
+    seconds = sum(map(len, waveforms)) / chosen[0].sample_rate
+    return (time.perf_counter() - start) / seconds
+
+
+def showcase(
+    utterances: Sequence[Utterance], evaluation: Evaluation, *, number: int = 5, seed: int = 0
+) -> list[PromptResult]:
+    """Draws recordings to show, sentences rather than single words.
+
+    Args:
+        utterances: what was evaluated.
+        evaluation: the result.
+        number: how many to draw.
+        seed: which; the draw does not depend on the result.
+
+    Returns:
+        `number` prompts, or all if there are fewer.
+    """
+    order = np.random.default_rng(seed).permutation(len(utterances))
+    by_length = sorted(order, key=lambda index: not 4 <= len(utterances[index].text.split()) <= 14)
+    return [
+        _prompt_result(utterances[index], evaluation.transcripts[index])
+        for index in by_length[:number]
+    ]
+
+
+def _prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:
+    extract = jax.jit(mel.log_mel, static_argnums=1)  # compiles once a length, not each operation
+    log_mel, _ = extract(utterance.waveform[None], utterance.sample_rate)
+    return PromptResult(
+        name=utterance.name,
+        reference=utterance.text,
+        hypothesis=transcript.text,
+        waveform=utterance.waveform,
+        sample_rate=utterance.sample_rate,
+        log_mel=np.asarray(log_mel[0]),
+        labels=transcript.labels,
+    )

@@ -1,0 +1,206 @@
+"""The layers of `speech.networks` in NumPy, for one recording at a time.
+
+They start at once, since nothing is compiled.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from ...core.quantization.files.packed_file import Coded
+from ..config.run import PolicyName
+from .array_products import Codes, Site, State, Value, Weight
+
+# Bits of activations, see `speech.networks.policies`.
+BITS: dict[PolicyName, int] = {
+    "int4_paper": 4,
+    "int4_max": 4,
+    "int4_weights": 8,
+    "int8": 8,
+    "int3": 3,
+    "int2": 2,
+}
+LEAST_SCALE = 2.0**-60  # see `core.quantization.quantizer.positive`
+
+
+class ArrayNetwork(NamedTuple):
+    """A network of functions of arrays, see `transcriber.networks.Runnable`."""
+
+    inputs: Mapping[str, Sequence[int | str]]  # shape of each; sizes that vary have names
+    outputs: Mapping[str, Sequence[int | str]]
+    run: Callable[..., Sequence[np.ndarray]]
+
+    def __call__(self, **inputs: np.ndarray) -> Sequence[np.ndarray]:
+        """Runs the network."""
+        return self.run(**inputs)
+
+
+class Layers:
+    """Layers by their names.
+
+    Args:
+        variables: of a network, see `core.quantization.files.packed_file.decode`.
+        quantize: the policy that they were quantized with.
+    """
+
+    def __init__(self, variables: Mapping[str, np.ndarray | Coded], quantize: PolicyName | None):
+        self._variables = variables
+        self._bits = None if quantize is None else BITS[quantize]
+        self._weights: dict[tuple[str, int | None], Weight] = {}
+        self._sites: dict[str, Site | None] = {}
+
+    def parameter(self, name: str) -> np.ndarray:
+        """A parameter, float32."""
+        found = self._variables[f"params/{name}"]
+        return found.numbers if isinstance(found, Coded) else found
+
+    def weight(self, name: str, index: int | None = None) -> Weight:
+        """A matrix, or one of several."""
+        if (name, index) not in self._weights:
+            found = self._variables[f"params/{name}"]
+            if index is not None:
+                found = found.matrix(index) if isinstance(found, Coded) else found[index]
+            self._weights[name, index] = Weight(found)
+        return self._weights[name, index]
+
+    def site(self, name: str) -> Site | None:
+        """Where activations are rounded; None where they are not."""
+        if name not in self._sites:
+            self._sites[name] = self._read_site(name)
+        return self._sites[name]
+
+    def _read_site(self, name: str) -> Site | None:
+        if self._bits is None:
+            return None
+        clips = {
+            end: np.asarray(self._variables[f"clips/{name}/{end}"])[..., None]
+            for end in ("clip", "clip_low", "clip_high")
+            if f"clips/{name}/{end}" in self._variables
+        }
+        if "clip_low" in clips:
+            number = 2**self._bits - 1
+            low, high = np.minimum(clips["clip_low"], 0), np.maximum(clips["clip_high"], 0)
+            scale = np.maximum((high - low) * (1 / number), LEAST_SCALE)
+            lowest = np.rint(low * (1 / scale))
+            return Site(scale, lowest, lowest + number)
+        if name == "output/input":  # bounded by a hyperbolic tangent
+            clips.setdefault("clip", np.ones(1, np.float32))
+        if "clip" not in clips:
+            return None
+        levels = 2 ** (self._bits - 1) - 1
+        return Site(np.maximum(clips["clip"] * (1 / levels), LEAST_SCALE), -levels, levels)
+
+    def dense(self, name: str, x: Value) -> np.ndarray:
+        """``x W + b``, ``[rows, in] -> [rows, out]``."""
+        rounded = self._round(f"{name}/input", x)
+        return self.weight(f"{name}/kernel").multiply(rounded) + self.parameter(f"{name}/bias")
+
+    def project(self, name: str, x: np.ndarray) -> np.ndarray:
+        """`dense` of a wide layer: without a site, packed codes meet rows of 8 bits."""
+        if self.site(f"{name}/input") is not None:
+            return self.dense(name, x)
+        return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
+
+    def lstm(
+        self, name: str, x: Value, state: State | None = None, *, rounds: bool = False
+    ) -> tuple[Value, State]:
+        """A layer over a sequence, in the directions that it has.
+
+        Args:
+            name: of the layer.
+            x: ``[time, in]``.
+            state: before the first frame; zeros by default.
+            rounds: whether the next layer sees hidden states as the recursion does.
+
+        Returns:
+            ``[time, directions size]``, and the last state.
+        """
+        bias = self.parameter(f"{name}/bias")
+        directions, size = len(bias), bias.shape[1] // 4
+        if state is None:
+            state = State(*np.zeros((2, directions, size), np.float32))
+        x, site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
+        sites = [] if site is None else [site.of_row(way) for way in range(directions)]
+        outputs, states = [], []
+        for way, step in enumerate((1, -1)[:directions]):
+            z = self.weight(f"{name}/kernel", way).multiply(x) + bias[way]
+            before = State(*(part[way : way + 1] for part in state))
+            recurrent = self.weight(f"{name}/recurrent", way)
+            hidden, after = recurrent.recur(z[::step, None], sites[way] if sites else None, before)
+            outputs.append(hidden[::step, 0])
+            states.append(after)
+        last = State(*map(np.concatenate, zip(*states, strict=True)))
+        if not rounds or not sites:
+            return np.hstack(outputs), last
+        codes = [one.codes(hidden) for one, hidden in zip(sites, outputs, strict=True)]
+        return Codes(np.hstack(codes), np.array([one.scale for one in sites])), last
+
+    def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
+        """A layer that reads the embeddings of tokens ``[rows]``, one in each row at a time."""
+        kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
+        every = kernel.multiply(self.parameter("embedding/embedding")) + bias[0]
+        return lambda tokens, state: self._step(name, every[tokens], state)
+
+    def step(self, name: str, x: Value, state: State) -> State:
+        """One frame of a layer in one direction, ``[rows, in]``."""
+        z = self.weight(f"{name}/kernel", 0).multiply(x) + self.parameter(f"{name}/bias")
+        return self._step(name, z, state)
+
+    def seen(self, name: str, hidden: np.ndarray) -> Value:
+        """Hidden states as the recursion of their layer sees them, for the next one."""
+        return self._round(f"{name}/hidden", hidden)
+
+    def _step(self, name: str, z: np.ndarray, state: State) -> State:
+        site = self.site(f"{name}/hidden")
+        recurrent = self.weight(f"{name}/recurrent", 0)
+        return recurrent.recur(z[None], site and site.of_row(0), state)[1]
+
+    def _round(self, name: str, x: Value) -> Value:
+        """Numbers as a site leaves them."""
+        site = self.site(name)
+        if site is None or isinstance(x, Codes):
+            return x
+        return Codes(site.codes(x), np.ravel(site.scale))
+
+    def look_ahead(
+        self, name: str, x: Value, past: np.ndarray, padding: int
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """See `speech.networks.layers.LookAhead`.
+
+        Args:
+            name: of the layer.
+            x: ``[time, size]``.
+            past: ``[waiting, size]``, frames that waited.
+            padding: zeros that follow.
+
+        Returns:
+            The frames that are ready, and those that wait.
+        """
+        weights = self.parameter(f"{name}/weights")
+        x = np.concatenate([past, x.numbers if isinstance(x, Codes) else x])
+        waiting = x[len(x) - len(weights) + 1 :]
+        x = np.pad(x, ((0, padding), (0, 0)))
+        ready = len(x) - len(weights) + 1
+        mixed = x[:ready].copy()
+        for offset, weight in enumerate(weights):
+            mixed += weight * x[offset : offset + ready]
+        return mixed, waiting
+
+
+def join_pairs(frames: Value) -> Value:
+    """Neighboring frames ``[time, size]`` in pairs, zeros after an odd number of them."""
+    if isinstance(frames, Codes):
+        return Codes(_join_pairs(frames.whole), np.tile(frames.scale, 2))
+    return _join_pairs(frames)
+
+
+def _join_pairs(frames: np.ndarray) -> np.ndarray:
+    frames = np.pad(frames, ((0, len(frames) % 2), (0, 0)))
+    return frames.reshape(len(frames) // 2, -1)
+
+
+def log_softmax(x: np.ndarray) -> np.ndarray:
+    """Logarithms of probabilities along the last axis."""
+    x = x - x.max(axis=-1, keepdims=True)
+    return x - np.log(np.exp(x).sum(axis=-1, keepdims=True))

@@ -1,0 +1,151 @@
+"""Products with stored weights in NumPy, and in machine code where weights are codes.
+
+The machine code (`core.quantization.native`) is there where gossamer was installed with a compiler;
+it gives the same sums of codes, exactly, and no weight becomes numbers.
+"""
+
+import functools
+from typing import NamedTuple
+
+import numpy as np
+
+from ...core.quantization.files.packed_file import Coded
+from ...core.quantization.native import library as native
+
+
+class State(NamedTuple):
+    """Hidden and cell state, ``[rows, size]`` each; a row for each direction, or recording."""
+
+    hidden: np.ndarray
+    cell: np.ndarray
+
+
+class Site(NamedTuple):
+    """Where activations are rounded: x -> clip(round(x / scale), low, high) scale."""
+
+    scale: np.ndarray  # [], or one for each row [rows, 1]
+    low: np.ndarray | int
+    high: np.ndarray | int
+
+    def codes(self, x: np.ndarray) -> np.ndarray:
+        """The whole numbers for numbers ``[..., size]``."""
+        return np.clip(np.rint(x * (1 / self.scale)), self.low, self.high)
+
+    def __call__(self, x: np.ndarray) -> np.ndarray:
+        """Rounds numbers ``[..., size]``."""
+        return self.codes(x) * self.scale
+
+    def of_row(self, row: int) -> "Site":
+        """The site of one row."""
+        return Site(*(np.ravel(end)[row % np.size(end)] for end in self))
+
+
+class Codes(NamedTuple):
+    """Rounded activations: whole numbers, and a scale for each of equal parts of a row."""
+
+    whole: np.ndarray  # [rows, size] float32
+    scale: np.ndarray  # [parts] float32
+
+    @property
+    def numbers(self) -> np.ndarray:
+        """What they stand for."""
+        return self.whole * np.repeat(self.scale, self.whole.shape[1] // len(self.scale))
+
+
+Value = np.ndarray | Codes
+
+
+class Weight:
+    """A matrix ``[in, out]`` that multiplies rows.
+
+    Args:
+        stored: its numbers, or its codes.
+    """
+
+    def __init__(self, stored: np.ndarray | Coded):
+        self._stored = stored
+        self._groups = len(np.atleast_2d(stored.scale)) if isinstance(stored, Coded) else 0
+        self._is_native = self._groups > 0 and native.load() is not None
+        if isinstance(stored, Coded) and self._groups > 1:
+            self._is_native &= len(stored.codes) % (4 * self._groups) == 0
+        self._packed: dict[int, list[native.Packed]] = {}  # by the number of parts
+
+    def project(self, x: np.ndarray, bias: np.ndarray) -> np.ndarray:
+        """``x W + b``; for packed codes each row is rounded to 8 bits, with a scale of its own."""
+        if not self._is_native:
+            return product(x, self._numbers) + bias
+        return native.project(x, self._pack(1)[0], self._scale, bias)
+
+    def multiply(self, x: Value) -> np.ndarray:
+        """``x W``, ``[rows, in] -> [rows, out]``."""
+        if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
+            numbers = x.numbers if isinstance(x, Codes) else x
+            if not self._is_native:
+                return product(numbers, self._numbers)
+            return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
+        packed, scale = self._pack(len(x.scale)), self._scale[0]
+        parts = np.split(x.whole, len(packed), axis=1)
+        sums = (
+            native.multiply(part, codes) * (own * scale)
+            for part, codes, own in zip(parts, packed, x.scale, strict=True)
+        )
+        return functools.reduce(np.add, sums)
+
+    def recur(self, z: np.ndarray, site: Site | None, state: State) -> tuple[np.ndarray, State]:
+        """An LSTM whose recurrent weight this is.
+
+        Args:
+            z: what comes in, ``[frames, rows, 4 size]``.
+            site: where hidden states are rounded, with one scale.
+            state: before the first frame.
+
+        Returns:
+            Hidden states ``[frames, rows, size]``, and the last state.
+        """
+        if site is None and native.load() is not None:
+            outputs, *last = native.run_lstm(z, self._numbers, *state)
+            return outputs, State(*last)
+        if site is not None and self._is_native and self._groups == 1:
+            (packed,), scale = self._pack(1), self._scale[0]
+            ends = float(1 / site.scale), float(site.low), float(site.high)
+            outputs, *last = native.run_lstm(z, packed, *state, site=ends, scale=site.scale * scale)
+            return outputs, State(*last)
+        outputs = np.empty((*z.shape[:2], z.shape[2] // 4), np.float32)
+        for frame, incoming in enumerate(z):
+            seen = state.hidden if site is None else site(state.hidden)
+            state = advance(incoming + self.multiply(seen), state.cell)
+            outputs[frame] = state.hidden
+        return outputs, state
+
+    @functools.cached_property
+    def _numbers(self) -> np.ndarray:
+        return self._stored.numbers if isinstance(self._stored, Coded) else self._stored
+
+    @functools.cached_property
+    def _scale(self) -> np.ndarray:
+        """``[groups, out]``."""
+        assert isinstance(self._stored, Coded)
+        shape = self._groups, self._stored.codes.shape[1]
+        return np.ascontiguousarray(np.broadcast_to(self._stored.scale, shape))
+
+    def _pack(self, parts: int) -> list[native.Packed]:
+        """The codes for equal parts of the inputs."""
+        assert isinstance(self._stored, Coded)
+        codes, _, bits = self._stored
+        if parts not in self._packed:
+            self._packed[parts] = [native.pack(part, bits) for part in np.split(codes, parts)]
+        return self._packed[parts]
+
+
+def product(x: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """``x W``; few rows not as a matrix, whose products threads share, and wait for each other."""
+    return x @ weight if len(x) > 16 else np.einsum("ri,ij->rj", x, weight)
+
+
+def advance(z: np.ndarray, cell: np.ndarray) -> State:
+    """One frame; see `core.layers.recurrence`."""
+    size = cell.shape[-1]
+    gates = 0.5 * np.tanh(0.5 * z) + 0.5  # the logistic function
+    candidate = np.tanh(z[..., 2 * size : 3 * size])
+    cell = gates[..., size : 2 * size] * cell + gates[..., :size] * candidate
+    return State(gates[..., 3 * size :] * np.tanh(cell), cell)

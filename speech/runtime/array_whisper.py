@@ -1,0 +1,79 @@
+"""`speech.networks.whisper` in NumPy, for one recording at a time."""
+
+import numpy as np
+
+from ..config.hybrid import Encoder
+from ..features import whisper_mel
+from ..features.filter_bank import frame_size
+from ..hub.whisper_constants import EPSILON, HEAD, SIZES, sinusoids
+from .array_layers import Layers, join_pairs
+
+
+def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: int) -> np.ndarray:
+    """Logits of tied states.
+
+    Args:
+        layers: of the network.
+        encoder: which one it has.
+        waveform: ``[samples]`` in [-1, 1].
+        sample_rate: samples per second.
+
+    Returns:
+        ``[frames, states]``.
+    """
+    features = read_features(waveform, sample_rate)
+    if not len(features):
+        return np.zeros((0, len(layers.parameter("states/bias"))), np.float32)
+    return layers.project("states", encode(layers, encoder, features))
+
+
+def encode(layers: Layers, encoder: Encoder, features: np.ndarray) -> np.ndarray:
+    """What the last layer reads, ``[frames, size]``, of features ``[frames, 160]``."""
+    frames = features.reshape(-1, whisper_mel.FILTERS)
+    x = _gelu(layers.project("convolution_1", _with_neighbors(frames)))
+    x = _gelu(layers.project("convolution_2", _with_neighbors(x)[::2]))
+    x += sinusoids(*x.shape)
+    for layer in range(1, SIZES[encoder][0] + 1):
+        seen = _normalize(layers, f"attention_norm_{layer}", x)
+        parts = (layers.project(f"{name}_{layer}", seen) for name in ("query", "key", "value"))
+        x += layers.project(f"mixture_{layer}", _attend(*parts))
+        seen = _normalize(layers, f"feed_forward_norm_{layer}", x)
+        x += layers.project(f"contract_{layer}", _gelu(layers.project(f"expand_{layer}", seen)))
+    return _normalize(layers, "norm", x)
+
+
+def read_features(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
+    """What the network reads of a recording, ``[frames, 160]``."""
+    if len(waveform) < frame_size(sample_rate)[0]:
+        return np.zeros((0, 2 * whisper_mel.FILTERS), np.float32)
+    energies, paddings = whisper_mel.log_mel(waveform, np.zeros_like(waveform), sample_rate)
+    return np.asarray(join_pairs(whisper_mel.normalize(energies, paddings)))
+
+
+def _with_neighbors(frames: np.ndarray) -> np.ndarray:
+    before = np.pad(frames, [(1, 1), (0, 0)])
+    return np.hstack([before[:-2], frames, before[2:]])
+
+
+def _normalize(layers: Layers, name: str, x: np.ndarray) -> np.ndarray:
+    x = x - x.mean(axis=1, keepdims=True)
+    x /= np.sqrt(np.mean(x**2, axis=1, keepdims=True) + EPSILON)
+    return x * layers.parameter(f"{name}/scale") + layers.parameter(f"{name}/bias")
+
+
+def _attend(query: np.ndarray, key: np.ndarray, value: np.ndarray) -> np.ndarray:
+    """Attention of ``[frames, size]``, head by head: the weights of one stay in the cache."""
+    heads = (np.hsplit(x, x.shape[1] // HEAD) for x in (query, key, value))
+    return np.hstack([_attend_head(*head) for head in zip(*heads, strict=True)])
+
+
+def _attend_head(query: np.ndarray, key: np.ndarray, value: np.ndarray) -> np.ndarray:
+    weights = query / np.float32(HEAD**0.5) @ key.T
+    weights -= weights.max(axis=1, keepdims=True)
+    np.exp(weights, out=weights)
+    return weights @ value / weights.sum(axis=1, keepdims=True)
+
+
+def _gelu(x: np.ndarray) -> np.ndarray:
+    """As `jax.nn.gelu`; NumPy's third power of negative numbers is far slower than products."""
+    return x * (0.5 * np.tanh(np.float32((2 / np.pi) ** 0.5) * (x + 0.044715 * x * x * x)) + 0.5)

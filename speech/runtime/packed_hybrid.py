@@ -1,0 +1,148 @@
+"""A packed hybrid recognizer that computes likelihoods in NumPy, without JAX, for quick answers."""
+
+import json
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import cattrs
+import numpy as np
+
+from ...core.quantization.files import packed_file
+from ..config.hybrid import AcousticModelConfig
+from ..config.run import DataConfig
+from ..features.filter_bank import HOP_SECONDS, STACK
+from ..graphs.hmm import alignment, state_graph
+from ..graphs.hmm.alignment import Segment
+from ..graphs.hmm.state_graph import Pronunciations
+from ..graphs.hmm.tying import Tying
+from ..transcriber.front_end import FeatureStream
+from . import _shapes, array_whisper, description
+from .array_layers import Layers, log_softmax
+
+FORMAT = "gossamer-hybrid-1"
+WHISPER_FORMAT = "gossamer-hybrid-2"  # with an encoder of Whisper
+FRAME_SECONDS = HOP_SECONDS * STACK
+# Of long recordings, and what is read on either side; attention has learned from short ones.
+PART_SECONDS, CONTEXT_SECONDS = 30.0, 1.0
+ATTENTION_SECONDS = 7.5
+REMEDY = "train it by `gossamer train hybrid`"  # where there is none
+
+
+class PackedHybrid(NamedTuple):
+    """What is needed to decode; see `hybrid.Hybrid`."""
+
+    config: AcousticModelConfig
+    data: DataConfig
+    tying: Tying
+    log_priors: np.ndarray  # [pdfs] float32
+    layers: Layers
+
+    def log_likelihoods(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """See `hybrid.log_likelihoods`."""
+        if self.config.encoder == "lstm":
+            return [self._read(waveform) for waveform in waveforms]
+        return [np.concatenate(list(self.read_parts([waveform]))) for waveform in waveforms]
+
+    def read_parts(self, blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+        """Log likelihoods of a recording; a long one is read in parts that overlap.
+
+        Args:
+            blocks: its samples in order, ``[samples]`` each.
+        """
+        frame = round(FRAME_SECONDS * self.data.sample_rate)
+        seconds = PART_SECONDS if self.config.encoder == "lstm" else ATTENTION_SECONDS
+        length, context = (round(x / FRAME_SECONDS) * frame for x in (seconds, CONTEXT_SECONDS))
+        waveform, known = np.zeros(0, np.float32), 0  # samples at its start that were read before
+        for block in blocks:
+            waveform = np.concatenate([waveform, block])
+            while len(waveform) > known + 2 * length:
+                end = known + length
+                scores = self._read(waveform[: end + context])
+                yield scores[known // frame : end // frame]
+                waveform, known = waveform[end - context :], context
+        yield self._read(waveform)[known // frame :]
+
+    def _read(self, waveform: np.ndarray) -> np.ndarray:
+        """Log likelihoods of a recording, or of a part as if it were whole."""
+        if self.config.encoder == "lstm":
+            logits = self._run_lstm(waveform)
+        else:
+            logits = array_whisper.read(
+                self.layers, self.config.encoder, waveform, self.data.sample_rate
+            )
+        return log_softmax(logits) - self.log_priors
+
+    def _run_lstm(self, waveform: np.ndarray) -> np.ndarray:
+        front_end = description.front_end(self.data)
+        features = FeatureStream(front_end).feed(waveform, is_last=True)
+        step = self.config.frames_per_step
+        hidden = np.pad(features, ((0, -len(features) % step), (0, 0)))
+        hidden = hidden.reshape(len(hidden) // step, step * hidden.shape[1])
+        for layer in range(1, self.config.layers + 1):
+            rounds = layer < self.config.layers
+            hidden, _ = self.layers.lstm(f"encoder_{layer}", hidden, rounds=rounds)
+        parts = self.layers.dense("bottleneck", hidden).reshape(-1, self.config.bottleneck)
+        return self.layers.dense("states", parts[: len(features)])
+
+
+def align(
+    hybrid: PackedHybrid,
+    blocks: Iterable[np.ndarray],
+    words: Sequence[str],
+    pronunciations: Pronunciations,
+) -> tuple[list[Segment], list[Segment]] | None:
+    """When the phones and words of a known text are spoken, in a recording of any length.
+
+    Args:
+        hybrid: the recognizer.
+        blocks: its samples in order, ``[samples]`` each, in [-1, 1] at the hybrid's sample rate.
+        words: what is said.
+        pronunciations: of the words.
+
+    Returns:
+        See `alignment.segments`; None if no path through the words was found.
+
+    Raises:
+        ValueError: if words have no pronunciation.
+    """
+    graph = state_graph.build(words, pronunciations, hybrid.tying)
+    path = alignment.follow(hybrid.read_parts(blocks), graph)
+    if path is None:
+        return None
+    return alignment.segments(path, graph, words, frame_seconds=FRAME_SECONDS)
+
+
+def read(path: str | os.PathLike) -> PackedHybrid:
+    """Unpacks a hybrid.
+
+    Raises:
+        ValueError: if the file is not a packed hybrid of this version.
+    """
+    header, tensors = packed_file.read_tensors(
+        path, [FORMAT, WHISPER_FORMAT], "hybrid recognizer", REMEDY
+    )
+    with packed_file.refuse_damage(path, "hybrid recognizer"):
+        fields = read_header(header)
+        numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+        _check(numbers, fields)
+        return PackedHybrid(layers=Layers(numbers, fields.pop("quantize")), **fields)
+
+
+def read_header(header: Mapping[str, str]) -> dict[str, Any]:
+    """The fields of `hybrid.Hybrid` but for its parameters."""
+    return {
+        "config": cattrs.structure(json.loads(header["config"]), AcousticModelConfig),
+        "data": cattrs.structure(json.loads(header["data"]), DataConfig),
+        "tying": Tying.from_json(json.loads(header["tying"])),
+        "log_priors": np.array(json.loads(header["log_priors"]), np.float32),
+        "quantize": json.loads(header["quantize"]),
+    }
+
+
+def _check(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> None:
+    """Refuses variables, by their paths, that do not fit what `read_header` gave."""
+    num_pdfs = fields["tying"].num_pdfs
+    if fields["log_priors"].shape != (num_pdfs,):
+        raise ValueError(f"it has {num_pdfs} states, and {fields['log_priors'].size} priors")
+    _shapes.check(variables, _shapes.of_acoustic_model(fields["config"], num_pdfs))

@@ -1,0 +1,179 @@
+"""Packed transducers as they are, read by `transcriber` with networks in NumPy.
+
+Nothing is compiled, and nothing has to be written first, as `export` does for other machines.
+"""
+
+import json
+import os
+from collections.abc import Mapping
+
+import numpy as np
+
+from ...core.quantization.files import packed_file
+from ..config import packed_language_model
+from ..config.language_model import LanguageModelConfig
+from ..config.packed_recognizer import FORMATS, REMEDY, read_header
+from ..config.transducer import TransducerConfig
+from ..graphs import spelling
+from ..text import Vocabulary
+from ..transcriber.transcriber import Transcriber
+from . import _shapes, description, trunk
+from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax
+from .array_products import State
+
+
+def read(
+    path: str | os.PathLike,
+    models: Mapping[str, tuple[str | os.PathLike, float]] | None = None,
+    length_reward: float = 0.0,
+) -> Transcriber:
+    """Unpacks a recognizer that reads without JAX.
+
+    Args:
+        path: its file.
+        models: language models for the beam search, "external" and "source": their files or run
+            folders, or ARPA files of words, and what they count.
+        length_reward: added for each label.
+
+    Raises:
+        ValueError: if the file is not a packed recognizer of this version, or a language model has
+            other labels.
+    """
+    header, tensors = packed_file.read_tensors(path, FORMATS, "recognizer", REMEDY)
+    with packed_file.refuse_damage(path, "recognizer"):
+        config, vocabulary = read_header(header)
+        numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+    name = config.model.trunk
+    trunk.check(path, name, header.get("trunk"))
+    with packed_file.refuse_damage(path, "recognizer"):
+        size = None if name is None else trunk.find(name).size
+        _shapes.check(numbers, _shapes.of_transducer(config.model, len(vocabulary), size))
+        layers = Layers(numbers, config.quantize)
+        networks = {
+            "encoder": encoder(layers, config.model),
+            "predictor": predictor(layers, config.model),
+            "joiner": joiner(layers, config.model),
+        }
+    models = models or {}
+    networks |= {name: _read_language_model(each, vocabulary) for name, (each, _) in models.items()}
+    manifest = description.describe(config, vocabulary)
+    manifest |= {
+        "weights": {name: weight for name, (_, weight) in models.items()},
+        "length_reward": length_reward,
+    }
+    front_end = description.front_end(config.data) if name is None else trunk.find(name)
+    return Transcriber.of(manifest, front_end, networks)
+
+
+def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> ArrayNetwork:
+    if spelling.is_arpa(path):
+        return speller(spelling.read(path, vocabulary))
+    file, kind = packed_language_model.find(path), "language model"
+    header, tensors = packed_file.read_tensors(
+        file, packed_language_model.FORMATS, kind, packed_language_model.REMEDY
+    )
+    with packed_file.refuse_damage(file, kind):
+        config, letters, quantize = packed_language_model.read_header(header)
+        numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+        _shapes.check(numbers, _shapes.of_language_model(config, len(letters)))
+        network = language_model(Layers(numbers, quantize), config)
+    if letters != vocabulary:
+        raise ValueError(
+            f"{os.fspath(path)}: a language model of other labels than the recognizer's; train it "
+            "with `--labels-of` that recognizer."
+        )
+    return network
+
+
+def encoder(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
+    """The encoder with its projection; see `networks.encoder`."""
+    size, every = config.encoder_size, range(1, config.encoder_layers + 1)
+    states: dict[str, list[int | str]] = {}
+    if not config.bidirectional:
+        states |= {f"{part}_{layer}": [1, size] for layer in every for part in State._fields}
+    if config.lookahead:
+        states |= {f"waiting_{layer}": ["waiting", size] for layer in every}
+
+    def run(frames: np.ndarray, padding: np.ndarray | None = None, **before: np.ndarray):
+        after = {}
+        hidden = join_pairs(frames) if 0 in config.reduce_after else frames
+        for layer in every:
+            state = None
+            if not config.bidirectional:
+                state = State(before[f"hidden_{layer}"], before[f"cell_{layer}"])
+            rounds = layer < config.encoder_layers and not config.lookahead
+            hidden, state = layers.lstm(f"encoder_{layer}", hidden, state, rounds=rounds)
+            after |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
+            if padding is not None:
+                hidden, after[f"waiting_{layer}"] = layers.look_ahead(
+                    f"lookahead_{layer}", hidden, before[f"waiting_{layer}"], int(padding[0])
+                )
+            if layer in config.reduce_after:
+                hidden = join_pairs(hidden)
+        return [layers.dense("encoder_projection", hidden), *(after[name] for name in states)]
+
+    outputs = {f"next_{name}": shape for name, shape in states.items()}
+    return ArrayNetwork(
+        {"frames": ["time", "features"], **states},
+        {"encoded": ["encoded_time", config.joiner_size], **outputs},
+        run,
+    )
+
+
+def predictor(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
+    """One step of the predictor with its projection."""
+    read = layers.reader("predictor")
+
+    def run(tokens: np.ndarray, hidden: np.ndarray, cell: np.ndarray):
+        state = read(tokens, State(hidden, cell))
+        return [layers.dense("predictor_projection", state.hidden), *state]
+
+    state = {part: ["rows", config.predictor_size] for part in State._fields}
+    return ArrayNetwork(
+        {"tokens": ["rows"], **state}, {"predicted": ["rows", config.joiner_size]}, run
+    )
+
+
+def joiner(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
+    """Log probabilities of pairs of an encoder's and a predictor's vector."""
+    merge = np.multiply if config.joiner == "multiplicative" else np.add
+
+    def run(encoded: np.ndarray, predicted: np.ndarray):
+        return [log_softmax(layers.dense("output", np.tanh(merge(encoded, predicted))))]
+
+    pair = {name: ["rows", config.joiner_size] for name in ("encoded", "predicted")}
+    return ArrayNetwork(pair, {"log_probs": ["rows", len(layers.parameter("output/bias"))]}, run)
+
+
+def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
+    """One step of a language model, with log probabilities of the next label."""
+    names = [f"layer_{layer}" for layer in range(1, config.layers + 1)]
+    read = layers.reader(names[0])
+
+    def run(tokens: np.ndarray, **before: np.ndarray):
+        after, x = [], np.zeros(0)
+        for layer, name in enumerate(names, start=1):
+            state = State(*(before[f"{part}_{layer}"] for part in State._fields))
+            state = read(tokens, state) if layer == 1 else layers.step(name, x, state)
+            x = layers.seen(name, state.hidden) if layer < len(names) else state.hidden
+            after += state
+        return [log_softmax(layers.dense("output", x)), *after]
+
+    states = {
+        f"{part}_{layer}": ["rows", config.size]
+        for layer in range(1, config.layers + 1)
+        for part in State._fields
+    }
+    outputs = {"log_probs": ["rows", len(layers.parameter("output/bias"))]}
+    return ArrayNetwork(
+        {"tokens": ["rows"], **states},
+        outputs | {f"next_{name}": shape for name, shape in states.items()},
+        run,
+    )
+
+
+def speller(model: spelling.Spelling) -> ArrayNetwork:
+    """The same of a model of words."""
+    state = ["rows", spelling.STATE]
+    outputs = {"log_probs": ["rows", model.width], "next_state": state}
+    return ArrayNetwork({"tokens": ["rows"], "state": state}, outputs, model)

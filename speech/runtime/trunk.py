@@ -1,0 +1,155 @@
+"""The network of a trained hybrid, frozen, as the features of a transducer.
+
+What the hybrid's last layer reads, a vector for every 20 ms, tells phones apart for whoever speaks,
+so that a small transducer on top of it has little more to learn than spelling.  This trunk runs in
+NumPy, also in training, where each recording passes through it once and is then read from a cache.
+
+It attends to all of a recording.  A stream reads windows instead, and keeps the middle of each:
+
+    | PAST_SECONDS | STEP_SECONDS | FUTURE_SECONDS |
+"""
+
+import functools
+import hashlib
+import math
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from ...core.files import whole_file
+from ...core.files.data_folder import cache_dir
+from ..config import hybrid_folder
+from ..hub.whisper_constants import SIZES
+from . import array_whisper, packed_hybrid
+from .packed_hybrid import FRAME_SECONDS, PackedHybrid
+
+# Chosen by the loss of development recordings: half the past and step lose 1.7 times as much
+# against whole recordings, and twice the future gains little.
+PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 5.12, 1.28, 0.64
+# Transducers know `english` by its file of release 0.2.0, which lacks the checksum.
+_SAME = {"b5a41d7748d04f8f": "836079decc295db8"}
+
+
+class Trunk(NamedTuple):
+    """From samples to frames."""
+
+    hybrid: PackedHybrid
+    digest: str  # of its file, by which a transducer knows the trunk that it has learned from
+
+    @property
+    def size(self) -> int:
+        """Numbers of a frame."""
+        return SIZES[self.hybrid.config.encoder][1]
+
+    @property
+    def sample_rate(self) -> int:
+        """Samples per second of what it reads."""
+        return self.hybrid.data.sample_rate
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it can read a recording as it comes in; it can."""
+        return True
+
+    def encode(self, waveform: np.ndarray) -> np.ndarray:
+        """``[samples]`` in [-1, 1] to ``[frames, size]`` float16."""
+        features = array_whisper.read_features(waveform, self.sample_rate)
+        if not len(features):
+            return np.zeros((0, self.size), np.float16)
+        frames = array_whisper.encode(self.hybrid.layers, self.hybrid.config.encoder, features)
+        return frames.astype(np.float16)
+
+    def recall(self, waveform: np.ndarray) -> np.ndarray:
+        """`encode` by way of the cache, for recordings that come again; 0.2 GB for an hour."""
+        name = hashlib.sha256(np.asarray(waveform, np.float32).tobytes()).hexdigest()[:32]
+        path = cache_dir() / "trunks" / self.digest / f"{name}.npy"
+        try:
+            return np.load(path, allow_pickle=False)
+        except (FileNotFoundError, EOFError, ValueError):  # not there, or damaged
+            frames = self.encode(waveform)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with whole_file.draft(path) as draft, draft.open("wb") as file:
+            np.save(file, frames)
+        return frames
+
+    def stream(self) -> "TrunkStream":
+        """Starts to read a recording."""
+        return TrunkStream(self)
+
+
+class TrunkStream:
+    """The frames of one recording, read in parts of any length."""
+
+    def __init__(self, trunk: Trunk):
+        self._trunk = trunk
+        self._hop = round(FRAME_SECONDS * trunk.sample_rate)
+        self._samples = np.zeros(0, np.float32)
+        self._known = 0  # frames at their start that were told already
+
+    def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
+        """Reads on.
+
+        Args:
+            samples: ``[samples]`` in [-1, 1].
+            is_last: whether the recording ends here; all that is left is then read at once.
+
+        Returns:
+            The frames that are known by now, ``[frames, size]`` float32.
+        """
+        self._samples = np.concatenate([self._samples, np.asarray(samples, np.float32)])
+        if is_last:
+            return self._trunk.encode(self._samples)[self._known :].astype(np.float32)
+        past, step, future = map(num_frames, (PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS))
+        found = [np.zeros((0, self._trunk.size), np.float32)]
+        while len(self._samples) >= (end := (self._known + step + future) * self._hop):
+            found.append(self._trunk.encode(self._samples[:end])[self._known :][:step])
+            forgotten = max(0, self._known + step - past)
+            self._samples = self._samples[forgotten * self._hop :]
+            self._known += step - forgotten
+        return np.concatenate(found)
+
+
+def num_frames(seconds: float) -> int:
+    """The most frames that a recording of this length has."""
+    return math.ceil(round(seconds / FRAME_SECONDS, 6))
+
+
+def find(name: str) -> Trunk:
+    """The trunk of a hybrid that ships, or of its run folder.
+
+    Raises:
+        ValueError: if there is no such hybrid, or it has no encoder of Whisper.
+    """
+    # Packed transducers hold this name, so it must not depend on the working directory.
+    bundled = hybrid_folder.ENGLISH
+    folder = bundled if name == bundled.name else hybrid_folder.find(name)
+    if folder is None:
+        raise ValueError(
+            f"`model.trunk` must be `english` or the folder of a hybrid, got {name!r}, where there "
+            "is none; a transducer needs its trunk where it was in training."
+        )
+    path = (folder / hybrid_folder.PACKED).resolve()
+    found = _read(path, path.stat().st_mtime_ns)
+    if found.hybrid.config.encoder == "lstm":
+        raise ValueError(
+            f"`model.trunk` must have an encoder of Whisper, as `english` has; {name} has an LSTM."
+        )
+    return found
+
+
+def check(path: str | os.PathLike, name: str | None, digest: str | None) -> None:
+    """Refuses a transducer's file if its trunk is missing, or not the one it has learned from."""
+    if name is not None and find(name).digest != digest:
+        raise ValueError(
+            f"{os.fspath(path)}: has learned from another network than the one in {name}; put that "
+            "one back, or train the transducer anew."
+        )
+
+
+@functools.lru_cache(maxsize=2)
+def _read(path: Path, written: int) -> Trunk:
+    del written  # a file that was replaced is read anew
+    digest = hashlib.sha256(path.read_bytes()).hexdigest()[:16]
+    return Trunk(packed_hybrid.read(path), _SAME.get(digest, digest))

@@ -1,0 +1,1 @@
+"""Training of hybrid acoustic models: frame targets, batches and sequence losses."""

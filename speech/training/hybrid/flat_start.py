@@ -1,0 +1,135 @@
+"""Flat-start alignment of known texts by linear discriminants of single frames.
+
+At first all states of an utterance get equal parts of its frames.  Then, in turns, each tied state
+s takes the mean m_s of its frames, and all share one covariance C, so that up to a constant
+
+    log p(x | s) = m_s' C^-1 x - m_s' C^-1 m_s / 2
+
+is linear in the frame x, and the utterances are aligned anew.  It settles in about ten turns.  A
+recurrent network cannot take the place of the discriminants: it sees enough of an utterance to
+learn equal parts by heart, and gives them back.
+
+References:
+    Fisher, The use of multiple measurements in taxonomic problems, 1936 (the discriminants).
+"""
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from ...graphs.hmm import alignment
+from ...graphs.hmm.alignment import Alignment
+from ...graphs.hmm.group_sums import sum_groups
+from ...graphs.hmm.state_graph import StateGraph
+
+TOGETHER = 128  # utterances that are summed up at once
+AREA = 1 << 24  # frames times states that are aligned at once
+RIDGE = 1e-3  # of the mean variance, added to each
+
+
+class Discriminants(NamedTuple):
+    """Linear scores of frames."""
+
+    weights: np.ndarray  # [features, pdfs] float32
+    biases: np.ndarray  # [pdfs] float32
+
+    def score(self, features: np.ndarray) -> np.ndarray:
+        """Log likelihoods up to a constant, ``[frames, features] -> [frames, pdfs]``."""
+        return features @ self.weights + self.biases
+
+    def split(self, parents: np.ndarray) -> "Discriminants":
+        """Those of ``[n]`` states, which may occur repeatedly."""
+        return Discriminants(self.weights[:, parents], self.biases[parents])
+
+
+def settle(
+    features: Sequence[np.ndarray],
+    graphs: Sequence[StateGraph],
+    paths: Sequence[Alignment | None],
+    num_pdfs: int,
+    *,
+    rounds: int,
+    advance: Callable[[int], None] = lambda number: None,
+) -> tuple[Discriminants, list[Alignment | None]]:
+    """Fits discriminants to alignments and aligns anew, in turns.
+
+    Args:
+        features: ``[frames, features]`` float32 of each utterance.
+        graphs: of each.
+        paths: the first alignments; None leaves an utterance out at first.
+        num_pdfs: number of tied states.
+        rounds: turns, at least one.
+        advance: is told how many more turns are done.
+
+    Returns:
+        The last discriminants, and the alignments by them.
+
+    Raises:
+        ValueError: if no utterance is aligned.
+    """
+    if all(path is None for path in paths):
+        raise ValueError("`paths` must hold an alignment; every recording is too short.")
+    found = list(paths)
+    discriminants = fit(features, graphs, found, num_pdfs)
+    for turn in range(rounds):
+        if turn:
+            discriminants = fit(features, graphs, found, num_pdfs)
+        found = align(discriminants, features, graphs)
+        advance(1)
+    return discriminants, found
+
+
+def fit(
+    features: Sequence[np.ndarray],
+    graphs: Sequence[StateGraph],
+    paths: Sequence[Alignment | None],
+    num_pdfs: int,
+) -> Discriminants:
+    """The discriminants of aligned frames; arguments as in `settle`.
+
+    A state without frames is like the mean of all.
+    """
+    size = features[0].shape[1]
+    counts, sums = np.zeros(num_pdfs), np.zeros((num_pdfs, size))
+    scatter = np.zeros((size, size))
+    aligned = [
+        (frames, graph.pdfs[path.states])
+        for frames, graph, path in zip(features, graphs, paths, strict=True)
+        if path is not None
+    ]
+    for first in range(0, len(aligned), TOGETHER):
+        frames, pdfs = zip(*aligned[first : first + TOGETHER], strict=True)
+        x, columns = np.concatenate(frames).astype(np.float64), np.concatenate(pdfs)
+        counts += np.bincount(columns, minlength=num_pdfs)
+        sums += sum_groups(x, columns, num_pdfs)
+        scatter += x.T @ x
+    total = counts.sum()
+    means = np.where(
+        counts[:, None] > 0, sums / np.maximum(counts, 1)[:, None], sums.sum(axis=0) / total
+    )
+    covariance = (scatter - means.T @ (counts[:, None] * means)) / total
+    covariance += RIDGE * np.mean(np.diag(covariance)) * np.eye(size)
+    weights = np.linalg.solve(covariance, means.T)
+    biases = -0.5 * np.sum(means.T * weights, axis=0)
+    return Discriminants(weights.astype(np.float32), biases.astype(np.float32))
+
+
+def align(
+    discriminants: Discriminants, features: Sequence[np.ndarray], graphs: Sequence[StateGraph]
+) -> list[Alignment | None]:
+    """The best path of each utterance; None where it is too short for its text."""
+    found: list[Alignment | None] = [None] * len(features)
+    order = sorted(range(len(features)), key=lambda index: -len(features[index]))
+    while order:
+        longest = max(1, len(features[order[0]]))
+        states = np.cumsum([len(graphs[index].pdfs) for index in order])
+        number = max(1, int(np.searchsorted(states * longest, AREA)))
+        members, order = order[:number], order[number:]
+        paths = alignment.align_states(
+            [discriminants.split(graphs[i].pdfs).score(features[i]) for i in members],
+            [graphs[i] for i in members],
+        )
+        for index, path in zip(members, paths, strict=True):
+            found[index] = path
+    return found

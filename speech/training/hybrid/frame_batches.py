@@ -1,0 +1,136 @@
+"""Batches of recordings with frame targets, for acoustic models.
+
+Batch ``i`` is a function of the seed and ``i``: a run that resumes sees the batches that it would
+have seen.  In each pass over the data every bucket of lengths is shuffled and cut into batches,
+whose last one is filled up with rows of the same bucket, and the batches of all buckets are
+shuffled.  Recordings may be read at another speed; targets are then those of the frames from which
+the sound came.
+
+    waveform           [learners, rows, samples] float32
+    waveform_paddings  [learners, rows, samples] float32, 1 where padded
+    targets            [learners, rows, frames] int32, -1 where there is none
+"""
+
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+
+from ....core.training.numbered_batches import NumberedBatches
+from ...audio.waveform_batches import pad_rows
+from ...corpora.corpus import Utterances
+from ...features.augmentation import speed_perturb
+from ...features.mel import STACK, frame_size
+
+NO_TARGET = -1
+
+
+def num_frames(num_samples: int, sample_rate: int) -> int:
+    """Frames that `features.extract` makes of a recording."""
+    window, hop = frame_size(sample_rate)
+    return -(-max(0, 1 + (num_samples - window) // hop) // STACK)
+
+
+class FrameBatches(NumberedBatches):
+    """Batches without end.
+
+    Args:
+        utterances: the recordings.
+        targets: of the frames of each, as many as `num_frames` tells; None leaves one out.
+        sample_rate: Hz of the recordings.
+        buckets: longest row in seconds and number of rows (over all learners), ascending.
+        num_learners: must divide every number of rows.
+        seed: of the order and the speeds.
+        speed: range of the uniformly drawn speed; (1, 1) leaves recordings as they are, and none is
+            slowed down beyond the last bucket.
+    """
+
+    def __init__(
+        self,
+        utterances: Utterances,
+        targets: Sequence[np.ndarray | None],
+        *,
+        sample_rate: int,
+        buckets: Sequence[tuple[float, int]],
+        num_learners: int = 1,
+        seed: int = 0,
+        speed: tuple[float, float] = (1.0, 1.0),
+    ):
+        for _, rows in buckets:
+            if rows % num_learners:
+                raise ValueError(
+                    f"`buckets` must have multiples of {num_learners} learners as rows, got {rows}."
+                )
+        self._utterances, self._targets = utterances, targets
+        self._rate, self._buckets = sample_rate, list(buckets)
+        self._learners, self._seed, self._speed = num_learners, seed, speed
+        bounds, seconds = [longest for longest, _ in buckets], np.asarray(utterances.seconds)
+        slowed = np.maximum(seconds, np.minimum(seconds / speed[0], bounds[-1]))
+        places = np.searchsorted(bounds, slowed)
+        self._members = [
+            [index for index in np.flatnonzero(places == k).tolist() if targets[index] is not None]
+            for k in range(len(buckets))
+        ]
+        if not any(self._members):
+            raise ValueError(
+                "`utterances` must hold one with targets that is not longer than the last bucket, "
+                f"{buckets[-1][0]} s."
+            )
+        self._per_pass = sum(
+            -(-len(members) // rows)
+            for members, (_, rows) in zip(self._members, buckets, strict=True)
+        )
+        self._pass: tuple[int, list[tuple[int, list[int]]]] | None = None
+
+    def load(self, number: int) -> dict[str, np.ndarray]:
+        """See `NumberedBatches.load`."""
+        around, place = divmod(number, self._per_pass)
+        if self._pass is None or self._pass[0] != around:
+            self._pass = around, self._plan(around)
+        bucket, members = self._pass[1][place]
+        random = np.random.default_rng([self._seed, number, 1])
+        return self._read(bucket, members, random)
+
+    def first(self, seconds: float) -> Iterator[dict[str, np.ndarray]]:
+        """The first batches, with so much sound or up to the end of a pass, without learners."""
+        for number in range(self._per_pass):
+            rows = {name: np.concatenate(x) for name, x in self.load(number).items()}
+            yield rows
+            seconds -= np.sum(rows["waveform_paddings"] == 0) / self._rate
+            if seconds <= 0:
+                return
+
+    def _plan(self, around: int) -> list[tuple[int, list[int]]]:
+        """The batches of a pass: bucket and rows of each."""
+        random = np.random.default_rng([self._seed, around, 0])
+        batches = []
+        for bucket, members in enumerate(self._members):
+            if not members:
+                continue
+            rows = self._buckets[bucket][1]
+            order = random.permutation(members)
+            order = np.resize(order, -(-len(order) // rows) * rows)  # filled with the first again
+            batches += [(bucket, part.tolist()) for part in order.reshape(-1, rows)]
+        return [batches[index] for index in random.permutation(len(batches))]
+
+    def _read(
+        self, bucket: int, members: list[int], random: np.random.Generator
+    ) -> dict[str, np.ndarray]:
+        seconds, rows = self._buckets[bucket]
+        length = int(seconds * self._rate)
+        longest = num_frames(length, self._rate)
+        sounds, states = [], []
+        for index in members:
+            sound, frames = self._utterances[index].waveform, self._targets[index]
+            assert frames is not None
+            speed = random.uniform(*self._speed) if self._speed[0] < self._speed[1] else 1.0
+            speed = max(speed, len(sound) / length)
+            sound = speed_perturb(sound, self._rate, speed=speed)[:length]
+            number = min(num_frames(len(sound), self._rate), longest)
+            source = np.minimum((np.arange(number) * speed).astype(int), len(frames) - 1)
+            sounds.append(sound)
+            states.append(frames[source])
+        waveform, paddings = pad_rows(sounds, (rows, length))
+        targets, missing = pad_rows(states, (rows, longest), np.int32)
+        targets[missing == 1] = NO_TARGET
+        batch = {"waveform": waveform, "waveform_paddings": paddings, "targets": targets}
+        return {name: x.reshape(self._learners, -1, x.shape[1]) for name, x in batch.items()}

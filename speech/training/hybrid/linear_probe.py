@@ -1,0 +1,97 @@
+"""A start for the last layer behind a pretrained encoder.
+
+At the small learning rate that such an encoder bears, a random last layer takes hundreds of steps
+to find the states, and meanwhile its gradients disturb the encoder.  So it is first fitted alone,
+as a logistic regression of hidden states that are computed once.  They have the masks and the
+dropout of the training that follows.
+
+References:
+    A. Kumar et al., "Fine-Tuning can Distort Pretrained Features and Underperform
+        Out-of-Distribution", 2022, arXiv:2202.10054.
+"""
+
+import functools
+from collections.abc import Iterable
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ...config.run import SpeechConfig
+from ...decoding.hybrid import Hybrid
+from ...features.front_end import WHISPER
+from ...networks.acoustic import Network
+from ..perturbation import augmented_features
+from .frame_batches import NO_TARGET
+
+SECONDS = 3600.0  # of speech that are enough; some minutes would be learned by heart
+STEPS, ROWS = 900, 512  # of the regression, and the frames of each
+LEARNING_RATE = 5e-3
+
+
+def fit(
+    config: SpeechConfig, hybrid: Hybrid, batches: Iterable[dict[str, np.ndarray]], key: jax.Array
+) -> Hybrid:
+    """The recognizer with another last layer.
+
+    Args:
+        config: of the run, for its augmentation.
+        hybrid: has an encoder of Whisper, in float.
+        batches: see `FrameBatches.first`.
+        key: of masks, dropout and the order of frames.
+    """
+    encode = jax.jit(functools.partial(_encode, config, hybrid.model))
+    frames, states = [], []
+    for rows in batches:
+        key, own = jax.random.split(key)
+        hidden = np.asarray(encode(hybrid.params, rows, own))
+        targets = rows["targets"][:, : hidden.shape[1]]
+        frames.append(hidden[targets != NO_TARGET])
+        states.append(targets[targets != NO_TARGET])
+    layer = regress(np.concatenate(frames), np.concatenate(states), hybrid.tying.num_pdfs, key)
+    return hybrid._replace(params={"params": hybrid.params["params"] | {"states": layer}})
+
+
+@functools.partial(jax.jit, static_argnums=2)
+def regress(
+    frames: jax.Array, states: jax.Array, num_pdfs: int, key: jax.Array
+) -> dict[str, jax.Array]:
+    """Kernel and bias of a logistic regression of states ``[N]`` on frames ``[N, size]``."""
+    mean = jnp.mean(frames, 0, keepdims=True)
+    deviation = jnp.std(frames, 0, keepdims=True) + 1e-3
+    optimizer = optax.adam(optax.linear_schedule(LEARNING_RATE, 0, STEPS))
+
+    def loss(layer, rows):
+        kernel, bias = layer
+        logits = (frames[rows] - mean) / deviation @ kernel + bias[None]
+        return optax.softmax_cross_entropy_with_integer_labels(logits, states[rows]).mean()
+
+    def step(carry, rows):
+        layer, state = carry
+        updates, state = optimizer.update(jax.grad(loss)(layer, rows), state)
+        return (optax.tree.add(layer, updates), state), None
+
+    counts = 1 + jnp.bincount(states, length=num_pdfs)
+    first = jnp.zeros((frames.shape[1], num_pdfs)), jnp.log(counts / counts.sum())
+    order = jax.random.randint(key, (STEPS, ROWS), 0, len(states))
+    ((kernel, bias), _), _ = jax.lax.scan(step, (first, optimizer.init(first)), order)
+    kernel = kernel / deviation.T
+    return {"kernel": kernel, "bias": bias - mean[0] @ kernel}
+
+
+def _encode(
+    config: SpeechConfig, model: Network, variables: Any, rows: Any, key: jax.Array
+) -> jax.Array:
+    """What the last layer reads in training, ``[rows, frames, size]``."""
+    feature_key, dropout_key = jax.random.split(key)
+    inputs = augmented_features(config, rows, feature_key, WHISPER)
+    kept: Any = model.apply(
+        variables,
+        *inputs,
+        deterministic=False,
+        rngs={"dropout": dropout_key},
+        capture_intermediates=True,
+    )[1]
+    return kept["intermediates"]["norm"]["__call__"][0]

@@ -1,0 +1,114 @@
+"""The denominator graph of lattice-free MMI: all that the training texts could have said.
+
+It is an n-gram of three phones without smoothing, within words and across them. A phone that knows
+the next one is a row of states; phones with the same name, successor and tied states are one. After
+its last state comes a *junction*, where all meet that say the same phone before the same next one.
+Arcs lead on from there, as often as the texts do.
+
+References:
+    D. Povey et al., "Purely sequence-trained neural networks for ASR based on lattice-free MMI",
+        Interspeech 2016.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ...graphs.hmm.alignment import STAY
+from ...graphs.hmm.state_graph import StateGraph
+
+WITHIN = -1
+"""The junction of a state that is not the last one of its phone."""
+_SETTLING = 200  # frames after which it does not matter how an utterance began
+
+_Node = tuple[str, str, tuple[int, ...]]  # phone, next phone, tied states
+_Junction = tuple[str, str]  # phone, next phone
+
+
+class PhoneGraph(NamedTuple):
+    """States, each of which also has a loop of probability STAY."""
+
+    pdfs: np.ndarray  # [states] int32, the tied state of each
+    first: np.ndarray  # [states] float32, probability to begin there
+    sources: np.ndarray  # [arcs] int32 junctions
+    targets: np.ndarray  # [arcs] int32, rising
+    weights: np.ndarray  # [arcs] float32 probabilities; those that leave a junction make 1 - STAY
+    junctions: np.ndarray | None = None
+    """``[states]`` int32, to which each leads, rising; WITHIN where the next state follows. None
+    stands for a junction after each state."""
+
+
+def unite(graphs: Iterable[StateGraph]) -> PhoneGraph:
+    """The graph of many utterances.
+
+    Args:
+        graphs: of each utterance, with the same tied states.
+    """
+    arcs: Counter[tuple[_Junction, _Node]] = Counter()
+    begins: Counter[_Node] = Counter()
+    for graph in graphs:
+        nodes = dict(_read_nodes(graph))
+        owners = {first + len(node[2]) - 1: node for first, node in nodes.items()}
+        for first, node in nodes.items():
+            before = graph.predecessors[first]
+            arcs.update((owners[last][:2], node) for last in before[before >= 0].tolist())
+            begins[node] += bool(graph.is_first[first])
+    if not begins:
+        raise ValueError("`graphs` must hold the graph of an utterance, got none.")
+    nodes = sorted(begins)  # and so by junctions
+    numbers = {junction: i for i, junction in enumerate(dict.fromkeys(x[:2] for x in nodes))}
+    sizes = np.array([len(pdfs) for _, _, pdfs in nodes])
+    lasts = np.cumsum(sizes) - 1
+    junctions = np.full(sizes.sum(), WITHIN, np.int32)
+    junctions[lasts] = [numbers[node[:2]] for node in nodes]
+    firsts = dict(zip(nodes, (lasts - sizes + 1).tolist(), strict=True))
+    rows = sorted((firsts[node], numbers[source], count) for (source, node), count in arcs.items())
+    targets, sources, counts = np.array(rows, np.int64).reshape(-1, 3).T
+    first = np.zeros(len(junctions), np.float32)
+    first[[firsts[node] for node in begins]] = list(begins.values())
+    graph = PhoneGraph(
+        np.concatenate([pdfs for _, _, pdfs in nodes]).astype(np.int32),
+        first / first.sum(),
+        sources.astype(np.int32),
+        targets.astype(np.int32),
+        ((1 - STAY) * counts / np.bincount(sources, counts)[sources]).astype(np.float32),
+        junctions,
+    )
+    return graph._replace(first=_settle(graph))
+
+
+def _read_nodes(graph: StateGraph) -> Iterator[tuple[int, _Node]]:
+    """The phones of an utterance, which know the next one, by their first states."""
+    firsts = [index for index, context in enumerate(graph.contexts) if context.state == 0]
+    for first, end in zip(firsts, [*firsts[1:], len(graph.contexts)], strict=True):
+        context = graph.contexts[first]
+        yield first, (context.phone, context.right, tuple(graph.pdfs[first:end].tolist()))
+
+
+def move(graph: PhoneGraph, before: jax.Array) -> jax.Array:
+    """Where utterances are one frame later; ``[states, batch]`` probabilities."""
+    junctions = np.arange(len(graph.pdfs)) if graph.junctions is None else graph.junctions
+    within = junctions == WITHIN
+    lasts = np.flatnonzero(~within)
+    joined = _sum_rows(before[lasts], junctions[lasts], int(junctions[-1]) + 1)
+    arriving = _sum_rows(joined[graph.sources] * graph.weights[:, None], graph.targets, len(before))
+    follows = jnp.asarray((1 - STAY) * np.roll(within, 1)[:, None], before.dtype)
+    return STAY * before + arriving + follows * jnp.roll(before, 1, axis=0)
+
+
+def _sum_rows(rows: jax.Array, groups: np.ndarray, number: int) -> jax.Array:
+    return jax.ops.segment_sum(rows, groups, number, indices_are_sorted=True)
+
+
+def _settle(graph: PhoneGraph) -> np.ndarray:
+    """Where utterances are that begin as the graph tells, long after."""
+    later = jax.jit(partial(move, graph))
+    at = jnp.asarray(graph.first)[:, None]
+    for _ in range(_SETTLING):
+        at = later(at)
+    return np.asarray(at / at.sum())[:, 0]

@@ -1,0 +1,35 @@
+"""A folder is there whole, or as it was before."""
+
+import pytest
+
+from gossamer.core.files import whole_folder
+
+
+def test_a_folder_takes_the_place_of_another(tmp_path):
+    path = tmp_path / "a"
+    for name in ("x", "y"):
+        with whole_folder.draft(path) as part:
+            (part / name).write_text(name)
+        assert [each.name for each in path.iterdir()] == [name]
+    assert list(tmp_path.iterdir()) == [path]
+
+
+@pytest.mark.parametrize("error", [OSError("disk full"), KeyboardInterrupt()])
+def test_what_fails_leaves_the_old_folder_and_nothing_else(tmp_path, error):
+    path = tmp_path / "a"
+    path.mkdir()
+    (path / "old").touch()
+    with pytest.raises(type(error)), whole_folder.draft(path) as part:  # noqa: PT012
+        (part / "new").touch()
+        raise error
+    assert [each.name for each in path.iterdir()] == ["old"]
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_neighbors_are_left_alone(tmp_path):
+    for name in ("small", "small.former", "small.partial"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "notes.txt").touch()
+    with whole_folder.draft(tmp_path / "small"):
+        pass
+    assert len(list(tmp_path.glob("*/notes.txt"))) == 2

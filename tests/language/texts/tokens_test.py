@@ -1,0 +1,100 @@
+"""Texts as numbers and back to their characters."""
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import pytest
+
+from gossamer.core.attribution import Blocks, directional_scores, example_gradients, gradient_norms
+from gossamer.language.classification.losses import Importance, Nll, Removal
+from gossamer.language.config import EncoderConfig
+from gossamer.language.networks import Classifier
+from gossamer.language.texts.tokens import (
+    SPECIAL,
+    TEXTS,
+    Tokenizer,
+    count_vocabulary,
+    split_words,
+    unread,
+)
+
+PIECES = [*SPECIAL, "un", "##break", "##able", "it", "'", "s", "cafe", "!"]
+
+
+def test_words_become_the_longest_pieces():
+    text = "It's UNBREAKABLE! xyz"
+    found = Tokenizer(PIECES).encode(text)
+    pieces = [PIECES[number] for number in found.ids]
+    assert pieces == ["[CLS]", "it", "'", "s", "un", "##break", "##able", "!", "[UNK]", "[SEP]"]
+    shown = [text[start:end] for start, end in found.offsets]
+    assert shown == ["", "It", "'", "s", "UN", "BREAK", "ABLE", "!", "xyz", ""]
+    assert found.words == [-1, 0, 1, 2, 3, 3, 3, 4, 5, -1]
+
+
+def test_accents_fold():
+    tokenizer = Tokenizer(PIECES)
+    found = tokenizer.encode("Café")
+    assert PIECES[found.ids[1]] == "cafe"
+    assert found.offsets[1] == (0, 4)
+
+
+def test_long_texts_are_cut_and_short_ones_filled():
+    tokenizer = Tokenizer(PIECES, max_length=5)
+    assert tokenizer.encode("it it it it it").ids.tolist() == [2, 8, 8, 8, 3]
+    np.testing.assert_array_equal(tokenizer.encode_all(["it"]), [[2, 8, 3, 0, 0]])
+
+
+def test_it_is_known_what_was_not_read():
+    tokenizer = Tokenizer(PIECES, max_length=4)
+    for text, end in (("it it it", 5), ("it it ", None), ("", None), ("unbreakable!", 7)):
+        assert unread(text, tokenizer.encode(text)) == end
+
+
+def test_a_word_with_an_unknown_piece_is_unknown():
+    assert Tokenizer(PIECES).encode("unwell").ids.tolist() == [2, 1, 3]
+
+
+def test_the_vocabulary_is_counted():
+    texts = ["The cat, the dog", "the CAT"]
+    assert count_vocabulary(texts) == [*SPECIAL, "the", "cat"]
+    assert count_vocabulary(texts, size=6, min_count=1) == [*SPECIAL, "the"]
+    assert split_words("Don't stop!") == ["don", "'", "t", "stop", "!"]
+
+
+@pytest.mark.parametrize("pieces", [["a", *SPECIAL], SPECIAL[:-1]])
+def test_bad_vocabularies_are_refused(pieces):
+    with pytest.raises(ValueError, match="`vocabulary` must start with"):
+        Tokenizer(pieces)
+
+
+def test_bad_lengths_are_refused():
+    with pytest.raises(ValueError, match="`max_length` must be at least 3"):
+        Tokenizer(SPECIAL, max_length=2)
+
+
+MODEL = Classifier(EncoderConfig(layers=1, size=8, heads=2, hidden=8, max_length=40), 20, 2)
+
+
+@pytest.fixture(scope="module")
+def texts():
+    generator = np.random.default_rng(0)
+    ids = generator.integers(5, 20, (13, 40)).astype(np.int32)
+    lengths = generator.integers(3, 41, 13)
+    ids = np.where(np.arange(40) < lengths[:, None], ids, 0)
+    masked = np.where(np.arange(40) == 1, 4, ids)
+    return {"ids": ids, "masked": masked, "label": generator.integers(0, 2, 13)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loss", [Nll(MODEL), Removal(MODEL)], ids=["whole", "span"])
+def test_scores_are_those_of_whole_rows(loss, texts, key):
+    params = jax.jit(MODEL.init)(key, jnp.ones((1, 40), jnp.int32))["params"]
+    query = example_gradients(Importance(MODEL), params, jax.tree.map(lambda x: x[:1], texts))
+    whole, cut = (
+        (
+            directional_scores(loss, params, query, texts, blocks=blocks),
+            gradient_norms(loss, params, texts, blocks=blocks),
+        )
+        for blocks in (Blocks(4), Blocks(4, padding=TEXTS))
+    )
+    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, rtol=2e-4, atol=1e-6), whole, cut)

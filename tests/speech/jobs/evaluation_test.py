@@ -1,0 +1,79 @@
+import numpy as np
+import pytest
+
+from gossamer.speech.corpora.corpus import Utterance, Utterances
+from gossamer.speech.decoding import recognizer
+from gossamer.speech.jobs import evaluation
+from gossamer.speech.transcript import Transcript
+
+HEARD = {1: "one two three four", 2: "five six seven eight", 3: "nine"}
+SPOKEN = {1: "one two three four", 2: "five six eleven eight", 3: "nine"}
+
+
+@pytest.fixture
+def utterances():
+    return Utterances.of(
+        [
+            Utterance(f"u{number}", text, np.full(8000, number / 8, np.float32), 8000)
+            for number, text in SPOKEN.items()
+        ]
+    )
+
+
+@pytest.fixture
+def model(monkeypatch):
+    def hear(model, waveforms, *, beam, language_models, cached=False):
+        return [
+            Transcript(HEARD[round(float(8 * waveform[0]))], [], -1.0) for waveform in waveforms
+        ]
+
+    monkeypatch.setattr(recognizer, "transcribe", hear)
+
+
+@pytest.mark.usefixtures("model")
+def test_counts_errors_in_order(utterances):
+    result = evaluation.evaluate(None, utterances, timed=False)  # type: ignore[arg-type]
+    assert result.errors.rate == pytest.approx(1 / 9)
+    assert result.errors.substitutions == 1
+    assert [heard.text for heard in result.transcripts] == list(HEARD.values())
+    assert np.isnan(result.real_time_factor)
+
+
+@pytest.mark.usefixtures("model")
+def test_shows_sentences_first_and_pairs_them_rightly(utterances):
+    result = evaluation.evaluate(None, utterances, timed=False)  # type: ignore[arg-type]
+    shown = evaluation.showcase(utterances, result, number=2)
+    assert {prompt.name for prompt in shown} == {"u1", "u2"}
+    for prompt in shown:
+        assert prompt.hypothesis == HEARD[int(prompt.name[1])]
+        assert prompt.log_mel.shape == (98, 40)
+    assert len(evaluation.showcase(utterances, result, number=9)) == 3
+
+
+def test_long_sets_are_read_in_parts_of_like_length(monkeypatch, capsys):
+    """Nothing but a part is in memory, and what is told is the order of the list."""
+    monkeypatch.setattr(evaluation, "PART_MINUTES", 2 / 60)
+    lengths, loaded = [3, 1, 2, 1, 1], []
+
+    def load(index):
+        loaded.append(index)
+        return Utterance(str(index), f"w{index}", np.full(8 * lengths[index], index, "f4"), 8)
+
+    def read(waveforms):
+        parts.append([len(waveform) // 8 for waveform in waveforms])
+        return [Transcript(f"w{int(waveform[0])}", [], 0.0) for waveform in waveforms]
+
+    parts = []
+    held_out = Utterances(load, np.array(lengths, float), tuple(f"w{i}" for i in range(5)))
+    result = evaluation.evaluate_reader(read, held_out, timed=False)
+    assert result.errors.rate == 0
+    assert sorted(loaded) == list(range(5))
+    assert [length for part in parts for length in part] == sorted(lengths)
+    assert max(map(sum, parts)) <= 3
+    assert "of 0.13 minutes of speech" in capsys.readouterr().err
+    assert evaluation.evaluate_reader(read, held_out).real_time_factor > 0
+
+
+def test_refuses_an_empty_split():
+    with pytest.raises(ValueError, match="`utterances` must not be empty"):
+        evaluation.evaluate(None, Utterances.of([]))  # type: ignore[arg-type]

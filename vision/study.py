@@ -1,0 +1,87 @@
+"""Resumable execution of the large-batch study.
+
+Runs go into folders of their own, and what diverged says so.  Several processes share a grid by
+`part`.
+"""
+
+import functools
+from collections.abc import Iterator
+from pathlib import Path
+
+from ..core import processes
+from ..core._guards.texts import show
+from ..core.files import whole_file
+from ..core.training import runner
+from . import experiment, study_results
+from .data import open_data
+from .models.catalog import CATALOG
+from .study_config import METHODS, Run, StudyConfig
+from .study_results import Row, read_result
+
+DIVERGED = "diverged.txt"
+
+
+def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1)) -> Iterator[Row]:
+    """Runs what is not finished yet, and yields every result of this part of the grid.
+
+    Args:
+        study: the grid.
+        folder: where the folders of the runs go.
+        part: (k, n) for the k-th of n processes that share the grid, from 1.
+    """
+    study.check()
+    index, total = part
+    if not 1 <= index <= total:
+        raise ValueError(f"`part` must be K of N with 1 <= K <= N, got {index} of {total}.")
+    images = functools.cache(lambda: open_data(study.data_name))
+    for each in study.runs()[index - 1 :: total]:
+        where = Path(folder) / each.name
+        if not _is_finished(each, where):
+            if processes.is_first():
+                show(f"\n{where}")
+            try:
+                experiment.train(each.config, where, data=images())
+            except FloatingPointError as error:
+                if processes.is_first():
+                    whole_file.write_text(where / DIVERGED, f"{error}\n")
+                processes.wait("the run diverged")
+        if study.slices and processes.is_first() and (where / experiment.RESULT).exists():
+            study_results.measure(where, experiment.PACKED, images())
+        yield _row(each, where)
+
+
+def finished(study: StudyConfig, folder: str | Path) -> list[Row]:
+    """What is there of a grid, of all its parts."""
+    places = [(each, Path(folder) / each.name) for each in study.runs()]
+    return [_row(each, where) for each, where in places if _is_finished(each, where)]
+
+
+def num_classes(study: StudyConfig) -> int:
+    """Classes of a study's data."""
+    return _count_classes(study.data_name)
+
+
+@functools.cache
+def _count_classes(data: str) -> int:
+    known = {"fashion": 10, "cifar10": 10, "imagenet2012": 1000}  # without a download
+    return known.get(data) or len(open_data(data).class_names)
+
+
+def _is_finished(each: Run, where: Path) -> bool:
+    """Whether a run has ended, well or not; the folder of another one is refused."""
+    if not ((where / experiment.RESULT).exists() or (where / DIVERGED).exists()):
+        return False
+    runner.check_run(each.config, where)
+    return True
+
+
+def _row(each: Run, where: Path) -> Row:
+    config = each.config
+    return Row(
+        CATALOG[each.network].title,
+        config.data.batch_size,
+        config.optimizer.learning_rate,
+        METHODS[each.method].title,
+        each.seed,
+        read_result(where),
+    )

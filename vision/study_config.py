@@ -1,0 +1,236 @@
+"""The grid of the large-batch study: networks, methods, batch sizes, rates and seeds.
+
+Every run sees the same number of images.  A batch f times as large takes 1/f of the steps at f
+times the learning rate (linear scaling), times a further factor where a ladder of rates is asked
+for.
+
+Scales are configurations: "toy" for the bundled images, "small" for CIFAR-10 on a CPU, "cifar" and
+"imagenet" with the sizes of the paper as remembered, not verified against it (batch 128 at a rate
+of 0.1, 16 learners, 320 and 90 epochs).
+
+References:
+    W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
+        Stochastic Gradient Descent", 2021, arXiv:2112.01433.
+    C.-Y. Chen et al., 2020, arXiv:2104.11125 (ScaleCom); X. Cui et al., 2021, arXiv:2110.11199
+        (delay by one).
+"""
+
+import itertools
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal, NamedTuple, get_args
+
+from ..core.learners_config import CompressionConfig, LearnersConfig
+from .config import (
+    Changes,
+    CifarTask,
+    DataConfig,
+    ImageNetTask,
+    NetworkConfig,
+    NetworkName,
+    OptimizerConfig,
+    VisionConfig,
+)
+
+MethodName = Literal[
+    "ssgd",
+    "ssgd_star",
+    "dpsgd",
+    "dpsgd_atc",
+    "dpsgd_random",
+    "delay_by_one",
+    "scalecom",
+    "scalecom_65",
+    "scalecom_400",
+    "clt_k_65",
+    "clt_k_400",
+    "scalecom_65_all",
+    "scalecom_400_all",
+    "clt_k_65_all",
+    "clt_k_400_all",
+]
+Scale = Literal["toy", "small", "cifar", "imagenet"]
+
+CIFAR_TASKS = get_args(CifarTask)
+IMAGENET_TASKS = get_args(ImageNetTask)
+
+
+class Method(NamedTuple):
+    """A way of training together."""
+
+    title: str
+    learners: dict  # changes of LearnersConfig
+    compression: dict  # changes of CompressionConfig
+
+
+def _compressed(title: str, **options: Any) -> Method:
+    return Method(title, {"algorithm": "ssgd"}, {"scheme": "scalecom", **options})
+
+
+METHODS: dict[str, Method] = {
+    "ssgd": Method("SSGD", {"algorithm": "ssgd"}, {}),
+    "ssgd_star": Method("SSGD*", {"algorithm": "ssgd", "weight_noise": 0.01}, {}),
+    "dpsgd": Method("DPSGD, ring", {"topology": "ring"}, {}),
+    "dpsgd_atc": Method("DPSGD, ring, ATC", {"topology": "ring", "order": "atc"}, {}),
+    "dpsgd_random": Method("DPSGD, random ring", {"topology": "random_ring"}, {}),
+    "delay_by_one": Method("delay by one", {"algorithm": "delay_by_one"}, {}),
+    "scalecom": _compressed("ScaleCom", beta=0.1),
+    "scalecom_65": _compressed("ScaleCom, 65", beta=0.1, rate=65.0),
+    "scalecom_400": _compressed("ScaleCom, 400", beta=0.1, rate=400.0),
+    "clt_k_65": _compressed("CLT-k, 65", beta=1.0, rate=65.0),
+    "clt_k_400": _compressed("CLT-k, 400", beta=1.0, rate=400.0),
+}
+METHODS |= {
+    f"{name}_all": _compressed(f"{title}, all arrays", **options, every_array=True)
+    for name, (title, _, options) in METHODS.items()
+    if "rate" in options
+}
+
+SCALES: dict[str, VisionConfig] = {
+    "toy": VisionConfig(
+        data=DataConfig(batch_size=32),
+        network=NetworkConfig(width=0.125),
+        optimizer=OptimizerConfig(steps=750, learning_rate=0.05, warmup=0.1),
+        learners=LearnersConfig(number=4, engine="auto"),
+        log_every=10,
+    ),
+    "small": VisionConfig(
+        data=DataConfig(name="cifar10", batch_size=64, changes=Changes(padding=2)),
+        network=NetworkConfig("resnet6", width=0.25),
+        optimizer=OptimizerConfig(steps=12 * 768, learning_rate=0.1, schedule="cosine", warmup=0.2),
+        learners=LearnersConfig(number=8),
+        log_every=768,
+        checkpoint_every=3072,
+    ),
+    "cifar": VisionConfig(
+        data=DataConfig(name="cifar10", batch_size=128),
+        optimizer=OptimizerConfig(steps=320 * 390, learning_rate=0.1, warmup=10 / 320),
+        learners=LearnersConfig(number=16, engine="auto"),
+        log_every=100,
+        checkpoint_every=2000,
+    ),
+    "imagenet": VisionConfig(
+        data=DataConfig(name="imagenet2012", size=224, batch_size=256),
+        network=NetworkConfig("resnet50", precision="bfloat16"),
+        optimizer=OptimizerConfig(
+            steps=90 * 5004, learning_rate=0.1, warmup=5 / 90, weight_decay=1e-4
+        ),
+        learners=LearnersConfig(number=16, engine="auto"),
+        log_every=100,
+        checkpoint_every=2000,
+    ),
+}
+
+
+@dataclass(frozen=True)
+class StudyConfig:
+    """A grid of runs."""
+
+    scale: Scale = "toy"
+    """`toy` uses the bundled images, `small` takes minutes of a CPU for a run on CIFAR-10, `cifar`
+    and `imagenet` have about the sizes of the paper."""
+    networks: tuple[NetworkName, ...] = ()
+    """Networks; by default the ten of CIFAR, the six of ImageNet, or ResNet-6 for `small`."""
+    methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
+    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are rates, and
+    `all` compresses small arrays too."""
+    batches: tuple[int, ...] = (1, 4, 16)
+    """Factors of the base batch size; learning rates scale linearly, the number of images is
+    constant."""
+    rates: tuple[float, ...] = (1.0,)
+    """Further factors of the learning rates."""
+    seeds: tuple[int, ...] = (0,)
+    """Seeds of the parameters and of all random draws."""
+    epochs: float = 1.0
+    """Factor of the number of steps."""
+    warmup: float | None = None
+    """Fraction of the steps in which the learning rate rises linearly; by default that of the
+    scale."""
+    width: float | None = None
+    """Factor of the networks' channels; that of the scale by default."""
+    learners: int | None = None
+    """Number of learners; that of the scale by default."""
+    compression: float = 100.0
+    """Rate of the method `scalecom`."""
+    diagnose: bool = False
+    """Measure the effective learning rate with every log line, for two more gradients."""
+    slices: bool = False
+    """Measure the loss along a random direction around each final model."""
+    data: str | None = field(default=None, kw_only=True)
+    """Name of a data set, or a folder of images; that of the scale by default."""
+
+    @property
+    def data_name(self) -> str:
+        """The images of all runs."""
+        return self.data or SCALES[self.scale].data.name
+
+    def check(self) -> None:
+        """Refuses what would only fail in the middle."""
+        for name in ("methods", "batches", "rates", "seeds"):
+            if not getattr(self, name):
+                raise ValueError(f"`{name}` must not be empty.")
+        if min(self.batches) < 1 or min(self.rates) <= 0 or self.epochs <= 0:
+            raise ValueError(
+                f"`batches` must be at least 1, `rates` and `epochs` positive, got {self.batches}, "
+                f"{self.rates} and {self.epochs}."
+            )
+        for run in self.runs():
+            run.config.check()
+
+    def runs(self) -> "list[Run]":
+        """All runs of the grid, seeds last: a grid that is cut short has each setting once."""
+        default = {"small": ("resnet6",), "imagenet": IMAGENET_TASKS}.get(self.scale, CIFAR_TASKS)
+        names = self.networks or default
+        order = itertools.product(self.seeds, names, self.batches, self.rates, self.methods)
+        return [Run(*setting, self) for setting in order]
+
+
+class Run(NamedTuple):
+    """One run of a grid."""
+
+    seed: int
+    network: str
+    batch: int  # factor of the base batch
+    rate: float  # factor of the linearly scaled rate
+    method: str
+    study: StudyConfig
+
+    @property
+    def name(self) -> str:
+        """Of its folder."""
+        parts = (self.network, self.method, f"b{self.batch}", f"r{self.rate:g}", f"s{self.seed}")
+        return "-".join(parts)
+
+    @property
+    def config(self) -> VisionConfig:
+        """The training run."""
+        study, base = self.study, SCALES[self.study.scale]
+        method = METHODS[self.method]
+        steps = max(round(study.epochs * base.optimizer.steps / self.batch), 1)
+        log_every = max(base.log_every // self.batch, 1)
+        number = study.learners or base.learners.number
+        return replace(
+            base,
+            data=replace(
+                base.data, name=study.data_name, batch_size=base.data.batch_size * self.batch
+            ),
+            network=replace(
+                base.network, name=self.network, width=study.width or base.network.width
+            ),
+            optimizer=replace(
+                base.optimizer,
+                steps=steps,
+                learning_rate=base.optimizer.learning_rate * self.batch * self.rate,
+                warmup=base.optimizer.warmup if study.warmup is None else study.warmup,
+            ),
+            learners=replace(
+                base.learners,
+                number=number,
+                diagnose_every=log_every if study.diagnose else 0,
+                **method.learners,
+            ),
+            compression=replace(CompressionConfig(rate=study.compression), **method.compression),
+            seed=self.seed,
+            log_every=log_every,
+            validate_every=steps,
+            checkpoint_every=min(base.checkpoint_every, steps),
+        )
