@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 OWN = Path(__file__).parents[1] / "benchmarks"  # of a checkout; a wheel has none
-# Modules beside the scripts.
-SHARED = ("attribution_methods", "peers", "plain_errors", "rate_figure", "turns")
+SHARED = ("_harness", "analysis", "attribution_methods")  # folders and modules that are no scripts
 
 
 class Script(NamedTuple):
@@ -27,7 +26,7 @@ class Script(NamedTuple):
 
 
 def find(folder: Path | None = None) -> dict[str, Script]:
-    """All scripts of a folder by name; none if there is no such folder.
+    """All scripts below a folder by name, field by field; none if there is no such folder.
 
     Args:
         folder: by default that of the checkout which this is or, for an installed gossamer, of the
@@ -35,8 +34,8 @@ def find(folder: Path | None = None) -> dict[str, Script]:
     """
     if folder is None:
         here = Path("benchmarks").absolute()
-        folder = here if not OWN.is_dir() and (here / "turns.py").exists() else OWN
-    paths = [path for path in sorted(folder.glob("*.py")) if path.stem not in SHARED]
+        folder = here if not (OWN / "speech").is_dir() and (here / "_harness").is_dir() else OWN
+    paths = sorted(x for x in folder.rglob("*.py") if not {x.parent.name, x.stem} & {*SHARED})
     return {path.stem: _read(path) for path in paths}
 
 

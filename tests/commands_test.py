@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[1]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 HELP = sorted((ROOT / "cli").glob("*.py"))
 SCRIPTS = sorted(
-    path for name in ("benchmarks", "examples", "tools") for path in ROOT.glob(f"{name}/*.py")
+    path for name in ("benchmarks", "examples", "tools") for path in ROOT.glob(f"{name}/**/*.py")
 )
 MEANT = {"OPTIONS": "", "...": "", "POLICY": "int4_paper", "ENGINE": "shard_map"}
 

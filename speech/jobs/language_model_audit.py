@@ -8,12 +8,11 @@ from ...core.quantization import audit
 from ...core.quantization.files import model_size, packing
 from ..config import packed_language_model
 from . import language_model
-from ..config.packed_language_model import FORMATS
 
 
 def is_language_model(path: str | os.PathLike) -> bool:
     """Whether a path is the run folder of a language model or its packed file."""
-    return packing.read_format(packed_language_model.find(path)) in FORMATS
+    return packing.read_format(packed_language_model.find(path)) in packed_language_model.FORMATS
 
 
 def describe(path: str | os.PathLike) -> str:

@@ -1,11 +1,11 @@
 """Benchmarks are listed with their peers, and a run leaves a record."""
 
 import json
-import runpy
 import unittest.mock
 
 import pytest
 
+from gossamer.benchmarks._harness.plain_errors import run
 from gossamer.cli import bench, benchmark_scripts
 
 SCRIPT = '''"""Counts, against a peer that no one has.
@@ -21,8 +21,10 @@ sys.exit(len(sys.argv) - 1)
 
 @pytest.fixture
 def scripts(tmp_path, monkeypatch):
-    (tmp_path / "count.py").write_text(SCRIPT)
-    (tmp_path / "turns.py").write_text('"""Shared."""')
+    for name in ("speech", "_harness"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "speech/count.py").write_text(SCRIPT)
+    (tmp_path / "_harness/turns.py").write_text('"""Shared."""')
     found = benchmark_scripts.find(tmp_path)
     monkeypatch.setattr(benchmark_scripts, "find", lambda: found)
     monkeypatch.setenv("GOSSAMER_BENCH", str(tmp_path / "records"))
@@ -49,7 +51,7 @@ def test_an_installed_package_finds_the_scripts_of_the_checkout_it_is_called_in(
     (tmp_path / "benchmarks").mkdir()
     (tmp_path / "benchmarks/count.py").write_text(SCRIPT)
     assert benchmark_scripts.find() == {}  # some other folder of that name
-    (tmp_path / "benchmarks/turns.py").touch()
+    (tmp_path / "benchmarks/_harness").mkdir()
     assert list(benchmark_scripts.find()) == ["count"]
 
 
@@ -96,17 +98,16 @@ def test_the_scripts_of_the_repository_say_what_they_are_for():
     found = benchmark_scripts.find()
     assert len(found) > 30
     assert all(script.purpose for script in found.values())
+    assert len(found) == len([x for x in benchmark_scripts.OWN.glob("[!_a]*/*.py")]) - 1  # no twins
     assert found["lstm"].peers == ("torch",)
     assert found["stragglers"].peers == ("ray",)
 
 
-@pytest.mark.checkout
 def test_scripts_end_with_the_one_line_of_an_error(monkeypatch):
     def fail():
         raise ValueError("runs/a: there is no such folder.")
 
     monkeypatch.delenv("GOSSAMER_DEBUG", raising=False)
-    run = runpy.run_path(str(benchmark_scripts.OWN / "plain_errors.py"))["run"]
     with pytest.raises(SystemExit, match=r"^runs/a: there is no such folder\.$"):
         run(fail)
     monkeypatch.setenv("GOSSAMER_DEBUG", "1")

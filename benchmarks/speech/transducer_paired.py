@@ -1,0 +1,42 @@
+"""Differences of word error rates between transducers, on the test rows of a list of recordings.
+
+    python benchmarks/speech/transducer_paired.py speakers.tsv runs/float english-transducer
+    python benchmarks/speech/transducer_paired.py speakers.tsv runs/float runs/naive --greedy
+
+All search as `english-transducer` does, with its language models.  The difference of each one from
+the first has its 95% interval by a paired bootstrap over recordings.
+"""
+
+import argparse
+from pathlib import Path
+
+from prompts_paired import print_differences
+
+from gossamer.benchmarks._harness import plain_errors
+from gossamer.cli.search import SearchOptions
+from gossamer.speech.config import bundled
+from gossamer.speech.corpora import corpus
+from gossamer.speech.decoding.recognizer_folder import find_recognizer
+from gossamer.speech.jobs import evaluation
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Compares transducers on the same recordings.")
+    parser.add_argument("list", type=Path, help="recordings with texts, see docs/data.md")
+    parser.add_argument("models", nargs="+", help="names or folders")
+    parser.add_argument("--greedy", action="store_true", help="no beam and no language model")
+    parser.add_argument("--split", default="test", choices=("dev", "test"))
+    options = parser.parse_args()
+    models = [find_recognizer(name) for name in options.models]
+    own = {} if options.greedy else bundled.shipped_search(bundled.ENGLISH)
+    search = SearchOptions(**own)
+    fused = search.load_models(models[0].vocabulary)
+    data = corpus.manifest(options.list, sample_rate=models[0].config.data.sample_rate)
+    spoken = getattr(data, options.split)
+    searched = {"timed": False, "beam": search.beam, "language_models": fused}
+    results = (evaluation.evaluate(model, spoken, **searched) for model in models)
+    print_differences(spoken.texts, zip(options.models, results, strict=True))
+
+
+if __name__ == "__main__":
+    plain_errors.run(main)
