@@ -1,14 +1,16 @@
 """gossamer: light models and light training in JAX.
 
-4-bit networks, gossip instead of global averages, sparse gradients instead of dense ones, and the
-atomically thin crystals whose physics gave the same group its other papers.  Import what you need
-by file, for instance ``from gossamer.core import gossip``.
+Four-bit networks, gossip averaging and sparse gradients; and in `speech`, `vision`, `language` and
+`physics` the fields that use them.  Each name is imported at its first use.
 """
 
 import sys as _sys
 
+import lazy_loader
+
 from gossamer.core.moved_names import MovedModules as _MovedModules
 
 __version__ = "0.3.0.dev0"
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
 
 _sys.meta_path.append(_MovedModules())

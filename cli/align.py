@@ -15,10 +15,9 @@ if TYPE_CHECKING:
 
     import numpy as np
 
-    from ..speech.graphs.hmm.alignment import Segment
+    from ..speech.api import Alignment
 
-DESCRIPTION = """Force-align a transcript to audio: times of words and phones, by a hybrid
-recognizer.
+DESCRIPTION = """Force-align a transcript to audio: times of words and phones.
 
 examples:
   gossamer align recording.wav "please enter your password"
@@ -40,7 +39,7 @@ class Arguments:
     audio_stream: int | None = None
     """Audio stream of a video, counted from 1; by default the one that players take."""
     run: Path = Path(hybrid_folder.ENGLISH.name)
-    """Run folder of `gossamer train hybrid`; by default the bundled model."""
+    """Run folder or bundled model; hybrids give the most exact times, and phones."""
     lexicon: str | None = None
     """`cmu`, `graphemic` or the path of a dictionary; by default that of the run, with
     letter-to-sound conversion for other words."""
@@ -53,73 +52,47 @@ class Arguments:
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(Arguments, prog="gossamer align", description=DESCRIPTION, args=words)
-    from ..speech import text
-    from ..speech.graphs import pronunciations
-    from ..speech.runtime import packed_hybrid
+    from ..speech import api, audio
+    from ..speech.transcriber.terminal import Progress
 
-    transcript = _read(arguments.text)
-    folder = hybrid_folder.find(arguments.run) or arguments.run
-    model = packed_hybrid.read(folder / hybrid_folder.PACKED)
-    recording = _Recording(arguments, model.data.sample_rate)
-    said = text.normalize(transcript, language=model.data.language).split()
-    if not said:
-        raise ValueError("`text` must hold at least one word.")
-    spoken = pronunciations.of_run(folder, arguments.lexicon, said)
-    found = packed_hybrid.align(model, recording.read(), said, spoken)
-    if found is None:
-        raise ValueError(
-            f"{arguments.audio}: its {recording.seconds:.2f} s do not fit the {len(said)} words; "
-            "is it the right text?"
-        )
-    show(_format(arguments, *found, recording.seconds), end="")
+    text, name = _read(arguments.text), str(arguments.audio)
+    model, progress = api.load(str(arguments.run)), Progress(is_shown=True)
+
+    def read() -> "Iterator[np.ndarray]":
+        rate, samples = model._family.sample_rate, 0
+        for block in audio.stream(arguments.audio, rate, audio_stream=arguments.audio_stream):
+            progress.show(samples / rate)
+            samples += len(block)
+            yield block
+
+    progress.begin(name)
+    try:
+        found = model._align(name, read(), text, arguments.channel, arguments.lexicon)
+    finally:
+        progress.clear()
+    show(_format(arguments, found), end="")
     return 0
 
 
-class _Recording:
-    """One channel of a recording; tells how far it was read, on a terminal too."""
-
-    def __init__(self, arguments: Arguments, sample_rate: int):
-        self._path, self._channel, self._rate = arguments.audio, arguments.channel, sample_rate
-        self._stream = arguments.audio_stream
-        self.seconds = 0.0
-
-    def read(self) -> "Iterator[np.ndarray]":
-        """Its samples in order, ``[samples]`` each."""
-        from ..speech import audio
-        from ..speech.transcriber.terminal import Progress
-
-        progress = Progress(is_shown=True)
-        progress.begin(str(self._path))
-        try:
-            for block in audio.stream(self._path, self._rate, audio_stream=self._stream):
-                number = block.shape[1]
-                if self._channel is None and number > 1:
-                    raise ValueError(
-                        f"{self._path}: has {number} channels; choose one, as by `--channel 1`."
-                    )
-                if self._channel is not None and not 1 <= self._channel <= number:
-                    raise ValueError(
-                        f"{self._path}: has {number} channel(s), so there is no {self._channel}."
-                    )
-                progress.show(self.seconds)
-                yield block[:, (self._channel or 1) - 1]
-                self.seconds += len(block) / self._rate
-        finally:
-            progress.clear()
-
-
-def _format(
-    arguments: Arguments, phones: "list[Segment]", words: "list[Segment]", seconds: float
-) -> str:
+def _format(arguments: Arguments, found: "Alignment") -> str:
     from ..speech.corpora import sclite
-    from ..speech.graphs.hmm import textgrid
+    from ..speech.graphs.hmm import alignment, textgrid
 
+    if arguments.phones and not found.phones:
+        raise ValueError(f"{arguments.run} is a transducer, which has no phones; take a hybrid.")
     if arguments.format == "textgrid":
-        return textgrid.format_tiers({"words": words, "phones": phones}, seconds)
+        tiers = {"words": found.words, "phones": found.phones}
+        return textgrid.format_tiers(
+            {
+                name: [alignment.Segment(*x[:3], word=0) for x in tier]
+                for name, tier in tiers.items()
+            },
+            found.seconds,
+        )
     name = one_word(arguments.audio.stem)
     lines = sclite.format_ctm(
-        sclite.TimedWord(name, "1", one.start, one.end - one.start, one.label)
-        for one in (phones if arguments.phones else words)
+        sclite.TimedWord(name, "1", one.start, one.end - one.start, one.text)
+        for one in (found.phones if arguments.phones else found.words)
     )
     return "".join(f"{line}\n" for line in lines)
 

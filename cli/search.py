@@ -1,121 +1,11 @@
 """Decoding options shared by several commands."""
 
-import dataclasses
 from collections.abc import Callable
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TypeVar
 
 from ..speech.config import bundled
-
-if TYPE_CHECKING:
-    from ..speech.decoding.fusion import FusedModels
-    from ..speech.decoding.recognizer import Recognizer
-    from ..speech.decoding.word_search import AcousticModel, WordSearch
-    from ..speech.text import Vocabulary
-
-
-@dataclasses.dataclass(frozen=True, kw_only=True)
-class SearchOptions:
-    """How recordings are read."""
-
-    beam: int = 1
-    """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower. For
-    `english-transducer` this and the next five options have defaults of its own."""
-    language_model: Path | None = None
-    """Language model for shallow fusion: a run folder of `gossamer train language-model`, its
-    packed file, or n-grams of words (.arpa, .arpa.gz)."""
-    language_weight: float = 0.3
-    """Weight of its log probability."""
-    source_model: Path | None = None
-    """Language model of the recognizer's training transcripts, whose score is subtracted (density
-    ratio); needs `--language-model`."""
-    source_weight: float = 0.2
-    """Weight of its log probability."""
-    length_reward: float = 0.0
-    """Score added for each letter, since language models prefer short texts."""
-    combine: tuple[str, ...] = ()
-    """Ensemble with these recognizers, by the mean of log probabilities: run folders, packed files
-    or names, with the same letters."""
-
-    @property
-    def is_transducer(self) -> bool:
-        """Whether an option is one that only transducers have."""
-        return self.beam > 1 or self.language_model is not None or bool(self.combine)
-
-    @property
-    def weighted_paths(self) -> dict[str, tuple[Path, float]]:
-        """The language models as `packed_transducer.read` takes them."""
-        both = {
-            "external": (self.language_model, self.language_weight),
-            "source": (self.source_model, self.source_weight),
-        }
-        return {name: (path, weight) for name, (path, weight) in both.items() if path is not None}
-
-    def check(self) -> None:
-        """Refuses options that make no sense together.
-
-        Raises:
-            ValueError: if there are such.
-        """
-        if self.beam < 1:
-            raise ValueError(f"`--beam` must be at least 1, got {self.beam}; 1 is greedy search.")
-        if self.source_model is not None and self.language_model is None:
-            raise ValueError("`--source-model` needs `--language-model`; give both, or neither.")
-        if self.language_model is not None and self.beam == 1:
-            raise ValueError("`--language-model` needs a beam search; add `--beam 8`.")
-        for name in ("language_weight", "source_weight"):
-            if getattr(self, name) < 0:
-                raise ValueError(
-                    f"`--{name.replace('_', '-')}` must be at least 0, got {getattr(self, name)}."
-                )
-
-    def load_models(self, vocabulary: "Vocabulary") -> "FusedModels | None":
-        """Reads the language models, for a recognizer of this vocabulary.
-
-        Raises:
-            ValueError: if one cannot be read or has other labels.
-        """
-        from ..speech.decoding.fusion import FusedModels
-
-        paths = [path for path in (self.language_model, self.source_model) if path is not None]
-        if not paths:
-            return None
-        models, params = zip(*(_load_model(path, vocabulary) for path in paths), strict=True)
-        return self.weigh(FusedModels(models, params, weights=()))
-
-    def join_partners(self, model: "Recognizer") -> "Recognizer":
-        """The recognizer, reading together with those of `combine`.
-
-        Raises:
-            ValueError: if there is no such recognizer, or they do not fit together.
-        """
-        if not self.combine:
-            return model
-        from ..speech.decoding import recognizer, recognizer_folder
-
-        partners = map(recognizer_folder.find_recognizer, self.combine)
-        return recognizer.combine([model, *partners])
-
-    def weigh(self, language_models: "FusedModels") -> "FusedModels":
-        """The same models, counting as these options say."""
-        weights = (self.language_weight, -self.source_weight)[: len(language_models.models)]
-        return dataclasses.replace(
-            language_models, weights=weights, length_reward=self.length_reward
-        )
-
-    def describe(self) -> str | None:
-        """The search in words; None for greedy search by one recognizer."""
-        words = [] if self.beam == 1 else [f"beam of {self.beam}"]
-        if self.combine:
-            words.append(f"together with {', '.join(self.combine)}")
-        if self.language_model is not None:
-            words.append(f"language model {self.language_weight:g}")
-        if self.source_model is not None:
-            words.append(f"source model -{self.source_weight:g}")
-        if self.language_model is not None:
-            words.append(f"{self.length_reward:g} a letter")
-        return ", ".join(words) or None
-
+from ..speech.decoding.options import GraphOptions as GraphOptions
+from ..speech.decoding.options import SearchOptions as SearchOptions
 
 Parsed = TypeVar("Parsed", bound=SearchOptions)
 
@@ -135,58 +25,6 @@ def parse_search(
         return plain
     found = parse([*(f"--{name.replace('_', '-')}={x}" for name, x in own.items()), *words])
     return found if found.beam > 1 else plain
-
-
-def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
-    """A language model of words or of letters, and its variables."""
-    from ..speech.decoding import language_model
-    from ..speech.decoding.fusion import WordModel
-    from ..speech.graphs import spelling
-
-    if spelling.is_arpa(path):
-        return WordModel(spelling.read(path, vocabulary)), None
-    trained = language_model.load(path)
-    if trained.vocabulary != vocabulary:
-        raise ValueError(
-            f"{path}: a language model of other labels than the recognizer's; train it with "
-            "`--labels-of` that recognizer."
-        )
-    return trained.model, trained.params
-
-
-@dataclasses.dataclass(frozen=True, kw_only=True)
-class GraphOptions:
-    """Decoding options of hybrid recognizers."""
-
-    arpa: Path | None = None
-    """N-gram language model, see `gossamer train ngram`; by default that of the training
-    transcripts."""
-    acoustic_scale: float | None = None
-    """Weight of the acoustic log-likelihoods against the language model's; by default 0.2, or
-    what the recognizer was exported with."""
-    beam: float | None = None
-    """Beam: largest score difference to the best path, in nats; 14 by default."""
-    rescore: Path | None = None
-    """N-gram language model, too large for a graph, that chooses among the 20 best texts."""
-
-    def open_run(self, folder: Path, model: "AcousticModel | None" = None) -> "WordSearch":
-        """The search of a finished run.
-
-        Args:
-            folder: of the run.
-            model: its recognizer; read by default, to run with JAX.
-
-        Raises:
-            ValueError: if there is none, or an option is out of range.
-        """
-        from ..speech.decoding import word_search
-        from ..speech.graphs.arpa import read_arpa
-
-        rescorer = None if self.rescore is None else read_arpa(self.rescore)
-        found = word_search.open_run(folder, language_model=self.arpa, model=model)
-        options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam, "rescorer": rescorer}
-        given = {name: value for name, value in options.items() if value is not None}
-        return dataclasses.replace(found, **given)
 
 
 def check_transducer(graph: GraphOptions, name: str) -> None:

@@ -1,7 +1,5 @@
 """The Transformer encoder with a classification head, and its layers, which translators share.
 
-    Attention(x, k, v) = softmax(Q K^T / sqrt(d)) V, by heads, then a linear layer
-
 Every dense layer can be tapped (see `gossamer.core.attribution.kronecker`): its inputs are sown
 into the collection "inputs", and the collection "taps" is added to its outputs.
 
@@ -25,6 +23,7 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ..core.layers.attention import attend
 from .config import EncoderConfig
 
 EPSILON = 1e-12  # of layer normalization, as in BERT
@@ -83,13 +82,7 @@ class Attention(nn.Module):
         Returns:
             [..., Q, size].
         """
-        query = self._by_heads(self.query(x))
-        scores = jnp.einsum("...qhd,...khd->...hqk", query, to.keys) / query.shape[-1] ** 0.5
-        visible = jnp.broadcast_to(visible[..., None, :, :], scores.shape)
-        attention = jax.nn.softmax(jnp.where(visible, scores, -1e9))
-        return self.output(
-            jnp.einsum("...hqk,...khd->...qhd", attention, to.values).reshape(x.shape)
-        )
+        return self.output(attend(self._by_heads(self.query(x)), *to, visible))
 
     def _by_heads(self, x: jax.Array) -> jax.Array:
         return x.reshape(*x.shape[:-1], self.heads, -1)

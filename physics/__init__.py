@@ -1,1 +1,5 @@
 """Physics of two-dimensional materials: differentiable solvers in physical units."""
+
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

@@ -164,6 +164,8 @@ def test_pages_are_written_once_and_removed_with_their_modules(api, tmp_path):
     api.pages.write(tmp_path, modules)
     index = (tmp_path / "index.rst").read_text()
     assert "   core <core/index>\n   language <language/index>\n" in index
+    assert index.index("`dpsgd <gossamer.core.gossip.gossip.dpsgd>`") < index.index("All modules")
+    assert "`load <gossamer.speech.api.load>`\n     - Loads a speech recognizer." in index
     assert not gone.exists()
     before = (tmp_path / "physics/units.rst").stat().st_mtime_ns
     api.pages.write(tmp_path, modules)

@@ -49,7 +49,7 @@ def shipped_folders() -> list[Path]:
 
 def shipped_files() -> set[str]:
     """Every file the wheel must hold, below gossamer/."""
-    paths = [ROOT / "__init__.py", ROOT / "py.typed"]
+    paths = [ROOT / "__init__.py", ROOT / "__init__.pyi", ROOT / "py.typed"]
     for top in shipped_folders():
         paths += [path for path in top.rglob("*") if path.is_file()]
     return {
@@ -94,7 +94,7 @@ def test_every_data_pattern_matches_a_file(package, glob):
 def test_wheel_holds_every_file_and_no_other(tmp_path):
     source = tmp_path / "source"
     (source / "benchmarks").mkdir(parents=True)
-    for path in [*ROOT.glob("*.py"), *ROOT.glob("*.md"), *shipped_folders()]:
+    for path in [*ROOT.glob("*.py"), *ROOT.glob("*.pyi"), *ROOT.glob("*.md"), *shipped_folders()]:
         copy = shutil.copytree if path.is_dir() else shutil.copy
         copy(path, source / path.relative_to(ROOT))
     for name in ["pyproject.toml", "py.typed", "LICENSE", "NOTICE"]:

@@ -1,5 +1,6 @@
 """Help, configurations and subpackages start without JAX and what only some commands need."""
 
+import importlib
 import re
 import subprocess
 import sys
@@ -31,6 +32,14 @@ def test_nothing_heavy_is_imported(statement):
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert done.stderr.splitlines()[-1] == "[]"
+
+
+@pytest.mark.parametrize("package", ["", ".speech", ".vision", ".language", ".physics"])
+def test_each_name_that_a_package_offers_is_there(package):
+    module = importlib.import_module(f"gossamer{package}")
+    assert len(module.__all__) > 2
+    for name in module.__all__:
+        assert getattr(module, name).__name__.rpartition(".")[2] == name
 
 
 FEW_PACKAGES = """

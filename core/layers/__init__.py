@@ -1,1 +1,1 @@
-"""Layers as pure functions, which the fields share: attention and LSTM recurrence."""
+"""Layers that the fields share: attention, LSTM recurrence, and weights from PyTorch."""

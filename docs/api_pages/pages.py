@@ -22,8 +22,12 @@ HEAD = """\
 Reference
 =========
 
-One page for each module, made from its docstrings. Import modules, not names:
-``from gossamer.core import gossip``. Shapes of arrays are written ``[batch, time]``.
+Most programs need only the names below. Shapes of arrays are written ``[batch, time]``.
+
+{doors}
+
+All modules
+-----------
 
 .. toctree::
    :maxdepth: 1
@@ -70,7 +74,8 @@ def write(folder: Path, modules: Sequence[Module]) -> None:
     """
     top, *others = modules
     pages = {f"{page_name(module)}.rst": page(module) for module in others}
-    pages["index.rst"] = HEAD + "".join(
+    doors = [top, *(top[name] for name in PACKAGES)]
+    pages["index.rst"] = HEAD.format(doors=_join([*map(_list_door, doors)])) + "".join(
         f"   {one.name} <{page_name(one)}>\n" for one in public(top) if one.is_module
     )
     for path in folder.rglob("*.rst"):
@@ -81,6 +86,17 @@ def write(folder: Path, modules: Sequence[Module]) -> None:
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
+
+
+def _list_door(package: Module) -> str:
+    """A table of the names that a package offers, with the first line of each one's docstring."""
+    rows = "".join(
+        f"   * - :py:obj:`{name} <{package[name].canonical_path}>`\n"
+        f"     - {escape(_doc(package[name]).splitlines()[0])}\n"
+        for name in exports(package)
+    )
+    title = f"{package.path}\n{'-' * len(package.path)}"
+    return rows and f"{title}\n\n.. list-table::\n   :widths: 30 70\n   :class: modules\n\n{rows}"
 
 
 def page_name(module: Module) -> str:

@@ -19,6 +19,7 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from ...core import hub
+from ...core.layers.torch_layers import dense, norm
 from ..config import MINILM
 from ..networks import Encoder, pool
 from ..texts.tokens import Tokenizer
@@ -62,29 +63,21 @@ def load_minilm(max_length: int = 256) -> SentenceEncoder:
 
 
 def convert(tensors: dict[str, np.ndarray], layers: int) -> dict[str, Any]:
-    """Parameters of `models.Encoder` from the tensors of a BERT in the naming of its release."""
-
-    def dense(name):
-        kernel, bias = tensors[f"{name}.weight"].T, tensors[f"{name}.bias"]
-        return {"kernel": jnp.asarray(kernel), "bias": jnp.asarray(bias)}
-
-    def norm(name):
-        scale, bias = tensors[f"{name}.weight"], tensors[f"{name}.bias"]
-        return {"scale": jnp.asarray(scale), "bias": jnp.asarray(bias)}
-
-    segment = tensors["embeddings.token_type_embeddings.weight"][:1]
-    params = {
-        "tokens": jnp.asarray(tensors["embeddings.word_embeddings.weight"]),
-        "positions": jnp.asarray(tensors["embeddings.position_embeddings.weight"] + segment),
-        "norm": norm("embeddings.LayerNorm"),
+    """Parameters of `networks.Encoder` from the tensors of a BERT in the naming of its release."""
+    tensor = tensors.__getitem__
+    segment = tensor("embeddings.token_type_embeddings.weight")[:1]
+    params: dict[str, Any] = {
+        "tokens": tensor("embeddings.word_embeddings.weight"),
+        "positions": tensor("embeddings.position_embeddings.weight") + segment,
+        "norm": norm(tensor, "embeddings.LayerNorm"),
     }
     for number in range(layers):
         prefix = f"encoder.layer.{number}."
         params[f"layer_{number}"] = {
-            **{name: dense(prefix + source) for name, source in DENSE.items()},
-            **{name: norm(prefix + source) for name, source in NORMS.items()},
+            **{name: dense(tensor, prefix + source) for name, source in DENSE.items()},
+            **{name: norm(tensor, prefix + source) for name, source in NORMS.items()},
         }
-    return params
+    return jax.tree.map(jnp.asarray, params)
 
 
 def embed(encoder: SentenceEncoder, texts: Sequence[str]) -> np.ndarray:

@@ -20,12 +20,14 @@ from typing import Any, NamedTuple
 
 import jax
 import numpy as np
+from tokenizers.models import WordPiece
 
 from ...core.attribution import Padding
 
 SPECIAL = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]")
 WORDS = re.compile(r"\w+|[^\w\s]")
 LONGEST_WORD = 100  # characters; longer ones are [UNK]
+_SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 class Encoded(NamedTuple):
@@ -60,6 +62,9 @@ class Tokenizer:
             )
         if max_length < 3:
             raise ValueError(f"`max_length` must be at least 3, got {max_length}.")
+        self._word_piece = WordPiece(
+            self._numbers, unk_token=SPECIAL[1], max_input_chars_per_word=LONGEST_WORD
+        )
         self.unknown_id, self.start_id, self.end_id, self.mask_id = (
             self._numbers[piece] for piece in SPECIAL[1:]
         )
@@ -87,19 +92,13 @@ class Tokenizer:
     def _pieces(self, word: str) -> list[tuple[int, int, int]]:
         """Number, start and end of each piece of a word."""
         plain = fold(word)
+        is_text = not _SURROGATE.match(plain)  # which stands for a byte that is not UTF-8
+        pieces = self._word_piece.tokenize(plain) if is_text else []
         # Offsets are those of the word as written, if folding kept its length.
-        exact = len(plain) == len(word)
-        pieces, start = [], 0
-        while start < len(plain) <= LONGEST_WORD:
-            for end in range(len(plain), start, -1):
-                number = self._numbers.get("##" * (start > 0) + plain[start:end])
-                if number is not None:
-                    break
-            else:
-                break
-            pieces.append((number, start, end) if exact else (number, 0, len(word)))
-            start = end
-        return pieces if plain and start == len(plain) else [(self.unknown_id, 0, len(word))]
+        if len(pieces) < 2 or len(plain) != len(word):
+            return [(x.id, 0, len(word)) for x in pieces] or [(self.unknown_id, 0, len(word))]
+        ends = [0, *(len(plain.encode()[: piece.offsets[1]].decode()) for piece in pieces)]
+        return [(piece.id, ends[place], ends[place + 1]) for place, piece in enumerate(pieces)]
 
 
 def unread(text: str, encoded: Encoded) -> int | None:

@@ -58,19 +58,24 @@ def split(
 
 
 def split_stream(
-    pieces: Iterable[np.ndarray], sample_rate: int, *, min_seconds: float = 60.0
+    pieces: Iterable[np.ndarray],
+    sample_rate: int,
+    *,
+    min_seconds: float = 60.0,
+    max_seconds: float | None = None,
 ) -> Iterator[tuple[int, Iterator[np.ndarray]]]:
     """Cuts an endless recording in pauses, without waiting for what comes next.
 
     Args:
         pieces: its samples as they come, ``[samples]`` each.
         sample_rate: samples per second.
-        min_seconds: shortest part; without a pause it ends when it is twice as long.
+        min_seconds: shortest part.
+        max_seconds: where a part without a pause ends; by default twice `min_seconds`.
 
     Yields:
         The first sample of each part and its pieces, which must be used up before the next part.
     """
-    position = 0
+    position, lengths = 0, (min_seconds, max_seconds or 2 * min_seconds)
 
     def count() -> Iterator[np.ndarray]:
         nonlocal position
@@ -81,11 +86,11 @@ def split_stream(
     counted = count()
     for first in counted:
         part = itertools.chain([first], counted)
-        yield position - len(first), _until_pause(part, sample_rate, min_seconds)
+        yield position - len(first), _until_pause(part, sample_rate, *lengths)
 
 
 def _until_pause(
-    pieces: Iterable[np.ndarray], sample_rate: int, min_seconds: float
+    pieces: Iterable[np.ndarray], sample_rate: int, min_seconds: float, max_seconds: float
 ) -> Iterator[np.ndarray]:
     """Ends after half a second that is 20 dB below the mean so far."""
     length, quiet, energy = 0, 0, 0.0
@@ -96,7 +101,7 @@ def _until_pause(
         energy += own
         quiet = quiet + len(piece) if own * length <= 0.01 * energy * len(piece) else 0
         seconds = length / sample_rate
-        if seconds >= 2 * min_seconds or (seconds >= min_seconds and quiet >= sample_rate / 2):
+        if seconds >= max_seconds or (seconds >= min_seconds and quiet >= sample_rate / 2):
             return
 
 

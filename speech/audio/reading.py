@@ -18,6 +18,7 @@ from .containers import AudioError as AudioError
 
 MAX_SECONDS = 3600.0
 LOUDEST = 8.0  # full scales: float samples beyond it were never scaled to [-1, 1]
+_CHANNELS = 32  # an array with more is transposed
 
 
 def read(
@@ -134,6 +135,36 @@ def convert(
         raise AudioError(
             f"{path}: the part holds less than one sample at {sample_rate} Hz; leave it out."
         )
+
+
+def _convert_samples(
+    blocks: Iterable[np.ndarray], given_rate: int | None, sample_rate: int
+) -> Iterator[np.ndarray]:
+    """Arrays of a user, float or signed integers, as `stream` gives those of a file."""
+    low, high = limits.SAMPLE_RATES
+    if given_rate is None or not low <= given_rate <= high:
+        raise AudioError(
+            f"samples need their `sample_rate`, {low:,} to {high:,}, got {given_rate}."
+        )
+
+    def check(block: np.ndarray) -> np.ndarray:
+        block = np.asarray(block)
+        if block.ndim not in (1, 2) or (block.ndim == 2 and not 1 <= block.shape[1] <= _CHANNELS):
+            raise AudioError(
+                f"samples must be [samples] or [samples, channels], got {block.shape}."
+            )
+        if block.dtype in (np.int16, np.int32):
+            block = block / -float(np.iinfo(block.dtype).min)
+        if block.dtype.kind != "f" or not (np.abs(block) <= LOUDEST).all():
+            raise AudioError(
+                "samples must be int16, int32 or finite floats in [-1, 1]; scale them."
+            )
+        return (block[:, None] if block.ndim == 1 else block).astype(np.float32)
+
+    checked = map(check, blocks)
+    if given_rate != sample_rate:
+        checked = _resample(pathlib.Path("samples"), checked, given_rate, sample_rate)
+    return (np.clip(block, -1.0, 1.0) for block in checked)
 
 
 def _read_finite(

@@ -26,6 +26,6 @@ def find(name: str | Path) -> Path | None:
         None for what is no hybrid.
     """
     folder = Path(name)
-    if str(name) in shipped() and not folder.exists():
+    if str(name) in shipped() and not (folder / "config.json").exists():
         folder = _SHIPPED / name
     return folder if (folder / PACKED).exists() else None

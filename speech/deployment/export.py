@@ -32,6 +32,7 @@ CODE = (
     "core/_guards",
     "speech/__init__.py",
     "speech/audio",
+    "speech/corpora/__init__.py",  # for the old paths of modules
     "speech/text.py",
     "speech/transcript.py",
     "speech/transcriber",
@@ -156,7 +157,8 @@ def copy_code(path: Path, name: str) -> None:
             target.parent.mkdir(parents=True, exist_ok=True)
             if source.is_dir():
                 shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
-            else:
-                shutil.copyfile(source, target)
+            else:  # without the lazy names of packages, which lead to what an export lacks
+                code = re.sub(r".*lazy_loader.*\n", "", source.read_text(encoding="utf-8"))
+                target.write_text(code, encoding="utf-8")
     start = START.format(name=re.sub(r"[^\w .+-]", "_", name))  # the name stands in a docstring
     (path / "__main__.py").write_text(start, encoding="utf-8")

@@ -22,6 +22,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core.layers import torch_layers
 from ..features import filter_bank
 from .transducer import Params, Transducer, dense, find
 
@@ -62,14 +63,11 @@ def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transduce
         scale = tensors.get(f"{name}_scale", np.zeros((), np.float32))
         return find(tensors, name, "an LSTM transducer of icefall") * np.exp(scale)
 
-    def affine(name: str) -> Params:
-        return {"kernel": tensor(f"{name}.weight").T, "bias": tensor(f"{name}.bias")}
+    affine = functools.partial(torch_layers.dense, tensor)
 
     def layer(name: str) -> Params:
-        bias = tensor(f"{name}.lstm.bias_ih_l0") + tensor(f"{name}.lstm.bias_hh_l0")
-        found = {
-            "input": {"kernel": tensor(f"{name}.lstm.weight_ih_l0").T, "bias": bias},
-            "hidden": {"kernel": tensor(f"{name}.lstm.weight_hh_l0").T},
+        found: Params = {
+            **torch_layers.lstm(tensor, f"{name}.lstm"),
             "expand": affine(f"{name}.feed_forward.0"),
             "contract": affine(f"{name}.feed_forward.4"),
             "floor": np.exp(tensor(f"{name}.norm_final.eps")),
@@ -80,11 +78,7 @@ def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transduce
 
     embed = "encoder.encoder_embed"
     convolutions = {
-        f"layer_{number}": {
-            "kernel": tensor(f"{embed}.conv.{place}.weight").transpose(2, 3, 1, 0),
-            "bias": tensor(f"{embed}.conv.{place}.bias"),
-        }
-        for number, place in enumerate((0, 3, 6))
+        f"layer_{number}": affine(f"{embed}.conv.{place}") for number, place in enumerate((0, 3, 6))
     }
     # Channels come before filters there, and after them here.
     flat = affine(f"{embed}.out")

@@ -19,6 +19,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core.layers import torch_layers
 from ...core.layers.recurrence import LSTMState, lstm_scan
 from .transducer import Params, Transducer, dense, find
 
@@ -40,20 +41,11 @@ def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
     numbers = [re.findall(r"^(.*\D)(\d+)(?:\.weight)?$", name) for name in named]
     last = {found[0][0]: int(found[0][1]) for found in numbers if found}  # of layers by their name
     tensor = functools.partial(find, named, program="MLPerf's transducer")
-
-    def affine(name: str) -> Params:
-        return {"kernel": tensor(f"{name}.weight").T, "bias": tensor(f"{name}.bias")}
+    affine = functools.partial(torch_layers.dense, tensor)
 
     def lstm(name: str) -> Params:
-        def layer(number: int) -> Params:
-            bias = tensor(f"{name}.bias_ih_l{number}") + tensor(f"{name}.bias_hh_l{number}")
-            return {
-                "input": {"kernel": tensor(f"{name}.weight_ih_l{number}").T, "bias": bias},
-                "hidden": {"kernel": tensor(f"{name}.weight_hh_l{number}").T},
-            }
-
-        count = 1 + last.get(f"{name}.weight_ih_l", 0)
-        return {f"layer_{number}": layer(number) for number in range(count)}
+        numbers = range(1 + last.get(f"{name}.weight_ih_l", 0))
+        return {f"layer_{number}": torch_layers.lstm(tensor, name, number) for number in numbers}
 
     joint = affine("joint.net.0")  # of both vectors side by side
     embedding = tensor("prediction.embed.weight")

@@ -21,8 +21,8 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from ...core import hub
+from ...core.layers import attention, torch_layers
 from ...core.quantization.policy import Policy
-from ...core.quantization.tensor import product_of_numbers
 from ..config.hybrid import AcousticModelConfig, Encoder
 from ..features.whisper_mel import FILTERS
 from ..hub.whisper_constants import EPSILON, HEAD, SIZES, sinusoids
@@ -106,19 +106,10 @@ def with_neighbors(frames: jax.Array) -> jax.Array:
     return jnp.concatenate([before[:, :-2], frames, before[:, 2:]], axis=2)
 
 
-@jax.jit
 def attend(query: jax.Array, key: jax.Array, value: jax.Array, paddings: jax.Array) -> jax.Array:
     """Attention by heads of ``[batch, time, size]``, to frames that are not padded."""
-    batch, time, _ = query.shape
-    query, key, value = (
-        x.reshape(batch, time, -1, HEAD).swapaxes(1, 2) for x in (query, key, value)
-    )
-    product = jax.vmap(jax.vmap(product_of_numbers))
-    scores = product(query / HEAD**0.5, key.mT) - 1e9 * paddings[:, None, None]
-    # A softmax that divides the mixtures, which are far fewer numbers than the weights.
-    weights = jnp.exp(scores - jax.lax.stop_gradient(scores.max(-1, keepdims=True)))
-    mixtures = weights @ value / weights.sum(-1, keepdims=True)
-    return mixtures.swapaxes(1, 2).reshape(batch, time, -1)
+    heads = (x.reshape(*x.shape[:2], -1, HEAD) for x in (query, key, value))
+    return attention.attend(*heads, paddings[:, None] == 0)
 
 
 @jax.jit
@@ -138,22 +129,22 @@ def load_weights(encoder: Encoder) -> dict[str, Any]:
 def convert(tensors: dict[str, np.ndarray]) -> dict[str, Any]:
     """These parameters, from tensors in the naming of the release."""
 
+    def tensor(name: str) -> np.ndarray:
+        if name.endswith("k_proj.bias"):  # keys have none
+            return np.zeros_like(tensor(name.replace("k_proj", "q_proj")))
+        return tensors[f"model.encoder.{name}"]
+
     def dense(name: str) -> dict[str, np.ndarray]:
-        weight = tensors[f"model.encoder.{name}.weight"]  # [out, in], or [out, in, places]
-        bias = tensors.get(f"model.encoder.{name}.bias", np.zeros(len(weight), np.float32))
-        return {"kernel": weight.T.reshape(-1, len(weight)), "bias": bias}
+        layer = torch_layers.dense(tensor, name)
+        return layer | {"kernel": layer["kernel"].reshape(-1, len(layer["bias"]))}
 
-    def norm(name: str) -> dict[str, np.ndarray]:
-        scale, bias = (tensors[f"model.encoder.{name}.{part}"] for part in ("weight", "bias"))
-        return {"scale": scale, "bias": bias}
-
-    params = {"norm": norm("layer_norm")}
+    params = {"norm": torch_layers.norm(tensor, "layer_norm")}
     params |= {f"convolution_{number}": dense(f"conv{number}") for number in (1, 2)}
     layer = 0
     while f"model.encoder.layers.{layer}.fc1.weight" in tensors:
         for name, theirs in DENSE.items():
             params[f"{name}_{layer + 1}"] = dense(f"layers.{layer}.{theirs}")
         for name, theirs in NORMS.items():
-            params[f"{name}_{layer + 1}"] = norm(f"layers.{layer}.{theirs}")
+            params[f"{name}_{layer + 1}"] = torch_layers.norm(tensor, f"layers.{layer}.{theirs}")
         layer += 1
     return params

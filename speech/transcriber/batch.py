@@ -19,7 +19,6 @@ from ..audio import pauses
 from ..transcript import Transcript, Word, join_words
 from . import formats, inputs, terminal
 from .formats import Part, Recording
-from .greedy import GreedySearch
 from .options import Options
 from .transcriber import Search, Transcriber
 
@@ -52,10 +51,10 @@ def open_transducer(
     frame_seconds = transcriber.manifest["frame_seconds"]
 
     def read(waveform: np.ndarray) -> tuple[list[Transcript], list[Word]]:
-        found = transcriber.start(search)
-        found.feed(transcriber.encode(waveform), is_last=True)
-        transcripts = [transcriber.transcript(each) for each in found.best(search.nbest)]
-        log_probs = found.log_probs if isinstance(found, GreedySearch) else None
+        encoded = transcriber.encode(waveform)
+        found = transcriber.search(encoded, search)
+        transcripts = [transcriber.transcript(each) for each in found]
+        log_probs = transcriber._score(encoded, found[0])
         return transcripts, join_words(transcripts[0].labels, frame_seconds, log_probs)
 
     def follow() -> terminal.Follower:
@@ -159,26 +158,28 @@ def _place(channel: int, start: float, transcripts: list[Transcript], words: lis
 def _read_channels(
     path: Path, reader: Reader, options: Options, show: Callable[[float], None]
 ) -> list[Iterator[Part]]:
-    """Starts to read a recording; those that cannot be read fail here."""
-    blocks = inputs.read(
-        path,
-        reader.sample_rate,
-        stream=options.stream,
-        raw=options.raw,
-        audio_stream=options.audio_stream,
-    )
+    """Starts to transcribe a recording; an unreadable one fails here."""
+    how = {"stream": options.stream, "raw": options.raw, "audio_stream": options.audio_stream}
+    blocks = inputs.read(path, reader.sample_rate, **how)
+    channels = _split_channels(blocks, path, options.channel, is_one=options.stream)
+    return [read_parts(each, reader, number, show) for number, each in channels.items()]
+
+
+def _split_channels(
+    blocks: Iterator[np.ndarray], name: object, channel: int | None, *, is_one: bool
+) -> dict[int, Iterator[np.ndarray]]:
+    """The blocks of all channels or of one, by their numbers from 1."""
     first = next(blocks, np.zeros((0, 1), np.float32))
     number = first.shape[1]
-    chosen = range(number) if options.channel is None else [options.channel - 1]
-    if chosen[-1] >= number:
-        raise ValueError(f"{path}: has {number} channel(s), so there is no {options.channel}.")
-    if options.stream and len(chosen) > 1:
-        raise ValueError(f"{path}: has {number} channels; choose one, as by `--channel 1`.")
+    if channel is not None and not 1 <= channel <= number:
+        raise ValueError(f"{name}: has {number} channel(s), so there is no {channel}.")
+    chosen = range(1, number + 1) if channel is None else [channel]
+    if is_one and len(chosen) > 1:
+        raise ValueError(
+            f"{name}: has {number} channels; choose one, as by `--channel 1` or `channel=1`."
+        )
     copies = itertools.tee(itertools.chain([first], blocks), len(chosen))
-    return [
-        read_parts(_take(copy, index), reader, index + 1, show)
-        for copy, index in zip(copies, chosen, strict=True)
-    ]
+    return {each: _take(copy, each - 1) for copy, each in zip(copies, chosen, strict=True)}
 
 
 def _take(blocks: Iterable[np.ndarray], channel: int) -> Iterator[np.ndarray]:

@@ -2,7 +2,7 @@
 
 import itertools
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -11,14 +11,15 @@ import numpy as np
 
 from ..audio import pauses
 from ..text import Vocabulary
-from ..transcript import Transcript, join_pieces
-from . import folder
+from ..transcript import Transcript, Word, join_pieces, join_words
+from . import folder, forced
 from .beam import BeamSearch, Fused
 from .front_end import Features, FrontEnd
 from .greedy import GreedySearch, Hypothesis
 from .networks import Network, Runnable, StepNetwork
 
 MODELS = ("external", "source")
+_MOST_CHARACTERS = 40  # that are spoken in a second
 
 
 @dataclass(frozen=True)
@@ -191,6 +192,41 @@ class Transcriber:
                 "`gossamer train speech streaming`."
             )
         return Stream(self, search, part_seconds)
+
+    def align(self, blocks: Iterable[np.ndarray], text: str) -> list[Word] | None:
+        """The words of a known text with the times at which they are emitted.
+
+        Args:
+            blocks: the samples of a recording in order, ``[samples]`` each.
+            text: normalized, of the recognizer's characters.
+
+        Returns:
+            None if the text does not fit the recording.
+        """
+        labels, seconds = self._vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
+        parts, times = [], []
+        for first, piece in pauses.split(
+            blocks, self.sample_rate, max_seconds=self.longest_seconds
+        ):
+            parts.append(self.encode(piece))
+            times += [first / self.sample_rate + seconds * x for x in range(len(parts[-1]))]
+        encoded, predicted = np.concatenate(parts), forced.predict(self._predictor, labels)
+        fits = len(labels) <= _MOST_CHARACTERS * seconds * len(encoded)
+        frames = forced.align(self._joiner, encoded, predicted, labels) if fits else None
+        if frames is None:
+            return None
+        log_probs = self._score(encoded, Hypothesis(labels, frames, 0.0))
+        return join_words(
+            [*zip(text, np.take(times, frames).tolist(), strict=True)], seconds, log_probs
+        )
+
+    def _score(self, encoded: np.ndarray, found: Hypothesis) -> list[float]:
+        """The log probability of each label at its frame, without language models."""
+        if not found.labels:
+            return []
+        predicted = forced.predict(self._predictor, found.labels[:-1])
+        (log_probs,) = self._joiner(encoded=encoded[found.frames], predicted=predicted)
+        return log_probs[np.arange(len(predicted)), found.labels].tolist()
 
     def _fused(self, search: Search) -> tuple[Fused, ...]:
         weights = self.manifest["weights"]

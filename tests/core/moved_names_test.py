@@ -38,6 +38,12 @@ def test_no_old_path_hides_a_module():
             assert new not in moved_names.MOVED, old
 
 
+def test_no_name_of_a_package_hides_an_old_path():
+    for old in moved_names.MOVED:
+        package, _, name = f"gossamer.{old}".rpartition(".")
+        assert name not in getattr(importlib.import_module(package), "__all__", ()), old
+
+
 def test_a_name_that_never_was_is_not_found():
     with pytest.raises(ModuleNotFoundError, match="nothing"):
         importlib.import_module("gossamer.core.nothing")

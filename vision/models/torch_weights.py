@@ -14,6 +14,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core.layers import torch_layers
 from ...core.trees import named_leaves
 
 _NAMES = {
@@ -50,7 +51,7 @@ def from_torch(state: Mapping[str, Any], variables: Any) -> Any:
     def convert(path: str, leaf: Any) -> jax.Array:
         x = np.asarray(state[wanted[path]])
         if path.endswith("/kernel"):
-            x = np.transpose(x, (2, 3, 1, 0) if x.ndim == 4 else (1, 0))
+            x = torch_layers.kernel(x)
         if x.shape != leaf.shape:
             raise ValueError(
                 f"`state` must have the shapes of the network, got {x.shape} for {path} of shape "

@@ -98,3 +98,9 @@ def test_scores_are_those_of_whole_rows(loss, texts, key):
         for blocks in (Blocks(4), Blocks(4, padding=TEXTS))
     )
     jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, rtol=2e-4, atol=1e-6), whole, cut)
+
+
+def test_offsets_count_characters_and_bytes_that_are_no_text_are_unknown():
+    found = Tokenizer([*SPECIAL, "жи", "##вет"]).encode("Живет \udce9")
+    assert found.ids.tolist() == [2, 5, 6, 1, 3]
+    assert found.offsets[1:-1] == [(0, 2), (2, 5), (6, 7)]

@@ -1,0 +1,137 @@
+"""The front door of speech, for every family of recognizers."""
+
+import itertools
+import json
+
+import numpy as np
+import pytest
+import soundfile
+import soxr
+
+import gossamer
+from gossamer.cli.main import main
+from gossamer.speech.corpora.corpus import PROMPTS
+
+PATH = PROMPTS / "agent-pass.flac"
+TEXT = "please enter your password followed by the pound key"
+STARTS = [0.0, 0.32, 0.53, 0.71, 1.73, 2.16, 2.3, 2.39, 2.8]  # by pocketsphinx, see words.tsv
+SAMPLES, RATE = soundfile.read(PATH, dtype="float32")
+MANY_SPEAKERS = [pytest.param(x, marks=pytest.mark.slow) for x in ("english", "english-transducer")]
+
+
+@pytest.fixture(scope="module", params=["prompts", "hybrid", *MANY_SPEAKERS])
+def recognizer(request):
+    return gossamer.speech.load(request.param)
+
+
+@pytest.fixture(scope="module")
+def prompts():
+    return gossamer.speech.load("prompts")
+
+
+def errors(text):
+    return gossamer.speech.word_error_rate([TEXT], [text]).rate
+
+
+def test_words_have_times_and_confidences(recognizer):
+    found = recognizer.transcribe(PATH)
+    assert errors(found.text) < 0.25
+    assert [word.text for word in found.words] == found.text.split()
+    assert all(0 <= x.start < x.end < 3.4 and 0 < x.confidence <= 1 for x in found.words)
+    assert found == recognizer.transcribe(SAMPLES, RATE)
+
+
+def test_alignment_finds_the_words(recognizer):
+    found = recognizer.align(PATH, "Please enter your password, followed by the pound key.")
+    assert [word.text for word in found.words] == TEXT.split()
+    assert found.seconds == pytest.approx(len(SAMPLES) / RATE, abs=1e-3)
+    # A transducer may emit a word anywhere within it.
+    np.testing.assert_allclose(
+        [x.start for x in found.words], STARTS, atol=0.15 if found.phones else 0.4
+    )
+    with pytest.raises(ValueError, match="do not fit the 360 words"):
+        recognizer.align(SAMPLES, f"{TEXT} " * 40, RATE)
+
+
+def test_a_stream_that_never_ends_gives_each_utterance_at_its_pause(recognizer):
+    turn = np.concatenate([SAMPLES, np.zeros(RATE, np.float32)])
+    given = []
+    blocks = (given.append(len(x)) or x for x in itertools.cycle(np.array_split(turn, 40)))
+    words = []
+    for segment in recognizer.stream(blocks, RATE):
+        assert sum(given) / RATE - segment.end < 3
+        words += segment.words
+        if segment.end > 2 * len(turn) / RATE - 1.5:
+            break
+    assert errors(" ".join(x.text for x in words if x.start > len(turn) / RATE - 0.5)) < 0.35
+
+
+def test_samples_of_other_types_rates_and_channels(prompts):
+    text = prompts.transcribe(PATH).text
+    assert prompts.transcribe((SAMPLES * 32768).astype(np.int16), RATE).text == text
+    assert prompts.transcribe(soxr.resample(SAMPLES.astype(float), RATE, 44100), 44100).text == text
+    call = np.stack([np.pad(SAMPLES, (0, 5 * RATE)), np.pad(SAMPLES, (5 * RATE, 0))], axis=1)
+    assert {x.channel for x in prompts.transcribe(call, RATE).segments} == {1, 2}
+    assert {x.channel for x in prompts.transcribe(call, RATE, channel=2).segments} == {2}
+    assert prompts.transcribe(SAMPLES[:0], RATE).segments == []
+
+
+@pytest.mark.parametrize(
+    ("audio", "rate", "message"),
+    [
+        (SAMPLES, None, "need their `sample_rate`"),
+        (SAMPLES, 16, "need their `sample_rate`"),
+        (np.stack([SAMPLES] * 2), RATE, r"\[samples, channels\], got \(2, "),
+        (SAMPLES * 32768, RATE, "scale them"),
+        (SAMPLES * np.nan, RATE, "finite floats"),
+        (np.zeros(100, np.uint8), RATE, "int16"),
+        ("absent.wav", None, "absent.wav"),
+    ],
+)
+def test_audio_that_would_be_misread_is_refused(prompts, audio, rate, message):
+    with pytest.raises(ValueError, match=message):
+        prompts.transcribe(audio, rate)
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "message"),
+    [
+        ("englsh", {}, r"nor a bundled model of that name \(english, english-transducer"),
+        ("hybrid", {"length_reward": 1}, "no option `length_reward`; it takes arpa"),
+        ("hybrid", {"beam": 0}, "`beam` must be positive"),
+        ("prompts", {"beam": 0}, "at least 1"),
+        ("prompts", {"runtime": "torch"}, "auto, jax or onnx"),
+    ],
+)
+def test_bad_models_and_options_are_refused_at_once(model, options, message):
+    with pytest.raises(ValueError, match=message):
+        gossamer.speech.load(model, **options)
+
+
+@pytest.mark.parametrize("name", ["hybrid", "prompts"])
+def test_a_folder_of_recordings_does_not_hide_a_bundled_model(name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / name).mkdir()
+    assert errors(gossamer.speech.load(name).transcribe(PATH).text) < 0.25
+
+
+def test_the_command_gives_the_same_words(capsys):
+    found = gossamer.speech.load("prompts", beam=4).transcribe(PATH)
+    assert (
+        main(["transcribe", "--pretrained=prompts", "--beam=4", "--format=jsonl", str(PATH)]) == 0
+    )
+    segments = json.loads(capsys.readouterr().out)["segments"]
+    printed = [x["confidence"] for segment in segments for x in segment["words"]]
+    assert printed == [round(word.confidence, 3) for word in found.words]
+
+
+@pytest.mark.slow
+def test_exports_and_jax_agree_with_numpy(prompts, tmp_path):
+    assert main(["export", "prompts", "--output", str(tmp_path / "exported")]) == 0
+    expected = [x[:3] for x in prompts.align(PATH, TEXT).words]
+    for other in (
+        gossamer.speech.load(tmp_path / "exported"),
+        gossamer.speech.load("prompts", runtime="jax"),
+    ):
+        assert other.transcribe(PATH).text == prompts.transcribe(PATH).text
+        assert [x[:3] for x in other.align(PATH, TEXT).words] == expected
