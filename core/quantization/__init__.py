@@ -1,7 +1,7 @@
 """Quantization-aware training and integer inference, directed by one `Policy`.
 
-A quantizer maps numbers to codes of few bits and a scale; the policy says which weight and which
-activation gets which; products of codes are exact, so that what was trained is what is deployed.
+A quantizer maps floats to low-bit integer codes and a scale; the policy assigns quantizers to
+weights and activations. Integer products are exact, so the deployed model is the trained one.
 """
 
 import lazy_loader

@@ -1,4 +1,4 @@
-"""Activations in few bits with a scale for each group, whose products are still those of bytes."""
+"""Low-bit activations with per-group scales, whose products remain int8 products."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -13,10 +13,10 @@ from .tensor import Quantized
 
 @dataclass(frozen=True)
 class Stepped(Quantizer):
-    """Each 32 inputs of a channel have a step of their own, from -15 to 15 times its scale.
+    """Each group of 32 inputs of a channel has its own step, -15 to 15 times the channel's scale.
 
-    The largest of them gets the lowest code, which has no counterpart above zero.  What `codes`
-    gives is code times step, a byte, so that products remain those of whole numbers.
+    The group's largest magnitude gets the lowest code, which has no positive counterpart. `codes`
+    returns code times step, which fits int8, so products remain integer products.
     """
 
     kind = "stepped"

@@ -1,11 +1,9 @@
-"""Any network in few bits: a function as it stands, with products of codes in place of its own.
+"""Quantizes any JAX function, unmodified, by replacing its products with integer products.
 
-The program of the function is read equation by equation.  Where a weight that the policy names
-meets an activation, in whatever order of axes, whole or in parts, both become codes and are
-multiplied as in `tensor.matmul`; everything else runs as it is.  So a network needs no layers of
-ours, whether it was written with flax, equinox or plain JAX.  ``CHANNEL`` is a scale for each
-output of a product, wherever the weight has this axis; for each row of an embedding; and for each
-row of an activation.
+The function's jaxpr is interpreted. Where a weight that the policy names multiplies an activation,
+in any axis order, whole or sliced, both are quantized and multiplied as in `tensor.matmul`. All
+else runs unchanged, so flax, equinox and plain JAX networks need no special layers. ``CHANNEL`` is
+one scale per output of a product (on whichever axis), per embedding row and per activation row.
 
     network = quantize(apply, policy)
     clips = network.init(params, inputs)               # calibrates activations on a batch
@@ -29,9 +27,9 @@ from .audit import site_of
 from .granularity import CHANNEL
 from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Params, Quantizer
-from .tensor import _warn_without_machine_code
+from .tensor import _warn_without_native_kernels
 
-LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some that it follows
+LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some tracked ops
 Clips = dict[str, Any]
 
 
@@ -41,7 +39,7 @@ class QuantizedNetwork(NamedTuple):
     init: Callable[..., Clips]
     """``init(params, *inputs) -> clips`` of weights and activations, from a batch."""
     apply: Callable[..., Any]
-    """``apply(params, clips, *inputs)``: what the function gives, with products of codes."""
+    """``apply(params, clips, *inputs)``: the function's outputs, with integer products."""
     deploy: Callable[..., Any]
     """``deploy(params, clips, *inputs) -> params`` with packed codes in place of weights."""
 
@@ -49,15 +47,15 @@ class QuantizedNetwork(NamedTuple):
 def quantize(
     function: Callable[..., Any], policy: Policy, *, sites: Callable[[str], str] = site_of
 ) -> QuantizedNetwork:
-    """A function whose products obey a policy.
+    """Quantizes the products of a function according to a policy.
 
     Args:
         function: ``(params, *inputs) -> outputs``, such as the `apply` of a flax module.  It is
             traced for each shape of inputs, so jit what is returned.
-        policy: rules for parameters, by their path, and for the activations that they meet.
-        sites: from the path of a weight to the site of the activation; by default the last part
-            of the path becomes "input".  Where weights would share a site so, as with the dotted
-            names of PyTorch, each has its own: "a.b/input" for "a.b.weight".
+        policy: rules for parameters, by path, and for the activations that multiply them.
+        sites: maps a weight's path to its activation site; by default the last part of the path
+            becomes "input". Weights that would then share a site, as with PyTorch's dotted names,
+            each get their own: "a.b/input" for "a.b.weight".
 
     Raises:
         ValueError: when called, if a rule matches no parameter or site, or a parameter that it
@@ -75,14 +73,14 @@ def quantize(
         return _Traced(function, policy, sites, params, clips, inputs).apply(clips)
 
     def deploy(params: Any, clips: Clips, *inputs: Any) -> Any:
-        _warn_without_machine_code()
+        _warn_without_native_kernels()
         return _Traced(function, policy, sites, params, clips, inputs).deploy(clips)
 
     return QuantizedNetwork(init, apply, deploy)
 
 
 class _Traced:
-    """A function with its parameters and inputs, and what a policy says of them."""
+    """A traced function with the quantizers, layouts and sites that a policy assigns."""
 
     def __init__(
         self,
@@ -133,8 +131,6 @@ class _Traced:
         return clips | activations.calibrate(run, self._sites, self._layouts, self._uses)
 
     def apply(self, clips: Clips) -> Any:
-        """The outputs."""
-
         def rounding(use: Use) -> tuple[Quantizer | None, Params]:
             site = self._sites[use.name]
             return site.quantizer, activations.clips_of(site, clips, self._layouts[use.name], use)
@@ -143,7 +139,7 @@ class _Traced:
         return self._program.run(leaves, self._inputs, rounding=rounding)[0]
 
     def deploy(self, clips: Clips) -> Any:
-        """The parameters with codes alone in place of weights."""
+        """The parameters with weights replaced by codes."""
         leaves = dict(self._leaves)
         for name in self._quantizers:
             site, stored = self._sites[name], weights.for_inference(self._round(name, clips), name)
@@ -170,7 +166,7 @@ class _Traced:
 
 @contextlib.contextmanager
 def _named(name: str) -> Iterator[None]:
-    """Tells which weight a quantizer refuses."""
+    """Prefixes a quantizer's ValueError with the name of the weight."""
     try:
         yield
     except ValueError as error:

@@ -1,13 +1,11 @@
 """Audit of a traced program: the bits of every matrix product and convolution.
 
-`audit` walks through the program of a function and all programs within, so that nothing which the
-function multiplies can hide from the list,
+`audit` walks a function's jaxpr and all sub-jaxprs, and lists every product with
 
-    MACs = size of the output * terms of each sum * trips of the scans around it,
+    MACs = size of the output * terms of each sum * iterations of the enclosing scans.
 
-and raises if a tensor that the policy quantizes reached its product in float. Which weight a
-product is of, and in how many bits, `quantized.matmul` and `quantized.take` write into the name
-scopes of the program; a product without such a mark counts as one in float.
+It raises if a tensor that the policy quantizes reached its product in float. `tensor.matmul` and
+`tensor.take` mark weight name and bit widths in a name scope; unmarked products count as float.
 """
 
 import math
@@ -39,31 +37,31 @@ class Product:
     """Path of the weight; where the product has no mark, its name scopes."""
     kind: Literal["product", "lookup"]
     shapes: tuple[Shape, Shape]
-    """Of both operands as they meet; of a lookup, the table and the indices."""
+    """The shapes of both operands; for a lookup, of the table and the indices."""
     weight_bits: int
     """32 in float."""
     activation_bits: int
     """32 in float, 0 for the indices of a lookup."""
     count: int
-    """How often it runs, where all branches of conditionals count as taken."""
+    """Number of executions, counting every branch of a conditional as taken."""
     macs: int
     """Multiply-accumulates of all runs, 0 for a lookup."""
     open_ended: bool
-    """It lies in a while loop, whose trips are unknown: counts are those of one trip."""
+    """Whether it is inside a while loop; counts are then per iteration."""
     quantizer: str = ""
-    """What the policy says of the weight; empty if nothing."""
+    """The weight's quantizer in the policy; empty if none."""
 
 
 @dataclass(frozen=True)
 class Audit:
-    """What `audit` found."""
+    """The result of `audit`."""
 
     products: tuple[Product, ...]
-    """In the order of the program; those that differ only in their counts are one."""
+    """In program order; products that differ only in their counts are merged."""
 
 
 def site_of(name: str) -> str:
-    """The site of the activation that meets a weight, as the layers of this package name it.
+    """The activation site of a weight, as the layers of this package name it.
 
     Example:
         >>> site_of("encoder_1/kernel"), site_of("encoder_1/recurrent")
@@ -81,26 +79,23 @@ def audit(
     allow_unused: Collection[str] = (),
     sites: Callable[[str], str] = site_of,
 ) -> Audit:
-    """Lists the matrix products of a function, and makes sure that a policy took effect.
+    """Lists a function's products and quantized lookups, and checks that a policy took effect.
 
     Meant for forward passes: reverse-mode derivatives also multiply cotangents, in float, and these
     products are listed as unmarked. Inside ``shard_map`` counts are those of one device.
 
     Args:
-        function: is traced, not run.
+        function: traced, not run.
         *arguments: its arguments: trees of arrays, shapes and `Quantized` tensors.
         policy: the rules that the function is to obey.
-        params: the parameters that the rules speak of: arrays, shapes or codes.
+        params: the parameters that the rules refer to: arrays, shapes or codes.
         allow_unused: paths of quantized parameters that the function may leave out.
-        sites: from the path of a weight to the site of the activation that meets it.
-
-    Returns:
-        Every product, and the lookups in quantized embeddings.
+        sites: maps a weight's path to its activation site.
 
     Raises:
-        ValueError: if a rule matches no parameter; if a parameter that the policy quantizes meets
-            no product or lookup as codes, or meets one in other bits; or if a quantized weight
-            meets an activation in float whose site the policy quantizes.
+        ValueError: if a rule matches no parameter; if a quantized parameter is unused as codes, or
+            used at another width; or if it multiplies a float activation that the policy quantizes.
+
 
     Example:
         >>> codes = fake_quantize(policy).codes(params, clips)
@@ -144,9 +139,9 @@ def _products(
     count: int = 1,
     open_ended: bool = False,
 ) -> Iterator[Product]:
-    """Products and lookups of a program that runs `count` times, and of those within."""
+    """Products and lookups of a jaxpr that runs `count` times, and of its sub-jaxprs."""
     for equation in program.eqns:
-        # The scopes of a program within are relative to the equation that runs it.
+        # The scopes of a sub-jaxpr are relative to the equation that calls it.
         inner = "/".join(filter(None, (scopes, str(equation.source_info.name_stack))))
         name, bits_w, bits_x = _read_mark(inner, paths)
         primitive = equation.primitive.name
@@ -168,7 +163,7 @@ def _products(
 
 
 def _programs(tree: Any) -> list[Jaxpr]:
-    """The programs among the leaves of a tree; jax 0.10 wraps some together with constants."""
+    """The jaxprs among the leaves of a tree; jax 0.10 wraps some in a `ClosedJaxpr`."""
     leaves = (getattr(leaf, "jaxpr", leaf) for leaf in jax.tree.leaves(tree))
     return [leaf for leaf in leaves if isinstance(leaf, Jaxpr)]
 

@@ -1,18 +1,17 @@
 """Mixed-precision bit allocation: sensitivities of tensors, and bits under a memory budget.
 
-Tensors differ in how much their rounding errors hurt. Measured one tensor at a time and taken to
-add up, the losses give the problem
+Tensors differ in their sensitivity to rounding. Assuming that per-tensor losses add up gives
 
     minimize  sum_t cost_t(bits_t)      subject to  sum_t size_t bits_t <= budget,
 
-which is solved by always widening the tensor whose loss falls most for each added bit:
+which is solved greedily, by widening the tensor whose loss falls most per added bit:
 
     quantizers = weight_paths(policy, params)
     costs = candidate_errors(loss, params, quantizers)
     widths = allocate(costs, sizes, budget_bits=4.5 * sum(sizes.values()))
     policy = apply_allocation(policy, widths)
 
-Learned clips are taken anew from the weights, by `Quantizer.init`, for each width.
+Learned clips are reinitialized from the weights, by `Quantizer.init`, for each width.
 
 References:
     Y. Shoham and A. Gersho, "Efficient Bit Allocation for an Arbitrary Set of Quantizers", 1988,
@@ -40,7 +39,7 @@ Mode = Literal["only", "all_but"]
 
 
 class Sensitivity(NamedTuple):
-    """What quantizing one tensor does."""
+    """The effect of quantizing one tensor."""
 
     path: str  # in the tree of parameters
     loss_change: float  # loss minus reference, see `sensitivity`
@@ -62,11 +61,10 @@ def sensitivity(
         loss: ``loss(params) -> scalar``, such as a jitted mean over calibration batches; called
             once for each tensor and once for the reference.
         params: a tree of weights in float.
-        quantizers: path -> quantizer, such as `quantization.weight_paths` gives.
-        mode: "only" quantizes one tensor and compares with float: what the tensor costs. "all_but"
-            quantizes all others and compares with all quantized: a negative change is what
-            leaving the tensor in float gains.
-        on_step: called after each loss with the number of losses so far and in all.
+        quantizers: path -> quantizer, as from `policy.weight_paths`.
+        mode: "only" quantizes one tensor and compares with float. "all_but" quantizes all others
+            and compares with all quantized: a negative change is the gain of leaving it in float.
+        on_step: called after each evaluation with the number done and the total.
 
     Returns:
         One record for each tensor, in the order of `quantizers`.
@@ -96,7 +94,7 @@ def candidate_errors(
     *,
     on_step: OnStep | None = None,
 ) -> dict[str, dict[int, float]]:
-    """Measures what each tensor costs at each width while the others are in float.
+    """Measures the loss increase of each tensor at each bit width, with the others in float.
 
     Args:
         loss: see `sensitivity`; called once for each tensor and width, and once in float.
@@ -127,22 +125,19 @@ def candidate_errors(
 def allocate(
     costs: Mapping[str, Mapping[int, float]], sizes: Mapping[str, int], *, budget_bits: float
 ) -> dict[str, int]:
-    """Chooses widths of small total cost that fit into a budget.
+    """Chooses bit widths, path -> bits, of small total cost within a budget.
 
-    From the narrowest widths on, the tensor and width are taken that lower the cost most for each
-    added bit and still fit. Until one does not fit, such steps are edges of the lower convex hulls
-    of (size * bits, cost): the result is optimal if the budget is what some number of them spends,
-    and otherwise exceeds the least cost by no more than the fall along one edge. The same is done
-    from each uniform width that fits, so that the best result is no worse than uniform widths.
+    From the narrowest widths, it greedily takes the step that fits and lowers the cost most per
+    added bit. Until one does not fit, these steps are edges of the lower convex hulls of (size *
+    bits, cost): the result is optimal if they spend the budget exactly, and otherwise within one
+    edge's cost of the optimum. The search is repeated from each uniform width that fits, so the
+    result is no worse than any of those.
 
     Args:
-        costs: path -> bits -> increase of the loss, such as `candidate_errors` gives. A width that
+        costs: path -> bits -> increase of the loss, as from `candidate_errors`. A width that
             is no better than a narrower one is never taken, nor is one whose cost is not finite.
         sizes: path -> number of elements, for the same paths.
-        budget_bits: the most that the codes of all tensors may take together; scales are apart.
-
-    Returns:
-        path -> bits.
+        budget_bits: the limit on the total size of all codes, excluding scales.
 
     Example:
         >>> costs = {"a": {2: 1.0, 4: 0.1}, "b": {2: 0.3, 4: 0.2}}
@@ -172,11 +167,7 @@ def allocate(
 
 
 def apply_allocation(policy: Policy, allocation: Mapping[str, int]) -> Policy:
-    """A policy in which some tensors have widths of their own, as `allocate` gives them.
-
-    Returns:
-        The policy with a rule for each of these paths, by `with_bits`, before its other rules.
-    """
+    """Prepends to a policy one rule per path of `allocation`, at that width (see `with_bits`)."""
     rules = []
     for path, bits in allocation.items():
         quantizer = policy.weight(path)

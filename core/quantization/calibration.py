@@ -2,12 +2,11 @@
 
 A clip a bounds the values that a quantizer represents. Three ways to choose it from a sample x:
 
-    max         a = max |x|                                   nothing saturates, outliers rule
+    max         a = max |x|                                   nothing saturates, outliers dominate
     percentile  a = quantile of |x|, or of x at both ends     a few values saturate
     mse         a minimizes mean (x - x_hat(a))^2             by search over a grid of clips
 
-All work along given axes and keep them with size one, so that blocks of a tensor have clips of
-their own.
+All reduce over the given axes with ``keepdims``, so each block of a tensor has its own clip.
 """
 
 import jax
@@ -15,7 +14,7 @@ import jax.numpy as jnp
 
 from .quantizer import positive
 
-PERCENTILE = 99.9  # of arXiv:2108.12074's authors' library, per batch, averaged over batches
+PERCENTILE = 99.9  # as in the library of arXiv:2108.12074's authors: per batch, then averaged
 _NUM_CLIPS = 64  # of the grid search, from 1/64 of the maximum to the maximum
 
 Axes = tuple[int, ...] | None
@@ -37,7 +36,7 @@ def percentile_clip(
 def percentile_range(
     x: jax.Array, axes: Axes = None, *, percentile: float = PERCENTILE
 ) -> tuple[jax.Array, jax.Array]:
-    """The values that leave ``100 - percentile`` percent outside at either end, around zero."""
+    """The percentiles ``100 - percentile`` and `percentile`, widened to include zero."""
     _check_percentile(percentile)
     low, high = (
         jnp.percentile(x, q, axis=axes, keepdims=axes is not None)

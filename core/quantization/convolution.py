@@ -2,14 +2,13 @@
 
     y[n, i, j, o] = sum_{a, b, c} x[n, s i + a - p, s j + b - p, c] w[a, b, c, o]
 
-As in `quantized`, codes meet codes in sums of integers, which do not round, and are scaled once.
-Zeros around the image are codes like any others: zero is a level of every quantizer.
+As in `tensor`, codes are multiplied and summed exactly in integers, then scaled once. Zero padding
+is exact too: zero is a level of every quantizer.
 
-A depthwise convolution, in which each channel meets only itself, is computed tap by tap, as
-elementwise products of shifted images: these fuse, forward and backward, also when learners with
-weights of their own are simulated on one device.  Few groups are computed one after the other, for
-the same reason; on a CPU both are several times faster than XLA's grouped convolution.  A window of
-one pixel is a product of two matrices: with its gradients, on a CPU, two to ten times faster.
+A depthwise convolution is computed tap by tap, as elementwise products of shifted images, which
+fuse forward and backward, also when several learners are simulated on one device. A few groups are
+computed sequentially for the same reason; on a CPU both are several times faster than XLA's grouped
+convolution. A 1x1 convolution is a matmul: two to ten times faster on a CPU, with gradients.
 """
 
 import functools
@@ -40,11 +39,11 @@ def convolve(
 
     Args:
         x: ``[batch, height, width, in]``; codes must have one scale.
-        kernel: ``[height, width, in / groups, out]``; codes must have one scale, or one for each
-            output, see `blocks.FILTER`.
-        stride: s, of the window, in both directions.
+        kernel: ``[height, width, in / groups, out]``; codes must have one scale, or one per output
+            (`granularity.FILTER`).
+        stride: s, along both axes.
         padding: p, zeros on each side of the image.
-        groups: of channels that do not meet; must divide `in` and `out`.
+        groups: number of channel groups; must divide `in` and `out`.
         name: path of the kernel, for the audit.
 
     Returns:
@@ -68,15 +67,9 @@ def convolve(
 def convolve_by(
     run: Callable[..., jax.Array], x: Tensor, kernel: Tensor, *, groups: int = 1, name: str = ""
 ) -> jax.Array:
-    """A convolution by a function of two arrays, in integers where both are quantized.
+    """As `convolve`, with the convolution itself computed by `run`.
 
-    Args:
-        run: from images ``[batch, ..., in]`` and a kernel ``[..., in / groups, out]`` to results
-            ``[batch, ..., out]``; linear in both.
-        x: the images, see `convolve`.
-        kernel: likewise.
-        groups: of channels that do not meet.
-        name: path of the kernel, for the audit.
+    `run` is bilinear: ``[batch, ..., in]``, ``[..., in / groups, out]`` -> ``[batch, ..., out]``.
     """
     with mark(name, kernel, x):
         if not (isinstance(x, Quantized) and isinstance(kernel, Quantized)):
@@ -87,12 +80,12 @@ def convolve_by(
 
 @functools.partial(jax.custom_vjp, nondiff_argnums=(2,))
 def _exact(x: Quantized, kernel: Quantized, run: Callable[..., jax.Array]) -> jax.Array:
-    # As in `quantized.matmul`, kept for the gradient are the operands, not the sums.
+    # As in `tensor.matmul`, the residuals for the gradient are the operands, not the sums.
     codes_x, codes_w = x.codes.astype(jnp.float32), kernel.codes.astype(jnp.float32)
     *window, channels, _ = kernel.shape
     longest = max_contraction(x.max_abs_code, kernel.max_abs_code, jnp.float32)
     step = max(longest // math.prod(window), 1)
-    # Where sums could become too long there are several, each of them exact, added in this order.
+    # Sums too long to be exact in float32 are split, and the exact parts added in this order.
     slices = [slice(start, start + step) for start in range(0, channels, step)]
     if len(slices) == 1:
         sums = run(codes_x, codes_w)

@@ -1,9 +1,8 @@
-"""A convolution whose gradients are about as fast on a CPU as itself.
+"""A convolution whose backward pass on a CPU is about as fast as its forward pass.
 
-XLA's CPU backend has fast code for one order of axes.  The gradients that JAX derives have others:
-they are transposed first or, inside a loop or a branch, left to code that is 30 times slower.  Here
-the derivative is written so that its transpose, the gradient, consists of a convolution in the fast
-order and of one matrix product for each tap of the kernel.
+XLA's CPU backend has a fast kernel for one axis order. JAX's gradients have other orders: they are
+transposed first or, inside a loop or branch, run 30 times slower. This JVP is written so that its
+transpose, the gradient, is a convolution in the fast order plus one matmul per kernel tap.
 """
 
 import functools
@@ -12,7 +11,7 @@ import jax
 import jax.numpy as jnp
 from jax.lax import optimization_barrier
 
-FEW_CHANNELS = 4  # those of a picture, for which the fast code is slow too
+FEW_CHANNELS = 4  # as in an input image; the fast kernel is slow for so few
 
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(2, 3))
@@ -59,7 +58,7 @@ def _tap_by_tap(x: jax.Array, kernel: jax.Array, stride: int, padding: int) -> j
 def taps(
     x: jax.Array, window: tuple[int, ...], stride: int, padding: int
 ) -> dict[tuple[int, int], jax.Array]:
-    """The pixels ``[batch, height', width', in]`` that each place of a window meets."""
+    """The input pixels ``[batch, height', width', in]`` that each kernel tap multiplies."""
     height, width = window
     x = _pad(x, padding)
     rows, columns = x.shape[1] - height + 1, x.shape[2] - width + 1

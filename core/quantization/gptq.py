@@ -1,9 +1,9 @@
-"""GPTQ: rounding of a trained matrix that keeps its outputs close, rather than its elements.
+"""GPTQ: rounds a trained matrix to minimize the error of its outputs, not of its elements.
 
-    minimize |X (W - s Q)|^2    over codes Q, for inputs X that are like those to come.
+    minimize |X (W - s Q)|^2    over codes Q, for calibration inputs X.
 
-Rows are rounded one by one, those with the largest inputs first, and the rows that are left make up
-for each error as far as their inputs are correlated.  No gradients are needed.
+Rows are rounded one by one, those with the largest inputs first; the remaining rows compensate each
+error as far as their inputs are correlated. No gradients are needed.
 
 References:
     E. Frantar et al., "GPTQ: Accurate Post-Training Quantization for Generative Pre-trained
@@ -25,7 +25,7 @@ DAMPING = 0.05  # of the mean square of the inputs
 
 
 def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> Quantized:
-    """The codes of a matrix.
+    """Quantizes a matrix by GPTQ.
 
     Args:
         quantizer: a symmetric one, which chooses the scales.
@@ -67,13 +67,13 @@ def _round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) ->
 def round_layer(
     quantizer: Quantizer, weight: jax.Array, inputs: jax.Array, outputs: jax.Array
 ) -> tuple[Quantized, jax.Array]:
-    """Codes and bias of a dense layer that also makes up for the errors of those before it.
+    """Codes and bias of a dense layer, refitted to compensate the errors of earlier layers.
 
     Args:
         quantizer: see `round_matrix`.
         weight: ``[in, out]``.
-        inputs: ``[rows, in]``, what the layer reads in the quantized network.
-        outputs: ``[rows, out]``, what it gives in the float network, with its bias.
+        inputs: ``[rows, in]``, the layer's inputs in the quantized network.
+        outputs: ``[rows, out]``, its outputs in the float network, including the bias.
     """
     _check_finite(weight=weight, inputs=inputs, outputs=outputs)
     return _round_layer(quantizer, weight, inputs, outputs)

@@ -25,7 +25,7 @@ class Granularity:
     """Which parts of a tensor, its blocks, share one scale."""
 
     kind: Kind = "tensor"
-    """See the module."""
+    """See the module docstring."""
     size: int = 0
     """Number of gates, or inputs of a group; 0 for the other kinds."""
 
@@ -39,7 +39,7 @@ class Granularity:
             )
 
     def split(self, x: jax.Array) -> jax.Array:
-        """Shows the blocks of a tensor as axes of their own."""
+        """Reshapes a tensor so that its blocks have their own axes."""
         if self.kind == "tensor":
             return x
         if x.ndim < 2:
@@ -67,7 +67,7 @@ class Granularity:
         }[self.kind]
 
     def squeeze(self, values: jax.Array) -> jax.Array:
-        """Drops the axes along which blocks extend, kept with size one: one value a block."""
+        """Drops the size-one axes along which blocks extend, leaving one value per block."""
         return jnp.squeeze(values, self.axes(values.ndim))
 
     def unsqueeze(self, values: jax.Array, ndim: int) -> jax.Array:
@@ -75,11 +75,7 @@ class Granularity:
         return values if self.kind == "tensor" else jnp.expand_dims(values, self.axes(ndim))
 
     def expand(self, scale: jax.Array, shape: tuple[int, ...]) -> jax.Array:
-        """The scales of a split tensor in the shape that `quantizers.Quantized` documents.
-
-        Returns:
-            [] for one block, else [..., 1 or groups, 1 or out].
-        """
+        """Reshapes a split tensor's scales for `Quantized`: [] or [..., 1 or groups, 1 or out]."""
         if scale.size == 1 and self.kind == "tensor":
             return scale.reshape(())
         if scale.ndim == 0:  # a constant clip is the same for all blocks

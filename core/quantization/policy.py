@@ -4,15 +4,14 @@ A policy is two lists of rules, one for weights, by their path in the parameter 
 activations, by the name of the site where a layer quantizes what it is about to multiply. The first
 rule whose pattern matches the whole path decides; a rule may also say "leave in float".
 
-Applying a policy to parameters is a pure function. Nothing is patched: a layer multiplies what it
-is given, `quantized.matmul`, and what it is given are codes. Clips that training may move are
-ordinary parameters in a tree of their own,
+Applying a policy to parameters is a pure function. Nothing is patched: layers call `tensor.matmul`
+and receive codes as their weights. Learned clips are ordinary parameters in a separate tree,
 
     transform = fake_quantize(policy)
     clips = transform.init(params)
     loss = lambda params, clips: model_loss(transform.apply(params, clips), batch)
 
-so that an optimizer can treat them apart, see `clip_labels`.
+so that an optimizer can treat them separately, see `clip_labels`.
 
 References:
     A. Fasoli et al., "4-bit Quantization of LSTM-based Speech Recognition Models", 2021,
@@ -90,7 +89,7 @@ class FakeQuantization(NamedTuple):
 
 
 def fake_quantize(policy: Policy) -> FakeQuantization:
-    """The weights of a tree of parameters as their quantized values, differentiably.
+    """Differentiable fake quantization of the weights in a parameter tree.
 
     Returns:
         Pure functions, see `FakeQuantization`. They raise a ValueError if a rule that names a
@@ -126,16 +125,15 @@ def fake_quantize(policy: Policy) -> FakeQuantization:
 
 
 def dequantize_tree(tree: Any) -> Any:
-    """A tree with the numbers codes * scale in place of `Quantized` leaves."""
+    """Replaces `Quantized` leaves by their float values, codes * scale."""
     return jax.tree.map(dequantize, tree, is_leaf=is_quantized)
 
 
 def deploy(tree: Any) -> Any:
-    """A tree of codes for inference: int8 in place of floating-point codes.
+    """Converts floating-point codes to int8, for inference.
 
-    Args:
-        tree: what `FakeQuantization.codes` gave, compiled as in training: one operation after the
-            other, its scales may differ in their last bits.
+    Compute `tree` by `FakeQuantization.codes` under jit, as in training: eagerly computed scales
+    may differ in their last bits.
     """
 
     def shrink(leaf):

@@ -32,15 +32,12 @@ def round_clip(x, scale, low, high, passes: bool, residual: bool):
     """The codes clip(round(x / scale), low, high), to be multiplied by `scale`.
 
     Args:
-        x: numbers, any shape.
+        x: floats, any shape.
         scale: positive, broadcastable to `x`.
         low: lowest code, an integer or an array like `scale`.
         high: highest code.
-        passes: gradients reach `x` beyond the ends too, and nothing else.
-        residual: inside, rounding errors move the scale.
-
-    Returns:
-        Whole numbers of the shape and dtype of `x`.
+        passes: whether gradients reach `x` outside the range too, and nothing else.
+        residual: whether rounding errors inside the range contribute to the scale's gradient.
     """
     del passes, residual
     return jnp.clip(jnp.round(_quotient(x, scale)), low, high)
@@ -88,10 +85,10 @@ def _scale_gradient_jvp(factor, primals, tangents):
 
 @jax.custom_jvp
 def positive(scale: jax.Array) -> jax.Array:
-    """The scale, but at least one whose square neither underflows nor overflows.
+    """Floors a scale at 2^-60, so that its square and inverse square stay within float32.
 
-    Of a block of zeros that is the least; a learned scale that training pushed to zero or below
-    still has the derivative of the identity, which brings it back.
+    A block of zeros gets this floor. The derivative is the identity's, so a learned scale that
+    training pushed to zero or below can recover.
     """
     return jnp.maximum(scale, 2.0**-60)
 
@@ -109,8 +106,8 @@ def _dense(tangent):
 def _quotient(x, scale):
     """The ratio x / scale, rounded as x * (1 / scale).
 
-    XLA makes this product of a quotient by a broadcast scale, but not always (jax 0.10.2); then
-    values halfway between two codes would be rounded one way here and another way there.
+    XLA rewrites division by a broadcast scale to this product, but not always (jax 0.10.2), which
+    would round ties differently between programs.
     """
     return x * (1 / scale)
 
@@ -120,7 +117,7 @@ Params = dict[str, jax.Array]  # a quantizer's parameters, of the shape of its b
 
 @dataclass(frozen=True)
 class Quantizer(abc.ABC):
-    """A rule from arrays to codes. Immutable, hashable and made of plain values."""
+    """Maps arrays to codes. Immutable, hashable and made of plain values."""
 
     bits: int = 4
     """Width of a code, 2 to 8."""
@@ -144,7 +141,7 @@ class Quantizer(abc.ABC):
         return self.levels
 
     def init(self, x: jax.Array) -> Params:
-        """The parameters for a first tensor, or for a sample of an activation."""
+        """Initial parameters, from a weight or a sample of an activation."""
         del x
         return {}
 
@@ -152,7 +149,7 @@ class Quantizer(abc.ABC):
         """Quantizes; differentiable with respect to `params` and `x`.
 
         Args:
-            params: what `init` gave, or what training made of it.
+            params: from `init`, or trained.
             x: any floating-point array; its blocks must have the shape of `params`.
 
         Returns:
@@ -189,5 +186,5 @@ class Quantizer(abc.ABC):
         return self.blocks.axes(blocked.ndim)
 
     def _symmetric(self, clip: jax.Array):
-        # Not clip / levels: of a quotient by a constant, compilers make this product, or do not.
+        # Not clip / levels: compilers only sometimes rewrite that to this product.
         return positive(clip * (1 / self.levels)), -self.levels, self.levels

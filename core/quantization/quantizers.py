@@ -9,9 +9,9 @@ and in the gradient of the straight-through estimator, see `quantizer`: to x it 
 ends and 0 outside ("mask") or 1 everywhere ("pass").
 
     quantizer    clip or scale                                gradient to x   gradient to the clip
-    sawb         c1 sqrt(mean x^2) + c2 mean |x|, anew        mask            none
+    sawb         c1 sqrt(mean x^2) + c2 mean |x|, dynamic     mask            none
     sawb_plus    the same                                     pass            none
-    max_abs      max |x|, anew                                pass            none
+    max_abs      max |x|, dynamic                             pass            none
     fixed        a constant                                   mask            none
     calibrated   a parameter, set from data once              mask            none
     pact         a parameter                                  mask            outside only
@@ -54,7 +54,7 @@ class Sawb(Quantizer):
     """Statistics-aware weight binning: the clip from the first two absolute moments.
 
     The formula presumes a density with tails: blocks of few values (groups of 8 and less) or of
-    equal magnitudes come out far too small a clip; `max_abs` is better there.
+    equal magnitudes get far too small a clip; `max_abs` is better there.
     """
 
     straight_through: bool = False
@@ -125,11 +125,11 @@ class Clipped(Quantizer):
     """The clip is a parameter: learned (PACT, PACT+), or set once from data."""
 
     clip: float | None = None
-    """The first clip; None takes it from data by `method`."""
+    """The initial clip; None calibrates it from data by `method`."""
     method: Literal["max", "percentile", "mse"] = "percentile"
     """How `init` takes the clip from data, see `calibration`."""
     gradient: Literal["outside", "residual", "none"] = "residual"
-    """What moves the clip: saturated values (PACT), rounding errors too (PACT+), or nothing."""
+    """The clip's gradient: from saturated values (PACT), rounding errors too (PACT+), or none."""
 
     kind = "clipped"
 
@@ -226,7 +226,7 @@ class LearnedStepSize(Quantizer):
         return positive(scale_gradient(scale, factor)), -self.levels - 1, self.levels
 
 
-DYNAMIC = (Sawb, MaxAbs)  # their scale depends on the tensor at hand
+DYNAMIC = (Sawb, MaxAbs)  # their scale is recomputed for each tensor
 
 
 def sawb(bits: int = 4, blocks: Granularity = TENSOR) -> Sawb:
@@ -240,7 +240,7 @@ def sawb_plus(bits: int = 4, blocks: Granularity = TENSOR) -> Sawb:
 
 
 def max_abs(bits: int = 8, blocks: Granularity = TENSOR) -> MaxAbs:
-    """The clip is max |x| of the tensor at hand: safe at 8 bits, poor at 4."""
+    """The clip is max |x|, recomputed for each tensor: safe at 8 bits, poor at 4."""
     return MaxAbs(bits, blocks)
 
 
@@ -277,7 +277,7 @@ def pact_plus(
         bits: width of the codes.
         blocks: parts with clips of their own.
         symmetric: one clip a for [-a, a] instead of two.
-        clip: the first symmetric clip; from data by default.
+        clip: the initial symmetric clip; from data by default.
     """
     if symmetric:
         return Clipped(bits, blocks, clip)

@@ -2,8 +2,8 @@
 
 A site has a name within its layer; the rules of a policy decide what happens there, by the path
 "layer/name".  Clips of these sites are variables in the collection "clips"; a forward pass with the
-collection "calibration" mutable leaves activations in float and notes the clips that each site
-would choose.  A layer is whatever offers the few methods of `Layer`, such as a flax module.
+collection "calibration" mutable leaves activations in float and records the clips that each site
+would choose. A layer is any object with the methods of `Layer`, such as a flax module.
 
 A network's variables are its "params" and, with a policy, its "clips": those of the sites by layer,
 those of weights under "weights".
@@ -35,7 +35,7 @@ class Layer(Protocol):
         ...
 
     def sow(self, col: str, name: str, value: Any) -> bool:
-        """Notes a value in a collection."""
+        """Records a value in a collection."""
         ...
 
     def is_mutable_collection(self, col: str) -> bool:
@@ -55,7 +55,7 @@ def site_name(layer: Layer, name: str) -> str:
 def site_quantizer(
     layer: Layer, policy: Policy | None, name: str, x: jax.Array
 ) -> tuple[Quantizer | None, Params]:
-    """The quantizer of a site and its clips, first ones for `x`; None where it stays in float."""
+    """A site's quantizer and clips, initialized from `x`; None where it stays in float."""
     quantizer = policy.activation(site_name(layer, name)) if policy else None
     if quantizer is None or _calibrates(layer):
         return None, {}
@@ -66,14 +66,14 @@ def site_quantizer(
 
 
 def calibrate_site(layer: Layer, policy: Policy | None, name: str, x: jax.Array) -> None:
-    """Notes the clips that a site would choose for `x`, where the pass is one of calibration."""
+    """In a calibration pass, records the clips that a site would choose for `x`."""
     quantizer = policy.activation(site_name(layer, name)) if policy else None
     if quantizer is not None and _calibrates(layer):
         layer.sow(CALIBRATION, name, quantizer.init(x))
 
 
 def _calibrates(layer: Layer) -> bool:
-    # Every collection is mutable at initialization, which is to see codes as training does.
+    # Every collection is mutable at initialization, which must see codes as training does.
     return layer.is_mutable_collection(CALIBRATION) and not layer.is_initializing()
 
 
@@ -90,12 +90,7 @@ WEIGHTS = "weights"  # key of the weights' clips beside those of the sites
 
 
 def quantize_variables(policy: Policy | None, variables: dict[str, Any]) -> dict[str, Any]:
-    """A network's variables with weights as codes, differentiably; as they are without policy.
-
-    Args:
-        policy: the rules.
-        variables: "params", and "clips" with those of weights under "weights".
-    """
+    """Differentiably quantizes the weights of a network's variables; a no-op without a policy."""
     if policy is None:
         return variables
     codes = fake_quantize(policy).codes(variables["params"], variables[CLIPS][WEIGHTS])
@@ -106,7 +101,7 @@ def deploy_variables(policy: Policy | None, variables: dict[str, Any]) -> dict[s
     """A network's variables for inference: weights as int8 codes, and the sites' clips."""
     if policy is None:
         return variables
-    # Compiled as in training: one operation after the other, scales differ in their last bits.
+    # Under jit, as in training: eagerly computed scales differ in their last bits.
     variables = deploy(jax.jit(quantize_variables, static_argnums=0)(policy, variables))
     return variables | {CLIPS: sites_of(variables)}
 

@@ -4,10 +4,9 @@
 
 `matmul` always computes the right-hand side: sums of integers do not round, so that training,
 evaluation and integer deployment agree bit for bit on one back end (with groups, up to the rounding
-of the sum over them, which programs may contract). Where only one operand is quantized, it is
-turned back into numbers first. Gradients are those of the product of numbers. Each product carries
-a named scope with the name of its weight and the bits of both operands, which `audit` reads from
-the traced program.
+of the sum over them, which compilers may fuse). If only one operand is quantized, it is dequantized
+first. Gradients are those of the float product. Each product carries a named scope with the name of
+its weight and the bits of both operands, which `audit` finds in the jaxpr.
 """
 
 import functools
@@ -27,7 +26,7 @@ from .native.packed_codes import PackedCodes
 MARK = "quantized"  # head of the scope names, see `audit`
 TAPS = "taps"  # scope of the elementwise products that make up a depthwise convolution
 FLOAT = 32  # bits of a tensor that is not quantized
-FEW = 8  # groups whose products are written out
+FEW = 8  # most groups whose loop is unrolled
 
 
 @jax.tree_util.register_dataclass
@@ -42,7 +41,7 @@ class Quantized:
     """
 
     codes: jax.Array
-    """Whole numbers: floating-point in training, int8 when deployed; or `PackedCodes` of `pack`."""
+    """Integers: floating-point in training, int8 when deployed; or `PackedCodes` from `pack`."""
     scale: jax.Array
     """float32"""
     bits: int = field(default=8, metadata={"static": True})
@@ -61,11 +60,9 @@ class Quantized:
         return self.codes.ndim
 
     def masked(self, keep: jax.Array, probability: float) -> "Quantized":
-        """Dropout without leaving the integers: codes become zero, the scale grows.
+        """Dropout on codes: zeroes those outside `keep`, and divides the scale by `probability`.
 
-        Args:
-            keep: boolean, broadcastable to the codes.
-            probability: of keeping, by which the scale is divided.
+        `keep` is a boolean mask, broadcastable to the codes; `probability` is that of keeping.
         """
         codes = jnp.where(keep, self.codes, jnp.zeros([], self.codes.dtype))
         return self.replace(codes, self.scale / probability)
@@ -81,7 +78,7 @@ Tensor = jax.Array | Quantized
 
 
 def dequantize(tensor: Tensor) -> jax.Array:
-    """The numbers codes * scale, in the dtype of the scale; an array is returned as it is."""
+    """The floats codes * scale, in the dtype of the scale; an array is returned unchanged."""
     if not isinstance(tensor, Quantized):
         return tensor
     codes, scale = tensor.codes.astype(tensor.scale.dtype), tensor.scale
@@ -97,7 +94,7 @@ def dequantize(tensor: Tensor) -> jax.Array:
 
 
 def map_codes(function: Callable[[jax.Array], jax.Array], tensor: Tensor) -> Tensor:
-    """Moves elements: applies a function, such as a transposition, to the codes or the numbers."""
+    """Applies a rearrangement, such as a transposition, to the codes or to a plain array."""
     if not isinstance(tensor, Quantized):
         return function(tensor)
     return tensor.replace(function(tensor.codes))
@@ -133,8 +130,8 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
         name: of the weight, for the audit.
 
     Returns:
-        [..., out] in float32 (or the dtype of two plain arrays).  Numbers of float32 meet a weight
-        in bfloat16 in its precision, and sums are in float32.
+        [..., out] in float32 (or the dtype of two plain arrays). Float32 inputs of a bfloat16
+        weight are cast to bfloat16, and accumulated in float32.
     """
     with mark(name, weight, x):
         return _unmarked(x, weight)
@@ -149,7 +146,7 @@ def _unmarked(x: Tensor, weight: Tensor) -> jax.Array:
 
 
 def product_of_numbers(x: Tensor, weight: Tensor) -> jax.Array:
-    """`matmul` of what the codes stand for, unknown to the audit."""
+    """`matmul` of the dequantized operands, without a mark for the audit."""
     x, weight = dequantize(x), dequantize(weight)
     if weight.ndim == 2 < x.ndim:  # XLA takes twice as long to sum a gradient over several axes
         rows = x.reshape(-1, x.shape[-1])
@@ -172,8 +169,8 @@ def _matrix_product(x: jax.Array, weight: jax.Array) -> jax.Array:
 
 @_matrix_product.defjvp
 def _matrix_product_jvp(primals, tangents):
-    # The weight's gradient sums over rows, which takes a CPU half the time where they lie side by
-    # side.  The narrower of x and the result's gradient is transposed for that.
+    # The weight's gradient sums over rows, which a CPU does twice as fast along a contiguous axis.
+    # So the narrower of x and the output gradient is transposed.
     (x, weight), (dx, dweight) = primals, tangents
     if weight.shape[0] <= weight.shape[1]:
         change = jnp.tensordot(_cpu_barrier(x.T), dweight, (0, 0))
@@ -195,7 +192,7 @@ def _packed_product(x: jax.Array, weight: Quantized) -> jax.Array:
     def plain() -> jax.Array:
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
             return product_of_numbers(x, weight)
-        # Codes of 8 bits are exact in bfloat16, their numbers are not.
+        # Codes of 8 bits are exact in bfloat16, their dequantized values are not.
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
         return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
 
@@ -213,7 +210,7 @@ def _half_product(x: jax.Array, weight: jax.Array) -> jax.Array:
 
 
 def _half_product_backward(operands, gradient: jax.Array):
-    # Differentiated as it stands, the gradient would keep these products in float32.
+    # Plain autodiff would compute these products in float32.
     dx, dweight = jax.vjp(jnp.matmul, *operands)[1](gradient.astype(jnp.bfloat16))
     return dx.astype(jnp.float32), dweight
 
@@ -224,8 +221,8 @@ _half_product.defvjp(
 )
 
 
-# Differentiated as it stands, it would keep the sums, as large as the result, for the gradients of
-# the scales, and multiply group by group once more.
+# Plain autodiff would keep the sums, as large as the result, for the gradients of the scales, and
+# multiply group by group once more.
 @jax.custom_vjp
 def _exact_product(x: Quantized, weight: Quantized) -> jax.Array:
     groups_x = len(x.scale) if x.scale.ndim == 1 else 1
@@ -306,20 +303,20 @@ def pack(tree: Any) -> Any:
     Example:
         >>> weights = pack(deploy(fake_quantize(policy).codes(params, clips)))
     """
-    _warn_without_machine_code()
+    _warn_without_native_kernels()
     return jax.tree.map(_pack_one, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))
 
 
 def _pack_one(leaf: Any) -> Any:
     if not isinstance(leaf, Quantized) or leaf.ndim < 2 or isinstance(leaf.codes, PackedCodes):
         return leaf
-    if leaf.max_abs_code > 128:  # with a zero point, 8 bits are not a byte
+    if leaf.max_abs_code > 128:  # 8 bits with a zero point do not fit int8
         return leaf
     bits = 4 if leaf.bits <= 4 and leaf.max_abs_code <= 8 else 8
     return leaf.replace(cast(jax.Array, PackedCodes.of(leaf.codes, bits)))
 
 
-def _warn_without_machine_code() -> None:
+def _warn_without_native_kernels() -> None:
     if library.load() is None and not library._WARNED.is_set():
         warnings.warn(
             "gossamer was installed without a C++ compiler, so XLA multiplies packed weights, and "

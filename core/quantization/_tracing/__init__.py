@@ -1,1 +1,1 @@
-"""Traced programs with weights in codes: which part of a weight meets what, and their product."""
+"""A jaxpr interpreter that finds the uses of each weight and multiplies its codes instead."""

@@ -1,4 +1,4 @@
-"""What meets the weights of a program: its sites, their quantizers, and their clips."""
+"""Activations that multiply the weights of a jaxpr: their sites, quantizers and clips."""
 
 import collections
 import re
@@ -23,11 +23,11 @@ Clips = dict[str, Any]
 
 
 class Site(NamedTuple):
-    """Where the inputs of a weight are rounded."""
+    """Where the inputs of a weight are quantized."""
 
     name: str
     quantizer: Quantizer | None
-    shared: str  # a name under which it may have its clips together with others
+    shared: str  # the site name under which it may share clips with others
 
 
 def find_sites(
@@ -37,11 +37,7 @@ def find_sites(
     stored: Mapping[str, Stored],
     clips: Clips,
 ) -> dict[str, Site]:
-    """The site of each weight.
-
-    Raises:
-        ValueError: if a rule matches no site, or one whose weight was deployed for another.
-    """
+    """The site of each weight; refuses a rule that matches none or contradicts a deployed one."""
     shared = {name: sites(name) for name in names}
     own = {name: _own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
@@ -66,7 +62,7 @@ def find_sites(
 
 
 def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
-    """Those of one product."""
+    """The activation clips of one product."""
     if site.quantizer is None:
         return {}
     expected = _shapes(site, use)
@@ -90,16 +86,10 @@ def calibrate(
     layouts: Mapping[str, Any],
     uses: Mapping[str, Sequence[Use]],
 ) -> Clips:
-    """The widest clips that a batch asks for at each site; stacked layers have one each.
+    """The widest clips that a batch needs at each site; stacked layers have one each.
 
-    Args:
-        run: `Program.run` on that batch.
-        sites: of the weights.
-        layouts: likewise.
-        uses: likewise.
-
-    Raises:
-        ValueError: if inputs are not finite.  Within `jax.jit` those count as zeros.
+    `run` is `Program.run` on that batch; the mappings are by weight name. Non-finite inputs raise a
+    ValueError, but count as zeros under `jax.jit`.
     """
     users = collections.Counter(site.name for site in sites.values())
     first, layers = {}, {}
@@ -136,7 +126,7 @@ def calibrate(
 
 
 def _own_site(name: str) -> str:
-    """A site that no other weight has, also with the dots of PyTorch's names."""
+    """A site name unique to a weight, also for PyTorch's dotted names."""
     return re.sub(r"[./](weight|kernel)(/\.?value)?$", "", name) + "/input"
 
 
@@ -157,7 +147,7 @@ def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
 
 
 def _shapes(site: Site, use: Use) -> dict[str, Any]:
-    """Those of the clips of a product; refuses scales that a product cannot have."""
+    """The shapes of a product's clips; refuses granularities that it does not support."""
     assert site.quantizer is not None
     blocks = site.quantizer.blocks
     # One row stands for all: there may be none.
@@ -174,7 +164,7 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
 
 
 def _layer(layout: Layout, use: Use) -> Any:
-    """The first matrix of a stack that a product takes."""
+    """The index of the first stacked matrix that a product uses."""
     found = layout.locate(use.view)
     return elements(found[0], ()) if found else 0
 

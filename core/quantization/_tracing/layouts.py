@@ -22,19 +22,19 @@ class Axes(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Layout:
-    """Reshapes a parameter to `shape`, and orders and joins these axes by their roles."""
+    """Reshapes a parameter to `shape`, then transposes and merges the axes by role."""
 
     shape: tuple[int, ...]
     axes: Axes
 
     @classmethod
     def of_table(cls, shape: Sequence[int]) -> "Layout":
-        """Each row of a table is an output, as where it gives logits too."""
+        """An embedding table: each row is an output, as in a tied output projection."""
         return cls((math.prod(shape[:-1]), *(shape[-1:] or [1])), Axes((), (1,), (0,)))
 
     @classmethod
     def of_matrices(cls, shape: Sequence[int]) -> "Layout":
-        """A parameter that is ``[..., in, out]`` as it stands."""
+        """A parameter that is ``[..., in, out]`` already."""
         last = len(shape) - 1
         return cls(tuple(shape), Axes(tuple(range(last - 1)), (last - 1,), (last,)))
 
@@ -60,7 +60,7 @@ class Layout:
             return None
         picked = {_picked_axis(sizes, pick.stride) for pick in view.picks}
         rest = [n for n in range(len(sizes)) if n not in (*stack, *inputs, *outputs)]
-        if not outputs:  # of a single column, the others are no matrices of their own
+        if not outputs:  # with a single column, the remaining axes are outputs, not a stack
             outputs, rest = [n for n in rest if n not in picked], [n for n in rest if n in picked]
         layout = cls(tuple(sizes), Axes((*rest, *stack), tuple(inputs), tuple(outputs)))
         return layout if layout.find(view, axes) else None
@@ -81,7 +81,7 @@ class Layout:
         return matrices.reshape([self.shape[axis] for axis in order]).transpose(np.argsort(order))
 
     def locate(self, view: View) -> list[View] | None:
-        """The matrix, the row and the column of each element, each as a view of whole numbers."""
+        """The matrix, row and column index of each element, each as a view of integers."""
         first = np.array(np.unravel_index(view.start, self.shape))
         moves = [_moves(self.shape, view.start, offsets) for offsets in view.offsets]
         least = first + sum(move.min(1) for move in moves)
@@ -109,7 +109,7 @@ class Layout:
         return [*map(count, self.axes)]
 
     def find(self, view: View, axes: Axes) -> list[View] | None:
-        """`locate`, where a product of the view is one of these matrices, or of parts of them."""
+        """`locate`, if the view's product is a product with these matrices or their submatrices."""
         found = self.locate(view)
         if found is None or found[1].picks or found[2].picks:
             return None
@@ -125,7 +125,7 @@ def moving_axes(view: View) -> set[int]:
 
 
 def elements(view: View, axes: Sequence[int]) -> Any:
-    """The places of the elements along some axes, at the start of the others; known if they are."""
+    """Flat indices along `axes`, at index 0 of the others; static unless there are picks."""
     found = np.array(view.start)
     for axis in axes:
         found = np.add.outer(found, view.offsets[axis])
@@ -138,7 +138,7 @@ def elements(view: View, axes: Sequence[int]) -> Any:
 
 
 def _moves(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
-    """How far each offset leads along each axis of a shape, ``[axes, offsets]``."""
+    """The displacement of each offset along each axis of a shape, ``[axes, offsets]``."""
     places = np.array(np.unravel_index(start + offsets, shape))
     return places - places[:, :1]
 

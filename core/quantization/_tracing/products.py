@@ -1,4 +1,4 @@
-"""The products of a program, ragged ones and convolutions too, as rows times matrices."""
+"""Dot products, ragged products and convolutions of a jaxpr, as rows times matrices."""
 
 import functools
 import math
@@ -24,13 +24,13 @@ Rounding = tuple[Quantizer | None, Params]
 
 
 class Use(NamedTuple):
-    """A place where a program needs a weight."""
+    """One use of a weight in a jaxpr."""
 
     name: str
     view: View
-    axes: Axes | None = None  # of the view in a product; None where it is read as numbers
-    x: Any = None  # what it meets: rows, or images with channels last
-    rows: Callable[[], jax.Array] | None = None  # [rows, in] or [matrices, rows, in], if there are
+    axes: Axes | None = None  # of the view in a product; None where it is dequantized
+    x: Any = None  # the other operand: rows, or images with channels last
+    rows: Callable[[], jax.Array] | None = None  # [rows, in] or [matrices, rows, in], if any
     is_looked_up: bool = False
     is_convolved: bool = False
 
@@ -39,13 +39,13 @@ class Product(NamedTuple):
     """An equation that multiplies a weight."""
 
     use: Use
-    run: Callable[[Stored, Rounding], jax.Array]  # gives its result
+    run: Callable[[Stored, Rounding], jax.Array]  # computes its result
 
 
 def arrange(
     equation: JaxprEqn, operands: Sequence[Any], place: int, name: str, view: View
 ) -> Product | None:
-    """The product whose operand at some place is a view of a weight; None if it is of no use."""
+    """The product whose operand `place` is a view of a weight; None if unsupported."""
     kind, x = equation.primitive.name, jnp.asarray(operands[1 - place])
     if not jnp.issubdtype(x.dtype, jnp.floating):
         x = x.astype(_dtype(equation))
@@ -68,12 +68,12 @@ def arrange(
 
 
 def _dtype(equation: JaxprEqn) -> Any:
-    """That of the first result."""
+    """The dtype of the first result."""
     return getattr(equation.outvars[0].aval, "dtype")  # noqa: B009, not of every abstract value
 
 
 def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] | None:
-    """The matrices, rows and columns of a layout that a product takes; None if it takes others."""
+    """The matrices, rows and columns of a layout that a product uses; None if it does not fit."""
     found = use.axes and stored_layout.find(use.view, use.axes)
     if not found or use.axes is None:
         return None
@@ -103,7 +103,7 @@ def _dot(numbers: Any, x: jax.Array, name: str, view: View, *, is_first: bool) -
     sizes = dict(enumerate(view.shape)) | dict(zip(labels, x.shape, strict=True))
     free_x = [label for label in labels if label >= len(view.shape)]
     free_w = [axis for axis in range(len(view.shape)) if axis not in labels]
-    # Wherever the program has picked matrices, each has a product of its own.
+    # Each dynamically indexed matrix has its own product.
     stack = (*shared_w, *sorted(view.picked_axes - {*shared_w}))
     inputs, outputs = (tuple(n for n in role if n not in stack) for role in (summed_w, free_w))
 
@@ -128,7 +128,7 @@ def _dot(numbers: Any, x: jax.Array, name: str, view: View, *, is_first: bool) -
 
 
 def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Product | None:
-    """Rows in groups, each with a matrix: in tiles of equal length, of which a group fills some."""
+    """A ragged product: each group of rows is padded to tiles of equal length."""
     numbers = options["ragged_dot_dimension_numbers"]
     summed, shared = numbers.dot_dimension_numbers
     is_usual = (x.ndim, len(view.shape), *summed[0], *numbers.rhs_group_dimensions) == (2, 3, 1, 0)
@@ -139,7 +139,7 @@ def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Pr
     ends, own = jnp.cumsum(sizes), -(-sizes // length)
     starts, first_tiles = ends - sizes, jnp.cumsum(own) - own
     row = jnp.arange(len(x))
-    group = jnp.searchsorted(ends, row, side="right")  # beyond the last for rows of none
+    group = jnp.searchsorted(ends, row, side="right")  # out of range for rows in no group
     slots = jnp.where(
         group < groups, first_tiles[group] * length + row - starts[group], tiles * length
     )
@@ -165,7 +165,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
     """Computed with channels last and a kernel ``[..., in, out]``."""
     options, window = dict(options), range(x.ndim - 2)
     images, kernel, results = options["dimension_numbers"]
-    last = (0, x.ndim - 1, *range(1, x.ndim - 1))  # where batch, channels and window are then
+    last = (0, x.ndim - 1, *range(1, x.ndim - 1))  # positions of batch, channels and window
     options["dimension_numbers"] = ConvDimensionNumbers(
         last, (x.ndim - 1, x.ndim - 2, *window), last
     )
@@ -206,7 +206,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
 
 
 def _kernel(stored: Stored, use: Use) -> Tensor:
-    """A kernel ``[..., in, out]``: as codes where each output has one scale, else as numbers."""
+    """A kernel ``[..., in, out]``: as codes if each output has one scale, else dequantized."""
     codes, where = stored.codes, places(stored.layout, use)
     if not where or stored.smoothing is not None or codes.scale.shape[-2:-1] > (1,):
         return read(use.view, stored, use.name)
@@ -220,7 +220,7 @@ def _kernel(stored: Stored, use: Use) -> Tensor:
 
 
 def _patches(x: jax.Array, window: Sequence[int], options: Any) -> jax.Array:
-    """What each result is a sum over, ``[batch, ..., taps, in]``."""
+    """The input patch of each output pixel (im2col), ``[batch, ..., taps, in]``."""
     edges = zip(options["padding"], options["lhs_dilation"], strict=True)
     padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
     x = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)

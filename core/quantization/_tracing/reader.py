@@ -1,8 +1,7 @@
-"""Runs a traced program equation by equation, and follows its weights to what they meet.
+"""Interprets a jaxpr equation by equation, and tracks each weight to its uses.
 
-A weight is either stored, then the program has no numbers of it and its products are those of its
-codes; or it is only watched, and everything runs as it is.  Loops, branches and checkpoints stay
-what they are, and carry along what a watcher notes.
+A `Stored` weight has no float values: its products use its codes. A watched weight is only
+observed. Loops, branches and checkpoints are preserved, and carry the observer's state, `Notes`.
 """
 
 import collections
@@ -22,14 +21,14 @@ from .products import Rounding, Use
 from .stored import Stored, read
 from .views import View
 
-# Functions within: of jit, or with a derivative of their own.
+# Call primitives, which are inlined: jit and custom derivatives.
 _CALLS = ("jit", "pjit", "closed_call", "custom_jvp_call", "custom_vjp_call")
 Notes = dict[str, Any]
 
 
 @dataclasses.dataclass(frozen=True)
 class Program:
-    """A function of parameters and inputs, traced."""
+    """A traced function of parameters and inputs."""
 
     jaxpr: Any
     names: list[str]  # of the parameters
@@ -37,7 +36,7 @@ class Program:
 
     @classmethod
     def of(cls, function: Callable[..., Any], params: Any, inputs: Sequence[Any]) -> "Program":
-        """Traces it; it sees a stored weight as an array."""
+        """Traces `function`, to which a stored weight appears as an array."""
 
         def shown(leaf: Any) -> Any:
             return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype) if is_stored(leaf) else leaf
@@ -59,15 +58,15 @@ class Program:
         watch: Callable[[Use, Notes], Notes] = lambda use, notes: notes,
         notes: Notes | None = None,
     ) -> tuple[Any, Notes]:
-        """The outputs, and what was noted.
+        """Returns the outputs and the final notes.
 
         Args:
             leaves: the parameters, arrays or `Stored` with a layout.
-            inputs: the others.
-            rounding: gives the quantizer for what meets a stored weight, and its clips.
+            inputs: the remaining arguments.
+            rounding: returns the quantizer and clips for the inputs of a stored weight.
             watched: the weights whose uses `watch` sees.
-            watch: changes notes, but not their shapes.
-            notes: the first ones.
+            watch: updates the notes, keeping their shapes.
+            notes: their initial value.
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
@@ -88,7 +87,7 @@ class Program:
     def survey(
         self, leaves: Sequence[Any], inputs: Sequence[Any], names: Collection[str]
     ) -> dict[str, list[Use]]:
-        """The uses of some weights in the order of the program, for their shapes; nothing runs."""
+        """The uses of the named weights in program order, by abstract evaluation."""
         uses: dict[str, list[Use]] = {}
 
         def watch(use: Use, notes: Notes) -> Notes:
@@ -107,12 +106,12 @@ def is_stored(leaf: Any) -> bool:
 
 @dataclasses.dataclass(frozen=True)
 class _Weight:
-    """A parameter on its way to a product."""
+    """A view of a parameter, propagated to the product that uses it."""
 
     name: str
     view: View
     like: Any  # the type that the program expects
-    numbers: jax.Array | None  # of the view; None of a stored weight
+    numbers: jax.Array | None  # float values of the view; None for a stored weight
     is_frozen: bool = False  # it has passed `stop_gradient`
 
 
@@ -161,7 +160,7 @@ class _Reader:
         return _bind(equation, [*map(self._numbers, operands)])
 
     def _move(self, equation: JaxprEqn, weight: _Weight, others: list[Any]) -> Sequence[Any]:
-        """An operation on a weight, whose results may still be parts of it."""
+        """An operation on a weight, whose results may still be views of it."""
         found = views.follow(weight.view, equation, others)
         if any(view is None for view in found):
             return _bind(equation, [self._numbers(weight), *others])
@@ -176,7 +175,7 @@ class _Reader:
         ]
         if equation.primitive.name != "gather":
             return moved
-        # Matrices that were chosen may yet be multiplied; rows are what a product will meet.
+        # Gathered matrices may still be multiplied as weights; gathered rows are activations.
         view, (indices,) = moved[0].view, others
         sizes = [size for axis, size in enumerate(view.shape) if axis not in view.picked_axes]
         if sum(size > 1 for size in sizes) > 1:
@@ -186,7 +185,7 @@ class _Reader:
 
     def _product(self, equation: JaxprEqn, operands: list[Any]) -> jax.Array:
         first, second = (isinstance(x, _Weight) for x in operands[:2])
-        # Of two weights, one that the program has picked from is the input.
+        # Of two weights, the dynamically indexed one is the activation.
         place = int(
             second and not (first and operands[1].view.picks and not operands[0].view.picks)
         )
@@ -212,7 +211,7 @@ class _Reader:
         return sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
 
     def _numbers(self, value: Any, *, is_looked_up: bool = False) -> Any:
-        """A weight as an array, for what is no product."""
+        """A weight as a float array, for any use but a product."""
         if not isinstance(value, _Weight):
             return value
         self.notes = self.watch(Use(value.name, value.view, is_looked_up=is_looked_up), self.notes)
@@ -229,7 +228,7 @@ class _Reader:
     def _within(
         self, closed: Any, arguments: Sequence[Any], notes: Notes
     ) -> tuple[list[Any], Notes]:
-        """The outputs of a program that is traced by itself, and its notes."""
+        """The outputs and notes of a separately traced sub-jaxpr."""
         reader = dataclasses.replace(self, notes=notes)
         return reader.numbers_of(closed, arguments), reader.notes
 
@@ -310,7 +309,7 @@ class _Reader:
 
 
 def _step_of(value: Any, index: jax.Array) -> View | None:
-    """One of the weights that a scan runs over; None of anything else."""
+    """The slice of a scanned weight at one step; None for any other value."""
     if not isinstance(value, _Weight):
         return None
     view = value.view.pick({0: index}, (1, *value.view.shape[1:]))
@@ -318,14 +317,14 @@ def _step_of(value: Any, index: jax.Array) -> View | None:
 
 
 def _bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
-    """Runs one equation as it is."""
+    """Evaluates one equation unchanged."""
     options = equation.primitive.get_bind_params(equation.params)
     found = equation.primitive.bind(*operands, **options)
     return found if equation.primitive.multiple_results else [found]
 
 
 def _split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
-    """What stays the same, what is carried, and what comes step by step."""
+    """The constants, the carry and the scanned inputs."""
     if "ft_in" in options:  # jax from 0.11 on
         return [*map(list, options["ft_in"].update(operands).unpack())]
     first, last = options["num_consts"], options["num_consts"] + options["num_carry"]

@@ -1,7 +1,4 @@
-"""Weights on several devices: packing reshapes them in ways that explicit sharding refuses.
-
-Within these functions the axes of a mesh are left to the compiler.
-"""
+"""Sharded weights: packing needs reshapes that explicit sharding refuses, so axes are automatic."""
 
 import math
 from collections.abc import Callable
@@ -16,7 +13,7 @@ from .views import View
 
 
 def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -> Stored:
-    """Rounds a parameter; the devices that share it share the blocks of its packed outputs."""
+    """Quantizes a parameter; the packed output blocks are sharded over the same devices."""
     sharding = jax.typeof(parameter).sharding
     if not sharding.mesh.explicit_axes:
         return function(parameter, *others)
@@ -39,7 +36,7 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
 def like_result(
     function: Callable[..., jax.Array], like: Any, view: View, *others: Any
 ) -> jax.Array:
-    """``function(view, *others)``, sharded as a type of the program."""
+    """``function(view, *others)``, sharded as the abstract value `like`."""
     meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(others))
     mesh = next((mesh for mesh in meshes if mesh.explicit_axes), None)
     if mesh is None:

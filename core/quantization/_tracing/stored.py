@@ -1,6 +1,6 @@
-"""A weight that is there as codes: its products, and the numbers of any view of it.
+"""A weight stored as codes: its products, and the dequantized values of any view of it.
 
-With a smoothing s and blocks of Hadamard's matrix H, the codes are those of another basis,
+With smoothing factors s and a block-diagonal Hadamard matrix H, the codes are in another basis,
 
     W = diag(s) H (codes * scale),      x W = ((x * s) H) (codes * scale),
 
@@ -25,36 +25,36 @@ from ..tensor import Quantized, Tensor, _unmarked, dequantize, mark
 from .layouts import Layout, elements, moving_axes
 from .views import View
 
-BY_ROW = max_abs(8, CHANNEL)  # what the machine code does to inputs by itself
+BY_ROW = max_abs(8, CHANNEL)  # the input quantizer that is fused into the native kernel
 _STATIC = {"static": True}
 
 
 @jax.tree_util.register_dataclass
 @dataclasses.dataclass(frozen=True)
 class Stored:
-    """A weight that is there as codes only."""
+    """A weight stored as codes only."""
 
     codes: Quantized
-    """``[..., in, out]`` as its products take them; inputs may be filled up to whole groups."""
+    """``[..., in, out]`` as its products use them; inputs may be padded to whole groups."""
     shape: tuple[int, ...] = dataclasses.field(metadata=_STATIC)
-    """That of the parameter."""
+    """The shape of the original parameter."""
     dtype: Any = dataclasses.field(metadata=_STATIC)
     layout: Layout | None = dataclasses.field(default=None, metadata=_STATIC)
-    """Which axes of the parameter are which of the codes; None for those of its first use."""
+    """Maps the axes of the parameter to those of the codes; None infers it from the first use."""
     activation: Quantizer | None = dataclasses.field(default=None, metadata=_STATIC)
-    """That of the inputs with which it was deployed."""
+    """The input quantizer with which it was deployed."""
     site: str = dataclasses.field(default="", metadata=_STATIC)
-    """Where the clips of these inputs are."""
+    """The key of that quantizer's clips."""
     smoothing: jax.Array | None = None
     """``[..., in]``, factors of the inputs."""
     rotation: int = dataclasses.field(default=1, metadata=_STATIC)
-    """Inputs of each Hadamard transform that follows the smoothing."""
+    """The block size of the Hadamard transform that follows the smoothing."""
     numbers: jax.Array | None = None
-    """In training, what packed codes stand for: gradients flow here."""
+    """In training, the dequantized packed codes, through which gradients flow."""
 
 
 class _Matrix(NamedTuple):
-    """One matrix of a `Stored`; arrays have a leading axis more where it is mapped over."""
+    """One matrix of a `Stored`; arrays have an extra leading axis under `vmap`."""
 
     codes: Quantized
     smoothing: jax.Array | None
@@ -62,7 +62,7 @@ class _Matrix(NamedTuple):
 
 
 def rotate(x: jax.Array, size: int) -> jax.Array:
-    """The Hadamard transform, not normalized, of each `size` numbers along the last axis."""
+    """The unnormalized Hadamard transform of blocks of `size` elements along the last axis."""
     if size == 1:
         return x
     signs = functools.reduce(np.kron, [np.array([[1, 1], [1, -1]])] * (size.bit_length() - 1))
@@ -71,7 +71,7 @@ def rotate(x: jax.Array, size: int) -> jax.Array:
 
 
 def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
-    """The codes of inputs ``[..., rows, in]``, of which a channel is a row."""
+    """Quantizes inputs ``[..., rows, in]``; a channel is a row."""
     if quantizer.blocks != CHANNEL:
         return quantizer.codes(clips, x)
     found = quantizer.codes(clips, x.mT)
@@ -79,7 +79,7 @@ def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
 
 
 def widen(x: jax.Array, rows: np.ndarray, inputs: int) -> jax.Array:
-    """Inputs ``[..., len(rows)]`` of some rows of a matrix as those of all, with zeros."""
+    """Scatters inputs ``[..., len(rows)]`` into zeros ``[..., inputs]``."""
     if np.array_equal(rows, np.arange(inputs)):
         return x
     if np.array_equal(rows, rows[0] + np.arange(len(rows))):
@@ -94,14 +94,10 @@ def multiply(
     rounding: tuple[Quantizer | None, Params],
     name: str,
 ) -> jax.Array:
-    """The product of inputs with a part of a weight.
+    """The product of inputs with a submatrix of a weight; `name` labels it for the audit.
 
-    Args:
-        stored: the weight.
-        x: ``[rows, in]``, or ``[number, rows, in]`` for as many of its matrices.
-        places: which matrix ``[]`` or ``[number]``, and which of its rows and columns.
-        rounding: the quantizer of `x` and its clips.
-        name: of the weight, for the audit.
+    `x` is ``[rows, in]``, or ``[number, rows, in]`` for as many matrices. `places` are the indices
+    of the matrices, ``[]`` or ``[number]``, and of their rows and columns.
     """
     (matrices, rows, columns), (quantizer, clips) = places, rounding
     matrix, columns = _narrow(_choose(stored, matrices), columns)
@@ -112,7 +108,7 @@ def multiply(
 
 
 def read(view: View, stored: Stored, name: str) -> jax.Array:
-    """The numbers of a view; of a lookup, only its rows are unpacked."""
+    """Dequantizes a view; a lookup unpacks only its rows."""
     assert stored.layout is not None
     axes, found = range(len(view.shape)), stored.layout.locate(view)
     along = sorted(moving_axes(found[1])) if found else []
@@ -135,7 +131,7 @@ def read(view: View, stored: Stored, name: str) -> jax.Array:
 
 
 def all_numbers(stored: Stored) -> jax.Array:
-    """What the codes stand for, in the layout and basis of the parameter: ``[..., in, out]``."""
+    """The dequantized weight ``[..., in, out]``, with smoothing and rotation undone."""
     assert stored.layout is not None
     numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
     if stored.smoothing is not None:
@@ -144,7 +140,7 @@ def all_numbers(stored: Stored) -> jax.Array:
 
 
 def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
-    """The numbers ``[..., in]`` of some outputs."""
+    """The dequantized columns ``[..., in]`` of some outputs."""
 
     def take(array: jax.Array) -> jax.Array:
         return jnp.asarray(array).reshape(-1, *array.shape[-2:])[matrices, :, columns]
@@ -164,7 +160,7 @@ def _full_scale(codes: Quantized) -> jax.Array:
 
 
 def _choose(stored: Stored, matrices: Any) -> _Matrix:
-    """Some matrices of a stack, counted across its axes."""
+    """Selects matrices of a stack by flat index."""
     stack = stored.codes.shape[:-2]
     is_all = isinstance(matrices, np.ndarray) and np.array_equal(matrices, range(math.prod(stack)))
 
@@ -182,7 +178,7 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
 
 
 def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
-    """Leaves out the blocks of outputs before and after some columns, and counts these anew."""
+    """Drops the output blocks before and after `columns`, and reindexes these."""
     codes, outputs = matrix.codes.codes, matrix.codes.shape[-1]
     width = 8 // codes.bits * library.WIDE if isinstance(codes, PackedCodes) else 1
     blocks = slice(int(columns.min()) // width, int(columns.max()) // width + 1)
@@ -231,7 +227,7 @@ def _unpacked(x: Tensor, matrix: _Matrix) -> jax.Array:
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
 def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
-    """The product with packed codes; with a `rotation`, the inputs are yet to be rounded."""
+    """The product with packed codes; with a `rotation`, it also quantizes the inputs."""
     weight = matrix.codes
     if rotation is None:
         return _unmarked(x, weight)
@@ -247,7 +243,7 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
 
 @_deployed.defjvp
 def _deployed_jvp(rotation: int | None, primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
-    # Straight through all roundings.
+    # Straight-through estimator for every rounding.
     y, weight = _deployed(rotation, *primals), primals[1].codes
     # The gradient of a scale for each output needs no product of its own.
     by_output = primals[1].numbers is None and len(weight.scale) == 1

@@ -1,11 +1,11 @@
-"""Views: what a program has made of a parameter by moving and choosing its elements.
+"""Views: a parameter after operations that only rearrange or select its elements.
 
 The element at (i, j, ...) of a view is the one of the flattened parameter at
 
     start + offsets[0][i] + offsets[1][j] + ... + sum of pick.indices[i, j, ...] * pick.stride,
 
-whatever transposes, reshapes, flips, splits and slices led to it.  Offsets are known while tracing;
-picks, such as the layer of a scan or the tokens of a lookup, only when the program runs.
+whatever transposes, reshapes, flips, splits and slices led to it. Offsets are static; picks, such
+as the layer of a scan or the tokens of a lookup, are dynamic indices.
 """
 
 import itertools
@@ -22,7 +22,7 @@ _SAME = ("copy", "name", "stop_gradient", "sharding_constraint", "pvary", "resha
 
 
 class Pick(NamedTuple):
-    """A choice among equally spaced elements."""
+    """A dynamic index into equally spaced elements."""
 
     indices: jax.Array  # [], or with the axes of the view, of size 1 where it does not vary
     stride: int
@@ -30,7 +30,7 @@ class Pick(NamedTuple):
 
 
 class View(NamedTuple):
-    """See the module."""
+    """Indices into a flattened parameter; see the module docstring."""
 
     offsets: tuple[np.ndarray, ...]  # for each axis; the first of each is 0
     start: int = 0
@@ -38,7 +38,7 @@ class View(NamedTuple):
 
     @classmethod
     def whole(cls, shape: Sequence[int]) -> "View":
-        """A parameter as it is."""
+        """The identity view."""
         return cls(tuple(np.arange(n) * math.prod(shape[i + 1 :]) for i, n in enumerate(shape)))
 
     @property
@@ -48,7 +48,7 @@ class View(NamedTuple):
 
     @property
     def picked_axes(self) -> set[int]:
-        """Those along which picks vary."""
+        """The axes along which picks vary."""
         return {axis for pick in self.picks for axis, n in enumerate(pick.indices.shape) if n > 1}
 
     def transpose(self, order: Sequence[int]) -> "View":
@@ -70,9 +70,9 @@ class View(NamedTuple):
         return View(tuple(offsets - offsets[0] for offsets in chosen), start, picks)
 
     def reshape(self, shape: Sequence[int]) -> "View | None":
-        """As `jnp.reshape`; None where the result has no offsets for each axis."""
+        """As `jnp.reshape`; None if the result cannot be expressed by per-axis offsets."""
         picked = sorted(self.picked_axes)
-        # Axes of picks stay whole: each is found again by the elements before it.
+        # Picked axes must stay whole; each is identified by the size of the axes before it.
         places = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
         kept = {
             places.get((math.prod(self.shape[:axis]), self.shape[axis])): axis for axis in picked
@@ -104,7 +104,7 @@ class View(NamedTuple):
         return View(tuple(offsets), self.start, picks)
 
     def pick(self, starts: dict[int, jax.Array], sizes: Sequence[int]) -> "View | None":
-        """As `jax.lax.dynamic_slice`; starts are numbers, or arrays with the axes of the view."""
+        """As `jax.lax.dynamic_slice`; starts are scalars, or arrays with the axes of the view."""
         picks = []
         for axis, start in starts.items():
             offsets, choices = self.offsets[axis], self.shape[axis] - sizes[axis] + 1
@@ -143,7 +143,7 @@ class View(NamedTuple):
 
 
 def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None]:
-    """The results of an equation whose first operand is a view; None for what is none."""
+    """The results of an equation whose first operand is a view; None for those that are not."""
     name, options = equation.primitive.name, equation.params
     everything = [slice(None)] * len(view.shape)
     if name in _SAME and len(equation.outvars) == 1:
@@ -183,7 +183,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
 
 
 def fill(rows: jax.Array, shape: Sequence[int], indices: Any, options: dict[str, Any]) -> jax.Array:
-    """Puts what a gather from an array of some shape gives for indices beyond it."""
+    """Applies the fill value of a gather from an array of `shape` to out-of-bounds indices."""
     if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:
         return rows
     numbers, sizes = options["dimension_numbers"], options["slice_sizes"]

@@ -1,4 +1,4 @@
-"""From a parameter and its uses to a `Stored` weight, by the quantizer of a policy."""
+"""Quantizes a parameter to a `Stored` weight, in the layout that its uses need."""
 
 import dataclasses
 import functools
@@ -22,12 +22,12 @@ from .layouts import Layout
 from .products import Use
 from .stored import Stored
 
-_RUINED = 0.4  # relative error of a weight; four bits make a quarter of that
-_WIDE = 128  # inputs among which a large one is an outlier
+_RUINED = 0.4  # relative error of a weight; that of 4 bits is about a quarter of this
+_WIDE = 128  # fewest inputs for which a large one counts as an outlier
 
 
 def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
-    """That of the first product, else of a table; None of what is only read as a whole."""
+    """The layout of the first product, else of a table; None if it is only used elementwise."""
     for use in uses:
         if use.axes and (layout := Layout.of_product(shape, use.view, use.axes)):
             return layout
@@ -59,7 +59,7 @@ def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantize
 
 
 def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> jax.Array:
-    """What a quantizer rounds; a shorter last group repeats its inputs, which will meet zeros."""
+    """The matrices to quantize; a short last group is padded by repeats, which multiply zeros."""
     matrices = layout.arrange(parameter)
     size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
     if rest := matrices.shape[-2] % size:
@@ -71,7 +71,7 @@ def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> j
 def round_weight(
     parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
 ) -> Stored:
-    """A weight in training: as it will be deployed, with what gradients flow through."""
+    """A weight for training: the deployed codes, and float values that carry gradients."""
     how = {"quantizer": quantizer, "layout": layout, "packs": packs}
     return sharding.like_weight(functools.partial(_round_weight, **how), parameter, clips)
 
@@ -83,7 +83,7 @@ def _round_weight(
 ) -> Stored:
     matrices = matrices_of(parameter, layout, quantizer)
 
-    def fit(clip: jax.Array, like: Any) -> jax.Array:  # one for all layers is one for each
+    def fit(clip: jax.Array, like: Any) -> jax.Array:  # broadcasts a clip that layers share
         return (
             clip.reshape(like.shape)
             if clip.size == like.size
@@ -99,7 +99,7 @@ def _round_weight(
 
 
 def for_inference(stored: Stored, name: str) -> Stored:
-    """A weight in training without its numbers."""
+    """Drops the float values of a training weight."""
     if stored.codes.max_abs_code > 128:
         raise ValueError(
             f"{name} must have codes from -128 to 127 to be deployed, got magnitudes up to "
@@ -110,7 +110,7 @@ def for_inference(stored: Stored, name: str) -> Stored:
 
 
 def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
-    """Tells of a clip that cuts off much of a weight, where its numbers are known."""
+    """Warns if clipping removes much of a weight; needs concrete values."""
     if stored.layout is None or stored.codes.bits < 4 or stored.codes.shape[-2] < _WIDE:
         return
     numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
@@ -128,12 +128,12 @@ def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
 
 
 def of_codes(codes: Quantized) -> Stored:
-    """Codes ``[..., in, out]`` that stand in the place of their parameter."""
+    """Wraps codes ``[..., in, out]`` that replace a parameter of the same shape."""
     return Stored(codes, codes.shape, codes.scale.dtype, Layout.of_matrices(codes.shape))
 
 
 def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
-    """Gives a weight without a layout that of its first product; a table stays as it stands."""
+    """Infers a missing layout from the first product; a table keeps its axes."""
     products = [use for use in uses if use.axes]
     if not products or (layout := layout_of(stored.shape, products)) is None:
         return dataclasses.replace(stored, layout=Layout.of_matrices(stored.shape))

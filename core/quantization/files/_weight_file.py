@@ -1,11 +1,11 @@
 """Files of `Stored` weights, other parameters and clips: safetensors with a checksum.
 
-The header tells the format, the SHA-256 of all else, and under "contents", in JSON, the form of
-each weight.  Its tensors are the name of the parameter with these endings:
+The header has the format, the SHA-256 of everything else, and under "contents" each weight's
+metadata in JSON. A weight's tensors are named by its path plus these suffixes:
 
-    .lines      codes of 4 or 8 bits as the machine code reads them, see `native.library.pack`
+    .lines      codes of 4 or 8 bits in the native kernels' layout, see `native.library.pack`
     .codes      or codes packed as by `integers.pack`: those of convolutions, and narrower ones
-    .offsets    with a zero point, what is added to these codes in each block of a scale
+    .offsets    with a zero point, the offset of these codes in each block
     .steps, .scale, .smoothing      see `Stored`
 
 Other parameters are stored as they are, in their own dtype.
@@ -43,7 +43,7 @@ class Contents(NamedTuple):
 
 
 def write(path: str | os.PathLike[str], contents: Contents) -> None:
-    """Writes a file, all or nothing."""
+    """Writes a file atomically."""
     tensors, weights = {}, {}
     for name, leaf in contents.leaves.items():
         if is_stored(leaf):
@@ -59,11 +59,7 @@ def write(path: str | os.PathLike[str], contents: Contents) -> None:
 
 
 def read(path: str | os.PathLike[str], remedy: str) -> Contents:
-    """Undoes `write`.
-
-    Raises:
-        ValueError: if the file is no such one, or damaged.
-    """
+    """Loads what `write` wrote; raises a ValueError for a missing, foreign or damaged file."""
     header, tensors = packed_file.read_tensors(path, (FORMAT,), KIND, remedy)
 
     def below(start: str) -> dict[str, jax.Array]:

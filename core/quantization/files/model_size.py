@@ -1,8 +1,4 @@
-"""Model size: bytes of every tensor of a quantized tree.
-
-Codes are packed as by `integers.pack`, each element of a scale takes 4 bytes, and so does each
-element of a tensor in float. The ratio is to the whole tree in float32.
-"""
+"""Model size: the bytes of every tensor of a quantized tree, against float32."""
 
 import functools
 import math
@@ -41,14 +37,13 @@ class Compression:
     float_bytes: int
     packed_bytes: int
     ratio: float
-    """How many times smaller the tree became."""
+    """The compression ratio, ``float_bytes / packed_bytes``."""
 
 
 def compression_report(codes_tree: Any) -> Compression:
     """The bytes of each tensor of a tree of codes, packed as by `integers.pack`.
 
-    Codes that do not fit 2, 3, 4 or 8 bits are packed in the next larger of these. Each element of
-    a scale takes 4 bytes, as does each of a tensor in float.
+    Bit widths are rounded up to 2, 3, 4 or 8. Scales and float tensors take 4 bytes per element.
     """
     leaves = named_leaves(codes_tree, is_leaf=is_quantized)
     tensors = tuple(_stored(path, leaf) for path, leaf in leaves)

@@ -1,7 +1,7 @@
 """Files of networks that `quantize` deployed: packed weights and clips of activations.
 
-A safetensors file with a checksum.  Of each weight in codes it tells shape and type of the
-parameter that they stand for, and how its inputs are rounded; other parameters keep their type.
+A safetensors file with a checksum. For each quantized weight it records the shape and dtype of the
+original parameter and the input quantizer; other parameters keep their dtype.
 """
 
 import json
@@ -25,13 +25,13 @@ _FIRST = "gossamer-quantized-network-1"
 
 
 def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
-    """Writes what `deploy` gave, and the clips that belong to it, all or nothing.
+    """Atomically writes the result of `deploy` and its clips.
 
     Args:
         path: the file.
         params: packed weights, and other parameters.
-        clips: as `apply` takes them.  Those of weights in groups are left out: their codes need
-            none, and they would take a bit for each weight.
+        clips: as `apply` takes them. Those of group-quantized weights are omitted: their codes do
+            not need them, and they would add a bit per weight.
 
     Example:
         >>> save("network.safetensors", network.deploy(params, clips, batch), clips)
@@ -51,17 +51,14 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
 
 
 def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
-    """Reads what `save` wrote.
+    """Loads what `save` wrote: packed weights in the tree of `like`, and clips, for `apply`.
 
     Args:
         path: the file.
         like: the parameters that `deploy` was given, or their shapes.
 
-    Returns:
-        Packed weights in the tree of `like`, and clips, for `apply`.
-
     Raises:
-        ValueError: if the file is no such one, damaged, or of another network.
+        ValueError: if the file is of another format or network, or damaged.
     """
     remedy = "write it by `save` of core.quantization"
     if packing.read_format(path) == _FIRST:

@@ -1,7 +1,7 @@
-"""Packed parameters without JAX: the named tensors of a file, and the numbers that they stand for.
+"""Packed parameters without JAX: loads the named tensors of a file, and dequantizes them.
 
-`packing` describes the file, and `integers` how codes of few bits lie in bytes.  The header's
-"sha256" is that of all else in the file; files of releases up to 0.2.0 have none.
+`packing` describes the file, and `integers` the bit layout. The header's "sha256" covers everything
+else in the file; files of releases up to 0.2.0 have none.
 """
 
 import contextlib
@@ -25,14 +25,14 @@ Table = dict[str, dict[str, Any]]
 def read_tensors(
     path: str | os.PathLike, formats: Sequence[str], kind: str, remedy: str
 ) -> tuple[dict[str, str], Tensors]:
-    """The header and the named tensors of a file; see `read`."""
+    """The header and the named tensors of a file; see `packing.read`."""
     try:
         with safe_open(path, framework="numpy") as file:
             header = file.metadata() or {}
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
     except FileNotFoundError as error:
         raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
-    except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last of dtypes
+    except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last: bad dtypes
         raise ValueError(
             f"{os.fspath(path)}: not a packed {kind} ({whole_file.reason(error):.200})."
         ) from error
@@ -50,7 +50,7 @@ def read_tensors(
 
 @contextlib.contextmanager
 def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
-    """Whatever a header that does not fit its tensors raises becomes one ValueError."""
+    """Turns any error from a header that does not match its tensors into a ValueError."""
     try:
         yield
     except Exception as error:
@@ -61,7 +61,7 @@ def refuse_damage(path: str | os.PathLike, kind: str) -> Iterator[None]:
 
 
 def read_format(path: str | os.PathLike) -> str | None:
-    """The format that a packed file names, None if it is no such file."""
+    """The format in a packed file's header; None for any other file."""
     try:
         with safe_open(path, framework="numpy") as file:
             return (file.metadata() or {}).get("format")
@@ -78,20 +78,20 @@ class Coded(NamedTuple):
 
     @property
     def numbers(self) -> np.ndarray:
-        """What the codes stand for, float32."""
+        """The dequantized weight, float32."""
         scale = self.scale
         if scale.ndim > 1:
             scale = np.repeat(scale, self.codes.shape[-2] // scale.shape[-2], axis=-2)
         return self.codes * scale
 
     def matrix(self, index: int) -> "Coded":
-        """One of ``[number, in, out]``."""
+        """One matrix of a stack ``[number, in, out]``."""
         scale = self.scale if self.scale.ndim < self.codes.ndim else self.scale[index]
         return Coded(self.codes[index], scale, self.bits)
 
 
 def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
-    """What tensors stand for, by their names: float32 numbers, and codes that `table` lists."""
+    """Tensors by name: `Coded` for those that `table` lists, float32 for the others."""
     found: dict[str, np.ndarray | Coded] = {
         name: tensor.astype(np.float32)
         for name, tensor in tensors.items()
@@ -108,7 +108,7 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
 
 
 def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
-    """Codes ``[..., in, out]`` of so many bits, int8; undoes `integers.pack`.
+    """Unpacks int8 codes ``[..., in, out]`` of width `bits`; undoes `integers.pack`.
 
     Example:
         >>> unpack(np.array([[241], [7]], np.uint8), bits=4, shape=(3, 1)).ravel().tolist()
@@ -132,14 +132,14 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
 
 
 def _serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
-    """What a file holds, with its checksum."""
+    """The bytes of a file, with its checksum."""
     tensors = {name: np.asarray(x, order="C") for name, x in tensors.items()}  # strides are ignored
     return save(tensors, {**header, "sha256": _checksum(header, tensors)})
 
 
 def _checksum(header: Mapping[str, str], tensors: Tensors) -> str:
     rest = {name: text for name, text in header.items() if name != "sha256"}
-    # Files of `quantize` say all in one entry.
+    # Files of `quantize` keep all metadata in one entry.
     digest = hashlib.sha256(rest.get("contents", json.dumps(rest, sort_keys=True)).encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"{name} {tensor.dtype.name} {tensor.shape}".encode())
@@ -150,7 +150,7 @@ def _checksum(header: Mapping[str, str], tensors: Tensors) -> str:
 def _check_shapes(
     found: Mapping[str, tuple[int, ...]], expected: Iterable[tuple[str, tuple[int, ...]]]
 ) -> None:
-    """Refuses arrays other than those that a header implies, which may be without end."""
+    """Refuses arrays other than those that a header implies; `expected` may be unbounded."""
     left = dict(found)
     for name, shape in expected:
         if (there := left.pop(name)) != shape:

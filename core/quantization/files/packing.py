@@ -1,9 +1,8 @@
 """Packed model files: quantized parameters as named tensors.
 
-Numbers are stored under their path in the tree, in half precision; beside codes, which promise
-results to the last bit, in float32. A tensor of codes becomes two: ``path.codes``, the codes packed
-into bytes along the axis of the inputs (``core.integers``), and ``path.scale``,
-float32; what else is needed to unpack it goes into a table of plain values,
+Float tensors are stored under their tree path, in float16, or in float32 if the tree has codes,
+whose results must be bit-exact. A quantized tensor becomes ``path.codes``, packed into bytes along
+the input axis (``core.integers``), and ``path.scale``, float32. Its metadata go into a JSON table,
 
     {path: {"bits": 4, "width": 4, "shape": [2, 240, 1024], "max_abs_code": 7}}.
 """
@@ -43,17 +42,14 @@ def read(
     remedy: str,
     build: Callable[[dict[str, str], dict[str, Any]], Built],
 ) -> Built:
-    """What a file by `write` holds.
+    """Loads a file that `write` wrote.
 
     Args:
         path: the file.
-        formats: those that are read, the newest last.
-        kind: what the file should hold, for the error.
-        remedy: what helps where there is no such file, or one of another format.
-        build: makes it of the header and the tree.
-
-    Raises:
-        ValueError: if there is no such file, or it holds none of this kind, or is damaged.
+        formats: the accepted formats, the newest last.
+        kind: what the file should hold, for error messages.
+        remedy: the advice to give if the file is missing or of another format.
+        build: builds the result from the header and the tree.
     """
     header, tensors = read_tensors(path, formats, kind, remedy)
     with refuse_damage(path, kind):
@@ -105,6 +101,6 @@ def _check_like(tree: Any, like: Any) -> None:
 
 
 def _check_layers(tree: Any, layers: int) -> None:
-    """Refuses more layers than a tree can hold, before a network of so many is traced."""
+    """Refuses a layer count that the tree cannot hold, before such a network is traced."""
     if layers > len(_by_name(tree)):
         raise ValueError(f"its header has {layers} layers, more than it has arrays")

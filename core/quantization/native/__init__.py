@@ -1,1 +1,1 @@
-"""Products of codes in machine code: `library` for NumPy, `packed_codes` for JAX on a CPU."""
+"""Native CPU kernels for integer products: `library` for NumPy, `packed_codes` for JAX."""

@@ -1,4 +1,4 @@
-"""What `calls.cpp` offers to JAX programs on a CPU."""
+"""The XLA FFI targets of `calls.cpp`, for JAX programs on a CPU."""
 
 import ctypes
 import functools
@@ -14,7 +14,7 @@ LSTM_BACKWARD = "gossamer_lstm_backward"
 
 @functools.cache
 def register() -> bool:
-    """Makes the machine code known to XLA; False where there is none that it takes."""
+    """Registers the native kernels as XLA FFI targets; False if they are missing or refused."""
     code, calls = library.load(), library.load("calls")
     if code is None or calls is None:
         return False
@@ -25,9 +25,9 @@ def register() -> bool:
         LSTM_BACKWARD: calls.run_lstm_backward,
     }
     try:
-        # Else handlers wait for the CPU's back end, which a refused one would keep from starting.
+        # Start the CPU backend first: a deferred registration that fails would block its start.
         jax.devices("cpu")
-    except RuntimeError:  # JAX was told to leave out the CPU
+    except RuntimeError:  # JAX is configured without the CPU
         return False
     try:
         for target, handler in handlers.items():
@@ -39,7 +39,7 @@ def register() -> bool:
 
 
 def use(code: ctypes.CDLL) -> None:
-    """Directs the calls to a library of one set of instructions."""
+    """Points the FFI targets at the library of one instruction set."""
     functions = code.project, code.lstm_forward, code.lstm_backward
     pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)
     targets = library.load("calls")

@@ -1,8 +1,8 @@
-"""Products with packed weights in machine code, where it was built; without JAX.
+"""Native kernels for products with packed weights, without JAX.
 
-Weights stay packed, in four or eight bits, and are unpacked in registers.  `products.cpp` is
-compiled for several sets of vector instructions when gossamer is installed, if there is a C++
-compiler; the best that this processor has is loaded.  All give the same integers.
+Weights stay packed, in four or eight bits, and are unpacked in registers. If there is a C++
+compiler at installation, `products.cpp` is built for several SIMD instruction sets, and the best
+that the processor supports is loaded. All give the same integers.
 """
 
 import ctypes
@@ -16,16 +16,16 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-SETS = ("vnni", "avx512", "avx2", "dotprod", "plain")  # of instructions, the best first
+SETS = ("vnni", "avx512", "avx2", "dotprod", "plain")  # instruction sets, the best first
 LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
-_LONGEST = 2**31 // (255 * 128)  # inputs of which 32 bits hold any sum
+_LONGEST = 2**31 // (255 * 128)  # most inputs whose sum cannot overflow int32
 _NUMBERS, _ROUNDED, _CODES = range(3)  # kinds of inputs, see calls.h
 _WARNED = threading.Event()  # one warning is enough for all libraries
 
 
 class Packed(NamedTuple):
-    """Codes of a weight ``[inputs, outputs]`` as the products read them."""
+    """Codes of a weight ``[inputs, outputs]`` in the layout of the kernels."""
 
     lines: np.ndarray  # [blocks, lines, 64] uint8
     bits: int  # 4 or 8
@@ -52,11 +52,10 @@ class _Inputs(ctypes.Structure):
 
 @functools.cache
 def load(instructions: str | None = None) -> ctypes.CDLL | None:
-    """The compiled products; None where there are none, or with a warning where they are unusable.
+    """Loads the kernels; None if they were not built or, with a warning, are unusable.
 
     Args:
-        instructions: one of `SETS`, by default the best one that was built and runs here; or
-            "calls" for what XLA calls.
+        instructions: one of `SETS`, by default the best usable one; or "calls" for the XLA targets.
     """
     if instructions is not None:
         return _open(instructions)
@@ -68,25 +67,18 @@ def load(instructions: str | None = None) -> ctypes.CDLL | None:
 
 
 def pack(codes: np.ndarray, bits: int) -> Packed:
-    """Packs codes ``[inputs, outputs]``; see products.cpp for the layout.
+    """Packs signed integers ``[inputs, outputs]`` of 2 to 8 bits; see products.cpp for the layout.
 
-    Args:
-        codes: whole numbers of at most so many bits, with a sign.
-        bits: 2 to 8; up to 4 bits take half a byte.
+    Up to 4 bits take half a byte.
     """
     bits = 4 if bits <= 4 else 8
     return Packed(np.ascontiguousarray(_lines(np.asarray(codes), bits, np)), bits, codes.shape)
 
 
 def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
-    """The product x W of codes.
+    """The product x W of codes, ``[rows, outputs]`` float32; exact below 2^24.
 
-    Args:
-        x: ``[rows, inputs]`` float32, whole numbers that span at most 255.
-        weight: the packed codes.
-
-    Returns:
-        ``[rows, outputs]`` float32; exact below 2^24.
+    `x` is ``[rows, inputs]`` float32, integers that span at most 255.
     """
     return _project(x, weight, None, None, _CODES)
 
@@ -99,18 +91,15 @@ def project(
     *,
     rounds: bool = True,
 ) -> np.ndarray:
-    """``x W + b`` of numbers, on all cores where that is worth it.
+    """``x W + b`` for float inputs, ``[rows, outputs]`` float32; multithreaded if large enough.
 
     Args:
         x: ``[rows, inputs]``.
         weight: the packed codes.
-        scale: ``[groups, outputs]``, for equal groups of inputs: one, or of a multiple of four.
+        scale: ``[groups, outputs]``; several groups must have equal size, a multiple of four.
         bias: ``[outputs]``.
-        rounds: whether each row becomes codes of 8 bits with a scale of its own, which is more than
-            twice as fast; otherwise the weight becomes numbers.
-
-    Returns:
-        ``[rows, outputs]`` float32.
+        rounds: whether to quantize each row to 8 bits with its own scale, which is more than twice
+            as fast; otherwise the weight is dequantized.
     """
     return _project(x, weight, scale, bias, _ROUNDED if rounds else _NUMBERS)
 
@@ -124,15 +113,15 @@ def run_lstm(
     site: tuple[float, float, float] = (1.0, 0.0, 0.0),
     scale: np.ndarray | float = 1.0,
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """The recursion of an LSTM layer.
+    """The recurrence of an LSTM layer.
 
     Args:
         projected: ``[frames, rows, 4 size]`` float32, the gates in the order input, forget,
             candidate, output.
-        recurrent: ``[size, 4 size]``, codes or numbers.
+        recurrent: ``[size, 4 size]``, codes or floats.
         hidden: ``[rows, size]`` before the first frame.
         cell: likewise.
-        site: how hidden states become codes, clip(round(inverse hidden), low, high), if they do.
+        site: ``(inverse, low, high)`` of hidden codes, if any: clip(round(inverse h), low, high).
         scale: of products of codes, ``[4 size]``.
 
     Returns:
@@ -204,7 +193,7 @@ def _project(
 
 
 def _lines(codes: Any, bits: int, arrays: Any) -> Any:
-    """Codes ``[..., inputs, outputs]`` of 4 or 8 bits as lines, by `arrays`: NumPy or JAX's."""
+    """Packs 4- or 8-bit codes ``[..., inputs, outputs]`` into lines; `arrays` is np or jnp."""
     *leading, inputs, outputs = codes.shape
     blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
     halves = 8 // bits
@@ -237,7 +226,7 @@ def _check_shape(name: str, shape: tuple[int, ...], expected: tuple[int, ...]) -
 
 
 def _cores() -> int:
-    """Those that this process may use; fewer if it is told so as BLAS libraries are."""
+    """The cores available to this process, at most OMP_NUM_THREADS."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
     limit = os.environ.get("OMP_NUM_THREADS", "")
     return min(cores or 1, int(limit)) if limit.isdecimal() else cores or 1
@@ -252,13 +241,13 @@ def _open(name: str) -> ctypes.CDLL | None:
         if ctypes.c_char_p.in_dll(library, "sources").value == _digest_sources().encode():
             return library
         _warn_unusable(f"{path} is older than its sources")
-    except (OSError, ValueError) as error:  # the second of a library that names no sources
+    except (OSError, ValueError) as error:  # ValueError: it has no `sources` symbol
         _warn_unusable(str(error))
     return None
 
 
 def _digest_sources() -> str:
-    """What tools/build_backend.py compiles into each library."""
+    """The digest that tools/build_backend.py compiles into each library."""
     files = (file for file in Path(__file__).parent.iterdir() if file.suffix in (".cpp", ".h"))
     return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(files))).hexdigest()
 

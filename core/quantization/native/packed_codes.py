@@ -1,7 +1,7 @@
-"""Weights that stay packed in JAX programs, and are multiplied in machine code on a CPU.
+"""Weights that stay packed in JAX programs, and are multiplied by native kernels on a CPU.
 
-Elsewhere, and where there is no machine code, they are unpacked for XLA's product, which gives the
-same sums.  Which of the two a program takes is decided when it is compiled for a platform.
+On other platforms, or without the kernels, they are unpacked for XLA's product, which gives the
+same sums. The choice is made when a program is compiled for a platform.
 """
 
 import functools
@@ -27,14 +27,14 @@ _STEPPED = 32  # inputs that share a step
 class PackedCodes:
     """Codes ``[..., in, out]`` of 4 or 8 bits; in place of the codes of a `Quantized` weight.
 
-    With `steps` they stand for bytes, each a code of 4 bits times the step of its group: scales by
-    group that leave the product one of whole numbers.
+    With `steps`, each value is a 4-bit code times its group's integer step, which fits int8:
+    per-group scales that keep the product an integer product.
     """
 
     lines: jax.Array
     """``[..., blocks, lines, 64]`` uint8, see `library.pack`."""
     shape: tuple[int, ...] = field(metadata={"static": True})
-    """That of the codes."""
+    """The shape of the unpacked codes."""
     bits: int = field(metadata={"static": True})
     """4 or 8."""
     steps: jax.Array | None = None
@@ -42,7 +42,7 @@ class PackedCodes:
 
     @classmethod
     def of(cls, codes: Any, bits: int, steps: Any = None) -> "PackedCodes":
-        """Packs whole numbers ``[..., in, out]``, and `steps` ``[..., in / 32, out]``."""
+        """Packs integers ``[..., in, out]``, and `steps` ``[..., in / 32, out]``."""
         bits = 4 if bits <= 4 else 8
         if steps is not None:
             missing = [(0, 0)] * (steps.ndim - 1) + [(0, -steps.shape[-1] % (2 * WIDE))]
@@ -86,14 +86,10 @@ class PackedCodes:
         return codes[..., :inputs, :outputs]
 
     def multiply(self, x: jax.Array, longest: int) -> jax.Array:
-        """The product x W of codes: exact sums, rounded once.
+        """The product x W of codes, ``[..., rows, out]`` float32: exact sums, rounded once.
 
-        Args:
-            x: ``[..., rows, in]`` or ``[in]``, whole numbers that span at most 255.
-            longest: has no effect on the result.
-
-        Returns:
-            ``[..., rows, out]`` float32.
+        `x` is ``[..., rows, in]`` or ``[in]``, integers that span at most 255; `longest` is
+        ignored.
         """
         del longest
         return self._sums(x, 255, 128)
@@ -117,15 +113,9 @@ class PackedCodes:
         smoothing: jax.Array | None = None,
         rotation: int = 1,
     ) -> jax.Array:
-        """A product with one matrix in machine code, or what `plain` gives where there is none.
+        """The native product of `x` ``[..., in]`` with one matrix; falls back to `plain`, in XLA.
 
-        Args:
-            x: ``[..., in]``.
-            scale: of the weight, see `Quantized`.
-            kind: what becomes of `x`, see `Inputs` of calls.h.
-            plain: the same product by XLA.
-            smoothing: ``[in]``, see `Inputs`.
-            rotation: likewise.
+        `scale` is the weight's; for `kind`, `smoothing` ``[in]`` and `rotation` see calls.h.
         """
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
@@ -151,7 +141,7 @@ class PackedCodes:
         return jax.lax.platform_dependent(cpu=native, default=plain)
 
     def _columns(self, matrices: Any, columns: Any) -> jax.Array:
-        """The codes ``[..., in]`` of some outputs, of matrices counted across leading axes."""
+        """The codes ``[..., in]`` of some outputs; `matrices` are flat indices into the stack."""
         blocks, lines, _ = self.lines.shape[-3:]
         width = 8 // self.bits * WIDE
         block = matrices * blocks + columns // width

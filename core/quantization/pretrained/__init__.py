@@ -1,1 +1,1 @@
-"""Pretrained networks in four bits: one call rounds them, another trains them after it."""
+"""Pretrained networks in four bits: post-training quantization, then optional distillation."""

@@ -1,4 +1,4 @@
-"""What batches tell of the weights of a network: what they meet, and what their errors cost."""
+"""Calibration statistics of each weight: input Gram matrices and sensitivity to rounding."""
 
 import functools
 import math
@@ -19,21 +19,21 @@ from . import _divergence
 
 Batch = tuple[Any, ...]  # the inputs of a function
 
-_SMALLEST = 1024  # elements of a matrix; scales and filling would outweigh fewer
+_SMALLEST = 1024  # elements of a matrix; with fewer, scales and padding would dominate
 _FEWEST_ROWS = 128  # of a table; fewer are the biases or gains of stacked layers
-_WIDEST = 16_384  # inputs whose Gram matrix, of 1 GB, is gathered
+_WIDEST = 16_384  # most inputs for which the Gram matrix (1 GB) is accumulated
 _LEAST_ROOM = 2**30  # bytes of Gram matrices at a time, or a quarter of those of the weights
 
 
 class Candidate(NamedTuple):
-    """A parameter that can become codes."""
+    """A parameter that can be quantized."""
 
     layout: Layout
     is_multiplied: bool
 
     @property
     def gram_shape(self) -> tuple[int, ...] | None:
-        """That of the Gram matrices of its inputs, where they are gathered."""
+        """The shape of its input Gram matrices; None if they are not accumulated."""
         *stack, inputs, _ = self.layout.matrices
         return (
             (math.prod(stack), inputs, inputs) if self.is_multiplied and inputs <= _WIDEST else None
@@ -41,7 +41,7 @@ class Candidate(NamedTuple):
 
 
 def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:
-    """The matrices and tables of a function, by their first use; those of logits last."""
+    """The matrices and tables of a function, in order of first use; tied embeddings last."""
     leaves = dict(named_leaves(params))
     names = [
         name
@@ -98,7 +98,7 @@ def gather_grams(
 
     @functools.partial(jax.jit, donate_argnums=0)
     def add(grams: dict[str, jax.Array], params: Any, batch: Batch) -> dict[str, jax.Array]:
-        # What follows the last of these weights gives nothing, and XLA drops it.
+        # XLA eliminates everything after the last of these weights as dead code.
         leaves = jax.tree.leaves(params, is_leaf=lambda leaf: isinstance(leaf, Stored))
         program = Program.of(apply, params, batch)
         return program.run(leaves, batch, watched=shapes, watch=watch, notes=grams)[1]
@@ -117,11 +117,11 @@ def measure_costs(
     *,
     logits: bool,
 ) -> dict[str, float]:
-    """The divergence that the rounding of each weight makes by itself, to second order.
+    """The divergence caused by rounding each weight alone, to second order.
 
-    It is the mean of (G . E)^2 for the errors E and the gradients G of random probes of the
-    outputs.  The errors of different outputs of a matrix are independent, so each of them is a
-    sample.  Without gradients, as through a `while_loop`, relative squared errors stand in.
+    It is the mean of (G . E)^2 for the errors E and the gradients G of random output probes. Each
+    column of a matrix is one sample, as their errors are independent. Without gradients, as through
+    a `while_loop`, relative squared errors are used instead.
     """
     leaves, tree = dict(named_leaves(params)), jax.tree.structure(params)
 
@@ -138,7 +138,7 @@ def measure_costs(
     for number, batch in enumerate(batches):
         try:
             gradients = differentiate(leaves, batch, jax.random.key(number))
-        except (ValueError, NotImplementedError) as error:  # It has run; this is its derivative.
+        except (ValueError, NotImplementedError) as error:  # the forward pass has already run
             warnings.warn(
                 f"`apply` has no gradients ({str(error).split('. ')[0]}), so the weights that get "
                 "8 bits are chosen by their own errors, not by those of its outputs.",

@@ -1,4 +1,4 @@
-"""How far the outputs of a network are from those that it should give."""
+"""The divergence of a quantized network's outputs from the float network's."""
 
 from typing import Any
 
@@ -9,11 +9,7 @@ from ...trees import named_leaves
 
 
 def compared(outputs: Any, *, logits: bool) -> list[Any]:
-    """The outputs that count: the logits, or all that are floating-point numbers.
-
-    Raises:
-        ValueError: if there are none.
-    """
+    """The outputs to compare: the logits, or all floating-point ones; refuses if there are none."""
     found = [
         (name, x) for name, x in named_leaves(outputs) if jnp.issubdtype(x.dtype, jnp.floating)
     ]
@@ -28,12 +24,12 @@ def compared(outputs: Any, *, logits: bool) -> list[Any]:
 
 
 def are_logits(exact: list[Any], *, logits: bool) -> bool:
-    """A single number is no distribution."""
+    """Whether to treat the output as logits, which needs more than one class."""
     return logits and exact[0].shape[-1:] > (1,)
 
 
 def divergence(exact: list[jax.Array], found: list[jax.Array], *, logits: bool) -> jax.Array:
-    """That of Kullback and Leibler in nats, a mean over rows; else the relative squared error."""
+    """The KL divergence in nats, averaged over rows, for logits; else relative squared error."""
     exact, found = ([x.astype(jnp.float32) for x in each] for each in (exact, found))
     if are_logits(exact, logits=logits):
         p, q = jax.nn.log_softmax(exact[0]), jax.nn.log_softmax(found[0])
@@ -44,7 +40,7 @@ def divergence(exact: list[jax.Array], found: list[jax.Array], *, logits: bool) 
 
 
 def probe(exact: list[jax.Array], key: jax.Array, *, logits: bool) -> list[jax.Array]:
-    """Random g such that the mean of (g . d)^2 is the divergence that small changes d make."""
+    """Random g such that the mean of (g . d)^2 is the divergence caused by small changes d."""
     keys = jax.random.split(key, len(exact))
     signs = [  # sharded as the outputs are
         jnp.zeros_like(x, jnp.float32) + jax.random.rademacher(k, x.shape, jnp.float32)

@@ -1,8 +1,8 @@
-"""One trained matrix to codes: smoothing, rotation, and GPTQ with a step for each group.
+"""Quantizes one trained matrix: smoothing, rotation, and GPTQ with a step for each group.
 
-Outliers of inputs and of weights are evened out by a factor for each input and spread by Hadamard
-transforms, see `_tracing.stored`.  The rows of the new matrix are then rounded as in `gptq`, 32 at
-a time; each such group tries several steps and keeps the one that leaves the least error.
+Outliers of inputs and weights are smoothed by per-input factors and spread by Hadamard transforms,
+see `_tracing.stored`. Rows are then rounded as in `gptq`, in groups of 32; each group tries several
+steps and keeps the one with the least error.
 
 References:
     G. Xiao et al., "SmoothQuant", 2022, arXiv:2211.10438.
@@ -31,9 +31,9 @@ _LARGEST = 8 * 15  # magnitude of a code times its step
 _COLUMNS = 256  # outputs that are rounded together, in the cache
 # The rest was chosen by the divergence of SmolLM2-135M on development text.
 _ROTATION = 128  # inputs of a Hadamard transform, at most
-_POWERS = 0.7, 0.3  # of the sizes of a row and of its input, by which the factor grows and falls
+_POWERS = 0.7, 0.3  # exponents of the row's and the input's RMS in the smoothing factor
 _DAMPING = 0.01  # of the mean square of the inputs
-_TRIES = (-2, -1, 0, 1)  # steps beside the one that just reaches the largest number
+_TRIES = (-2, -1, 0, 1)  # offsets from the step that just covers the largest magnitude
 
 
 @functools.partial(jax.jit, static_argnames=("layout", "bits"))
@@ -44,15 +44,10 @@ def round_weight(
     layout: Layout,
     bits: int,
 ) -> Stored:
-    """A parameter as packed codes.
+    """Quantizes a parameter to packed codes of 4 or 8 bits.
 
-    Args:
-        parameter: its numbers.
-        grams: ``X^T X`` of the inputs of each matrix, ``[matrices, in, in]``; without them each
-            number gets its nearest code.
-        smoothing: that of an earlier result, else it is chosen.
-        layout: of the matrices.
-        bits: 4 or 8.
+    `grams` are ``X^T X`` of each matrix's inputs, ``[matrices, in, in]``; None rounds to nearest.
+    `smoothing` reuses the factors of an earlier result; None chooses them.
     """
     *stack, inputs, outputs = layout.matrices
     missing = -inputs % _GROUP

@@ -1,9 +1,8 @@
-"""Trains a quantized network toward the outputs of the float one, on inputs without labels.
+"""Distills a float network into its quantized version, on unlabeled inputs.
 
-Forward passes are the deployed ones, in machine code, and gradients pass straight through their
-roundings.  What moves is all that is continuous: the scale of each output and the factor of each
-input of a matrix, and the parameters that stayed in float.  Codes stay, so neither the size nor the
-speed changes, and few batches do not overfit.
+Forward passes use the deployed native kernels, with straight-through gradients. Only continuous
+parameters train: output scales, input smoothing factors, and the parameters left in float. Codes
+are frozen, so size and speed do not change, and a few batches do not overfit.
 
 References:
     A. Fasoli et al., "Accelerating Inference and Language Model Fusion of Recurrent Neural Network
@@ -61,23 +60,22 @@ def distill(
     seed: int = 0,
     show_progress: bool = True,
 ) -> PretrainedNetwork:
-    """The network after training; the same call resumes a run that was interrupted.
+    """Trains a quantized network by distillation; the same call resumes an interrupted run.
 
     Args:
-        small: what `quantize_pretrained` gave.
+        small: the result of `quantize_pretrained`.
         params: the float parameters that it was given.
-        batches: inputs as there, the more the better; the last ones are held out.
+        batches: inputs as for `quantize_pretrained`, the more the better; the last are held out.
         run: a folder for checkpoints and metrics.
-        steps: in each, every learner takes a batch; by default one pass over them.
-        learning_rate: the peak of Adam's, relative to the size of each parameter.
-        learners: how many, and how they mix; by default one.
-        compression: what they send of gradients; by default all.
-        seed: of the order of batches.
+        steps: training steps, of one batch per learner; by default one epoch.
+        learning_rate: Adam's peak rate, relative to the magnitude of each parameter.
+        learners: their number and mixing algorithm; by default one learner.
+        compression: gradient compression; by default none.
+        seed: of the batch order.
         show_progress: whether progress and the report go to standard error.
 
     Returns:
-        The network that was nearest to the float one on the held-out batches; `small` itself, with
-        its divergence on these, if training brought it no nearer.
+        The network with the least held-out divergence: `small`, if training did not reduce it.
 
     Raises:
         ValueError: if `params` are of another network, or the folder is of another run.
@@ -192,7 +190,7 @@ def _check_same(small: Any, params: Any) -> None:
 
 
 def _no_changes(small: Any) -> list[dict[str, jax.Array]]:
-    """For each parameter, zeros like those of its arrays that training moves."""
+    """Zero updates for the trainable arrays of each parameter."""
 
     def moved(leaf: Any) -> dict[str, Any]:
         if is_stored(leaf):
@@ -206,12 +204,12 @@ def _no_changes(small: Any) -> list[dict[str, jax.Array]]:
 
 
 def _change(small: Any, changes: Sequence[dict[str, jax.Array]]) -> Any:
-    """Parameters after changes, which are relative to their size."""
+    """Applies relative updates to the parameters."""
 
     def change(leaf: Any, by: dict[str, jax.Array]) -> Any:
         if "numbers" in by:
             size = jnp.abs(leaf.astype(jnp.float32))
-            size = jnp.where(jnp.isfinite(size), size, 0)  # masks stay what they are
+            size = jnp.where(jnp.isfinite(size), size, 0)  # infinite mask values stay fixed
             return (leaf + by["numbers"] * size).astype(leaf.dtype)
         if "smoothing" in by:
             leaf = dataclasses.replace(leaf, smoothing=leaf.smoothing * jnp.exp(by["smoothing"]))

@@ -1,4 +1,4 @@
-"""A pretrained network in codes: what `quantize_pretrained` gives, and its file."""
+"""The result of `quantize_pretrained`, and its file format."""
 
 import dataclasses
 import functools
@@ -20,20 +20,20 @@ from ..policy import Policy
 
 @dataclasses.dataclass(frozen=True)
 class Report:
-    """What quantization has made of a network; `print` it."""
+    """Sizes and accuracy of a quantized network; `print` it."""
 
     bits: Mapping[str, int]
-    """Of each parameter of two axes or more, by name: 4 or 8, or those of its floats."""
+    """The width of each parameter of two or more axes, by name: 4, 8, or that of its dtype."""
     bits_per_weight: float
-    """Of all parameters, with their scales."""
+    """Averaged over all parameters, including scales."""
     bytes: int
-    """Of all arrays; the file has a header too."""
+    """The size of all arrays, excluding the file's header."""
     float_bytes: int
-    """Of the parameters as they were given."""
+    """The size of the original parameters."""
     divergence: float
     """From the float network on the batches that were held out."""
     logits: bool
-    """Whether that is Kullback and Leibler's, in nats; otherwise a relative squared error."""
+    """Whether that is a KL divergence in nats; otherwise a relative squared error."""
 
     def __str__(self) -> str:
         widths = [*self.bits.values()]
@@ -53,15 +53,15 @@ class PretrainedNetwork:
     function: Callable[..., Any]
     """``(params, *inputs) -> outputs`` as it was written, for float parameters."""
     params: Any = dataclasses.field(repr=False)
-    """The tree of the float ones."""
+    """Has the tree structure of the float parameters."""
     report: Report
 
     def apply(self, params: Any, *inputs: Any) -> Any:
-        """What the function gives, with products of codes; jit it."""
+        """The function's outputs, with integer products; jit it."""
         return deployed(self.function)(params, *inputs)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Writes a safetensors file with a checksum, all or nothing; see `load_pretrained`."""
+        """Atomically writes a safetensors file with a checksum; see `load_pretrained`."""
         notes = {"report": dataclasses.asdict(self.report), "tree": _outline(self.params)}
         leaves = dict(named_leaves(self.params, is_stored))
         _weight_file.write(path, _weight_file.Contents(leaves, {}, notes))
@@ -88,7 +88,7 @@ def deployed(function: Callable[..., Any]) -> Callable[..., Any]:
 def load_pretrained(
     path: str | os.PathLike[str], apply: Callable[..., Any], like: Any = None
 ) -> PretrainedNetwork:
-    """Reads what `PretrainedNetwork.save` wrote.
+    """Loads what `PretrainedNetwork.save` wrote.
 
     Args:
         path: the file.
@@ -97,7 +97,7 @@ def load_pretrained(
             dictionaries, lists and tuples, as those of equinox and flax nnx are.
 
     Raises:
-        ValueError: if the file is no such one, damaged, or of another network.
+        ValueError: if the file is of another format or network, or damaged.
 
     Example:
         >>> small = load_pretrained("model.safetensors", apply)
@@ -130,7 +130,7 @@ def _bytes(tree: Any) -> int:
 
 
 def _outline(params: Any) -> Any:
-    """A tree of plain containers in JSON, with the names of its leaves; None of any other."""
+    """The structure of a tree of plain containers, as JSON with leaf names; else None."""
     names = iter(name for name, _ in named_leaves(params, is_stored))
 
     def outline(node: Any) -> Any:

@@ -1,10 +1,10 @@
 """Post-training quantization of any function: no policy, no labels, no training.
 
-    1. The program is read for its matrices and tables.
-    2. Batches give the Gram matrix of what each one meets, for as many layers as 1 GB holds; the
-       layers before them are codes by then.
+    1. The jaxpr is searched for weight matrices and embedding tables.
+    2. Batches give the Gram matrix of each one's inputs, for as many layers at a time as fit
+       1 GB; earlier layers are already quantized.
     3. Each matrix is smoothed, rotated and rounded to 4 bits by GPTQ.
-    4. Gradients tell what each rounding costs; the dearest get 8 bits.
+    4. Gradients estimate the cost of each rounding; the most sensitive matrices get 8 bits.
 
 References:
     E. Frantar et al., "GPTQ", 2022, arXiv:2210.17323.
@@ -30,7 +30,7 @@ from .._tracing import sharding
 from .._tracing.reader import is_stored
 from .._tracing.stored import BY_ROW, Stored
 from ..granularity import CHANNEL
-from ..tensor import _warn_without_machine_code
+from ..tensor import _warn_without_native_kernels
 from . import _calibration, _divergence, _rounding
 from ._calibration import Batch, Candidate
 from .network import PretrainedNetwork, _bytes, _report, deployed
@@ -39,7 +39,7 @@ Item = TypeVar("Item")
 
 _ACTIVATIONS = {4: Stepped(4, CHANNEL), 8: BY_ROW, 32: None}
 _PROBED = 6  # batches whose gradients measure costs
-_DEAR = 3.0  # cost for each byte, over that of all weights, from which 8 bits are taken unasked
+_DEAR = 3.0  # without `max_bytes`, 8 bits go to weights above this multiple of the mean cost/byte
 
 
 def quantize_pretrained(
@@ -54,21 +54,21 @@ def quantize_pretrained(
     logits: bool = True,
     show_progress: bool = True,
 ) -> PretrainedNetwork:
-    """A trained network in few bits, calibrated on some of its inputs.
+    """Quantizes a trained network, calibrated on sample inputs.
 
     Args:
         apply: ``(params, *inputs) -> outputs`` of flax, equinox or plain JAX.
         params: a tree of arrays, of any floating-point type.
-        batches: inputs like those to come, at least two: each the one input of `apply`, or a tuple
-            of all.  Some 16,000 rows (tokens, frames, pixels) in all are enough; each shape is
-            compiled.  The last tenth is held out.
-        weight_bits: 4 or 8.  With 4, matrices that it would harm most still get 8.
+        batches: at least two representative inputs: each the one input of `apply`, or a tuple of
+            all. About 16,000 rows (tokens, frames, pixels) in all are enough; each shape is
+            compiled. The last tenth is held out.
+        weight_bits: 4 or 8. With 4, the most sensitive matrices still get 8.
         activation_bits: 8, with a scale for each row; 4, with a step for each 32 inputs too; or 32
-            for floats.  Matrices of 8 bits meet at least 8.
-        max_bytes: the size that the file may have, which matrices of 8 bits then fill.
+            for floats. The inputs of 8-bit matrices get at least 8.
+        max_bytes: the file size limit; spare bytes go to 8-bit matrices.
         keep: a regular expression for the whole names of parameters that stay in float.
-        logits: whether the output is logits: the one of that name, else the first.  If not, all
-            outputs are compared as numbers.
+        logits: whether to compare logits (the output of that name, else the first) by KL
+            divergence; otherwise all outputs are compared by relative squared error.
         show_progress: whether progress and the report go to standard error.
 
     Raises:
@@ -93,7 +93,7 @@ def quantize_pretrained(
         for name in candidates
     }
     room = _room(max_bytes, leaves, {name: sizes[name][weight_bits] for name in candidates})
-    _warn_without_machine_code()
+    _warn_without_native_kernels()
     console = Console(stderr=True, quiet=not show_progress)
 
     rounded: dict[str, Stored] = {}
@@ -140,7 +140,7 @@ def _check_bits(weight_bits: int, activation_bits: int) -> None:
 
 
 def _split(batches: Iterable[Any]) -> tuple[list[Batch], list[Batch]]:
-    """Those to learn from, and those that are held out."""
+    """The calibration batches and the held-out ones."""
     if isinstance(batches, Mapping | jax.Array | np.ndarray):
         raise TypeError(
             f"`batches` must be a list of inputs of `apply`, got one {type(batches).__name__}; cut "
@@ -204,11 +204,11 @@ def _round(
 
 
 def _room(max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, int]) -> int | None:
-    """The bytes that a file may have beyond its least."""
+    """The bytes that `max_bytes` leaves beyond the smallest possible file."""
     if max_bytes is None:
         return None
     floats = {name: leaf for name, leaf in leaves.items() if name not in sizes}
-    # At most, for the tensors, the form, the bits and the place in the tree of each parameter.
+    # An upper bound for each parameter's tensor entries, metadata, bits and place in the tree.
     header = sum(
         (900 + 8 * len(name)) if name in sizes else (150 + 4 * len(name)) for name in leaves
     )
@@ -224,7 +224,7 @@ def _room(max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, 
 def _dearest(
     costs: Mapping[str, float], more: Mapping[str, int], room: int | None
 ) -> Iterator[str]:
-    """The weights whose cost is worth so many more bytes."""
+    """The weights worth promoting to 8 bits, by cost per extra byte."""
     usual = sum(costs.values()) / max(sum(more.values()), 1)
     for name in sorted(costs, key=lambda name: -costs[name] / max(more[name], 1)):
         if room is None and costs[name] > _DEAR * usual * more[name]:
