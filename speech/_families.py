@@ -1,4 +1,4 @@
-"""Opens a recognizer of any family as the same few functions, for `api`."""
+"""Adapts recognizers of every family to one set of functions, for `api`."""
 
 import dataclasses
 import functools
@@ -23,9 +23,9 @@ class Family(NamedTuple):
     """A loaded model."""
 
     sample_rate: int
-    language: str  # by which texts are normalized
-    reader: Callable[[int, float | None], batch.Reader]  # of nbest, and the seconds of stream steps
-    align: Callable[[Iterable[np.ndarray], str, str | None], Aligned]  # of samples, text, lexicon
+    language: str  # for text normalization
+    reader: Callable[[int, float | None], batch.Reader]  # (nbest, seconds per stream step)
+    align: Callable[[Iterable[np.ndarray], str, str | None], Aligned]  # (samples, text, lexicon)
 
 
 def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Family:
@@ -74,7 +74,7 @@ def _open_hybrid(path: Path, runtime: str, options: GraphOptions) -> Family:
         lambda: options.open_run(path, None if runtime == "jax" else model)
     )
 
-    if options != GraphOptions():  # else the graph can wait: alignment does without
+    if options != GraphOptions():  # else build the graph lazily: alignment does not need it
         open_search()
 
     def reader(nbest: int, part_seconds: float | None) -> batch.Reader:

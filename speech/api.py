@@ -21,13 +21,13 @@ Audio = str | os.PathLike[str] | np.ndarray
 
 @dataclasses.dataclass(frozen=True)
 class Transcription:
-    """What was said in a recording."""
+    """The transcript of a recording."""
 
     segments: list[Segment]  # of all channels, by time
 
     @property
     def text(self) -> str:
-        """All words."""
+        """The full text."""
         return " ".join(segment.text for segment in self.segments)
 
     @property
@@ -38,7 +38,7 @@ class Transcription:
 
 @dataclasses.dataclass(frozen=True)
 class Alignment:
-    """When a known text is spoken."""
+    """Word and phone times of a known text."""
 
     words: list[Word]
     phones: list[Word]  # only hybrids have them
@@ -46,7 +46,7 @@ class Alignment:
 
 
 class SpeechRecognizer:
-    """A recognizer with its search; `load` makes one."""
+    """A recognizer with its decoding options; see `load`."""
 
     def __init__(self, family: _families.Family):
         self._family = family
@@ -58,8 +58,8 @@ class SpeechRecognizer:
 
         Args:
             audio: a file, or samples.
-            sample_rate: of samples, in Hz; they are resampled as needed.
-            channel: from 1; by default each one by itself.
+            sample_rate: of an array, in Hz; it is resampled as needed.
+            channel: 1-based; by default each channel is transcribed separately.
 
         Raises:
             ValueError: if the audio cannot be read.
@@ -78,13 +78,13 @@ class SpeechRecognizer:
         channel: int | None = None,
         lexicon: str | None = None,
     ) -> Alignment:
-        """Finds when the words of a known text are spoken; transducers tell when they emit them.
+        """Force-aligns a known text; transducers report the times at which they emit words.
 
         Args:
             audio: a file, or samples.
-            text: what is said.
-            sample_rate: of samples, in Hz.
-            channel: from 1; needed where there are several.
+            text: the transcript.
+            sample_rate: of an array, in Hz.
+            channel: 1-based; required for multichannel audio.
             lexicon: of a hybrid: `cmu`, `graphemic` or a file; by default its own.
 
         Raises:
@@ -145,7 +145,7 @@ def load(
     Args:
         model: a bundled one (`english`, `english-transducer`), a run folder, a packed transducer,
             or an export.
-        runtime: `auto` takes NumPy and native kernels, or ONNX Runtime for its exports.
+        runtime: `auto` uses NumPy and native kernels, or ONNX Runtime for ONNX exports.
         **options: of the search: for a hybrid the fields of `decoding.options.GraphOptions`, for a
             transducer those of `decoding.options.SearchOptions`.
 

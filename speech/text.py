@@ -1,10 +1,9 @@
 """Text normalization and the character set of recognizers.
 
-English becomes lower-case letters, apostrophe and space; digits are spelled one by one, as a
-telephone voice reads them ("1234" is "one two three four"). Any other language keeps its own
-letters, combining marks and digits in Unicode normalization form C, so that one sound has one
-spelling whatever editor wrote it. A ``Vocabulary`` numbers the characters; 0 is the transducer's
-blank.
+English becomes lower-case letters, apostrophe and space; digits are spelled one by one, as in
+telephone prompts ("1234" is "one two three four"). Other languages keep their letters, combining
+marks and digits in Unicode NFC, so that spelling does not depend on the editor. A ``Vocabulary``
+maps characters to labels; 0 is the transducer's blank.
 """
 
 import dataclasses
@@ -17,7 +16,7 @@ import numpy as np
 BLANK_ID = 0
 
 _DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
-_LETTERS = str.maketrans(  # those that no accent makes of English ones
+_LETTERS = str.maketrans(  # those that do not decompose into a-z and an accent
     {"ß": "ss", "æ": "ae", "œ": "oe", "ø": "o", "ł": "l", "đ": "d", "ð": "d", "þ": "th"}
 )
 _MARKS = re.compile(r"\[[^]]{0,500}+\]|<[^>]{0,500}+>|\{[^}]{0,500}+\}|\(\w+\)")
@@ -25,13 +24,7 @@ _APOSTROPHES = str.maketrans(dict.fromkeys("\u2018\u2019\u02bc\uff07`", "'"))
 
 
 def spell_digits(text: str) -> str:
-    """Spells every digit 0-9 as an English word of its own.
-
-    Args:
-        text: any text.
-
-    Returns:
-        The text with words in place of its digits, each set off by spaces.
+    """Spells every digit 0-9 as a separate English word.
 
     Example:
         >>> spell_digits("dial 42")
@@ -42,7 +35,7 @@ def spell_digits(text: str) -> str:
 
 
 def remove_marks(text: str) -> str:
-    """Leaves out what transcribers write of noise: ``[noise]``, ``<unk>``, ``{laugh}``, ``(beep)``.
+    """Removes non-speech annotations: ``[noise]``, ``<unk>``, ``{laugh}``, ``(beep)``.
 
     Example:
         >>> remove_marks("[noise] hello <unk>").strip()
@@ -90,7 +83,7 @@ class Vocabulary:
     """The characters of a corpus; character ``i`` has the label ``i + 1``, and 0 is the blank.
 
     Attributes:
-        characters: sorted, different, one code point each.
+        characters: sorted, distinct, one code point each.
     """
 
     characters: tuple[str, ...]
@@ -102,7 +95,7 @@ class Vocabulary:
             raise ValueError(f"`characters` must be single characters, got {self.characters!r}.")
         if list(self.characters) != sorted(set(self.characters)):
             raise ValueError(
-                f"`characters` must be sorted and different, got {self.characters!r}; "
+                f"`characters` must be sorted and distinct, got {self.characters!r}; "
                 "build one with `Vocabulary.of(texts)`."
             )
 
@@ -116,17 +109,11 @@ class Vocabulary:
         return len(self.characters) + 1
 
     def unknown(self, text: str) -> str:
-        """The characters of ``text`` that have no label, sorted and each once."""
+        """The characters of ``text`` that have no label, sorted and distinct."""
         return "".join(sorted(set(text) - set(self.characters)))
 
     def encode(self, text: str) -> np.ndarray:
-        """Numbers the characters of a text.
-
-        Args:
-            text: normalized text.
-
-        Returns:
-            ``[len(text)]`` int32 labels in ``1..len(self) - 1``.
+        """Maps normalized text to ``[len(text)]`` int32 labels in ``1..len(self) - 1``.
 
         Raises:
             ValueError: if a character has no label.
@@ -140,7 +127,7 @@ class Vocabulary:
         return np.array([labels[character] for character in text], np.int32)
 
     def decode(self, labels: Iterable[int]) -> str:
-        """The text of some labels; blanks, which also pad, are left out.
+        """Maps labels to text, dropping blanks (also used as padding).
 
         Raises:
             ValueError: if a label lies outside ``0..len(self) - 1``.

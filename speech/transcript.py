@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 
 class Transcript(NamedTuple):
-    """What was read in one recording."""
+    """A hypothesis for one recording."""
 
     text: str
-    labels: list[tuple[str, float]]  # each character with the second at which it was emitted
+    labels: list[tuple[str, float]]  # each character with its emission time, in s
     score: float  # log probability: of the path if greedy, of all alignments found by a beam
 
     def after(self, seconds: float) -> "Transcript":
-        """The same, of a part that begins so many seconds after the recording does."""
+        """The transcript with its times shifted by `seconds`."""
         return self._replace(labels=[(label, seconds + second) for label, second in self.labels])
 
 
@@ -33,18 +33,15 @@ class Word(NamedTuple):
     text: str
     start: float  # s
     end: float  # s
-    confidence: float | None = None  # probability of its characters; None where it is not known
+    confidence: float | None = None  # probability of its characters; None if unknown
 
 
 def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
-    """The best of all ways to choose one transcript of each piece, of equal texts only the best.
+    """Concatenates n-best lists into one, best first; duplicate texts keep their best score.
 
     Args:
-        pieces: the alternatives of each piece of a recording, in order.
-        nbest: how many to keep.
-
-    Returns:
-        Up to `nbest` transcripts, the best first.
+        pieces: the n-best list of each piece of a recording, in order.
+        nbest: maximum number of transcripts returned.
 
     Example:
         >>> pieces = [[Transcript("a", [], -1.0)], [Transcript("b", [], -2.0)]]
@@ -70,13 +67,7 @@ def _concatenate(left: Transcript, right: Transcript) -> Transcript:
 
 
 def join_characters(labels: Iterable[tuple[str, float]]) -> list[EmittedWord]:
-    """Joins emitted characters to words; white space stands between them.
-
-    Args:
-        labels: characters with the second at which each was emitted, in order.
-
-    Returns:
-        The words in order.
+    """Groups (character, emission time in seconds) pairs into words, splitting at white space.
 
     Example:
         >>> join_characters([("h", 0.1), ("i", 0.2), (" ", 0.3), ("a", 0.4)])
@@ -98,12 +89,12 @@ def join_words(
     frame_seconds: float,
     log_probs: Sequence[float] | None = None,
 ) -> list[Word]:
-    """Joins emitted characters to words that last until the frame of the last one is over.
+    """Groups emitted characters into words, each ending with the frame of its last character.
 
     Args:
         labels: as in `join_characters`.
-        frame_seconds: of the network that emitted them.
-        log_probs: of each character after those before it; their sum is the word's.
+        frame_seconds: duration of an encoder frame.
+        log_probs: of each character given its prefix; their sum is the word's.
     """
     return [
         Word(
@@ -117,7 +108,7 @@ def join_words(
 
 
 def _find_words(labels: Sequence[tuple[str, float]]) -> Iterator[slice]:
-    """Where the characters of each word are."""
+    """The slice of `labels` for each word."""
     places = itertools.groupby(range(len(labels)), lambda place: labels[place][0].isspace())
     for is_space, members in places:
         if not is_space:

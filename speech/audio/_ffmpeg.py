@@ -1,4 +1,4 @@
-"""Decodes by the program ffmpeg, so that the sound keeps the times that a player shows."""
+"""Decodes audio with ffmpeg, preserving the timeline that a player shows."""
 
 import pathlib
 import re
@@ -12,25 +12,25 @@ from ...core._guards import limits
 _STREAM = re.compile(r"^ {2,4}Stream #0:\d+\S*: Audio: .*", re.MULTILINE)
 _DURATION = re.compile(r"^  Duration: (\d+):", re.MULTILINE)
 _ORIGIN = re.compile(r"^(\[[^]]*\] )+")  # of a message
-# Silence stands for a late start and for gaps, but for the few milliseconds of a codec's delay.
+# Fills a late start and gaps with silence, ignoring the few milliseconds of codec delay.
 _IN_TIME = "aresample=min_comp=0.05:min_hard_comp=0.05:first_pts=0"
 
 
 def is_installed() -> bool:
-    """Whether there is the program."""
+    """Whether ffmpeg is on the path."""
     return shutil.which("ffmpeg") is not None
 
 
 def decode(path: pathlib.Path, target: BinaryIO, audio_stream: int | None) -> None:
-    """Writes the sound of a file as AU, which may pass 4 GB; warns of what is damaged.
+    """Writes the audio of a file as AU, which may exceed 4 GB; warns if it is damaged.
 
     Args:
-        path: the file.
-        target: an empty one.
-        audio_stream: from 1; by default the one that the file marks, else the first.
+        path: the input file.
+        target: an empty output file.
+        audio_stream: 1-based; by default the file's default stream, else the first.
 
     Raises:
-        ValueError: with the reason and the remedy, if there is no such sound.
+        ValueError: with the reason and the remedy, if there is no such audio.
     """
     stream = f"0:a:{_choose_stream(path, audio_stream)}"
     sound = ["-map", stream, "-af", _IN_TIME, "-t", f"{limits.HOURS}:00:00", "-c:a", "pcm_s16be"]
@@ -61,8 +61,8 @@ def _choose_stream(path: pathlib.Path, asked: int | None) -> int:
 def _run(
     path: pathlib.Path, level: str, *words: str, stdout: BinaryIO | None = None
 ) -> subprocess.CompletedProcess[bytes]:
-    # Playlists may name files on other hosts: those are not opened.  The silence of a gap is made
-    # at once, in memory.
+    # Playlists may name files on other hosts: those are not opened.  The silence that fills a gap
+    # is allocated in one piece.
     command = ["ffmpeg", "-nostdin", "-hide_banner", "-v", level, "-max_alloc", "900000000"]
     command += ["-protocol_whitelist", "file,pipe", "-i", f"file:{path}", *words]
     return subprocess.run(command, stdout=stdout, stderr=subprocess.PIPE, check=False)

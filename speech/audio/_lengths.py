@@ -1,4 +1,4 @@
-"""What the headers of recordings promise, which libsndfile passes over when a file is cut off."""
+"""Lengths declared in audio headers; libsndfile silently corrects them for truncated files."""
 
 import pathlib
 import re
@@ -8,13 +8,13 @@ import soundfile
 
 from . import sphere
 
-UNKNOWN = (1 << 32) - (1 << 16)  # bytes in a header from which on a length is none
+UNKNOWN = (1 << 32) - (1 << 16)  # a declared length of at least this many bytes means unknown
 # How libsndfile logs the lengths of AIFF, AU, W64 and RF64 that it corrects.
 _CORRECTED = re.compile(r"^ *(?:SSND|Data Size|riff|Riff size) *: (\d+) \(should be (\d+)\)", re.M)
 
 
 def find_wave_data(path: pathlib.Path) -> tuple[int, int, int]:
-    """Where the data of a WAV file begin, their bytes by the header, and those that are there."""
+    """Offset, declared size and actual size of a WAV file's data chunk, in bytes."""
     with path.open("rb") as file:
         if file.read(12)[:4] != b"RIFF":
             return 0, 0, 0
@@ -27,7 +27,7 @@ def find_wave_data(path: pathlib.Path) -> tuple[int, int, int]:
 
 
 def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
-    """Where a recording is cut off, in words; None if it is whole, or does not tell."""
+    """Describes where a recording is truncated; None if it is complete or that is unknown."""
     if file.format == "OGG":
         return "before its last page" if "lacks an end-of-stream" in file.extra_info else None
     if file.format == "NIST":
@@ -43,11 +43,11 @@ def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
 
 
 def _measure_mp3(path: pathlib.Path) -> tuple[int, int]:
-    """Bytes of the frames by the Xing header in the first one, and those that are there."""
+    """The size declared by the Xing header and the actual size of the frames, in bytes."""
     with path.open("rb") as file:
         tag = file.read(10)
         size = sum(byte << 7 * (3 - place) for place, byte in enumerate(tag[6:]))
         start = file.seek(10 + size if tag.startswith(b"ID3") else 0)
-        # The flags tell of the numbers of frames and of bytes, which follow them.
+        # The flags announce the frame and byte counts that follow them.
         xing = re.search(rb"(?:Xing|Info)\0\0\0[\3\7\13\17].{4}(.{4})", file.read(64), re.DOTALL)
     return int.from_bytes(xing[1], "big") if xing else 0, path.stat().st_size - start

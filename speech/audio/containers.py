@@ -1,8 +1,7 @@
-"""Opens recordings as people have them: the header of a container is a hint, not a promise.
+"""Opens real-world audio files, treating container headers as hints.
 
-What libsndfile reads is read by it.  Where the writer of a WAV file was killed before it filled in
-the length, the length is that of the file; what libsndfile does not know, such as M4A, AMR, WMA or
-video, is decoded by the program ffmpeg, where it is installed.
+libsndfile is tried first.  A WAV file whose length field was never filled in takes its length from
+the file size.  Other formats (M4A, AMR, WMA, video) are decoded by ffmpeg, if installed.
 """
 
 import contextlib
@@ -22,7 +21,7 @@ from ...core._guards.paths import as_bytes
 from . import _ffmpeg, _lengths, sphere
 from ._lengths import UNKNOWN as UNKNOWN
 
-MOST_FRAMES = 1 << 40  # no recording is longer: such a length stands for an unknown one
+MOST_FRAMES = 1 << 40  # a greater length means unknown
 BLOCK = 1 << 16  # frames that are read at once
 
 
@@ -31,10 +30,10 @@ class AudioError(ValueError):
 
 
 class Sequential(soundfile.SoundFile):
-    """A recording that is read from start to end, for those that cannot seek or know no length."""
+    """A recording read front to back, for sources that cannot seek or have no known length."""
 
     def seekable(self) -> bool:
-        """Never: reading must not move in the file."""
+        """Always false."""
         return False
 
 
@@ -42,17 +41,17 @@ class Sequential(soundfile.SoundFile):
 def open_audio(
     path: pathlib.Path, *, audio_stream: int | None = None
 ) -> Iterator[soundfile.SoundFile]:
-    """Opens a recording; warns of one that is cut off.
+    """Opens a recording; warns if it is truncated.
 
     Args:
         path: a file of any format that libsndfile or an installed ffmpeg reads.
-        audio_stream: which of several, as of a video, from 1; by default the one that players take.
+        audio_stream: 1-based index, as in a video; by default the one that players choose.
 
     Yields:
         The open file; a `Sequential` one where it cannot seek or its length is unknown.
 
     Raises:
-        AudioError: if it is no recording.
+        AudioError: if the file is not readable audio.
     """
     if not os.path.isfile(path):
         raise AudioError(f"{path}: there is no such file; correct the path.")
@@ -76,16 +75,16 @@ def open_audio(
 def read_blocks(
     file: soundfile.SoundFile, first: int, last: int | None, size: int = BLOCK
 ) -> Iterator[np.ndarray]:
-    """Reads a part of a recording, whatever its header says.
+    """Reads a range of frames in blocks, without trusting the header's length.
 
     Args:
         file: from `open_audio`, at its beginning.
-        first: frame to begin with.
-        last: the frame after the last; None reads to the end.
-        size: frames that are read at once.
+        first: first frame.
+        last: end frame, exclusive; None reads to the end.
+        size: frames per block.
 
     Yields:
-        ``[frames, channels]`` float32; fewer frames where the recording ends before.
+        ``[frames, channels]`` float32; fewer frames if the recording ends early.
     """
     position = 0
     if first and file.seekable():
@@ -100,7 +99,7 @@ def read_blocks(
 
 
 def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.SoundFile:
-    """What libsndfile reads itself."""
+    """Opens a format that libsndfile supports."""
     name = as_bytes(path)
     file = stack.enter_context(soundfile.SoundFile(name))
     if cut := _lengths.describe_cut(path, file):
@@ -114,7 +113,7 @@ def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.So
 
 
 def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
-    """A WAV file whose writer was stopped before it filled in the length of the data."""
+    """An in-memory copy of a WAV file with its missing data length filled in."""
     content = path.read_bytes()
     return io.BytesIO(content[: start - 4] + struct.pack("<I", length) + content[start:])
 
@@ -122,7 +121,7 @@ def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
 def _open_decoded(
     path: pathlib.Path, target: BinaryIO, audio_stream: int | None, reason: str
 ) -> soundfile.SoundFile:
-    """What ffmpeg makes of a file that libsndfile refuses for some reason."""
+    """Decodes with ffmpeg a file that libsndfile refused for `reason`."""
     remedy = sphere.find_remedy(path)
     if remedy is None and not _ffmpeg.is_installed():
         remedy = f"{reason}; convert it to FLAC or WAV, or install ffmpeg, which reads most formats"

@@ -1,8 +1,7 @@
 """Segmentation of long recordings at pauses.
 
-A recognizer trained on sentences reads badly over minutes.  A recording longer than ``max_seconds``
-is cut where its short-time energy is lowest, so that words stay whole, and the pieces are read one
-by one.
+A recognizer trained on sentences degrades on minutes of audio.  A recording longer than
+``max_seconds`` is cut where its short-time energy is lowest, so that words stay whole.
 """
 
 import itertools
@@ -16,8 +15,7 @@ FRAME_SECONDS = 0.02
 def cut(waveform: np.ndarray, sample_rate: int, *, max_seconds: float = 10.0) -> list[int]:
     """Finds where to cut a recording.
 
-    Greedy from the left: each piece ends in the quietest 0.2 s of the second half of what it may
-    hold.
+    Greedy from the left: each piece ends in the quietest 0.2 s of the latter half of `max_seconds`.
 
     Args:
         waveform: ``[samples]``.
@@ -64,7 +62,7 @@ def split_stream(
     min_seconds: float = 60.0,
     max_seconds: float | None = None,
 ) -> Iterator[tuple[int, Iterator[np.ndarray]]]:
-    """Cuts an endless recording in pauses, without waiting for what comes next.
+    """Cuts a live stream at pauses, without look-ahead.
 
     Args:
         pieces: its samples as they come, ``[samples]`` each.
@@ -73,7 +71,7 @@ def split_stream(
         max_seconds: where a part without a pause ends; by default twice `min_seconds`.
 
     Yields:
-        The first sample of each part and its pieces, which must be used up before the next part.
+        The first sample of each part and its pieces, which must be consumed before the next part.
     """
     position, lengths = 0, (min_seconds, max_seconds or 2 * min_seconds)
 

@@ -1,7 +1,7 @@
 """Reading of audio files: any format of libsndfile or ffmpeg, resampled, one channel.
 
-Recordings are resampled by soxr's high-quality band-limited interpolation.  Whatever cannot be a
-recording of one voice is refused in one line that names the file and the remedy.
+Resampling uses soxr's high-quality band-limited interpolation.  Unusable input raises a one-line
+error that names the file and the remedy.
 """
 
 import math
@@ -17,7 +17,7 @@ from .containers import BLOCK, MOST_FRAMES, open_audio, read_blocks
 from .containers import AudioError as AudioError
 
 MAX_SECONDS = 3600.0
-LOUDEST = 8.0  # full scales: float samples beyond it were never scaled to [-1, 1]
+LOUDEST = 8.0  # in units of full scale; larger float samples were never scaled to [-1, 1]
 _CHANNELS = 32  # an array with more is transposed
 
 
@@ -39,16 +39,16 @@ def read(
         sample_rate: Hz of the result; others are resampled.
         start: where to begin, in seconds; the beginning if ``None``.
         end: where to stop, in seconds; the end if ``None``.
-        channel: which channel to take, from 0; ``None`` accepts mono files only.
+        channel: 0-based; ``None`` accepts mono files only.
         max_seconds: longest part to accept.
-        audio_stream: which of several, as of a video, from 1; by default the one that players take.
+        audio_stream: 1-based index, as in a video; by default the one that players choose.
 
     Returns:
         ``[samples]`` float32 in [-1, 1].
 
     Raises:
         AudioError: if the file is missing, unreadable, empty, too long, has several channels and no
-            ``channel`` was chosen, or holds other than finite samples.
+            ``channel`` was chosen, or holds non-finite samples.
         ValueError: if ``sample_rate`` is not positive.
 
     Example:
@@ -70,18 +70,13 @@ def read(
 def stream(
     path: str | os.PathLike[str], sample_rate: int, *, audio_stream: int | None = None
 ) -> Iterator[np.ndarray]:
-    """Reads a recording of any length and number of channels block by block.
-
-    Args:
-        path: as in `read`.
-        sample_rate: as in `read`.
-        audio_stream: as in `read`.
+    """Reads a recording of any length and channel count in blocks; arguments as in `read`.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
 
     Raises:
-        AudioError: if the file is missing, unreadable, empty, or holds other than finite samples.
+        AudioError: if the file is missing, unreadable, empty, or holds non-finite samples.
     """
     path = pathlib.Path(path)
     with open_audio(path, audio_stream=audio_stream) as file:
@@ -105,10 +100,10 @@ def convert(
         path: of the file, or the name of a source that is read only once.
         file: at its beginning.
         sample_rate: Hz of the result.
-        first: frame to begin with.
-        last: the frame after the last; None reads to the end.
+        first: first frame.
+        last: end frame, exclusive; None reads to the end.
         channels: which to take.
-        size: frames that are read at once.
+        size: frames per block.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
@@ -140,7 +135,7 @@ def convert(
 def _convert_samples(
     blocks: Iterable[np.ndarray], given_rate: int | None, sample_rate: int
 ) -> Iterator[np.ndarray]:
-    """Arrays of a user, float or signed integers, as `stream` gives those of a file."""
+    """Converts user arrays (float or signed integer) to blocks like those of `stream`."""
     low, high = limits.SAMPLE_RATES
     if given_rate is None or not low <= given_rate <= high:
         raise AudioError(
@@ -211,7 +206,7 @@ def _find_range(
     end: float | None,
     max_seconds: float,
 ) -> tuple[int, int | None]:
-    """The first frame and the one past the last; of unknown lengths, a second more than allowed."""
+    """The frame range, end exclusive; for an unknown length, one second past the limit."""
     is_known = file.frames < MOST_FRAMES and file.format != "MP3"  # which has an estimate only
     seconds = file.frames / file.samplerate
     if file.frames <= 0:
@@ -248,7 +243,7 @@ def _scale(
     last: int | None,
     channels: slice,
 ) -> Iterator[np.ndarray]:
-    """Float samples in [-1, 1], whose scale the whole recording tells."""
+    """Scales float samples to [-1, 1], inferring full scale from the whole recording."""
     scale = None
     if path.is_file():
         with open_audio(path) as again:
@@ -260,7 +255,7 @@ def _scale(
 
 
 def _find_scale(path: pathlib.Path, blocks: Iterable[np.ndarray]) -> float:
-    """What stands for 1: another number where float samples hold integers of 16 to 32 bits."""
+    """Full scale: 1, or a power of two if float samples hold 16- to 32-bit integers."""
     loudest, is_whole = 0.0, True
     for block in blocks:
         loudest = max(loudest, float(np.abs(block).max(initial=0.0)))

@@ -13,19 +13,13 @@ import os
 import pathlib
 
 MAGIC = b"NIST_1A\n"
-_LARGEST_HEADER = 1 << 16  # bytes; that of a real file has 1024
+_LARGEST_HEADER = 1 << 16  # bytes; real headers have 1024
 
 Value = str | int | float
 
 
 def read_header(path: str | os.PathLike[str]) -> dict[str, Value]:
-    """The fields of a SPHERE header.
-
-    Args:
-        path: a file.
-
-    Returns:
-        Values by name; empty if the file is not SPHERE, or its header is broken.
+    """The fields of a SPHERE header by name; empty if the file is not SPHERE or is malformed.
 
     Raises:
         OSError: if the file cannot be read.
@@ -54,14 +48,7 @@ def read_header(path: str | os.PathLike[str]) -> dict[str, Value]:
 
 
 def find_remedy(path: str | os.PathLike[str]) -> str | None:
-    """Why libsndfile cannot read a SPHERE file, and what to do.
-
-    Args:
-        path: a file that libsndfile refused.
-
-    Returns:
-        A sentence, or ``None`` if the file is not SPHERE.
-    """
+    """Why libsndfile refused a SPHERE file, and the remedy; None if the file is not SPHERE."""
     header = read_header(path)
     if not header:
         return None

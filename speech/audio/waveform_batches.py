@@ -1,21 +1,16 @@
-"""Batches of recordings of any length in few shapes, each compiled once."""
+"""Batches variable-length recordings into few shapes, to limit recompilation."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
 
-BATCH_SECONDS = 40.0  # audio of a batch
+BATCH_SECONDS = 40.0  # audio per batch
 SHORTEST_SECONDS = 0.1  # waveforms are padded to at least this
 
 
 def group(waveforms: Sequence[np.ndarray], sample_rate: int) -> Iterator[list[int]]:
-    """Indices of recordings of similar length, the longest first, for a batch each.
-
-    Args:
-        waveforms: ``[samples]`` each.
-        sample_rate: samples per second.
-    """
+    """Yields batches of indices of similarly long waveforms ``[samples]``, the longest first."""
     order = sorted(range(len(waveforms)), key=lambda index: -len(waveforms[index]))
     while order:
         bound = _bound(len(waveforms[order[0]]), sample_rate)
@@ -25,11 +20,7 @@ def group(waveforms: Sequence[np.ndarray], sample_rate: int) -> Iterator[list[in
 
 
 def stack(waveforms: Sequence[np.ndarray], sample_rate: int) -> tuple[np.ndarray, np.ndarray]:
-    """One batch of recordings, with rows of nothing up to a power of two.
-
-    Args:
-        waveforms: ``[samples]`` each.
-        sample_rate: samples per second.
+    """Pads waveforms ``[samples]`` into one batch, with empty rows up to a power of two.
 
     Returns:
         Samples and paddings, both ``[rows, samples]`` float32.
@@ -41,7 +32,7 @@ def stack(waveforms: Sequence[np.ndarray], sample_rate: int) -> tuple[np.ndarray
 def pad_rows(
     rows: Sequence[np.ndarray], shape: tuple[int, int], dtype: Any = np.float32
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Rows ``[n, ...]`` in an array that begins with a shape, zeros behind each; its paddings."""
+    """Zero-pads rows ``[n, ...]`` to ``[*shape, ...]``; returns the array and its paddings."""
     rest = np.shape(rows[0])[1:] if len(rows) else ()
     values, paddings = np.zeros((*shape, *rest), dtype), np.ones(shape, np.float32)
     for place, row in enumerate(rows):

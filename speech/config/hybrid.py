@@ -35,11 +35,10 @@ class AcousticModelConfig:
     dropconnect: float = 0.0
     """Probability of dropping a recurrent weight, drawn once per batch."""
     frames_per_step: int = 1
-    """Neighboring frames that the recursion reads in one step and tells the states of; with 2 it
-    takes half the time."""
+    """Consecutive frames processed per LSTM step; 2 halves the compute time."""
     encoder: Encoder = "lstm"
-    """Bidirectional LSTM layers of these sizes, or an encoder of Whisper, which brings its sizes,
-    and its weights from the Hugging Face hub; of the fields here it has `dropout` alone."""
+    """Bidirectional LSTM layers of these sizes, or a Whisper encoder with weights from the Hugging
+    Face hub; of the other fields, Whisper uses only `dropout`."""
 
     def __post_init__(self):
         for name in ("layers", "size", "bottleneck", "frames_per_step"):
@@ -50,8 +49,7 @@ class AcousticModelConfig:
 PRESETS = {
     "tiny": AcousticModelConfig(layers=2, size=96, bottleneck=64, dropout=0.1),
     "small": AcousticModelConfig(layers=3, size=192, bottleneck=128, dropconnect=0.2),
-    # Sizes as remembered of the group's papers, not verified against one: 43 M parameters with
-    # 32,000 states and 260 features.
+    # Sizes not verified against the papers: 43 M parameters with 32,000 states and 260 features.
     "paper": AcousticModelConfig(),
 }
 
@@ -78,25 +76,23 @@ class HybridRun:
     pdfs: int = 400
     """Number of tied HMM states; 0 ties none."""
     rounds: int = 10
-    """Alignment iterations of a flat start, with context-independent states and again with tied
-    ones."""
+    """Flat-start alignment iterations, run with context-independent and then with tied states."""
     flat_recordings: int = 20_000
     """Maximum number of recordings for the flat start; all are aligned afterwards."""
     realignments: int = 0
     """Realignments by the network, at equal intervals of the training."""
     unroll: int = 0
-    """Train on segments of this many frames (21 in arXiv:2110.11199); 0 trains on whole
-    recordings."""
+    """Train on segments of this many frames (21 in arXiv:2110.11199); 0 uses whole recordings."""
     mmi: float = 0.0
     """Weight of lattice-free MMI in the loss; the rest is cross-entropy. Needs `from`."""
     mmi_scale: float = 0.5
     """Acoustic scale of lattice-free MMI."""
     order: int = 3
-    """Words of the longest n-grams in the language model of the training transcripts."""
+    """Order of the word n-gram model of the training transcripts."""
     start_from: Annotated[Path | None, tyro.conf.arg(name="from")] = None
-    """Initialize from a finished float run, with its sizes, lexicon, states and alignment; all but
-    the sizes, where `model.encoder` names an encoder of Whisper that the run does not have.
-    An export, or the bundled `english`, may be quantized, and keeps its words."""
+    """Initialize from a finished float run: its sizes, lexicon, states and alignment (not its sizes
+    if `model.encoder` names a Whisper encoder that the run lacks). An export, or the bundled
+    `english`, may be quantized, and keeps its vocabulary."""
     quantize: PolicyName | None = None
     """Quantization-aware training by a named policy, after calibration; needs `from`."""
     seed: int = 0
@@ -108,12 +104,12 @@ class HybridRun:
     run: Annotated[Path | None, tyro.conf.arg(name="run")] = None
     """Run folder; `runs/hybrid` by default."""
     frozen_layers: int = 0
-    """Lowest layers of an encoder of Whisper that stay as they are, with its convolutions; each
-    takes a third of its time then."""
+    """Freeze this many of the lowest Whisper encoder layers, and the convolutions; a frozen layer
+    takes a third of the time."""
 
     @property
     def speech(self) -> SpeechConfig:
-        """The same as the run of a transducer, whose optimizer and learners serve here too."""
+        """This run as a transducer config, to reuse its optimizer and learners."""
         return SpeechConfig(
             data=self.data,
             augmentation=self.augmentation,
@@ -124,7 +120,7 @@ class HybridRun:
         )
 
     def check(self) -> None:
-        """Refuses options out of range or that would move frames away from their targets."""
+        """Refuses options that are out of range or would misalign frames and targets."""
         for name in ("states", "rounds", "flat_recordings"):
             if getattr(self, name) < 1:
                 raise ValueError(f"`{name}` must be at least 1, got {getattr(self, name)}.")
@@ -150,7 +146,7 @@ class HybridRun:
             )
         if self.mmi and (self.unroll or self.realignments):
             raise ValueError(
-                "`--mmi` reads whole recordings and keeps their alignment; `unroll` and "
+                "`--mmi` trains on whole recordings and keeps their alignment; `unroll` and "
                 f"`realignments` must be 0, got {self.unroll} and {self.realignments}."
             )
         if self.lexicon == "cmu" and self.data.language != "en":
@@ -161,7 +157,7 @@ class HybridRun:
             )
         if self.quantize is not None and self.realignments:
             raise ValueError(
-                f"`realignments` must be 0 with `--quantize`, which goes on from weights in float, "
+                f"`realignments` must be 0 with `--quantize`, which starts from float weights, "
                 f"got {self.realignments}."
             )
         moving = {
@@ -211,7 +207,7 @@ _ADAPTED = HybridRun(
 
 RUNS = {
     "small": HybridRun(),
-    # Many speakers, 5 to 50 hours of speech: 20 passes over 7.5 hours take hours on two cores.
+    # Many speakers, 5 to 50 hours of speech: 20 epochs over 7.5 hours take hours on two cores.
     "speakers": HybridRun(
         data=_SPEAKERS,
         model=AcousticModelConfig(
@@ -220,7 +216,7 @@ RUNS = {
         optimizer=OptimizerConfig(steps=6000, peak_learning_rate=3e-3),
         pdfs=1200,
     ),
-    # The same with a pretrained encoder, whose hidden states tell little under dropout.
+    # The same with a pretrained encoder, whose hidden states degrade under dropout.
     "whisper": HybridRun(
         data=dataclasses.replace(
             _SPEAKERS,
@@ -233,7 +229,7 @@ RUNS = {
         pdfs=1200,
         frozen_layers=3,
     ),
-    # The bundled recognizer learns a voice from some minutes of recordings.
+    # Adapts the bundled recognizer to a voice from a few minutes of recordings.
     "adapted": _ADAPTED,
     # The same in 4 bits, by four learners on a ring; short recordings alone, to compile once.
     "demo": dataclasses.replace(

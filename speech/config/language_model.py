@@ -1,4 +1,4 @@
-"""Sizes and regularization of a language model, with named ones; without JAX, for quick help.
+"""Language model sizes, regularization and presets; without JAX, for quick help.
 
 References:
     Fasoli et al., Accelerating inference and language model fusion of recurrent neural network
@@ -26,7 +26,7 @@ class LanguageModelConfig:
             raise ValueError(f"`layers` must be at least 1, got {self.layers}.")
 
 
-# Sizes of arXiv:2206.07882 as remembered, not verified against the paper.
+# Sizes after arXiv:2206.07882, not verified against the paper.
 PRESETS = {
     "source": LanguageModelConfig(),
     "external": LanguageModelConfig(layers=2, size=2048),

@@ -16,11 +16,9 @@ class LanguageModelRun:
     """A language model and how it is trained."""
 
     text: tuple[str, ...] = ("prompts",)
-    """Training text: `prompts` (the bundled transcripts), or UTF-8 files with one sentence per
-    line, plain or gzipped."""
+    """Training text: `prompts` (bundled) or UTF-8 files, plain or gzipped, one sentence a line."""
     labels_of: str = "prompts"
-    """Recognizer whose labels the model uses: a bundled one by name, a run folder or a packed
-    file."""
+    """Recognizer whose labels the model uses: a bundled name, a run folder or a packed file."""
     language: str = "en"
     """Language of the texts, for their normalization."""
     batch_size: int = 32
@@ -33,8 +31,7 @@ class LanguageModelRun:
     )
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
     start_from: Annotated[str | None, tyro.conf.arg(name="from")] = None
-    """Initialize from a finished float run (folder or packed file) with the same sizes and
-    labels."""
+    """Initialize from a finished float run (folder or packed file) of the same sizes and labels."""
     quantize: PolicyName | None = None
     """Quantization-aware training by a named policy, after calibration; best with `from`.
     `--optimizer.steps 0` only calibrates."""
@@ -43,7 +40,7 @@ class LanguageModelRun:
     log_every: int = 20
     """Steps between log lines."""
     validate_every: int = 100
-    """Steps between perplexities of the held-out sentences."""
+    """Steps between held-out perplexity evaluations."""
     checkpoint_every: int = 200
     """Steps between checkpoints."""
     run: Annotated[Path | None, tyro.conf.arg(name="run")] = None
@@ -51,7 +48,7 @@ class LanguageModelRun:
     compression: CompressionConfig = field(default_factory=CompressionConfig)
 
     def check(self) -> None:
-        """Refuses options that make no sense together."""
+        """Refuses inconsistent options."""
         steps = self.optimizer.steps
         if self.optimizer.ctc_steps:
             raise ValueError(

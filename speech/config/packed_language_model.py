@@ -1,4 +1,4 @@
-"""Where packed language models lie, and what their headers say; without JAX, for quick answers."""
+"""Paths and headers of packed language models; without JAX, for a quick start."""
 
 import json
 import os
@@ -12,13 +12,13 @@ from ..text import Vocabulary
 from .language_model import LanguageModelConfig
 from .run import PolicyName
 
-PACKED = "language_model.safetensors"  # where a run folder keeps it
-FORMATS = ("gossamer-language-model-1", "gossamer-language-model-2")  # those that are read
-REMEDY = "train it by `gossamer train language-model`"  # where there is none
+PACKED = "language_model.safetensors"  # file name in a run folder
+FORMATS = ("gossamer-language-model-1", "gossamer-language-model-2")  # supported for loading
+REMEDY = "train it by `gossamer train language-model`"  # for the missing-file error
 
 
 class Header(NamedTuple):
-    """What a file says of its parameters."""
+    """The metadata of a packed language model."""
 
     config: LanguageModelConfig
     vocabulary: Vocabulary
@@ -32,7 +32,7 @@ def find(path: str | os.PathLike) -> Path:
 
 
 def read_header(header: Mapping[str, str]) -> Header:
-    """The configuration, the labels and the policy that a file names."""
+    """Parses the configuration, vocabulary and policy from a file header."""
     return Header(
         cattrs.structure(json.loads(header["config"]), LanguageModelConfig),
         Vocabulary(tuple(json.loads(header["vocabulary"]))),

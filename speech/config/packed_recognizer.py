@@ -1,4 +1,4 @@
-"""Where packed transducers lie, and what their headers say; without JAX, for quick answers."""
+"""Paths and headers of packed transducers; without JAX, for a quick start."""
 
 import json
 from collections.abc import Mapping
@@ -13,17 +13,13 @@ from .bundled import shipped_file as shipped_file
 from .run import SpeechConfig
 
 FORMAT = "gossamer-recognizer-2"
-TRUNK_FORMAT = "gossamer-recognizer-3"  # with the digest of a trunk, whose weights it does not hold
-FORMATS = ("gossamer-recognizer-1", TRUNK_FORMAT, FORMAT)  # those that are read
-REMEDY = "`gossamer train speech` with its run folder packs it"  # where there is none
+TRUNK_FORMAT = "gossamer-recognizer-3"  # stores a frozen encoder's digest, not its weights
+FORMATS = ("gossamer-recognizer-1", TRUNK_FORMAT, FORMAT)  # supported for loading
+REMEDY = "`gossamer train speech` with its run folder packs it"  # for the missing-file error
 
 
 def run_file(folder: str | Path) -> Path:
-    """The file of a finished run.
-
-    Raises:
-        ValueError: if there is no such folder, or it holds none.
-    """
+    """The packed file of a finished run; raises `ValueError` if it or the folder is missing."""
     path = Path(folder) / PACKED
     if not path.parent.is_dir():
         raise ValueError(
@@ -32,14 +28,13 @@ def run_file(folder: str | Path) -> Path:
         )
     if not path.exists():
         raise ValueError(
-            f"{folder}: no {PACKED} there; the command that trains into this folder writes what it "
-            "makes when the run ends."
+            f"{folder}: no {PACKED} there; the training command writes it when the run ends."
         )
     return path
 
 
 def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
-    """The configuration and the labels that a file names."""
+    """Parses the configuration and vocabulary from a file header."""
     return (
         cattrs.structure(json.loads(header["config"]), SpeechConfig),
         Vocabulary(tuple(json.loads(header["vocabulary"]))),
@@ -47,10 +42,10 @@ def read_header(header: Mapping[str, str]) -> tuple[SpeechConfig, Vocabulary]:
 
 
 def check_whole(config: SpeechConfig) -> None:
-    """Refuses a transducer with a trunk where all must run in JAX or ONNX Runtime."""
+    """Refuses a transducer with a frozen encoder where all must run in JAX or ONNX Runtime."""
     if config.model.trunk is not None:
         raise ValueError(
-            f"this transducer reads through the network of {config.model.trunk}, which runs in "
+            f"this transducer uses the frozen encoder of {config.model.trunk}, which runs in "
             "NumPy, so it can be neither exported nor streamed in JAX; use `gossamer transcribe` "
             "without `--runtime`."
         )

@@ -32,7 +32,7 @@ _SINGLE = SpeechConfig(
 )
 _NO_MASKS = AugmentationConfig(num_time_masks=0, num_frequency_masks=0)
 
-# Waveforms stay as they are, so that the trunk reads each once.
+# No waveform perturbation, so that the frozen encoder processes each recording once.
 _ENGLISH = SpeechConfig(
     data=DataConfig(
         corpus="speakers.tsv",
@@ -50,10 +50,10 @@ _ENGLISH = SpeechConfig(
     validate_every=900,
 )
 
-# All values are remembered, not verified against the papers, or, where nothing is remembered, ours:
-# the probability of length perturbation, all of label noise, an epoch of the frame-wise loss alone.
-# What the papers have besides: i-vectors; n-best lists, fusion and combination come later, by
-# `gossamer alternatives`, `gossamer evaluate --language-model` and `--combine`. The list comes from
+# Values are not verified against the papers, and these are our own: the probability of length
+# perturbation, all of label noise, and the CTC-only epoch. The papers also use i-vectors; n-best
+# lists, fusion and ensembles are later steps (`gossamer alternatives`,
+# `gossamer evaluate --language-model` and `--combine`). The list comes from
 # `gossamer corpus switchboard swb ...`; an epoch is about 4,000 steps.
 _SWB300 = SpeechConfig(
     data=DataConfig(
@@ -92,7 +92,7 @@ CONFIGS = {
     "demo": NamedConfig(
         "Four learners on a ring, simulated on the CPU, in less than ten minutes.",
         SpeechConfig(
-            # A short run has no time to overfit: whatever varies the data or drops cells delays it.
+            # A short run has no time to overfit; augmentation and dropout only slow it down.
             data=DataConfig(
                 buckets=((2.0, 32), (4.5, 16), (9.0, 8)),
                 speed=(0.95, 1.05),
@@ -133,13 +133,13 @@ CONFIGS = {
                 spliced=0.0,
             ),
             model=replace(PRESETS["small"], encoder_layers=4, predictor_size=192, joiner_size=128),
-            # The encoder learns alone for five passes.
+            # CTC-only training for five epochs.
             optimizer=OptimizerConfig(steps=8000, peak_learning_rate=3e-3, ctc_steps=1500),
             validate_every=500,
         ),
     ),
     "english": NamedConfig(
-        "A streaming transducer on the frozen network of `english`, of speakers.tsv: an hour.",
+        "A streaming transducer on the frozen encoder of `english`, from speakers.tsv: an hour.",
         _ENGLISH,
     ),
     "english-quantized": NamedConfig(
@@ -155,7 +155,7 @@ CONFIGS = {
         "First stage of the bundled model: synthetic speech, see docs/experiments/speech.md.",
         replace(
             _SINGLE,
-            # Voices and lines vary enough; what also varies or drops delays the start.
+            # Voices and channels vary enough; augmentation and dropout delay convergence.
             data=replace(
                 _SINGLE.data,
                 corpus="spoken/human.tsv",
@@ -197,7 +197,7 @@ CONFIGS = {
         ),
     ),
     "paper": NamedConfig(
-        "Sizes of arXiv:2103.09935 as remembered, for a GPU and a larger corpus.",
+        "Sizes after arXiv:2103.09935 (not verified against it), for a GPU and a larger corpus.",
         SpeechConfig(
             model=PRESETS["paper"],
             optimizer=OptimizerConfig(steps=50_000, peak_learning_rate=5e-4, warmup=0.3),
@@ -205,7 +205,7 @@ CONFIGS = {
         ),
     ),
     "paper_swb300": NamedConfig(
-        "Switchboard, 300 hours, for a GPU: as remembered of arXiv:2103.09935 and 2203.15176.",
+        "Switchboard, 300 hours, for a GPU: after arXiv:2103.09935 and 2203.15176 (not verified).",
         _SWB300,
     ),
 }

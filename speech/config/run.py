@@ -1,6 +1,6 @@
 """Configuration of a transducer's training run, for the command line.
 
-`presets` has named ones; `speech.training.recipe` makes of them what trains.
+`presets` has named configurations; `speech.training.recipe` builds the training from them.
 """
 
 from dataclasses import dataclass, field
@@ -33,8 +33,7 @@ class DataConfig:
     """Longest recording in seconds and recordings per batch (over all learners), per bucket. Longer
     recordings get buckets of their own; with `on-error skip` they are left out."""
     normalization: Literal["recording", "running"] = "recording"
-    """Normalize features by statistics of the whole recording, or of its frames so far
-    (streaming)."""
+    """Normalize features by statistics of the whole recording, or by running ones (streaming)."""
     speed: tuple[float, float] = (0.85, 1.15)
     """Range of the speed perturbation; (1, 1) turns it off."""
     tempo: tuple[float, float] = (1.0, 1.0)
@@ -44,11 +43,10 @@ class DataConfig:
     spliced: float = 1.0
     """Sentences spliced from aligned words, per recording; needs a corpus with word times."""
     split_by: Literal["speakers", "texts"] | None = None
-    """What stays together where the list has no column `split`: all of a speaker, or of a recording
-    where no speakers are named; or equal texts. The default is `speakers` for new runs."""
+    """Unit that is never split if the list has no column `split`: a speaker (a recording if no
+    speakers are named), or identical texts. The default is `speakers` for new runs."""
     letters: str | None = None
-    """Letters that the recognizer writes; by default those of the model to start from, or else of
-    the corpus."""
+    """Output characters; by default those of the initial model, or else of the corpus."""
 
     def __post_init__(self):
         low, high = limits.MODEL_RATES
@@ -77,7 +75,7 @@ class LengthPerturbationConfig:
 
 @dataclass(frozen=True)
 class SequenceNoiseConfig:
-    """Scaled mel energies of another recording of the batch, added."""
+    """Sequence noise injection: adds the scaled mel energies of another recording of the batch."""
 
     probability: float = 0.0
     """Fraction of the recordings to add noise to; 0 turns it off."""
@@ -98,16 +96,12 @@ class AugmentationConfig:
     num_frequency_masks: int = 2
     """Masks along frequency per recording."""
     max_frequency_width: int = 10
-    """Widest frequency mask in mel filters, or in channels of a trunk."""
+    """Widest frequency mask in mel filters, or in channels of a frozen encoder."""
     length_perturb: LengthPerturbationConfig = field(default_factory=LengthPerturbationConfig)
     sequence_noise: SequenceNoiseConfig = field(default_factory=SequenceNoiseConfig)
 
     def check(self) -> None:
-        """Refuses numbers out of range.
-
-        Raises:
-            ValueError: if there are such.
-        """
+        """Raises `ValueError` for values out of range."""
         length, noise = self.length_perturb, self.sequence_noise
         _check_fraction("augmentation.length_perturb.probability", length.probability)
         _check_fraction("augmentation.length_perturb.drop_fraction", length.drop_fraction)
@@ -133,11 +127,10 @@ class LabelNoiseConfig:
     switchout_exact: bool = False
     """Weight each distance by its exact number of sequences, which replaces many more labels."""
     scheduled_sampling: float = 0.0
-    """Scheduled sampling: fraction of the predictor's inputs that are drawn, at the end of the run,
-    from a language model, which is first trained on the training transcripts; for instance 0.2; 0
-    turns it off."""
+    """Scheduled sampling: final fraction of predictor inputs sampled from a language model, which
+    is first trained on the training transcripts; for instance 0.2; 0 turns it off."""
     ramp: Ramp = "linear"
-    """How that fraction rises over the run."""
+    """Schedule of that fraction over the run."""
     language_model: LanguageModelConfig = field(
         default_factory=lambda: LanguageModelConfig(size=128, embedding_size=32)
     )
@@ -150,11 +143,7 @@ class LabelNoiseConfig:
     """JSON Lines file of n-best lists, see `gossamer alternatives`."""
 
     def check(self) -> None:
-        """Refuses numbers out of range, and alternatives that are missing.
-
-        Raises:
-            ValueError: if there are such.
-        """
+        """Raises `ValueError` for values out of range or missing alternatives."""
         _check_fraction("label_noise.scheduled_sampling", self.scheduled_sampling)
         _check_fraction("label_noise.nbest", self.nbest)
         if self.switchout < 0:
@@ -176,7 +165,7 @@ class OptimizerConfig:
     """AdamW under a one-cycle schedule, gradients clipped by their global norm."""
 
     steps: int = 2600
-    """Training steps, of one update of each learner."""
+    """Training steps; each is one update per learner."""
     peak_learning_rate: float = 5e-3
     """Peak learning rate, reached after the fraction `warmup` of the steps."""
     warmup: float = 0.15
@@ -190,22 +179,17 @@ class OptimizerConfig:
     ctc_steps: int = 0
     """CTC-only steps at the start, which initialize the encoder."""
     microbatches: int = 1
-    """Gradient accumulation: parts of a learner's batch that are computed one after another, to
-    save memory; must divide its rows."""
+    """Gradient accumulation steps per learner's batch, to save memory; must divide its size."""
     clip_rate: Annotated[
         float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
     ] = 1.0
     """Learning rate of the quantizers' clipping ranges, relative to that of the weights."""
     band: int = 0
-    """Prune a transducer's lattice to so many labels at each frame, around the alignment of CTC,
-    for instance 16: faster on long recordings, best after `ctc-steps`. 0 prunes nothing."""
+    """Prune the transducer lattice to this many labels per frame around the CTC alignment, for
+    instance 16: faster on long recordings, best after `ctc-steps`. 0 prunes nothing."""
 
     def check(self, data: DataConfig, learners: LearnersConfig) -> None:
-        """Refuses stages and parts that the run cannot have.
-
-        Raises:
-            ValueError: if it has such.
-        """
+        """Raises `ValueError` for invalid `ctc_steps`, `band` or `microbatches`."""
         if not 0 <= self.ctc_steps < self.steps:
             raise ValueError(
                 f"`optimizer.ctc_steps` must be at least 0 and below `optimizer.steps`, got "
@@ -243,11 +227,11 @@ class SpeechConfig:
     learners: LearnersConfig = field(default_factory=LearnersConfig)
     compression: CompressionConfig = field(default_factory=CompressionConfig)
     start_from: Annotated[str | None, tyro.conf.arg(name="from")] = None
-    """Start from a trained recognizer, with its letters and sizes: `prompts` (the model that
-    ships), a finished run's folder or a packed recognizer; by default parameters are drawn."""
+    """Start from a trained recognizer, with its characters and sizes: `prompts` (bundled), a
+    finished run's folder or a packed recognizer; by default initialization is random."""
     precision: Literal["float32", "bfloat16"] = "float32"
-    """Precision of products with weights in training; sums, gates, softmax and the recursions of
-    the loss are always in float32, and so is recognition."""
+    """Precision of weight matmuls in training; accumulation, gates, softmax, the loss recursions
+    and inference always use float32."""
     quantize: PolicyName | None = None
     """Train under fake quantization by a named policy, after calibration; best with `from`."""
     seed: int = 0

@@ -1,4 +1,4 @@
-"""Sizes and regularization of a transducer, with named ones; without JAX, for quick help.
+"""Transducer sizes, regularization and presets; without JAX, for quick help.
 
 References:
     Saon, Tueske, Bolanos, Kingsbury, Advancing RNN transducer technology for speech recognition,
@@ -18,12 +18,11 @@ class TransducerConfig:
     encoder_size: int = 640
     """Cells per direction of each encoder layer."""
     bidirectional: bool = True
-    """Whether the encoder reads the recording in both directions."""
+    """Whether the encoder is bidirectional."""
     lookahead: int = 0
     """Future frames that each encoder layer sees; only without `bidirectional`."""
     reduce_after: tuple[int, ...] = ()
-    """Encoder layers after which pairs of frames are concatenated (time reduction); 0 does so with
-    the features."""
+    """Encoder layers after which frame pairs are concatenated (time reduction); 0 is the input."""
     embedding_size: int = 10
     """Size of the label embedding."""
     predictor_size: int = 768
@@ -39,8 +38,8 @@ class TransducerConfig:
     dropconnect: float = 0.25
     """Probability of dropping a recurrent weight, drawn once per batch."""
     trunk: str | None = None
-    """A hybrid with an encoder of Whisper, `english` or a run folder, whose frozen network makes
-    the features; by default they are log-mel energies."""
+    """Frozen encoder that computes the features: a Whisper-based hybrid, `english` or a run folder;
+    by default the features are log-mel energies."""
 
     def __post_init__(self):
         if any(not 0 <= layer <= self.encoder_layers for layer in self.reduce_after):
@@ -50,7 +49,7 @@ class TransducerConfig:
             )
         if self.lookahead < 0 or (self.lookahead and self.bidirectional):
             raise ValueError(
-                "`lookahead` must be at least 0, and 0 for an encoder that is bidirectional, got "
+                "`lookahead` must be at least 0, and 0 for a bidirectional encoder, got "
                 f"{self.lookahead}."
             )
         if self.joiner not in ("multiplicative", "additive"):
@@ -63,7 +62,7 @@ class TransducerConfig:
 
     @property
     def longest_seconds(self) -> float:
-        """What is read at once; longer recordings are cut at their pauses."""
+        """Longest audio decoded at once; longer recordings are cut at pauses."""
         return 12.0 if self.trunk is None else 20.0
 
 
@@ -91,9 +90,9 @@ PRESETS = {
         dropconnect=0.1,
     ),
     "small": _SMALL,
-    # Reads while one speaks: an encoder frame of 40 ms waits for 3 x 4 others.
+    # Streaming: an encoder frame of 40 ms has a look-ahead of 3 x 4 frames.
     "streaming": replace(_SMALL, encoder_size=384, bidirectional=False, lookahead=4),
-    # Spells what the network of `english` hears, in one direction.
+    # Unidirectional, on top of the frozen encoder of `english`.
     "english": replace(
         _SMALL,
         encoder_layers=2,
@@ -107,6 +106,6 @@ PRESETS = {
         dropconnect=0.0,
         trunk="english",
     ),
-    # Sizes of arXiv:2103.09935 as remembered, not verified against the paper: 57 M parameters.
+    # Sizes after arXiv:2103.09935, not verified against the paper: 57 M parameters.
     "paper": TransducerConfig(),
 }

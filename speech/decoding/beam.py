@@ -1,19 +1,18 @@
 """Batched alignment-length synchronous beam search of a transducer.
 
-A hypothesis of label sequence y and alignment length i has read t = i - |y| frames and weighs the
-sum over its alignments.  All hypotheses of a beam have the same i; one iteration extends each by
+A hypothesis of label sequence y and alignment length i has consumed t = i - |y| frames; its score
+sums over its alignments.  All hypotheses of a beam share i; one iteration extends each by
 
     the blank      (y, i) -> (y, i + 1)      log P(blank | t, y), the next frame
     a label v      (y, i) -> (y v, i + 1)    log P(v | t, y) + fusion(v | y), the same frame
 
-adds up what leads to the same labels, keeps the best of the rest and stops after T + U_max
-iterations at the latest.  A hypothesis that has read every frame is complete; as that happens at
-i = T + |y| and at no other length, complete hypotheses never meet again.
+merges paths with equal labels, keeps the best, and stops after at most T + U_max iterations.  A
+hypothesis that has consumed every frame is complete; as that happens only at i = T + |y|, complete
+hypotheses never need merging.
 
-Hypotheses of a beam differ, so that only a blank and a label can lead to the same sequence: the
-blank after ``y v`` and the label v after ``y``.  Whether one sequence starts with another is known
-for every pair of a beam and brought forward exactly from beam to beam; nothing is hashed.  The sum
-is taken before the beam is pruned, lest equal sequences take two places.
+Hypotheses of a beam are distinct, so only two paths can reach the same sequence: the blank after
+``y v`` and the label v after ``y``.  The prefix relation is tracked exactly for every pair of a
+beam; nothing is hashed.  Merging precedes pruning, so that equal sequences never take two slots.
 
 References:
     Saon, Tueske, Audhkhasi, Alignment-length synchronous decoding for RNN transducer, ICASSP 2020.
@@ -39,14 +38,14 @@ class NBest(NamedTuple):
 
 
 class Fusion(NamedTuple):
-    """What is added to the score of each label, see `fusion`; the blank's part is ignored."""
+    """Per-label score increments, see `fusion`; the blank's is ignored."""
 
     initial_state: Callable[[int], Any]  # batch -> the state before the start, leaves [batch, ...]
     step: PredictorStep  # (tokens [batch], state) -> (increments [batch, vocabulary], state)
 
 
 class _Sequences(NamedTuple):
-    scores: jax.Array  # [batch, places] float32, -inf where the place is empty
+    scores: jax.Array  # [batch, places] float32, -inf in empty slots
     num_labels: jax.Array  # [batch, places] int32
     labels: jax.Array  # [batch, places, max_labels] int32
     frames: jax.Array  # [batch, places, max_labels] int32
@@ -69,8 +68,8 @@ class _Search(NamedTuple):
 
 class _Merge(NamedTuple):
     scores: jax.Array  # [batch, beam], of staying with the same labels
-    parents: jax.Array  # [batch, beam] int32, who reaches them by a label; `beam` if nobody does
-    is_later: jax.Array  # [batch, beam] bool, whether that weighs more than the blank
+    parents: jax.Array  # [batch, beam] int32, the hypothesis one label short; `beam` if none
+    is_later: jax.Array  # [batch, beam] bool, whether the label path outscores the blank path
 
 
 def beam_search(
@@ -99,17 +98,16 @@ def beam_search(
             ``[batch, ...]``.
         beam: hypotheses kept at each alignment length.
         nbest: sequences returned; None returns as many as ``beam``.
-        fusion: what to add to the labels' scores, none by default.
+        fusion: language model scores to add; none by default.
         blank_id: index of the blank.
-        max_symbols_per_frame: labels after which a frame is left, at the cost of its blank, counted
-            on the likelier side wherever alignments met; None for no bound.  Without one a model
-            that repeats itself can fill the beam with labels of one frame.
-        max_labels: the longest sequence, U_max of the paper.  None allows each utterance as many
-            labels as it has frames.
+        max_symbols_per_frame: labels after which a blank is forced, counted on the likelier path
+            where alignments merged; None for no bound.  Without one, a model that repeats itself
+            can fill the beam with labels of one frame.
+        max_labels: the longest sequence, U_max of the paper; None is each utterance's frame count.
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
-        plus what fusion added.  Frames are those of the likelier side wherever alignments met.
+        plus what fusion added.  Frames are those of the likelier path where alignments merged.
         An utterance without frames has the empty sequence, with score 0.
 
     Example:
@@ -158,7 +156,7 @@ def beam_search(
         return _Memory(predicted, increments, predictor_state, fusion_state)
 
     def extend(is_longer: jax.Array, tokens: jax.Array, memory: _Memory) -> _Memory:
-        """Advances the rows that are longer: mostly a third, so that half as many go at a time."""
+        """Advances only the rows that emitted a label (typically a third), half a batch at once."""
         size = -(-len(tokens) // 2)
         place = jnp.cumsum(is_longer) - 1  # among the longer ones
         order = jnp.argsort(~is_longer, stable=True)
@@ -182,7 +180,7 @@ def beam_search(
         return memory
 
     def score(search: _Search) -> jax.Array:
-        """What each extension would score, ``[batch, beam, vocabulary]``."""
+        """Scores of all extensions, ``[batch, beam, vocabulary]``."""
         sequences, memory = search.beam, search.memory
         frame = search.step - sequences.num_labels
         current = encoded[rows, jnp.minimum(frame, num_frames - 1)].reshape(batch * beam, -1)
@@ -227,7 +225,7 @@ def beam_search(
         flat = (rows * beam + source).reshape(-1)
         memory = jax.tree.map(lambda leaf: leaf[flat] if leaf.ndim else leaf, search.memory)
         memory = extend(is_longer.reshape(-1), token.reshape(-1), memory)
-        if fusion is None:  # what is left sums to less than each sequence of the result
+        if fusion is None:  # stop once the beam's total mass is below the worst complete score
             rest = jax.nn.logsumexp(new.scores, axis=1, keepdims=True)
             is_done = rest < complete.scores[:, -1:]
             new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))
@@ -264,13 +262,7 @@ def beam_search(
 
 
 def check(encoded: jax.Array, encoded_paddings: jax.Array, **bounds: int | None) -> None:
-    """Refuses what no search can read.
-
-    Args:
-        encoded: ``[batch, frames, E]``.
-        encoded_paddings: ``[batch, frames]``.
-        **bounds: options by name that must be positive, or None.
-    """
+    """Validates ``[batch, frames, E]`` inputs, and that each bound is positive or None."""
     if encoded.ndim != 3 or encoded_paddings.shape != encoded.shape[:2]:
         raise ValueError(
             "`encoded` must be [batch, frames, E] and `encoded_paddings` [batch, frames], got "
@@ -282,7 +274,7 @@ def check(encoded: jax.Array, encoded_paddings: jax.Array, **bounds: int | None)
 
 
 def _best(complete: _Sequences, candidates: _Sequences) -> _Sequences:
-    """The best of both, as many as there are places in ``complete``."""
+    """The best of both, as many as ``complete`` has slots."""
     places = complete.scores.shape[1]
     both = jax.tree.map(lambda *pair: jnp.concatenate(pair, axis=1), complete, candidates)
     _, index = jax.lax.top_k(both.scores, places)
@@ -318,7 +310,7 @@ def _at(values: jax.Array, index: jax.Array) -> jax.Array:
 def _starts(
     starts: jax.Array, new: _Sequences, source: jax.Array, token: jax.Array, is_longer: jax.Array
 ) -> jax.Array:
-    """Which of the new sequences start with which, from the same of their sources.
+    """The prefix relation of the new sequences, updated from that of their sources.
 
     ``y' = y v`` starts with ``z' = z w`` when y starts with z, w follows there, and z' is no longer
     than y'.  That y' equals z without y starting with z cannot be: it was merged.

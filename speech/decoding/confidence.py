@@ -1,4 +1,4 @@
-"""How sure a hybrid recognizer is of the words that it found."""
+"""Word confidences of a hybrid recognizer."""
 
 import itertools
 
@@ -9,7 +9,7 @@ from ..graphs.graph_decoding import Decoded
 from ..graphs.lexicon import SILENCE
 from ..runtime.array_layers import log_softmax
 
-_LEAST = 1e-10  # probability of a phone
+_LEAST = 1e-10  # floor of a phone's probability
 
 
 def confidences(
@@ -18,10 +18,10 @@ def confidences(
     """For each word the geometric mean of the probabilities of its phones, frame by frame.
 
     Args:
-        graph: in which the words were found.
-        found: the words.
-        log_likelihoods: ``[frames, pdfs]`` by which they were.
-        log_priors: ``[pdfs]`` of the recognizer, which these lack.
+        graph: the decoding graph.
+        found: the decoded words.
+        log_likelihoods: ``[frames, pdfs]`` that were decoded.
+        log_priors: ``[pdfs]``, added to recover posteriors.
     """
     return np.exp(_mean_logs(graph, found, log_likelihoods + log_priors)[0]).tolist()
 
@@ -29,7 +29,7 @@ def confidences(
 def keep_spoken(
     graph: DecodingGraph, found: Decoded, log_likelihoods: np.ndarray, log_priors: np.ndarray
 ) -> Decoded:
-    """Leaves out words whose frames the network takes for silence rather than for their phones.
+    """Drops words whose frames are more probably silence than their phones.
 
     Silence has by far the largest prior.  Where nobody speaks and the network is unsure, a rare
     state thus has a larger likelihood, and the search stretches a word over all of it.  Arguments

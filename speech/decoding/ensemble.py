@@ -5,7 +5,7 @@ At every frame t after labels y the search sees
     log P(k | t, y) = sum_m w_m log P_m(k | t, y) - log Z,    sum_m w_m = 1,
 
 each network with an encoder, a predictor and a state of its own; Z makes it a distribution again.
-Networks must know the same labels and make as many frames of a recording.
+Networks must share their labels and frame rate.
 
 References:
     Saon, Tueske, Bolanos, Kingsbury, Advancing RNN transducer technology for speech recognition,
@@ -23,7 +23,7 @@ from .beam import Joiner, PredictorStep
 
 
 class Network(NamedTuple):
-    """A transducer that has heard a batch of recordings, as `beam_search` takes it."""
+    """A transducer with an encoded batch, as `beam_search` takes it."""
 
     encoded: jax.Array  # [batch, frames, E]
     encoded_paddings: jax.Array  # [batch, frames]
@@ -40,7 +40,7 @@ def combine(networks: Sequence[Network], weights: Sequence[float] | None = None)
         weights: of their log probabilities, with the sum 1; equal by default.
 
     Returns:
-        The network, whose vectors are those of all of them side by side.
+        The ensemble, whose vectors concatenate those of its members.
     """
     shapes = [network.encoded_paddings.shape for network in networks]
     if len(set(shapes)) > 1:

@@ -6,9 +6,9 @@ The score of a label sequence y becomes
     density ratio    log P(y | x) + lambda log P_external(y) - mu log P_source(y)
                      + length_reward |y|
 
-The source model stands for what the transducer has learned of its training transcripts, which the
-external one replaces: Bayes' rule with the likelihood taken from the transducer.  Labels are scored
-as they are emitted; the blank is not.
+The source model approximates the transducer's internal language model, which the external one
+replaces: Bayes' rule with the likelihood taken from the transducer.  Labels are scored as they are
+emitted; the blank is not.
 
 References:
     McDermott, Sak, Variani, A density ratio approach to language model fusion in end-to-end
@@ -29,11 +29,11 @@ from ..graphs import spelling
 from ..networks.language_model import LanguageModel
 from .beam import Fusion
 
-Weight = float | jax.Array  # an array if it shall change without compiling anew
+Weight = float | jax.Array  # an array can change without recompilation
 
 
 class LabelModel(Protocol):
-    """A language model read label by label, as `LanguageModel.bind(params)` is."""
+    """A language model stepped label by label, such as `LanguageModel.bind(params)`."""
 
     def step(self, tokens: jax.Array, state: Any) -> tuple[jax.Array, Any]:
         """``tokens [batch]``, the blank first -> logits ``[batch, vocabulary]`` and the state."""
@@ -69,7 +69,7 @@ def shallow_fusion(lm: LabelModel, *, weight: Weight, length_reward: Weight = 0.
     Args:
         lm: the language model, over the transducer's labels.
         weight: of its log probability.
-        length_reward: added for each label, against the preference of products for short sequences.
+        length_reward: added for each label, to offset the bias toward short sequences.
 
     Example:
         >>> class Unigram:
@@ -109,9 +109,9 @@ def density_ratio(
 @jax.tree_util.register_dataclass
 @dataclass(frozen=True)
 class FusedModels:
-    """Language models with what each counts, to be handed to a jitted search.
+    """Language models and their weights, to pass to a jitted search.
 
-    A pytree: other weights or parameters do not compile anew.
+    A pytree: changing weights or parameters does not recompile.
     """
 
     models: tuple[LanguageModel | WordModel, ...] = field(metadata={"static": True})
@@ -128,10 +128,10 @@ class FusedModels:
 
 
 class Tuned(NamedTuple):
-    """What a grid search found."""
+    """The result of a grid search."""
 
     weights: dict[str, float]  # the best, by name
-    error: float  # theirs
+    error: float  # at the best weights
     table: list[tuple[dict[str, float], float]]  # everything tried, in order
 
 
@@ -144,7 +144,7 @@ def tune(error: Callable[..., float], **grid: Sequence[float]) -> Tuned:
         **grid: values to try, by the name of the weight.
 
     Returns:
-        The best weights, of equal ones the first.
+        The best weights; ties go to the first.
 
     Example:
         >>> tune(lambda weight: (weight - 0.3) ** 2, weight=(0.0, 0.25, 0.5)).weights

@@ -2,8 +2,8 @@
 
 At frame t after labels y the most likely symbol of ``joiner(h_t, g_y)`` is taken: the blank moves
 on to frame t + 1, a label is emitted and may be followed by others in the same frame.  Between two
-labels the predictor's vector ``g_y`` stands still, so the joiner can look at several frames at
-once.  One iteration serves the whole batch:
+labels the predictor's vector ``g_y`` is constant, so the joiner can score several frames at once.
+One iteration serves the whole batch:
 
     look at frames t .. t + K - 1 of each utterance, with its own t
     no label there:   t += K
@@ -39,7 +39,7 @@ class Hypotheses(NamedTuple):
 class _Search(NamedTuple):
     frame: jax.Array  # [batch] int32, the next frame to look at
     symbols: jax.Array  # [batch] int32, labels emitted at that frame so far
-    num_labels: jax.Array  # [batch] int32, labels emitted at all
+    num_labels: jax.Array  # [batch] int32, labels emitted in total
     predicted: jax.Array  # [batch, P], the predictor's vector of the labels so far
     state: Any  # the predictor's, leaves [batch, ...]
     labels: jax.Array  # [batch, max_labels] int32
@@ -70,7 +70,7 @@ def greedy_decode(
         initial_state: the predictor's state before the start symbol, a pytree with leaves
             ``[batch, ...]``.
         blank_id: index of the blank.
-        max_symbols_per_frame: labels after which a frame is left, at the cost of its blank.
+        max_symbols_per_frame: labels after which a blank is forced.
         max_labels: length of the hypotheses; an utterance that reaches it stops there.  None leaves
             room for ``max_symbols_per_frame`` labels at every frame.
         lookahead: frames K the joiner looks at in one iteration; it changes the speed only.
@@ -125,12 +125,11 @@ def greedy_decode_part(
     max_labels: int | None = None,
     lookahead: int = 4,
 ) -> tuple[Hypotheses, tuple[jax.Array, Any]]:
-    """As `greedy_decode`, over the next frames of utterances; the parts give the whole.
+    """Runs `greedy_decode` on the next chunk of frames; chunking does not change the result.
 
-    Arguments are those of `greedy_decode`, for this part, which may have no frames; in place of the
-    initial state stands the prefix, the predictor's vector ``[batch, P]`` of the labels before and
-    its state: what the call for the part before returned, and ``predictor_step(blanks,
-    initial_state)`` at first.
+    The chunk may be empty.  `prefix` replaces the initial state: it is the predictor's vector
+    ``[batch, P]`` and state as the previous call returned them, or
+    ``predictor_step(blanks, initial_state)`` at first.
 
     Returns:
         The labels of this part, their frames counted from its start, and the new prefix.
@@ -138,7 +137,7 @@ def greedy_decode_part(
     batch, num_frames, _ = encoded.shape
     room = num_frames * max_symbols_per_frame if max_labels is None else max_labels
     lengths = jnp.sum(encoded_paddings == 0, axis=1)
-    encoded = jnp.pad(encoded, ((0, 0), (0, lookahead), (0, 0)))  # lest the last window is shifted
+    encoded = jnp.pad(encoded, ((0, 0), (0, lookahead), (0, 0)))  # keeps the last window in bounds
     rows, offsets = jnp.arange(batch), jnp.arange(lookahead)[None]
 
     def is_active(search: _Search) -> jax.Array:

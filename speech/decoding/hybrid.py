@@ -1,8 +1,8 @@
 """A trained hybrid recognizer: an acoustic model with its tied states.
 
-The acoustic model gives each frame a probability of every tied state; divided by the states' priors
-these are likelihoods, with which known words are aligned (`align`) or unknown ones decoded
-(`log_likelihoods` and `graph_decoding`).  A packed hybrid is one safetensors file, see `packing`.
+The acoustic model predicts tied-state posteriors for each frame; divided by the priors they are
+scaled likelihoods, used for forced alignment (`align`) and decoding (`log_likelihoods` and
+`graph_decoding`).  A packed hybrid is one safetensors file, see `packing`.
 """
 
 import json
@@ -40,7 +40,7 @@ from ..runtime.packed_hybrid import (
 
 
 class Hybrid(NamedTuple):
-    """What is needed to align and to decode."""
+    """An acoustic model with its state tying and priors."""
 
     config: AcousticModelConfig
     data: DataConfig
@@ -67,7 +67,7 @@ def log_likelihoods(
     Args:
         hybrid: the recognizer.
         waveforms: recordings ``[samples]`` in [-1, 1] at its sample rate.
-        prior_scale: what the log priors count.
+        prior_scale: weight of the log priors.
 
     Returns:
         ``[frames, pdfs]`` float32 of each recording.
@@ -81,7 +81,7 @@ def log_likelihoods(
 
 
 def read_features(data: DataConfig, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
-    """The features of recordings that alignments from nothing go by, ``[frames, 240]`` each."""
+    """Features for flat-start alignment, ``[frames, 240]`` per recording."""
     found: list[np.ndarray] = [np.zeros((0, 0), np.float32)] * len(waveforms)
     for members in waveform_batches.group(waveforms, data.sample_rate):
         batch = waveform_batches.stack([waveforms[index] for index in members], data.sample_rate)
@@ -97,12 +97,12 @@ def align(
     texts: Sequence[str],
     pronunciations: Pronunciations,
 ) -> list[tuple[list[Segment], list[Segment]] | None]:
-    """When the phones and words of known texts are spoken.
+    """Force-aligns the phones and words of known texts.
 
     Args:
         hybrid: the recognizer.
         waveforms: recordings ``[samples]`` in [-1, 1] at its sample rate.
-        texts: what is said in each.
+        texts: the transcript of each.
         pronunciations: of its words.
 
     Returns:
@@ -135,7 +135,7 @@ def align_graphs(
         hybrid: the recognizer.
         waveforms: recordings.
         graphs: of each, see `state_graph`.
-        advance: is told how many more are done.
+        advance: progress callback, given the number of newly aligned recordings.
     """
     found: list[Alignment | None] = [None] * len(waveforms)
     for members in waveform_batches.group(waveforms, hybrid.data.sample_rate):
@@ -166,11 +166,7 @@ def save(path: str | os.PathLike, hybrid: Hybrid) -> None:
 
 
 def load(path: str | os.PathLike) -> Hybrid:
-    """Unpacks a hybrid.
-
-    Raises:
-        ValueError: if the file is not a packed hybrid of this version.
-    """
+    """Loads a packed hybrid; raises `ValueError` if the file is not one of this version."""
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Hybrid:
         fields = read_header(header)
@@ -181,11 +177,7 @@ def load(path: str | os.PathLike) -> Hybrid:
 
 
 def read_run(folder: str | Path) -> Hybrid:
-    """The packed recognizer of a finished run.
-
-    Raises:
-        ValueError: if the folder holds none.
-    """
+    """Loads the packed hybrid of a finished run; raises `ValueError` if there is none."""
     path = Path(folder) / PACKED
     if not path.exists():
         raise ValueError(

@@ -1,9 +1,9 @@
-"""Decoding and quantization of transducers that other programs trained.
+"""Decoding and quantization of imported transducers.
 
 `hub.mlperf` and `hub.icefall` load them:
 
     transducer = mlperf.load(tensors)
-    print(transcribe(transducer, waveform))  # [samples] at 16 kHz, within -1 and 1
+    print(transcribe(transducer, waveform))  # [samples] at 16 kHz, in [-1, 1]
     small = quantize_parts(transducer, waveform, policy)  # in 4 bits, say
 """
 
@@ -32,7 +32,7 @@ def transcribe(transducer: Transducer, waveform: np.ndarray) -> str:
 
     Args:
         transducer: as loaded, or quantized.
-        waveform: ``[samples]`` at 16 kHz, within -1 and 1.
+        waveform: ``[samples]`` at 16 kHz, in [-1, 1].
 
     Raises:
         ValueError: if it has several channels, or less than a tenth of a second.
@@ -42,12 +42,12 @@ def transcribe(transducer: Transducer, waveform: np.ndarray) -> str:
 
 
 def quantize_parts(transducer: Transducer, waveform: np.ndarray, policy: Policy) -> Transducer:
-    """The transducer in few bits.
+    """Quantizes the encoder, predictor and joiner.
 
     Args:
         transducer: as loaded.
         waveform: speech on which activations are calibrated, ``[samples]``, ten seconds or more.
-        policy: for each "kernel" of a part, and for the activations that it meets.
+        policy: rules for each "kernel" and for its input activations.
 
     Example:
         >>> policy = Policy(((".*/kernel", sawb(4, CHANNEL)),), ((".*", max_abs(8)),))

@@ -22,7 +22,7 @@ class TrainedLanguageModel(NamedTuple):
     config: LanguageModelConfig
     vocabulary: Vocabulary
     params: Any  # the variables of `model`: float32, or codes and clips if quantized
-    quantize: PolicyName | None = None  # name of the policy that the codes are by
+    quantize: PolicyName | None = None  # name of the quantization policy
 
     @property
     def model(self) -> LanguageModel:
@@ -43,14 +43,7 @@ def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
 
 
 def load(path: str | os.PathLike) -> TrainedLanguageModel:
-    """Unpacks a language model.
-
-    Args:
-        path: the file, or the folder of its run.
-
-    Raises:
-        ValueError: if there is none.
-    """
+    """Loads a language model from its file or run folder; raises `ValueError` if there is none."""
 
     def build(header: dict[str, str], params: dict[str, Any]) -> TrainedLanguageModel:
         config, vocabulary, quantize = read_header(header)

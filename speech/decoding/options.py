@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class SearchOptions:
-    """How recordings are read."""
+    """Decoding options of transducers."""
 
     beam: int = 1
     """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower. For
@@ -29,14 +29,14 @@ class SearchOptions:
     source_weight: float = 0.2
     """Weight of its log probability."""
     length_reward: float = 0.0
-    """Score added for each letter, since language models prefer short texts."""
+    """Score added per character, since language models prefer short texts."""
     combine: tuple[str, ...] = ()
     """Ensemble with these recognizers, by the mean of log probabilities: run folders, packed files
-    or names, with the same letters."""
+    or names, with the same characters."""
 
     @property
     def is_transducer(self) -> bool:
-        """Whether an option is one that only transducers have."""
+        """Whether a transducer-only option is set."""
         return self.beam > 1 or self.language_model is not None or bool(self.combine)
 
     @property
@@ -49,11 +49,7 @@ class SearchOptions:
         return {name: (path, weight) for name, (path, weight) in both.items() if path is not None}
 
     def check(self) -> None:
-        """Refuses options that make no sense together.
-
-        Raises:
-            ValueError: if there are such.
-        """
+        """Raises `ValueError` for inconsistent options."""
         if self.beam < 1:
             raise ValueError(f"`--beam` must be at least 1, got {self.beam}; 1 is greedy search.")
         if self.source_model is not None and self.language_model is None:
@@ -67,7 +63,7 @@ class SearchOptions:
                 )
 
     def load_models(self, vocabulary: "Vocabulary") -> "FusedModels | None":
-        """Reads the language models, for a recognizer of this vocabulary.
+        """Loads the language models for a recognizer with this vocabulary.
 
         Raises:
             ValueError: if one cannot be read or has other labels.
@@ -81,10 +77,10 @@ class SearchOptions:
         return self.weigh(FusedModels(models, params, weights=()))
 
     def join_partners(self, model: "Recognizer") -> "Recognizer":
-        """The recognizer, reading together with those of `combine`.
+        """The recognizer as an ensemble with those of `combine`.
 
         Raises:
-            ValueError: if there is no such recognizer, or they do not fit together.
+            ValueError: if one is missing or incompatible.
         """
         if not self.combine:
             return model
@@ -94,7 +90,7 @@ class SearchOptions:
         return recognizer.combine([model, *partners])
 
     def weigh(self, language_models: "FusedModels") -> "FusedModels":
-        """The same models, counting as these options say."""
+        """The same models with the weights of these options."""
         weights = (self.language_weight, -self.source_weight)[: len(language_models.models)]
         return dataclasses.replace(
             language_models, weights=weights, length_reward=self.length_reward
@@ -115,7 +111,7 @@ class SearchOptions:
 
 
 def _load_model(path: Path, vocabulary: "Vocabulary") -> tuple[Any, Any]:
-    """A language model of words or of letters, and its variables."""
+    """A word or character language model, and its variables."""
     from ..graphs import spelling
     from . import language_model
     from .fusion import WordModel
@@ -139,19 +135,18 @@ class GraphOptions:
     """N-gram language model, see `gossamer train ngram`; by default that of the training
     transcripts."""
     acoustic_scale: float | None = None
-    """Weight of the acoustic log-likelihoods against the language model's; by default 0.2, or
-    what the recognizer was exported with."""
+    """Weight of the acoustic log-likelihoods; by default 0.2, or the value set at export."""
     beam: float | None = None
     """Beam: largest score difference to the best path, in nats; 14 by default."""
     rescore: Path | None = None
-    """N-gram language model, too large for a graph, that chooses among the 20 best texts."""
+    """N-gram language model, too large for a graph, that rescores the 20 best hypotheses."""
 
     def open_run(self, folder: Path, model: "AcousticModel | None" = None) -> "WordSearch":
         """The search of a finished run.
 
         Args:
             folder: of the run.
-            model: its recognizer; read by default, to run with JAX.
+            model: its acoustic model; by default loaded to run in JAX.
 
         Raises:
             ValueError: if there is none, or an option is out of range.

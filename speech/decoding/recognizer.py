@@ -44,12 +44,12 @@ from .greedy import greedy_decode
 
 
 class Recognizer(NamedTuple):
-    """What is needed to read speech."""
+    """A transducer with its configuration and vocabulary."""
 
     config: SpeechConfig
     vocabulary: Vocabulary
     params: Any  # the transducer's variables: float32, or codes and clips if quantized
-    partners: tuple["Recognizer", ...] = ()  # that read with it, see `combine`
+    partners: tuple["Recognizer", ...] = ()  # other ensemble members, see `combine`
 
     @property
     def model(self) -> Transducer:
@@ -65,15 +65,14 @@ def combine(recognizers: Sequence[Recognizer]) -> Recognizer:
     """An ensemble of recognizers, by the mean of their log probabilities.
 
     Args:
-        recognizers: at least one; of other sizes, policies or features if need be, but over the
-            same labels, sample rate and frames.
+        recognizers: at least one, with the same labels, sample rate and frame rate; sizes, policies
+            and features may differ.
 
     Returns:
-        The first one with the others as partners, for every search but streams; it can be neither
-        saved nor exported.
+        The first with the others as partners; it cannot be streamed, saved or exported.
 
     Raises:
-        ValueError: if they do not fit together.
+        ValueError: if they are incompatible.
     """
     first, *others = recognizers
     for other in others:
@@ -108,16 +107,16 @@ def transcribe(
     language_models: FusedModels | None = None,
     cached: bool = False,
 ) -> list[Transcript]:
-    """Reads recordings with batched search.
+    """Transcribes recordings in batches.
 
     Args:
         recognizer: the model.
         waveforms: recordings ``[samples]`` in [-1, 1] at the recognizer's sample rate.
         max_seconds: longer recordings are cut at their pauses into pieces of at most this length;
-            by default 12 seconds, or 20 with a trunk.
-        beam: hypotheses of the beam search; 1 takes the most likely symbol at every step instead.
-        language_models: what adds to the scores of the beam search, over the recognizer's labels.
-        cached: keep what a trunk makes of the recordings, for those that are read again.
+            by default 12 seconds, or 20 with a frozen encoder.
+        beam: beam width; 1 is greedy search.
+        language_models: fused into the beam search; over the recognizer's labels.
+        cached: cache the frozen encoder's outputs, for recordings that are decoded repeatedly.
 
     Returns:
         One transcript per recording, in order.
@@ -147,27 +146,16 @@ def transcribe_nbest(
     language_models: FusedModels | None = None,
     cached: bool = False,
 ) -> list[list[Transcript]]:
-    """Reads recordings with batched search and tells the alternatives.
-
-    Args:
-        recognizer: the model.
-        waveforms: as in `transcribe`.
-        max_seconds: as in `transcribe`; the alternatives of a recording combine those of its
-            pieces.
-        beam: as in `transcribe`.
-        nbest: transcripts per recording, no more than ``beam``.
-        language_models: as in `transcribe`.
-        cached: as in `transcribe`.
+    """As `transcribe`, but returns n-best lists; those of a recording's pieces are combined.
 
     Returns:
-        For each recording up to ``nbest`` transcripts of different texts, the best first, at least
-        one.
+        For each recording 1 to ``nbest`` transcripts with distinct texts, the best first.
 
     Raises:
         ValueError: if `beam` or `nbest` is not positive, `nbest` is larger than `beam`, or there
             are language models and no beam.
     """
-    Search(beam=beam, nbest=nbest)  # refuses what no search can do
+    Search(beam=beam, nbest=nbest)  # validates the options
     if beam == 1 and language_models is not None:
         raise ValueError("`beam` must be above 1 with `language_models`, for instance 8.")
     sample_rate = recognizer.config.data.sample_rate
@@ -199,15 +187,15 @@ def decode(
     waveform: jax.Array,
     paddings: jax.Array,
 ) -> NBest:
-    """Reads a batch as one compiled program: features, encoder, search.
+    """Decodes a batch in one compiled program: features, encoder, search.
 
     Args:
         model: the transducer.
-        data: which features it reads.
-        beam: hypotheses of the beam search; 1 is greedy search.
+        data: the feature configuration.
+        beam: beam width; 1 is greedy search.
         nbest: sequences for each recording, no more than ``beam``.
         params: its variables.
-        language_models: what adds to the scores of the beam search, over the same labels.
+        language_models: fused into the beam search; over the same labels.
         waveform: ``[batch, samples]`` in [-1, 1].
         paddings: ``[batch, samples]``, 1 at padded samples.
 
@@ -227,7 +215,7 @@ def _decode_together(
     language_models: FusedModels | None,
     batches: tuple[dict[str, Any], ...],
 ) -> NBest:
-    """`decode` with one or more transducers, each with the batch in the form that it reads."""
+    """`decode` with one or more transducers, each given the batch in its own input form."""
     networks = [
         _hear(model, data, own, batch)
         for (model, data), own, batch in zip(parts, params, batches, strict=True)
@@ -252,11 +240,7 @@ def _hear(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any
 
 
 def save(path: str | os.PathLike, recognizer: Recognizer) -> None:
-    """Packs a recognizer into one file, atomically.
-
-    Args:
-        path: where the file goes; its folder must exist.
-        recognizer: the model.
+    """Packs a recognizer into one file, atomically; the folder must exist.
 
     Raises:
         ValueError: if it is an ensemble.
@@ -276,7 +260,7 @@ def load(path: str | os.PathLike) -> Recognizer:
     """Unpacks a recognizer.
 
     Raises:
-        ValueError: if the file is not a packed recognizer of this version, or lacks its trunk.
+        ValueError: if the file is not a packed recognizer of this version, or lacks its `trunk`.
     """
 
     def build(header: dict[str, str], params: dict[str, Any]) -> tuple[Recognizer, dict[str, str]]:
@@ -293,11 +277,11 @@ def load(path: str | os.PathLike) -> Recognizer:
 
 
 def pretrained(name: str = "prompts") -> Recognizer:
-    """Loads a recognizer that ships with gossamer.
+    """Loads a bundled recognizer.
 
     Args:
         name: ``prompts``, trained on synthetic speech and then on the bundled telephone prompts,
-            or ``english-transducer``, which has learned from hundreds of speakers.
+            or ``english-transducer``, trained on hundreds of speakers.
 
     Raises:
         ValueError: if there is no recognizer of that name.

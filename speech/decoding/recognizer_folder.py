@@ -10,11 +10,11 @@ from .recognizer import Recognizer
 
 
 def find_recognizer(name: str, *, others: Sequence[str] = ()) -> Recognizer:
-    """A recognizer by the name of one that ships, the folder of its run, or its file.
+    """Loads a recognizer by bundled name, run folder or file.
 
     Args:
         name: of any of them.
-        others: models that ship and that the caller finds itself, for the error.
+        others: further bundled names that the caller handles, to list in the error message.
 
     Raises:
         ValueError: if there is none.
@@ -32,16 +32,12 @@ def find_recognizer(name: str, *, others: Sequence[str] = ()) -> Recognizer:
     if name in recognizer.shipped():
         return recognizer.pretrained(name)
     raise ValueError(
-        f"{name}: there is no such folder or file, and it is none of the models that ship "
+        f"{name}: there is no such folder or file, and it is none of the bundled models "
         f"({', '.join([*recognizer.shipped(), *others])}); `gossamer train speech PRESET --run "
         f"{name}` makes it."
     )
 
 
 def read_run(folder: str | Path) -> Recognizer:
-    """Loads the packed recognizer of a finished run.
-
-    Raises:
-        ValueError: if there is no such folder, or it holds none.
-    """
+    """Loads the packed recognizer of a finished run; raises `ValueError` if there is none."""
     return recognizer.load(packed_recognizer.run_file(folder))

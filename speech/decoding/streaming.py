@@ -22,15 +22,14 @@ from .recognizer import Recognizer, check_alone
 
 
 class Stream(transcriber.Stream):
-    """Transcribes one recording as it comes in, by greedy search.
+    """Transcribes a live recording by greedy search.
 
     Args:
         recognizer: one with a unidirectional encoder and running normalization.
-        part_seconds: audio per step; shorter parts come sooner and cost more.
+        part_seconds: audio per step; shorter steps lower latency and cost more compute.
 
     Raises:
-        ValueError: if the recognizer needs whole recordings, or parts are shorter than a frame of
-            the encoder.
+        ValueError: if the recognizer cannot stream, or a step is shorter than an encoder frame.
 
     Example:
         >>> stream = Stream(recognizer)
@@ -52,7 +51,7 @@ class Stream(transcriber.Stream):
 
     @property
     def seconds(self) -> float:
-        """The longest time from a sample to the text that depends on it, computing excluded."""
+        """Worst-case latency from a sample to the text that depends on it, compute excluded."""
         return self._seconds
 
     def _adapt(self, recognizer: Recognizer) -> dict[str, ArrayNetwork]:
@@ -95,7 +94,7 @@ def check(recognizer: Recognizer) -> None:
         )
     if set(config.reduce_after) - {0}:
         raise ValueError(
-            "`recognizer` must join frames before its first layer only, to be read in parts; got "
+            "`recognizer` must join frames before its first layer only, to stream; got "
             f"reduce_after {config.reduce_after}."
         )
 

@@ -25,11 +25,11 @@ from .confidence import confidences, keep_spoken
 
 
 class AcousticModel(Protocol):
-    """What tells how likely each tied state is: a `Hybrid`, or a `PackedHybrid` without JAX."""
+    """A source of tied-state likelihoods: a `Hybrid`, or a `PackedHybrid` without JAX."""
 
     @property
     def data(self) -> DataConfig:
-        """The sample rate, among others."""
+        """The data configuration, including the sample rate."""
         ...
 
     @property
@@ -39,7 +39,7 @@ class AcousticModel(Protocol):
 
     @property
     def log_priors(self) -> np.ndarray:
-        """[pdfs], by which its likelihoods differ from probabilities."""
+        """Log priors of the tied states, ``[pdfs]``."""
         ...
 
     def log_likelihoods(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
@@ -47,22 +47,22 @@ class AcousticModel(Protocol):
         ...
 
 
-MANY = 5000  # words whose graph takes more than some seconds
-LONGEST_SECONDS = 60.0  # that are read at once
+MANY = 5000  # words from which building a graph takes more than a few seconds
+LONGEST_SECONDS = 60.0  # decoded at once
 TOGETHER = 32  # pieces whose likelihoods are held at once
-RESCORED = 20  # texts of a recording; 100 gave no fewer errors on development recordings
+RESCORED = 20  # hypotheses per recording; 100 gave no fewer errors on development recordings
 
 
 @dataclasses.dataclass(frozen=True)
 class WordSearch:
-    """A hybrid recognizer and what can be said.
+    """A hybrid recognizer with its decoding graph and options.
 
     Attributes:
         model: the recognizer.
         graph: of its tied states and the words of a language model.
         acoustic_scale: weight of the log-likelihoods against the language model's.
-        beam: how much worse than the best a path may be, at each frame.
-        rescorer: a larger language model, which chooses among the best texts of the graph.
+        beam: largest score difference to the best path at each frame.
+        rescorer: a larger language model for n-best rescoring.
     """
 
     model: AcousticModel
@@ -85,7 +85,7 @@ class WordSearch:
             if 2 * (shared := len(set(own).intersection(others))) <= min(len(own), len(others)):
                 raise ValueError(
                     f"`rescorer` (`--graph.rescore`) must spell words as the graph does, but has "
-                    f"only {shared} of them; take the n-grams of normalized text in small letters, "
+                    f"only {shared} of them; take the n-grams of normalized text in lower case, "
                     "as by `gossamer train ngram`."
                 )
 
@@ -103,7 +103,7 @@ def open_run(
     Args:
         folder: of the run.
         language_model: ARPA file; None stands for that of the run's own training transcripts.
-        model: the recognizer of the run; read by default, to run with JAX.
+        model: the run's acoustic model; by default loaded to run in JAX.
 
     Raises:
         ValueError: if the folder holds no finished run, the language model cannot be read, or a
@@ -124,7 +124,7 @@ def open_run(
         try:
             kept.parent.mkdir(parents=True, exist_ok=True)
             decoding_graph.write(kept, graph)
-        except OSError:  # it is built again where nothing can be kept
+        except OSError:  # without a writable cache it is rebuilt each time
             return WordSearch(model, graph)
     try:
         return WordSearch(model, decoding_graph.read(kept))
@@ -133,7 +133,7 @@ def open_run(
 
 
 def _build(model: AcousticModel, folder: Path, source: Path) -> DecodingGraph:
-    """The graph of an n-gram model, which reports its progress where there are many words."""
+    """Builds the graph of an n-gram model, showing progress for large vocabularies."""
     from rich.console import Console
 
     from ...core.runs.progress import Amount
@@ -150,7 +150,7 @@ def _build(model: AcousticModel, folder: Path, source: Path) -> DecodingGraph:
 
 
 def _identify(model: AcousticModel, folder: Path, language_model: Path) -> str:
-    """A name for all that a graph is made of."""
+    """A cache key over all inputs of a graph."""
     lexicon = json.loads((folder / "config.json").read_text(encoding="utf-8"))["lexicon"]
     digest = hashlib.sha256(decoding_graph.FORMAT.encode())
     digest.update(json.dumps([model.tying.to_json(), lexicon]).encode())
@@ -162,15 +162,15 @@ def _identify(model: AcousticModel, folder: Path, language_model: Path) -> str:
 
 
 def transcribe(search: WordSearch, waveforms: Sequence[np.ndarray]) -> list[Transcript]:
-    """Reads recordings.
+    """Transcribes recordings.
 
     Args:
         search: the recognizer and its graph.
         waveforms: recordings ``[samples]`` in [-1, 1] at its sample rate.
 
     Returns:
-        The likeliest words of each; a label's second is that at which its word begins.  Recordings
-        longer than `LONGEST_SECONDS` are cut at their pauses.
+        The best hypothesis of each; a label's time is the start of its word.  Recordings longer
+        than `LONGEST_SECONDS` are cut at their pauses.
     """
     sample_rate = search.model.data.sample_rate
     cuts = [pauses.cut(each, sample_rate, max_seconds=LONGEST_SECONDS) for each in waveforms]
@@ -189,7 +189,7 @@ def transcribe(search: WordSearch, waveforms: Sequence[np.ndarray]) -> list[Tran
 
 
 def transcribe_words(search: WordSearch, waveform: np.ndarray) -> tuple[Transcript, list[Word]]:
-    """Reads a recording; tells when its words begin and end, and how sure they are."""
+    """Transcribes a recording, with word times and confidences."""
     (scores,) = search.model.log_likelihoods([waveform])
     found = find(search, scores)
     sure = confidences(search.graph, found, scores, search.model.log_priors)
@@ -231,7 +231,7 @@ def _best_paths(search: WordSearch, scores: np.ndarray, number: int) -> list[Dec
 
 
 def decode(search: WordSearch, log_likelihoods: Sequence[np.ndarray]) -> list[Transcript]:
-    """As `transcribe`, of likelihoods ``[frames, pdfs]`` that are known already."""
+    """As `transcribe`, from precomputed likelihoods ``[frames, pdfs]``."""
     return [_transcript(find(search, scores)) for scores in log_likelihoods]
 
 
@@ -257,13 +257,13 @@ def tune(
     """Chooses the acoustic scale on held-out recordings.
 
     Args:
-        search: what to search.
+        search: the recognizer and its graph.
         waveforms: the recordings.
         error: of their transcripts, the smaller the better.
-        scales: what to try.
+        scales: the candidates.
 
     Returns:
-        The search with the best scale, of equal ones the first, and the error of each.
+        The search with the best scale (ties go to the first), and the error of each.
     """
     scores = search.model.log_likelihoods(waveforms)
     tried = [dataclasses.replace(search, acoustic_scale=scale) for scale in scales]

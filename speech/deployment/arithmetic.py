@@ -3,7 +3,7 @@
     integer     codes in bytes, products of integers: exactly the sums of `core.quantization.matmul`
     blockwise   weights stay in 4 bits (ONNX Runtime's MatMulNBits), whose kernel rounds the other
                 operand to 8 bits, block by block
-    float       codes as whole numbers in float32, exact as long as sums stay below 2^24
+    float       codes as integers in float32, exact as long as sums stay below 2^24
 
 A product is scaled once, by the product of both scales, in all of them.  Codes travel between
 layers as they are: ``value = scale (code - zero_point)``.
@@ -24,8 +24,8 @@ Arithmetic = Literal["integer", "blockwise", "float"]
 BLOCK = 128  # inputs of a block of MatMulNBits; few, so that scales cost little
 ACCURACY = 4  # of MatMulNBits: products of 8-bit integers
 HUGE = 1e30  # saturates every quantizer
-# Weights with a sign are faster, but processors without VNNI instructions sum pairs of products of
-# bytes in 16 bits and saturate there; 2 * 255 * 64 is the most that fits.
+# Signed weights are faster, but CPUs without VNNI sum pairs of byte products in saturating 16 bits;
+# 2 * 255 * 64 is the most that fits.
 EXACT_BITS = 7
 
 
@@ -37,11 +37,11 @@ class Codes(NamedTuple):
     zero_point: int  # 0 unless integer
 
 
-Value = str | Codes  # numbers or codes
+Value = str | Codes  # float values or codes
 
 
 class Site(NamedTuple):
-    """Where activations become codes, with one scale: x -> clip(round(x / scale), low, high)."""
+    """An activation quantizer with one scale: x -> clip(round(x / scale), low, high)."""
 
     scale: np.ndarray  # [] float32
     low: int
@@ -50,7 +50,7 @@ class Site(NamedTuple):
 
 
 def sites_of(quantizer: Quantizer, clips: Params, shape: tuple[int, ...]) -> list[Site]:
-    """The quantizer of an activation as plain numbers.
+    """An activation quantizer as constants.
 
     Args:
         quantizer: that of a policy.
@@ -58,7 +58,7 @@ def sites_of(quantizer: Quantizer, clips: Params, shape: tuple[int, ...]) -> lis
         shape: of an activation ``[..., rows, size]``; there is a site for each leading index.
 
     Raises:
-        ValueError: if scales depend on the values.
+        ValueError: if the quantizer is dynamic.
     """
     if isinstance(quantizer, DYNAMIC):
         raise ValueError(
@@ -79,16 +79,16 @@ def sites_of(quantizer: Quantizer, clips: Params, shape: tuple[int, ...]) -> lis
 def quantize(
     graph: Graph, arithmetic: Arithmetic, site: Site, x: str, *, bound: float = math.inf
 ) -> Codes:
-    """Codes of numbers ``[..., size]``.
+    """Quantizes float values ``[..., size]``.
 
     As `core.quantization.quantizers` does it: x times the inverse of the scale, ties to even.
 
     Args:
         graph: where nodes go.
         arithmetic: see the module.
-        site: how.
-        x: the numbers.
-        bound: of their magnitudes, where it is known; what cannot saturate is not clipped.
+        site: scale and range.
+        x: the float values.
+        bound: on their magnitude, if known; clipping is omitted if they cannot saturate.
     """
     inverse = np.float32(1) / site.scale
     scaled = graph.add("Mul", x, graph.constant(inverse))
@@ -104,7 +104,7 @@ def quantize(
 
 
 def numbers(graph: Graph, x: Value) -> str:
-    """What codes stand for, float32; numbers as they are."""
+    """Dequantizes codes to float32; float values pass through."""
     if isinstance(x, str):
         return x
     name = x.name
@@ -122,7 +122,7 @@ def numbers(graph: Graph, x: Value) -> str:
 
 
 def table(graph: Graph, arithmetic: Arithmetic, weight: Any) -> Value:
-    """All rows of an embedding ``[number, size]``, numbers or codes with one scale."""
+    """An embedding table ``[number, size]``: float values, or codes with one scale."""
     if not isinstance(weight, Quantized):
         return graph.constant(np.asarray(weight, np.float32))
     codes = np.asarray(weight.codes).astype(np.int16)
@@ -137,7 +137,7 @@ def table(graph: Graph, arithmetic: Arithmetic, weight: Any) -> Value:
 def product(
     graph: Graph, arithmetic: Arithmetic, x: Value, weight: Any, bias: np.ndarray | None = None
 ) -> str:
-    """``x W + b``, numbers ``[..., out]``.
+    """``x W + b`` in float, ``[..., out]``.
 
     Args:
         graph: where nodes go.
@@ -190,7 +190,7 @@ def _product_of_codes(graph: Graph, arithmetic: Arithmetic, x: Codes, weight: Qu
 
 
 def _integer(graph, x, codes, scale_x, scale, bits, bias):
-    """An exact product; bytes of x without a sign, since ONNX Runtime is slow on those with one."""
+    """An exact product; x is unsigned, since ONNX Runtime is slow on signed bytes."""
     zero_point = 0
     if bits > EXACT_BITS:
         zero_point = 128

@@ -21,7 +21,7 @@ from ..transcriber.front_end import FrontEnd
 from . import networks
 from .arithmetic import Arithmetic
 
-# What travels along: this code, run by NumPy, ONNX Runtime and soundfile.
+# Code copied into each export; it needs only NumPy, ONNX Runtime and soundfile.
 CODE = (
     "__init__.py",
     "core/__init__.py",
@@ -41,7 +41,7 @@ _FILES = (
     *(f"{name}.onnx" for name in ("encoder", "predictor", "joiner", "external", "source")),
     *(exported.MANIFEST, "front_end.npz", "__main__.py", "gossamer", "__pycache__"),
 )
-START = '''"""Reads speech: python {name} recording.wav"""
+START = '''"""Transcribes audio: python {name} recording.wav"""
 
 import sys
 from pathlib import Path
@@ -53,7 +53,7 @@ sys.exit(main(Path(__file__).parent, sys.argv[1:]))
 
 
 class Fusion(NamedTuple):
-    """Language models that are exported along, and what they count."""
+    """Language models to export with the recognizer, and their weights."""
 
     external: TrainedLanguageModel | None = None
     source: TrainedLanguageModel | None = None
@@ -62,7 +62,7 @@ class Fusion(NamedTuple):
     length_reward: float = 0.0
 
     def models(self) -> dict[str, TrainedLanguageModel]:
-        """Those that there are, by name."""
+        """The models that are set, by name."""
         both = {"external": self.external, "source": self.source}
         return {name: model for name, model in both.items() if model is not None}
 
@@ -84,7 +84,7 @@ def export(
         arithmetic: of quantized products, see `deployment.arithmetic`.
         model_arithmetic: of those of the language models; None stands for the same.
         fusion: language models of the recognizer's labels.
-        overwrite: whether to take the place of an export that is there, when this one is complete.
+        overwrite: replace an existing export, once the new one is complete.
 
     Returns:
         Bytes of each network's file.
@@ -131,7 +131,7 @@ def export(
 
 
 def describe(recognizer: Recognizer, arithmetic: Arithmetic, fusion: Fusion) -> dict[str, Any]:
-    """What `transcriber` needs to know beside the networks."""
+    """The manifest: what `transcriber` needs besides the networks."""
     weights = {"external": fusion.external_weight, "source": fusion.source_weight}
     return {
         "format": exported.FORMAT,
@@ -150,14 +150,14 @@ def front_end(recognizer: Recognizer) -> FrontEnd:
 
 
 def copy_code(path: Path, name: str) -> None:
-    """Puts the code of `CODE` into a folder, and what starts it."""
+    """Copies `CODE` into a folder and adds a `__main__.py`."""
     with resources.as_file(resources.files("gossamer")) as root:
         for entry in CODE:
             source, target = root / entry, path / "gossamer" / entry
             target.parent.mkdir(parents=True, exist_ok=True)
             if source.is_dir():
                 shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
-            else:  # without the lazy names of packages, which lead to what an export lacks
+            else:  # drop lazy imports, which refer to modules that an export lacks
                 code = re.sub(r".*lazy_loader.*\n", "", source.read_text(encoding="utf-8"))
                 target.write_text(code, encoding="utf-8")
     start = START.format(name=re.sub(r"[^\w .+-]", "_", name))  # the name stands in a docstring

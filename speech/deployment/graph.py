@@ -1,8 +1,7 @@
 """A builder of ONNX graphs.
 
-Names are given by the graph; a value is known by its name.  Codes of four bits and less are stored
-two to a byte, as ONNX's types INT4 and UINT4, and widened to bytes when a session starts, where
-ONNX Runtime folds constants.
+Values are identified by generated names.  Codes of up to four bits are stored two per byte (ONNX
+INT4 and UINT4) and widened to bytes by ONNX Runtime's constant folding when a session starts.
 """
 
 import itertools
@@ -36,28 +35,23 @@ class Graph:
         self._outputs: list[Any] = []
 
     def input(self, name: str, shape: Shape, dtype: Any = np.float32) -> str:
-        """Declares an input; sizes that vary have names."""
+        """Declares an input; dynamic dimensions are named."""
         self._inputs.append(_describe(name, shape, dtype))
         return name
 
     def output(self, name: str, value: str, shape: Shape, dtype: Any = np.float32) -> None:
-        """Declares an output that is a value under a name of its own."""
+        """Declares a value as a named output."""
         self._nodes.append(helper.make_node("Identity", [value], [name]))
         self._outputs.append(_describe(name, shape, dtype))
 
     def constant(self, value: Any, dtype: Any = None) -> str:
-        """An array that the graph holds."""
+        """Adds an initializer."""
         name = self.fresh("constant")
         self._constants.append(numpy_helper.from_array(np.asarray(value, dtype), name))
         return name
 
     def bytes_constant(self, codes: np.ndarray, *, bits: int) -> str:
-        """Whole numbers of few bits, in bytes when the graph runs.
-
-        Args:
-            codes: int8 or uint8.
-            bits: up to 4 are stored in 4, others in 8.
-        """
+        """Adds int8 or uint8 codes, stored in 4 bits if `bits` <= 4 and in bytes at run time."""
         if bits > 4:
             return self.constant(codes)
         is_signed = codes.dtype == np.int8
@@ -77,8 +71,8 @@ class Graph:
         Args:
             operator: of ONNX, or of ONNX Runtime with `domain`.
             *inputs: values; an empty name leaves out an optional one.
-            domain: the set that the operator is of.
-            **attributes: of the node; a graph is one.
+            domain: the operator set.
+            **attributes: of the node; may include subgraphs.
         """
         (output,) = self.add_all(operator, *inputs, outputs=1, domain=domain, **attributes)
         return output
@@ -116,7 +110,7 @@ class Graph:
         )
 
     def fresh(self, kind: str) -> str:
-        """A name that nothing has yet, in this graph and those around it."""
+        """A name that is unique in this graph and its parents."""
         return f"{kind}_{next(self._counter)}"
 
 

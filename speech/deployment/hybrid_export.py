@@ -1,4 +1,4 @@
-"""A hybrid recognizer in a small folder: what is needed to transcribe, and no more."""
+"""Export of a hybrid recognizer to a minimal folder for transcription."""
 
 import dataclasses
 import math
@@ -23,7 +23,7 @@ from ..runtime.array_whisper import read_features
 from ..runtime.packed_hybrid import ATTENTION_SECONDS, CONTEXT_SECONDS, FRAME_SECONDS
 from ..training import training_data
 
-FRAMES = 32_000  # on which a network is rounded, padding included
+FRAMES = 32_000  # calibration frames for GPTQ, padding included
 
 
 def export(
@@ -40,11 +40,11 @@ def export(
     Args:
         folder: of the run, or of another export.
         path: folder to write.
-        language_model: ARPA file of what will be recognized; None stands for the words of the run.
-        acoustic_scale: weight of the acoustic log-likelihoods by default; None leaves it as it is.
-        quantize: policy for an encoder of Whisper in float, which is rounded on training
-            recordings of the run, see `rounding`.
-        overwrite: whether to take the place of an export that is there, when this one is complete.
+        language_model: ARPA file of the target domain; None uses that of the run.
+        acoustic_scale: default weight of the acoustic log-likelihoods; None keeps the current one.
+        quantize: policy for a float Whisper encoder, calibrated on the run's training recordings,
+            see `networks.rounding`.
+        overwrite: replace an existing export, once the new one is complete.
 
     Returns:
         Bytes of each file.
@@ -92,7 +92,7 @@ def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
 
 def _draw_rows(utterances: Utterances) -> tuple[np.ndarray, np.ndarray]:
     """Features ``[rows, frames, 160]`` of some recordings, and their paddings."""
-    # Whole ones: what is fitted to their beginnings is wrong at later positions.
+    # Whole recordings: calibrating on their beginnings alone fails at later positions.
     seconds = min(2 * ATTENTION_SECONDS + CONTEXT_SECONDS, utterances.seconds.max())
     length = math.ceil(seconds / FRAME_SECONDS)
     number = min(FRAMES // length, len(utterances))

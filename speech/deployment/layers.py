@@ -1,8 +1,7 @@
 """The layers and LSTMs of `speech.networks` as ONNX nodes, for one recording at a time.
 
-Sequences are ``[time, size]``, without padding.  A recursion over time is a Scan whose carried
-state holds the hidden state as codes, quantized once when it is produced; where nothing of it is
-quantized, ONNX's LSTM operator takes its place.
+Sequences are ``[time, size]``, without padding.  A recurrence is a Scan that carries the hidden
+state as codes, quantized once when produced; an unquantized one uses ONNX's LSTM operator.
 """
 
 from typing import Any, NamedTuple
@@ -61,12 +60,11 @@ class Network:
         Args:
             name: of the layer.
             x: ``[time, size]``.
-            past: ``[waiting, size]``, frames that waited.
-            padding: int64 ``[1]``, zeros that follow: as many as the layer waits for at the end of
-                a recording, else 0.
+            past: ``[waiting, size]``, buffered frames.
+            padding: int64 ``[1]``, zero frames to append: the look-ahead at the end, else 0.
 
         Returns:
-            The frames that are ready, and those that wait.
+            The output frames, and the new buffer.
         """
         graph = self.graph
         weights = np.asarray(self._params[name]["weights"], np.float32)
@@ -83,7 +81,7 @@ class Network:
             last = graph.add("Sub", length, graph.constant(np.array([frames - offset])))
             shifted = graph.add("Slice", x, first, last)
             term = graph.add("Mul", shifted, graph.constant(weight))
-            # The frame itself counts once more.
+            # The residual connection.
             mixed = graph.add("Add", mixed or shifted, term)
         return mixed, waiting
 
@@ -145,7 +143,7 @@ class Network:
         Args:
             name: of the layer.
             tokens: ``[rows]`` int64.
-            state: before it.
+            state: the previous state.
             returns_codes: as in `lstm`.
         """
         embedding = self._params["embedding"]["embedding"]
@@ -155,12 +153,12 @@ class Network:
     def step(
         self, name: str, x: Value, state: State, *, returns_codes: bool = False
     ) -> tuple[Value, State]:
-        """One frame of a layer in one direction, for each row.
+        """One step of a unidirectional layer, for each row.
 
         Args:
             name: of the layer.
             x: ``[rows, in]``.
-            state: before it.
+            state: the previous state.
             returns_codes: as in `lstm`.
 
         Returns:
@@ -198,7 +196,7 @@ class Network:
         kind = np.uint8 if site is not None and self._kind == "integer" else np.float32
         zeros = graph.constant(np.zeros((1, size), np.float32))
         hidden, cell = (zeros, zeros) if state is None else state
-        # The numbers behind the codes are the state of a stream, and of nothing else.
+        # Only streaming needs the float hidden state besides its codes.
         carried = [(kind, self._codes_of(graph, site, hidden)), (np.float32, cell)]
         carried += [(np.float32, hidden)] if state is not None else []
 

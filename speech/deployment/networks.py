@@ -5,11 +5,10 @@
     joiner          encoded, predicted [rows, joiner] -> log_probs [rows, vocabulary]
     language model  tokens [rows], hidden_k, cell_k [rows, size] -> log_probs, state
 
-The encoder's state is there only if it reads in one direction: hidden_k, cell_k and, with
-look-ahead, waiting_k of each layer, and `padding`, the zeros that follow each layer's frames, which
-is the look-ahead for the last part of a recording and 0 before.  A part that is not the last must
-not end within a group of frames that the encoder joins, and the first must be longer than what all
-layers together keep waiting.
+Only a unidirectional encoder has state: hidden_k, cell_k and, with look-ahead, waiting_k of each
+layer, and `padding`, the zero frames appended in each layer (the look-ahead for a recording's last
+chunk, else 0).  Only the last chunk may end within a time-reduction group, and the first must be
+longer than the total look-ahead.
 """
 
 from typing import Any
@@ -25,13 +24,7 @@ from .layers import Network, State
 
 
 def encoder(model: Transducer, variables: dict[str, Any], kind: Arithmetic) -> onnx.ModelProto:
-    """The encoder with its projection.
-
-    Args:
-        model: the transducer.
-        variables: its deployed variables.
-        kind: the arithmetic of quantized products.
-    """
+    """The encoder with its projection, from deployed `variables`, in the arithmetic `kind`."""
     config, graph = model.config, Graph("encoder")
     network = Network(graph, kind, model.policy, variables)
     size = config.encoder_size

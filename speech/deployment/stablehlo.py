@@ -35,19 +35,18 @@ def export(
     Args:
         source: the recognizer.
         path: the file.
-        batch: recordings that are read at once.
+        batch: batch size.
         seconds: the length that they are padded to.
-        beam: hypotheses of the beam search; 1 is greedy search.
+        beam: beam width; 1 is greedy search.
         nbest: sequences of each recording.
-        language_models: what adds to the scores of the beam search.
-        platforms: where it shall run: "cpu", "cuda", "tpu".
+        language_models: fused into the beam search.
+        platforms: targets, of "cpu", "cuda", "tpu".
 
     Returns:
         Bytes of the file.
 
     Raises:
-        ValueError: if the package that `jax.export` needs is not installed, or the recognizer reads
-            together with others.
+        ValueError: if a dependency of `jax.export` is missing, or the recognizer is an ensemble.
     """
     recognizer.check_alone(source)
     check_whole(source.config)

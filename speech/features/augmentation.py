@@ -16,9 +16,8 @@ A mask's width is uniform up to a bound and its position uniform over where the 
 with ``bound = min(max_time_width, max_time_fraction * length)`` along time, so that short
 recordings keep most of their frames.
 
-For another tempo, pieces of the waveform overlap.  Output frame k is cut from near k H tempo, H
-being the distance between output frames, where it continues frame k - 1 best: at the largest
-correlation with what follows that frame in the recording.
+Tempo perturbation is WSOLA: with output hop H, frame k is cut near k H tempo, at the offset that
+correlates best with the recording's natural continuation of frame k - 1.
 
 References:
     Ko et al., Audio augmentation for speech recognition, Interspeech 2015 (speed).
@@ -41,7 +40,7 @@ import soxr
 from .length_perturbation import length_perturb as length_perturb
 
 HOP_SECONDS = 0.015  # H; frames are twice as long
-REACH_SECONDS = 0.008  # how far around its place a frame is looked for: a pitch period of 125 Hz
+REACH_SECONDS = 0.008  # search radius around a frame's position: a pitch period of 125 Hz
 
 
 def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np.ndarray:
@@ -50,7 +49,7 @@ def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np
     Args:
         waveform: ``[samples]`` float32.
         sample_rate: samples per second.
-        tempo: over 1: faster.
+        tempo: factor; above 1 is faster.
 
     Returns:
         ``[samples / tempo]`` float32, rounded down; the same array if the tempo is 1.
@@ -87,7 +86,7 @@ def speed_perturb(waveform: np.ndarray, sample_rate: int, *, speed: float) -> np
     Args:
         waveform: ``[samples]``.
         sample_rate: samples per second.
-        speed: over 1: faster.
+        speed: factor; above 1 is faster.
 
     Returns:
         ``[about samples / speed]``; the same array if the speed is 1.
@@ -116,20 +115,17 @@ def sequence_noise(
 
         y[t] = log(exp(x[t]) + weight * exp(x'[t]))
 
-    where the other recording x' is not over yet, and y = x after it.  Batches hold recordings of
-    similar length.
+    where x' is not padded, and y = x elsewhere.  Batches hold recordings of similar length.
 
     Args:
         key: random key.
         log_mel: log energies, not normalized, ``[batch, frames, filters]``.
         paddings: ``[batch, frames]``, 1 at padded frames.
-        probability: of adding noise to a recording.  Both defaults are not verified against the
-            paper.
+        probability: of adding noise to a recording.  Neither default is verified against the paper.
         weight: factor of the other recording's energies, at least 0.
 
     Returns:
-        ``[batch, frames, filters]``, padded frames as they were; all as it was if the recording is
-        alone in its batch.
+        ``[batch, frames, filters]``; padded frames, and a batch of one, are unchanged.
 
     Example:
         >>> log_mel, paddings = jnp.zeros((2, 5, 40)), jnp.zeros((2, 5))

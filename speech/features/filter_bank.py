@@ -1,7 +1,7 @@
-"""The constants of a recognizer's features: sizes of frames, differences, the mel filters.
+"""Feature constants: frame sizes, delta filters and mel filters.
 
-Kaldi takes a frame's mean away, emphasizes high frequencies, multiplies by a window and transforms.
-All four steps are linear, so one matrix ``A`` holds them; ``M`` has the triangular mel filters.
+Kaldi applies mean removal, pre-emphasis, a window and the Fourier transform to each frame.  All
+four are linear, so one matrix ``A`` holds them; ``M`` has the triangular mel filters.
 
 References:
     Povey et al., The Kaldi speech recognition toolkit, ASRU 2011.
@@ -15,11 +15,11 @@ WINDOW_SECONDS, HOP_SECONDS = 0.025, 0.01  # of a frame, and from one to the nex
 STACK = 2  # frames joined into one, of which every second is kept
 FULL_SCALE = 32768.0  # Kaldi reads samples as 16-bit integers
 ENERGY_FLOOR = np.finfo(np.float32).eps
-DELTA_SCALES = (1.0, 5.0, 12.0)  # the spread of speech is 1, 0.2 and 0.08
+DELTA_SCALES = (1.0, 5.0, 12.0)  # the standard deviations of speech are 1, 0.2 and 0.08
 DELTA_FILTER = np.array([-2.0, -1.0, 0.0, 1.0, 2.0]) / 10  # regression slope over five frames
 REACH = 4  # frames on either side that a second difference looks at
 VARIANCE_FLOOR = 1e-5  # a filter whose energy never changes normalizes to zero
-# What `running_moments` imagines before the first frame.
+# The prior of `running_moments`.
 PRIOR_FRAMES = 100.0  # a second
 PRIOR_MEAN, PRIOR_VARIANCE = 15.0, 25.0  # of log-mel energies of the bundled telephone prompts
 
@@ -30,7 +30,7 @@ def frame_size(
     window_ms: float = 1000 * WINDOW_SECONDS,
     hop_ms: float = 1000 * HOP_SECONDS,
 ) -> tuple[int, int]:
-    """Samples of a frame, and from one frame to the next; parts of a sample are left out."""
+    """Window and hop in samples, rounded down."""
     return int(sample_rate * window_ms / 1000), int(sample_rate * hop_ms / 1000)
 
 

@@ -1,4 +1,4 @@
-"""From waveforms to what a network reads, according to a configuration."""
+"""Configured front ends: from waveforms to network inputs."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -11,16 +11,16 @@ from . import mel, whisper_mel
 
 
 class FrontEnd(NamedTuple):
-    """Three steps, between which training perturbs; arrays are as in `mel`."""
+    """Three stages, between which training augments; arrays are as in `mel`."""
 
     log_mel: Callable[[DataConfig, jax.Array, jax.Array], tuple[jax.Array, jax.Array]]
-    """Waveforms and their paddings to logarithms of mel energies and paddings of frames."""
+    """Waveforms and their paddings to log-mel energies and frame paddings."""
     normalize: Callable[[DataConfig, jax.Array, jax.Array], jax.Array]
-    """These, such that zero is an ordinary value."""
+    """Normalizes the energies, so that zero is a typical value."""
     assemble: Callable[[jax.Array, jax.Array], tuple[jax.Array, jax.Array]]
-    """What a network reads, a frame for every 20 ms, and its paddings."""
+    """Builds the network inputs, one frame per 20 ms, and their paddings."""
     size: int
-    """Numbers of such a frame."""
+    """Dimension of an input frame."""
 
 
 def _whisper_mel(
@@ -47,7 +47,7 @@ WHISPER = FrontEnd(
 def recognizer_inputs(
     data: DataConfig, waveform: jax.Array, paddings: jax.Array, front_end: FrontEnd = KALDI
 ) -> tuple[jax.Array, jax.Array]:
-    """What a recognizer reads.
+    """Computes a recognizer's input features.
 
     Args:
         data: the sample rate and the normalization.
@@ -63,7 +63,7 @@ def recognizer_inputs(
 
 
 def batch_inputs(data: DataConfig, batch: dict[str, jax.Array]) -> tuple[jax.Array, jax.Array]:
-    """`recognizer_inputs` of the waveforms of a batch, or the frames that a trunk made of them."""
+    """`recognizer_inputs` of a batch's waveforms, or its precomputed frozen-encoder frames."""
     if "frames" in batch:
         return batch["frames"].astype(jnp.float32), batch["frame_paddings"]
     return recognizer_inputs(data, batch["waveform"], batch["waveform_paddings"])
@@ -72,13 +72,5 @@ def batch_inputs(data: DataConfig, batch: dict[str, jax.Array]) -> tuple[jax.Arr
 def transducer_inputs(
     data: DataConfig, batch: dict[str, jax.Array]
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
-    """What a transducer reads of a batch.
-
-    Args:
-        data: as in `recognizer_inputs`.
-        batch: as `training.loader` makes it.
-
-    Returns:
-        Features, paddings and labels, see `Transducer.survey`.
-    """
+    """Features, paddings and labels of a `training.loader` batch, see `Transducer.survey`."""
     return *batch_inputs(data, batch), batch["labels"]

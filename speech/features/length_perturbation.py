@@ -15,7 +15,7 @@ the cumulative sum of ``r`` gives every place of the output its source, in stati
 References:
     Cui, Saon, Nagano, Suzuki, Fukuda, Kingsbury, Kurata, Improving generalization of deep neural
     network acoustic models with length perturbation and n-best based label smoothing, 2022,
-    arXiv:2203.15176.  The steps follow claim 1 of US 12,482,483 (see NOTICE); the default numbers
+    arXiv:2203.15176.  The steps follow claim 1 of US 12,482,483 (see NOTICE); the default values
     are not verified against the paper.
 """
 
@@ -58,10 +58,9 @@ def length_perturb(
         insert_fraction: frames followed by an insertion, per frame left, in [0, 1].
         insert_run: frames of an insertion; 0 inserts nothing.
         probability: of perturbing a recording at all.
-        min_frames: ``[batch]``, at least 1: a recording whose deletions would leave fewer frames
-            has none.  None stands for 1.
-        with_replacement: draws frames one by one, so that one frame may be drawn again: deletions
-            then coincide, insertions follow each other.
+        min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
+            gets no deletions.
+        with_replacement: allow repeated draws of a frame; deletions then coincide, insertions add.
 
     Returns:
         ``[batch, longer, size]`` and paddings ``[batch, longer]``, with
@@ -104,7 +103,7 @@ def _draw(
     numbers = draw_uniform(key, (candidates.shape[0], int(table[-1])))
     ranks = jnp.minimum(jnp.floor(numbers * lengths[:, None]), lengths[:, None] - 1)
     drawn = jnp.arange(numbers.shape[1])[None] < counts[:, None]
-    # Ranks among the candidates, from which the candidates then read.
+    # Count the draws of each rank, then look them up for each candidate.
     rows = jnp.arange(len(lengths))[:, None]
     times = jnp.zeros(candidates.shape, jnp.int32).at[rows, ranks.astype(jnp.int32)].add(drawn)
     rank = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)

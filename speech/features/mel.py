@@ -59,7 +59,7 @@ def extract(
         waveform_paddings: ``[..., samples]``, 1 at padded samples; None if there are none.
         num_filters: mel filters.
         stack: frames joined into one.
-        skip: frames from one joined frame to the next.
+        skip: stride between stacked frames.
         normalization: see `normalize`.
 
     Returns:
@@ -82,14 +82,13 @@ def assemble(
 ) -> tuple[jax.Array, jax.Array]:
     """Adds deltas to normalized log-mel features and stacks frames.
 
-    The deltas are scaled to about the spread of the static features: recognizers start to learn
-    sooner.
+    Deltas are scaled to about the spread of the static features, which speeds up early training.
 
     Args:
         features: normalized log-mel, ``[..., frames, num_filters]``.
         paddings: ``[..., frames]``.
         stack: frames joined into one.
-        skip: frames from one joined frame to the next.
+        skip: stride between stacked frames.
 
     Returns:
         Features ``[..., ceil(frames / skip), 3 * num_filters * stack]`` and their paddings.
@@ -189,11 +188,11 @@ def normalize(
     Args:
         features: ``[..., frames, size]``.
         paddings: ``[..., frames]``, 1 at padded frames.
-        normalization: by the moments of the whole recording, or ("running") by those of the frames
-            up to each, for recognizers that do not wait for the end; see `running_moments`.
+        normalization: by the moments of the whole recording, or by "running" moments for streaming;
+            see `running_moments`.
 
     Returns:
-        ``[..., frames, size]``; a feature that never changes becomes zero, at last.
+        ``[..., frames, size]``; a feature that never changes tends to zero.
     """
     if normalization == "running":
         return running_moments.normalize(features, paddings)[0]
@@ -227,14 +226,7 @@ def add_deltas(features: jax.Array, paddings: jax.Array | None = None) -> jax.Ar
 
 
 def deltas_inside(features: jax.Array) -> jax.Array:
-    """As `add_deltas`, where `REACH` frames are known on both sides.
-
-    Args:
-        features: ``[..., REACH + frames + REACH, size]``.
-
-    Returns:
-        ``[..., frames, 3 * size]``.
-    """
+    """Deltas with context, ``[..., REACH + frames + REACH, size] -> [..., frames, 3 * size]``."""
     num_frames = features.shape[-2] - 2 * REACH
     twice = np.convolve(DELTA_FILTER, DELTA_FILTER)  # nine taps
 
@@ -260,7 +252,7 @@ def stack_frames(
         features: ``[..., frames, size]``.
         paddings: ``[..., frames]``, 1 at padded frames.
         stack: frames joined into one; zeros stand in beyond the recording's end.
-        skip: frames from one joined frame to the next.
+        skip: stride between stacked frames.
 
     Returns:
         ``[..., ceil(frames / skip), stack * size]`` and paddings; a joined frame is valid when its
@@ -290,7 +282,7 @@ def _frames(waveform: jax.Array, window: int, hop: int, num_frames: int) -> jax.
 
 
 def _product(left: jax.Array, right: np.ndarray) -> jax.Array:
-    # The highest precision, lest an accelerator rounds to 10 bits of mantissa.
+    # The highest precision, since accelerators may otherwise round to 10 mantissa bits.
     return jnp.dot(left, jnp.asarray(right, left.dtype), precision=jax.lax.Precision.HIGHEST)
 
 

@@ -1,6 +1,6 @@
 """Random subsets of the valid positions of sequences, of given sizes.
 
-Every position draws a number, and the smallest ones win:
+Every position draws a uniform value, and the smallest are chosen:
 
     chosen = { t : rank(x_t) < count },    x_t ~ U[0, 1) where t is a candidate, else infinity,
 
@@ -18,7 +18,7 @@ def draw_subset(key: jax.Array, candidates: jax.Array, counts: jax.Array) -> jax
     Args:
         key: random key.
         candidates: ``[batch, size]`` boolean, positions to choose from.
-        counts: ``[batch]`` how many; all candidates where there are not so many.
+        counts: ``[batch]``, subset sizes, capped at the number of candidates.
 
     Returns:
         ``[batch, size]`` boolean.
@@ -36,14 +36,6 @@ def draw_subset(key: jax.Array, candidates: jax.Array, counts: jax.Array) -> jax
 
 
 def draw_uniform(key: jax.Array, shape: tuple[int, int]) -> jax.Array:
-    """Numbers in [0, 1) of which the first of each row stay the same for longer rows.
-
-    Args:
-        key: random key.
-        shape: ``[batch, size]``.
-
-    Returns:
-        ``[batch, size]``.
-    """
+    """Uniform values in [0, 1), ``[batch, size]``; growing `size` keeps each row's prefix."""
     # JAX's generator counts elements in their order in memory: the axis that grows goes first.
     return jax.random.uniform(key, shape[::-1]).T

@@ -1,11 +1,11 @@
 """Streaming normalization of features by running moments.
 
-With n_0 imagined frames of mean m_0 and variance v_0 before the first,
+With a prior of n_0 pseudo-frames of mean m_0 and variance v_0,
 
     mean_t = (n_0 m_0 + sum_{s <= t} x_s) / (n_0 + t),      the variance likewise,
 
-so that the first frames are judged by what telephone speech is like, and later ones by what this
-recording is like.  Sums are of x - m_0, lest they lose digits in an hour of speech.
+so early frames are normalized by statistics of telephone speech and later ones by the recording's
+own.  Sums are of x - m_0, to avoid losing precision over an hour of speech.
 """
 
 from typing import NamedTuple
@@ -17,7 +17,7 @@ from .filter_bank import PRIOR_FRAMES, PRIOR_MEAN, PRIOR_VARIANCE, VARIANCE_FLOO
 
 
 class Moments(NamedTuple):
-    """Sums over the frames so far, the imagined ones included."""
+    """Sums over the frames so far, the prior's included."""
 
     number: jax.Array  # [..., 1, 1]
     total: jax.Array  # [..., 1, size], of x - PRIOR_MEAN
@@ -25,11 +25,7 @@ class Moments(NamedTuple):
 
 
 def first_moments(shape: tuple[int, ...]) -> Moments:
-    """The moments before the first frame.
-
-    Args:
-        shape: of the features, ``[..., frames, size]``.
-    """
+    """The moments before the first frame, for features of shape ``[..., frames, size]``."""
     *batch, _, size = shape
     return Moments(
         jnp.full((*batch, 1, 1), PRIOR_FRAMES),
@@ -46,7 +42,7 @@ def normalize(
     Args:
         features: ``[..., frames, size]``.
         paddings: ``[..., frames]``, 1 at padded frames.
-        moments: what the call for the frames before returned; None at the start.
+        moments: from the previous call; None at the start.
 
     Returns:
         ``[..., frames, size]``, zero at padded frames, and the moments after the last frame.

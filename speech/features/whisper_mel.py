@@ -3,8 +3,8 @@
     log_mel   = log max(|DFT(w x)|^2 M, epsilon)           80 filters, frames of 25 ms every 10 ms
     features  = max(log10 of that, its maximum - 8) / 4 + 1
 
-Whisper reads recordings at 16 kHz. At other rates the same frequencies are looked at, and powers
-are those that the recording would have at 16 kHz; filters above what it contains see silence.
+Whisper expects 16 kHz. At other rates the same frequencies are analyzed, and powers are scaled to
+match 16 kHz; filters above the Nyquist frequency see silence.
 
 References:
     A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
@@ -23,7 +23,7 @@ from .filter_bank import frame_size
 FILTERS = 80
 RATE = 16000  # samples per second that Whisper expects
 POWER_FLOOR = 1e-10
-RANGE = 8.0  # powers of ten below the loudest place of a recording, beyond which all is silent
+RANGE = 8.0  # dynamic range kept below a recording's maximum, in powers of ten
 
 
 def log_mel(waveform: Any, paddings: Any, sample_rate: int) -> tuple[Any, Any]:
@@ -49,15 +49,7 @@ def log_mel(waveform: Any, paddings: Any, sample_rate: int) -> tuple[Any, Any]:
 
 
 def normalize(energies: Any, paddings: Any) -> Any:
-    """What Whisper reads.
-
-    Args:
-        energies: ``[..., frames, 80]``, see `log_mel`.
-        paddings: ``[..., frames]``.
-
-    Returns:
-        ``[..., frames, 80]``, zero at padded frames.
-    """
+    """Normalizes `log_mel` energies ``[..., frames, 80]`` as Whisper does; padded frames are 0."""
     numbers = energies.__array_namespace__()
     valid, low = paddings[..., None] == 0, np.float32(math.log(POWER_FLOOR))
     powers = numbers.where(valid, energies, low) * np.float32(1 / math.log(10))

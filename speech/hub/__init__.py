@@ -1,1 +1,1 @@
-"""Pretrained speech networks of others, as pure functions of their own weights."""
+"""Third-party pretrained speech networks, as pure functions of their weights."""

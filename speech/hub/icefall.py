@@ -4,10 +4,10 @@
     tensors = {name: x.numpy() for name, x in checkpoint.items()}
     transducer = load(tensors, read_symbols("data/lang_bpe_500/tokens.txt"))
 
-These are the recipes `lstm_transducer_stateless`, 1 to 3, and others with the same network.  Three
-convolutions halve the rate of frames twice; each layer is an LSTM with a projection and two dense
-ones, added to what they read, and divides by the root of the mean square.  The predictor sees the
-last labels only.  See `imported` for what can be done with it.
+Covers the recipes `lstm_transducer_stateless` 1 to 3 and others with the same network.  Three
+convolutions subsample time by 4; each layer is a projected LSTM and a feed-forward block, both
+residual, then RMS normalization.  The predictor sees the last labels only.  See `decoding.imported`
+for decoding and quantization.
 
 References:
     https://github.com/k2-fsa/icefall, egs/librispeech/ASR, whose RESULTS.md names the weights.
@@ -29,14 +29,14 @@ from .transducer import Params, Transducer, dense, find
 SAMPLE_RATE = 16000
 HIGHEST = 7600.0  # Hz, of the last filter
 STRIDES = 1, 2, 2  # of the convolutions
-MAX_SYMBOLS = 1  # at a frame
+MAX_SYMBOLS = 1  # per frame
 
 
 def read_symbols(path: str | Path) -> list[str]:
-    """The symbols of labels from a file `tokens.txt`.
+    """The symbol of each label, from a `tokens.txt` file.
 
     Raises:
-        ValueError: if a line is no symbol with its number, or a number is missing.
+        ValueError: if a line is not a symbol and its index, or an index is missing.
     """
     rows = [line.rsplit(maxsplit=1) for line in Path(path).read_text("utf-8-sig").splitlines()]
     try:
@@ -49,14 +49,14 @@ def read_symbols(path: str | Path) -> list[str]:
 
 
 def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transducer:
-    """A transducer from the arrays of the checkpoint, by their names there.
+    """Builds a transducer from the checkpoint's named arrays.
 
     Args:
-        tensors: with or without the scales that icefall trains apart.
+        tensors: with or without icefall's separately learned scales.
         symbols: of labels, the blank first; see `read_symbols`.
 
     Raises:
-        ValueError: if a tensor is missing, or the number of symbols is not that of the labels.
+        ValueError: if a tensor is missing, or the symbol count differs from the label count.
     """
 
     def tensor(name: str) -> np.ndarray:
@@ -80,7 +80,7 @@ def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transduce
     convolutions = {
         f"layer_{number}": affine(f"{embed}.conv.{place}") for number, place in enumerate((0, 3, 6))
     }
-    # Channels come before filters there, and after them here.
+    # icefall flattens [channels, filters]; here it is [filters, channels].
     flat = affine(f"{embed}.out")
     channels, size = convolutions["layer_2"]["kernel"].shape[-1], flat["kernel"].shape[1]
     by_channel = flat["kernel"].reshape(channels, -1, size)
@@ -97,7 +97,7 @@ def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transduce
         "embedding": tensor("decoder.embedding.weight") * scale,
         "output": affine("joiner.decoder_proj"),
     }
-    # One weight for each place and channel.
+    # One weight per context position and channel.
     context = tensors.get("decoder.conv.weight")
     predictor["context"] = (
         np.ones((1, predictor["embedding"].shape[1]), np.float32)
@@ -131,11 +131,11 @@ def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transduce
 
 
 def extract(params: Params, waveform: np.ndarray) -> np.ndarray:
-    """Kaldi's log-mel energies of a recording whose ends are mirrored, ``[frames, 80]``.
+    """Kaldi's log-mel energies with mirrored edges, ``[frames, 80]``.
 
     Args:
-        params: none.
-        waveform: ``[samples]`` at 16 kHz, within -1 and 1.
+        params: unused.
+        waveform: ``[samples]`` at 16 kHz, in [-1, 1].
     """
     del params
     window, hop = filter_bank.frame_size(SAMPLE_RATE)
@@ -185,7 +185,7 @@ def predict(
     Args:
         params: of the predictor.
         labels: ``[batch, labels]``; the blank is the start.
-        state: the labels before, as many as it looks back; None at the start.
+        state: the preceding context labels; None at the start.
     """
     context = params["context"]
     reach = len(context) - 1

@@ -3,9 +3,9 @@
     checkpoint = torch.load("rnnt.pt", map_location="cpu")["state_dict"]
     transducer = load({name: x.numpy() for name, x in checkpoint.items()})
 
-It has been trained on LibriSpeech.  It differs from `transducer.Transducer`: the predictor has
-several layers and starts from zeros, the joiner has a ReLU, and the blank is the last label.  See
-`imported` for what can be done with it.
+Trained on LibriSpeech.  Unlike in `networks.transducer.Transducer`, the predictor has several
+layers and starts from zeros, the joiner has a ReLU, and the blank is the last label.  See
+`decoding.imported` for decoding and quantization.
 
 References:
     https://github.com/mlcommons/inference, speech_recognition/rnnt, whose README names the weights.
@@ -25,18 +25,14 @@ from .transducer import Params, Transducer, dense, find
 
 CHARACTERS = " abcdefghijklmnopqrstuvwxyz'"  # the blank follows
 HOP, FFT = 160, 512  # samples
-SPLICED = 3  # frames of the spectrum in one of the encoder
-JOINED = 2  # frames in one of its upper layers
+SPLICED = 3  # spectrum frames per encoder input frame
+JOINED = 2  # time reduction before the upper layers
 PREEMPHASIS, FLOOR = 0.97, 1e-5
-MAX_SYMBOLS = 30  # at a frame
+MAX_SYMBOLS = 30  # per frame
 
 
 def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
-    """A transducer from the arrays of the checkpoint, by their names there.
-
-    Raises:
-        ValueError: if one is missing.
-    """
+    """Builds a transducer from the checkpoint's arrays; raises `ValueError` if one is missing."""
     named = {name.replace("joint_net", "joint.net"): x for name, x in tensors.items()}
     numbers = [re.findall(r"^(.*\D)(\d+)(?:\.weight)?$", name) for name in named]
     last = {found[0][0]: int(found[0][1]) for found in numbers if found}  # of layers by their name
@@ -47,7 +43,7 @@ def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
         numbers = range(1 + last.get(f"{name}.weight_ih_l", 0))
         return {f"layer_{number}": torch_layers.lstm(tensor, name, number) for number in numbers}
 
-    joint = affine("joint.net.0")  # of both vectors side by side
+    joint = affine("joint.net.0")  # takes both vectors, concatenated
     embedding = tensor("prediction.embed.weight")
     above = joint["kernel"].shape[0] - embedding.shape[1]
     params = {
@@ -80,7 +76,7 @@ def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
 
 
 def extract(params: Params, waveform: np.ndarray) -> np.ndarray:
-    """Log-mel energies of a recording, three frames side by side, each normalized over time.
+    """Log-mel energies, three frames stacked, normalized over time.
 
     Args:
         params: "window" and "filters".
@@ -140,7 +136,7 @@ def join(params: Params, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
 def _run_layers(
     layers: Params, x: jax.Array, state: tuple[LSTMState, ...] | None = None
 ) -> tuple[jax.Array, tuple[LSTMState, ...]]:
-    """LSTM layers over ``[time, batch, features]``; what they give, and their states."""
+    """Runs LSTM layers over ``[time, batch, features]``; returns outputs and final states."""
     after = []
     for layer, before in zip(layers.values(), state or _zeros(layers, x.shape[1]), strict=True):
         x, last = lstm_scan(dense(layer["input"], x), layer["hidden"]["kernel"], before, {})

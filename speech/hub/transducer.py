@@ -1,4 +1,4 @@
-"""A transducer that another program trained, as functions of its own parameters."""
+"""An imported transducer, as pure functions of its parameters."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -25,12 +25,12 @@ class Transducer(NamedTuple):
     The first label is the blank; a third argument is the state of the labels before.
     """
     join: Callable[..., Any]
-    """Logits ``[..., labels]`` of vectors of both."""
+    """Logits ``[..., labels]`` of encoder and predictor vectors."""
     symbols: tuple[str, ...]
-    """Of each label; a low bar begins a word, as sentencepiece writes it."""
+    """Of each label; U+2581 marks the start of a word, as in SentencePiece."""
     blank: int
     max_symbols: int
-    """Labels after which a frame is left."""
+    """Maximum labels emitted per frame."""
 
 
 def dense(params: Params, x: jax.Array) -> jax.Array:
@@ -42,11 +42,7 @@ def dense(params: Params, x: jax.Array) -> jax.Array:
 
 
 def find(tensors: Mapping[str, np.ndarray], name: str, program: str) -> np.ndarray:
-    """A tensor of a checkpoint.
-
-    Raises:
-        ValueError: if it is missing.
-    """
+    """A tensor of a checkpoint; raises `ValueError` if it is missing."""
     if name not in tensors:
         raise ValueError(f"`tensors` must hold {name!r}; it is not {program}.")
     return np.asarray(tensors[name])

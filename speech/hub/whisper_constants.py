@@ -1,4 +1,4 @@
-"""What the encoder of Whisper is made of beside its weights; without JAX."""
+"""Sizes and positional encoding of the Whisper encoder; without JAX."""
 
 import numpy as np
 
@@ -13,7 +13,7 @@ EPSILON = 1e-5
 
 
 def sinusoids(frames: int, size: int) -> np.ndarray:
-    """What tells positions, ``[frames, size]`` float32: waves from one radian a frame to 10^-4."""
+    """Positional encoding ``[frames, size]`` float32, from 1 to 10^-4 radians per frame."""
     rates = 10_000.0 ** -np.linspace(0, 1, size // 2)
     angles = np.arange(frames)[:, None] * rates
     return np.concatenate([np.sin(angles), np.cos(angles)], axis=1).astype(np.float32)

@@ -1,4 +1,4 @@
-"""The network that the configuration of an acoustic model means, and the features that it reads."""
+"""Builds the network and front end of an acoustic model from its configuration."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ Network = AcousticModel | WhisperModel
 
 
 def front_end(config: AcousticModelConfig) -> FrontEnd:
-    """The features."""
+    """The feature extractor."""
     return KALDI if config.encoder == "lstm" else WHISPER
 
 
@@ -31,11 +31,7 @@ def network(
 
 
 def draw(config: AcousticModelConfig, num_pdfs: int, key: jax.Array) -> dict[str, Any]:
-    """Variables that training starts with; what is pretrained is downloaded.
-
-    Raises:
-        ValueError: if it cannot be.
-    """
+    """Initial variables; raises `ValueError` if pretrained weights cannot be downloaded."""
     variables = trees.initialize(network(config, num_pdfs), key, *shapes(config))
     if config.encoder == "lstm":
         return variables
@@ -43,6 +39,6 @@ def draw(config: AcousticModelConfig, num_pdfs: int, key: jax.Array) -> dict[str
 
 
 def shapes(config: AcousticModelConfig) -> tuple[jax.ShapeDtypeStruct, jax.ShapeDtypeStruct]:
-    """What the network reads, of one recording of eight frames."""
+    """Input shapes for one recording of eight frames."""
     shape = (1, 8, front_end(config).size)
     return jax.ShapeDtypeStruct(shape, "float32"), jax.ShapeDtypeStruct(shape[:2], "float32")

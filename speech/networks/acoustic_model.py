@@ -2,16 +2,14 @@
 
     log p(s | x_1 .. x_T)_t = log softmax(W bottleneck(BLSTM(x)_t))
 
-Bidirectional long short-term memory layers, a linear bottleneck, and a wide output layer, whose
-products the bottleneck makes cheap.  What a decoder wants is a likelihood: by Bayes' rule, up to a
-constant for each frame,
+Bidirectional LSTM layers, a linear bottleneck, and a wide output layer that the bottleneck makes
+cheap.  Decoders need likelihoods: by Bayes' rule, up to a constant for each frame,
 
     log p(x_t | s) = log p(s | x)_t - log p(s),
 
 with the prior p(s) from the share of frames that were aligned to s.
 
-Neighboring frames may share a step of the recursion: it reads them as one long frame, and the
-bottleneck has a part for each.
+Consecutive frames may be stacked into one LSTM step; the bottleneck then has one part for each.
 
 References:
     Bourlard and Morgan, Connectionist speech recognition: a hybrid approach, 1994.
@@ -40,7 +38,7 @@ class AcousticModel(nn.Module):
     Attributes:
         config: sizes and regularization.
         num_pdfs: number of tied states.
-        policy: where activations are quantized, see `layers`; weights come as they are to be used.
+        policy: activation quantizers, see `layers`; weights are used as given.
 
     Example:
         >>> model = AcousticModel(AcousticModelConfig(layers=1, size=8), num_pdfs=100)
@@ -74,7 +72,7 @@ class AcousticModel(nn.Module):
     def __call__(
         self, features: jax.Array, paddings: jax.Array, *, deterministic: bool = True
     ) -> jax.Array:
-        """Runs over recordings, or parts of them as if they were whole.
+        """Runs over recordings, or over segments in isolation.
 
         Args:
             features: ``[batch, time, features]``.
@@ -98,7 +96,7 @@ class AcousticModel(nn.Module):
 
 
 def unroll(x: jax.Array, length: int) -> jax.Array:
-    """Cuts sequences into parts that are read as if they were whole.
+    """Cuts sequences into independent segments.
 
     Args:
         x: ``[batch, time, ...]``.
@@ -113,7 +111,7 @@ def unroll(x: jax.Array, length: int) -> jax.Array:
 
 
 def count_priors(targets: list[np.ndarray], num_pdfs: int) -> np.ndarray:
-    """Log priors of tied states, ``[num_pdfs]``; each is taken to have been seen once more.
+    """Log priors of tied states with add-one smoothing, ``[num_pdfs]``.
 
     Args:
         targets: tied states of the frames of each utterance; -1 is no state.

@@ -1,8 +1,7 @@
 """Initial clipping ranges of a quantized network, from a float pass over some batches.
 
-Each site notes the clips that its quantizer would choose for a batch; their mean over the batches
-is the start of training, or the end of it for clips that are not learned. Padded places count as
-any others.
+Each site records the clips that its quantizer would choose for a batch; their mean over batches
+initializes learned clips and is final for the others. Padded positions are included.
 """
 
 import itertools
@@ -64,7 +63,7 @@ def calibrate(
     first = first_clips(model, params, *jax.eval_shape(read, seen[0]))
     noted = [survey(params, batch) for batch in seen]
     clips = jax.tree.map(lambda *values: jnp.mean(jnp.stack(values), axis=0), *noted)
-    # In float more sites are visited than codes leave to quantize.
+    # The float pass visits more sites than the quantized one, where some inputs are already codes.
     sites = {
         # `sow` collects the visits of a site in a tuple; each site is visited once.
         layer: {site: clips[layer][site][0] for site in sites}
@@ -75,12 +74,12 @@ def calibrate(
 
 
 def first_clips(model: Network, params: Any, *inputs: Any) -> dict[str, Any]:
-    """Clips before calibration: those of sites have the right shapes and no meaning.
+    """Clips before calibration; those of activations are placeholders of the right shapes.
 
     Args:
         model: the network, with its policy.
         params: its float parameters.
-        *inputs: what it reads, by shapes or arrays.
+        *inputs: the network's inputs, as shapes or arrays.
 
     Returns:
         The collection "clips": those of the sites by layer, those of weights under "weights".
@@ -92,16 +91,7 @@ def first_clips(model: Network, params: Any, *inputs: Any) -> dict[str, Any]:
 
 
 def draw_variables(model: Network, key: jax.Array, *inputs: jax.ShapeDtypeStruct) -> dict[str, Any]:
-    """Draws parameters; with a policy, its clips are beside them, not calibrated yet.
-
-    Args:
-        model: the network.
-        key: random key.
-        *inputs: the shapes of what it reads.
-
-    Returns:
-        "params" and, with a policy, "clips".
-    """
+    """Random "params" for these input shapes and, with a policy, uncalibrated "clips"."""
     # Shapes of inputs are enough for parameters, though not for clips: the network need not run.
     variables: Any = trees.initialize(model.copy(policy=None), key, *inputs)
     params = variables["params"]
@@ -111,7 +101,7 @@ def draw_variables(model: Network, key: jax.Array, *inputs: jax.ShapeDtypeStruct
 
 
 def clip_metrics(variables: dict[str, Any]) -> dict[str, jax.Array]:
-    """The clips of activation sites under the names of their sites, each number by itself."""
+    """The activation clips as scalar metrics, named by site."""
     clips = variables.get(CLIPS, {})
     sites = {layer: branch for layer, branch in clips.items() if layer != WEIGHTS}
     metrics = {}

@@ -2,9 +2,9 @@
 
     log P(y_1 ... y_U) = sum_u log softmax(logits_{u-1})[y_u],    logits_u = lm(blank, y_1 .. y_u)
 
-The blank of the transducer (index 0) starts a sequence, and its logit is there to keep the indices;
-nothing asks for its probability. Two such models make a density ratio: one of the transcripts that
-a recognizer was trained on, one of more text.
+The transducer's blank (index 0) starts a sequence; its logit is unused and only keeps the indices
+aligned. A density ratio takes two such models: one of the recognizer's training transcripts, one of
+more text.
 
 References:
     Saon, Tueske, Bolanos, Kingsbury, Advancing RNN transducer technology for speech recognition,
@@ -33,7 +33,7 @@ class LanguageModel(nn.Module):
     Attributes:
         config: sizes and regularization.
         vocabulary_size: number of labels, the blank (index 0) included.
-        policy: where activations are quantized, see `layers`; weights come as they are to be used.
+        policy: activation quantizers, see `layers`; weights are used as given.
 
     Example:
         >>> model = LanguageModel(LanguageModelConfig(size=16, embedding_size=8), 29)
@@ -95,8 +95,7 @@ class LanguageModel(nn.Module):
         hidden = self.embedding(tokens)
         states = []
         for lstm, (h, c) in zip(self.lstm_layers, state, strict=True):
-            # States carry the batch in front, so that a decoder may select rows; layers want it
-            # second.
+            # States are batch-first, so that a decoder can select rows; layers take batch second.
             hidden, (h, c) = lstm.step(hidden, (h[None], c[None]))
             states.append((h[0], c[0]))
         return self.output(hidden), tuple(states)

@@ -1,8 +1,7 @@
 """Quantizable dense and embedding layers.
 
-Weights come to a layer as they are to be used, in float or as codes, see ``core.quantization``; a
-layer multiplies them with `quantized.matmul`. What a layer decides itself is where activations are
-quantized, see ``core.quantization.sites``.
+Weights are used as given, in float or as codes (see ``core.quantization``), and multiplied with
+`tensor.matmul`. A layer only quantizes its activations, see ``core.quantization.sites``.
 """
 
 import math
@@ -58,12 +57,10 @@ class Embedding(nn.Module):
 
 
 class LookAhead(nn.Module):
-    """Adds to each frame the next ones, cell by cell: y_t = x_t + sum_k w_k x_{t + k}.
-
-    At the start of training the weights are zero.
+    """Adds future frames to each frame, per channel: y_t = x_t + sum_k w_k x_{t + k}.
 
     Attributes:
-        frames: the next frames that a frame waits for.
+        frames: look-ahead in frames; their weights are initialized to zero.
 
     References:
         Wang et al., Lookahead convolution layer for unidirectional recurrent neural networks,
@@ -74,15 +71,15 @@ class LookAhead(nn.Module):
 
     @nn.compact
     def __call__(self, x: jax.Array, past: jax.Array, *, is_last: bool) -> tuple[jax.Array, ...]:
-        """Mixes what has waited long enough.
+        """Outputs the frames whose look-ahead is available.
 
         Args:
             x: ``[batch, time, size]``, zero at padded frames.
-            past: ``[batch, 0 or frames, size]``, those that wait: what the call before returned.
-            is_last: whether zeros follow, so that nothing waits any longer.
+            past: ``[batch, 0 or frames, size]``, the buffer from the previous call.
+            is_last: pad with zeros and flush the buffer.
 
         Returns:
-            ``[batch, waiting + time - frames, size]``, or all if `is_last`, and those that wait.
+            ``[batch, waiting + time - frames, size]``, or all if `is_last`, and the new buffer.
         """
         initializer = nn.initializers.zeros
         weights = self.param("weights", initializer, (self.frames + 1, x.shape[-1]))
@@ -102,10 +99,9 @@ def zero_padding(x: jax.Array, paddings: jax.Array) -> jax.Array:
 
 
 def draw_mask(key: jax.Array, probability: float, shape: tuple[int, ...]) -> jax.Array:
-    """Draws ones with a probability: the numbers of `jax.random.bernoulli`, in any shape.
+    """A mask equal to that of `jax.random.bernoulli`, faster to compile.
 
-    They are drawn in a row, because draws of four dimensions take XLA ten times longer to compile
-    on the CPU, several seconds each.
+    It is drawn flat: 4-D draws take XLA ten times longer to compile on CPU, several seconds each.
     """
     return jax.random.bernoulli(key, probability, (math.prod(shape),)).reshape(shape)
 
@@ -113,7 +109,7 @@ def draw_mask(key: jax.Array, probability: float, shape: tuple[int, ...]) -> jax
 def dropout(
     module: nn.Module, x: Tensor, rate: float, *, deterministic: bool, by_vector: bool = False
 ) -> Tensor:
-    """Drops elements, or whole vectors ``[size]``; codes become zero and stay whole numbers."""
+    """Drops elements, or whole vectors ``[size]``; codes are zeroed and stay integers."""
     if deterministic or rate == 0:
         return x
     shape = (*x.shape[:-1], 1) if by_vector else x.shape

@@ -1,8 +1,7 @@
-"""Long short-term memory layers over padded batches, in one direction or both.
+"""Unidirectional and bidirectional LSTM layers over padded batches.
 
-The input product ``x W_x + b`` is one matrix product for all frames and both directions, outside
-the recursion (see `recurrence`); on a CPU, training runs the recursion in machine code (see
-`native_recurrence`).
+The input projection ``x W_x + b`` is one matmul for all frames and directions, outside the
+recurrence (`core.layers.recurrence`); CPU training uses a native kernel (`native_recurrence`).
 
 Inputs, weights and hidden states may be codes. The hidden state is quantized once, when it is
 produced: the recursion and the next layer see the same codes.
@@ -53,11 +52,10 @@ class LSTM(nn.Module):
     Attributes:
         size: cells per direction.
         bidirectional: also run backward over the valid frames, exactly, whatever the padding.
-        dropconnect: probability of dropping each recurrent weight, drawn once per call, in
-            training.
+        dropconnect: probability of dropping each recurrent weight in training, drawn once per call.
         policy: rules for the sites "input" (unless codes come in) and "hidden".
-        returns_codes: give the hidden states as codes, for a next layer to multiply, where "hidden"
-            is quantized; the last layer of a stack gives numbers.
+        returns_codes: return hidden states as codes for the next layer, if "hidden" is quantized;
+            the last layer of a stack returns float values.
     """
 
     size: int
@@ -82,7 +80,7 @@ class LSTM(nn.Module):
         """Runs the layer.
 
         Args:
-            inputs: ``[batch, time, features]``, numbers or codes.
+            inputs: ``[batch, time, features]``, float values or codes.
             paddings: ``[batch, time]``, 1 at padded frames (on the right); ``None`` means none.
             state: initial hidden and cell state ``[directions, batch, size]``; zeros by default.
             deterministic: turns DropConnect off; otherwise a ``dropout`` random key is needed.
@@ -201,8 +199,7 @@ def _flatten_frames(hidden: jax.Array) -> jax.Array:
 def _per_gate(initializer: Callable) -> Callable:
     """Initializes ``[directions, size, 4 size]`` gate by gate.
 
-    One after the other: jaxlib 0.10 hangs on two cores where several layers of a program each
-    factorize a batch of matrices.
+    Sequentially: jaxlib 0.10 hangs on two cores if several layers each factorize a matrix batch.
     """
 
     def initialize(key, shape, dtype=jnp.float32):

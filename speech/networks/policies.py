@@ -7,10 +7,9 @@ outputs of tanh by their bound. Cells, biases and nonlinearities stay in float, 
 the auxiliary loss, which recognition does not use. ``int4_max`` is the naive counterpart: every
 clip is a maximum. Which quantizer the papers gave to which tensor is not known in detail.
 
-Transformers, which the papers do not have, get a clip for each output of a matrix; their first
-convolution, a hundredth of the products, reads the features in float. Their weights and
-activations have outliers, so ``int4_weights`` has a clip for each 64 inputs of an output, and
-leaves activations in float.
+Transformers, which the papers do not cover, get per-channel clips; their first convolution, 1% of
+the products, takes float features. Their weights and activations have outliers, so ``int4_weights``
+has a clip per group of 64 inputs and leaves activations in float.
 """
 
 from typing import Literal
@@ -43,7 +42,7 @@ def _policy(gate: Quantizer, matrix: Quantizer, *, sites: tuple) -> Policy:
             (r"(encoder_\d+|predictor|layer_\d+)/(kernel|recurrent)", gate),
             (f"embedding/embedding|({_MATRICES})/kernel", matrix),
         ),
-        # What follows an embedding reads its codes as they are.
+        # Layers after an embedding consume its codes directly.
         activations=(("(ctc_output|predictor|layer_1)/input", None), *sites),
     )
 

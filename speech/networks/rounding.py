@@ -1,8 +1,8 @@
-"""Quantization of an encoder of Whisper without training, layer by layer, see `gptq`.
+"""Layerwise post-training quantization of a Whisper encoder, see `gptq`.
 
-One pass reads some minutes of speech twice: the first half of its rows goes through the float
-network, the second half through the layers that are rounded so far.  Each dense layer gets the
-codes and the bias that bring its outputs for the second half closest to those for the first.
+One pass processes a few minutes of speech twice: the first half of the batch goes through the float
+network, the second through the layers quantized so far.  Each dense layer gets the codes and bias
+that bring its outputs for the second half closest to those for the first.
 """
 
 from typing import Any
@@ -28,7 +28,7 @@ def round_network(
         model: the network, without a policy.
         params: its parameters.
         policy: chooses scales and clips.
-        features: ``[batch, time, 160]`` of recordings like those that it will hear.
+        features: ``[batch, time, 160]`` of representative recordings.
         paddings: ``[batch, time]``, 1 at padded frames.
     """
     rounded, clips = {}, {}

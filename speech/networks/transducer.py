@@ -7,8 +7,7 @@
 with ``J`` the sum (additive) or the element-wise product (multiplicative integration, the default
 of Saon et al.).  ``encode`` and ``predict`` return their vectors already projected to the joiner's
 size, so that the loss, which visits every pair (t, u), repeats only ``join``.  A small linear layer
-on the encoder, ``connect``, gives the logits of an auxiliary connectionist temporal classification
-loss.
+on the encoder, ``connect``, gives the logits of an auxiliary CTC loss.
 
 References:
     Graves, Sequence transduction with recurrent neural networks, 2012, arXiv:1211.3711.
@@ -32,7 +31,7 @@ from .lstm import LSTM
 
 
 class EncoderState(NamedTuple):
-    """What an encoder in one direction keeps between two parts of a recording."""
+    """The state of a unidirectional encoder between two chunks of a recording."""
 
     layers: tuple[LSTMState, ...]  # of each layer, both parts [1, batch, encoder_size]
     waiting: tuple[jax.Array, ...]  # of each layer, [batch, 0 or lookahead, encoder_size]
@@ -44,7 +43,7 @@ class Transducer(nn.Module):
     Attributes:
         config: sizes and regularization.
         vocabulary_size: number of labels, the blank (index 0) included.
-        policy: where activations are quantized, see `layers`; weights come as they are to be used.
+        policy: activation quantizers, see `layers`; weights are used as given.
 
     Example:
         >>> model = Transducer(TransducerConfig(encoder_layers=1), vocabulary_size=29)
@@ -107,13 +106,7 @@ class Transducer(nn.Module):
         return logits, encoded_paddings, self.connect(encoded)
 
     def survey(self, features: jax.Array, paddings: jax.Array, labels: jax.Array) -> None:
-        """Visits every site of quantization, with a thinned lattice, for calibration.
-
-        Args:
-            features: ``[batch, time, features]``.
-            paddings: ``[batch, time]``.
-            labels: ``[batch, U]``.
-        """
+        """Visits every quantization site on a subsampled lattice; arguments as in a call."""
         encoded, _ = self.encode(features, paddings)
         predicted = self.predict(labels)
         self.join(encoded[:, ::8, None, :], predicted[:, None, ::4, :])
@@ -146,21 +139,20 @@ class Transducer(nn.Module):
         is_last: bool,
         deterministic: bool = True,
     ) -> tuple[jax.Array, jax.Array, EncoderState]:
-        """Runs the encoder over the next part of a recording; together the parts give the whole.
+        """Runs the encoder over the next chunk of a recording; chunking does not change the result.
 
         Args:
             features: ``[batch, time, features]``.
-            paddings: ``[batch, time]``, 1 at padded frames; only the last part has such.
-            state: what the call for the part before returned; None for the first part.
-            is_last: whether the recording ends here; else frames of look-ahead are kept waiting.
+            paddings: ``[batch, time]``, 1 at padded frames; only the last chunk may have any.
+            state: from the previous call; None for the first chunk.
+            is_last: whether the recording ends here; otherwise look-ahead frames are buffered.
             deterministic: turns dropout and DropConnect off.
 
         Returns:
             The encoded frames that are ready, their paddings, and the state.
 
         Raises:
-            ValueError: if the encoder is bidirectional and this is not the whole, or a pair of
-                frames is cut in two.
+            ValueError: if a bidirectional encoder gets a chunk, or a chunk splits a frame pair.
         """
         if self.config.bidirectional and not (state is None and is_last):
             raise ValueError(
@@ -223,8 +215,7 @@ class Transducer(nn.Module):
         Returns:
             ``[batch, joiner]`` and the next state.
         """
-        # States carry the batch in front, so that a decoder may select rows; the layer wants it
-        # second.
+        # States are batch-first, so that a decoder can select rows; the layer takes batch second.
         state = (state[0][None], state[1][None])
         hidden, state = self.predictor.step(self.embedding(tokens), state)
         return self.predictor_projection(hidden), (state[0][0], state[1][0])
@@ -235,15 +226,7 @@ class Transducer(nn.Module):
         return zeros, zeros
 
     def join(self, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
-        """Logits of encoder and predictor vectors.
-
-        Args:
-            encoded: ``[..., joiner]``.
-            predicted: ``[..., joiner]``, broadcastable against ``encoded``.
-
-        Returns:
-            ``[..., vocabulary]``.
-        """
+        """Logits ``[..., vocabulary]`` of two broadcastable ``[..., joiner]`` arrays."""
         if self.config.joiner == "multiplicative":
             joint = encoded * predicted
         else:
@@ -251,7 +234,7 @@ class Transducer(nn.Module):
         return self.output(jnp.tanh(joint))
 
     def connect(self, encoded: jax.Array) -> jax.Array:
-        """Logits of the auxiliary frame-wise loss, ``[..., joiner] -> [..., vocabulary]``."""
+        """Logits of the auxiliary CTC loss, ``[..., joiner] -> [..., vocabulary]``."""
         return self.ctc_output(jnp.tanh(encoded))
 
 
@@ -259,7 +242,7 @@ def join_pairs(frames: Tensor, paddings: jax.Array) -> tuple[Tensor, jax.Array]:
     """Concatenates neighboring frames in pairs.
 
     Args:
-        frames: ``[batch, time, size]``, numbers or codes, zero at padded frames.
+        frames: ``[batch, time, size]``, float values or codes, zero at padded frames.
         paddings: ``[batch, time]``.
 
     Returns:

@@ -1,11 +1,10 @@
 """An acoustic model with the encoder of Whisper.
 
-Two convolutions, of which the second halves the rate of frames, then layers of self-attention and a
-feed-forward network, each with layer normalization before it and a residual sum after it.  A linear
-layer tells the tied states, as in `acoustic_model`.
+Two convolutions, the second with stride 2, then pre-norm Transformer layers.  A linear layer
+predicts the tied states, as in `acoustic_model`.
 
-The weights are those of the release, whose encoder has heard 680,000 hours of speech: some hours of
-one's own are enough to teach it the states of phones.
+The released encoder was trained on 680,000 hours of speech, so a few hours suffice to fine-tune it
+on phone states.
 
 References:
     A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
@@ -45,7 +44,7 @@ class WhisperModel(nn.Module):
     Attributes:
         config: which encoder, and its dropout.
         num_pdfs: number of tied states.
-        policy: where activations are quantized, see `layers`; weights come as they are to be used.
+        policy: activation quantizers, see `layers`; weights are used as given.
     """
 
     config: AcousticModelConfig
@@ -56,7 +55,7 @@ class WhisperModel(nn.Module):
     def __call__(
         self, features: jax.Array, paddings: jax.Array, *, deterministic: bool = True
     ) -> jax.Array:
-        """Runs over recordings, or parts of them as if they were whole.
+        """Runs over recordings, or over segments in isolation.
 
         Args:
             features: ``[batch, time, 160]``, of two frames each, see `features.whisper_mel`.
@@ -95,7 +94,7 @@ class WhisperModel(nn.Module):
 
 
 def lowest_layers(number: int) -> list[str]:
-    """Names of the convolutions and of the parts of so many layers after them."""
+    """Parameter names of the convolutions and the first `number` layers."""
     parts = [f"{name}_{layer + 1}" for layer in range(number) for name in DENSE | NORMS]
     return ["convolution_1", "convolution_2", *parts]
 
@@ -107,18 +106,18 @@ def with_neighbors(frames: jax.Array) -> jax.Array:
 
 
 def attend(query: jax.Array, key: jax.Array, value: jax.Array, paddings: jax.Array) -> jax.Array:
-    """Attention by heads of ``[batch, time, size]``, to frames that are not padded."""
+    """Multi-head attention over ``[batch, time, size]``, masking padded frames."""
     heads = (x.reshape(*x.shape[:2], -1, HEAD) for x in (query, key, value))
     return attention.attend(*heads, paddings[:, None] == 0)
 
 
 @jax.jit
 def _gelu(x: jax.Array) -> jax.Array:
-    return nn.gelu(x, approximate=True)  # by less than 0.0005 not that of the release
+    return nn.gelu(x, approximate=True)  # within 0.0005 of the release's exact GELU
 
 
 def load_weights(encoder: Encoder) -> dict[str, Any]:
-    """The released weights, downloaded once: the parameters of `WhisperModel` but for "states".
+    """The released weights, downloaded once: all parameters of `WhisperModel` except "states".
 
     Raises:
         ValueError: if they cannot be downloaded.
@@ -127,7 +126,7 @@ def load_weights(encoder: Encoder) -> dict[str, Any]:
 
 
 def convert(tensors: dict[str, np.ndarray]) -> dict[str, Any]:
-    """These parameters, from tensors in the naming of the release."""
+    """Converts the released tensors to the parameters of `WhisperModel`."""
 
     def tensor(name: str) -> np.ndarray:
         if name.endswith("k_proj.bias"):  # keys have none

@@ -1,4 +1,4 @@
-"""The parameters that configurations imply, without JAX: packed files are held to them."""
+"""Parameter shapes implied by configurations, to validate packed files; without JAX."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -15,10 +15,10 @@ _FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
 
 
 def check(variables: Mapping[str, Any], expected: Shapes) -> None:
-    """Refuses variables, by their paths, that are not those expected."""
+    """Refuses variables whose paths or shapes differ from those expected."""
     shapes = {name: tuple(getattr(x, "codes", x).shape) for name, x in variables.items()}
     params = {name.removeprefix("params/"): x for name, x in shapes.items() if name[:6] != "clips/"}
-    # Training alone reads this layer, which the first format lacks.
+    # This layer is for training only, and the first format lacks it.
     params = {name: x for name, x in params.items() if not name.startswith("ctc_output/")}
     packed_file._check_shapes(params, expected)
     layers = {name.split("/")[0] for name in params}

@@ -27,7 +27,7 @@ LEAST_SCALE = 2.0**-60  # see `core.quantization.quantizer.positive`
 class ArrayNetwork(NamedTuple):
     """A network of functions of arrays, see `transcriber.networks.Runnable`."""
 
-    inputs: Mapping[str, Sequence[int | str]]  # shape of each; sizes that vary have names
+    inputs: Mapping[str, Sequence[int | str]]  # shape of each; dynamic dimensions are named
     outputs: Mapping[str, Sequence[int | str]]
     run: Callable[..., Sequence[np.ndarray]]
 
@@ -65,7 +65,7 @@ class Layers:
         return self._weights[name, index]
 
     def site(self, name: str) -> Site | None:
-        """Where activations are rounded; None where they are not."""
+        """The activation quantizer of that name; None if there is none."""
         if name not in self._sites:
             self._sites[name] = self._read_site(name)
         return self._sites[name]
@@ -97,7 +97,7 @@ class Layers:
         return self.weight(f"{name}/kernel").multiply(rounded) + self.parameter(f"{name}/bias")
 
     def project(self, name: str, x: np.ndarray) -> np.ndarray:
-        """`dense` of a wide layer: without a site, packed codes meet rows of 8 bits."""
+        """`dense` for wide layers: without a site, packed weights take 8-bit inputs."""
         if self.site(f"{name}/input") is not None:
             return self.dense(name, x)
         return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
@@ -111,7 +111,7 @@ class Layers:
             name: of the layer.
             x: ``[time, in]``.
             state: before the first frame; zeros by default.
-            rounds: whether the next layer sees hidden states as the recursion does.
+            rounds: return hidden states as codes, if they are quantized.
 
         Returns:
             ``[time, directions size]``, and the last state.
@@ -137,18 +137,18 @@ class Layers:
         return Codes(np.hstack(codes), np.array([one.scale for one in sites])), last
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
-        """A layer that reads the embeddings of tokens ``[rows]``, one in each row at a time."""
+        """A step function of a layer whose inputs are the embeddings of tokens ``[rows]``."""
         kernel, bias = self.weight(f"{name}/kernel", 0), self.parameter(f"{name}/bias")
         every = kernel.multiply(self.parameter("embedding/embedding")) + bias[0]
         return lambda tokens, state: self._step(name, every[tokens], state)
 
     def step(self, name: str, x: Value, state: State) -> State:
-        """One frame of a layer in one direction, ``[rows, in]``."""
+        """One step of a unidirectional layer on ``[rows, in]``."""
         z = self.weight(f"{name}/kernel", 0).multiply(x) + self.parameter(f"{name}/bias")
         return self._step(name, z, state)
 
     def seen(self, name: str, hidden: np.ndarray) -> Value:
-        """Hidden states as the recursion of their layer sees them, for the next one."""
+        """Hidden states quantized as in their layer's recurrence, for the next layer."""
         return self._round(f"{name}/hidden", hidden)
 
     def _step(self, name: str, z: np.ndarray, state: State) -> State:
@@ -157,7 +157,7 @@ class Layers:
         return recurrent.recur(z[None], site and site.of_row(0), state)[1]
 
     def _round(self, name: str, x: Value) -> Value:
-        """Numbers as a site leaves them."""
+        """Quantizes float values at a site, if there is one."""
         site = self.site(name)
         if site is None or isinstance(x, Codes):
             return x
@@ -171,11 +171,11 @@ class Layers:
         Args:
             name: of the layer.
             x: ``[time, size]``.
-            past: ``[waiting, size]``, frames that waited.
-            padding: zeros that follow.
+            past: ``[waiting, size]``, buffered frames.
+            padding: zero frames to append.
 
         Returns:
-            The frames that are ready, and those that wait.
+            The output frames, and the new buffer.
         """
         weights = self.parameter(f"{name}/weights")
         x = np.concatenate([past, x.numbers if isinstance(x, Codes) else x])
@@ -201,6 +201,6 @@ def _join_pairs(frames: np.ndarray) -> np.ndarray:
 
 
 def log_softmax(x: np.ndarray) -> np.ndarray:
-    """Logarithms of probabilities along the last axis."""
+    """Log-softmax along the last axis."""
     x = x - x.max(axis=-1, keepdims=True)
     return x - np.log(np.exp(x).sum(axis=-1, keepdims=True))

@@ -1,7 +1,7 @@
-"""Products with stored weights in NumPy, and in machine code where weights are codes.
+"""Matrix products in NumPy, or in native kernels for quantized weights.
 
-The machine code (`core.quantization.native`) is there where gossamer was installed with a compiler;
-it gives the same sums of codes, exactly, and no weight becomes numbers.
+The kernels (`core.quantization.native`) are available if gossamer was installed with a compiler;
+they give exactly the same integer sums, without dequantizing the weights.
 """
 
 import functools
@@ -21,18 +21,18 @@ class State(NamedTuple):
 
 
 class Site(NamedTuple):
-    """Where activations are rounded: x -> clip(round(x / scale), low, high) scale."""
+    """An activation quantizer: x -> clip(round(x / scale), low, high) scale."""
 
     scale: np.ndarray  # [], or one for each row [rows, 1]
     low: np.ndarray | int
     high: np.ndarray | int
 
     def codes(self, x: np.ndarray) -> np.ndarray:
-        """The whole numbers for numbers ``[..., size]``."""
+        """Integer codes of float values ``[..., size]``."""
         return np.clip(np.rint(x * (1 / self.scale)), self.low, self.high)
 
     def __call__(self, x: np.ndarray) -> np.ndarray:
-        """Rounds numbers ``[..., size]``."""
+        """Fake-quantizes float values ``[..., size]``."""
         return self.codes(x) * self.scale
 
     def of_row(self, row: int) -> "Site":
@@ -41,14 +41,14 @@ class Site(NamedTuple):
 
 
 class Codes(NamedTuple):
-    """Rounded activations: whole numbers, and a scale for each of equal parts of a row."""
+    """Quantized activations: integer codes, and one scale per equal part of a row."""
 
     whole: np.ndarray  # [rows, size] float32
     scale: np.ndarray  # [parts] float32
 
     @property
     def numbers(self) -> np.ndarray:
-        """What they stand for."""
+        """The dequantized values."""
         return self.whole * np.repeat(self.scale, self.whole.shape[1] // len(self.scale))
 
 
@@ -56,11 +56,7 @@ Value = np.ndarray | Codes
 
 
 class Weight:
-    """A matrix ``[in, out]`` that multiplies rows.
-
-    Args:
-        stored: its numbers, or its codes.
-    """
+    """A float or quantized matrix ``[in, out]`` that multiplies rows."""
 
     def __init__(self, stored: np.ndarray | Coded):
         self._stored = stored
@@ -92,11 +88,11 @@ class Weight:
         return functools.reduce(np.add, sums)
 
     def recur(self, z: np.ndarray, site: Site | None, state: State) -> tuple[np.ndarray, State]:
-        """An LSTM whose recurrent weight this is.
+        """Runs an LSTM with this recurrent weight.
 
         Args:
-            z: what comes in, ``[frames, rows, 4 size]``.
-            site: where hidden states are rounded, with one scale.
+            z: input projections, ``[frames, rows, 4 size]``.
+            site: quantizer of the hidden state, with one scale.
             state: before the first frame.
 
         Returns:
@@ -138,7 +134,7 @@ class Weight:
 
 
 def product(x: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """``x W``; few rows not as a matrix, whose products threads share, and wait for each other."""
+    """``x W``; few rows bypass the threaded matmul, whose threads wait for each other."""
     return x @ weight if len(x) > 16 else np.einsum("ri,ij->rj", x, weight)
 
 

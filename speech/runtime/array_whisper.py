@@ -10,17 +10,7 @@ from .array_layers import Layers, join_pairs
 
 
 def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: int) -> np.ndarray:
-    """Logits of tied states.
-
-    Args:
-        layers: of the network.
-        encoder: which one it has.
-        waveform: ``[samples]`` in [-1, 1].
-        sample_rate: samples per second.
-
-    Returns:
-        ``[frames, states]``.
-    """
+    """Tied-state logits ``[frames, states]`` of a waveform ``[samples]`` in [-1, 1]."""
     features = read_features(waveform, sample_rate)
     if not len(features):
         return np.zeros((0, len(layers.parameter("states/bias"))), np.float32)
@@ -28,7 +18,7 @@ def read(layers: Layers, encoder: Encoder, waveform: np.ndarray, sample_rate: in
 
 
 def encode(layers: Layers, encoder: Encoder, features: np.ndarray) -> np.ndarray:
-    """What the last layer reads, ``[frames, size]``, of features ``[frames, 160]``."""
+    """Encoder outputs ``[frames, size]`` of features ``[frames, 160]``."""
     frames = features.reshape(-1, whisper_mel.FILTERS)
     x = _gelu(layers.project("convolution_1", _with_neighbors(frames)))
     x = _gelu(layers.project("convolution_2", _with_neighbors(x)[::2]))
@@ -43,7 +33,7 @@ def encode(layers: Layers, encoder: Encoder, features: np.ndarray) -> np.ndarray
 
 
 def read_features(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
-    """What the network reads of a recording, ``[frames, 160]``."""
+    """The input features of a recording, ``[frames, 160]``."""
     if len(waveform) < frame_size(sample_rate)[0]:
         return np.zeros((0, 2 * whisper_mel.FILTERS), np.float32)
     energies, paddings = whisper_mel.log_mel(waveform, np.zeros_like(waveform), sample_rate)

@@ -11,7 +11,7 @@ from ..transcriber.front_end import FrontEnd
 
 
 def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
-    """The fields of a manifest that reading asks for, without language models."""
+    """The manifest fields that decoding needs, without language models."""
     model = config.model
     return {
         "sample_rate": config.data.sample_rate,

@@ -1,4 +1,4 @@
-"""A packed hybrid recognizer that computes likelihoods in NumPy, without JAX, for quick answers."""
+"""A packed hybrid recognizer that computes likelihoods in NumPy; without JAX, for a quick start."""
 
 import json
 import os
@@ -23,14 +23,14 @@ from .array_layers import Layers, log_softmax
 FORMAT = "gossamer-hybrid-1"
 WHISPER_FORMAT = "gossamer-hybrid-2"  # with an encoder of Whisper
 FRAME_SECONDS = HOP_SECONDS * STACK
-# Of long recordings, and what is read on either side; attention has learned from short ones.
+# Chunk length and context on either side for long recordings; attention was trained on short ones.
 PART_SECONDS, CONTEXT_SECONDS = 30.0, 1.0
 ATTENTION_SECONDS = 7.5
-REMEDY = "train it by `gossamer train hybrid`"  # where there is none
+REMEDY = "train it by `gossamer train hybrid`"  # for the missing-file error
 
 
 class PackedHybrid(NamedTuple):
-    """What is needed to decode; see `hybrid.Hybrid`."""
+    """The NumPy counterpart of `decoding.hybrid.Hybrid`."""
 
     config: AcousticModelConfig
     data: DataConfig
@@ -45,15 +45,11 @@ class PackedHybrid(NamedTuple):
         return [np.concatenate(list(self.read_parts([waveform]))) for waveform in waveforms]
 
     def read_parts(self, blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
-        """Log likelihoods of a recording; a long one is read in parts that overlap.
-
-        Args:
-            blocks: its samples in order, ``[samples]`` each.
-        """
+        """Log likelihoods of consecutive ``[samples]`` blocks, computed in overlapping chunks."""
         frame = round(FRAME_SECONDS * self.data.sample_rate)
         seconds = PART_SECONDS if self.config.encoder == "lstm" else ATTENTION_SECONDS
         length, context = (round(x / FRAME_SECONDS) * frame for x in (seconds, CONTEXT_SECONDS))
-        waveform, known = np.zeros(0, np.float32), 0  # samples at its start that were read before
+        waveform, known = np.zeros(0, np.float32), 0  # leading samples that were already scored
         for block in blocks:
             waveform = np.concatenate([waveform, block])
             while len(waveform) > known + 2 * length:
@@ -64,7 +60,7 @@ class PackedHybrid(NamedTuple):
         yield self._read(waveform)[known // frame :]
 
     def _read(self, waveform: np.ndarray) -> np.ndarray:
-        """Log likelihoods of a recording, or of a part as if it were whole."""
+        """Log likelihoods of a recording, or of a chunk in isolation."""
         if self.config.encoder == "lstm":
             logits = self._run_lstm(waveform)
         else:
@@ -92,12 +88,12 @@ def align(
     words: Sequence[str],
     pronunciations: Pronunciations,
 ) -> tuple[list[Segment], list[Segment]] | None:
-    """When the phones and words of a known text are spoken, in a recording of any length.
+    """Force-aligns the phones and words of a known text in a recording of any length.
 
     Args:
         hybrid: the recognizer.
         blocks: its samples in order, ``[samples]`` each, in [-1, 1] at the hybrid's sample rate.
-        words: what is said.
+        words: the transcript.
         pronunciations: of the words.
 
     Returns:
@@ -114,11 +110,7 @@ def align(
 
 
 def read(path: str | os.PathLike) -> PackedHybrid:
-    """Unpacks a hybrid.
-
-    Raises:
-        ValueError: if the file is not a packed hybrid of this version.
-    """
+    """Loads a packed hybrid; raises `ValueError` if the file is not one of this version."""
     header, tensors = packed_file.read_tensors(
         path, [FORMAT, WHISPER_FORMAT], "hybrid recognizer", REMEDY
     )
@@ -130,7 +122,7 @@ def read(path: str | os.PathLike) -> PackedHybrid:
 
 
 def read_header(header: Mapping[str, str]) -> dict[str, Any]:
-    """The fields of `hybrid.Hybrid` but for its parameters."""
+    """The fields of `hybrid.Hybrid` except its parameters."""
     return {
         "config": cattrs.structure(json.loads(header["config"]), AcousticModelConfig),
         "data": cattrs.structure(json.loads(header["data"]), DataConfig),
@@ -141,7 +133,7 @@ def read_header(header: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _check(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> None:
-    """Refuses variables, by their paths, that do not fit what `read_header` gave."""
+    """Refuses variables that do not match the fields from `read_header`."""
     num_pdfs = fields["tying"].num_pdfs
     if fields["log_priors"].shape != (num_pdfs,):
         raise ValueError(f"it has {num_pdfs} states, and {fields['log_priors'].size} priors")

@@ -1,6 +1,6 @@
-"""Packed transducers as they are, read by `transcriber` with networks in NumPy.
+"""Runs packed transducers through `transcriber`, with networks in NumPy.
 
-Nothing is compiled, and nothing has to be written first, as `export` does for other machines.
+No compilation or export step is needed.
 """
 
 import json
@@ -27,12 +27,12 @@ def read(
     models: Mapping[str, tuple[str | os.PathLike, float]] | None = None,
     length_reward: float = 0.0,
 ) -> Transcriber:
-    """Unpacks a recognizer that reads without JAX.
+    """Loads a recognizer that runs without JAX.
 
     Args:
         path: its file.
         models: language models for the beam search, "external" and "source": their files or run
-            folders, or ARPA files of words, and what they count.
+            folders, or ARPA files of words, and their weights.
         length_reward: added for each label.
 
     Raises:
@@ -173,7 +173,7 @@ def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
 
 
 def speller(model: spelling.Spelling) -> ArrayNetwork:
-    """The same of a model of words."""
+    """As `language_model`, for a word n-gram model."""
     state = ["rows", spelling.STATE]
     outputs = {"log_probs": ["rows", model.width], "next_state": state}
     return ArrayNetwork({"tokens": ["rows"], "state": state}, outputs, model)

@@ -1,10 +1,10 @@
-"""The network of a trained hybrid, frozen, as the features of a transducer.
+"""A trained hybrid's frozen encoder (`trunk`) as the feature extractor of a transducer.
 
-What the hybrid's last layer reads, a vector for every 20 ms, tells phones apart for whoever speaks,
-so that a small transducer on top of it has little more to learn than spelling.  This trunk runs in
-NumPy, also in training, where each recording passes through it once and is then read from a cache.
+Its output, one vector per 20 ms, separates phones independently of the speaker, so a small
+transducer on top has little more to learn than spelling.  It runs in NumPy, also in training, where
+each recording is encoded once and cached.
 
-It attends to all of a recording.  A stream reads windows instead, and keeps the middle of each:
+It attends to the whole recording.  Streaming encodes windows instead and keeps the middle of each:
 
     | PAST_SECONDS | STEP_SECONDS | FUTURE_SECONDS |
 """
@@ -28,29 +28,29 @@ from .packed_hybrid import FRAME_SECONDS, PackedHybrid
 # Chosen by the loss of development recordings: half the past and step lose 1.7 times as much
 # against whole recordings, and twice the future gains little.
 PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS = 5.12, 1.28, 0.64
-# Transducers know `english` by its file of release 0.2.0, which lacks the checksum.
+# Transducers identify `english` by its file of release 0.2.0, which lacks the checksum.
 _SAME = {"b5a41d7748d04f8f": "836079decc295db8"}
 
 
 class Trunk(NamedTuple):
-    """From samples to frames."""
+    """A frozen encoder, from samples to frames."""
 
     hybrid: PackedHybrid
-    digest: str  # of its file, by which a transducer knows the trunk that it has learned from
+    digest: str  # of its file; identifies the encoder that a transducer was trained with
 
     @property
     def size(self) -> int:
-        """Numbers of a frame."""
+        """Dimension of an output frame."""
         return SIZES[self.hybrid.config.encoder][1]
 
     @property
     def sample_rate(self) -> int:
-        """Samples per second of what it reads."""
+        """Input sample rate in Hz."""
         return self.hybrid.data.sample_rate
 
     @property
     def is_running(self) -> bool:
-        """Whether it can read a recording as it comes in; it can."""
+        """Always true: supports streaming."""
         return True
 
     def encode(self, waveform: np.ndarray) -> np.ndarray:
@@ -62,7 +62,7 @@ class Trunk(NamedTuple):
         return frames.astype(np.float16)
 
     def recall(self, waveform: np.ndarray) -> np.ndarray:
-        """`encode` by way of the cache, for recordings that come again; 0.2 GB for an hour."""
+        """`encode` with a disk cache, of 0.2 GB per hour of audio."""
         name = hashlib.sha256(np.asarray(waveform, np.float32).tobytes()).hexdigest()[:32]
         path = cache_dir() / "trunks" / self.digest / f"{name}.npy"
         try:
@@ -75,28 +75,28 @@ class Trunk(NamedTuple):
         return frames
 
     def stream(self) -> "TrunkStream":
-        """Starts to read a recording."""
+        """Starts a stream."""
         return TrunkStream(self)
 
 
 class TrunkStream:
-    """The frames of one recording, read in parts of any length."""
+    """Encodes one recording in chunks of any length."""
 
     def __init__(self, trunk: Trunk):
         self._trunk = trunk
         self._hop = round(FRAME_SECONDS * trunk.sample_rate)
         self._samples = np.zeros(0, np.float32)
-        self._known = 0  # frames at their start that were told already
+        self._known = 0  # leading frames that were already returned
 
     def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
-        """Reads on.
+        """Consumes the next samples.
 
         Args:
             samples: ``[samples]`` in [-1, 1].
-            is_last: whether the recording ends here; all that is left is then read at once.
+            is_last: whether the recording ends here; the remainder is then encoded at once.
 
         Returns:
-            The frames that are known by now, ``[frames, size]`` float32.
+            The newly available frames, ``[frames, size]`` float32.
         """
         self._samples = np.concatenate([self._samples, np.asarray(samples, np.float32)])
         if is_last:
@@ -117,10 +117,10 @@ def num_frames(seconds: float) -> int:
 
 
 def find(name: str) -> Trunk:
-    """The trunk of a hybrid that ships, or of its run folder.
+    """The frozen encoder of a hybrid, by bundled name or run folder.
 
     Raises:
-        ValueError: if there is no such hybrid, or it has no encoder of Whisper.
+        ValueError: if there is no such hybrid, or it has no Whisper encoder.
     """
     # Packed transducers hold this name, so it must not depend on the working directory.
     bundled = hybrid_folder.ENGLISH
@@ -128,7 +128,7 @@ def find(name: str) -> Trunk:
     if folder is None:
         raise ValueError(
             f"`model.trunk` must be `english` or the folder of a hybrid, got {name!r}, where there "
-            "is none; a transducer needs its trunk where it was in training."
+            "is none; a transducer needs its frozen encoder at the path used in training."
         )
     path = (folder / hybrid_folder.PACKED).resolve()
     found = _read(path, path.stat().st_mtime_ns)
@@ -140,10 +140,10 @@ def find(name: str) -> Trunk:
 
 
 def check(path: str | os.PathLike, name: str | None, digest: str | None) -> None:
-    """Refuses a transducer's file if its trunk is missing, or not the one it has learned from."""
+    """Refuses a transducer whose frozen encoder is missing or not the one it was trained with."""
     if name is not None and find(name).digest != digest:
         raise ValueError(
-            f"{os.fspath(path)}: has learned from another network than the one in {name}; put that "
+            f"{os.fspath(path)}: was trained with another encoder than the one in {name}; put that "
             "one back, or train the transducer anew."
         )
 

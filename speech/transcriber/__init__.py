@@ -1,5 +1,5 @@
 """Speech recognition without JAX: NumPy, ONNX Runtime and soundfile only.
 
-The modules of this package, and those of `speech` that it imports, travel with each export, so that
-a folder is all that another machine needs.
+This package and the `speech` modules it imports are copied into each export, so that an exported
+folder is self-contained.
 """

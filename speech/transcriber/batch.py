@@ -1,7 +1,7 @@
 """Transcription of files, folders and standard input to one of the formats.
 
-A recording of any length is read in pieces between pauses, and what was read is written before the
-next piece, so that memory does not grow.
+Recordings of any length are cut at pauses, and each piece's result is written before the next is
+decoded, so memory stays bounded.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ class Reader(NamedTuple):
     sample_rate: int
     read: Callable[[np.ndarray], tuple[list[Transcript], list[Word]]]
     """From ``[samples]`` to transcripts, the best first, and the words of the best."""
-    max_seconds: float = 12.0  # of what is read at once
+    max_seconds: float = 12.0  # longest audio decoded at once
     follow: Callable[[], terminal.Follower] | None = None  # starts a stream
     frame_seconds: float = 0.0  # of streams
 
@@ -37,13 +37,13 @@ class Reader(NamedTuple):
 def open_transducer(
     transcriber: Transcriber, search: Search, *, stream: bool, part_seconds: float = 0.32
 ) -> Reader:
-    """A reader without JAX.
+    """Wraps a `Transcriber` as a `Reader`.
 
     Args:
         transcriber: the recognizer.
-        search: how.
-        stream: whether recordings are read as they come in.
-        part_seconds: what a stream reads at once.
+        search: decoding options.
+        stream: whether to decode incrementally.
+        part_seconds: audio per streaming step.
 
     Raises:
         ValueError: if `stream` and the recognizer needs whole recordings.
@@ -61,13 +61,13 @@ def open_transducer(
         return transcriber.stream(search, part_seconds=part_seconds)
 
     if stream:
-        follow()  # refuses what cannot
+        follow()  # refuses a model that cannot stream
     reader = Reader(transcriber.sample_rate, read, transcriber.longest_seconds, None, frame_seconds)
     return reader._replace(follow=follow) if stream else reader
 
 
 def run(paths: Iterable[Path], reader: Reader, options: Options, *, prefix: str = "") -> int:
-    """Transcribes recordings, each as far as it can be read.
+    """Transcribes recordings; a failure in one does not stop the others.
 
     Args:
         paths: files, folders, or `-` for standard input.
@@ -79,7 +79,7 @@ def run(paths: Iterable[Path], reader: Reader, options: Options, *, prefix: str 
         The exit status: 0, or 2 if something could not be read.
 
     Raises:
-        ValueError: if the options make no sense together, or a folder holds no recordings.
+        ValueError: if the options are inconsistent, or a folder holds no recordings.
     """
     options.check_output()
     paths = list(paths)
@@ -124,13 +124,13 @@ def read_parts(
     channel: int = 1,
     show: Callable[[float], Any] = lambda seconds: None,
 ) -> Iterator[Part]:
-    """Reads one channel.
+    """Transcribes one channel.
 
     Args:
         blocks: its samples in order, ``[samples]`` each.
         reader: the recognizer.
         channel: its number, from 1.
-        show: is told how many seconds were read.
+        show: progress callback, given the seconds processed so far.
     """
     if reader.follow is not None:
         pieces = (piece for block in blocks for piece in terminal.pieces(block))
@@ -146,7 +146,7 @@ def read_parts(
 
 
 def _place(channel: int, start: float, transcripts: list[Transcript], words: list[Word]) -> Part:
-    """What was read in a part that begins after `start` seconds."""
+    """The results of a piece, with times shifted by `start` seconds."""
     return Part(
         channel,
         start,
@@ -198,7 +198,7 @@ def _choose_format(options: Options, *, is_named: bool) -> Callable[[Recording],
 
 @contextlib.contextmanager
 def _open_results(options: Options, name: str) -> Iterator[TextIO]:
-    """Standard output, or a file that has its name when it is complete."""
+    """Standard output, or a file that is written atomically."""
     if options.output is None:
         yield sys.stdout
         return

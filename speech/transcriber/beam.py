@@ -1,10 +1,9 @@
 """Streaming alignment-length synchronous beam search on the host.
 
-The search is that of `speech.decoding.beam`, whose n-best lists it gives.  What differs is the
-order of work.  Prefixes are nodes of a tree, so that what a network said of one is looked up and
-not asked twice.  A language model with a positive weight can only lower a label's score: before it
-is asked, the score without it is a bound, and it is asked of those prefixes only whose labels would
-be kept by that bound.  The result is the same.
+Gives the n-best lists of `speech.decoding.beam` with a different order of work.  Prefixes are nodes
+of a tree that caches network outputs.  A language model with a positive weight can only lower a
+label's score, so the score without it is an upper bound, and it is evaluated only for prefixes
+whose labels survive under that bound.
 
 With `prune`, hypotheses that far below the best one are dropped, which the search in JAX does not
 do; infinity gives its results.
@@ -46,7 +45,7 @@ class BeamSearch:
         models: language models.
         length_reward: added for each label.
         prune: how far below the best hypothesis others are dropped, in nats.
-        max_symbols_per_frame: labels after which a frame is left.
+        max_symbols_per_frame: labels after which a blank is forced.
     """
 
     def __init__(
@@ -76,19 +75,14 @@ class BeamSearch:
         self._prefixes = [root]
         self._emitted: list[tuple[int, ...]] = [()]
         self._scores = np.zeros(1)
-        self._counts = np.zeros(1, int)  # labels of the frame at hand
+        self._counts = np.zeros(1, int)  # labels emitted at the current frame
         self._complete: list[_Complete] = []
         self._encoded = np.zeros((0, 0), np.float32)  # frames that hypotheses may still need
-        self._first = 0  # number of the first of them
+        self._first = 0  # index of the first of them
         self._step = 0
 
     def feed(self, encoded: np.ndarray, *, is_last: bool = False) -> None:
-        """Reads on.
-
-        Args:
-            encoded: encoder vectors ``[frames, E]``.
-            is_last: whether the recording ends here.
-        """
+        """Consumes encoder vectors ``[frames, E]``; `is_last` marks the end of the recording."""
         lengths = [prefix.length for prefix in self._prefixes]
         behind = self._step - max(lengths, default=self._step) - self._first  # frames nobody needs
         kept = self._encoded[max(0, behind) :]
@@ -166,11 +160,11 @@ class BeamSearch:
     def _choose(
         self, scores: np.ndarray, rows: np.ndarray, parents: dict[int, int]
     ) -> tuple[np.ndarray, set[int], np.ndarray]:
-        """The best extensions, with language models asked where they matter.
+        """The best extensions, evaluating language models only where they matter.
 
         Returns:
             Scores with everything added, the children whose last label came later, and the chosen
-            places in the flattened scores, the best first.
+            indices into the flattened scores, the best first.
         """
         while True:
             total = scores.copy()
@@ -198,7 +192,7 @@ class BeamSearch:
     def _ask(
         self, sources: np.ndarray, kept: np.ndarray, rows: np.ndarray, parents: dict[int, int]
     ) -> bool:
-        """Runs language models where chosen scores are bounds only; tells whether there were."""
+        """Runs language models where chosen scores are only bounds; returns whether any ran."""
         is_label = kept % self._models[0][0].vectors.shape[1] > 0
         asked = set(sources[is_label].tolist())
         asked |= {parents[k] for k in sources[~is_label].tolist() if k in parents}
@@ -206,7 +200,7 @@ class BeamSearch:
         was_behind = False
         for table, _ in self._models:
             if table.is_behind[pending].any():
-                # The weights must cross memory for one row as for all: the others will be asked.
+                # Memory-bound: one row costs as much as all, and the others will be needed.
                 table.catch_up(rows[table.is_behind[rows]])
                 was_behind = True
         return was_behind

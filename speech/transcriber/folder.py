@@ -4,7 +4,7 @@ recognizer.json                     sizes, vocabulary, front end, and a checksum
 encoder.onnx predictor.onnx joiner.onnx
 external.onnx source.onnx           language models, if any
 front_end.npz                       matrices of the features
-__main__.py gossamer/               the code that reads speech with them
+__main__.py gossamer/               the code that runs them
 """
 
 import hashlib
@@ -22,10 +22,7 @@ class ExportError(ValueError):
 
 
 def read(folder: str | os.PathLike) -> dict[str, Any]:
-    """The manifest of a folder whose files are what they were when it was written.
-
-    Args:
-        folder: by `gossamer export`.
+    """Loads the manifest of a `gossamer export` folder and verifies its checksums.
 
     Raises:
         ExportError: if there is none of this version, or a file is missing or was changed.

@@ -1,4 +1,4 @@
-"""Formats of transcripts, written while a recording is being read.
+"""Transcript formats, written incrementally.
 
 Each format is a function that takes a recording and yields text as soon as it is known.  Formats
 with times merge the channels of a call; the others give one channel after the other.
@@ -19,7 +19,7 @@ LONGEST = 80  # characters of a segment: two lines of subtitles
 
 
 class Part(NamedTuple):
-    """What was read between two pauses of a channel."""
+    """The results between two pauses of a channel."""
 
     channel: int  # from 1
     start: float  # s
@@ -28,7 +28,7 @@ class Part(NamedTuple):
 
 
 class Recording(NamedTuple):
-    """A recording that is being read."""
+    """A recording that is being transcribed."""
 
     path: Path
     name: str  # for tables of many recordings
@@ -54,7 +54,7 @@ class Segment(NamedTuple):
 
 
 def segments(recording: Recording) -> Iterator[Segment]:
-    """What was said in all channels, by time."""
+    """The segments of all channels, in time order."""
     merged = heapq.merge(*map(_split, recording.channels), key=_start)
     return (segment for segment in merged if segment.words)
 
@@ -160,7 +160,7 @@ SUBTITLES = ("srt", "vtt")  # of one recording
 def _in_order(recording: Recording) -> Iterator[Part | None]:
     """The parts of one channel after the other, with None after each.
 
-    All are read together: the first one's parts come at once, the others' wait.
+    Channels are decoded together: the first one's parts are yielded at once, the others buffered.
     """
     waiting: dict[int, list[Part]] = {}
     first = None
@@ -178,7 +178,7 @@ def _in_order(recording: Recording) -> Iterator[Part | None]:
 
 def _split(parts: Iterator[Part]) -> Iterator[Segment]:
     for part in parts:
-        yield Segment(part.channel, part.start, [])  # lets the other channels come up to here
+        yield Segment(part.channel, part.start, [])  # lets the merge advance the other channels
         words: list[Word] = []
         for word in part.words:
             length = sum(len(each.text) + 1 for each in words) + len(word.text)
@@ -206,6 +206,6 @@ def _times(one: Segment | Word) -> dict[str, float]:
 
 
 def _confidence(words: list[Word]) -> dict[str, Any]:
-    """The mean of the words', where the search tells it."""
+    """The mean word confidence, if the search reports any."""
     known = [word.confidence for word in words if word.confidence is not None]
     return {"confidence": round(sum(known) / len(known), 3)} if known else {}

@@ -15,20 +15,20 @@ class Frames(Protocol):
     """The features of one recording, see `FeatureStream`."""
 
     def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
-        """Reads on."""
+        """Consumes the next samples; returns the newly available features."""
         ...
 
 
 class Features(Protocol):
-    """What makes features, see `FrontEnd`."""
+    """A feature extractor, see `FrontEnd`."""
 
     @property
     def is_running(self) -> bool:
-        """Whether it can read a recording as it comes in."""
+        """Whether it supports streaming."""
         ...
 
     def stream(self) -> Frames:
-        """Starts to read a recording."""
+        """Starts a stream."""
         ...
 
 
@@ -43,13 +43,13 @@ class FrontEnd(NamedTuple):
     scale: float  # of samples
     energy_floor: float
     variance_floor: float
-    is_running: bool  # normalized by what was heard so far
-    prior_frames: float  # imagined before the first
+    is_running: bool  # normalized by running moments
+    prior_frames: float  # pseudo-count of the prior
     prior_mean: float
     prior_variance: float
 
     def stream(self) -> "FeatureStream":
-        """Starts to read a recording."""
+        """Starts a stream."""
         return FeatureStream(self)
 
     def save(self, path: str | os.PathLike) -> None:
@@ -59,38 +59,34 @@ class FrontEnd(NamedTuple):
 
     @classmethod
     def load(cls, path: str | os.PathLike) -> "FrontEnd":
-        """Reads the file by `save`."""
+        """Loads a file written by `save`."""
         with np.load(path, allow_pickle=False) as file:
             fields: dict[str, Any] = {name: file[name] for name in cls._fields}
         return cls(**{name: x if x.ndim else x.item() for name, x in fields.items()})
 
 
 class FeatureStream:
-    """The features of one recording, read in parts of any length.
-
-    Args:
-        front_end: the constants.
-    """
+    """Computes the features of one recording in chunks of any length."""
 
     def __init__(self, front_end: FrontEnd):
         self._front_end = front_end
         size = front_end.filters.shape[1]
-        self._samples = np.zeros(0, np.float32)  # not read yet, and the overlap of windows
+        self._samples = np.zeros(0, np.float32)  # unprocessed, and the overlap of windows
         self._number = front_end.prior_frames
         self._total = np.zeros(size)
         self._squares = np.full(size, front_end.prior_frames * front_end.prior_variance)
         self._known = np.zeros((0, size), np.float32)  # normalized frames that are still needed
-        self._waiting = np.zeros((0, 3 * size), np.float32)  # less than are joined into one
+        self._waiting = np.zeros((0, 3 * size), np.float32)  # frames of an incomplete stack
 
     def feed(self, samples: np.ndarray, *, is_last: bool = False) -> np.ndarray:
-        """Reads on.
+        """Consumes the next samples.
 
         Args:
             samples: ``[samples]`` in [-1, 1].
             is_last: whether the recording ends here.
 
         Returns:
-            The features that are known by now, ``[frames, size]`` float32.
+            The newly available features, ``[frames, size]`` float32.
 
         Raises:
             ValueError: if features are normalized over the whole recording and this is a part.

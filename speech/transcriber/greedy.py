@@ -7,7 +7,7 @@ import numpy as np
 from .networks import Runnable, StepNetwork
 from .prefixes import Table
 
-LOOKAHEAD = 16  # frames joined at once, while no label comes
+LOOKAHEAD = 16  # frames scored by the joiner at once
 
 
 class Hypothesis(NamedTuple):
@@ -19,13 +19,7 @@ class Hypothesis(NamedTuple):
 
 
 class GreedySearch:
-    """Takes the most likely symbol at every step.
-
-    Args:
-        predictor: the predictor.
-        joiner: the joiner.
-        max_symbols_per_frame: labels after which a frame is left.
-    """
+    """Takes the most likely symbol at every step, forcing a blank after `max_symbols_per_frame`."""
 
     def __init__(self, predictor: StepNetwork, joiner: Runnable, *, max_symbols_per_frame: int = 4):
         self._joiner = joiner
@@ -38,12 +32,7 @@ class GreedySearch:
         self._score, self._frame = 0.0, 0
 
     def feed(self, encoded: np.ndarray, *, is_last: bool = False) -> None:
-        """Reads on.
-
-        Args:
-            encoded: encoder vectors ``[frames, E]``.
-            is_last: whether the recording ends here; nothing depends on it.
-        """
+        """Consumes encoder vectors ``[frames, E]``; `is_last` is ignored."""
         del is_last
         row = np.zeros(1, int)
         frame, symbols = 0, 0
@@ -71,6 +60,6 @@ class GreedySearch:
         self._frame += len(encoded)
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
-        """What was read so far."""
+        """The hypothesis so far."""
         del nbest
         return [Hypothesis(list(self._labels), list(self._frames), self._score)]

@@ -17,12 +17,12 @@ from ..audio.reading import convert
 from . import terminal
 
 STANDARD_INPUT = Path("-")
-SUFFIXES = (  # of what folders are searched for
+SUFFIXES = (  # searched for in folders
     *(".3gp", ".aac", ".aif", ".aiff", ".amr", ".au", ".caf", ".flac", ".gsm", ".m4a", ".mka"),
     *(".mkv", ".mov", ".mp3", ".mp4", ".oga", ".ogg", ".opus", ".sph", ".wav", ".webm", ".wma"),
 )
 HEADERS = (b"RIFF", b"RF64", b"fLaC", b"OggS", b"FORM", b".snd", b"NIST", b"caff", b"ID3", b"#!AMR")
-END = 1 << 40  # bytes: where a pipe pretends to end
+END = 1 << 40  # bytes: the length reported for a pipe
 KEPT = 1 << 17  # bytes of a pipe that can be read again
 NEAR = 1 << 16  # bytes that are skipped by reading
 
@@ -35,11 +35,7 @@ class Input(NamedTuple):
 
 
 def find(paths: Iterable[Path]) -> list[Input]:
-    """The recordings that are named or lie in folders, those of a folder sorted.
-
-    Raises:
-        ValueError: if a folder holds none.
-    """
+    """Expands folders to their recordings, sorted; raises `ValueError` if one holds none."""
     found = []
     for path in paths:
         if not path.is_dir():
@@ -67,9 +63,8 @@ def read(
     Args:
         path: of the file; `-` is standard input.
         sample_rate: of the result, in Hz.
-        stream: give samples of standard input as they come; of formats whose header says what they
-            are, or raw ones.
-        raw: standard input holds raw samples of 16 bits at this rate.
+        stream: yield standard input as it arrives; needs raw samples or a self-describing format.
+        raw: standard input holds raw 16-bit samples at this rate.
         audio_stream: see `audio.read`.
 
     Yields:
@@ -96,12 +91,9 @@ def read(
 
 
 class Pipe:
-    """Lets libsndfile open what comes through a pipe.
+    """A pipe made seekable enough for libsndfile.
 
-    It looks at headers more than once, and for the end, which it is told to be far away.
-
-    Args:
-        file: the pipe.
+    libsndfile rereads headers and seeks to the end, which is reported as `END`.
     """
 
     def __init__(self, file: BinaryIO):
@@ -144,13 +136,13 @@ def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
                 yield from convert(path, sound, sample_rate, size=terminal.PIECE)
         except soundfile.LibsndfileError:
             raise audio.AudioError(
-                "standard input: has a format that is not read while it comes; leave out "
+                "standard input: has a format that cannot be streamed; leave out "
                 "`--stream`, or convert it to WAV, FLAC or Ogg."
             ) from None
         return
     heard = np.zeros(0, np.float32)
     for samples in terminal.raw_samples(file, pipe.head):
-        if len(heard) < sample_rate and np.abs(samples).mean() > 0.01:  # a second tells enough
+        if len(heard) < sample_rate and np.abs(samples).mean() > 0.01:  # one second suffices
             heard = np.concatenate([heard, samples])
             _check_speech(heard)
         yield samples[:, None]
@@ -163,8 +155,8 @@ def _as_columns(blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
 def _check_speech(samples: np.ndarray) -> None:
     """Refuses text, compressed sound and samples of other types.
 
-    The two bytes of samples of 16 bits have different values: the second tells how loud it is.  In
-    the wrong order, or of float samples, they are loud and rough.
+    The low and high bytes of 16-bit speech samples have different distributions.  Byte-swapped or
+    float samples look loud and noisy.
     """
     content = (samples * 32768).astype("<i2").view(np.uint8)
     lower, upper = (np.bincount(content[place::2], minlength=256) for place in (0, 1))

@@ -17,11 +17,11 @@ from .transcriber import Search, Transcriber
 
 @closed_pipe()
 def main(folder: Path, words: list[str]) -> int:
-    """Reads audio files and writes what was said.
+    """Transcribes audio files from the command line.
 
     Args:
         folder: of the export.
-        words: of the command line.
+        words: the command-line arguments.
 
     Returns:
         The exit status: 0, or 2 if a file could not be read.
@@ -48,14 +48,14 @@ def read(
     stream: bool = False,
     part_seconds: float = 0.32,
 ) -> list[Transcript]:
-    """Reads one audio file of one channel.
+    """Transcribes one mono audio file.
 
     Args:
         transcriber: the recognizer.
-        path: of the file; `-` for raw samples of 16 bits from standard input.
-        search: how.
-        stream: read it as it comes in, showing on standard error what was heard so far.
-        part_seconds: what a stream reads at once.
+        path: of the file; `-` for raw 16-bit samples from standard input.
+        search: decoding options.
+        stream: decode incrementally, with partial results on standard error.
+        part_seconds: audio per streaming step.
 
     Returns:
         The transcripts, the best first; a stream gives one.
@@ -88,21 +88,21 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument(
         "audio", nargs="+", type=Path, help="audio files or folders; - is standard input"
     )
-    parser.add_argument("--format", choices=get_args(Format), help="of the results; txt by default")
+    parser.add_argument("--format", choices=get_args(Format), help="output format; txt by default")
     parser.add_argument("--output", type=Path, help="folder for a file of results per recording")
-    parser.add_argument("--channel", type=int, help="to transcribe, from 1; all by default")
+    parser.add_argument("--channel", type=int, help="channel, from 1; all by default")
     parser.add_argument("--audio-stream", type=int, help="of a video, from 1; by default its own")
-    parser.add_argument("--beam", type=int, help="hypotheses of the beam search; 1 is greedy")
+    parser.add_argument("--beam", type=int, help="beam width; 1 is greedy")
     parser.add_argument("--nbest", type=int, help="texts for each file, with log probabilities")
-    parser.add_argument("--external-weight", type=float, help="of the external language model")
-    parser.add_argument("--source-weight", type=float, help="of the source language model")
-    parser.add_argument("--length-reward", type=float, help="added for each letter")
+    parser.add_argument("--external-weight", type=float, help="weight of the external LM")
+    parser.add_argument("--source-weight", type=float, help="weight of the source LM")
+    parser.add_argument("--length-reward", type=float, help="score added per character")
     parser.add_argument("--prune", type=float, help="drop hypotheses so many nats below the best")
     parser.add_argument("--threads", type=int, default=1, help="processor cores")
     for name, help_text in (
         ("--times", "JSON with the start of each word"),
-        ("--stream", "read recordings as they come in"),
-        ("--raw", "standard input holds raw samples of 16 bits"),
+        ("--stream", "streaming recognition"),
+        ("--raw", "standard input holds raw 16-bit samples"),
     ):
         parser.add_argument(name, action="store_true", help=help_text)
     return parser

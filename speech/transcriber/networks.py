@@ -1,4 +1,4 @@
-"""What a network is to a search, and those of an exported recognizer, run by ONNX Runtime."""
+"""The network interface of the searches, and its ONNX Runtime implementation."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -15,12 +15,12 @@ class Runnable(Protocol):
 
     @property
     def inputs(self) -> Mapping[str, Sequence[Any]]:
-        """The shape of each; sizes that vary have names."""
+        """The shape of each; dynamic dimensions are named."""
         ...
 
     @property
     def outputs(self) -> Mapping[str, Sequence[Any]]:
-        """Likewise."""
+        """As `inputs`."""
         ...
 
     def __call__(self, **inputs: np.ndarray) -> Sequence[Any]:
@@ -40,14 +40,14 @@ class Network:
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
-        import onnxruntime  # other networks do without
+        import onnxruntime  # only ONNX exports need it
 
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = threads
         options.inter_op_num_threads = 1
         options.log_severity_level = 3  # errors
         try:
-            self._session = onnxruntime.InferenceSession(  # which takes no name that is not UTF-8
+            self._session = onnxruntime.InferenceSession(  # its paths must be UTF-8, so pass bytes
                 Path(path).read_bytes(), options, providers=["CPUExecutionProvider"]
             )
         except Exception as error:  # ONNX Runtime has many kinds, none of them public
@@ -64,7 +64,7 @@ class Network:
 
 
 class StepNetwork:
-    """A network that reads labels one by one: tokens and states in, a vector and states out."""
+    """A network stepped label by label: tokens and states in, a vector and states out."""
 
     def __init__(self, network: Runnable):
         self._network = network
@@ -75,7 +75,7 @@ class StepNetwork:
     def __call__(
         self, tokens: np.ndarray, states: Sequence[np.ndarray]
     ) -> tuple[np.ndarray, Sequence[np.ndarray]]:
-        """Reads one label in each row.
+        """Consumes one label per row.
 
         Args:
             tokens: ``[rows]`` int64; 0 is the start.

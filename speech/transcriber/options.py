@@ -1,4 +1,4 @@
-"""What is transcribed and how it is written; loads quickly, for help texts."""
+"""Input and output options of transcription; imports quickly, for help texts."""
 
 import dataclasses
 from pathlib import Path
@@ -17,36 +17,31 @@ class Options:
     output: Path | None = None
     """Folder for a file of results for each recording; by default all go to standard output."""
     channel: int | None = None
-    """Channel to transcribe, counted from 1; by default each one by itself."""
+    """Channel to transcribe, counted from 1; by default each one separately."""
     audio_stream: int | None = None
     """Audio stream of a video, counted from 1; by default the one that players take."""
     times: bool = False
     """Print JSON Lines with the second at which each word begins."""
     nbest: int = 1
-    """Hypotheses printed for each file, the best first, with their log probabilities; at most
-    `--beam`."""
+    """Hypotheses printed per file, best first, with log probabilities; at most `--beam`."""
     stream: bool = False
     """Streaming recognition, with partial results on standard error; needs a streaming model
     (`english-transducer`, or one of `gossamer train speech streaming`)."""
     raw: bool = False
-    """Standard input holds raw samples of 16 bits, at the model's sample rate."""
+    """Standard input holds raw 16-bit samples at the model's sample rate."""
 
     @property
     def is_listed(self) -> bool:
-        """Whether `times` or `nbest` say what a line holds."""
+        """Whether `times` or `nbest` determines the output format."""
         return self.times or self.nbest > 1
 
     @property
     def suffix(self) -> str:
-        """Of the names of output files."""
+        """The extension of output files."""
         return "jsonl" if self.times else self.format
 
     def check_output(self) -> None:
-        """Refuses options that make no sense together.
-
-        Raises:
-            ValueError: if there are such.
-        """
+        """Raises `ValueError` for inconsistent options."""
         if self.is_listed and self.format != "txt":
             raise ValueError(
                 "`--times` and `--nbest` have formats of their own; leave them out, or `--format`."

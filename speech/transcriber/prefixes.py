@@ -1,8 +1,7 @@
 """A prefix tree of label sequences, with cached network states.
 
-A prefix is its parent and one more label, so that equal sequences are the same object.  Vectors and
-states of networks lie in tables with a row for each prefix that was used lately; networks run on
-all rows that need it at once.
+A prefix is its parent plus one label, so equal sequences are the same object.  Network outputs and
+states are cached in tables with one row per recently used prefix, and computed in batches.
 """
 
 from typing import Any
@@ -14,7 +13,7 @@ from .networks import StepNetwork
 
 
 class Prefix:
-    """A label sequence; but for the empty one made by `extend` only, so that it is the only one."""
+    """An interned label sequence; create all but the empty one with `extend`."""
 
     __slots__ = ("__weakref__", "_known", "label", "length", "parent", "row")
 
@@ -23,8 +22,8 @@ class Prefix:
         self.label = label
         self.length: int = 0 if parent is None else parent.length + 1
         self.row: int | None = None  # of the tables, while it has one
-        # Those that somebody holds, by the parent, which they keep alive, and the label.  One table
-        # for the whole tree: a table for each prefix costs more than all else.
+        # Live prefixes by (parent, label); each keeps its parent alive.  One table for the whole
+        # tree: a table per prefix would dominate the cost.
         self._known: WeakValueDictionary[tuple[int, int], Prefix] = (
             WeakValueDictionary() if parent is None else parent._known
         )
@@ -47,28 +46,24 @@ class Prefix:
 
 
 class Table:
-    """What a network made of each row's labels.
-
-    Attributes:
-        vectors: ``[rows, width]``.
-    """
+    """A network's cached states and output `vectors` ``[rows, width]``, one row per prefix."""
 
     def __init__(self, network: StepNetwork, num_rows: int):
         self._network = network
         self.vectors = np.zeros((num_rows, network.width), np.float32)
         self._states = [np.zeros((num_rows, size), np.float32) for size in network.sizes]
         self._tokens = np.zeros(num_rows, np.int64)
-        self.is_behind = np.zeros(num_rows, bool)  # whose last label the network has not read yet
+        self.is_behind = np.zeros(num_rows, bool)  # rows whose last label is not yet processed
 
     def start(self, row: int) -> None:
-        """Makes a row that of the empty sequence."""
+        """Initializes a row to the empty sequence."""
         for state in self._states:
             state[row] = 0
         self._tokens[row] = 0
         self.catch_up(np.array([row]))
 
     def append(self, rows: np.ndarray, parents: np.ndarray, labels: np.ndarray) -> None:
-        """Makes rows those of other rows with one more label, which the network reads later."""
+        """Sets rows to their parents plus one label; the network runs later, in `catch_up`."""
         for state in self._states:
             state[rows] = state[parents]
         self._tokens[rows] = labels
@@ -85,26 +80,14 @@ class Table:
 
 
 class Rows:
-    """Gives prefixes rows of the tables, and takes them back when there are no more.
-
-    Args:
-        number: of rows.
-    """
+    """Allocates `number` table rows to prefixes, evicting unneeded ones when none are free."""
 
     def __init__(self, number: int):
         self._free = list(range(number))
         self._used: list[Any] = []
 
     def assign(self, prefixes: list[Prefix], keep: list[Prefix]) -> list[Prefix]:
-        """Finds rows for those that have none.
-
-        Args:
-            prefixes: who needs a row.
-            keep: who must not lose theirs.
-
-        Returns:
-            Those of `prefixes` that had none before, each once.
-        """
+        """Allocates rows to `prefixes` without evicting `keep`; returns the newly assigned ones."""
         new = list(dict.fromkeys(prefix for prefix in prefixes if prefix.row is None))
         if len(new) > len(self._free):
             needed = {id(prefix) for prefix in (*prefixes, *keep)}

@@ -15,30 +15,27 @@ PIECE = 800  # samples that a stream is given at once
 
 
 class Follower(Protocol):
-    """A recognizer that reads one recording as it comes in."""
+    """A streaming recognizer for one recording."""
 
     def feed(self, samples: np.ndarray) -> Transcript:
-        """Reads on; gives what was read so far."""
+        """Consumes the next samples; returns the transcript so far."""
         ...
 
     def finish(self) -> Transcript:
-        """Reads what is left."""
+        """Flushes the stream; returns the final transcript."""
         ...
 
 
 def follow(
     stream: Follower, pieces: Iterable[np.ndarray], sample_rate: int, start: float = 0.0
 ) -> Transcript:
-    """Reads a recording as it comes in, showing on standard error what was heard so far.
+    """Feeds a stream, with partial results on standard error; returns the final transcript.
 
     Args:
-        stream: reads it.
-        pieces: its samples.
+        stream: the recognizer.
+        pieces: the samples.
         sample_rate: of the samples, in Hz.
-        start: seconds before them.
-
-    Returns:
-        What was read in all of it.
+        start: time offset of the first piece, in seconds.
     """
     shown, seconds = "", start
     live = sys.stderr.isatty()
@@ -56,12 +53,7 @@ def follow(
 
 
 def raw_samples(file: Any, head: bytes = b"") -> Iterator[np.ndarray]:
-    """Samples of 16 bits, little-endian, as they arrive in a binary file such as a pipe.
-
-    Args:
-        file: the pipe.
-        head: what was read from it already.
-    """
+    """Yields little-endian 16-bit samples as they arrive in a pipe, after the bytes `head`."""
     rest = head
     while piece := file.read1(2 * PIECE):
         piece = rest + piece
@@ -71,15 +63,15 @@ def raw_samples(file: Any, head: bytes = b"") -> Iterator[np.ndarray]:
 
 
 def pieces(waveform: np.ndarray) -> list[np.ndarray]:
-    """A recording as it would arrive."""
+    """Splits a waveform into stream-sized pieces."""
     return np.array_split(waveform, range(PIECE, len(waveform), PIECE))
 
 
 class Progress:
-    """Tells on standard error how far reading is, where that is a terminal.
+    """A progress line on standard error, if that is a terminal.
 
     Args:
-        is_shown: False where it would come into a line of text.
+        is_shown: False where it would interleave with text output.
     """
 
     def __init__(self, *, is_shown: bool):
@@ -87,15 +79,15 @@ class Progress:
         self._name = ""
 
     def begin(self, name: str) -> None:
-        """Goes on to a recording."""
+        """Starts the next recording."""
         self._name = texts.one_line(name)
 
     def show(self, seconds: float) -> None:
-        """Tells how much of it was read."""
+        """Shows how much of it was processed."""
         self._print(f"{self._name}, {seconds / 60:.0f} min")
 
     def clear(self) -> None:
-        """Makes room for results."""
+        """Clears the line for results."""
         self._print("")
 
     def _print(self, text: str) -> None:
@@ -116,11 +108,11 @@ def format_line(
 
     Args:
         path: of the recording.
-        transcript: what was read.
+        transcript: the hypothesis.
         times: as JSON, with the second at which each word begins.
         scored: with the log probability.
         named: with the path, which JSON always has.
-        channel: that was read, for JSON.
+        channel: its number, for JSON.
     """
     if times:
         starts = [

@@ -19,22 +19,21 @@ from .greedy import GreedySearch, Hypothesis
 from .networks import Network, Runnable, StepNetwork
 
 MODELS = ("external", "source")
-_MOST_CHARACTERS = 40  # that are spoken in a second
+_MOST_CHARACTERS = 40  # per second of speech
 
 
 @dataclass(frozen=True)
 class Search:
-    """How recordings are read."""
+    """Decoding options."""
 
     beam: int = 1
-    """Hypotheses that the beam search keeps; 1 takes the most likely symbol at every step."""
+    """Beam width; 1 is greedy search."""
     nbest: int = 1
     """Transcripts of each recording."""
     external_weight: float | None = None
-    """What the log probability of the external language model counts; None stands for the weight
-    that was exported."""
+    """Weight of the external language model; None uses the exported weight."""
     source_weight: float | None = None
-    """What that of the source language model counts against a label."""
+    """Weight of the source language model, whose score is subtracted."""
     length_reward: float | None = None
     """Added for each label."""
     prune: float = 6.0
@@ -57,10 +56,10 @@ class Search:
 
 
 class Transcriber:
-    """Reads speech.
+    """Transcribes audio.
 
     Args:
-        path: folder by `gossamer export`.
+        path: a folder written by `gossamer export`.
         threads: processor cores that it may use.
 
     Raises:
@@ -84,11 +83,11 @@ class Transcriber:
     def of(
         cls, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
     ) -> "Transcriber":
-        """A recognizer of its parts, without a folder.
+        """Builds a recognizer from its parts, without a folder.
 
         Args:
-            manifest: what an export says of itself.
-            front_end: what makes the features.
+            manifest: as in an export.
+            front_end: the feature extractor.
             networks: `encoder`, `predictor`, `joiner`, and language models with a weight.
         """
         transcriber = cls.__new__(cls)
@@ -109,17 +108,17 @@ class Transcriber:
 
     @property
     def sample_rate(self) -> int:
-        """Samples per second of what it reads."""
+        """Input sample rate in Hz."""
         return self.manifest["sample_rate"]
 
     @property
     def longest_seconds(self) -> float:
-        """What it reads at once."""
+        """Longest audio decoded at once."""
         return self.manifest.get("longest_seconds", 12.0)
 
     @property
     def is_streaming(self) -> bool:
-        """Whether it can read recordings as they come in."""
+        """Whether it supports streaming."""
         return self._front_end.is_running and not self.manifest["bidirectional"]
 
     def transcribe(
@@ -129,11 +128,11 @@ class Transcriber:
         *,
         max_seconds: float | None = None,
     ) -> list[Transcript]:
-        """Reads a recording.
+        """Transcribes a recording.
 
         Args:
             waveform: ``[samples]`` in [-1, 1].
-            search: how.
+            search: decoding options.
             max_seconds: longer recordings are cut at their pauses; `longest_seconds` by default.
 
         Returns:
@@ -163,7 +162,7 @@ class Transcriber:
         return found.best(search.nbest)
 
     def start(self, search: Search) -> GreedySearch | BeamSearch:
-        """A search that waits for encoder vectors."""
+        """A new search, to be fed encoder vectors."""
         if search.beam == 1:
             return GreedySearch(self._predictor, self._joiner)
         return BeamSearch(
@@ -177,11 +176,11 @@ class Transcriber:
         )
 
     def stream(self, search: Search = Search(), *, part_seconds: float = 0.32) -> "Stream":
-        """Reads one recording as it comes in.
+        """Starts streaming recognition of one recording.
 
         Args:
-            search: how; the text of a beam search may change until the end.
-            part_seconds: what is read at once; shorter parts come sooner and cost more.
+            search: decoding options; the text of a beam search may change until the end.
+            part_seconds: audio per step; shorter steps lower latency and cost more compute.
 
         Raises:
             ValueError: if this recognizer needs whole recordings.
@@ -246,12 +245,7 @@ class Transcriber:
 
 
 class EncoderState:
-    """What an encoder keeps between two parts of a recording.
-
-    Args:
-        encoder: the network.
-        manifest: of the export.
-    """
+    """Runs an encoder chunk by chunk, carrying its state."""
 
     def __init__(self, encoder: Runnable, manifest: dict[str, Any]):
         self._encoder = encoder
@@ -274,7 +268,7 @@ class EncoderState:
 
 
 class Stream:
-    """One recording that is read as it comes in; see `Transcriber.stream`."""
+    """Streaming recognition of one recording; see `Transcriber.stream`."""
 
     def __init__(self, transcriber: Transcriber, search: Search, part_seconds: float):
         manifest = transcriber.manifest
@@ -289,21 +283,14 @@ class Stream:
         self._features = transcriber._front_end.stream()
         self._encoder = EncoderState(transcriber._encoder, manifest)
         self._search = transcriber.start(search)
-        # The first part also holds what each layer keeps waiting.
+        # The first chunk also fills each layer's look-ahead buffer.
         self._waiting = group * manifest["encoder_layers"] * manifest["lookahead"]
         self._frames = self._features.feed(np.zeros(0, np.float32))  # not encoded yet
 
     def feed(self, samples: np.ndarray) -> Transcript:
-        """Reads on.
-
-        Args:
-            samples: ``[samples]`` in [-1, 1], any number, at the recognizer's sample rate.
-
-        Returns:
-            What was read so far.
-        """
+        """Consumes ``[samples]`` in [-1, 1] at the model's rate; returns the transcript so far."""
         self._frames = np.concatenate([self._frames, self._features.feed(samples)])
-        # A group stays behind, so that there is something to tell that it was the last.
+        # Hold one group back, so that `finish` has frames to flag as the last.
         while len(self._frames) >= (needed := self._part + self._waiting) + self._group:
             part, self._frames = np.split(self._frames, [needed])
             self._waiting = 0
@@ -311,7 +298,7 @@ class Stream:
         return self.transcript()
 
     def finish(self) -> Transcript:
-        """Reads what is left; the stream is over."""
+        """Flushes and ends the stream; returns the final transcript."""
         last = self._features.feed(np.zeros(0, np.float32), is_last=True)
         self._frames = np.concatenate([self._frames, last])
         if len(self._frames):
@@ -319,7 +306,7 @@ class Stream:
         return self.transcript()
 
     def transcript(self) -> Transcript:
-        """What was read so far."""
+        """The transcript so far."""
         return self._transcriber.transcript(self._search.best()[0])
 
     def _read(self, frames: np.ndarray, *, is_last: bool) -> None:

@@ -42,7 +42,7 @@ def test_named_runs_are_sound(name):
         ({"quantize": "int4_paper"}, "name its run with `--from`"),
         ({"mmi": 0.5}, "name it with `--from`"),
         ({"mmi": 1.5}, "`mmi` must lie in 0..1"),
-        ({"mmi": 0.5, "start_from": "run", "unroll": 21}, "`--mmi` reads whole recordings"),
+        ({"mmi": 0.5, "start_from": "run", "unroll": 21}, "`--mmi` trains on whole recordings"),
         (
             {"quantize": "int8", "start_from": "run", "realignments": 1},
             "`realignments` must be 0 with `--quantize`",

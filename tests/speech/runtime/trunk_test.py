@@ -106,10 +106,10 @@ def test_a_trunk_that_was_changed_or_removed_is_refused(made, tmp_path):
     other = hybrid.load(own)
     hybrid.save(own, other._replace(log_priors=other.log_priors + 1))
     for read in (recognizer.load, packed_transducer.read):
-        with pytest.raises(ValueError, match="has learned from another network"):
+        with pytest.raises(ValueError, match="was trained with another encoder"):
             read(path)
     own.unlink()
-    with pytest.raises(ValueError, match="needs its trunk where it was"):
+    with pytest.raises(ValueError, match="needs its frozen encoder"):
         recognizer.load(path)
 
 
