@@ -4,8 +4,8 @@ They are decoded once and stored, one utterance per line, as JSON Lines:
 
     {"name": "agent-pass", "alternatives": ["please enter your password", "please enter you pass"]}
 
-Lines of the same name, for instance of several recognizers, are pooled.  Batches hold them as
-``[batch, number, labels]``, where what is all padding is no alternative.
+Lines with the same name, e.g. from several recognizers, are pooled. Batches hold them as
+``[batch, number, labels]``; a row of only padding is a missing alternative.
 """
 
 import json
@@ -24,16 +24,10 @@ Alternatives = Mapping[str, Sequence[str]]  # texts by the name of the utterance
 
 
 def read(path: str | os.PathLike[str]) -> dict[str, tuple[str, ...]]:
-    """Reads a file of alternatives.
-
-    Args:
-        path: a JSON Lines file, UTF-8.
-
-    Returns:
-        The texts of each name, those of equal names together, in the order of the file.
+    """Reads the texts of each name, in file order, from a UTF-8 JSON Lines file.
 
     Raises:
-        ValueError: if the file cannot be read or a line has another form.
+        ValueError: if the file cannot be read or a line is malformed.
     """
     found: dict[str, tuple[str, ...]] = {}
     try:
@@ -81,15 +75,14 @@ def check(alternatives: Alternatives, vocabulary: Vocabulary) -> None:
 
 
 def join(pieces: Iterable[tuple[str, Sequence[str]]], separator: str) -> list[str]:
-    """Alternatives of a row that joins utterances: the first ones together, the second ones, ...
+    """Concatenates the alternatives of joined utterances, rank by rank.
 
     Args:
-        pieces: the true text and the alternatives of each utterance; where one has fewer than
-            another, its true text stands in.
+        pieces: reference and alternatives of each utterance; the reference fills in missing ranks.
         separator: between utterances.
 
     Returns:
-        As many as the utterance with most of them has.
+        As many texts as the longest n-best list has.
     """
     texts, others = zip(*pieces, strict=True)
     return [
@@ -104,11 +97,10 @@ def encode(
     """The alternatives of a batch as arrays.
 
     Args:
-        rows: of each row, at most `number` texts; empty ones and those longer than `length` are
-            left out.
-        vocabulary: numbers the characters.
-        number: of alternatives.
-        length: of labels.
+        rows: at most `number` texts per row; those empty or longer than `length` are dropped.
+        vocabulary: maps characters to labels.
+        number: alternatives per row.
+        length: padded label length.
 
     Returns:
         ``[batch, number, length]`` int32 labels and float32 paddings.

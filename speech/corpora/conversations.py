@@ -1,9 +1,9 @@
 """Shared code of the readers of LDC corpora of telephone conversations.
 
 A conversation is a recording of two channels, side A on the first and side B on the second, and
-its transcript is a sequence of segments. ``gather`` finds the recordings of the segments, cuts
-what reaches beyond their ends, and leaves out, with the reason, what cannot be trained on;
-``write`` makes of the rest a list that `corpus.manifest` reads.
+its transcript is a sequence of segments. ``gather`` matches segments to recordings, clips them to
+the recording's end, and drops unusable ones, counted by reason; ``write`` saves the rest as a
+manifest for `corpus.manifest`.
 """
 
 import collections
@@ -30,10 +30,10 @@ COLUMNS = ("name", "audio", "channel", "start", "end", "split", "text")
 
 
 class Segment(NamedTuple):
-    """What one side of a conversation says at a time."""
+    """One utterance of one side of a conversation."""
 
     name: str  # unique
-    recording: str  # as its file is called, without suffix
+    recording: str  # file name without suffix
     side: str  # one of SIDES
     start: float  # s
     end: float  # s
@@ -41,7 +41,7 @@ class Segment(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A line of the list."""
+    """A line of the manifest."""
 
     segment: Segment  # with normalized text
     split: str
@@ -53,7 +53,7 @@ class Gathered:
     """Segments with their recordings, and what was left out.
 
     Attributes:
-        rows: the lines of the list.
+        rows: the lines of the manifest.
         left_out: number of segments by reason.
         missing: recordings that were not found, sorted.
     """
@@ -63,14 +63,14 @@ class Gathered:
     missing: list[str] = dataclasses.field(default_factory=list)
 
     def extend(self, other: "Gathered") -> None:
-        """Takes another corpus in."""
+        """Appends another corpus."""
         self.rows += other.rows
         self.left_out += other.left_out
         self.missing += other.missing
 
 
 def find_files(folder: str | os.PathLike[str], suffixes: Sequence[str]) -> list[pathlib.Path]:
-    """The files below a folder with one of some suffixes, in any case, sorted.
+    """The files below a folder with one of `suffixes`, case-insensitive, sorted.
 
     Raises:
         ValueError: if the folder does not exist or holds no such file.
@@ -90,8 +90,7 @@ def find_recordings(folder: str | os.PathLike[str]) -> dict[str, pathlib.Path]:
     """The recordings below a folder by name, as SPHERE, WAV or FLAC.
 
     Args:
-        folder: where the discs were copied to, in any arrangement. Of recordings that are there
-            several times, decoded ones (WAV, FLAC) are preferred.
+        folder: searched recursively. Of duplicates, decoded ones (WAV, FLAC) are preferred.
 
     Raises:
         ValueError: if there is none.
@@ -111,12 +110,11 @@ def gather(
     Args:
         segments: of one or more conversations.
         recordings: paths by name, see `find_recordings`.
-        choose_split: ``train``, ``dev`` or ``test``.
+        choose_split: maps a segment to ``train``, ``dev`` or ``test``.
 
     Raises:
-        AudioError: if a recording cannot be read, for instance since it is compressed, or has not
-            two channels.
-        ValueError: if there is a recording of none of the segments.
+        AudioError: if a recording is unreadable (e.g. compressed) or does not have two channels.
+        ValueError: if no segment has a recording.
     """
     result = Gathered()
     seconds: dict[str, float] = {}
@@ -149,7 +147,7 @@ def gather(
 
 
 def split_by_hash(conversation: str, *, share: float = 0.02, test: bool = True) -> str:
-    """Train, dev or test, by the hash of a conversation's name, so that it depends on no other.
+    """Train, dev or test, by a hash of the conversation's name, independent of all others.
 
     Args:
         conversation: its name.
@@ -164,12 +162,7 @@ def split_by_hash(conversation: str, *, share: float = 0.02, test: bool = True) 
 
 
 def write(path: str | os.PathLike[str], rows: Sequence[Row]) -> None:
-    """Writes a list for `corpus.manifest`, as a whole or not at all.
-
-    Args:
-        path: a ``.tsv`` file.
-        rows: its lines.
-    """
+    """Atomically writes a ``.tsv`` manifest for `corpus.manifest`."""
     lines = [
         (name, os.fspath(audio), SIDES.index(side), f"{start:.3f}", f"{end:.3f}", split, text)
         for (name, _, side, start, end, text), split, audio in rows
@@ -178,7 +171,7 @@ def write(path: str | os.PathLike[str], rows: Sequence[Row]) -> None:
 
 
 def _measure(path: pathlib.Path) -> float:
-    """Seconds of a recording of two channels."""
+    """Duration in seconds of a two-channel recording."""
     try:
         info = soundfile.info(as_bytes(path))
     except soundfile.LibsndfileError:

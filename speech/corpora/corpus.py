@@ -36,7 +36,7 @@ ATTRIBUTION = (
 
 
 class Word(NamedTuple):
-    """A word of an utterance, as a forced alignment found it."""
+    """A force-aligned word of an utterance."""
 
     text: str
     start: float  # s, from the beginning of the utterance
@@ -44,7 +44,7 @@ class Word(NamedTuple):
 
 
 class Utterance(NamedTuple):
-    """What is said, and how it sounds."""
+    """A waveform with its transcript."""
 
     name: str
     text: str  # normalized
@@ -54,7 +54,7 @@ class Utterance(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Utterances(Sequence[Utterance]):
-    """Utterances by random access, with what a loader must know before it reads them.
+    """Random-access utterances, with durations and texts available without loading the audio.
 
     Attributes:
         read: loads the utterance of an index in ``0..len - 1``.
@@ -82,7 +82,7 @@ class Utterances(Sequence[Utterance]):
     @overload
     def __getitem__(self, index: slice) -> "Utterances": ...
     def __getitem__(self, index):
-        """One utterance, or some of them."""
+        """One utterance, or a lazy slice."""
         chosen = range(len(self))[index]
         if isinstance(chosen, int):
             return self.read(chosen)
@@ -91,7 +91,7 @@ class Utterances(Sequence[Utterance]):
 
 
 class _Chosen(NamedTuple):
-    """Reads by the indices of a slice."""
+    """Loads by the indices of a slice."""
 
     read: Callable[[int], Utterance]
     indices: range
@@ -101,7 +101,7 @@ class _Chosen(NamedTuple):
 
 
 class _Joined(NamedTuple):
-    """Reads several parts as one."""
+    """Loads from a concatenation of parts."""
 
     parts: tuple[Utterances, ...]
 
@@ -123,9 +123,9 @@ class Corpus:
     test: Utterances
     vocabulary: Vocabulary  # of all splits
     sample_rate: int  # Hz
-    attribution: str = ""  # whom to name when results are shown
+    attribution: str = ""  # credit to show with results
     train_words: tuple[tuple[Word, ...], ...] = ()  # of each training utterance, if aligned
-    has_splits: bool = True  # whether the list itself says which utterance is in which
+    has_splits: bool = True  # whether the manifest assigns the splits
 
     def as_test(self) -> "Corpus":
         """All utterances in the test split."""
@@ -150,7 +150,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
     transcript occurs in two splits. Characters are ``a-z``, apostrophe and space.
 
     Args:
-        data_dir: folder of prepared data; see the head of this module for the default.
+        data_dir: folder of prepared data; see the module docstring for the default.
 
     Returns:
         The corpus at 8 kHz.
@@ -168,7 +168,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
 
 
 def prompt_rows() -> list[records.Row]:
-    """Where the utterances of the bundled telephone prompts come from."""
+    """The manifest rows of the bundled telephone prompts."""
     return manifest_file.read(
         PROMPTS / "transcripts.tsv", language="en", split_seed=0, audio_suffix=".flac"
     )
@@ -196,22 +196,20 @@ def manifest(
     from 0, of recordings with several.
 
     Args:
-        path: a list in any form of `list_formats`.
+        path: a manifest in any format of `list_formats`.
         sample_rate: Hz of the corpus; recordings of other rates are resampled.
         language: ``"en"``, or any other code; see ``text.normalize``.
-        channel: which channel of multi-channel recordings to take where the list says nothing;
-            ``None`` refuses them.
-        vocabulary: characters to accept, such as a trained recognizer's; all that occur if
-            ``None``.
+        channel: of multi-channel recordings whose line names none; ``None`` rejects them.
+        vocabulary: characters to accept, e.g. a trained recognizer's; ``None``: all that occur.
         min_seconds: shortest recording.
         max_seconds: longest recording.
-        split_seed: seed of the splits of lines without any.
+        split_seed: seed for assigning lines that have no split.
         split_by: without a column ``split``, ``"texts"`` keeps equal texts together in train, dev
             or test, with the probabilities 0.8, 0.1 and 0.1; ``"speakers"`` all of a speaker or,
             where there is no column ``speaker``, of a file.
-        on_error: ``"raise"`` refuses the whole list at the first unusable line; ``"skip"`` leaves
-            unusable lines out and warns of their number.
-        data_dir: folder of prepared data; see the head of this module for the default.
+        on_error: ``"raise"`` rejects a manifest with an unusable line; ``"skip"`` drops such lines
+            and warns with their count.
+        data_dir: folder of prepared data; see the module docstring for the default.
 
     Returns:
         The corpus, named after the file.
@@ -246,20 +244,20 @@ def switchboard(
     on_error: Literal["raise", "skip"] = "raise",
     data_dir: str | os.PathLike[str] | None = None,
 ) -> Corpus:
-    """English telephone conversations of the LDC, which are licensed.
+    """The LDC's English telephone conversations, which require a license.
 
     Args:
-        folder: where the list of recordings is written, see `ldc.build`.
-        sources: where the corpora lie.
+        folder: where the manifest is written, see `ldc.build`.
+        sources: locations of the corpora.
         on_error: see `manifest`.
-        data_dir: folder of prepared data; see the head of this module for the default.
+        data_dir: folder of prepared data; see the module docstring for the default.
 
     Returns:
         The corpus; its test split is Hub5'00 if that is among the sources.
 
     Raises:
         AudioError: if a recording is unusable.
-        ValueError: if a corpus is incomplete or has another form.
+        ValueError: if a corpus is incomplete or malformed.
 
     Example:
         >>> sources = ldc.Sources(["LDC97S62"], ["swb_ms98_transcriptions"])
@@ -315,7 +313,7 @@ def _load(
 
 
 def _open(builder: records.Recordings, split: str, sample_rate: int) -> Utterances:
-    """One split. The first time durations and texts take a pass over it, and are then kept."""
+    """Opens one split. The first call scans it for durations and texts, and caches them."""
     if split not in builder.info.splits or not builder.info.splits[split].num_examples:
         return Utterances.of(())
     reader = _Stored(builder.open(split), sample_rate)

@@ -1,14 +1,13 @@
 """Fisher English (LDC2004T19, LDC2005T19), and LDC transcripts in the same format.
 
-A transcript is one text of both sides, whose lines are start and end in seconds, the side, and what
-is said:
+A transcript covers both sides; each line has start and end in seconds, the side, and the text:
 
     # fe_03_00001.sph
     7.82 9.35 B: ((i think)) it's a- it's on [laughter] t._v. uh-huh
 
-That of Hub5'00 in ``LDC2002T43/reference/english`` differs in signs: ``%um``, ``{breath}`` and
-``<contraction e_form="[it=>it]['s=>is]">it's``. Signs are reduced to what is spoken, as in
-`switchboard`; words in ``(( ))``, of which the transcriber was not sure, are kept.
+Hub5'00 (``LDC2002T43/reference/english``) has other markup: ``%um``, ``{breath}`` and
+``<contraction e_form="[it=>it]['s=>is]">it's``. Markup is reduced to the spoken words, as in
+`switchboard`; words in ``(( ))``, of which the transcriber was unsure, are kept.
 
 References:
     Cieri, Miller, Walker, The Fisher corpus: a resource for the next generations of speech-to-text,
@@ -31,16 +30,12 @@ _LETTER = re.compile(r"(?<![A-Za-z])([A-Za-z])\._?")
 
 
 def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
-    """All segments, in the order of their files.
+    """Yields the segments of all ``fe_03_NNNNN.txt`` below a folder, in file order.
 
-    Args:
-        folder: one with ``fe_03_NNNNN.txt`` somewhere below it.
-
-    Yields:
-        Segments; those of noise have no text.
+    Segments of noise have no text.
 
     Raises:
-        ValueError: if there is no transcript, or a line of one has another form.
+        ValueError: if there is no transcript, or a line is malformed.
 
     Example:
         >>> segments = read_transcripts("LDC2004T19")
@@ -55,11 +50,7 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
 
 
 def read_file(path: str | os.PathLike[str]) -> Iterator[Segment]:
-    """The segments of one conversation.
-
-    Raises:
-        ValueError: if a line has another form.
-    """
+    """The segments of one conversation; a malformed line raises `ValueError`."""
     path = pathlib.Path(path)
     for number, line in enumerate(path.read_text("latin-1").splitlines(), start=1):
         if not line.strip() or line.startswith("#"):
@@ -80,7 +71,7 @@ def read_file(path: str | os.PathLike[str]) -> Iterator[Segment]:
 
 
 def clean(text: str) -> str:
-    """Reduces a transcript to what is spoken; see the head of this module.
+    """Reduces a transcript to the spoken words; see the module docstring.
 
     Example:
         >>> clean("((i think)) it's a- [laughter] t._v. %um uh-huh")

@@ -3,10 +3,10 @@
 Twenty Switchboard conversations (``sw_4390``) and twenty CallHome ones (``en_4156``), of which a
 part is transcribed. The reference is ``hub5e00.english.000405.stm`` (see `sclite`), with the rules
 ``en20000405_hub5.glm`` (see `word_mapping`) beside it; where it is missing, the transcripts
-``reference/english/*.txt`` serve.
+``reference/english/*.txt`` are used.
 
-Recognizers of 28 characters write "uhhuh" and "t v". ``respell`` writes that as the references do,
-"uh-huh" and "t. v.".
+Recognizers of 28 characters output "uhhuh" and "t v"; ``respell`` restores the spelling of the
+references, "uh-huh" and "t. v.".
 
 References:
     NIST, The 2000 NIST evaluation plan for recognition of conversational speech over the telephone.
@@ -27,20 +27,16 @@ _HYPHENATED = {joined: word for word, joined in switchboard.BACKCHANNELS.items()
 class Evaluation(NamedTuple):
     """The reference of an evaluation."""
 
-    segments: list[conversations.Segment]  # to read, with a plain text of each
+    segments: list[conversations.Segment]  # to transcribe, each with its plain text
     reference: sclite.Reference
     rules: pathlib.Path | None  # a .glm file
 
 
 def read_reference(folder: str | os.PathLike[str]) -> Evaluation:
-    """Finds and reads the reference.
-
-    Args:
-        folder: one with ``reference`` somewhere below it.
+    """Loads the reference from a folder with ``reference`` somewhere below it.
 
     Raises:
-        ValueError: if there is neither a ``.stm`` nor a transcript, several ``.stm``, or a line has
-            another form.
+        ValueError: if there is no ``.stm`` or transcript, several ``.stm``, or a malformed line.
     """
     paths = conversations.find_files(folder, [".stm", ".glm", ".txt"])
     references = [path for path in paths if path.suffix.lower() == ".stm"]
@@ -64,15 +60,11 @@ def read_reference(folder: str | os.PathLike[str]) -> Evaluation:
 
 
 def respell(words: Sequence[str]) -> list[str]:
-    """Writes normalized words as the references do.
-
-    Args:
-        words: of one segment, in order.
+    """Converts the normalized words of one segment to the spelling of the references.
 
     Returns:
-        As many words: backchannels with their hyphen, letters with a period. A letter that is a
-        word too counts as that, unless it follows another letter; "i" and "o" also if they
-        precede one.
+        As many words: backchannels hyphenated, letters with a period. "a", "i" and "o" count as
+        letters only after another letter; "i" and "o" also before one.
 
     Example:
         >>> respell("uhhuh i saw a t v in the u s".split())
@@ -91,7 +83,7 @@ def respell(words: Sequence[str]) -> list[str]:
 
 
 def plain_text(text: str) -> str:
-    """One way to say the text of a reference: the first alternatives, all words in parentheses.
+    """One realization of a reference: the first alternatives, with all optional words.
 
     Example:
         >>> plain_text("{ I'D / I WOULD } (%HESITATION) SEE { @ / THE } TH-")
@@ -107,7 +99,7 @@ def plain_text(text: str) -> str:
 
 
 def _plain_segments(segments: Sequence[sclite.Segment]) -> Iterator[conversations.Segment]:
-    """Those that are scored, with a plain text."""
+    """The scored segments, with plain text."""
     for segment in segments:
         if segment.is_ignored:
             continue

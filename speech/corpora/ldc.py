@@ -4,9 +4,9 @@
                      the conversations for dev, and Hub5'00, or else other 2%, for test
     switchboard.stm  the reference of Hub5'00, and its rules, for `sclite_report`
     switchboard.glm
-    sentences.txt    what is said in training, Fisher's transcripts too, for a language model
+    sentences.txt    the training transcripts, Fisher's too, for a language model
 
-The recordings stay where they are.
+The recordings are not copied.
 """
 
 import dataclasses
@@ -27,7 +27,7 @@ Folders = Sequence[str | os.PathLike[str]]
 
 @dataclasses.dataclass(frozen=True)
 class Sources:
-    """Where the corpora lie, in any arrangement of discs.
+    """Locations of the corpora, in any arrangement of discs.
 
     Attributes:
         audio: Switchboard-1 (LDC97S62).
@@ -58,15 +58,11 @@ class Sources:
 
 
 def build(folder: str | os.PathLike[str], sources: Sources) -> Gathered:
-    """Writes the list, the reference and the sentences.
-
-    Args:
-        folder: where to; made if it does not exist.
-        sources: the corpora.
+    """Writes the manifest, the reference and the sentences into `folder`, which it creates.
 
     Raises:
         AudioError: if a recording cannot be read.
-        ValueError: if a folder lacks what it should hold, or a transcript has another form.
+        ValueError: if a folder is incomplete, or a transcript is malformed.
     """
     sources.check()
     with_hub5 = bool(sources.hub5_audio)

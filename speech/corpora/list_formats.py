@@ -1,12 +1,12 @@
-"""Lists of recordings in the forms that corpora and toolkits have.
+"""Manifest formats of common corpora and toolkits.
 
-    tables           with a first line of names: our own, Common Voice, Hugging Face
+    tables           with a header row: our own, Common Voice, Hugging Face
     JSON Lines       our own, NeMo, lhotse (cuts with one supervision)
     LJSpeech         ``metadata.csv``, beside its folder ``wavs``
     Kaldi            a folder with ``wav.scp``, ``text`` and, if any, ``segments``
     LibriSpeech      a folder with ``*.trans.txt`` anywhere below
 
-Each becomes lines of the same columns, see `manifest_file`.
+Each is converted to the same columns, see `manifest_file`.
 """
 
 import json
@@ -41,16 +41,13 @@ _TIMES = ("start", "end", "duration")
 
 
 def open_list(path: pathlib.Path) -> Lines:
-    """Reads a list of any known form.
-
-    Args:
-        path: a file or, of Kaldi and LibriSpeech, a folder.
+    """Parses a manifest of any known format: a file or, for Kaldi and LibriSpeech, a folder.
 
     Returns:
-        The columns of each line, or what is wrong with it.
+        The columns of each line, or its error.
 
     Raises:
-        ValueError: if it is of no known form; the message names the cause.
+        ValueError: if the format is unknown; the message names the cause.
     """
     if path.is_dir():
         return _open_folder(path)
@@ -110,7 +107,7 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
 
 
 def _lhotse(folder: pathlib.Path, cut: Columns) -> Columns:
-    """A cut as columns; of several supervisions the texts follow each other."""
+    """A cut as columns; the texts of several supervisions are concatenated."""
     try:
         said = sorted(cut["supervisions"], key=lambda each: each.get("start", 0))
         if {each["name"] for each in cut["recording"].get("transforms") or ()} & {"Speed", "Tempo"}:
@@ -152,14 +149,14 @@ def _as_set(channels: int | list[int]) -> set[int]:
 
 
 def _locate(audio: str, *folders: pathlib.Path) -> str:
-    """A path of Kaldi or lhotse, who look in the working folder; else it is sought in others."""
+    """Resolves a Kaldi or lhotse path: in the working directory as they do, then in `folders`."""
     places = (os.path.join(folder, audio) for folder in ("", *folders))
     found = next(filter(os.path.isfile, places), os.path.join(folders[0], audio))
     return audio if found == os.path.join(folders[0], audio) else os.path.abspath(found)
 
 
 def _set_points(lines: list[Columns]) -> None:
-    """Gives times with a decimal comma a point, unless others have one and leave a doubt."""
+    """Converts decimal commas in times to points, unless some time already has a point."""
     times = [(line, name) for line in lines for name in _TIMES if name in line]
     if not any("." in line[name] for line, name in times):
         for line, name in times:
@@ -167,7 +164,7 @@ def _set_points(lines: list[Columns]) -> None:
 
 
 def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
-    """The end of a part that is given by its duration."""
+    """Derives ``end`` from ``start`` and ``duration``."""
     if (
         isinstance(columns, ValueError)
         or "end" in columns
@@ -181,7 +178,7 @@ def _with_end(columns: Columns | ValueError) -> Columns | ValueError:
 
 
 def _tell_unused(path: pathlib.Path, lines: list[tuple[int, Columns | ValueError]]) -> Lines:
-    """Names the columns that nothing reads: a part of a recording may hide in one."""
+    """Reports unused columns, since one might hold segment boundaries."""
     names = dict.fromkeys(name for _, line in lines if isinstance(line, dict) for name in line)
     if unused := [name for name in names if name not in COLUMNS and name]:
         show(f"{path}: not used: {', '.join(unused):.200}.", file=sys.stderr)
@@ -229,7 +226,7 @@ def _kaldi(path: pathlib.Path) -> Lines:
         audio = _locate(source, path, path / ".." / "..")  # recipes keep lists in data/NAME
         columns = {"name": name, "audio": audio, "text": text, "speaker": speakers.get(name, name)}
         columns |= zip(("start", "end", "channel"), part, strict=False)
-        if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # that of the recording
+        if re.fullmatch(r"-1(\.0*)?", columns.get("end", "")):  # the end of the recording
             del columns["end"]
         lines.append((number, columns))
     return lines
@@ -247,6 +244,6 @@ def _librispeech(path: pathlib.Path, found: Iterable[pathlib.Path]) -> Lines:
 
 
 def _read_pairs(path: pathlib.Path) -> dict[str, str]:
-    """Lines of a name, a blank and the rest, as Kaldi has them."""
+    """Parses Kaldi's ``key value`` lines."""
     pairs = (line.split(maxsplit=1) for line in table_file.read_text(path).split("\n"))
     return {pair[0]: pair[1].strip() if len(pair) > 1 else "" for pair in pairs if pair}

@@ -1,12 +1,12 @@
-"""Lists of recordings with transcripts.
+"""Manifests: lists of recordings with transcripts.
 
 Columns: ``audio`` (or ``name``, from which a suffix makes the path), ``text``, and optionally
-``name``, ``split``, ``start`` and ``end`` in seconds, and ``channel``, from 0; `list_formats` reads
+``name``, ``split``, ``start`` and ``end`` in seconds, and ``channel``, from 0; `list_formats` loads
 those of other toolkits.  Every line is checked before any recording is opened.
 
 Lines without a split are divided by speakers where there are three or more, else by files, else one
-by one: a fifth is held out for dev and test, and the largest group trains.  Runs of release 0.1.0
-divide by a hash of the text.
+by one: a fifth is held out for dev and test, and the largest group goes to train. Runs of release
+0.1.0 divide by a hash of the text.
 """
 
 import collections
@@ -26,7 +26,7 @@ SplitBy = Literal["speakers", "texts"]
 
 
 class ManifestError(ValueError):
-    """A list, or a line of it, that cannot be used; the message names both and the remedy."""
+    """An unusable manifest or line; the message names both and the remedy."""
 
 
 def read(
@@ -41,26 +41,24 @@ def read(
     unsplit: list[str] | None = None,
     speakers: dict[str, str] | None = None,
 ) -> list[Row]:
-    """Reads a list of recordings.
+    """Loads a manifest.
 
     Args:
-        path: a file or folder of any form of `list_formats`.
+        path: a file or folder in any format of `list_formats`.
         language: see ``text.normalize``.
         split_seed: seed of the hash that splits lines without a ``split``.
         vocabulary: characters that texts may have; any if ``None``.
         audio_suffix: makes a path of a name when there is no column ``audio``.
-        skipped: unusable lines are left out and their messages put here; ``None`` raises.
-        split_by: what stays together in the splits of lines without a ``split``: all of a speaker
-            or recording, or equal texts.
-        unsplit: the names of those lines are put here.
-        speakers: those that the list names are put here, by the names of their lines.
+        skipped: collects the errors of unusable lines, which are dropped; ``None`` raises.
+        split_by: keeps speakers (or recordings) or equal texts together, where ``split`` is absent.
+        unsplit: collects the names of the lines without a ``split``.
+        speakers: collects the manifest's speakers, by utterance name.
 
     Returns:
-        One row per usable line, names unique (a repeated one gets its start time, its line number
-        or both).
+        One row per usable line. A repeated name gets its start time, line number or both appended.
 
     Raises:
-        ManifestError: if the file is missing, empty or of another kind, or a line is unusable.
+        ManifestError: if the file is missing, empty or of unknown format, or a line is unusable.
     """
     path = pathlib.Path(path)
     rows: list[Row] = []
@@ -113,7 +111,7 @@ def read(
 
 
 def _open(path: pathlib.Path) -> Lines:
-    """The lines of a list of any form."""
+    """The lines of a manifest of any format."""
     if not path.exists():
         raise ManifestError(
             f"{path}: there is no such file; give another with `--data.corpus` (in training) or "
@@ -178,7 +176,7 @@ def _choose_split(text: str, seed: int) -> str:
 
 
 def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
-    """Splits of lines, each given by its groups, the largest first; see the head of the module."""
+    """Splits of lines, each given by its groups, coarsest first; see the module docstring."""
     splits = ["train"] * len(lines)
     if len(lines) < 3:
         return splits
@@ -198,7 +196,7 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
 
 
 def _hash(seed: int, name: str) -> int:
-    """64 bits."""
+    """A 64-bit hash."""
     return int.from_bytes(
         hashlib.sha256(f"{seed}:{name}".encode(errors="surrogatepass")).digest()[:8], "big"
     )

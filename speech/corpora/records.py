@@ -37,13 +37,13 @@ class Row(NamedTuple):
     start: float | None  # s; None: the beginning
     end: float | None  # s; None: the end
     text: str  # normalized
-    source: str  # whom to blame: file and line
+    source: str  # file and line, for error messages
     channel: int | None = None  # of the recording, from 0; None: as `Reading` says
 
 
 @dataclasses.dataclass(frozen=True)
 class Reading:
-    """How recordings are read."""
+    """Options for loading recordings."""
 
     sample_rate: int  # Hz
     channel: int | None = None  # see audio.read
@@ -88,7 +88,7 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
 
     def _split_generators(self, dl_manager):
         del dl_manager  # nothing to download
-        # An empty split cannot be written, so each is asked for its first example before it counts.
+        # An empty split cannot be written, so peek at the first example of each.
         splits = {}
         for split in SPLITS:
             examples = self._generate_examples(split)
@@ -112,7 +112,7 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
             yield (
                 number,
                 {
-                    "name": row.name.encode(errors="backslashreplace"),  # it may be that of a file
+                    "name": row.name.encode(errors="backslashreplace"),  # may be a file name
                     "text": row.text,
                     "waveform": pulses.astype(np.int16),
                 },
@@ -133,20 +133,16 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
 def prepare(
     label: str, rows: Sequence[Row], reading: Reading, data_dir: str | os.PathLike[str]
 ) -> Recordings:
-    """Writes the array_record files unless they are there.
+    """Writes the array_record files unless they exist.
 
     Args:
-        label: what the folder's name starts with.
+        label: prefix of the folder's name.
         rows: the utterances, of one or more splits.
-        reading: how to read them.
+        reading: options for loading the audio.
         data_dir: folder of prepared data.
 
-    Returns:
-        The prepared builder.
-
     Raises:
-        AudioError: if a recording is unusable and ``reading.on_error`` is ``"raise"``, or if all
-            are.
+        AudioError: if all recordings are unusable, or any with ``reading.on_error="raise"``.
     """
     name = f"{label}-{_digest(rows, reading)}"
     if not sys.stderr.isatty():  # progress is for terminals only
@@ -172,7 +168,7 @@ def warn_of_skipped(messages: Sequence[str], of: int) -> None:
 
 
 def _read(row: Row, reading: Reading) -> np.ndarray:
-    """The checked waveform of a row; errors name the line that asks for it."""
+    """The checked waveform of a row; errors name its manifest line."""
     try:
         waveform = audio.read(
             row.path,
@@ -193,7 +189,7 @@ def _read(row: Row, reading: Reading) -> np.ndarray:
 
 
 def _digest(rows: Sequence[Row], reading: Reading) -> str:
-    """Hexadecimal digits that change with the rows, the options and the recordings' files."""
+    """A hex digest of the rows, the options and the recordings' sizes and modification times."""
     digest = hashlib.sha256(repr(reading).encode())
     for row in rows:
         digest.update(repr(row).encode())

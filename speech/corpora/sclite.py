@@ -4,9 +4,9 @@
     sw_4390 A 12.71 0.18 i'd
 
 A line of ``.stm`` is a segment: recording, channel, speaker, start and end in seconds, the sets
-that it belongs to, and what is said, which may have alternatives in braces and words in parentheses
-that may be missing. A line of ``.ctm`` is a word: recording, channel, start and duration in
-seconds, text. Comment lines ``;; LABEL "sw" "Switchboard" ""`` give the sets their titles.
+that it belongs to, and the text, with alternatives in braces and optional words in parentheses. A
+line of ``.ctm`` is a word: recording, channel, start and duration in seconds, text. Comment lines
+``;; LABEL "sw" "Switchboard" ""`` give the sets their titles.
 
 References:
     NIST, Scoring Toolkit (SCTK) 2.4, sclite: input file formats.
@@ -38,7 +38,7 @@ class Segment(NamedTuple):
 
     @property
     def is_ignored(self) -> bool:
-        """Whether neither its text nor what is heard in its time counts."""
+        """Whether its text, and hypothesis words in its time span, are excluded from scoring."""
         return IGNORED in self.text.upper()
 
 
@@ -60,15 +60,12 @@ class Reference(NamedTuple):
 
 
 def read_stm(path: str | os.PathLike[str]) -> Reference:
-    """Reads a reference.
+    """Reads a ``.stm`` reference.
 
-    Doubled parentheses and the marks of asides, which sclite does not take either, are left out.
-
-    Args:
-        path: a ``.stm`` file.
+    Doubled parentheses and aside markers, which sclite does not accept either, are removed.
 
     Raises:
-        ValueError: if it cannot be read or a line has another form.
+        ValueError: if the file cannot be read or a line is malformed.
     """
     segments: list[Segment] = []
     titles: dict[str, str] = {}
@@ -95,7 +92,7 @@ def read_stm(path: str | os.PathLike[str]) -> Reference:
 
 
 def write_stm(path: str | os.PathLike[str], reference: Reference) -> None:
-    """Writes a reference, sorted as sclite wants it."""
+    """Writes a reference, sorted as sclite requires."""
     lines = [f';; LABEL "{label}" "{title}" "{title}"' for label, title in reference.titles.items()]
     for segment in sorted(reference.segments, key=lambda s: (s.recording, s.channel, s.start)):
         labels = f"<{','.join(segment.labels)}> " if segment.labels else ""
@@ -110,21 +107,20 @@ def write_ctm(path: str | os.PathLike[str], words: Iterable[TimedWord]) -> None:
 
 
 def format_ctm(words: Iterable[TimedWord]) -> list[str]:
-    """The lines of a hypothesis, sorted as sclite wants it."""
+    """The lines of a hypothesis, sorted as sclite requires."""
     ordered = sorted(words, key=lambda word: (word.recording, word.channel, word.start))
     return [f"{w.recording} {w.channel} {w.start:.3f} {w.duration:.3f} {w.text}" for w in ordered]
 
 
 def place_words(words: Sequence[tuple[str, float, float]], segment: Segment) -> list[TimedWord]:
-    """Dates the words of a segment so that sclite finds them in it, in order.
+    """Adjusts word times so that sclite assigns the words to their segment, in order.
 
-    sclite gives a word to the segment in which its middle lies. A transducer emits labels late, so
-    that the last ones may seem to lie past the end, and several in the same frame; such words are
-    moved, by no more than is needed.
+    sclite assigns a word by its midpoint. A transducer emits labels late, possibly past the end of
+    the segment, and several in one frame; such words are shifted as little as possible.
 
     Args:
         words: text, start and end in seconds from the beginning of the segment.
-        segment: where they were heard.
+        segment: the segment that they were decoded from.
 
     Returns:
         The words, each at least a millisecond long and none before another's start.
@@ -156,7 +152,7 @@ def read_text(path: str | os.PathLike[str]) -> str:
 
 
 def _read_lines(path: str | os.PathLike[str]) -> list[tuple[int, str]]:
-    """The lines that are not empty, with their numbers."""
+    """The non-empty lines, with their numbers."""
     lines = read_text(path).split("\n")
     return [(n, line.strip()) for n, line in enumerate(lines, start=1) if line.strip()]
 

@@ -1,7 +1,7 @@
 """Sentences for language models: sources, and batches of labels.
 
-A text is one sentence for each line, plain or gzipped. The bundled prompts have their own split; of
-any other text every `HELD_OUT`-th different sentence is held out.
+A text has one sentence per line, plain or gzipped. The bundled prompts have their own split; of any
+other text every `HELD_OUT`-th distinct sentence is held out.
 """
 
 import re
@@ -28,14 +28,14 @@ class Sentences(NamedTuple):
 
 
 def read_sentences(sources: Sequence[str], *, language: str = "en") -> Sentences:
-    """Sentences of some sources together.
+    """Loads and pools the sentences of several sources.
 
     Args:
         sources: ``prompts``, the bundled transcripts, or paths of texts in UTF-8.
         language: see `text.normalize`.
 
     Returns:
-        Different sentences, those of the prompts' test split left out.
+        Distinct sentences, without those of the prompts' test split.
 
     Raises:
         ValueError: if a text cannot be read, or nothing remains to train on or to hold out.
@@ -75,7 +75,7 @@ def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]
         Arrays of int32 labels, none empty.
 
     Raises:
-        ValueError: if all sentences have other characters.
+        ValueError: if every sentence has unknown characters.
     """
     encoded = [
         vocabulary.encode(piece)
@@ -92,7 +92,7 @@ def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]
 
 
 class SentenceBatches(NumberedBatches):
-    """Batches without end, shuffled anew each time around; a function of the seed and position.
+    """Endless batches, reshuffled every epoch; a function of the seed and position.
 
     Each has ``labels`` and ``label_paddings`` [num_learners, size / num_learners, U].
     """
@@ -130,7 +130,7 @@ def pad(rows: Sequence[np.ndarray]) -> dict[str, np.ndarray]:
 
 
 def _cut(sentence: str) -> list[str]:
-    """Pieces of at most `LONGEST` characters, of whole words where these are no longer."""
+    """Pieces of at most `LONGEST` characters, cut between words where possible."""
     return [
         piece.strip()
         for piece in re.findall(rf".{{1,{LONGEST}}}(?= |$)|\S{{{LONGEST}}}", sentence)

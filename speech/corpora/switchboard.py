@@ -1,11 +1,11 @@
 """Switchboard-1 (LDC97S62) with the transcripts of Mississippi State University.
 
 The transcripts (``swb_ms98_transcriptions``, also called ISIP's) have one file for each side, whose
-lines are a segment, its start and end in seconds, and what is said:
+lines are a segment's name, its start and end in seconds, and the text:
 
     sw2001A-ms98-a-0002 0.977625 11.561375 hi um yeah i'd like to talk about how you dress [noise]
 
-Signs are reduced to what is spoken:
+Markup is reduced to the spoken words:
 
     [noise] [silence] [vocalized-noise] <b_aside>   left out
     [laughter-yes]                                  yes
@@ -16,8 +16,7 @@ Signs are reduced to what is spoken:
     uh-huh                                          uhhuh, so that it stays one word
     IBM TVs                                         i b m, t v's, if the dictionary spells them
 
-The dictionary that comes with the transcripts tells acronyms that are spelled from those that are
-spoken as words.
+The transcripts' dictionary distinguishes spelled acronyms from those pronounced as words.
 
 References:
     Godfrey, Holliman, McDaniel, SWITCHBOARD: telephone speech corpus for research and development,
@@ -58,17 +57,13 @@ _NAME = re.compile(r"sw0*(\d+)([AB])-\S+")
 
 
 def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
-    """All segments, in the order of their files.
+    """Yields the segments of ``swb_ms98_transcriptions`` below a folder, in file order.
 
-    Args:
-        folder: a folder with ``swb_ms98_transcriptions`` somewhere below it. Acronyms are spelled
-            if its dictionary, ``sw-ms98-dict.text``, is there.
-
-    Yields:
-        Segments; those of noise or silence have no text.
+    Segments of noise or silence have no text. Acronyms are spelled out if the dictionary,
+    ``sw-ms98-dict.text``, is there.
 
     Raises:
-        ValueError: if there is no transcript, or a line of one has another form.
+        ValueError: if there is no transcript, or a line is malformed.
 
     Example:
         >>> segments = read_transcripts("swb_ms98_transcriptions")
@@ -112,14 +107,14 @@ def _parse(line: str, acronyms: Mapping[str, str]) -> Segment:
 
 
 def clean(text: str, acronyms: Mapping[str, str] = types.MappingProxyType({})) -> str:
-    """Reduces a transcript to what is spoken; see the head of this module.
+    """Reduces a transcript to the spoken words; see the module docstring.
 
     Args:
-        text: words with signs.
-        acronyms: how to spell those that are spelled, by how they are written.
+        text: words with markup.
+        acronyms: spelled-out forms by written form.
 
     Returns:
-        Words, with the hyphens of parts of words; `text.normalize` does the rest.
+        Words, with the hyphens of word fragments; `text.normalize` does the rest.
 
     Example:
         >>> clean("[laughter-yes] th[ey]- they_1 [noise] saw an IBM uh-huh", {"IBM": "i b m"})
@@ -135,13 +130,7 @@ def join_backchannel(word: str) -> str:
 
 
 def find_acronyms(lines: Iterable[str]) -> dict[str, str]:
-    """The words of a dictionary that are pronounced letter by letter, and how to spell them.
-
-    Args:
-        lines: a word and its phones each.
-
-    Returns:
-        Spelled words of two or more letters by how they are written.
+    """Spelled-out forms of the acronyms of two or more letters, from lines ``word phones``.
 
     Example:
         >>> find_acronyms(["IBM ay b iy eh m", "NASA n ae s ax", "TVs t iy v iy z"])
@@ -160,7 +149,7 @@ def find_acronyms(lines: Iterable[str]) -> dict[str, str]:
 
 
 def _clean_word(word: str) -> str:
-    """What is spoken of one word; empty for a noise."""
+    """The spoken part of one word; empty for a noise."""
     word = re.sub(r"_\d", "", word)
     word = re.sub(r"^(-?)\[laughter-(.+)\](-?)$", r"\1\2\3", word, flags=re.IGNORECASE)
     word = re.sub(r"^\[(.+)/[^/]+\](-?)$", r"\1\2", word)  # said / meant

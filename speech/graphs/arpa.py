@@ -16,9 +16,8 @@ r"""Back-off language models in ARPA format.
 
     \end\
 
-An n-gram has the common logarithm of its probability, its words, and, where longer ones may follow,
-that of its back-off weight. Files may be gzipped. As KenLM does, blanks and tabs alone separate
-words, and ``<UNK>`` is ``<unk>``.
+Each line has a log10 probability, the words, and, below the highest order, a log10 back-off weight.
+Files may be gzipped. As in KenLM, only spaces and tabs separate words, and ``<UNK>`` is ``<unk>``.
 
 References:
     A. Stolcke, ngram-format(5), SRI Language Modeling Toolkit.
@@ -52,10 +51,10 @@ _ZERO = re.compile(r"-?0(\.0*)?")
 class _Section(NamedTuple):
     """The n-grams of one length, in the order of the file."""
 
-    words: np.ndarray  # [n-grams, length] int64 numbers, -1 where there is no such word
-    log_probs: np.ndarray  # [n-grams] common logarithms
-    log_backoffs: np.ndarray  # [n-grams] common logarithms
-    lines: np.ndarray  # [n-grams] int64, where each stands
+    words: np.ndarray  # [n-grams, length] int64 ids, -1 for unknown words
+    log_probs: np.ndarray  # [n-grams] log10
+    log_backoffs: np.ndarray  # [n-grams] log10
+    lines: np.ndarray  # [n-grams] int64 line numbers
 
 
 def write_arpa(path: str | os.PathLike[str], model: NGram) -> None:
@@ -72,11 +71,11 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
     r"""Reads a model.
 
     Args:
-        path: text in UTF-8, gzipped or not. Lines before ``\data\`` are comments. ``<unk>`` may be
-            missing; it is then as good as impossible, as is what has the logarithm ``-inf``.
+        path: UTF-8 text, gzipped or not. Lines before ``\data\`` are comments. A missing ``<unk>``
+            and log-probabilities of ``-inf`` become `ngram.NEVER`.
 
     Raises:
-        ValueError: if the file is no model; it names the line.
+        ValueError: if the file is malformed; the message names the line.
     """
     lines = _Lines(path)
     sizes = _read_sizes(lines)
@@ -84,7 +83,7 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
     unigrams = _read_section(lines, 1, sizes[0], len(sizes), found)
     if missing := {BEGIN, END} - found.keys():
         raise ValueError(f"{lines.path}: must hold the word {' and '.join(sorted(missing))}.")
-    if _CAPITAL in found and UNKNOWN in found:  # the last one holds
+    if _CAPITAL in found and UNKNOWN in found:  # the later one wins
         former = min(found[_CAPITAL], found[UNKNOWN])
         kept = unigrams.words[:, 0] != former
         unigrams = _Section(*(column[kept] for column in unigrams))
@@ -107,7 +106,7 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
 
 
 def _sections(model: NGram) -> Iterator[str]:
-    """The text of each length."""
+    """The ARPA text of each order."""
     log_probs = model.log_probs / math.log(10)
     log_backoffs = model.log_backoffs / math.log(10)
     texts = [""]
@@ -125,7 +124,7 @@ def _sections(model: NGram) -> Iterator[str]:
 
 
 class _Lines:
-    """The lines of a file that are not empty."""
+    """The non-empty lines of a file."""
 
     def __init__(self, path: str | os.PathLike[str]):
         self.path, self.number = pathlib.Path(path), 0
@@ -150,7 +149,7 @@ class _Lines:
             ) from None
 
     def take(self, number: int) -> tuple[list[int], list[str]]:
-        """The numbers of the next lines, and these."""
+        """The line numbers and texts of the next `number` lines."""
         found = list(itertools.islice(self._lines, number))
         if len(found) < number:
             raise ValueError(
@@ -173,13 +172,13 @@ class _Lines:
         return ValueError(f"{self.path}, line {place}: must be {rule}, got {line[:80]!r}.")
 
     def expect(self, wanted: str) -> None:
-        """Reads a line that is known."""
+        """Consumes a line that must equal `wanted`."""
         if (line := self.next()) != wanted:
             raise self.error(f"`{wanted}`", line)
 
 
 def _split(line: str) -> list[str]:
-    """Fields between blanks; words may hold other white space of Unicode."""
+    """Splits at spaces and tabs; words may contain other Unicode white space."""
     return line.split() if line.isascii() else re.findall(r"[^ \t]+", line)
 
 
@@ -206,15 +205,7 @@ def _read_sizes(lines: _Lines) -> list[int]:
 def _read_section(
     lines: _Lines, length: int, size: int, order: int, ids: dict[str, int]
 ) -> _Section:
-    """The n-grams of a length.
-
-    Args:
-        lines: from the first n-gram on.
-        length: words of each.
-        size: how many there are.
-        order: the greatest length.
-        ids: numbers of words, with a default for others.
-    """
+    """Parses `size` n-grams of one length; `ids` maps words to ids, with a default for others."""
     parts = [_Section(np.zeros((0, length), np.int64), *np.zeros((3, 0)))]
     width = 1 + length + (length < order)
     for first in range(0, size, _TOGETHER):
@@ -224,7 +215,7 @@ def _read_section(
             if len(row) == width - 1 and length < order:
                 row.append("0")  # a back-off weight may be missing
             elif len(row) == width + 1 and length == order and _ZERO.fullmatch(row[-1]):
-                row.pop()  # one that says nothing
+                row.pop()  # a redundant zero weight
         columns, values = [], np.zeros((2, 0))
         try:
             columns = list(zip(*rows, strict=True))

@@ -1,10 +1,8 @@
 """Weighted finite-state transducers as arrays, and their conversion to kaldifst.
 
-A path of arcs from state 0 to a final state reads the inputs and writes the outputs of its arcs,
-except for 0, which stands for nothing, at the sum of the costs of its arcs and of the final state.
-Costs are negative natural logarithms of probabilities.
-
-To compose, determinize and minimize them is kaldifst's work.
+A path from state 0 to a final state maps the input labels of its arcs to their output labels; label
+0 is epsilon. Its cost is the sum of its arc costs and the final cost, all negative natural
+log-probabilities. kaldifst does composition, determinization and minimization.
 
 References:
     M. Mohri, F. Pereira and M. Riley, Weighted Finite-State Transducers in Speech Recognition, 2002
@@ -19,16 +17,16 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike
 
-NOTHING = 0  # as an input or output
+NOTHING = 0  # epsilon, as an input or output label
 
-# OpenFst's files of a transducer begin with a header. In one that can be changed ("vector") follows
-# each state with its final cost, the number of its arcs in 64 bits, and these.
+# OpenFst files begin with a header. In a mutable ("vector") FST each state follows, with its final
+# cost, its arc count in 64 bits, and its arcs.
 _HEADER = struct.Struct("<ii6si8siiQqqq")
 _STATE, _ARC = 3, 4  # words of 32 bits
 
-# In a constant one follow all states, then all arcs, which opens faster.
+# A "const" FST stores all states, then all arcs, which loads faster.
 _CONST_HEADER = struct.Struct("<ii5si8siiQqqq")
-_MAGIC, _VERSION, _PROPERTIES = 2125659606, 2, 1  # all is in the file, and nothing else is known
+_MAGIC, _VERSION, _PROPERTIES = 2125659606, 2, 1  # property "expanded" only
 _CONST_STATE = np.dtype(
     [("final", "<f4"), ("first", "<u4"), ("arcs", "<u4"), ("silent", "<u4"), ("mute", "<u4")]
 )
@@ -65,7 +63,7 @@ class Automaton(NamedTuple):
         return np.searchsorted(self.sources, np.arange(len(self.finals) + 1))
 
     def begin_at(self, start: int) -> "Automaton":
-        """The automaton with another first state, which changes places with the present one."""
+        """Makes `start` the start state by swapping it with state 0."""
         places = np.arange(len(self.finals))
         places[[0, start]] = start, 0
         ends = places[self.sources], places[self.targets]
@@ -74,14 +72,10 @@ class Automaton(NamedTuple):
 
 
 def leaving(starts: np.ndarray, states: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """The arcs that leave states.
-
-    Args:
-        starts: see `Automaton.starts`.
-        states: [n].
+    """The outgoing arcs of `states` [n], given `Automaton.starts`.
 
     Returns:
-        [m] numbers of arcs, and [m] the place among `states` of the state that each one leaves.
+        [m] arc indices, and [m] the index into `states` of each arc's source.
     """
     numbers = starts[states + 1] - starts[states]
     places = np.repeat(np.arange(len(states)), numbers)
@@ -90,14 +84,14 @@ def leaving(starts: np.ndarray, states: np.ndarray) -> tuple[np.ndarray, np.ndar
 
 
 def kaldifst() -> ModuleType:
-    """The package of that name, loaded where a graph is composed."""
+    """Imports kaldifst lazily."""
     import kaldifst
 
     return kaldifst
 
 
 def to_fst(automaton: Automaton) -> Any:
-    """The same as a ``kaldifst.StdVectorFst``."""
+    """Converts to a ``kaldifst.StdVectorFst``."""
     number, starts = len(automaton.finals), automaton.starts
     states, arcs = np.zeros(number, _CONST_STATE), np.zeros(starts[-1], _CONST_ARC)
     states["final"], states["first"] = automaton.finals, starts[:-1]
@@ -118,7 +112,7 @@ def to_fst(automaton: Automaton) -> Any:
 
 
 def from_fst(fst: Any) -> Automaton:
-    """The same as arrays; of a lattice, whose costs have two parts, with their sums.
+    """Converts a kaldifst FST to arrays; the two cost components of a lattice are summed.
 
     Raises:
         ValueError: if it has no path.

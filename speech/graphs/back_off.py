@@ -1,21 +1,21 @@
-"""Back-off weights: what listed n-grams leave for the words that are not listed after a history."""
+"""Back-off weights: the probability mass that a history's listed n-grams leave for other words."""
 
 import numpy as np
 
 from .ngram import NGram
 
-_LEAST = 1e-12  # probability that counts as left over, where rounding leaves none
+_LEAST = 1e-12  # floor of the left-over mass, where rounding leaves none
 
 
 def extend(
     model: NGram, parents: np.ndarray, last_words: np.ndarray, log_probs: np.ndarray
 ) -> NGram:
-    """The model with n-grams one word longer than its own, for which all others make room.
+    """Adds n-grams of the next higher order, with back-off weights that keep the model normalized.
 
     Args:
         model: any back-off model.
         parents: ``[n-grams]`` nodes of its longest n-grams, ascending.
-        last_words: ``[n-grams]`` numbers of words, ascending after the same parent.
+        last_words: ``[n-grams]`` word ids, ascending within a parent.
         log_probs: ``[n-grams]`` natural logarithms of p(last word | parent).
     """
     suffixes, costs = model.locate(model.suffixes[parents], last_words)
@@ -40,7 +40,7 @@ def _balance(model: NGram, parents: np.ndarray, probs: np.ndarray, lower: np.nda
         model: without these.
         parents: [n-grams] nodes.
         probs: [n-grams] of the last words.
-        lower: [n-grams] the same by the shorter histories.
+        lower: [n-grams] the same under the lower-order model.
     """
     nodes = model.offsets[-1]
     left, free = (1 - np.bincount(parents, x, minlength=nodes) for x in (probs, lower))

@@ -1,12 +1,12 @@
 """Decoding graphs: the composed automaton of HMM states, lexicon and grammar.
 
 The composition HCLG of four automata (``graph_parts``): H expands phones in context to HMM states,
-C phones to phones in context, L words to phones, and G weighs sentences. It is determinized and
-minimized, so that words share what they have in common, before each HMM state gets its loop.
+C phones to phones in context, L words to phones, and G scores sentences. It is determinized and
+minimized, so that words share common parts, before the HMM self-loops are added.
 
-An input of the graph is an HMM state that begins or lasts, ``2 i + 1`` or ``2 i + 2`` for the row
-``i`` of ``DecodingGraph.states``. Hence a path tells when each phone began, and many inputs may
-share a distribution ("pdf"). Output ``i + 1`` is word ``i``.
+Input label ``2 i + 1`` enters the HMM state in row ``i`` of ``DecodingGraph.states``, and
+``2 i + 2`` stays in it. Hence a path gives the phone boundaries, and many inputs may share a
+distribution ("pdf"). Output ``i + 1`` is word ``i``.
 
 References:
     M. Mohri, F. Pereira and M. Riley, Speech Recognition with Weighted Finite-State Transducers,
@@ -38,9 +38,9 @@ from .ngram import SPECIAL, NGram
 
 FORMAT = "gossamer-decoding-graph-1"
 
-_EXACT = 2.0**-16  # to which costs are equal
-_COARSE = 2.0**-5  # the same in small files
-_XZ = b"\xfd7zXZ"  # how compressed files begin
+_EXACT = 2.0**-16  # tolerance of cost comparisons
+_COARSE = 2.0**-5  # cost resolution of small files
+_XZ = b"\xfd7zXZ"  # magic bytes of compressed files
 _NUMBERS = [{"id": lzma.FILTER_LZMA2, "preset": 6, "lc": 0, "lp": 2, "pb": 2}]  # of 32 bits
 _DAMAGE = (
     *(OSError, EOFError, lzma.LZMAError, SafetensorError),
@@ -50,11 +50,11 @@ _DAMAGE = (
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class DecodingGraph:
-    """All that can be said.
+    """An HCLG graph with its symbol tables.
 
     Attributes:
         automaton: from HMM states to words.
-        states: [HMM states, 3] int32 phone, number in it, and pdf.
+        states: [HMM states, 3] int32 phone, position within the phone, and pdf.
         phones: names of the phones, silence among them.
         lexicon: the words in the order of their outputs.
         num_pdfs: number of distributions that the acoustic model has.
@@ -112,9 +112,9 @@ def build(
 
     Args:
         lexicon: pronunciations of all words of `model`; others are left out.
-        model: what is said how often.
+        model: the language model.
         tying: HMM states of the phones in context.
-        stay: probability of the loop of an HMM state; its complement is that of going on.
+        stay: self-loop probability of an HMM state.
         silence: probability of a silence before, between and after words.
 
     Raises:
@@ -147,10 +147,7 @@ def build(
 def write(path: str | os.PathLike[str], graph: DecodingGraph, *, small: bool = False) -> None:
     """Writes a graph into one file, atomically.
 
-    Args:
-        path: of the file.
-        graph: what can be said.
-        small: round costs to 1/32 and compress, to about a seventh; such a file opens more slowly.
+    `small` rounds costs to 1/32 and compresses to about a seventh; such a file loads more slowly.
     """
     header = {
         "format": FORMAT,
@@ -171,11 +168,7 @@ def write(path: str | os.PathLike[str], graph: DecodingGraph, *, small: bool = F
 
 
 def read(path: str | os.PathLike[str]) -> DecodingGraph:
-    """Reads a graph.
-
-    Raises:
-        ValueError: if the file holds none.
-    """
+    """Loads a graph; raises `ValueError` if the file holds none."""
     try:
         with _plain(path) as plain, safe_open(plain, framework="numpy") as file:
             header = file.metadata() or {}
@@ -201,7 +194,7 @@ def read(path: str | os.PathLike[str]) -> DecodingGraph:
 
 @contextlib.contextmanager
 def _plain(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]:
-    """The name of the same file, not compressed."""
+    """The path of the file, or of a temporary decompressed copy."""
     with open(path, "rb") as file:
         if not file.peek().startswith(_XZ):
             yield path
@@ -213,7 +206,7 @@ def _plain(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]:
 
 
 def _compose(left: Any, right: Any) -> Any:
-    """The inputs of the left automaton, the outputs of the right one."""
+    """Composes two FSTs, sorting their arcs in place."""
     fst = kaldifst()
     fst.arcsort(left, "olabel")
     fst.arcsort(right, "ilabel")
@@ -221,7 +214,7 @@ def _compose(left: Any, right: Any) -> Any:
 
 
 def _simplify(automaton: Any, *, minimize: bool = True) -> Any:
-    """The same automaton with one path for each input, and as few states."""
+    """Determinizes and optionally minimizes, in place."""
     fst = kaldifst()
     fst.determinize_star(automaton, delta=_EXACT)
     if minimize:

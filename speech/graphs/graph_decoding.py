@@ -4,8 +4,8 @@ The score of a path is the acoustic scale times the log-likelihoods of its frame
 log-probability of the graph. For a network with posteriors p(s | x) the scaled likelihood of a
 distribution is ``log p(s | x) - log p(s)``.
 
-kaldi-decoder searches, or ``viterbi``, in NumPy. N-best lists are always made in NumPy: the one
-lattice decoder of kaldi-decoder has no limit of active states, and is slower.  They can be
+The search runs in kaldi-decoder or in ``viterbi`` (NumPy). N-best lists always use NumPy, since
+kaldi-decoder's only lattice decoder has no limit on active states and is slower. They can be
 rescored by a language model that is too large for a graph.
 """
 
@@ -35,14 +35,12 @@ class Segment(NamedTuple):
 
 
 class Decoded(NamedTuple):
-    """What was said."""
+    """A hypothesis with its time alignment."""
 
     words: tuple[Segment, ...]
     phones: tuple[Segment, ...]  # with silences
     score: float  # log-probability of the path, acoustics scaled
-    complete: (
-        bool  # False if no sentence could end at the last frame; then the last word may be cut
-    )
+    complete: bool  # False if no final state was reached; the last word may then be cut
 
     @property
     def text(self) -> str:
@@ -62,19 +60,18 @@ def decode(
     """Finds the likeliest words.
 
     Args:
-        graph: what can be said.
+        graph: the decoding graph.
         log_likelihoods: [frames, pdfs], finite.
-        acoustic_scale: weight of the likelihoods, below 1 because neighboring frames tell much the
-            same.
-        beam: how much worse than the best a path may be, at each frame.
-        max_active: states that live after a frame.
+        acoustic_scale: weight of the likelihoods, below 1 because adjacent frames are correlated.
+        beam: pruning threshold below the best score, at each frame.
+        max_active: most states kept per frame.
         engine: kaldi-decoder or `viterbi`, which is slower.
 
     Returns:
-        The words; the best path so far, and `complete` False, where none reached its end.
+        The words; if no path reached a final state, the best partial one, with `complete` False.
 
     Raises:
-        ValueError: if the likelihoods do not fit.
+        ValueError: if the likelihoods have the wrong shape or are not finite.
     """
     scores = _scale(graph, log_likelihoods, acoustic_scale)
     if engine == "numpy":
@@ -104,12 +101,11 @@ def decode_nbest(
 ) -> list[Decoded]:
     """Finds the likeliest texts, best first, each with its likeliest path.
 
-    The `n` texts are ranked anew by `rescorer`, if any, in place of the graph's language model.
+    `rescorer`, if any, reranks the `n` texts in place of the graph's language model.
     Other arguments are those of `decode`.
 
     Returns:
-        1 to `n` texts, as many as have a path that is no more than `lattice_beam` worse than the
-        best.
+        1 to `n` texts, those with a path within `lattice_beam` of the best.
     """
     if n < 1:
         raise ValueError(f"`n` must be at least 1, got {n}.")
@@ -128,8 +124,7 @@ def _rescore(
 ) -> list[Path]:
     """Paths at the costs that a graph of `model` would give them, cheapest first.
 
-    As by default in `decoding_graph.build`, each frame and each place for a silence halves a
-    probability.
+    Assumes the defaults of `decoding_graph.build`: a factor 1/2 per frame and per optional silence.
     """
     texts = [" ".join(graph.words[output - 1] for output in path.outputs) for path in paths]
     rescored = []
@@ -156,7 +151,7 @@ def _scale(graph: DecodingGraph, log_likelihoods: np.ndarray, scale: float) -> n
 
 
 def _place(graph: DecodingGraph, path: Path) -> Decoded:
-    """When the words and phones of a path were said."""
+    """The word and phone segments of a path."""
     begins = [t for t, i in enumerate(path.inputs) if i % 2 and not graph.states[i // 2, 1]]
     ends = [*begins[1:], len(path.inputs)]
     names = [graph.phones[graph.states[path.inputs[t] // 2, 0]] for t in begins]
@@ -174,10 +169,10 @@ def _place(graph: DecodingGraph, path: Path) -> Decoded:
 def _match(
     lexicon: Lexicon, words: Sequence[str], phones: Sequence[str], *, complete: bool
 ) -> list[tuple[int, int]]:
-    """From and up to which phone each word goes.
+    """The span of phone indices of each word.
 
-    Between words may be a silence. If the path is not complete, the last word may be cut short, and
-    phones may follow whose word is not known yet.
+    Silence may separate words. In an incomplete path the last word may be cut short, and phones of
+    a word not yet output may follow.
     """
     reached: list[dict[int, tuple[int, int]]] = [{0: (0, 0)}]  # by end: the end before, the begin
     for number, word in enumerate(words, start=1):

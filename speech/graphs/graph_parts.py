@@ -4,10 +4,9 @@
     G  words to words, at the costs of an n-gram model
     H  HMM states to phones in context
 
-Phones that several words begin with can be shared only if the automata stay determinizable. So each
-pronunciation that another one equals or begins with ends with a symbol of its own, ``#1``, ``#2``,
-...; the arcs along which an n-gram model backs off read ``#0``, and the optional silence is marked
-by the last symbol.
+Determinization needs disambiguation symbols ("marks" in the code). A pronunciation that equals, or
+is a prefix of, another ends with one of ``#1``, ``#2``, ...; back-off arcs of the n-gram model have
+the input ``#0``, and the optional silence has the last symbol.
 
 References:
     M. Mohri, F. Pereira and M. Riley, Speech Recognition with Weighted Finite-State Transducers,
@@ -54,7 +53,7 @@ class LexiconAutomaton(NamedTuple):
     """L and its symbols."""
 
     automaton: Automaton  # phones are numbered from 1, words too
-    marks: list[int]  # inputs that are no phones, #0 first
+    marks: list[int]  # disambiguation symbols, #0 first
     back_off: int  # output, #0
 
 
@@ -88,7 +87,7 @@ def lexicon_automaton(
             state += 1
             arcs.append((source, state, symbol, output, 0.0))
             source, output = state, NOTHING
-        # Straight to the next word: were each end a state, each would be determinized by itself.
+        # No end state per word: each would be determinized separately.
         arcs.append((source, _BETWEEN, last, output, spoken))
         arcs.append((source, _SILENCE, last, output, silent))
     finals = np.full(state + 1, np.inf)
@@ -97,10 +96,9 @@ def lexicon_automaton(
 
 
 def grammar_automaton(model: NGram, lexicon: Lexicon, back_off: int) -> Automaton:
-    """G, all sentences at their costs.
+    """G, the n-gram model as an automaton.
 
-    Backing off is always allowed, as usual: where it is cheaper than a longer n-gram, a sentence
-    costs less than by the model.
+    As usual, back-off is always allowed, so a sentence may cost less than under the model.
 
     Args:
         model: of the lexicon's words; ``<unk>`` has no pronunciation and is left out.
@@ -130,18 +128,17 @@ class HmmAutomaton(NamedTuple):
     """H and its symbols."""
 
     automaton: Automaton
-    states: np.ndarray  # [HMM states, 3] phone, number in it, pdf; the input of state i is i + 1
+    states: np.ndarray  # [HMM states, 3] phone, position, pdf; the input of state i is i + 1
 
 
 def hmm_automaton(
     windows: Sequence[Sequence[int]], phones: Sequence[str], tying: Tying
 ) -> HmmAutomaton:
-    """H, the HMM states of phones in context, each read once.
+    """H, the HMM states of phones in context, without self-loops.
 
     Args:
-        windows: as ``kaldifst.compose_context`` lists them: what output ``i`` means, the phone
-            before, the phone, and the phone after, each counted from 1 and 0 at the ends of an
-            utterance; or a single number for a mark.
+        windows: from ``kaldifst.compose_context``: for each output, the left, center and right
+            phone, counted from 1 with 0 at utterance ends; or a single disambiguation symbol.
         phones: names of the phones.
         tying: their HMM states.
     """
@@ -175,15 +172,10 @@ def hmm_automaton(
 
 
 def add_loops(automaton: Automaton, *, stay: float) -> Automaton:
-    """Lets HMM states last.
+    """Adds self-loops of probability `stay` to an automaton that consumes each HMM state once.
 
-    Input ``h`` of HMM state ``h - 1`` becomes ``2 h - 1``, which begins it, and its loops read
-    ``2 h``.  So that each state of the automaton has the loop of one HMM state at most, it is split
-    by what is read before it.
-
-    Args:
-        automaton: reads each HMM state once.
-        stay: probability of a loop.
+    Input ``h`` of HMM state ``h - 1`` becomes ``2 h - 1``, which enters it; its loops have ``2 h``.
+    States are split by their incoming label, so that each has the loop of at most one HMM state.
     """
     before = np.append(automaton.inputs, NOTHING)
     pairs = np.column_stack((np.append(automaton.targets, 0), before))
@@ -214,7 +206,7 @@ def add_loops(automaton: Automaton, *, stay: float) -> Automaton:
 
 
 def _mark(lexicon: Lexicon) -> Iterator[tuple[int, Pronunciation, int]]:
-    """Words from 1 with each pronunciation and its mark, 0 where it needs none."""
+    """Word ids from 1 with each pronunciation and its disambiguation symbol, 0 for none."""
     variants = [phones for variants in lexicon.pronunciations.values() for phones in variants]
     numbers = collections.Counter(variants)
     begun = {phones[:length] for phones in numbers for length in range(1, len(phones))}

@@ -1,14 +1,13 @@
 """Letter-to-sound conversion: pronunciations of words outside the dictionary.
 
-Each letter of a word is said as 0 to 2 phones:
+Each letter of a word maps to 0 to 2 phones:
 
     t  o   m  a   t  o
     T  AH  M  EY  T  OW
 
-Which ones is found by expectation maximization over all such alignments of the dictionary, with a
-probability of each letter's phones for its own. The letters with their phones, in order, are the
-words of an n-gram model (``ngram``), which thus knows what is usual after the letters and phones
-before, and backs off where little is known. A new word is read by a beam search for the likeliest.
+The alignment is found by expectation maximization over the dictionary, with context-independent
+probabilities of each letter's phones. The sequences of (letter, phones) pairs, or graphones, train
+a back-off n-gram model (``ngram``). A new word is decoded by beam search.
 
 References:
     M. Bisani and H. Ney, Joint-Sequence Models for Grapheme-to-Phoneme Conversion, 2008 (Speech
@@ -32,16 +31,16 @@ _BEAM = 16
 _MOST = 2  # phones of a letter
 _ROUNDS = 6  # of expectation maximization
 _SAMPLE = 20_000  # pronunciations for it
-_RAREST = 1e-6  # probability of what no letter of the sample was said as
+_RAREST = 1e-6  # probability floor of graphones unseen in the sample
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class LetterToSound:
-    """How letters are said; see `learn`.
+    """A grapheme-to-phoneme model; see `learn`.
 
     Attributes:
-        model: of letters with their phones, which are numbers to it.
-        readings: by letter, those numbers [n] and the phones of each.
+        model: n-grams of graphone ids.
+        readings: by letter, its graphone ids [n] and the phones of each.
     """
 
     model: ngram.NGram
@@ -50,11 +49,8 @@ class LetterToSound:
     def pronounce(self, word: str) -> Pronunciation:
         """The likeliest phones of a word.
 
-        Args:
-            word: letters that the dictionary has.
-
         Raises:
-            ValueError: if it has other letters, or none that is heard.
+            ValueError: if it has letters that the dictionary lacks, or only silent ones.
         """
         if strange := sorted(set(word) - self.readings.keys()):
             raise ValueError(
@@ -86,10 +82,10 @@ def cover(lexicon: Lexicon, words: Iterable[str], reader: LetterToSound | None =
     Args:
         lexicon: pronunciations.
         words: that must have one.
-        reader: learned before, default from `lexicon`, in some seconds where anything is missing.
+        reader: a trained model; by default trained on `lexicon` if needed, in some seconds.
 
     Returns:
-        The lexicon with the missing words, read letter by letter.
+        The lexicon with predicted pronunciations of the missing words.
 
     Raises:
         ValueError: if a word has letters that the lexicon's words lack.
@@ -103,11 +99,9 @@ def cover(lexicon: Lexicon, words: Iterable[str], reader: LetterToSound | None =
 
 
 def learn(lexicon: Lexicon) -> LetterToSound:
-    """Learns from all pronunciations of a lexicon; the same each time.
+    """Trains deterministically on all pronunciations of a lexicon.
 
-    Args:
-        lexicon: words of which most have no more than two phones for each letter; those with more,
-            as some abbreviations, teach nothing.
+    Words with more than two phones per letter, such as some abbreviations, are skipped.
 
     Raises:
         ValueError: if no word is left.
@@ -136,8 +130,7 @@ def learn(lexicon: Lexicon) -> LetterToSound:
 class _Group(NamedTuple):
     """Pronunciations of words with the same number of letters.
 
-    Cells are places in the flat table [letters, readings + 1] of what letters may be said as; its
-    last column is what cannot be.
+    Cells index the flat graphone table [letters, readings + 1], whose last column is impossible.
     """
 
     places: list[int]  # among all pronunciations
@@ -200,7 +193,7 @@ def _group(
 
 
 def _count(group: _Group, probs: np.ndarray) -> np.ndarray:
-    """How often each cell is used, by the forward-backward algorithm."""
+    """Expected counts of the cells, by the forward-backward algorithm."""
     words = np.arange(len(group.ends))
     forward = [np.zeros(group.cells.shape[2:])]
     forward[0][:, 0] = 1.0

@@ -3,10 +3,10 @@
     tomato     T AH M EY T OW
     tomato(2)  T AH M AA T OW
 
-``cmu()`` reads the CMU pronouncing dictionary (39 phones of North American English, 125,000 words),
-``read(path)`` a dictionary of the same form in any language, and ``graphemic(words)`` takes letters
-for phones, which needs no dictionary. Words are spelled as ``text.normalize`` leaves them. Silence
-is the phone ``SIL``; it stands between words, never in one.
+``cmu()`` loads the CMU pronouncing dictionary (39 phones of North American English, 125,000 words),
+``read(path)`` one of the same format in any language, and ``graphemic(words)`` uses letters as
+phones, which needs no dictionary. Words are spelled as ``text.normalize`` leaves them. Silence is
+the phone ``SIL``; it occurs between words, never inside one.
 
 References:
     Carnegie Mellon University, The CMU Pronouncing Dictionary, 1993-2014.
@@ -29,20 +29,20 @@ Pronunciation = tuple[str, ...]  # phones
 
 _VARIANT = re.compile(r"\(\d+\)$")  # tomato(2)
 _STRESSED = re.compile(r"([A-Z]{2})[012]")  # a vowel of the CMU dictionary: AH0
-_TONE = re.compile(r"[A-Z]+[3-9]")  # where there are such, AH0 has a tone too
+_TONE = re.compile(r"[A-Z]+[3-9]")  # in a tonal dictionary the 0 of AH0 is a tone, not stress
 _DECIMAL = re.compile(r"\d*\.\d+(?:[eE]-?\d+)?")  # a probability, never a phone
 _NUMBER = re.compile(rf"[01]|{_DECIMAL.pattern}")  # 1 may be either
 _COMMENT = re.compile(r"(?:^|\s)#.*")
-_NOISES = frozenset((SILENCE, "SPN", "NSN", "sil", "spn", "nsn"))  # of Kaldi and its heirs
+_NOISES = frozenset((SILENCE, "SPN", "NSN", "sil", "spn", "nsn"))  # of Kaldi and derived toolkits
 _SHOWN = 10  # words in a message
 
 
 @dataclasses.dataclass(frozen=True)
 class Lexicon:
-    """Words and how they are said.
+    """Words and their pronunciations.
 
     Attributes:
-        pronunciations: one or more for each word, different, the most usual first.
+        pronunciations: one or more distinct ones per word, the most common first.
     """
 
     pronunciations: Mapping[str, tuple[Pronunciation, ...]]
@@ -118,7 +118,7 @@ def cmu() -> Lexicon:
 
 
 def read(path: str | os.PathLike[str], *, language: str | None = "en") -> Lexicon:
-    """Reads a dictionary of CMU's form, Kaldi's or the Montreal Forced Aligner's.
+    """Loads a dictionary in the format of CMU, Kaldi or the Montreal Forced Aligner.
 
     A line holds a word and its phones between white space; further pronunciations of a word have
     lines of their own, marked as ``word(2)`` or not. Probabilities before the phones, as in Kaldi's
@@ -196,14 +196,14 @@ def _is_noise(fields: Sequence[str]) -> bool:
 
 
 def _normalize(entry: str, language: str) -> str:
-    """A word as texts have it, nothing for a noise; plain ones take no time."""
+    """A normalized word, empty for a noise; plain ASCII words take a fast path."""
     if entry.isascii() and entry.isalpha():
         return entry.lower()
     return normalize(remove_marks(entry), language=language)
 
 
 def write(path: str | os.PathLike[str], lexicon: Lexicon) -> None:
-    """Writes a dictionary that `read` reads."""
+    """Writes a dictionary for `read`."""
     lines = [
         f"{word}{f'({number})' if number > 1 else ''} {' '.join(phones)}\n"
         for word, variants in lexicon.pronunciations.items()

@@ -1,7 +1,7 @@
-"""Mixtures of n-gram models, for instance of much general text and of few sentences to the point.
+"""Interpolation of n-gram models, e.g. a large general one with a small in-domain one.
 
-A mixture ``p(w | h) = sum_i a_i p_i(w | h)`` is written as one back-off model, which lists the
-n-grams of all. After a history that only some of them list, what is not listed is approximate.
+A mixture ``p(w | h) = sum_i a_i p_i(w | h)`` is merged into one back-off model with the union of
+the n-grams. After a history that only some models list, backed-off probabilities are approximate.
 
 References:
     R. Iyer, M. Ostendorf and H. Gish, Using Out-of-Domain Data to Improve In-Domain Language
@@ -16,14 +16,14 @@ import numpy as np
 from . import back_off
 from .ngram import NEVER, SPECIAL, UNKNOWN, NGram
 
-_SETTLED = 1e-4  # change of all weights
-_TURNS = 100  # at most
+_SETTLED = 1e-4  # convergence tolerance of the weights
+_TURNS = 100  # most EM iterations
 
 
 def weigh(models: Sequence[NGram], sentences: Sequence[str]) -> np.ndarray:
     """The weights ``[models]`` under which sentences are likeliest, by expectation maximization.
 
-    Words that a model lacks have no probability by it; those that all lack do not count.
+    A model gives its unknown words probability zero; words unknown to all models are ignored.
     """
     if not sentences:
         raise ValueError("`sentences` must hold at least one sentence, got none.")
@@ -84,7 +84,7 @@ def mix(models: Sequence[NGram], weights: Sequence[float] | np.ndarray) -> NGram
 
 
 class _Part:
-    """A model with the numbers that its words have in the mixture."""
+    """A component model, with its word ids in the mixture."""
 
     def __init__(self, model: NGram, words: tuple[str, ...]) -> None:
         self.model = model
@@ -94,7 +94,7 @@ class _Part:
         self.own[self.numbers] = np.arange(len(model.words))
 
     def list(self, length: int) -> np.ndarray:
-        """[n-grams, length] numbers of the words of all n-grams of a length."""
+        """[n-grams, length] word ids of all n-grams of a length."""
         model = self.model
         if length > model.order:
             return np.zeros((0, length), np.int64)

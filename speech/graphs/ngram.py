@@ -30,9 +30,9 @@ import numpy as np
 
 BEGIN, END, UNKNOWN = SPECIAL = ("<s>", "</s>", "<unk>")
 
-NEVER = -99.0  # common logarithm of what does not happen, by convention
+NEVER = -99.0  # log10 of probability zero, by convention
 
-_DISCOUNTS = (0.5, 1.0, 1.5)  # where a text is too small to tell
+_DISCOUNTS = (0.5, 1.0, 1.5)  # fallback where a text is too small to estimate them
 
 
 class Perplexity(NamedTuple):
@@ -40,23 +40,22 @@ class Perplexity(NamedTuple):
 
     value: float  # exp of the mean negative log-probability of a token
     tokens: int  # words that the model knows, and the ends of sentences
-    unknown: int  # words that it does not, which `value` leaves out
+    unknown: int  # out-of-vocabulary words, which `value` leaves out
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
 class NGram:
     """A back-off language model.
 
-    A *context* is a node, the longest known end of what was said; `start` is the one at the
-    beginning of a sentence.
+    A *context* is the node of the longest known suffix of the history; sentences begin at `start`.
 
     Attributes:
         words: ``<s>``, ``</s>``, ``<unk>`` and all others; word ``i`` has the node ``i + 1``.
         parents: [nodes] int64, the node without its last word.
-        last_words: [nodes] int64 numbers of words.
+        last_words: [nodes] int64 word ids.
         suffixes: [nodes] int64, the longest known node without (at least) its first word.
         log_probs: [nodes] float64, natural logarithm of p(last word | parent).
-        log_backoffs: [nodes] float64, of what a word unknown after this node costs besides.
+        log_backoffs: [nodes] float64, natural logarithm of the back-off weight.
         offsets: [order + 2], at which node each length 0..order begins, and the number of nodes.
     """
 
@@ -70,22 +69,22 @@ class NGram:
 
     @property
     def order(self) -> int:
-        """Words of the longest n-grams."""
+        """Length of the longest n-grams."""
         return len(self.offsets) - 2
 
     @functools.cached_property
     def ids(self) -> dict[str, int]:
-        """Numbers of the words."""
+        """Word ids."""
         return {word: i for i, word in enumerate(self.words)}
 
     @functools.cached_property
     def keys(self) -> np.ndarray:
-        """[nodes - 1], ascending; see the head of this module."""
+        """[nodes - 1], ascending; see the module docstring."""
         return self.parents[1:] * len(self.words) + self.last_words[1:]
 
     @functools.cached_property
     def contexts(self) -> np.ndarray:
-        """[nodes], the shortest node that predicts what comes after each node like itself."""
+        """[nodes], the shortest suffix of each node with the same next-word distribution."""
         nodes = np.arange(self.offsets[-1])
         idle = (np.bincount(self.parents[1:], minlength=len(nodes)) == 0) & (self.log_backoffs == 0)
         idle[self.offsets[self.order] :] = True
@@ -101,7 +100,7 @@ class NGram:
         return int(self.contexts[self.ids[BEGIN] + 1])
 
     def encode(self, sentence: str) -> np.ndarray:
-        """[words + 1] numbers of the words and the end; those of no word become ``<unk>``."""
+        """[words + 1] ids of the words and of ``</s>``; unknown words become ``<unk>``."""
         unknown = self.ids[UNKNOWN]
         words = [self.ids.get(word, unknown) for word in sentence.split()]
         return np.array([*words, self.ids[END]])
@@ -117,7 +116,7 @@ class NGram:
         """Backs off from contexts until words are known after them.
 
         Returns:
-            The nodes [n] of the longest known n-grams, and what backing off costs [n].
+            The nodes [n] of the longest known n-grams, and the summed log back-off weights [n].
         """
         nodes, left, contexts = np.zeros(len(words), np.int64), np.arange(len(words)), contexts + 0
         log_backoffs = np.zeros(len(words))
@@ -129,15 +128,7 @@ class NGram:
         return nodes, log_backoffs
 
     def advance(self, contexts: np.ndarray, words: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Says words.
-
-        Args:
-            contexts: [n] nodes.
-            words: [n] numbers of words.
-
-        Returns:
-            Natural log-probabilities [n], and the contexts [n] after the words.
-        """
+        """Natural log-probabilities [n] of word ids [n] after contexts [n], and next contexts."""
         nodes, log_backoffs = self.locate(contexts, words)
         return log_backoffs + self.log_probs[nodes], self.contexts[nodes]
 
@@ -194,7 +185,7 @@ def train(
     if not texts:
         raise ValueError("`sentences` must hold at least one sentence, got none.")
     if spoken & {BEGIN, END}:
-        raise ValueError(f"`sentences` must not hold {BEGIN} or {END}; each is added by itself.")
+        raise ValueError(f"`sentences` must not hold {BEGIN} or {END}; they are added for you.")
     known = spoken if vocabulary is None else set(vocabulary)
     words = (*SPECIAL, *sorted(known.difference(SPECIAL)))
     ids = {word: i for i, word in enumerate(words)}
@@ -216,10 +207,10 @@ class _Level(NamedTuple):
 
 
 def _count(tokens: np.ndarray, remaining: np.ndarray, num_words: int, order: int) -> list[_Level]:
-    """Counts n-grams of each length, and what stands before those that are not longest.
+    """Counts n-grams of each length; below the highest order, Kneser-Ney continuation counts.
 
     Args:
-        tokens: [tokens] numbers of the words of all sentences with their bounds.
+        tokens: [tokens] word ids of all sentences, with ``<s>`` and ``</s>``.
         remaining: [tokens] of the sentence from this token on, itself included.
         num_words: of the vocabulary.
         order: the greatest length.

@@ -1,8 +1,7 @@
 """Pronunciations of a run: a named lexicon, with letter-to-sound conversion for other words.
 
-A recognizer knows the phones of its corpus. A rare one that it lacks borrows the states of another:
-the one that stands in its place in other pronunciations of the same words, as JH for ZH in
-"garage".
+A recognizer has only the phones of its corpus. A rare one that it lacks is replaced by the phone it
+most often alternates with in variants of the same words, as JH for ZH in "garage".
 """
 
 import collections
@@ -26,13 +25,12 @@ def load(
 
     Args:
         name: see `HybridRun.lexicon`.
-        words: which words.
-        phones: those that a recognizer knows, None for all; others are replaced where the lexicon
-            tells by what.
+        words: to look up.
+        phones: the recognizer's phone set, None for all; others are substituted where possible.
         language: of the words, see `text.normalize`.
 
     Returns:
-        Those of the words, by letter to sound where the lexicon lacks them.
+        A lexicon of these words; missing ones come from letter-to-sound conversion.
 
     Raises:
         ValueError: if the lexicon cannot be read, or words have no pronunciation.
@@ -58,7 +56,7 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
     Args:
         folder: of the run.
         name: see `HybridRun.lexicon`; None stands for that of the run.
-        words: which words.
+        words: to look up.
 
     Returns:
         Pronunciations in the phones of the run, but for those without a substitute.
@@ -70,7 +68,7 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
     missing = [word for word in words if name is not None or word not in known]
     if not missing:
         return known.of(words)
-    from ...core.runs import run_folder  # brings JAX
+    from ...core.runs import run_folder  # imports JAX
 
     config = run_folder.read_config(folder)
     language = config.get("data", {}).get("language", "en")

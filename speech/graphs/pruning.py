@@ -1,4 +1,4 @@
-"""Smaller n-gram models: what tells the least about the next word is left out.
+"""Entropy pruning of n-gram models.
 
 Without the n-gram ``h w`` the word is predicted by its shorter history ``h'``, and the others after
 ``h`` share what is left, by another back-off weight ``a'``. The model then differs from the whole
@@ -7,9 +7,9 @@ one by the relative entropy
     D(h w) = -P(h) { p(w | h) [log p(w | h') + log a'(h) - log p(w | h)]
                      + [1 - sum_v p(v | h)] [log a'(h) - log a(h)] },
 
-the sum over the ``v`` that are listed after ``h``. N-grams with less than a threshold go, but for
-those that a longer one extends. ``P(h)`` is how often the model itself comes to look after ``h``,
-in texts of its own, since unigrams of Kneser-Ney smoothing do not tell how frequent words are.
+the sum over the ``v`` that are listed after ``h``. N-grams below a threshold are dropped, unless a
+longer one extends them. ``P(h)`` is the rate of lookups after ``h`` in text sampled from the model
+itself, since Kneser-Ney unigrams do not reflect word frequencies.
 
 References:
     A. Stolcke, Entropy-based Pruning of Backoff Language Models, 1998 (arXiv:cs/0006025).
@@ -22,12 +22,12 @@ import numpy as np
 from . import back_off
 from .ngram import END, NGram
 
-_SETTLED = 1e-4  # change of the frequencies of all contexts together
-_TURNS = 100  # at most
+_SETTLED = 1e-4  # convergence tolerance of the context frequencies, in L1 norm
+_TURNS = 100  # most iterations
 
 
 def prune(model: NGram, threshold: float) -> NGram:
-    """Leaves out n-grams.
+    """Drops the n-grams whose relative entropy is below a threshold.
 
     Args:
         model: any back-off model.
@@ -55,10 +55,7 @@ def prune(model: NGram, threshold: float) -> NGram:
 
 
 def relative_entropies(model: NGram) -> np.ndarray:
-    """What leaving out each n-gram alone would change, [nodes] nats for each word.
-
-    Infinite for single words, which stay.
-    """
+    """[nodes] nats per word that dropping each n-gram alone would cost; infinite for unigrams."""
     lower = _lower_probs(model)
     arrivals = _arrivals(model, lower)
     probs, parents = np.exp(model.log_probs), model.parents
@@ -76,11 +73,11 @@ def relative_entropies(model: NGram) -> np.ndarray:
 
 
 def select(model: NGram, kept: np.ndarray) -> NGram:
-    """The model with some of its n-grams, and back-off weights that make up for the others.
+    """The model with a subset of its n-grams and recomputed back-off weights.
 
     Args:
         model: any back-off model.
-        kept: ``[nodes]`` bool, with all that a kept one extends; single words stay anyway.
+        kept: ``[nodes]`` bool, closed under prefixes; unigrams are always kept.
     """
     size = model.offsets[2]
     numbers = np.cumsum(np.where(np.arange(len(kept)) < size, True, kept)) - 1
@@ -111,10 +108,10 @@ def _lower_probs(model: NGram) -> np.ndarray:
 
 
 def _arrivals(model: NGram, lower: np.ndarray) -> np.ndarray:
-    """How often words are looked up after each node, [nodes] for each word of an endless text.
+    """[nodes] lookups after each node, per word of an endless text sampled from the model.
 
-    Words that are not found after a longer node are looked up after its suffix too. What is passed
-    on to it is first too much by the words that were found, and taken off where these are.
+    Words not found after a node are looked up after its suffix too. The mass passed on at first
+    includes the words that were found; their share is subtracted afterward.
     """
     nodes, backoffs, probs = model.offsets[-1], np.exp(model.log_backoffs), np.exp(model.log_probs)
     levels = [slice(*bounds) for bounds in zip(model.offsets[1:], model.offsets[2:], strict=False)]

@@ -1,15 +1,15 @@
-"""An n-gram model of words as a model of letters, for the search of a transducer.
+"""A word n-gram model as a character-level model, for shallow fusion with a transducer.
 
 After the words h and the first letters s of another, a letter c has the probability
 
     P(c | h, s) = M(h, s c) / M(h, s),    M(h, s) = sum of p(w | h) over words w that begin with s,
 
-and the space that of the word s itself, so that the letters of a word multiply to its probability.
-Words that begin alike are neighbors, and so are the n-grams after one history: M is a difference of
-two cumulative sums for each order, whatever the size of the vocabulary.
+and the space has that of the word s itself, so that a word's letters multiply to its probability.
+Words with a common prefix are contiguous, as are the n-grams after one history: M is a difference
+of two cumulative sums per order, whatever the size of the vocabulary.
 
-A little probability, `ESCAPE`, is spread over all letters, so that a word that the model lacks can
-still be spelled; it then counts as ``<unk>``.  The end of a sentence is not scored.
+A small mass, `ESCAPE`, is spread over all letters, so that an out-of-vocabulary word can still be
+spelled; it then counts as ``<unk>``. The end of a sentence is not scored.
 
 References:
     T. Hori, J. Cho and S. Watanabe, End-to-end Speech Recognition with Word-based RNN Language
@@ -26,24 +26,24 @@ from .arpa import read_arpa
 from .ngram import SPECIAL, UNKNOWN, NGram
 
 ESCAPE = 1e-4
-STATE = 4  # whole numbers below 2**24, which float32 holds: context (two), first word, letters
+STATE = 4  # integers below 2**24, exact in float32: context (two), first word, letters
 
 _LONGEST = 32  # letters of a word; longer ones are unknown
 _CODES = 0x110001  # more than any code point
 _HALF = 2**16  # of a context
-_LOST = -1  # in place of the number of letters: no word begins so
+_LOST = -1  # in place of the prefix length: no word has this prefix
 _NEVER = 1e-30  # probability of the blank
 
 
 class Spelling:
-    """Tells the next letter.
+    """Predicts the next character.
 
     Args:
-        model: of words, in small or in capital letters.
+        model: of words, all lowercase or all uppercase.
         vocabulary: the labels, with the space.
 
     Raises:
-        ValueError: if the labels cannot spell most of what the model expects.
+        ValueError: if the labels cannot spell most of the model's unigram mass.
     """
 
     def __init__(self, model: NGram, vocabulary: Vocabulary):
@@ -67,7 +67,7 @@ class Spelling:
         self._sums = np.cumsum(_excess(model))
 
     def __call__(self, tokens: np.ndarray, state: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Reads one label in each row.
+        """Advances each row by one label.
 
         Args:
             tokens: ``[rows]``; the blank is the start, whatever the state.
@@ -89,7 +89,7 @@ class Spelling:
     def _read(
         self, tokens: np.ndarray, contexts: np.ndarray, first: np.ndarray, length: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """The context, the first word that begins with the letters since, and their number."""
+        """The context, the first word with the current prefix, and the length of that prefix."""
         begin, end = self._words(first, length, self._codes[tokens, None])[:, :, 0]
         is_word = (tokens == self._space) & (length != 0)
         if is_word.any():
@@ -101,7 +101,7 @@ class Spelling:
         return contexts, np.where(is_letter, begin, 0), np.where(is_letter, length, 0)
 
     def _words(self, first: np.ndarray, length: np.ndarray, codes: np.ndarray) -> np.ndarray:
-        """Where the words that go on with each code begin and end, ``[2, rows, codes]``."""
+        """Ranges ``[2, rows, codes]`` of the words that continue the prefix with each code."""
         before = (length * self._num_words)[:, None]
         keys = (before + first[:, None]) * _CODES + codes
         places = np.searchsorted(self._keys, [keys, keys + 1]) - before
@@ -121,7 +121,7 @@ class Spelling:
 
 
 def is_arpa(path: str | os.PathLike[str]) -> bool:
-    """Whether a language model is one of words, by the name of its file."""
+    """Whether a file name is that of an ARPA model."""
     return ".arpa" in Path(Path(path).name.lower()).suffixes and not Path(path).is_dir()
 
 
@@ -129,7 +129,7 @@ def read(path: str | os.PathLike[str], vocabulary: Vocabulary) -> Spelling:
     """The `Spelling` of an ARPA file.
 
     Raises:
-        ValueError: if the file is no model, or none of these labels.
+        ValueError: if the file is malformed, or its words do not fit the labels.
     """
     model = read_arpa(path)
     try:
@@ -139,7 +139,7 @@ def read(path: str | os.PathLike[str], vocabulary: Vocabulary) -> Spelling:
 
 
 def _prefix_keys(words: list[str]) -> np.ndarray:
-    """For each length and sorted word: the first word that begins alike, and the next letter."""
+    """For each prefix length and sorted word: the first word of that prefix, and the next code."""
     codes = np.array(words, f"U{_LONGEST}").view(np.uint32).reshape(-1, _LONGEST).T
     differs = np.zeros(codes.shape, bool)  # from the word before, in the letters before this one
     differs[1:, 1:] = np.logical_or.accumulate(codes[:-1, 1:] != codes[:-1, :-1])
@@ -148,7 +148,7 @@ def _prefix_keys(words: list[str]) -> np.ndarray:
 
 
 def _excess(model: NGram) -> np.ndarray:
-    """``[nodes]``: what each n-gram has more of probability than backing off would give it."""
+    """``[nodes]``: each n-gram's probability minus what backing off would give it."""
     excess = np.exp(model.log_probs)
     longer = slice(model.offsets[2], None)
     parents = model.parents[longer]

@@ -1,8 +1,7 @@
 """Viterbi search of an automaton over frames, by token passing.
 
-In each frame every live state hands its cost on along the arcs that read something; states keep the
-cheapest token that reaches them, pass it on along arcs that read nothing, and stay alive if it
-costs less than the best one and the beam.
+In each frame, tokens advance along emitting arcs; each state keeps its cheapest token, propagates
+it along epsilon arcs, and stays live if it is within the beam of the best.
 """
 
 from typing import NamedTuple
@@ -13,7 +12,7 @@ from .automaton import NOTHING, Automaton, leaving
 from .word_lattice import Path as Path
 from .word_lattice import best_texts
 
-_EXACT = 1e-6  # within which costs are equal
+_EXACT = 1e-6  # tolerance of cost comparisons
 
 
 class _Arcs(NamedTuple):
@@ -34,10 +33,10 @@ def search(
     """Finds the cheapest path.
 
     Args:
-        automaton: without endless paths that read nothing.
+        automaton: without epsilon cycles.
         costs: [frames, inputs], column ``i`` of input ``i + 1``.
-        beam: how much more than the best a state may cost.
-        max_active: states that live after a frame, but for ties.
+        beam: pruning threshold above the best cost.
+        max_active: most states kept per frame, except for ties.
     """
     lattice, final = search_lattice(
         automaton, costs, beam=beam, max_active=max_active, lattice_beam=_EXACT
@@ -56,8 +55,8 @@ def search_lattice(
     """Finds all paths that cost up to `lattice_beam` more than the best; else as `search`.
 
     Returns:
-        The lattice, an automaton without cycles of what the paths read and write, and whether they
-        end in a final state; if not, all that live at the end are final in the lattice.
+        The lattice, an acyclic automaton with the paths' labels, and whether they end in a final
+        state; if not, all states live at the end are final in the lattice.
     """
     run, history = _Run(automaton), _History(len(automaton.finals))
     history.add(run, None)
@@ -74,7 +73,7 @@ def search_lattice(
 
 
 class _Run:
-    """A search in progress: the live states, and the cost of the cheapest way to each."""
+    """A search in progress: the live states and the best cost of each."""
 
     def __init__(self, automaton: Automaton):
         self.automaton = automaton
@@ -87,11 +86,10 @@ class _Run:
     def hear(
         self, frame: np.ndarray, beam: float, most: int
     ) -> tuple[np.ndarray, np.ndarray] | None:
-        """Takes a frame of costs [inputs].
+        """Consumes a frame of costs [inputs].
 
         Returns:
-            The arcs [arcs] within the beam and their costs [arcs]; None if there is none, and then
-            nothing has changed.
+            The arcs [arcs] within the beam and their costs; None, with no change, if there is none.
         """
         automaton = self.automaton
         arcs, places = self.reading.leaving(self.live)
@@ -109,7 +107,7 @@ class _Run:
         return arcs, steps
 
     def _offer(self, targets: np.ndarray, costs: np.ndarray) -> np.ndarray:
-        """Takes what is cheaper than before; returns the states that are better off."""
+        """Relaxes the costs of `targets`; returns the states that improved."""
         better = costs < self.costs[targets]
         states = np.unique(targets[better])
         self.live = np.concatenate((self.live, states[np.isinf(self.costs[states])]))
@@ -117,7 +115,7 @@ class _Run:
         return states
 
     def _prune(self, beam: float, most: int) -> None:
-        """Lets only the cheapest states live."""
+        """Applies beam and histogram pruning."""
         costs = self.costs[self.live]
         limit = costs.min() + beam
         if len(costs) > most:
@@ -126,7 +124,7 @@ class _Run:
         self.live = self.live[costs <= limit]
 
     def _pass_silently(self, states: np.ndarray) -> None:
-        """Follows arcs that read nothing until no state is better off."""
+        """Follows epsilon arcs until no state improves."""
         while len(states):
             arcs, places = self.silent.leaving(states)
             paid = self.costs[states][places] + self.automaton.costs[arcs]
@@ -170,7 +168,7 @@ class _History:
             self.links.append(_Link(*(column[alive] for column in (sources, targets, arcs, costs))))
 
     def prune(self, automaton: Automaton, finals: np.ndarray, beam: float) -> Automaton:
-        """The lattice of good paths; ``finals`` [live states] are the costs of ending."""
+        """The lattice of paths within `beam`; ``finals`` [live states] are the final costs."""
         forward = np.concatenate(self.costs)
         backward, ends = np.full((2, len(forward)), np.inf)
         backward[self.last] = ends[self.last] = finals

@@ -1,9 +1,8 @@
 """N-best texts of a word lattice.
 
-A lattice has very many paths for each text, which differ in their times. Each state keeps its `n`
-cheapest different texts, with the cheapest path of each: whatever follows, what is dearer than all
-of these cannot be among the `n` best at the end. States are visited in topological order, all that
-are ready at once.
+A lattice has many paths per text, which differ in timing. Each state keeps its `n` cheapest
+distinct texts, with the best path of each: a costlier one cannot end among the `n` best. States are
+visited in topological order, all ready ones at once.
 """
 
 from typing import NamedTuple
@@ -14,7 +13,7 @@ from .automaton import NOTHING, Automaton, leaving
 
 
 class Path(NamedTuple):
-    """What was read and written."""
+    """The labels and the cost of a path."""
 
     inputs: list[int]  # of each frame
     outputs: list[int]
@@ -23,22 +22,22 @@ class Path(NamedTuple):
 
 
 class _Best(NamedTuple):
-    """The best ways to each state, cheapest first; the costs of what is missing are infinite."""
+    """The n best paths to each state, cheapest first; missing ones have infinite cost."""
 
     costs: np.ndarray  # [states, n]
-    texts: np.ndarray  # [states, n] numbers
+    texts: np.ndarray  # [states, n] ids
     arcs: np.ndarray  # [states, n] the last arc
-    ranks: np.ndarray  # [states, n] which of the ways to that arc's source it continues
+    ranks: np.ndarray  # [states, n] rank of the path to that arc's source
 
 
 class _Texts:
-    """Numbers for sequences of words; the empty one is 0."""
+    """Interns word sequences as ids; the empty one is 0."""
 
     def __init__(self) -> None:
         self._numbers: dict[tuple[int, int], int] = {}
 
     def extend(self, texts: np.ndarray, words: np.ndarray) -> np.ndarray:
-        """The texts with a word more, where there is a word."""
+        """Appends each non-epsilon word to its text."""
         texts = texts.copy()
         for i in np.flatnonzero(words):
             pair = int(texts[i]), int(words[i])
@@ -47,15 +46,7 @@ class _Texts:
 
 
 def best_texts(lattice: Automaton, n: int) -> list[Path]:
-    """Finds the cheapest different texts, each with its cheapest path.
-
-    Args:
-        lattice: has no cycles.
-        n: how many at most.
-
-    Returns:
-        Paths to final states, cheapest first.
-    """
+    """The best paths of the `n` cheapest distinct texts of an acyclic lattice, cheapest first."""
     size = len(lattice.finals)
     backward = np.argsort(lattice.targets, kind="stable")
     ends = np.searchsorted(lattice.targets[backward], np.arange(size + 1))
@@ -83,7 +74,7 @@ def best_texts(lattice: Automaton, n: int) -> list[Path]:
 def _visit(
     lattice: Automaton, best: _Best, texts: _Texts, arcs: np.ndarray, states: np.ndarray
 ) -> None:
-    """Finds the best ways to states along the arcs [arcs] that lead to them, states [arcs]."""
+    """Finds the best paths to `states` [arcs] along their incoming `arcs` [arcs]."""
     rows, ranks = np.nonzero(np.isfinite(best.costs[lattice.sources[arcs]]))
     arcs, states = arcs[rows], states[rows]
     sources = lattice.sources[arcs]
@@ -100,7 +91,7 @@ def _visit(
 
 
 def _trace(lattice: Automaton, best: _Best, state: int, rank: int, cost: float) -> Path:
-    """The path of one way to a state."""
+    """Traces back the path of a given rank to a state."""
     arcs = []
     while state:  # no arc leads back to 0
         arc = int(best.arcs[state, rank])

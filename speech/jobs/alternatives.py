@@ -1,7 +1,7 @@
 """Decoding of n-best lists of a corpus into a file, see `alternatives`.
 
-Recordings are read in chunks and each chunk's lines are appended as one write, with the name of the
-recognizer; a job that starts again drops a line that was cut off and goes on behind the last one.
+Recordings are decoded in chunks and each chunk's lines are appended in one write, with the name of
+the recognizer; a restarted job drops a truncated last line and resumes after the one before.
 """
 
 import json
@@ -29,23 +29,23 @@ def decode(
     language_models: FusedModels | None = None,
     advance: Callable[[int], object] = lambda count: None,
 ) -> int:
-    """Appends the best hypotheses of a recognizer, those decoded before left out.
+    """Appends a recognizer's n-best lists to a file, skipping utterances already in it.
 
     Args:
         path: the file; it may hold lines of this and of other recognizers.
         source: what to call the recognizer in the file.
         model: the recognizer.
-        utterances: what to read.
-        beam: hypotheses of the beam search.
-        number: alternatives of each utterance, the best first; fewer where no more were found.
-        language_models: what adds to the scores of the beam search.
-        advance: called with a number of utterances when they are done.
+        utterances: to decode.
+        beam: beam width.
+        number: most alternatives per utterance, best first.
+        language_models: for shallow fusion in the beam search.
+        advance: progress callback, given the number of utterances just finished.
 
     Returns:
-        How many utterances were decoded now.
+        The number of utterances that this call decoded.
 
     Raises:
-        ValueError: if a line of the file has another form, or `number` is larger than `beam`.
+        ValueError: if a line of the file is malformed, or `number` is larger than `beam`.
     """
     path = Path(path)
     finished, total = _finished(path, source), 0
@@ -87,7 +87,7 @@ def _append(path: Path, source: str, chunk: list[Utterance], found: list[list[Tr
 
 
 def _finished(path: Path, source: str) -> set[str]:
-    """Names that the file has of this recognizer; a last line that was cut off is dropped."""
+    """Utterances in the file for this recognizer; a truncated last line is dropped."""
     if not path.exists():
         return set()
     *lines, rest = path.read_bytes().decode("utf-8", "replace").split("\n")

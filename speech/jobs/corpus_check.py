@@ -1,4 +1,4 @@
-"""Checks a list of recordings before training: what is in it, and which lines look wrong."""
+"""Checks a manifest before training: its statistics, and which lines look wrong."""
 
 import collections
 import concurrent.futures
@@ -15,15 +15,15 @@ from .. import audio
 from ..corpora import manifest_file
 from ..corpora.records import SPLITS, Row
 
-FASTEST = 25.0  # letters a second that somebody can say
-SLOWEST = 4.0  # letters a second, without pauses
+FASTEST = 25.0  # plausible characters per second
+SLOWEST = 4.0  # characters per second, without pauses
 PAUSE = 5.0  # seconds of silence that a recording may have
 SILENT = 0.003  # highest sample: 50 dB below full scale
 CLIPPED = 0.001  # of the samples at the highest value, if that is near full scale
 
 
 class Sound(NamedTuple):
-    """What a recording sounds like."""
+    """Properties of a recording's audio."""
 
     seconds: float
     fault: str  # "" if there is none
@@ -31,27 +31,20 @@ class Sound(NamedTuple):
 
 
 class Check(NamedTuple):
-    """A list and what is wrong in it."""
+    """A manifest and its faults."""
 
     rows: list[Row]  # with readable recordings
     seconds: np.ndarray  # [rows]
     speakers: dict[str, str]  # by name of the row
-    has_splits: bool  # whether the list says who is in them
+    has_splits: bool  # whether the manifest assigns the splits
     faults: list[str]  # of a line each
 
 
 def check(path: str | os.PathLike[str], *, language: str = "en") -> Check:
-    """Reads a list and all its recordings.
-
-    Args:
-        path: the list.
-        language: see `text.normalize`.
-
-    Returns:
-        What was found.
+    """Checks a manifest and all its recordings; for `language` see `text.normalize`.
 
     Raises:
-        ManifestError: if the list is of no known form or has no usable line.
+        ManifestError: if the manifest has an unknown format or no usable line.
     """
     faults: list[str] = []
     speakers: dict[str, str] = {}
@@ -80,7 +73,7 @@ def check(path: str | os.PathLike[str], *, language: str = "en") -> Check:
 
 
 def describe(found: Check) -> Iterator[str]:
-    """Lines that tell of a list: its splits, durations, speech rate and letters."""
+    """Report lines on a manifest: its splits, durations, speech rate and characters."""
     yield f"{'split':<8}{'recordings':>12}{'minutes':>10}{'words':>10}{'speakers':>10}"
     for split in SPLITS:
         indices = [i for i, row in enumerate(found.rows) if row.split == split]
@@ -112,7 +105,7 @@ def _listen(row: Row) -> Sound:
     try:
         try:
             sample_rate = soundfile.info(as_bytes(row.path)).samplerate
-        except (soundfile.LibsndfileError, TypeError):  # `audio` may know it
+        except (soundfile.LibsndfileError, TypeError):  # `audio` may still decode it
             sample_rate = 16000
         samples = audio.read(
             row.path, sample_rate, start=row.start, end=row.end, channel=row.channel
@@ -130,7 +123,7 @@ def _listen(row: Row) -> Sound:
 
 
 def _judge_speed(letters: int, seconds: float) -> Sequence[str]:
-    """Whether somebody can have said so many letters in this time."""
+    """Faults of an implausible speech rate."""
     if letters > FASTEST * seconds:
         return [f"has {letters} letters in {seconds:.1f} s: too many, or cut off"]
     if seconds > PAUSE + letters / SLOWEST:

@@ -19,12 +19,12 @@ from ..reports.summary import PromptResult
 from ..scoring import word_error
 from ..transcript import Transcript
 
-PART_MINUTES = 10.0  # of speech that are in memory at once
-TIMED_MINUTES = 5.0  # that measure the speed
+PART_MINUTES = 10.0  # of speech in memory at once
+TIMED_MINUTES = 5.0  # of speech used to measure speed
 
 
 class Evaluation(NamedTuple):
-    """What a recognizer made of a set of recordings."""
+    """A recognizer's results on a set of recordings."""
 
     errors: word_error.WordErrorRate
     transcripts: list[Transcript]  # in the order of the recordings
@@ -39,17 +39,14 @@ def evaluate(
     beam: int = 1,
     language_models: FusedModels | None = None,
 ) -> Evaluation:
-    """Reads recordings with a transducer and compares with their transcripts.
+    """Transcribes recordings with a transducer and scores them against their references.
 
     Args:
         model: the recognizer.
         utterances: recordings with texts, at the recognizer's sample rate.
         timed: see `evaluate_reader`.
-        beam: hypotheses of the beam search; 1 is greedy search.
-        language_models: what adds to the scores of the beam search.
-
-    Returns:
-        The `Evaluation`.
+        beam: beam width; 1 is greedy search.
+        language_models: for shallow fusion in the beam search.
     """
     read = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
     found = evaluate_reader(partial(read, cached=True), utterances, timed=False)
@@ -62,19 +59,15 @@ def evaluate_reader(
     *,
     timed: bool = True,
 ) -> Evaluation:
-    """Reads recordings and compares with their transcripts.
+    """Transcribes recordings with any recognizer and scores them against their references.
 
-    Those of like length are read together, ten minutes at a time; where there is more, it shows how
-    far it is.
+    They are sorted by length and decoded ten minutes at a time, with a progress bar if longer.
 
     Args:
         read: from waveforms to their transcripts.
-        utterances: recordings with texts, at the reader's sample rate.
-        timed: reads some minutes of them again, so that this second reading measures speed without
-            compilation; otherwise the real-time factor is NaN.
-
-    Returns:
-        The `Evaluation`.
+        utterances: recordings with texts, at the sample rate that `read` expects.
+        timed: decodes a few minutes again to measure speed without compilation; otherwise the
+            real-time factor is NaN.
     """
     if not len(utterances):
         raise ValueError("`utterances` must not be empty; the corpus has no such split.")
@@ -107,7 +100,7 @@ def _measure_speed(
     ]
     waveforms = [each.waveform[: int(60 * TIMED_MINUTES * each.sample_rate)] for each in chosen]
     if every > 1:
-        read(waveforms)  # compiles for these numbers of recordings
+        read(waveforms)  # compiles for these batch sizes
     start = time.perf_counter()
     read(waveforms)
     seconds = sum(map(len, waveforms)) / chosen[0].sample_rate
@@ -117,16 +110,9 @@ def _measure_speed(
 def showcase(
     utterances: Sequence[Utterance], evaluation: Evaluation, *, number: int = 5, seed: int = 0
 ) -> list[PromptResult]:
-    """Draws recordings to show, sentences rather than single words.
+    """Samples up to `number` evaluated recordings to show, sentences rather than single words.
 
-    Args:
-        utterances: what was evaluated.
-        evaluation: the result.
-        number: how many to draw.
-        seed: which; the draw does not depend on the result.
-
-    Returns:
-        `number` prompts, or all if there are fewer.
+    The sample depends on `seed`, not on the result.
     """
     order = np.random.default_rng(seed).permutation(len(utterances))
     by_length = sorted(order, key=lambda index: not 4 <= len(utterances[index].text.split()) <= 14)

@@ -1,19 +1,19 @@
 """Training of a hybrid recognizer from a flat start, in a run folder.
 
-    1. Linear discriminants align the training recordings from nothing, first states without
-       context, then those that trees tie, see `flat_start`.
-    2. The network learns which tied state each frame has; on demand it aligns anew and goes on.
+    1. Linear discriminants align the training recordings from scratch, first to monophone states,
+       then to tree-tied ones, see `flat_start`.
+    2. The network is trained on the frames' tied states, optionally with realignments.
 
-No Gaussian mixtures are trained.  A run from another one takes that one's states, sizes and
-alignment, and only trains, for instance under fake quantization.  Every stage has a folder with its
-checkpoints and its alignment, so that an interrupted run continues where it was:
+No Gaussian mixtures are trained. A run started from another inherits its states, sizes and
+alignment, and only trains, for instance under fake quantization. Every stage has a folder with its
+checkpoints and its alignment, so that an interrupted run resumes:
 
     tying.json         the trees
     stages/0 ..        checkpoints and metrics of each, alignment.npz with its targets
     hybrid.safetensors the acoustic model, packed
     lexicon.txt        the pronunciations that it was trained with
     words.arpa         n-grams of the training transcripts, with all words of the corpus
-    words.graph        made of these; a run from an export has that one's graph and no n-grams
+    words.graph        built from these; a run from an export has that one's graph and no n-grams
     result.json        frame error rates
 """
 
@@ -58,13 +58,7 @@ from . import hybrid_source
 
 
 def train(config: HybridRun) -> Hybrid:
-    """Trains, or continues an interrupted run, and packs the model.
-
-    Args:
-        config: the run.
-
-    Returns:
-        The recognizer.
+    """Trains, or resumes an interrupted run, packs the model and returns the recognizer.
 
     Raises:
         ValueError: if an option is out of range, the folder belongs to another run, the run to
@@ -123,7 +117,7 @@ def train(config: HybridRun) -> Hybrid:
                 )
             runner.write_once(functools.partial(hybrid_targets.save, stored, found))
         targets = hybrid_targets.load(stored)
-        if current.config != config.model:  # of which the source gave alignment and priors
+        if current.config != config.model:  # the source only gave alignment and priors
             current = _draw(config, current.tying)._replace(log_priors=current.log_priors)
         drawn = number == 0 and current is not source
         if drawn and config.model.encoder != "lstm" and runner.is_new(path):
@@ -157,7 +151,7 @@ def _check_frozen(config: HybridRun) -> None:
 
 
 def _write_words(config: HybridRun, folder: Path, texts: Sequence[str], spoken: Lexicon) -> None:
-    """Writes what can be said: the words of an export, or n-grams of the training texts."""
+    """Writes the graph and lexicon of an export, or n-grams of the training texts."""
 
     def count() -> None:
         lexicon.write(folder / LEXICON, spoken)
@@ -194,7 +188,7 @@ def _start_flat(
 
 
 def _draw(config: HybridRun, states: Tying) -> Hybrid:
-    """A recognizer that has seen nothing of these states."""
+    """A newly initialized recognizer for these states."""
     params = acoustic.draw(config.model, states.num_pdfs, jax.random.key(config.seed))
     priors = count_priors([], states.num_pdfs)
     return Hybrid(config.model, config.data, states, priors, params)
@@ -203,7 +197,7 @@ def _draw(config: HybridRun, states: Tying) -> Hybrid:
 def _probe(
     config: HybridRun, current: Hybrid, utterances: Utterances, targets: Targets, console: Console
 ) -> Hybrid:
-    """The recognizer with a last layer that suits its pretrained encoder."""
+    """The recognizer with its last layer fitted to the pretrained encoder."""
     console.print("Fitting the last layer to the pretrained encoder")
     batches = frame_loss.training_batches(config, utterances, targets, seed=config.seed + 1)
     some = batches.first(linear_probe.SECONDS)
@@ -220,7 +214,7 @@ def _fit(
     targets: Targets,
     rivals: Rivals | None,
 ) -> Hybrid:
-    """The recognizer after a stage; its codes, if the run quantizes."""
+    """The recognizer after a stage; with integer weights if the run quantizes."""
     model = acoustic.network(current.config, current.tying.num_pdfs, config.quantize)
     variables = current.params
     if model.policy is not None and "clips" not in variables:  # an export brings its own
@@ -247,7 +241,7 @@ def _fit(
 
 
 def _rivals(current: Hybrid, utterances: Utterances, spoken: Lexicon) -> Rivals:
-    """All that the training texts could have said, with the priors of the states."""
+    """The MMI denominator graph, built from the training texts, with the state priors."""
     graphs = hybrid_targets.build_graphs(current.tying, utterances.texts, spoken)
     return Rivals(phone_graph.unite(graphs), current.log_priors)
 
@@ -260,7 +254,7 @@ def _clips(
     utterances: Utterances,
     targets: Targets,
 ) -> dict[str, Any]:
-    """The clips that training under fake quantization starts with."""
+    """The initial clipping ranges for training under fake quantization."""
     params = current.params["params"]
     if not runner.is_new(path) and not config.frozen_layers:  # the checkpoint has them all
         return first_clips(model, params, *acoustic.shapes(current.config))

@@ -16,12 +16,7 @@ from . import evaluation, hybrid_source, run_report
 
 
 def score(folder: Path, command: str) -> None:
-    """Reads the test recordings, if there are any, prints the result and writes `report.html`.
-
-    Args:
-        folder: of the run.
-        command: the command line, for the report.
-    """
+    """Scores the run's test split, if any, prints it and writes `report.html` with `command`."""
     config = cattrs.structure(run_folder.read_config(folder), HybridRun)
     corpus = training_data.load_corpus(config.speech)
     if not len(corpus.test):

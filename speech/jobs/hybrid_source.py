@@ -1,4 +1,4 @@
-"""What the training of a hybrid takes over from the recognizer that it starts from."""
+"""What a hybrid's training inherits from the recognizer that it starts from."""
 
 import dataclasses
 import shutil
@@ -27,9 +27,9 @@ from ..training.hybrid.hybrid_targets import Targets
 
 
 def is_export(folder: Path | None) -> bool:
-    """Whether a recognizer has a graph of other words than those of its training transcripts.
+    """Whether a recognizer is an export, whose graph is not built from its training transcripts.
 
-    Such a one is adapted: it keeps its words and its priors, of which few recordings tell little.
+    Adaptation keeps its words and its priors, which few recordings would estimate poorly.
     """
     return folder is not None and (folder / GRAPH).exists() and not (folder / WORDS).exists()
 
@@ -43,7 +43,7 @@ def copy_words(source: Path, folder: Path, spoken: Lexicon) -> None:
 
 
 def read(config: HybridRun) -> Hybrid:
-    """The recognizer that a run goes on from, in float; with its clips, if they serve the run."""
+    """The recognizer that a run starts from, in float; with its clips if the quantization fits."""
     assert config.start_from is not None
     source = read_run(config.start_from)
     if source.quantize is not None and not is_export(config.start_from):
@@ -62,7 +62,7 @@ def read(config: HybridRun) -> Hybrid:
             )
     variables = {"params": jax.jit(dequantize_tree)(source.params["params"])}
     if source.quantize == config.quantize and (policy := source.model.policy) is not None:
-        # Clips that are chosen for the largest codes give the same scales again.
+        # Clips calibrated on the largest codes reproduce the same scales.
         weights = jax.jit(fake_quantize(policy).init)(_largest(source.params["params"]))
         variables[CLIPS] = source.params.get(CLIPS, {}) | {WEIGHTS: weights}
     return source._replace(params=variables, quantize=None)
@@ -91,7 +91,7 @@ def read_data(folder: Path) -> DataConfig:
 
 
 def kept_targets(config: HybridRun) -> Targets | None:
-    """The last targets of the run to go on from; None if its recordings are others."""
+    """The last targets of the source run; None if it used other recordings."""
     assert config.start_from is not None
     seed = run_folder.read_config(config.start_from)["seed"]
     before, now = read_data(config.start_from), config.data

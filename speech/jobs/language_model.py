@@ -1,12 +1,12 @@
 """Training of a language model of labels in a run folder.
 
 The loop is that of `core.training`, and so are its checkpoints. A language model scores the
-hypotheses of a recognizer, so it has that recognizer's labels. (A run of a recognizer that samples
-from a language model trains its own, see `language_model_training`.)
+hypotheses of a recognizer, so it has that recognizer's labels. (A run with scheduled sampling
+trains its own, see `training.language_model`.)
 
-With a policy the model trains under fake quantization, from the parameters of a float one or from
-scratch, after a calibration of its clips on training sentences; the packed file then holds codes
-and clips. Without a step it is only calibrated.
+With a policy the model trains under fake quantization, from a float model or from scratch, after
+calibrating its clips on training sentences; the packed file then holds integer weights and clips.
+With zero steps it is only calibrated.
 """
 
 import math
@@ -39,24 +39,21 @@ from ..training.language_model import loss_function
 
 
 class Perplexity(NamedTuple):
-    """How well sentences are predicted; 1 is perfectly."""
+    """Perplexity per label and per word."""
 
     label: float
-    word: float  # labels of words and the spaces between them, for each word
+    word: float  # spaces included
 
 
 def train(config: LanguageModelRun) -> Perplexity:
-    """Trains, or continues an interrupted run, and packs the best model.
-
-    Args:
-        config: the run.
+    """Trains, or resumes an interrupted run, and packs the best model.
 
     Returns:
         Perplexity of the best model on the held-out sentences.
 
     Raises:
         ValueError: if the text cannot be read, the folder belongs to another run, or the model to
-            start from holds codes or has other sizes or labels.
+            start from is quantized or has other sizes or labels.
         FloatingPointError: if training diverged.
     """
     config.check()
@@ -70,7 +67,7 @@ def train(config: LanguageModelRun) -> Perplexity:
     model = LanguageModel(config.model, len(vocabulary), named_policy(config.quantize))
     shape = jax.ShapeDtypeStruct((1, 2), jnp.int32)
     variables = draw_variables(model, jax.random.key(config.seed), shape)
-    if runner.is_new(folder):  # else the run goes on from its own
+    if runner.is_new(folder):  # else it resumes from its checkpoint
         variables = _starting_variables(config, model, vocabulary, variables, encoded)
     data = {"sentences": text.train, "held-out sentences": text.dev}
     digests = data_digest.digest({"labels": vocabulary.characters, **data})
@@ -116,7 +113,7 @@ def _starting_variables(
     drawn: dict[str, Any],
     encoded: list[np.ndarray],
 ) -> dict[str, Any]:
-    """What learners start from: drawn or those of `config.start_from`, with calibrated clips."""
+    """Initial variables: random or those of `config.start_from`, with calibrated clips."""
     params = drawn["params"]
     if config.start_from is not None:
         source = load(config.start_from)
@@ -134,15 +131,7 @@ def _batches(config: LanguageModelRun, encoded: list[np.ndarray]) -> sentences.S
 
 
 def measure_perplexity(trained: TrainedLanguageModel, encoded: list[np.ndarray]) -> Perplexity:
-    """Perplexity of sentences, by label and by word.
-
-    Args:
-        trained: the model.
-        encoded: labels of the sentences.
-
-    Returns:
-        exp(nats / labels) and exp(nats / words).
-    """
+    """Perplexity of sentences given as labels: exp(nats / labels) and exp(nats / words)."""
     total, num_labels, num_words = 0.0, 0, 0
     ordered = sorted(encoded, key=len)
     for start in range(0, len(ordered), 64):

@@ -16,16 +16,13 @@ def is_language_model(path: str | os.PathLike) -> bool:
 
 
 def describe(path: str | os.PathLike) -> str:
-    """Audits a quantized language model.
-
-    Args:
-        path: its run folder or its packed file.
+    """Audits a quantized language model, given its run folder or packed file.
 
     Returns:
-        Two tables: the products and lookups of a step by one label, and the bytes of each tensor.
+        Two tables: the products and lookups of one decoding step, and the bytes of each tensor.
 
     Raises:
-        ValueError: if the model is in float, or a tensor that its policy names is.
+        ValueError: if the model, or a tensor that its policy names, is in float.
     """
     trained = language_model.load(path)
     model = trained.model

@@ -1,7 +1,7 @@
 """The quantization report of a recognizer: text tables and plots.
 
 audit.txt              every product and its bits, the bytes of every tensor, losses, error rates
-sensitivities.json     what each quantized weight costs
+sensitivities.json     the rise of the loss from quantizing each weight tensor
 weights.png clips.png sensitivities.png
 """
 
@@ -99,12 +99,7 @@ def write_report(
 
 
 def calibrated(name: str, quantize: PolicyName) -> Recognizer:
-    """A float recognizer with its weights as codes, calibrated but not trained for it.
-
-    Args:
-        name: see `load`.
-        quantize: see `load`.
-    """
+    """A float recognizer after post-training quantization; arguments as in `load`."""
     config, variables = load(name, quantize)
     vocabulary = training_data.load_corpus(config).vocabulary
     return Recognizer(config, vocabulary, deploy_variables(named_policy(quantize), variables))
@@ -114,7 +109,7 @@ def load(name: str, quantize: PolicyName | None) -> tuple[SpeechConfig, dict[str
     """A recognizer in float, ready to be quantized.
 
     Args:
-        name: a run folder, a packed recognizer in float, or the name of one that ships.
+        name: a run folder, a packed recognizer in float, or the name of a bundled one.
         quantize: a policy, for which the clips are calibrated on training recordings; None for a
             run that was trained under one.
 

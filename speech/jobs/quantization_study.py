@@ -1,8 +1,8 @@
 """Quantization analysis of a transducer: products, bytes, word error rate, sensitivities.
 
-The audit and the sizes come from the traced program and from the shapes of its codes. The errors
-are those of the weights, ||x_hat - x||^2 / ||x||^2, and what each tensor costs is the rise of the
-loss on held-out recordings when it alone is quantized (see ``core.quantization.bit_allocation``).
+The audit and the sizes come from the traced program and the shapes of its codes. A weight's error
+is ||x_hat - x||^2 / ||x||^2; its sensitivity is the rise of the held-out loss when it alone is
+quantized (see ``core.quantization.bit_allocation``).
 """
 
 import functools
@@ -48,7 +48,7 @@ def study(
         variables: "params" in float, and "clips" as `calibration.calibrate` gives them.
         batches: held-out recordings, as `loader.evaluation_batches` gives them; few shapes compile
             soonest.
-        data: which features are read, see `front_end`.
+        data: selects the input features, see `front_end`.
         on_step: called after each loss with the number of losses so far and in all.
 
     Raises:
@@ -62,7 +62,7 @@ def study(
     if not batches:
         raise ValueError("`batches` must hold at least one batch.")
     params, plain = variables["params"], Transducer(model.config, model.vocabulary_size)
-    # Compiled as in training: one operation after the other, scales differ in their last bits.
+    # Jitted as in training: op-by-op execution changes the last bits of the scales.
     codes = jax.jit(quantize_variables, static_argnums=0)(policy, variables)
     num_labels = sum(int((1 - batch["label_paddings"]).sum()) for batch in batches)
 

@@ -21,7 +21,7 @@ from .evaluation import Evaluation
 def summarize(
     config: SpeechConfig | HybridRun, packed: Path, params: Any, data: Corpus, result: Evaluation
 ) -> RunSummary:
-    """What all runs tell.
+    """The summary common to all kinds of runs.
 
     Args:
         config: the run.
@@ -61,7 +61,7 @@ def show(
 
 
 def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -> str | None:
-    """Who exchanges what; None for a single learner."""
+    """Describes the learners' communication; None for a single learner."""
     if config.number == 1:
         return None
     if config.asynchronous:

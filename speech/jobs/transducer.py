@@ -50,7 +50,7 @@ LANGUAGE_MODEL = "language_model"
 
 
 def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> evaluation.Evaluation:
-    """Trains, scores and reports; continues where an interrupted run stopped.
+    """Trains, scores and reports; resumes an interrupted run.
 
     Args:
         config: the run.
@@ -64,7 +64,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
         ValueError: if the folder belongs to another run or the data are bad.
         FloatingPointError: if training diverged.
     """
-    is_new = runner.is_new(folder)  # else the run goes on from its own
+    is_new = runner.is_new(folder)  # else it resumes from its checkpoint
     source = None
     if is_new and config.start_from is not None:
         source = find_recognizer(config.start_from)
@@ -74,7 +74,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     config.optimizer.check(config.data, config.learners)
     config.augmentation.check()
     config.label_noise.check()
-    training_data.trunk_encoder(config)  # refuses what does not suit a trunk
+    training_data.trunk_encoder(config)  # validates the frozen encoder's options
     data = training_data.load_corpus(config)  # takes long
     config = training_data.fit_buckets(config, data)
     training_data.check(config, data)
@@ -116,7 +116,7 @@ def make_task(
     token_logits: TokenLogits | None = None,
     **options: Any,
 ) -> Task:
-    """What the runner trains.
+    """Builds the `Task` for the runner.
 
     Args:
         config: the run.
@@ -150,7 +150,7 @@ def open_engine(
     *,
     token_logits: TokenLogits | None = None,
 ) -> contextlib.AbstractContextManager[Engine]:
-    """What carries the learners of a run, see `core.training.engines` and `make_task`."""
+    """The engine that runs the learners, see `core.training.engines` and `make_task`."""
     task = make_task(config, model, params, data, token_logits=token_logits)
     return engines.open_engine(task, config, folder)
 
@@ -175,16 +175,13 @@ def score(
 
     Args:
         folder: the run folder; `result.json` and `report.html` are written there.
-        model: the packed recognizer, read back.
+        model: the packed recognizer, reloaded.
         data: the corpus.
         command: the command line, for the report.
         training_seconds: how long training took, where known.
-        beam: hypotheses of the beam search; 1 is greedy search.
-        language_models: what adds to the scores of the beam search.
-        search: the search in words, for the report; by default its beam.
-
-    Returns:
-        The evaluation.
+        beam: beam width; 1 is greedy search.
+        language_models: for shallow fusion in the beam search.
+        search: description of the search, for the report; by default its beam width.
     """
     data_digest.tell(folder, training_data.digest(data, model.config.model.trunk))
     result = evaluation.evaluate(model, data.test, beam=beam, language_models=language_models)
@@ -208,7 +205,7 @@ def sampling_model(config: SpeechConfig, data: Corpus, folder: Path) -> TokenLog
     Args:
         config: the run.
         data: the corpus.
-        folder: where the language model is trained, or was.
+        folder: where the language model is trained, or reloaded from.
 
     Returns:
         Logits of the next label after each prefix; None if the run does not sample.
@@ -230,10 +227,7 @@ def sampling_model(config: SpeechConfig, data: Corpus, folder: Path) -> TokenLog
 
 
 def best_parameters(folder: str | Path) -> dict[str, Any]:
-    """The parameters of a run at its best validation, averaged over learners, in float.
-
-    Args:
-        folder: the run folder.
+    """The float parameters at a run folder's best validation, averaged over learners.
 
     Returns:
         "params" and, with a quantization policy, "clips".
@@ -256,7 +250,7 @@ def build_model(config: SpeechConfig, data: Corpus) -> Transducer:
 
 
 def initial_parameters(model: Transducer, seed: int) -> Any:
-    """Draws parameters; with a policy, its clips are beside them, not calibrated yet."""
+    """Random parameters; with a policy also its clips, not yet calibrated."""
     name = model.config.trunk
     size = recipe.NUM_FEATURES if name is None else trunk.find(name).size
     return draw_variables(
@@ -271,22 +265,22 @@ def initial_parameters(model: Transducer, seed: int) -> Any:
 def starting_parameters(
     config: SpeechConfig, model: Transducer, drawn: Any, data: Corpus, source: Recognizer | None
 ) -> dict[str, Any]:
-    """The parameters that every learner starts from: drawn, or those of a recognizer.
+    """The parameters that every learner starts from: random, or those of a recognizer.
 
     With a quantization policy, its clips are calibrated on training batches.
 
     Args:
         config: the run.
         model: the transducer.
-        drawn: what `initial_parameters` gave.
+        drawn: from `initial_parameters`.
         data: the corpus.
         source: the recognizer that `config.start_from` names, if any.
 
     Returns:
-        As `drawn`.
+        A tree like `drawn`.
 
     Raises:
-        ValueError: if the recognizer holds codes, or has other sizes or another vocabulary.
+        ValueError: if the recognizer is quantized, or has other sizes or another vocabulary.
     """
     params = drawn["params"]
     if source is not None and config.start_from is not None:

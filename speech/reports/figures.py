@@ -1,8 +1,8 @@
 """Figures of the run report: curves as SVG that follows the page's colors, spectrograms as PNG.
 
 A curve is drawn with placeholder colors, which become CSS variables in the SVG text, so that one
-figure serves the light and the dark page.  Its lettering stays text, which the page sets in its own
-typeface.  A spectrogram carries no lettering at all; the page lays words and time marks over it.
+figure serves the light and the dark page. Its labels stay text, which the page sets in its own
+typeface. A spectrogram has no labels; the page overlays words and time marks.
 
 matplotlib is loaded on first use and through `matplotlib.figure.Figure` alone: nothing here touches
 the global state of `pyplot`.
@@ -27,11 +27,11 @@ _VARIABLES = {
     _FIRST: "var(--first)",
     _SECOND: "var(--second)",
 }
-_LIGHT_RAMP = ("#ffffff", "#c9dfe2", "#5fa6b3", "#17647a", "#0a2a3c")  # paper to ink
-_DARK_RAMP = ("#131d23", "#143a4a", "#1f7c90", "#7fcfcb", "#fdf3cf")  # night to candle light
+_LIGHT_RAMP = ("#ffffff", "#c9dfe2", "#5fa6b3", "#17647a", "#0a2a3c")  # white to dark blue
+_DARK_RAMP = ("#131d23", "#143a4a", "#1f7c90", "#7fcfcb", "#fdf3cf")  # dark blue to pale yellow
 
 _STYLE: dict[Any, Any] = {
-    "svg.fonttype": "none",  # letters stay letters
+    "svg.fonttype": "none",  # keep text as text, not paths
     "font.size": 12,
     "text.color": _INK,
     "axes.edgecolor": _GRID,
@@ -65,15 +65,9 @@ _STYLE: dict[Any, Any] = {
 
 
 def read_series(log: Sequence[Mapping[str, Any]], key: str) -> tuple[np.ndarray, np.ndarray]:
-    """Collects one quantity of the log.
+    """Steps and values of `key`, both [points] float64, from the lines of `metrics.jsonl`.
 
-    Args:
-        log: Lines of `metrics.jsonl`; a line without `"step"` or without `key` is passed over, and
-            so is a value that is no finite number.
-        key: Name of the quantity.
-
-    Returns:
-        Steps and values, both [points] float64, in the order of the log.
+    Lines without `"step"` or without a finite number for `key` are skipped.
     """
     points = [
         (float(line["step"]), float(line[key]))
@@ -135,7 +129,7 @@ def draw_consensus(log: Sequence[Mapping[str, Any]]) -> str:
     Args:
         log: Lines of `metrics.jsonl` with any of `consensus_distance`, `learning_rate` and
             `effective_learning_rate`, which shares a panel with the learning rate. Distances of
-            zero, as with a single learner, have no place on the scale and are left out.
+            zero, as with a single learner, are left out.
 
     Returns:
         An `<svg>` element, or "" where there is nothing to draw.
@@ -148,7 +142,7 @@ def draw_consensus(log: Sequence[Mapping[str, Any]]) -> str:
     distance = (distance[0][positive], distance[1][positive])
 
     def plot_distance(panel) -> None:
-        # Without a barrier it is only known at checkpoints: a line of one point shows nothing.
+        # Asynchronous runs log it only at checkpoints; a single point needs a marker.
         marker = "o" if len(distance[0]) < 20 else ""
         panel.plot(*distance, color=_FIRST, linewidth=1.4, marker=marker, markersize=3.5)
         _use_log_scale(panel)
@@ -174,7 +168,7 @@ _DIAGNOSTICS = (
     ("Noise of the mean's step", {"minibatch_noise": "minibatch", "landscape_noise": "landscape"}),
     ("Sharpness along the spread of the learners", {"sharpness": "sharpness"}),
     (
-        "How alike the learners' gradients are",
+        "Similarity of the learners' gradients",
         {
             "hamming_distance": "leader's choice off the best",
             "residual_cosine": "cosine of residuals",
@@ -185,14 +179,7 @@ _DIAGNOSTICS = (
 
 
 def draw_diagnostics(log: Sequence[Mapping[str, Any]]) -> str:
-    """Draws what `core.training` measured of the loss landscape beside the training.
-
-    Args:
-        log: Lines of `metrics.jsonl`; those of a run without diagnostics have nothing to draw.
-
-    Returns:
-        An `<svg>` element, or "" where there is nothing to draw.
-    """
+    """Draws the diagnostics in the lines of `metrics.jsonl` as `<svg>`; "" if there are none."""
 
     def plot(series, panel) -> None:
         for color, (label, found) in zip((_FIRST, _SECOND), series.items(), strict=False):
@@ -235,7 +222,7 @@ def draw_spectrogram(log_mel: np.ndarray, *, dark: bool = False) -> bytes:
         buffer,
         log_mel.T,
         vmin=float(low),
-        vmax=float(max(high, low + 1e-3)),  # silence is flat, and flat is no division by zero
+        vmax=float(max(high, low + 1e-3)),  # avoids a zero range for silence
         cmap=matplotlib.colors.LinearSegmentedColormap.from_list("page", ramp),
         origin="lower",
         format="png",

@@ -1,10 +1,10 @@
 """One prompt in the report: spectrogram, audio and recognized text.
 
-Over the spectrogram the page shows when the transducer emitted its labels: label y_u stands at the
-time of the frame t at which the path through the alignment lattice steps from u - 1 to u (Graves,
-Sequence Transduction with Recurrent Neural Networks, 2012, arXiv:1211.3711).  Words stand in lanes,
-so that none covers another.  Beneath, reference and hypothesis are aligned word by word; an error
-is told by color, by a sign, by a line through or under the word, and in words to a screen reader.
+Over the spectrogram the page shows when the transducer emitted its labels: label y_u is placed at
+the frame t at which the path through the alignment lattice steps from u - 1 to u (Graves, Sequence
+Transduction with Recurrent Neural Networks, 2012, arXiv:1211.3711). Words are laid out in lanes so
+that none overlap. Beneath, reference and hypothesis are aligned word by word; errors are marked by
+color, a symbol, strike-through or underline, and text for screen readers.
 """
 
 import html
@@ -35,7 +35,7 @@ ERROR_MARKS = {
 
 
 def render_prompt(prompt: summary.PromptResult) -> str:
-    """Renders one prompt as an `<article>`, with its picture and its sound inside."""
+    """Renders one prompt as an `<article>`, with its image and audio embedded."""
     columns = word_error.align(prompt.reference, prompt.hypothesis)
     errors, words = summary.count_errors(columns)
     rate = f", word error rate {summary.format_percent(errors / words)}" if words else ""

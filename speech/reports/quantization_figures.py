@@ -34,7 +34,7 @@ def draw_weights(params: Any, policy: Policy, clips: Mapping[str, Any]):
     """Histograms of the quantized weights; lines at their levels, and the clip at the last one.
 
     LSTM matrices take a row with a panel for each gate (of the forward direction); others share the
-    rows beneath.  Each panel tells the share of the squared weights that is lost.
+    rows beneath. Each panel shows the relative squared quantization error.
 
     Args:
         params: a tree of float weights.

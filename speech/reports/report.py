@@ -1,9 +1,8 @@
 """The HTML report of a training run.
 
-Style, script, figures and sound stand inside the file, so it can be mailed or kept with a paper.
-The page follows the light or dark preference of its reader and the width of the screen.  Its frame
-is `report.html` beside this file; the functions here fill it.  Whatever comes from outside (texts,
-names, configuration) passes through `html.escape`.
+Style, script, figures and audio are embedded, so the file can be mailed or kept with a paper. The
+page adapts to light or dark mode and to the screen width. The functions here fill the template
+`report.html`. All external text (transcripts, names, configuration) passes through `html.escape`.
 """
 
 import html
@@ -31,17 +30,15 @@ def write_report(
     prompts: Sequence[summary.PromptResult],
     log: Sequence[Mapping[str, Any]],
 ) -> None:
-    """Writes the report of a run as one self-contained HTML file.
-
-    The file appears whole or not at all: it is written under another name and then renamed.
+    """Atomically writes the report of a run as one self-contained HTML file.
 
     Args:
         path: Where to write; an earlier report there is replaced.
-        run: What the run was and how well it did.
+        run: The run's summary.
         prompts: Prompts to show and play, usually five.
         log: Lines of `metrics.jsonl`: mappings with `step` and any of `loss`, `validation/loss`,
             `validation/wer`, `consensus_distance`, `learning_rate`, `effective_learning_rate` and
-            diagnostics of the learners; other keys are passed over.
+            diagnostics of the learners; other keys are ignored.
     """
     text = render_report(run, prompts, log)
     path = Path(path)
@@ -133,8 +130,7 @@ def _render_curves(log: Sequence[Mapping[str, Any]]) -> str:
         ),
         (
             figures.draw_diagnostics(log),
-            "What was measured beside the training: docs/landscape.md and docs/compression.md say "
-            "how to read it.",
+            "Training diagnostics, explained in docs/landscape.md and docs/compression.md.",
         ),
     )
     cards = "".join(
@@ -146,7 +142,7 @@ def _render_curves(log: Sequence[Mapping[str, Any]]) -> str:
         return ""
     return (
         '<section aria-labelledby="training"><h2 id="training">Training</h2>'
-        '<p class="lead">From the metrics that the run wrote as it went.</p>'
+        '<p class="lead">From the metrics logged during training.</p>'
         f'<div class="figures">{cards}</div></section>'
     )
 
@@ -160,7 +156,7 @@ def _render_prompts(prompts: Sequence[summary.PromptResult]) -> str:
     )
     return (
         '<section aria-labelledby="prompts"><h2 id="prompts">Listen and compare</h2>'
-        '<p class="lead">Held-out recordings. Each upright line is a word, each tick a character, '
+        '<p class="lead">Held-out recordings. Each vertical line is a word, each tick a character, '
         "at the moment the recognizer emitted it; mel bands rise from low to high pitch.</p>"
         f'<ul class="legend" aria-label="Marks of errors">{legend}</ul>'
         f'<div class="prompts">{"".join(map(prompt_card.render_prompt, prompts))}</div></section>'

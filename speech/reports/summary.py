@@ -1,10 +1,9 @@
 """The result of a run in plain values, and its printing in the terminal.
 
-`RunSummary` and `PromptResult` hold all that a reader is told at the end of a run; `print_summary`
-tells it in the terminal, `report.write_report` in a page.  Both take their words from here, so that
-they cannot disagree.
+`RunSummary` and `PromptResult` hold all that is reported at the end of a run; `print_summary` shows
+it in the terminal, `report.write_report` in a page. Both use the text made here, so they agree.
 
-In the terminal a prompt stands as in NIST's sclite: reference over hypothesis, column by column, a
+The terminal shows a prompt as NIST's sclite does: reference over hypothesis, column by column, a
 gap as `***`, and S, D or I beneath each substituted, deleted or inserted word.
 """
 
@@ -26,7 +25,7 @@ _GAP = "***"
 
 
 class PromptResult(NamedTuple):
-    """What the recognizer made of one prompt."""
+    """The recognition result of one prompt."""
 
     name: str  # as the corpus names the recording
     reference: str
@@ -38,7 +37,7 @@ class PromptResult(NamedTuple):
 
 
 class RunSummary(NamedTuple):
-    """What a run was and how well it did; a value that is None is not reported."""
+    """A run's settings and results; a value that is None is not reported."""
 
     title: str
     corpus: str
@@ -56,7 +55,7 @@ class RunSummary(NamedTuple):
     command: str = ""
     config: Mapping[str, Any] = {}
     versions: Mapping[str, str] = {}
-    attribution: str = ""  # whom the corpus asks to name
+    attribution: str = ""  # the credit that the corpus requires
     errors_before: word_error.WordErrorRate | None = None  # of the recognizer that was adapted
 
 
@@ -76,7 +75,7 @@ def count_errors(columns: Sequence[word_error.Column]) -> tuple[int, int]:
 
 
 def describe_errors(columns: Sequence[word_error.Column]) -> str:
-    """Says how many errors an alignment holds, in how many words."""
+    """Describes an alignment's error count and word count."""
     errors, words = count_errors(columns)
     found = {0: "no error", 1: "1 error"}.get(errors, f"{errors} errors")
     return f"{found} in {words} {'word' if words == 1 else 'words'}"
@@ -107,7 +106,7 @@ def format_seconds(seconds: float) -> str:
 
 
 def state_verdict(summary: RunSummary) -> str:
-    """Says the result in a sentence or two."""
+    """States the result in a sentence or two."""
     errors, before = summary.errors, summary.errors_before
     return (
         f"Word error rate {format_percent(errors.rate)}, with a 95% interval from "
@@ -118,14 +117,7 @@ def state_verdict(summary: RunSummary) -> str:
 
 
 def list_facts(summary: RunSummary) -> list[tuple[str, str]]:
-    """Lists what is known of a run as rows of a table.
-
-    Args:
-        summary: The run.
-
-    Returns:
-        Pairs of a label and its value, in reading order; values that are None have no row.
-    """
+    """A run's facts as (label, value) rows in display order; values that are None have no row."""
     errors = summary.errors
     rates = {"Word error rate": errors, "Before adaptation": summary.errors_before}
     facts = [
@@ -181,7 +173,7 @@ def print_summary(
 
 
 def layout_alignment(columns: Sequence[word_error.Column], *, width: int) -> list[Text]:
-    """Sets an alignment in lines of at most `width` characters (one column at the least).
+    """Wraps an alignment into lines of at most `width` characters (but at least one column).
 
     Args:
         columns: Pairs of a reference and a hypothesis word, None for a gap.

@@ -1,17 +1,15 @@
 """Alignment of a reference that has alternatives with a hypothesis, as NIST's sclite does it.
 
-A text is a network of words: ``{ A / B C }`` are alternatives, ``@`` is nothing, ``(UH)`` may be
-missing. Of all paths through both networks and all alignments of the two paths one of least cost
-is taken,
+A text is a word network: ``{ A / B C }`` are alternatives, ``@`` is the null word, ``(UH)`` is
+optional. The cheapest alignment over all paths through both networks is taken, at the costs
 
-    0      a word with itself, or with a part of it, ``th-``, where there are parts
-    4      a word with another
-    3      a word that is missing or too many;  2 if it is in parentheses
-    0.001  nothing, ``@``, with nothing;  1 with another ``@``
+    0      a match, also of a word with a fragment of it, ``th-``
+    4      a substitution
+    3      a deletion or insertion;  2 of an optional word
+    0.001  skipping ``@``;  1 for aligning it with another ``@``
 
-and its errors are counted: a missing word in parentheses is none and counts as right. As
-substitutions are cheaper than a deletion and an insertion together, but not half as cheap, this
-may count more errors than the edit distance does.
+A skipped optional word counts as correct. As a substitution costs less than a deletion plus an
+insertion, but more than half of that, this may count more errors than the edit distance does.
 
 References:
     NIST, Scoring Toolkit (SCTK) 2.4, sclite: options -F and -D.
@@ -38,7 +36,7 @@ class Counts(NamedTuple):
 
     @property
     def rate(self) -> float:
-        """Errors for each word of the reference; infinite with insertions only."""
+        """Errors per reference word; infinite if there are only insertions."""
         return self.errors / self.words if self.words else float("inf") if self.errors else 0.0
 
 
@@ -56,24 +54,17 @@ class _Word(NamedTuple):
 
 
 class _Network(NamedTuple):
-    """Words in an order in which none stands before those that it may follow."""
+    """Arcs in topological order."""
 
     words: list[_Word]  # the first is not a word
     last: tuple[int, ...]  # arcs that may be last
 
 
 def count_errors(reference: str, hypothesis: str) -> Counts:
-    """Aligns two texts.
-
-    Args:
-        reference: what was said, with alternatives and words that may be missing.
-        hypothesis: what was heard, of the same form.
-
-    Returns:
-        The errors; upper and lower case are the same.
+    """Counts the errors of a hypothesis, ignoring case; both texts may use the network syntax.
 
     Raises:
-        ValueError: if braces or parentheses are not in pairs.
+        ValueError: if braces or parentheses are unbalanced.
 
     Example:
         >>> count_errors("{ GOING TO / GONNA } (UH) GO TH- HOME", "gonna go then house")
@@ -104,7 +95,7 @@ def count_errors(reference: str, hypothesis: str) -> Counts:
 def _best_step(
     costs: list[list[int]], i: int, j: int, word: _Word, other: _Word
 ) -> tuple[int, tuple[int, int]]:
-    """The cheapest alignment that ends with two words, and the two that it ended with before."""
+    """The cost of the best alignment that ends with two words, and its backpointer."""
     steps = []  # where several are equally cheap, the first is taken
     if i and j:
         steps += [
@@ -144,7 +135,7 @@ def _count(word: _Word | None, other: _Word | None) -> Counts:
 
 
 def _is_same(word: str, other: str) -> bool:
-    """Whether two words are the same, or one is a part of the other."""
+    """Whether two words are equal, or one is a fragment of the other."""
     for part, whole in ((word, other), (other, word)):
         if len(part) > 1 and part.startswith("-"):
             return whole.endswith(part[1:])
@@ -166,7 +157,7 @@ def _parse(text: str) -> _Network:
 def _parse_sequence(
     tokens: list[str], words: list[_Word], before: tuple[int, ...], text: str, *, inside: bool
 ) -> tuple[int, ...]:
-    """Takes tokens from the end of the list up to the end of an alternative; its last arcs."""
+    """Pops tokens up to the end of an alternative; returns its last arcs."""
     optional = False
     while tokens:
         token = tokens.pop()

@@ -1,8 +1,8 @@
 """Word error rates of time-marked hypotheses by set, as NIST's sclite and hubscr.pl give them.
 
-Words go to the segment in whose time they are heard, the words of both sides are mapped to one
-spelling by the rules of a ``.glm`` file, hyphens inside words become spaces, and each segment is
-aligned (see `alternations`). Without rules the figures are those of
+Words are assigned to segments by time, references and hypotheses are normalized by the rules of a
+``.glm`` file, hyphens inside words become spaces, and each segment is aligned (see `alternations`).
+Without rules the figures are those of
 
     sclite -r reference.stm stm -h hypothesis.ctm ctm -F -D
 
@@ -44,10 +44,10 @@ def score(
     *,
     rules: str | os.PathLike[str] | None = None,
 ) -> list[SetScore]:
-    """Scores a hypothesis, in all and by set.
+    """Scores a hypothesis, overall and by set.
 
     Args:
-        reference: segments; those to ignore are, with the words in them.
+        reference: segments; those marked as ignored are skipped, with their hypothesis words.
         hypothesis: words, in any order.
         rules: a ``.glm`` file.
 
@@ -56,8 +56,7 @@ def score(
         it has none, SWB and CH by the names of recordings in Hub5'00.
 
     Raises:
-        ValueError: if a text has alternatives or parentheses that are not in pairs, or the rules
-            cannot be read.
+        ValueError: if a text has unbalanced braces or parentheses, or the rules cannot be read.
     """
     prepare = _preparation("reference", rules), _preparation("hypothesis", rules)
     counts: list[tuple[Segment, Counts]] = []
@@ -90,16 +89,16 @@ def is_hub5(reference: Reference) -> bool:
 def assign_words(
     segments: Sequence[Segment], words: Sequence[TimedWord]
 ) -> list[tuple[Segment, list[TimedWord]]]:
-    """Gives each word to the first segment of its channel that ends after the word's middle.
+    """Assigns each word to the first segment of its channel that ends after the word's midpoint.
 
-    Words after the last segment go to that one; those of segments to ignore are ignored with them.
+    Words after the last segment go to that one; ignored segments are dropped with their words.
 
     Args:
         segments: of any number of recordings.
         words: of the same ones; those of other recordings are left out.
 
     Returns:
-        The segments that count with their words, sorted by recording, channel and time.
+        The scored segments with their words, sorted by recording, channel and time.
     """
     channels: dict[tuple[str, str], list[Segment]] = collections.defaultdict(list)
     for segment in segments:
@@ -122,7 +121,7 @@ def assign_words(
 
 
 def channel_of(of: Segment | TimedWord) -> tuple[str, str]:
-    """Where something is heard; upper and lower case are the same."""
+    """The recording and channel, in lower case."""
     return of.recording.lower(), of.channel.lower()
 
 
@@ -136,7 +135,7 @@ def _titles(segment: Segment, titles: dict[str, str], prefixes: dict[str, str]) 
 
 
 def _preparation(kind: str, rules: str | os.PathLike[str] | None) -> Callable[[str], str]:
-    """What is done with texts before they are aligned."""
+    """The normalization of texts before alignment."""
     if rules is None:
         return lambda text: text
     rewrite = word_mapping.compile_rules(word_mapping.read(rules, kind))

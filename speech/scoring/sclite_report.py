@@ -1,16 +1,15 @@
 """Hypotheses and references for NIST's scoring tools, with word error rates counted alike.
 
-    reference.stm    what was said, see `sclite`
-    hypothesis.ctm   what was heard, word by word
-    rules.glm        rules that map words, if the corpus has such
-    scores.tsv       errors in all and by set, see `scoring`
+    reference.stm    the references, see `sclite`
+    hypothesis.ctm   the time-marked hypotheses
+    rules.glm        word mapping rules, if the corpus has any
+    scores.tsv       errors overall and by set, see `by_set`
 
-A list of recordings ``calls.tsv`` has the reference of its test split beside it, ``calls.stm``, if
-that has alternatives and sets, and ``calls.glm`` if it has rules. `gossamer corpus switchboard`
-puts those of Hub5'00 there, for which words are spelled as its references do. Otherwise the texts
-of the list are the reference.
+A manifest ``calls.tsv`` may have beside it ``calls.stm``, the reference of its test split with
+alternatives and sets, and ``calls.glm``. `gossamer corpus switchboard` puts those of Hub5'00 there,
+and hypotheses are then respelled to match. Otherwise the manifest's texts are the reference.
 
-sclite knows the cases of ASCII's letters alone, so the files have all others in lower case.
+sclite folds the case of ASCII letters only, so all others are written in lower case.
 """
 
 import collections
@@ -30,7 +29,7 @@ from ..transcript import Transcript, join_characters
 from . import by_set
 from .by_set import SetScore
 
-FRAME_SECONDS = 0.04  # how long a word's last character is taken to last
+FRAME_SECONDS = 0.04  # assumed duration of a word's last character
 
 
 class Report(NamedTuple):
@@ -52,11 +51,11 @@ def write(
     """Writes the files and scores.
 
     Args:
-        folder: where to; made if it does not exist.
-        utterances: what was read.
-        transcripts: what was heard, in the same order.
+        folder: output folder, created if missing.
+        utterances: those that were transcribed.
+        transcripts: their hypotheses, in the same order.
         rows: of the corpus, among them those of the utterances, by name.
-        source: the list of recordings, beside which a reference may lie.
+        source: the manifest, which may have a reference beside it.
 
     Returns:
         The scores and the command of NIST's tools that gives the same.
@@ -103,15 +102,7 @@ def write(
 
 
 def list_segments(utterances: Utterances, rows: Sequence[Row]) -> list[sclite.Segment]:
-    """The segments of utterances, named after the files of their recordings.
-
-    Args:
-        utterances: of the corpus.
-        rows: of the corpus.
-
-    Returns:
-        Segments in the order of the utterances.
-    """
+    """One segment per utterance, in order, named after the audio file of its row."""
     by_name = {row.name: row for row in rows}
     own = [by_name[utterance.name] for utterance in utterances]
     names = _name_recordings([row.path for row in own])
@@ -138,14 +129,14 @@ def _name_channels(
     if known.isdisjoint(map(by_set.channel_of, segments)):
         raise ValueError(
             f"{path}: must name recordings as their files without the ending, and channels A and B "
-            f"or 1 and 2, as {segments[0].recording} {segments[0].channel}; it has none that was "
-            "read."
+            f"or 1 and 2, as {segments[0].recording} {segments[0].channel}; it names none of the "
+            "transcribed ones."
         )
     return list(segments)
 
 
 def _count_unread(reference: sclite.Reference, segments: Sequence[sclite.Segment]) -> int:
-    """Segments with words in whose time nothing was read."""
+    """Counts the scored reference segments that no transcribed utterance overlaps."""
     read = collections.defaultdict(list)
     for segment in segments:
         read[by_set.channel_of(segment)].append(segment)
@@ -165,7 +156,7 @@ def _lower(text: str) -> str:
 
 
 def _name_recordings(paths: Sequence[pathlib.Path]) -> dict[pathlib.Path, str]:
-    """The stems of files, or as much of their paths as tells them apart, without spaces."""
+    """File stems, or relative paths where stems collide, without spaces."""
     different = list(dict.fromkeys(paths))
     names = {path: one_word(path.stem) for path in different}
     if len(set(names.values())) == len(names):

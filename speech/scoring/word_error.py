@@ -45,8 +45,8 @@ def word_error_rate(
     """Scores hypotheses against their references.
 
     Args:
-        references: what was said, one text per utterance; words are separated by white space.
-        hypotheses: what was recognized, in the same order.
+        references: one text per utterance; words are separated by white space.
+        hypotheses: in the same order.
         confidence: probability mass of the interval, split evenly over its two sides.
         num_samples: bootstrap draws.
         seed: seed of the draws.
@@ -56,7 +56,7 @@ def word_error_rate(
         infinite with insertions.
 
     Raises:
-        TypeError: if a text comes in place of a sequence of texts.
+        TypeError: if a string is passed instead of a sequence of strings.
         ValueError: if there is no utterance, the numbers of texts differ, or an option is out of
             range.
 
@@ -94,11 +94,7 @@ def word_error_rate(
 
 
 def align(reference: str, hypothesis: str) -> list[Column]:
-    """Sets the words of a hypothesis under those of its reference.
-
-    Args:
-        reference: what was said.
-        hypothesis: what was recognized.
+    """Aligns the words of a hypothesis with those of its reference.
 
     Returns:
         Pairs of a reference and a hypothesis word in order: equal words are right, different ones a

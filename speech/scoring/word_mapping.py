@@ -4,9 +4,9 @@
     GONNA   =>  GOING TO        ;; anywhere
     HE'S    =>  [{HE IS / HE HAS}] / [ ] __ [ ]
 
-A rule ``A => B / C __ D`` rewrites A as B where C stands before it and D after it. The text is read
-once from left to right: at each position the first rule that fits is applied and reading goes on
-after A; where none fits, one character is copied. Upper and lower case are the same.
+A rule ``A => B / C __ D`` rewrites A as B between C and D. The text is scanned once from left to
+right: at each position the first matching rule is applied and the scan continues after A; if none
+matches, one character is copied. Matching ignores case.
 
 Rules after ``;; INPUT_DEPENDENT_APPLICATION = "ctm"`` hold for texts of the kinds that match this
 expression only: ``stm`` and ``ref`` for references, ``ctm`` and ``hyp`` for hypotheses.
@@ -35,23 +35,16 @@ _RULE = re.compile(
 
 
 class Rule(NamedTuple):
-    """A string and what to write for it, in upper case."""
+    """A string and its replacement, in upper case."""
 
     old: str
     new: str
-    before: str = ""  # what must stand there
+    before: str = ""  # required left context
     after: str = ""
 
 
 def read(path: str | os.PathLike[str], kind: str) -> list[Rule]:
-    """Reads the rules that hold for one kind of text.
-
-    Args:
-        path: a ``.glm`` file.
-        kind: ``reference`` or ``hypothesis``.
-
-    Returns:
-        The rules in order.
+    """Loads, in order, the ``.glm`` rules for one `kind`: ``reference`` or ``hypothesis``.
 
     Raises:
         ValueError: if the file cannot be read or a line is no rule.
@@ -79,13 +72,7 @@ def read(path: str | os.PathLike[str], kind: str) -> list[Rule]:
 
 
 def compile_rules(rules: Sequence[Rule]) -> Callable[[str], str]:
-    """A function that applies rules to a text.
-
-    Args:
-        rules: in the order in which they are tried.
-
-    Returns:
-        From a text, which it puts between spaces and into upper case, to the rewritten text.
+    """A function that uppercases a text, pads it with spaces and applies `rules`, tried in order.
 
     Example:
         >>> rewrite = compile_rules([Rule("UH-HUH", "%BCACK", " ", " "), Rule("GONNA", "GOING TO")])

@@ -1,9 +1,8 @@
 """The transducer loss over the alignments near those of the auxiliary CTC loss.
 
-Of the T (U + 1) nodes of a lattice nearly all have no probability to speak of.  Here the joiner
-sees at each frame only a band of prefixes, around the one that CTC has most likely written by then,
-so that its work grows with the length of a recording and not with its square.  Leaving alignments
-out can only raise the loss.
+Nearly all of the T (U + 1) nodes of a lattice have negligible probability. Here the joiner is
+evaluated at each frame only on a band of label prefixes around the best CTC alignment, so that its
+cost is linear, not quadratic, in the length. Dropping alignments can only raise the loss.
 
 References:
     F. Kuang et al., "Pruned RNN-T for fast, memory-efficient ASR training", 2022, arXiv:2206.13236
@@ -42,8 +41,8 @@ def banded_transducer_loss(
         encoded_paddings: ``[batch, T]``.
         labels: ``[batch, U]`` integers.
         label_paddings: ``[batch, U]``.
-        centers: ``[batch, T]``, about how many labels are written at each frame.
-        width: prefixes of a frame, at least 2.
+        centers: ``[batch, T]``, roughly the number of labels emitted up to each frame.
+        width: prefixes per frame, at least 2.
 
     Returns:
         ``[batch]``.
@@ -56,7 +55,7 @@ def banded_transducer_loss(
     between = _windows(labels, starts, width - 1).reshape(batch * num_frames, width - 1)
     arcs = arc_log_probs(logits.reshape(batch * num_frames, 1, width, -1), between)
     arcs = Arcs(*(x.reshape(batch, num_frames, width) for x in arcs))
-    # After its last frame an alignment stands at the whole text.
+    # After its last frame an alignment has emitted all labels.
     is_last = jnp.pad(encoded_paddings[:, 1:], ((0, 0), (0, 1)), constant_values=1) > 0
     following = jnp.where(is_last, _count(label_paddings), jnp.roll(starts, -1, axis=1))
     return -_log_likelihood(arcs, following - starts, encoded_paddings)
@@ -65,8 +64,8 @@ def banded_transducer_loss(
 def _log_likelihood(arcs: Arcs, shifts: jax.Array, paddings: jax.Array) -> jax.Array:
     """The forward recursion from band to band, whose arcs are ``[batch, T, width]``.
 
-    An alignment enters a band at place i, writes labels up to place j, and by a blank enters the
-    next band, which starts `shifts` ``[batch, T]`` later, at place j - shift.
+    An alignment enters a band at position i, emits labels up to position j, and by a blank enters
+    the next band, which starts `shifts` ``[batch, T]`` later, at position j - shift.
     """
     places = jnp.arange(arcs.blank.shape[2])[None, None]
     written = jnp.cumsum(jnp.pad(arcs.label[:, :, :-1], ((0, 0), (0, 0), (1, 0))), axis=2)
@@ -111,11 +110,10 @@ def band_starts(
 def ctc_centers(
     logits: jax.Array, paddings: jax.Array, labels: jax.Array, label_paddings: jax.Array
 ) -> jax.Array:
-    """How many labels are written at each frame, ``[batch, T]``, by the logits of CTC.
+    """The number of labels emitted up to each frame, ``[batch, T]``, by the CTC logits.
 
-    That is the best alignment with a label or a blank in each frame.  It knows the whole recording:
-    forward probabilities alone fall behind after every label that is hard to hear.  A text with
-    more labels than frames is spread evenly.
+    This is the Viterbi alignment with one label or blank per frame; forward probabilities alone
+    lag after every unclear label. A text with more labels than frames is spread evenly.
 
     Args:
         logits: ``[batch, T, vocabulary]``; no gradient reaches them.

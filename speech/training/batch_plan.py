@@ -2,13 +2,11 @@
 
 Every epoch draws for each utterance a speed, joins some with others, sorts these items into
 buckets of similar length, and cuts each bucket into batches of fixed size, whose order is
-shuffled. What does not fill a batch opens the first batch of its bucket in the next epoch, so
-that in the long run every utterance is heard equally often; only after the very last epoch are
-rows repeated to fill a batch.
+shuffled. Leftover items open the first batch of their bucket in the next epoch, so that in the long
+run all utterances are used equally often; only after the last epoch are rows repeated as filler.
 
-All random numbers of epoch ``e`` come from ``numpy.random.default_rng((seed, e))``. Reaching a
-batch means planning the epochs before it, without reading any audio: about 10
-microseconds per utterance and epoch.
+All random numbers of epoch ``e`` come from ``numpy.random.default_rng((seed, e))``. Seeking to a
+batch plans all earlier epochs without loading audio: about 10 microseconds per utterance and epoch.
 """
 
 import dataclasses
@@ -51,7 +49,7 @@ class Bucket(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Lengths:
-    """What the plan must know of the utterances."""
+    """Durations and label counts of the utterances."""
 
     seconds: np.ndarray  # [utterances] float64
     labels: np.ndarray  # [utterances] int64
@@ -88,7 +86,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         tempo: tuple[float, float] = (1.0, 1.0),
         join_probability: float = 0.0,
     ):
-        self._seconds: list[float] = lengths.seconds.tolist()  # lists, as single reads are many
+        self._seconds: list[float] = lengths.seconds.tolist()  # lists index faster than arrays
         self._labels: list[int] = lengths.labels.tolist()
         self._buckets = tuple(buckets)
         self._seed = seed
@@ -168,7 +166,7 @@ class BatchPlan(Sequence[PlannedBatch]):
             1,
         ).tolist()
         tempos = [1.0] * count
-        if self._tempo != (1.0, 1.0):  # else the plan is that of runs without
+        if self._tempo != (1.0, 1.0):  # else draw nothing, to keep later draws unchanged
             tempos = random.uniform(*self._tempo, count).tolist()
         longest = self._buckets[-1]
         items, position = [], 0

@@ -1,4 +1,4 @@
-"""Reading of a planned batch: audio loading, speed perturbation, splicing and padding.
+"""Loading of a planned batch: audio, speed perturbation, splicing and padding.
 
 References:
     T. Ko et al., "Audio Augmentation for Speech Recognition", 2015.
@@ -35,14 +35,14 @@ def read_batch(
     with_step: bool = False,
     encode: Encode | None = None,
 ) -> Batch:
-    """Reads, augments and pads the rows of a batch, or of a part of one.
+    """Loads, augments and pads the rows of a batch, or of a part of one.
 
     Args:
         step: number of the batch.
         planned: its bucket and its rows.
         utterances: a split of a corpus.
         usable: the indices into `utterances` of those that the plan counts.
-        vocabulary: numbers the characters.
+        vocabulary: maps characters to labels.
         sample_rate: Hz of the utterances.
         buckets: of the plan.
         num_learners: adds a leading axis of learners, or None.
@@ -51,7 +51,7 @@ def read_batch(
         encode: see `loader.batches`.
 
     Returns:
-        A batch as the head of `loader` says.
+        A batch as described in `loader`.
 
     Raises:
         ValueError: if an utterance has another sample rate.
@@ -107,5 +107,5 @@ def _join(
 
 
 def _separator(vocabulary: Vocabulary) -> str:
-    """What stands between utterances."""
+    """The text between joined utterances."""
     return " " if " " in vocabulary.characters else ""

@@ -55,9 +55,9 @@ def switchout(
         P(n) ~ exp(-n / temperature),    n = 0 .. U;
 
     positions are uniform without replacement, and each new label is uniform over all others, so
-    that n is the Hamming distance.  The distribution that SwitchOut approximates so, with the
-    probability of a whole sequence proportional to exp(-distance / temperature), also counts the
-    sequences at a distance, ``P(n) ~ C(U, n) (V - 1)^n exp(-n / temperature)`` for V labels.
+    that n is the Hamming distance. This approximates SwitchOut's exact distribution, in which a
+    whole sequence has a probability proportional to exp(-distance / temperature), so that
+    ``P(n) ~ C(U, n) (V - 1)^n exp(-n / temperature)`` for V labels.
 
     Args:
         key: random key.
@@ -66,10 +66,10 @@ def switchout(
         vocabulary_size: number of labels, the blank included, which is never drawn.
         temperature: over 0; the larger, the more is replaced.  (Some implementations multiply by
             what they call temperature.)
-        exact: whether to count the sequences at a distance.
+        exact: whether to use the exact distribution.
 
     Returns:
-        ``[batch, U]`` labels for the predictor to read.
+        ``[batch, U]`` input labels of the predictor.
 
     Example:
         >>> labels = jnp.ones((2, 10), jnp.int32)
@@ -91,7 +91,7 @@ def switchout(
     valid = label_paddings == 0
     lengths = jnp.sum(valid, axis=1)
     log_odds = _log_odds(lengths, labels.shape[1], num_labels, temperature, exact)
-    # The inverse of the distribution function, so that padding does not change the draw.
+    # Inverse-CDF sampling, so that padding does not change the draw.
     levels = jnp.cumsum(jax.nn.softmax(log_odds, axis=1), axis=1)
     numbers = jnp.sum(jax.random.uniform(number_key, (len(labels), 1)) >= levels, axis=1)
     chosen = draw_subset(position_key, valid, numbers)
@@ -125,7 +125,7 @@ def scheduled_sampling(
     *,
     rate: float | jax.Array,
 ) -> jax.Array:
-    """Replaces labels by draws of a language model that has read the true labels before them.
+    """Replaces labels by samples of a language model conditioned on the true prefix.
 
     Args:
         key: random key.
@@ -137,7 +137,7 @@ def scheduled_sampling(
         rate: probability of drawing a label, in [0, 1]; see `sampling_rate` for its schedule.
 
     Returns:
-        ``[batch, U]`` labels for the predictor to read.
+        ``[batch, U]`` input labels of the predictor.
 
     Example:
         >>> labels, logits = jnp.ones((2, 10), jnp.int32), jnp.zeros((2, 11, 29))
@@ -168,9 +168,9 @@ def sampling_rate(progress: jax.Array | float, *, final: float, ramp: Ramp) -> j
         inverse_sigmoid    final * (sigmoid(10 s - 5), from 0 to 1)
 
     Args:
-        progress: done part s of the run, in [0, 1]; values outside count as the nearest.
+        progress: completed fraction s of the run, clipped to [0, 1].
         final: rate at the end.
-        ramp: the form.
+        ramp: the schedule's shape.
 
     Example:
         >>> float(sampling_rate(0.5, final=0.2, ramp="inverse_sigmoid"))
@@ -209,8 +209,7 @@ def nbest_smooth(
         key: random key.
         labels: ``[batch, U]``.
         label_paddings: ``[batch, U]``, 1 at padded labels.
-        alternatives: ``[batch, number, U']`` sequences that decoders made of the same recording,
-            see `alternatives`.
+        alternatives: ``[batch, number, U']`` n-best hypotheses, see `corpora.alternatives`.
         alternative_paddings: ``[batch, number, U']``; an alternative that is all padding is none.
         probability: of an alternative, in [0, 1]; all of a recording are equally likely.
 

@@ -2,9 +2,8 @@
 
     L = - sum_b sum_u log p(y_u | y_1 .. y_{u-1}) / sum_b |y_b|
 
-A run that samples from one (see `label_noise.scheduled_sampling`) trains it first, on its own
-transcripts, in a folder of its own; the loop is that of all training, so that it continues where it
-was interrupted and is there at once when it is done.
+A run with `label_noise.scheduled_sampling` first trains one on its transcripts, in a separate
+folder. The common training loop resumes it if interrupted, and returns at once if it is finished.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,12 +38,12 @@ def train(
     peak_learning_rate: float = 1e-2,
     seed: int = 0,
 ) -> Any:
-    """Trains a language model, or continues where the run in the folder stopped.
+    """Trains a language model, or resumes the run in the folder.
 
     Args:
         model: the language model.
         texts: transcripts of the vocabulary's characters.
-        vocabulary: numbers them.
+        vocabulary: maps characters to labels.
         folder: for checkpoints and metrics, of this run alone.
         num_steps: batches of `ROWS` texts.
         peak_learning_rate: of Adam under a one-cycle schedule.
@@ -78,12 +77,8 @@ def train(
 def loss_function(model: LanguageModel) -> Callable[..., Any]:
     """``loss(variables, batch, key)``: mean negative log probability of a label.
 
-    Args:
-        model: the language model; with a policy its weights are quantized here, once for all steps
-            of the recursion, and metrics tell the clips.
-
-    Returns:
-        The loss, with ``labels`` and ``label_paddings`` ``[batch, U]`` in its batch.
+    The batch has ``labels`` and ``label_paddings`` ``[batch, U]``. With a policy the weights are
+    quantized here, once for all steps of the recursion, and the metrics include the clips.
     """
     apply: Callable[..., Any] = model.apply
 

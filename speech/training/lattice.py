@@ -1,7 +1,7 @@
 """The alignment lattice of a transducer: its likelihood and the posterior probability of each arc.
 
-Node (t, u) has read t frames and written u labels.  A blank leads from (t, u) to (t + 1, u), a
-label to (t, u + 1), and an alignment is a path from (0, 0) to (T, U).  With the log-probabilities
+Node (t, u) has consumed t frames and emitted u labels. A blank leads from (t, u) to (t + 1, u), a
+label to (t, u + 1), and an alignment is a path from (0, 0) to (T, U). With the log-probabilities
 b(t, u) and l(t, u) of the two arcs that leave a node,
 
     alpha(t, u) = logaddexp(alpha(t - 1, u) + b(t - 1, u), alpha(t, u - 1) + l(t, u - 1)),
@@ -51,8 +51,8 @@ def lattice_loss(
 
     Args:
         log_probs: log-probabilities of the arcs, each ``[batch, T, U + 1]``.
-        logit_paddings: ``[batch, T]``, 1 at padded frames, which stand on the right.
-        label_paddings: ``[batch, U]``, 1 at padded labels, which stand on the right.
+        logit_paddings: ``[batch, T]``, 1 at the trailing padded frames.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
 
     Returns:
         ``[batch]``, never negative; 0 with zero gradient for a sequence without frames.
@@ -63,13 +63,13 @@ def lattice_loss(
 def arc_posteriors(log_probs: Arcs, logit_paddings: jax.Array, label_paddings: jax.Array) -> Arcs:
     """Probability that an alignment uses an arc, given the labels.
 
-    The two arcs of a node sum to its occupation.  In each frame the blanks sum to one over u; for
+    The two arcs of a node sum to its occupancy. In each frame the blanks sum to one over u; for
     each label the labels sum to one over t.
 
     Args:
         log_probs: log-probabilities of the arcs, each ``[batch, T, U + 1]``.
-        logit_paddings: ``[batch, T]``, 1 at padded frames, which stand on the right.
-        label_paddings: ``[batch, U]``, 1 at padded labels, which stand on the right.
+        logit_paddings: ``[batch, T]``, 1 at the trailing padded frames.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
 
     Returns:
         Posteriors, each ``[batch, T, U + 1]``, zero in the padding.

@@ -2,9 +2,8 @@
 
 Training batches have few shapes, one per bucket, because each costs a compilation. Batch ``i`` is
 a pure function of the seed (see ``batch_plan``), so the iterator's state is a number: a run that
-resumes from it sees the batches it would have seen. Recordings are read, resampled to another
-speed (Ko et al., Audio Augmentation for Speech Recognition, 2015) and joined in background
-threads.
+resumes from it sees the batches it would have seen. Background threads load, speed-perturb (Ko et
+al., Audio Augmentation for Speech Recognition, 2015) and join the recordings.
 
 A batch is a dict with, in optax's ``ctc_loss`` convention (padding on the right, 1 = padded),
 
@@ -13,7 +12,7 @@ A batch is a dict with, in optax's ``ctc_loss`` convention (padding on the right
     labels             [batch, labels] int32
     label_paddings     [batch, labels] float32
 
-with a trunk, in place of the first two,
+with a frozen encoder, in place of the first two,
 
     frames             [batch, frames, size] float16
     frame_paddings     [batch, frames] float32
@@ -43,7 +42,7 @@ from .batch_plan import Bucket, Lengths
 from .batch_reading import Batch, Encode, read_batch
 
 DEFAULT_BUCKETS = ((1.5, 64), (3.0, 32), (5.5, 16), (12.0, 8))
-# Fast readers reach 15 characters a second; a text that is denser than the bound moves up a bucket.
+# Fast speakers reach 15 characters a second; a denser text moves up a bucket.
 LABELS_PER_SECOND = 18.0
 
 
@@ -71,7 +70,7 @@ def batches(
 
     Args:
         utterances: a split of a corpus.
-        vocabulary: numbers the characters.
+        vocabulary: maps characters to labels.
         sample_rate: Hz of the utterances.
         buckets: longest row in seconds and number of rows (over all learners), ascending.
         num_learners: adds the leading axis; must divide every number of rows.
@@ -87,12 +86,9 @@ def batches(
             refused or left out with a counted warning.
         alternatives: other transcripts of utterances by their names; those that are longer than
             the bucket's labels are left out.
-        with_step: whether to tell the number of the batch.
-        encode: of a trunk, whose frames then take the place of waveforms.
-        num_threads: background readers; 0 reads in the calling thread.
-
-    Returns:
-        An iterator over batches.
+        with_step: whether to include ``step``.
+        encode: a frozen encoder, whose frames then replace the waveforms.
+        num_threads: background loaders; 0 loads in the calling thread.
 
     Example:
         >>> stream = batches(corpus.train, corpus.vocabulary, sample_rate=8000)
@@ -128,14 +124,13 @@ def shards(
 
     Args:
         utterances: a split of a corpus.
-        vocabulary: numbers the characters.
+        vocabulary: maps characters to labels.
         num_learners: must divide every number of rows.
         **options: of `batches`, except `num_threads`.
 
     Returns:
         ``shard(learner, step) -> batch``, row `learner` of batch number `step` of
-        ``batches(..., num_learners=num_learners)``.  It reads nothing else, and in the calling
-        thread.
+        ``batches(..., num_learners=num_learners)``. It loads only that, in the calling thread.
 
     Example:
         >>> shard = shards(
@@ -235,7 +230,7 @@ def evaluation_batches(
 
     Args:
         utterances: a split of a corpus; all must fit the last bucket.
-        vocabulary: numbers the characters.
+        vocabulary: maps characters to labels.
         sample_rate: Hz of the utterances.
         buckets: longest row in seconds and number of rows, ascending.
         labels_per_second: bounds the number of labels of a bucket.

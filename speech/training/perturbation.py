@@ -1,10 +1,8 @@
 """Perturbation of a training batch: features, targets and predictor input.
 
-Features are computed from waveforms; other recordings' energies are added before the logarithm's
-normalization, SpecAugment masks after it, then come deltas and stacking, and on the stacked frames,
-the encoder's inputs, changes of length.  Frames of a trunk are masked and changed in length.  Each
-part is off unless its field of the configuration says otherwise, and has random numbers of its own:
-switching one on changes no other's draws.
+The order is: log-mel features, sequence noise, normalization, SpecAugment, deltas and stacking,
+length perturbation. Frames of a frozen encoder are only masked and perturbed in length. Each step
+is off unless configured, and has its own random key: enabling one changes no other's draws.
 """
 
 import dataclasses
@@ -30,7 +28,7 @@ def augmented_features(
 
     Args:
         config: the run.
-        batch: as `loader` makes it; its labels must keep their place in the frames.
+        batch: as `loader` makes it; length perturbation keeps enough frames for its labels.
         key: random key of all that is drawn.
         front_end: of the network.
 
@@ -39,7 +37,7 @@ def augmented_features(
     """
     # The masks split the same key, and take the first two.
     _, _, noise_key, length_key = jax.random.split(key, 4)
-    masks = dataclasses.asdict(config.augmentation)  # fields are called like arguments
+    masks = dataclasses.asdict(config.augmentation)  # fields are named like the arguments
     noise, length = masks.pop("sequence_noise"), masks.pop("length_perturb")
     if "frames" in batch:
         inputs, paddings = batch_inputs(config.data, batch)
@@ -68,7 +66,7 @@ def frames_needed(labels: jax.Array, label_paddings: jax.Array, reduction: int) 
     valid = label_paddings == 0
     repeats = (labels[:, 1:] == labels[:, :-1]) & valid[:, 1:]
     encoded = jnp.sum(valid, axis=1) + jnp.sum(repeats, axis=1)
-    return reduction * (encoded - 1) + 1  # a part of a frame is one
+    return reduction * (encoded - 1) + 1  # a partial frame counts
 
 
 def smoothed_targets(config: SpeechConfig, batch: Batch, key: jax.Array) -> Batch:
@@ -93,7 +91,7 @@ def noisy_prefixes(
     vocabulary_size: int,
     token_logits: TokenLogits | None,
 ) -> jax.Array:
-    """The labels as the predictor reads them.
+    """The predictor's input labels, with noise.
 
     Args:
         config: the run.

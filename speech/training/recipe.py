@@ -4,10 +4,10 @@ The loss of one learner's batch is, per label,
 
     L = sum_b [ -log P(y_b | x_b) + ctc_weight * CTC(y_b | x_b) ] / sum_b |y_b|
 
-where the auxiliary frame-wise term brings the encoder to life on small corpora.  The usual
-alternative, an encoder from a CTC model, is to train with that term alone at first.  Features are
-computed inside the jitted step from waveforms; labels are the loss's targets and what the predictor
-reads.  What training changes of all three is in `perturbation`.
+where the auxiliary CTC term helps the encoder converge on small corpora. The usual alternative, an
+encoder from a CTC model, is to train with that term alone at first. Features are computed from
+waveforms inside the jitted step; labels are both the loss's targets and the predictor's input.
+`perturbation` adds noise to all three.
 """
 
 import functools
@@ -46,7 +46,7 @@ def schedule(config: OptimizerConfig, rate: float = 1.0) -> optax.Schedule:
 def optimizer(
     config: Any, axis_name: str | None = "learner"
 ) -> optax.GradientTransformationExtraArgs:
-    """Clipping, AdamW and what the learners exchange, as one optax chain.
+    """Clipping, AdamW and the learners' communication, as one optax chain.
 
     Args:
         config: a run with `OptimizerConfig`, learners and compression, of whichever model.
@@ -64,7 +64,7 @@ def optimizer(
 
 
 def make_task(config: Any, **parts: Any) -> Task:
-    """What the runner trains: `parts` of a `Task` with the optimizer of a run, see `optimizer`."""
+    """A `Task` of `parts` with the optimizer of a run, see `optimizer`."""
     options = config.optimizer
     return Task(
         optimizer=optimizer(config),
@@ -79,7 +79,7 @@ def make_task(config: Any, **parts: Any) -> Task:
 def _descent(
     config: OptimizerConfig, rate: optax.ScalarOrSchedule, clip_rate: optax.ScalarOrSchedule
 ) -> optax.GradientTransformationExtraArgs:
-    """One learner's rule."""
+    """One learner's local optimizer."""
     adamw = optax.adamw(
         rate,
         b2=0.98,
@@ -105,7 +105,7 @@ def loss_function(
         config: the run.
         model: the transducer.
         token_logits: the language model of scheduled sampling, if the run samples.
-        initializes: the frame-wise term alone, with weight 1; predictor and joiner get no gradient.
+        initializes: use only the CTC term, with weight 1; predictor and joiner get no gradient.
 
     Returns:
         ``loss(params, batch, key) -> (loss, metrics)`` with scalar results; the batch holds
@@ -118,7 +118,7 @@ def loss_function(
     if config.label_noise.scheduled_sampling and token_logits is None:
         raise ValueError(
             "`token_logits` must be given where `label_noise.scheduled_sampling` is on; see "
-            "`experiment.sampling_model`."
+            "`jobs.transducer.sampling_model`."
         )
 
     def loss(params: Any, batch: Batch, key: jax.Array) -> tuple[jax.Array, dict[str, jax.Array]]:
@@ -139,7 +139,7 @@ def loss_function(
             "transducer_loss": jnp.sum(transducer) / num_labels,
             "ctc_loss": jnp.sum(connectionist) / num_labels,
         }
-        if initializes:  # nothing then computes the other term
+        if initializes:  # so XLA drops the other term
             total = metrics["ctc_loss"]
             metrics["transducer_loss"] = jnp.full_like(total, jnp.nan)
         else:
@@ -173,19 +173,16 @@ def training_step(
 
 
 def learner_loss(config: SpeechConfig, loss: Callable[..., Any]) -> Callable[..., Any]:
-    """The loss of one learner at weights with noise, if the run asks for any."""
+    """The loss of one learner with weight noise, if the run asks for any."""
     return distribute.noisy_loss(loss, config.learners)
 
 
 def learner_step(
     config: SpeechConfig, loss: Callable[..., Any], optimizer: optax.GradientTransformation
 ) -> Callable[..., Any]:
-    """The step of one learner, see `exchange.learner_step`.
+    """One learner's step on ``loss(params, batch, key) -> (loss, metrics)``.
 
-    Args:
-        config: the run.
-        loss: ``loss(params, batch, key) -> (loss, metrics)``.
-        optimizer: see `optimizer`.
+    See `core.training.distribute.learner_step`.
     """
     return distribute.learner_step(
         loss,
@@ -214,13 +211,13 @@ def utterance_losses(
 
     Args:
         model: the transducer.
-        variables: its variables, weights as they are to be multiplied.
+        variables: its variables, with weights already quantized or cast.
         inputs: features ``[batch, frames, 240]``.
         paddings: ``[batch, frames]``.
         batch: ``labels`` and ``label_paddings`` ``[batch, U]``.
-        prefixes: ``[batch, U]`` labels that the predictor reads; None stands for the true ones.
+        prefixes: ``[batch, U]`` input labels of the predictor; None uses the true ones.
         dropout_keys: random keys of encoder and predictor, in training; None is evaluation.
-        band: prefixes of a frame that count, see `banded_loss`; 0 stands for all.
+        band: prefixes per frame, see `banded_loss`; 0 for the full lattice.
 
     Returns:
         Both ``[batch]``; the auxiliary loss is huge where there are fewer frames than labels.

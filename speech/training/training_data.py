@@ -1,7 +1,7 @@
 """Training data of a run, as batches of all learners or of each one.
 
-What options leave open is decided when a run begins, and kept in its configuration: how the list is
-split, and buckets for long recordings.  `as_begun` gives it back to the same command.
+Options left open (how the manifest is split, buckets for long recordings) are resolved when a run
+begins and stored in its configuration. `as_begun` restores them when the same command resumes.
 """
 
 import dataclasses
@@ -25,22 +25,12 @@ from . import loader
 from .batch_reading import Encode
 
 GROWTH = 1.5  # of the seconds from one added bucket to the next, at most
-FASTEST = 1.5  # times the letters a second that a bucket has room for; more is a wrong text
+FASTEST = 1.5  # times a bucket's characters per second; more suggests a wrong text
 SPLICE_REPEATS = 4  # passes over the recordings before the same spliced sentences come again
 
 
 def load_corpus(config: SpeechConfig) -> Corpus:
-    """Opens the corpus that a configuration names.
-
-    Args:
-        config: the run; `data.corpus` is ``prompts`` or the path of a manifest.
-
-    Returns:
-        The corpus.
-
-    Raises:
-        ValueError: if the manifest cannot be read.
-    """
+    """Opens `data.corpus`, ``prompts`` or a manifest; raises `ValueError` if it cannot be read."""
     letters = config.data.letters
     vocabulary = None if letters is None else Vocabulary(tuple(sorted(set(letters))))
     if config.data.corpus == "prompts":
@@ -65,11 +55,11 @@ def load_other(config: SpeechConfig, name: str, folder: str | Path | None = None
         folder: the recognizer's run folder, if any.
 
     Returns:
-        The corpus, whole in its test split if its list says nothing of splits, except where it is
-        the list that the recognizer was trained on.
+        The corpus; all of it is the test split if the manifest has no splits, unless the
+        recognizer was trained on it.
 
     Raises:
-        ValueError: if the list cannot be read.
+        ValueError: if the manifest cannot be read.
     """
     data = dataclasses.replace(config.data, corpus=name, letters=None)
     found = load_corpus(dataclasses.replace(config, data=data))
@@ -82,16 +72,10 @@ def load_other(config: SpeechConfig, name: str, folder: str | Path | None = None
 
 
 def load_rows(config: SpeechConfig) -> list[Row]:
-    """Where the utterances of the corpus that a configuration names come from.
-
-    Args:
-        config: the run.
-
-    Returns:
-        The lines of the list of recordings, among them all that `load_corpus` gives, by name.
+    """The manifest rows of a run's corpus; they include, by name, all that `load_corpus` gives.
 
     Raises:
-        ValueError: if the list cannot be read.
+        ValueError: if the manifest cannot be read.
     """
     if config.data.corpus == "prompts":
         return corpus.prompt_rows()
@@ -105,16 +89,13 @@ def load_rows(config: SpeechConfig) -> list[Row]:
 
 
 def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = None) -> DataConfig:
-    """What the run in a folder decided itself when it began, where the options leave it open.
+    """The data options, with those left open resolved as when the run in `folder` began.
 
     Args:
         data: the options.
-        folder: the run folder; of a new one, lists are split by speakers.
-        source: of the recognizer that a new run starts from; a list that they share is split alike,
-            so that nothing is tested that was trained on.
-
-    Returns:
-        The options with these decisions.
+        folder: the run folder; a new run splits manifests by speakers.
+        source: of the recognizer that a new run starts from; a shared manifest is split alike, so
+            that no training data is tested on.
     """
     kept = source if source is not None and is_same_list(source.corpus, data.corpus) else None
     if (Path(folder) / "config.json").exists():
@@ -135,7 +116,7 @@ def is_same_list(one: str, other: str) -> bool:
 
 
 def fit_buckets(config: Any, data: Corpus) -> Any:
-    """Adds buckets for recordings or texts over the last one, with as much sound in a batch.
+    """Adds buckets for recordings or texts that exceed the last one, at equal audio per batch.
 
     Args:
         config: a run of transducers or hybrids; with `data.on_error` "skip" it stays as it is.
@@ -146,7 +127,7 @@ def fit_buckets(config: Any, data: Corpus) -> Any:
     """
     seconds, rows = config.data.buckets[-1]
     needed = [0.0, *data.train.seconds, *data.dev.seconds]
-    if isinstance(config, SpeechConfig):  # whose buckets also bound the letters
+    if isinstance(config, SpeechConfig):  # whose buckets also bound the labels
         for split in (data.train, data.dev):
             usual = (len(text) / loader.LABELS_PER_SECOND for text in split.texts)
             needed += map(min, usual, FASTEST * split.seconds)
@@ -162,7 +143,7 @@ def fit_buckets(config: Any, data: Corpus) -> Any:
 
 
 def check(config: SpeechConfig, data: Corpus) -> None:
-    """Refuses what would stop a run of a transducer later on, before its folder is made.
+    """Validates the data of a transducer run before its folder is created.
 
     Raises:
         ValueError: if a split is empty, or options or recordings cannot make batches.
@@ -176,7 +157,7 @@ def check(config: SpeechConfig, data: Corpus) -> None:
 
 
 def digest(data: Corpus, trunk_name: str | None = None) -> data_digest.Digests:
-    """What a run remembers of its data: texts and lengths in their order, labels, its trunk."""
+    """Digests of a run's data: texts and lengths in order, labels, and the frozen encoder."""
     parts: dict[str, Any] = {"vocabulary": data.vocabulary.characters}
     if trunk_name is not None:
         parts["trunk"] = [trunk.find(trunk_name).digest]
@@ -186,7 +167,7 @@ def digest(data: Corpus, trunk_name: str | None = None) -> data_digest.Digests:
 
 
 def batches_for(config: SpeechConfig, data: Corpus) -> Any:
-    """The batches of a run as its learners want them, see `core.task.Task`."""
+    """The batches of a run in the form its learners need, see `core.training.task.Task`."""
     if config.learners.engine == "ray":
         return RemoteBatches.of(config)
     read = learner_batches if config.learners.asynchronous else training_batches
@@ -194,7 +175,7 @@ def batches_for(config: SpeechConfig, data: Corpus) -> Any:
 
 
 def training_batches(config: SpeechConfig, data: Corpus) -> Iterator[Any]:
-    """The batches of a run, without end, with a resumable position."""
+    """The endless batches of a run, with a resumable position."""
     return loader.batches(training_utterances(config, data), data.vocabulary, **_options(config))
 
 
@@ -215,7 +196,7 @@ class RemoteBatches:
 
     @classmethod
     def of(cls, config: SpeechConfig) -> "RemoteBatches":
-        """Those of a run in this folder, from any folder."""
+        """The batches of a run, with its paths made absolute."""
         data, noise = config.data, config.label_noise
         if data.corpus != "prompts":
             data = dataclasses.replace(data, corpus=str(Path(data.corpus).resolve()))
@@ -248,10 +229,10 @@ def training_utterances(config: SpeechConfig, data: Corpus) -> Utterances:
 
 
 def trunk_encoder(config: SpeechConfig) -> Encode | None:
-    """What makes the frames of a run with a trunk; from the cache, unless waveforms vary.
+    """The frozen encoder's function, if the run has one; cached unless waveforms are augmented.
 
     Raises:
-        ValueError: if there is no such trunk, or options do not suit it.
+        ValueError: if `model.trunk` is unknown, or options do not suit it.
     """
     if config.model.trunk is None:
         return None
@@ -263,8 +244,8 @@ def trunk_encoder(config: SpeechConfig) -> Encode | None:
         )
     if config.augmentation.sequence_noise.probability:
         raise ValueError(
-            "`augmentation.sequence_noise` adds mel energies, which a transducer with a trunk does "
-            "not see; set its probability to 0."
+            "`augmentation.sequence_noise` adds mel energies, which a transducer on a frozen "
+            "encoder (`model.trunk`) does not see; set its probability to 0."
         )
     varies = {*data.speed, *data.tempo} != {1} or data.join_probability or data.spliced
     return found.encode if varies else found.recall

@@ -1,7 +1,7 @@
 """The transducer (RNN-T) loss, with a memory-efficient tiled joiner.
 
 The loss is -log P(labels | frames), summed over all alignments of T blanks with U labels (see
-`lattice`).  Of the logits z(t, u, k) the lattice needs only two numbers per node,
+`lattice`).  Of the logits z(t, u, k) the lattice needs only two values per node,
 
     b(t, u) = z(t, u, blank) - logsumexp_k z(t, u, k),    l(t, u) alike for label u + 1,
 
@@ -50,9 +50,9 @@ def transducer_loss(
 
     Args:
         logits: ``[batch, T, U + 1, vocabulary]``, unnormalized; entry u follows u labels.
-        logit_paddings: ``[batch, T]``, 1 at padded frames, which stand on the right.
+        logit_paddings: ``[batch, T]``, 1 at the trailing padded frames.
         labels: ``[batch, U]`` integers; values in the padding do not matter.
-        label_paddings: ``[batch, U]``, 1 at padded labels, which stand on the right.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
         blank_id: index of the blank.
 
     Returns:
@@ -91,9 +91,9 @@ def joint_transducer_loss(
             to logits ``[batch, t, U + 1, vocabulary]``.
         encoded: ``[batch, T, E]``, the encoder's frames.
         predicted: ``[batch, U + 1, P]``, the predictor's output after 0 to U labels.
-        encoded_paddings: ``[batch, T]``, 1 at padded frames, which stand on the right.
+        encoded_paddings: ``[batch, T]``, 1 at the trailing padded frames.
         labels: ``[batch, U]`` integers; values in the padding do not matter.
-        label_paddings: ``[batch, U]``, 1 at padded labels, which stand on the right.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
         blank_id: index of the blank.
         frames_per_tile: see `joint_arc_log_probs`.
 

@@ -40,7 +40,7 @@ class Trained(Protocol):
 
 
 def settle(config: SpeechConfig, folder: str | Path, source: Any = None) -> SpeechConfig:
-    """Decides what the options of a run leave open, or recalls what it decided when it began.
+    """Resolves the options that a run leaves open, or restores them if it has begun.
 
     Args:
         config: the run.
@@ -48,7 +48,7 @@ def settle(config: SpeechConfig, folder: str | Path, source: Any = None) -> Spee
         source: the recognizer that a new run starts from, if any.
 
     Returns:
-        The run with the splits of its list and, with `source`, the latter's sizes and letters.
+        The run with its manifest's splits and, with `source`, the latter's sizes and vocabulary.
 
     Raises:
         ValueError: see `take_over`.
@@ -72,14 +72,13 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
     Args:
         config: the run.
         source: the configuration of the recognizer, or that with which the run began.
-        letters: the recognizer's.
+        letters: the recognizer's vocabulary.
 
     Returns:
-        The run with the sizes, letters, language and features of the recognizer.
+        The run with the sizes, vocabulary, language and features of the recognizer.
 
     Raises:
-        ValueError: if options ask for others: for sizes of no preset, or features that are not the
-            default.
+        ValueError: if non-preset sizes or non-default features differ from the recognizer's.
     """
     presets = [preset.config.model for preset in CONFIGS.values()]
     asked: dict[str, tuple[Any, Any, str]] = {}
@@ -113,19 +112,19 @@ def _sizes(model: TransducerConfig) -> dict[str, Any]:
 
 
 def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: Any) -> Any:
-    """The parameters of a trained model, if they fit in place of others.
+    """The parameters of a trained model, checked to match those of this run.
 
     Args:
         name: of the model, as `--from` has it.
         source: the model.
-        vocabulary: labels of the run that is to go on from it.
+        vocabulary: labels of the run that starts from it.
         params: the parameters that this run would start from otherwise.
 
     Returns:
         Those of `source`, in float.
 
     Raises:
-        ValueError: if the model has other labels or sizes, or holds codes.
+        ValueError: if the model has other labels or sizes, or is quantized.
     """
     if source.vocabulary != vocabulary:
         raise ValueError(

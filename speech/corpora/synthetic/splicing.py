@@ -1,13 +1,11 @@
 """Audio splicing: new utterances from word-aligned recordings.
 
-A small corpus of one voice says few sentences, and a recognizer learns them by heart.  Splicing
-takes runs of one to a few words from randomly chosen recordings and sets them side by side, so that
-the words stay real speech while their order carries no information.  Cuts lie midway between the
-end of a word and the beginning of the next, as a forced alignment gives them, and a short crossfade
-hides the seam.
+A small single-speaker corpus has few sentences, and a recognizer memorizes them. Splicing
+concatenates runs of one to a few words from random recordings, so that the words stay real speech
+while their order carries no information. Cuts lie midway between force-aligned words, and a short
+crossfade hides the seam.
 
-The spliced sentences form a pool of fixed size, drawn from a seed; each is put together when it is
-read.
+The spliced sentences form a fixed-size pool drawn from a seed; each is assembled on access.
 """
 
 from collections.abc import Sequence
@@ -96,14 +94,9 @@ def splice(
 
 
 def crossfade(pieces: Sequence[np.ndarray], overlap: int) -> np.ndarray:
-    """Joins waveforms, each seam a linear fade out and in over `overlap` samples, the length kept.
+    """Concatenates ``[samples]`` waveforms, keeping the total length.
 
-    Args:
-        pieces: waveforms ``[samples]``.
-        overlap: samples of each fade; shorter pieces fade over half their length.
-
-    Returns:
-        ``[sum of samples]``.
+    Each seam fades linearly out and in over `overlap` samples, at most half a piece.
     """
     faded = []
     for number, piece in enumerate(pieces):

@@ -1,7 +1,7 @@
 """Speech synthesis with a given voice, speed and pitch, trimmed of silence.
 
-Speed is set in the synthesizer. Pitch, with the formants, is moved by reading the samples faster or
-slower, which the speed makes up for.
+Speed is set in the synthesizer. Pitch, with the formants, is shifted by resampling, and the
+synthesizer's speed compensates for the change of duration.
 """
 
 import pathlib
@@ -20,17 +20,17 @@ MARGIN = 0.03  # s, kept around speech
 def speak(
     text: str, voice: Voice, *, sample_rate: int, speed: float = 1.0, pitch: float = 1.0
 ) -> np.ndarray:
-    """Says a text.
+    """Synthesizes a text.
 
     Args:
         text: normalized, in the language of the voice.
         voice: see `voices.find_voices`.
         sample_rate: Hz of the result.
-        speed: how much faster than the voice is by itself.
-        pitch: how much higher.
+        speed: factor on the voice's natural speed.
+        pitch: factor on its natural pitch.
 
     Returns:
-        ``[samples]`` float32 in [-1, 1], from where speech begins to where it ends.
+        ``[samples]`` float32 in [-1, 1], trimmed of silence.
 
     Raises:
         SynthesisError: if the program fails or writes no sound.
@@ -50,15 +50,7 @@ def speak(
 
 
 def trim(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
-    """Cuts silence off the beginning and the end.
-
-    Args:
-        waveform: ``[samples]``.
-        sample_rate: Hz.
-
-    Returns:
-        A part of it; all of silence is silence.
-    """
+    """Trims leading and trailing silence off ``[samples]``; pure silence becomes empty."""
     frame = max(1, sample_rate // 100)
     padded = np.pad(waveform, (0, -len(waveform) % frame))
     energy = np.mean(padded.reshape(-1, frame).astype(np.float64) ** 2, axis=1)

@@ -1,12 +1,12 @@
 """Corpora of synthetic telephone speech from any text.
 
     audio/000/000017.flac   utterances, 8 kHz
-    synthetic.tsv           the list for `corpus.manifest`, with voice and line of each
+    synthetic.tsv           for `corpus.manifest`, with each utterance's voice and channel
     plan.json               what the corpus is made from
 
 Utterance ``i`` is a function of the plan's seed and ``i``: its sentence, voice, speed, pitch, line
-and noise. So the corpus is the same whatever the number of processes, an interrupted build goes
-on, and one of more hours begins with the same utterances.
+and noise. So the corpus does not depend on the number of processes, an interrupted build resumes,
+and a longer corpus begins with the same utterances.
 """
 
 import collections
@@ -46,10 +46,10 @@ class Plan:
 
     Attributes:
         sentences: normalized texts by split; a split may have none.
-        voices: those that may speak, drawn first by engine and then by name.
-        speed: range of the speed over that of the voice.
-        pitch: range of the pitch over that of the voice.
-        snr: range of speech over noise, dB.
+        voices: sampled first by engine and then by name.
+        speed: range of the factor on the voice's speed.
+        pitch: range of the factor on the voice's pitch.
+        snr: range of the signal-to-noise ratio, dB.
         max_seconds: longest utterance; longer ones are left out.
         seed: of all draws.
     """
@@ -81,7 +81,7 @@ class Plan:
 
     @classmethod
     def of(cls, train: Sequence[str], held_out: Sequence[str], **options: Any) -> "Plan":
-        """A plan from sentences to train on and others, which dev and test share."""
+        """A plan from training sentences and held-out ones, which alternate into dev and test."""
         longest = CHARACTERS_PER_SECOND * options.get("max_seconds", cls.max_seconds)
         some = {"train": train, "dev": held_out[::2], "test": held_out[1::2]}
         kept = {
@@ -91,7 +91,7 @@ class Plan:
         return cls(sentences=kept, **options)
 
     def describe(self) -> dict[str, Any]:
-        """The plan as JSON holds it, with a digest in place of the sentences."""
+        """The plan as JSON values, with a digest in place of the sentences."""
         facts = dataclasses.asdict(self)
         text = json.dumps(facts.pop("sentences"), ensure_ascii=False)
         facts["sentences"] = {split: len(texts) for split, texts in self.sentences.items()}
@@ -99,7 +99,7 @@ class Plan:
         return json.loads(json.dumps(facts))
 
     def draw(self, number: int) -> "Job":
-        """The utterance of a number."""
+        """Samples the job of utterance `number`."""
         generator = np.random.default_rng([self.seed, number])
         splits = [split for split in SPLITS if self.sentences.get(split)]
         shares = np.array([SPLITS[split] for split in splits])
@@ -136,12 +136,12 @@ class Job(NamedTuple):
 
     @property
     def path(self) -> pathlib.PurePosixPath:
-        """Where it lies in the corpus."""
+        """Its path within the corpus."""
         return pathlib.PurePosixPath(f"audio/{self.number // 1000:03d}/{self.number:06d}.flac")
 
 
 class Rendered(NamedTuple):
-    """What became of a job."""
+    """The outcome of a job."""
 
     seconds: float  # 0 if it is left out
     problem: str  # why
@@ -153,7 +153,7 @@ class Result(NamedTuple):
     list: pathlib.Path
     utterances: int
     seconds: float
-    left_out: collections.Counter[str]  # numbers by reason
+    left_out: collections.Counter[str]  # counts by reason
 
 
 def build(
@@ -164,15 +164,14 @@ def build(
     processes: int | None = None,
     progress: Progress | None = None,
 ) -> Result:
-    """Renders a corpus, or what is missing of it, and writes its list.
+    """Renders a corpus, or what is missing of it, and writes its manifest.
 
     Args:
-        folder: where to; new, or of the same plan.
+        folder: output folder; new, or of the same plan.
         plan: what to render.
         hours: of speech, at least; a few seconds more.
-        processes: how many render at once; as many as there are processors if ``None``; 0 renders
-            in the calling process.
-        progress: is told of every utterance.
+        processes: workers; ``None``: one per CPU; 0 renders in the calling process.
+        progress: called after every utterance.
 
     Raises:
         ValueError: if the folder holds another corpus, or `hours` is not positive.
@@ -209,12 +208,7 @@ def build(
 
 
 def render(folder: pathlib.Path, job: Job) -> Rendered:
-    """Renders an utterance unless its file is there; files appear when they are complete.
-
-    Args:
-        folder: of the corpus.
-        job: what to render.
-    """
+    """Renders an utterance into the corpus `folder`, atomically, unless its file exists."""
     path = folder / job.path
     if path.is_file():
         return Rendered(soundfile.info(as_bytes(path)).duration, "")
@@ -240,13 +234,13 @@ def render(folder: pathlib.Path, job: Job) -> Rendered:
 def _render_all(
     folder: pathlib.Path, plan: Plan, processes: int | None
 ) -> Iterator[tuple[Job, Rendered]]:
-    """All utterances of the plan in order, without end."""
+    """All utterances of the plan in order, endlessly."""
     jobs = map(plan.draw, itertools.count())
     if processes == 0:
         for job in jobs:
             yield job, render(folder, job)
     processes = processes or os.cpu_count() or 1
-    # A fresh process has no threads of others to be copied with.
+    # Spawned, since forking a process with threads is unsafe.
     context = multiprocessing.get_context("spawn")
     pool = concurrent.futures.ProcessPoolExecutor(processes, mp_context=context)
     waiting: collections.deque[tuple[Job, concurrent.futures.Future[Rendered]]]
@@ -262,7 +256,7 @@ def _render_all(
 
 
 def _claim(folder: pathlib.Path, plan: Plan) -> None:
-    """Notes the plan in the folder, or refuses a folder of another one."""
+    """Records the plan in the folder, or refuses a folder of another plan."""
     path, facts = folder / "plan.json", plan.describe()
     if path.is_file():
         before = json.loads(path.read_text(encoding="utf-8"))

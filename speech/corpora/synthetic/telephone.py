@@ -36,8 +36,8 @@ class Line(NamedTuple):
 
     low: float  # Hz, edges of the band
     high: float
-    level: float  # dB, of speech over full scale
-    snr: float  # dB, speech over noise
+    level: float  # speech level, dBFS
+    snr: float  # dB
     color: float  # exponent of the noise's spectrum
     codec: str  # one of CODECS
 
@@ -46,7 +46,7 @@ def draw_line(generator: np.random.Generator, *, snr: tuple[float, float] = (10.
     """Draws a line: its band near 300 to 3400 Hz, -32 to -18 dB, noise of any color up to brown.
 
     Args:
-        generator: random numbers; six are taken.
+        generator: six values are drawn from it.
         snr: range of the signal-to-noise ratio in dB.
     """
     return Line(
@@ -60,15 +60,10 @@ def draw_line(generator: np.random.Generator, *, snr: tuple[float, float] = (10.
 
 
 def transmit(waveform: np.ndarray, line: Line, generator: np.random.Generator) -> np.ndarray:
-    """Sends speech over a line.
+    """Passes speech through a simulated telephone line.
 
-    Args:
-        waveform: ``[samples]`` at `SAMPLE_RATE`, with some sound in it.
-        line: the line.
-        generator: random numbers of the noise.
-
-    Returns:
-        ``[samples]`` float32 in [-1, 1], as many.
+    Takes ``[samples]`` at `SAMPLE_RATE`, not all silence, and returns as many float32 in [-1, 1].
+    `generator` draws the noise.
 
     Example:
         >>> generator = np.random.default_rng(0)
@@ -87,14 +82,9 @@ def transmit(waveform: np.ndarray, line: Line, generator: np.random.Generator) -
 
 
 def active_level(waveform: np.ndarray) -> float:
-    """The level of speech without its pauses, in dB over full scale.
+    """The active speech level in dBFS of ``[samples]`` at `SAMPLE_RATE`; -inf for silence.
 
-    Args:
-        waveform: ``[samples]`` at `SAMPLE_RATE`.
-
-    Returns:
-        That of the frames of 20 ms no more than 30 dB below the loudest; minus infinity for
-        silence.
+    Frames of 20 ms count as active if they are within 30 dB of the loudest.
     """
     frame = SAMPLE_RATE // 50
     padded = np.pad(waveform, (0, -len(waveform) % frame))
@@ -104,37 +94,20 @@ def active_level(waveform: np.ndarray) -> float:
 
 
 def draw_noise(length: int, color: float, generator: np.random.Generator) -> np.ndarray:
-    """Gaussian noise whose power falls as ``1 / f**color``.
-
-    Args:
-        length: samples.
-        color: 0 white, 1 pink, 2 brown.
-        generator: random numbers.
-
-    Returns:
-        ``[length]`` float64.
-    """
+    """``[length]`` float64 Gaussian noise of power ``1 / f**color`` (0 white, 1 pink, 2 brown)."""
     white = np.fft.rfft(generator.standard_normal(length))
     frequencies = np.fft.rfftfreq(length, 1 / SAMPLE_RATE)
     return np.fft.irfft(white / np.maximum(frequencies, 50.0) ** (color / 2), length)
 
 
 def encode(waveform: np.ndarray, codec: str) -> np.ndarray:
-    """Encodes and decodes.
-
-    Args:
-        waveform: ``[samples]`` in [-1, 1] at `SAMPLE_RATE`.
-        codec: one of `CODECS`.
-
-    Returns:
-        ``[samples]`` float32.
-    """
+    """Round-trips ``[samples]`` in [-1, 1] at `SAMPLE_RATE` through one of `CODECS`; float32."""
     container, encoding = CODECS[codec]
     buffer = io.BytesIO()
     soundfile.write(buffer, waveform, SAMPLE_RATE, format=container, subtype=encoding)
     buffer.seek(0)
     decoded, _ = soundfile.read(buffer, dtype="float32")
-    # Blocks of a codec may end later than the sound.
+    # A codec may pad to whole blocks.
     return np.pad(decoded[: len(waveform)], (0, max(0, len(waveform) - len(decoded))))
 
 

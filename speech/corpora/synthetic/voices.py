@@ -1,7 +1,7 @@
 """Installed speech synthesizers and their voices.
 
-Three programs are known, each of a Debian package: ``espeak-ng`` (formants, a hundred languages),
-``flite`` and ``festival`` (units of recorded English, or models of them). gossamer ships none.
+Three engines are supported, each a Debian package, none bundled: ``espeak-ng`` (formant synthesis,
+a hundred languages), ``flite`` and ``festival`` (concatenative or statistical, English).
 
 References:
     Duddington et al., eSpeak NG, https://github.com/espeak-ng/espeak-ng.
@@ -16,13 +16,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-SECONDS = 120  # after which a program is taken to hang
+SECONDS = 120  # timeout of a synthesizer
 _WORDS_PER_MINUTE = 165  # of espeak-ng at speed 1
-_SKIPPED = ("awb_time", "kal")  # of flite: knows the time only; is kal16 at a lower rate
+_SKIPPED = ("awb_time", "kal")  # of flite: only says the time; kal16 at a lower rate
 
 
 class Voice(NamedTuple):
-    """A voice of a program."""
+    """A synthesizer's voice."""
 
     engine: str  # one of ENGINES
     name: str  # as the program calls it
@@ -34,7 +34,7 @@ class SynthesisError(ValueError):
 
 
 class Engine(NamedTuple):
-    """How to use a program."""
+    """The interface to a synthesizer."""
 
     packages: str  # of Debian
     list_voices: Callable[[str], list[Voice]]  # of a language
@@ -47,16 +47,15 @@ def find_voices(
     """The voices of a language.
 
     Args:
-        engines: programs to ask, which must be installed; all that are installed if empty.
+        engines: synthesizers to query, which must be installed; all installed ones if empty.
         language: such as ``en`` or ``de``; espeak-ng takes ``en-us`` too.
         names: voices to keep, all if empty.
 
     Returns:
-        Voices, those of a program together.
+        Voices, grouped by engine.
 
     Raises:
-        SynthesisError: if a program that was asked for is not installed, none is, or a voice or any
-            voice of the language is missing.
+        SynthesisError: if a requested engine or voice is missing, or no engine or voice is found.
     """
     if unknown := [engine for engine in engines if engine not in ENGINES]:
         raise SynthesisError(f"`engines` must be among {', '.join(ENGINES)}, got {unknown[0]!r}.")
@@ -87,17 +86,13 @@ def find_voices(
 
 
 def is_installed(engine: str) -> bool:
-    """Whether a program is there."""
+    """Whether a synthesizer is on the PATH."""
     programs = {"festival": ("festival", "text2wave")}.get(engine, (engine,))
     return all(shutil.which(program) for program in programs)
 
 
 def run(command: Sequence[str]) -> str:
-    """Runs a program and returns what it prints.
-
-    Raises:
-        SynthesisError: if it fails.
-    """
+    """Runs a program and returns its stdout; raises `SynthesisError` if it fails."""
     try:
         done = subprocess.run(
             command, capture_output=True, stdin=subprocess.DEVNULL, timeout=SECONDS, check=False
@@ -111,7 +106,7 @@ def run(command: Sequence[str]) -> str:
 
 
 def _list_espeak(language: str) -> list[Voice]:
-    """Accents in the timbres that are meant for any of them."""
+    """Every accent combined with every generic voice variant."""
     lines = run(["espeak-ng", f"--voices={language}"]).splitlines()[1:]
     accents = [line.split() for line in lines]
     # Voices of mbrola are listed, but have packages of their own.

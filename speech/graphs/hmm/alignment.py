@@ -3,13 +3,11 @@
     score[t, s] = log p(x_t | s) + max(score[t - 1, s] + log stay,
                                        max_{s' before s} score[t - 1, s'] + log(1 - stay))
 
-over the states of each utterance's graph (see `state_graph`).  The states of all utterances of a
-batch stand in one row, the longest utterance first, so that those which have ended are cut off.
-Most states have one predecessor, the state on their left: one shift of the row serves them all, and
-only the others are looked up.
+over the states of each utterance's graph (see `state_graph`). The states of a batch are
+concatenated, longest utterance first, so that finished ones can be sliced off. Most states have one
+predecessor, their left neighbor: one shift serves them all, and only the others are gathered.
 
-`follow` aligns one recording of any length: of a graph with many states it keeps, at each frame,
-those around the likeliest.
+`follow` aligns one recording of any length, keeping only a band of states around the likeliest.
 """
 
 import itertools
@@ -23,14 +21,14 @@ from numpy.typing import ArrayLike
 from ..lexicon import SILENCE
 from .state_graph import NO_WORD, StateGraph
 
-STAY = 0.5  # probability of staying in a state, which hardly matters
-LARGEST = 4096  # states of a graph in a batch
-SIZES = (LARGEST,)  # the same, for programs that read it from 0.1.0
+STAY = 0.5  # self-loop probability, which hardly matters
+LARGEST = 4096  # most states of a graph in a batch
+SIZES = (LARGEST,)  # the same, for compatibility with 0.1.0
 BAND = 2048  # states that `follow` keeps at each frame: some 75 words behind and 25 ahead
 
 
 class Alignment(NamedTuple):
-    """Where the frames of an utterance belong."""
+    """The state of each frame of an utterance."""
 
     states: np.ndarray  # [frames] int32, states of its graph
     score: float  # log likelihood of the path
@@ -48,11 +46,11 @@ class Segment(NamedTuple):
 class _Row(NamedTuple):
     """The graphs of several utterances side by side."""
 
-    begins: np.ndarray  # [utterances + 1] first state of each, and the number of all
+    begins: np.ndarray  # [utterances + 1] first state of each, and the total
     enter: np.ndarray  # [states] log probability of coming from the state on the left
-    joints: np.ndarray  # [joints] states that have other predecessors
-    sources: np.ndarray  # [K, joints + 1] these, some twice; the last column is for other states
-    places: np.ndarray  # [states] column of each
+    joints: np.ndarray  # [joints] states with predecessors besides their left neighbor
+    sources: np.ndarray  # [K, joints + 1] these, padded by repeats; last column: other states
+    places: np.ndarray  # [states] column of each in `sources`
 
 
 def align(
@@ -62,7 +60,7 @@ def align(
 
     Args:
         log_likelihoods: ``[batch, frames, pdfs]``, up to a constant for each frame.
-        paddings: ``[batch, frames]``, 1 at padded frames, which stand on the right.
+        paddings: ``[batch, frames]``, 1 at the trailing padded frames.
         graphs: of each utterance.
 
     Returns:
@@ -92,7 +90,7 @@ def align(
 def align_states(
     log_likelihoods: Sequence[np.ndarray], graphs: Sequence[StateGraph]
 ) -> list[Alignment | None]:
-    """As `align`, of the log likelihoods ``[frames, states]`` of each graph's states."""
+    """As `align`, given the log likelihoods ``[frames, states]`` of each graph's states."""
     largest = max((len(graph.pdfs) for graph in graphs), default=0)
     if largest > LARGEST:
         raise ValueError(
@@ -129,16 +127,15 @@ def align_states(
 def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) -> Alignment | None:
     """The best path of one recording of any length.
 
-    Memory is that of the frames whose states are open, `band` bytes for each: paths to different
-    states of now have a beginning in common, which is decided.
+    Memory is `band` bytes per undecided frame; frames are decided once all paths merge in them.
 
     Args:
         parts: log likelihoods ``[frames, pdfs]`` of its parts, in order.
         graph: of its words.
-        band: states that are kept at each frame; of more, only those around the likeliest.
+        band: states kept per frame, around the likeliest.
 
     Returns:
-        The alignment; None if no path that was kept reaches the end.
+        The alignment; None if no surviving path reaches the end.
     """
     stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
     row, size = _join([graph]), len(graph.pdfs)
@@ -168,7 +165,7 @@ def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) 
             kept += frame[graph.pdfs[low : low + band]]
             ways.append(low, choice)
             highest = kept.max()
-            if np.isfinite(highest):  # so that numbers stay small
+            if np.isfinite(highest):  # renormalize for float32 precision
                 total += float(highest)
                 kept -= highest
         ways.decide(low + np.flatnonzero(np.isfinite(scores[low : low + band])))
@@ -181,17 +178,13 @@ def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) 
 
 
 class _Ways:
-    """How the best path to each state of a band came there, frame by frame.
-
-    Args:
-        row: the graph.
-    """
+    """Viterbi backpointers of the states in the band, frame by frame."""
 
     def __init__(self, row: _Row):
         self._row = row
-        self._lows: list[int] = []  # of the frames that are open: the first state of the band
+        self._lows: list[int] = []  # first state of the band in each undecided frame
         self._choices: list[np.ndarray] = []  # [band]: 0 stays, 1 is from the left, 2.. a source
-        self.decided: list[np.ndarray] = []  # states of the frames before
+        self.decided: list[np.ndarray] = []  # states of the decided frames
 
     @property
     def has_begun(self) -> bool:
@@ -204,11 +197,7 @@ class _Ways:
         self._choices.append(choice)
 
     def decide(self, states: np.ndarray) -> None:
-        """Settles the frames in which the best paths to all of these states are one.
-
-        Args:
-            states: those of the last frame that any path may go on from.
-        """
+        """Decides the frames in which the best paths to the live `states` have merged."""
         number = len(self._choices)
         while number and len(states) > 1:
             number -= 1
@@ -223,7 +212,7 @@ class _Ways:
         del self._lows[:number], self._choices[:number]
 
     def _step_back(self, place: int, states: np.ndarray) -> np.ndarray:
-        """The states of the frame before an open one."""
+        """The predecessors of `states` at an undecided frame."""
         choice = self._choices[place][states - self._lows[place]].astype(int)
         sources = self._row.sources[np.maximum(choice - 2, 0), self._row.places[states]]
         return np.where(choice < 2, states - choice, sources)
@@ -232,16 +221,9 @@ class _Ways:
 def segments(
     alignment: Alignment, graph: StateGraph, words: Sequence[str], *, frame_seconds: float
 ) -> tuple[list[Segment], list[Segment]]:
-    """An alignment in seconds.
+    """The phone segments (silence included) and word segments of an alignment, in seconds.
 
-    Args:
-        alignment: of an utterance.
-        graph: its graph.
-        words: its words.
-        frame_seconds: from frame to frame.
-
-    Returns:
-        The phones, silence among them, and the words, in order.
+    `frame_seconds` is the frame shift.
     """
     slots = graph.slots[alignment.states]
     changes = np.flatnonzero(np.diff(slots)) + 1
@@ -263,7 +245,7 @@ def segments(
 
 
 def uniform(graph: StateGraph, num_frames: int, *, silence: float = 0.1) -> Alignment | None:
-    """A first alignment that knows nothing: equal parts for all states of one pronunciation.
+    """A flat-start alignment: equal durations for all states of one pronunciation.
 
     Args:
         graph: of the utterance.
@@ -323,7 +305,7 @@ def _join(graphs: Sequence[StateGraph]) -> _Row:
 
 
 def _run(row: _Row, scores: np.ndarray, lengths: np.ndarray) -> None:
-    """Adds to the log likelihoods ``[frames, states]`` the best way to each state, in place."""
+    """The Viterbi recursion, in place on the log likelihoods ``[frames, states]``."""
     stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
     live = np.searchsorted(-lengths, -np.arange(len(scores)))  # utterances that have frame t
     ends = row.begins[live]

@@ -1,4 +1,4 @@
-"""Sums of the rows of a matrix by what they belong to, fast for very many rows."""
+"""Segment sums of the rows of a matrix, fast for very many rows."""
 
 import numpy as np
 
@@ -18,7 +18,7 @@ def sum_groups(rows: np.ndarray, groups: np.ndarray, number: int) -> np.ndarray:
         >>> sum_groups(np.array([[1.0], [2.0], [4.0]]), np.array([0, 2, 0]), 3).ravel().tolist()
         [5.0, 0.0, 2.0]
     """
-    from scipy import sparse  # slow to import, and reading speech does without
+    from scipy import sparse  # slow to import, and not needed for transcription
 
     ones = np.ones(len(rows), rows.dtype)
     members = sparse.csr_array((ones, groups, np.arange(len(rows) + 1)), (len(rows), number))

@@ -1,9 +1,9 @@
 """The HMM state graph of an utterance with known words.
 
-Words have alternative pronunciations, silence may stand before, between and after them.  Each phone
-that may occur is a slot; a slot becomes one node for each pair of phones that may stand beside it,
-so that states in context are exact, also across words.  A node has the states of its phone in a
-row; every state has itself as a predecessor besides those listed.
+Words have alternative pronunciations, with optional silence before, between and after them. Each
+phone that may occur is a slot; a slot expands to one node per pair of possible neighbors, so that
+triphone contexts are exact, also across words. A node is the chain of its phone's states; every
+state has an implicit self-loop.
 """
 
 import itertools
@@ -19,7 +19,7 @@ NO_WORD = -1
 
 
 class Pronunciations(Protocol):
-    """The phones of words, at least one row each: a `Lexicon`, or a dictionary."""
+    """One or more pronunciations per word: a `Lexicon` or a dict."""
 
     def __contains__(self, word: object, /) -> bool:
         """Whether there is such a word."""
@@ -38,7 +38,7 @@ class Slot(NamedTuple):
 
 
 class StateGraph(NamedTuple):
-    """States of an utterance, in an order in which predecessors come first."""
+    """HMM states of an utterance, in topological order."""
 
     pdfs: np.ndarray  # [states] int32, the tied state of each
     predecessors: np.ndarray  # [states, K] int32, -1 where there are fewer
@@ -62,7 +62,7 @@ def build(words: Sequence[str], pronunciations: Pronunciations, tying: Tying) ->
     """The graph of an utterance.
 
     Args:
-        words: what is said; none is silence.
+        words: the transcript; if empty, only silence.
         pronunciations: of each word, one at least.
         tying: the tied states.
 
@@ -88,7 +88,7 @@ def build(words: Sequence[str], pronunciations: Pronunciations, tying: Tying) ->
 
 
 def tie(graph: StateGraph, tying: Tying) -> StateGraph:
-    """The graph with other tied states, of phones with as many states as before."""
+    """The graph under another tying that has the same number of states per phone."""
     return graph._replace(pdfs=np.array([tying.pdf(*one) for one in graph.contexts], np.int32))
 
 
@@ -147,7 +147,7 @@ def _expand(
                 last
                 for source in before[index]
                 for expected, last in nodes[source]
-                # Each expects the other's phone, but silence any.
+                # The contexts must agree; silence accepts any.
                 if (slots[source].phone == SILENCE or expected == phone)
                 and (phone == SILENCE or left == slots[source].phone)
             ]

@@ -1,16 +1,15 @@
 """State tying: decision trees over phones in context.
 
-A phone has a few states, left to right.  Which distribution a state has may depend on the phones
-beside it, of which there are too many combinations to learn each.  A tree for each state of a phone
-asks whether the left or the right neighbor is among certain phones; its leaves are the tied states
-(*pdfs*, in Kaldi's words).
+A phone has a few states, left to right. A state's distribution may depend on the neighboring
+phones, but there are too many triphones to train each. A tree per phone state asks whether the left
+or right neighbor is in a set of phones; its leaves are the tied states (Kaldi's *pdfs*).
 
 Trees grow greedily: each time by the question that raises the likelihood of single Gaussians most,
 
     gain = L(yes) + L(no) - L(yes and no),      L = -n / 2 sum_d log var_d,
 
 over all leaves of all trees, until there are as many as wanted or none gains enough.  Questions are
-the clusters of a hierarchical clustering of the phones by their means; no phonetics is put in.
+the clusters of a hierarchical clustering of the phones by their means, without phonetic knowledge.
 
 References:
     Young, Odell, Woodland, Tree-based state tying for high accuracy acoustic modelling, HLT 1994.
@@ -51,14 +50,14 @@ class Context(NamedTuple):
 
 
 class Moments(NamedTuple):
-    """Sums over frames."""
+    """Gaussian sufficient statistics of frames."""
 
     number: float
     total: np.ndarray  # [size]
     squares: np.ndarray  # [size]
 
     def add(self, other: "Moments") -> "Moments":
-        """Those of both."""
+        """The pooled statistics."""
         return Moments(
             self.number + other.number, self.total + other.total, self.squares + other.squares
         )
@@ -108,17 +107,13 @@ class Tying:
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> "Tying":
-        """Undoes `to_json`.
-
-        Raises:
-            ValueError: if the values are none of a tying.
-        """
+        """Inverts `to_json`; raises `ValueError` if the values are no valid tying."""
         trees = {phone: tuple(map(_from_json, trees)) for phone, trees in fields["trees"].items()}
         return cls(tuple(fields["phones"]), trees)
 
 
 def monophones(phones: Iterable[str], *, states: int = 3, silence_states: int = 1) -> Tying:
-    """States that do not depend on their context.
+    """Context-independent states.
 
     Args:
         phones: all phones; silence is added where it is missing.
@@ -146,14 +141,14 @@ def grow(
     min_frames: float = 100.0,
     min_gain: float = 0.0,
 ) -> Tying:
-    """Grows trees on states without context.
+    """Grows trees from context-independent states.
 
     Args:
         base: of `monophones`.
-        statistics: what was aligned to each state in context.
+        statistics: of the frames aligned to each state in context.
         num_pdfs: tied states wanted.
-        min_frames: that a tied state must have.
-        min_gain: log likelihood that a question must win.
+        min_frames: minimum occupancy of a tied state.
+        min_gain: minimum log-likelihood gain of a split.
     """
     if num_pdfs < base.num_pdfs:
         raise ValueError(
@@ -236,7 +231,7 @@ def _tabulate(phones: Sequence[str], statistics: Mapping[Context, Moments]) -> _
 def _find_split(
     table: _Table, contexts: list[int], asked: np.ndarray, floor: np.ndarray, min_frames: float
 ) -> tuple[float, str, int]:
-    """The question that gains most, ``(gain, side, number)``; a gain of -inf if none may be asked.
+    """The best question, ``(gain, side, index)``; the gain is -inf if no split is allowed.
 
     Args:
         table: all statistics.
@@ -262,7 +257,7 @@ def _find_split(
 
 
 def _draw_questions(statistics: Mapping[Context, Moments]) -> list[frozenset[str]]:
-    """Every phone and every cluster of phones that sound alike, without doubles."""
+    """Every phone and every cluster of acoustically similar phones, without duplicates."""
     by_phone: dict[str, Moments] = {}
     for context, moments in sorted(statistics.items(), key=lambda pair: pair[0]):
         known = by_phone.get(context.phone)
@@ -270,7 +265,7 @@ def _draw_questions(statistics: Mapping[Context, Moments]) -> list[frozenset[str
     phones = sorted(by_phone)
     clusters = [frozenset([phone]) for phone in phones]
     if len(phones) > 2:
-        from scipy.cluster import hierarchy  # slow to import, and reading speech does without
+        from scipy.cluster import hierarchy  # slow to import, and not needed for transcription
 
         spread = np.sqrt(_variance(functools.reduce(Moments.add, by_phone.values()), 1e-8))
         means = np.stack([by_phone[p].total / max(by_phone[p].number, 1e-8) for p in phones])
@@ -286,11 +281,11 @@ def _variance(moments: Moments, floor: Any) -> np.ndarray:
 
 
 def _log_likelihoods(sums: np.ndarray, floor: np.ndarray) -> np.ndarray:
-    """Of frames under their own Gaussian, up to a constant for each frame.
+    """Log likelihoods of frames under their own Gaussian, up to a constant per frame.
 
     Args:
         sums: ``[..., 1 + 2 * size]``, see `_Table`.
-        floor: ``[size]``, the least variance.
+        floor: ``[size]``, the variance floor.
     """
     number = sums[..., :1]
     total, squares = np.split(sums[..., 1:] / np.maximum(number, 1e-8), 2, axis=-1)
@@ -299,7 +294,7 @@ def _log_likelihoods(sums: np.ndarray, floor: np.ndarray) -> np.ndarray:
 
 
 def parents(tying: Tying, base: Tying) -> np.ndarray:
-    """The tied state without context, in `base`, that each one of `tying` came from, ``[pdfs]``."""
+    """``[pdfs]``: the monophone state in `base` that each tied state of `tying` was split from."""
     found = np.zeros(tying.num_pdfs, int)
     for phone, trees in tying.trees.items():
         for state, tree in enumerate(trees):

@@ -1,13 +1,13 @@
 """Flat-start alignment of known texts by linear discriminants of single frames.
 
-At first all states of an utterance get equal parts of its frames.  Then, in turns, each tied state
-s takes the mean m_s of its frames, and all share one covariance C, so that up to a constant
+Initially all states of an utterance get equal shares of its frames. Then, in each round, each tied
+state s takes the mean m_s of its frames, all sharing one covariance C, so that up to a constant
 
     log p(x | s) = m_s' C^-1 x - m_s' C^-1 m_s / 2
 
-is linear in the frame x, and the utterances are aligned anew.  It settles in about ten turns.  A
-recurrent network cannot take the place of the discriminants: it sees enough of an utterance to
-learn equal parts by heart, and gives them back.
+is linear in the frame x, and the utterances are realigned. This converges in about ten rounds. A
+recurrent network cannot replace the discriminants: it has enough context to memorize the uniform
+segmentation, and reproduces it.
 
 References:
     Fisher, The use of multiple measurements in taxonomic problems, 1936 (the discriminants).
@@ -39,7 +39,7 @@ class Discriminants(NamedTuple):
         return features @ self.weights + self.biases
 
     def split(self, parents: np.ndarray) -> "Discriminants":
-        """Those of ``[n]`` states, which may occur repeatedly."""
+        """The discriminants of the ``[n]`` given states, which may repeat."""
         return Discriminants(self.weights[:, parents], self.biases[parents])
 
 
@@ -52,15 +52,15 @@ def settle(
     rounds: int,
     advance: Callable[[int], None] = lambda number: None,
 ) -> tuple[Discriminants, list[Alignment | None]]:
-    """Fits discriminants to alignments and aligns anew, in turns.
+    """Alternates between fitting discriminants and realigning.
 
     Args:
         features: ``[frames, features]`` float32 of each utterance.
         graphs: of each.
         paths: the first alignments; None leaves an utterance out at first.
         num_pdfs: number of tied states.
-        rounds: turns, at least one.
-        advance: is told how many more turns are done.
+        rounds: at least one.
+        advance: progress callback, given the number of rounds just finished.
 
     Returns:
         The last discriminants, and the alignments by them.
@@ -88,7 +88,7 @@ def fit(
 ) -> Discriminants:
     """The discriminants of aligned frames; arguments as in `settle`.
 
-    A state without frames is like the mean of all.
+    A state without frames gets the global mean.
     """
     size = features[0].shape[1]
     counts, sums = np.zeros(num_pdfs), np.zeros((num_pdfs, size))

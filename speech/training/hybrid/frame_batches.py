@@ -1,10 +1,9 @@
 """Batches of recordings with frame targets, for acoustic models.
 
 Batch ``i`` is a function of the seed and ``i``: a run that resumes sees the batches that it would
-have seen.  In each pass over the data every bucket of lengths is shuffled and cut into batches,
-whose last one is filled up with rows of the same bucket, and the batches of all buckets are
-shuffled.  Recordings may be read at another speed; targets are then those of the frames from which
-the sound came.
+have seen. In each epoch every length bucket is shuffled and cut into batches, the last one filled
+up with rows of the same bucket, and the batches of all buckets are shuffled. Under speed
+perturbation each frame takes the target of the original frame that it came from.
 
     waveform           [learners, rows, samples] float32
     waveform_paddings  [learners, rows, samples] float32, 1 where padded
@@ -25,17 +24,17 @@ NO_TARGET = -1
 
 
 def num_frames(num_samples: int, sample_rate: int) -> int:
-    """Frames that `features.extract` makes of a recording."""
+    """The number of stacked feature frames of a recording."""
     window, hop = frame_size(sample_rate)
     return -(-max(0, 1 + (num_samples - window) // hop) // STACK)
 
 
 class FrameBatches(NumberedBatches):
-    """Batches without end.
+    """Endless batches.
 
     Args:
         utterances: the recordings.
-        targets: of the frames of each, as many as `num_frames` tells; None leaves one out.
+        targets: of each recording, `num_frames` long; None leaves it out.
         sample_rate: Hz of the recordings.
         buckets: longest row in seconds and number of rows (over all learners), ascending.
         num_learners: must divide every number of rows.
@@ -91,7 +90,7 @@ class FrameBatches(NumberedBatches):
         return self._read(bucket, members, random)
 
     def first(self, seconds: float) -> Iterator[dict[str, np.ndarray]]:
-        """The first batches, with so much sound or up to the end of a pass, without learners."""
+        """The first batches, up to `seconds` of audio or one epoch, without the learner axis."""
         for number in range(self._per_pass):
             rows = {name: np.concatenate(x) for name, x in self.load(number).items()}
             yield rows
@@ -100,7 +99,7 @@ class FrameBatches(NumberedBatches):
                 return
 
     def _plan(self, around: int) -> list[tuple[int, list[int]]]:
-        """The batches of a pass: bucket and rows of each."""
+        """The batches of an epoch: bucket and rows of each."""
         random = np.random.default_rng([self._seed, around, 0])
         batches = []
         for bucket, members in enumerate(self._members):

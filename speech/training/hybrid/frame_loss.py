@@ -2,9 +2,8 @@
 
     L = - sum_t log p(s_t | x) / T,    over the frames that have a target,
 
-of whole recordings, or of parts that are read as if they were whole, which lets a batch have many
-more rows (21 frames in arXiv:2110.11199).  Training that goes on from such a network may mix in
-lattice-free MMI, see `sequence_loss`.
+of whole recordings, or of chunks treated as separate utterances, which allows many more rows per
+batch (21 frames in arXiv:2110.11199). Fine-tuning may add lattice-free MMI, see `sequence_loss`.
 """
 
 import dataclasses
@@ -36,7 +35,7 @@ from .sequence_loss import mmi_loss
 
 
 class Rivals(NamedTuple):
-    """What MMI sets the alignment against."""
+    """The denominator graph of MMI, with the state priors."""
 
     graph: PhoneGraph
     log_priors: np.ndarray  # [pdfs]
@@ -54,7 +53,7 @@ def fit(
     stage: int = 0,
     rivals: Rivals | None = None,
 ) -> Any:
-    """Trains, or continues what was interrupted.
+    """Trains, or resumes an interrupted stage.
 
     Args:
         config: the run.
@@ -64,8 +63,8 @@ def fit(
         targets: of their frames.
         folder: for checkpoints and metrics.
         num_steps: steps of the one-cycle schedule.
-        stage: has random numbers of its own.
-        rivals: for `config.mmi`.
+        stage: offsets the seed.
+        rivals: the denominator graph, for `config.mmi`.
 
     Returns:
         The variables, averaged over the learners, in float.
@@ -103,7 +102,7 @@ def _merge(variables: Any, others: Any) -> dict[str, Any]:
 def training_batches(
     config: HybridRun, utterances: Utterances, targets: Targets, *, seed: int
 ) -> FrameBatches:
-    """The batches of a run, without end; see `fit`."""
+    """The endless batches of a run; see `fit`."""
     return FrameBatches(
         utterances,
         targets,
@@ -126,8 +125,8 @@ def loss_function(
     Args:
         config: the run.
         model: the network; with a policy its weights are quantized here, once for all steps of the
-            recursion, and metrics tell the clips.
-        rivals: for `config.mmi`.
+            recursion, and the metrics include the clips.
+        rivals: the denominator graph, for `config.mmi`.
         frozen: variables of the other layers, as they are to be used; all learners share them.
 
     Returns:

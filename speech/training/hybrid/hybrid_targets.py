@@ -25,13 +25,13 @@ from . import flat_start
 
 Targets = list[np.ndarray | None]  # tied states [frames]; None where a recording is left out
 
-FEATURES = 80  # log-mel energies and their differences, by which a flat start and trees go
-PART = 512  # recordings whose features are read at once
+FEATURES = 80  # log-mel energies and deltas, for the flat start and the trees
+PART = 512  # recordings whose features are computed at once
 EASY = 180_000  # frames, an hour, of the shortest recordings, on which a flat start begins
 
 
 class FlatStart(NamedTuple):
-    """Tied states, and where they are in the training recordings."""
+    """Tied states, and the frame targets of the training recordings."""
 
     tying: Tying
     targets: Targets
@@ -42,9 +42,9 @@ def start_flat(
 ) -> FlatStart:
     """Finds tied states and targets from recordings and their texts alone.
 
-    States without context are aligned first, on the shortest recordings, in which equal parts are
-    not far from the truth.  Then trees are grown on what the states got in all of up to
-    `config.flat_recordings` recordings, and their leaves are aligned on these; in the end all are.
+    Monophone states are aligned first, on the shortest recordings, where a uniform segmentation is
+    nearly right. Trees are then grown on the statistics of up to `config.flat_recordings`
+    recordings, and their leaves realigned on these; finally all recordings are aligned.
 
     Args:
         config: the run.
@@ -149,7 +149,7 @@ def save(path: Path, targets: Targets) -> None:
 
 
 def load(path: Path) -> Targets:
-    """Reads what `save` wrote."""
+    """Loads what `save` wrote."""
     with np.load(path, allow_pickle=False) as file:
         parts = np.split(file["targets"], np.cumsum(file["lengths"])[:-1])
     return [part if len(part) else None for part in parts]
@@ -160,7 +160,7 @@ def gather(
     graphs: Sequence[StateGraph],
     paths: Sequence[Alignment | None],
 ) -> dict[Context, Moments]:
-    """Sums of the features that were aligned to each state in context.
+    """Statistics of the features aligned to each state in context.
 
     Args:
         features: ``[frames, features]`` of each recording.
@@ -210,7 +210,7 @@ def _shortest(features: Sequence[np.ndarray]) -> list[int]:
 
 
 def _read(config: HybridRun, utterances: Utterances, members: np.ndarray) -> list[np.ndarray]:
-    """The features of some recordings; sound and what else is computed go part by part."""
+    """The features of some recordings, computed in chunks to bound memory."""
     found: list[np.ndarray] = []
     for first in range(0, len(members), PART):
         waveforms = [utterances[int(index)].waveform for index in members[first : first + PART]]

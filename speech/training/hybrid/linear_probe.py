@@ -1,9 +1,8 @@
-"""A start for the last layer behind a pretrained encoder.
+"""Linear probing: initializes the last layer on top of a pretrained encoder.
 
-At the small learning rate that such an encoder bears, a random last layer takes hundreds of steps
-to find the states, and meanwhile its gradients disturb the encoder.  So it is first fitted alone,
-as a logistic regression of hidden states that are computed once.  They have the masks and the
-dropout of the training that follows.
+At the small learning rate that such an encoder tolerates, a random last layer takes hundreds of
+steps to fit, while its gradients distort the encoder. So it is first fitted alone, by logistic
+regression on hidden states computed once, with the masks and dropout of the training that follows.
 
 References:
     A. Kumar et al., "Fine-Tuning can Distort Pretrained Features and Underperform
@@ -26,7 +25,7 @@ from ...networks.acoustic import Network
 from ..perturbation import augmented_features
 from .frame_batches import NO_TARGET
 
-SECONDS = 3600.0  # of speech that are enough; some minutes would be learned by heart
+SECONDS = 3600.0  # of speech; a few minutes would be memorized
 STEPS, ROWS = 900, 512  # of the regression, and the frames of each
 LEARNING_RATE = 5e-3
 
@@ -34,11 +33,11 @@ LEARNING_RATE = 5e-3
 def fit(
     config: SpeechConfig, hybrid: Hybrid, batches: Iterable[dict[str, np.ndarray]], key: jax.Array
 ) -> Hybrid:
-    """The recognizer with another last layer.
+    """The recognizer with a fitted last layer.
 
     Args:
         config: of the run, for its augmentation.
-        hybrid: has an encoder of Whisper, in float.
+        hybrid: with a Whisper encoder, in float.
         batches: see `FrameBatches.first`.
         key: of masks, dropout and the order of frames.
     """
@@ -84,7 +83,7 @@ def regress(
 def _encode(
     config: SpeechConfig, model: Network, variables: Any, rows: Any, key: jax.Array
 ) -> jax.Array:
-    """What the last layer reads in training, ``[rows, frames, size]``."""
+    """The last layer's input in training, ``[rows, frames, size]``."""
     feature_key, dropout_key = jax.random.split(key)
     inputs = augmented_features(config, rows, feature_key, WHISPER)
     kept: Any = model.apply(

@@ -1,9 +1,8 @@
-"""The denominator graph of lattice-free MMI: all that the training texts could have said.
+"""The denominator graph of lattice-free MMI, estimated from the training transcripts.
 
-It is an n-gram of three phones without smoothing, within words and across them. A phone that knows
-the next one is a row of states; phones with the same name, successor and tied states are one. After
-its last state comes a *junction*, where all meet that say the same phone before the same next one.
-Arcs lead on from there, as often as the texts do.
+It is an unsmoothed phone trigram, within and across words. A phone with its right context is a
+chain of states; chains with the same phone, successor and tied states are merged. Each ends in the
+*junction* of its (phone, successor) pair, whose outgoing arcs are weighted by their counts.
 
 References:
     D. Povey et al., "Purely sequence-trained neural networks for ASR based on lattice-free MMI",
@@ -24,7 +23,7 @@ from ...graphs.hmm.state_graph import StateGraph
 
 WITHIN = -1
 """The junction of a state that is not the last one of its phone."""
-_SETTLING = 200  # frames after which it does not matter how an utterance began
+_SETTLING = 200  # frames until the initial state is forgotten
 
 _Node = tuple[str, str, tuple[int, ...]]  # phone, next phone, tied states
 _Junction = tuple[str, str]  # phone, next phone
@@ -34,21 +33,17 @@ class PhoneGraph(NamedTuple):
     """States, each of which also has a loop of probability STAY."""
 
     pdfs: np.ndarray  # [states] int32, the tied state of each
-    first: np.ndarray  # [states] float32, probability to begin there
+    first: np.ndarray  # [states] float32, initial probabilities
     sources: np.ndarray  # [arcs] int32 junctions
-    targets: np.ndarray  # [arcs] int32, rising
-    weights: np.ndarray  # [arcs] float32 probabilities; those that leave a junction make 1 - STAY
+    targets: np.ndarray  # [arcs] int32, ascending
+    weights: np.ndarray  # [arcs] float32 probabilities, summing to 1 - STAY per junction
     junctions: np.ndarray | None = None
-    """``[states]`` int32, to which each leads, rising; WITHIN where the next state follows. None
-    stands for a junction after each state."""
+    """``[states]`` int32, ascending, the junction that each leads to; WITHIN where the next state
+    follows. None means a junction after each state."""
 
 
 def unite(graphs: Iterable[StateGraph]) -> PhoneGraph:
-    """The graph of many utterances.
-
-    Args:
-        graphs: of each utterance, with the same tied states.
-    """
+    """Builds the denominator graph from utterance graphs that share their tied states."""
     arcs: Counter[tuple[_Junction, _Node]] = Counter()
     begins: Counter[_Node] = Counter()
     for graph in graphs:
@@ -83,7 +78,7 @@ def unite(graphs: Iterable[StateGraph]) -> PhoneGraph:
 
 
 def _read_nodes(graph: StateGraph) -> Iterator[tuple[int, _Node]]:
-    """The phones of an utterance, which know the next one, by their first states."""
+    """The phones of an utterance with their right context, by their first states."""
     firsts = [index for index, context in enumerate(graph.contexts) if context.state == 0]
     for first, end in zip(firsts, [*firsts[1:], len(graph.contexts)], strict=True):
         context = graph.contexts[first]
@@ -91,7 +86,7 @@ def _read_nodes(graph: StateGraph) -> Iterator[tuple[int, _Node]]:
 
 
 def move(graph: PhoneGraph, before: jax.Array) -> jax.Array:
-    """Where utterances are one frame later; ``[states, batch]`` probabilities."""
+    """Advances ``[states, batch]`` probabilities by one frame."""
     junctions = np.arange(len(graph.pdfs)) if graph.junctions is None else graph.junctions
     within = junctions == WITHIN
     lasts = np.flatnonzero(~within)
@@ -106,7 +101,7 @@ def _sum_rows(rows: jax.Array, groups: np.ndarray, number: int) -> jax.Array:
 
 
 def _settle(graph: PhoneGraph) -> np.ndarray:
-    """Where utterances are that begin as the graph tells, long after."""
+    """The state distribution after `_SETTLING` frames, near the stationary one."""
     later = jax.jit(partial(move, graph))
     at = jnp.asarray(graph.first)[:, None]
     for _ in range(_SETTLING):

@@ -3,9 +3,9 @@
     L = (log sum_paths P(path) prod_t p(x_t | s_t)^k - k sum_t log p(x_t | s*_t)) / T,
 
 with the paths of a `PhoneGraph`, the path s* of an alignment, and an acoustic scale k. Its gradient
-is k times what the graph expects at each frame less what is aligned there. Recordings are cut into
-parts, whose paths begin and end anywhere: more rows at once, and fewer frames after each other. The
-sum runs over products that are made to sum to one at every frame, not over logarithms.
+is k times the denominator occupancy minus the aligned one-hot target. Recordings are cut into
+chunks whose paths begin and end anywhere, for more rows and fewer sequential steps. The forward
+pass works on probabilities renormalized at every frame, not on logarithms.
 
 References:
     D. Povey et al., "Purely sequence-trained neural networks for ASR based on lattice-free MMI",
@@ -59,11 +59,11 @@ def mmi_loss(
     """Lattice-free MMI of a batch, a mean over frames.
 
     Args:
-        graph: what could have been said.
-        log_likelihoods: ``[batch, frames, pdfs]``, up to a constant for each frame, such as logits
-            less log priors.
+        graph: the denominator graph.
+        log_likelihoods: ``[batch, frames, pdfs]``, up to a per-frame constant, e.g. logits minus
+            log priors.
         targets: ``[batch, frames]`` aligned tied states, `NO_TARGET` where there is none.
-        scale: what log likelihoods count beside the probabilities of the graph.
+        scale: acoustic scale, the weight of the log likelihoods against the graph.
     """
     targets = unroll(targets - NO_TARGET, PART) + NO_TARGET  # filled with no target
     valid = targets != NO_TARGET

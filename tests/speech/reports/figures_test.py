@@ -98,7 +98,7 @@ def test_diagnostics_have_a_panel_for_each_group_that_was_measured():
     assert "Residual over gradient" not in svg
     log = [{"step": s, "hamming_distance": 0.5, "residual_ratio": 3.0} for s in (5, 10)]
     svg = figures.draw_diagnostics(log)
-    assert "How alike" in svg
+    assert "Similarity" in svg
     assert "Residual over gradient" in svg
     assert figures.draw_diagnostics(LOG) == ""
 
