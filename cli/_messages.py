@@ -12,7 +12,7 @@ _LOCKED = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOTDIR)
 
 
 def describe(error: Exception) -> str | None:
-    """What to tell of an error; None for a fault of the program, which keeps its traceback."""
+    """The message for an error; None for a bug, which keeps its traceback."""
     if isinstance(error, OSError) and error.strerror:
         return _describe_system(error)
     if isinstance(error, MemoryError) or str(error).startswith("RESOURCE_EXHAUSTED"):
@@ -21,7 +21,7 @@ def describe(error: Exception) -> str | None:
 
 
 def format_warning(message: Warning | str, *_: Any, **__: Any) -> str:
-    """See `warnings.formatwarning`: without the place in the source."""
+    """See `warnings.formatwarning`: omits the source location."""
     return f"gossamer: warning: {texts.visible(message)}\n"
 
 
@@ -37,7 +37,7 @@ def _describe_system(error: OSError) -> str:
 
 
 def _is_cache(path: Path) -> bool:
-    """Whether a path lies in the cache folder, or is one of those that lead to it."""
+    """Whether a path lies in the cache folder, or is an ancestor of one that does not exist yet."""
     from ..core.files.data_folder import cache_dir
 
     path, cache = path.resolve(), cache_dir().resolve()

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
     from ..speech.api import Alignment
 
-DESCRIPTION = """Force-align a transcript to audio: times of words and phones.
+DESCRIPTION = """Force-align a transcript to audio: times of words and, with a hybrid model, phones.
 
 examples:
   gossamer align recording.wav "please enter your password"
-  gossamer align --run runs/hybrid recording.wav text.txt --format textgrid > recording.TextGrid"""
+  gossamer align --run runs/mine recording.wav text.txt --format textgrid > recording.TextGrid"""
 
 FILE_NAME = re.compile(r"\S+/\S*|\S+\.[A-Za-z]\w{1,7}|.+\.(txt|text|lab|trn)", re.IGNORECASE)
 
@@ -37,12 +37,12 @@ class Arguments:
     channel: int | None = None
     """Channel in which the text is spoken, from 1; needed where there are several."""
     audio_stream: int | None = None
-    """Audio stream of a video, counted from 1; by default the one that players take."""
+    """Audio stream of a video, counted from 1; by default the one that players select."""
     run: Path = Path(hybrid_folder.ENGLISH.name)
-    """Run folder or bundled model; hybrids give the most exact times, and phones."""
+    """Run folder or bundled model of any family; hybrids give the most precise times."""
     lexicon: str | None = None
-    """`cmu`, `graphemic` or the path of a dictionary; by default that of the run, with
-    letter-to-sound conversion for other words."""
+    """For hybrids: `cmu`, `graphemic` or a file; by default the model's, with letter-to-sound
+    conversion for unknown words."""
     format: Literal["ctm", "textgrid"] = "ctm"
     """NIST's CTM, or a Praat TextGrid with words and phones."""
     phones: bool = False
@@ -98,7 +98,7 @@ def _format(arguments: Arguments, found: "Alignment") -> str:
 
 
 def _read(text: str) -> str:
-    """A text, or what a file of that name holds."""
+    """The text itself, or the content of the file of that name."""
     from ..core.files import table_file
 
     try:

@@ -15,7 +15,7 @@ smoothing. The same command resumes an interrupted one.
 
 examples:
   gossamer alternatives runs/demo --output nbest.jsonl
-  gossamer alternatives prompts runs/single --corpus my/manifest.tsv --number 5 --output nbest.jsonl
+  gossamer alternatives runs/a runs/b --corpus my/manifest.tsv --number 5 --output nbest.jsonl
   gossamer train speech small --label-noise.nbest 0.1 --label-noise.alternatives nbest.jsonl"""
 
 
@@ -24,7 +24,7 @@ class Arguments(SearchOptions):
     """Recognizers, corpus and output."""
 
     models: Annotated[tuple[str, ...], tyro.conf.Positional]
-    """Recognizers: run folders, packed files or names of bundled models (`prompts`)."""
+    """Transducers: run folders, packed files or bundled models."""
     output: Path
     """JSON Lines file to write; recordings that it already has are skipped."""
     corpus: str = "prompts"

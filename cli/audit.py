@@ -10,12 +10,12 @@ from ..core._guards.texts import show
 from ..speech.config.run import PolicyName
 
 DESCRIPTION = """Analyze a quantized recognizer: the bits of every matrix product, model size,
-sensitivity of each tensor and word error rate, with plots. For a language model, the first two.
+sensitivity of each tensor and word error rate, with plots. Language models: bits and size only.
 
 examples:
-  gossamer audit runs/quantized                 a run with quantization-aware training
-  gossamer audit prompts --quantize int4_max    a float model, calibrated but not trained
-  gossamer audit runs/external4                 a quantized language model"""
+  gossamer audit runs/quantized                    a run with quantization-aware training
+  gossamer audit runs/float --quantize int4_max    post-training quantization of a float model
+  gossamer audit runs/external4                    a quantized language model"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -23,15 +23,13 @@ class Arguments:
     """What to audit."""
 
     model: Annotated[str, tyro.conf.Positional]
-    """Run folder, packed recognizer or language model, or the name of a bundled model
-    (`prompts`)."""
+    """Run folder, packed transducer or language model, or the bundled model `prompts`."""
     quantize: PolicyName | None = None
     """Quantize a float model by a named policy, calibrated on training recordings."""
     batches: int = 4
     """Batches of validation recordings for the sensitivities."""
     output: Path | None = None
-    """Folder of tables and plots; by default `quantization` in the run folder, or
-    `runs/MODEL-POLICY`."""
+    """Output folder; by default `quantization` in the run folder, or `runs/MODEL-POLICY`."""
 
 
 def main(words: list[str]) -> int:

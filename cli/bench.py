@@ -26,7 +26,7 @@ examples:
   gossamer bench lstm --help
   gossamer bench study --networks resnet18 vgg19 --batches 1 16"""
 
-ELSEWHERE = "the others are in the folder benchmarks of its repository: call this from there"
+ELSEWHERE = "the others are in the repository's benchmarks folder: run this from a checkout"
 WIDTH = 26  # of the names
 STUDY = "training methods at several batch sizes, on images"
 
@@ -82,10 +82,10 @@ def _run(script: Script, options: list[str]) -> int:
             for line in process.stdout:
                 show(line, end="")
                 lines.append(line.rstrip("\n"))
-        except BrokenPipeError:  # nobody reads any more
+        except BrokenPipeError:  # the output pipe was closed
             process.terminate()
             raise
-    from ..core.runs import run_folder  # when it is needed: numpy and JAX take a second
+    from ..core.runs import run_folder  # late: NumPy and JAX take a second to import
 
     host = benchmark_scripts.describe_host()
     record = {

@@ -1,4 +1,4 @@
-"""The benchmark scripts: purpose, libraries compared with, and where each was last run."""
+"""The benchmark scripts: purpose, libraries compared with, and the host they run on."""
 
 import ast
 import importlib.metadata
@@ -28,9 +28,7 @@ class Script(NamedTuple):
 def find(folder: Path | None = None) -> dict[str, Script]:
     """All scripts below a folder by name, field by field; none if there is no such folder.
 
-    Args:
-        folder: by default that of the checkout which this is or, for an installed gossamer, of the
-            one in which it is called.
+    The default folder is that of this checkout or, if installed, of the working directory.
     """
     if folder is None:
         here = Path("benchmarks").absolute()
@@ -65,7 +63,7 @@ def _version(package: str) -> str:
 
 
 def _processor() -> str:
-    """Name, family and model of the processor where Linux tells them."""
+    """Name, family and model of the processor where Linux reports them."""
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     except OSError:

@@ -12,7 +12,7 @@ from ..core._guards.texts import show
 USAGE = """usage: gossamer corpus KIND ...
 
 kinds:
-  check         your own list: durations, splits, letters, lines that look wrong
+  check         your own manifest: durations, splits, characters, suspect lines
   switchboard   Switchboard-1, Fisher and Hub5'00 as the LDC delivers them
   synthetic     any text, by speech synthesizers over simulated telephone channels
   voices        voices of the installed speech synthesizers
@@ -23,9 +23,8 @@ examples:
   gossamer corpus synthetic spoken --text sentences.txt --hours 10
   gossamer train speech paper_swb300 --data.corpus swb/switchboard.tsv"""
 
-CHECK = """Check a list of recordings before training: how much there is in each split, durations,
-letters per second, letters, and lines that look wrong: unreadable, silent, clipped, repeated, too
-fast or too slow, without words.
+CHECK = """Check a manifest before training: size of each split, durations, character set, speaking
+rate, and suspect lines (unreadable, silent, clipped, duplicated, too fast or slow, without words).
 
 examples:
   gossamer corpus check my/recordings.tsv
@@ -64,7 +63,7 @@ class Check:
     """What to check."""
 
     corpus: Annotated[Path, tyro.conf.Positional]
-    """A list of recordings in any form that training reads."""
+    """Manifest or corpus folder, in any format that training accepts."""
     language: str = "en"
     """As `--data.language` in training."""
 
@@ -86,8 +85,7 @@ class Switchboard:
     fisher_audio: tuple[Path, ...] = ()
     """Recordings of Fisher English (LDC2004S13, LDC2005S13), to train on as well."""
     fisher_transcripts: tuple[Path, ...] = ()
-    """Transcripts of Fisher English (LDC2004T19, LDC2005T19); without recordings they are for
-    language models only."""
+    """Fisher transcripts (LDC2004T19, LDC2005T19); without audio, for language models only."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -114,7 +112,7 @@ class Synthetic:
     snr: tuple[float, float] = (10.0, 40.0)
     """Range of the signal-to-noise ratio in dB."""
     max_seconds: float = 9.0
-    """Longest utterance, at most that of the last bucket in training."""
+    """Maximum utterance length; must fit the longest training bucket."""
     seed: int = 0
     """Random seed."""
     processes: int | None = None

@@ -1,4 +1,4 @@
-"""``gossamer evaluate MODEL``: score a finished run again and rewrite its report, or any model."""
+"""``gossamer evaluate MODEL``: score a model, and rewrite the report of a run."""
 
 import dataclasses
 import functools
@@ -24,13 +24,12 @@ if TYPE_CHECKING:
 DESCRIPTION = """Evaluate a model on held-out data; for a run folder, also rewrite its report.
 
 examples:
-  gossamer evaluate runs/demo
+  gossamer evaluate english --corpus calls.tsv      the bundled recognizer, on your recordings
+  gossamer evaluate english-transducer --corpus calls.tsv
   gossamer evaluate runs/demo --beam 16
   gossamer evaluate runs/demo --corpus my/manifest.tsv
   gossamer evaluate runs/a --combine runs/b runs/c  an ensemble
-  gossamer evaluate prompts --beam 16               the bundled transducer
-  gossamer evaluate english --corpus calls.tsv      the bundled recognizer, on your recordings
-  gossamer evaluate prompts --beam 8 --language-model runs/external --tune
+  gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
   gossamer evaluate runs/swb300 --sclite scores     files for NIST's sclite, errors by set
   gossamer evaluate runs/hybrid --tune              a hybrid, with tuned acoustic scale
   gossamer evaluate runs/resnet18                   an image classifier
@@ -41,7 +40,7 @@ GRID = {  # what `--tune` tries
     "source_weight": (0.0, 0.1, 0.2, 0.3),
     "length_reward": (0.0, 0.1, 0.2, 0.4),
 }
-WORD_GRID = {  # the same with n-grams of words, which are surer of a letter
+WORD_GRID = {  # for word n-grams, whose character distributions are sharper
     "language_weight": (0.6, 0.9, 1.2),
     "source_weight": (0.0, 0.3, 0.6),
     "length_reward": (0.4, 0.8, 1.2),
@@ -54,18 +53,16 @@ class Arguments(SearchOptions):
     """Model and options."""
 
     run: Annotated[str, tyro.conf.Positional]
-    """Run folder, packed recognizer, or the name of a bundled model (`english`,
-    `english-transducer`, `prompts` or `hybrid`). Only run folders of transducers have a report;
-    otherwise the score is printed."""
+    """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
+    `hybrid`). Only run folders of transducers get a report."""
     corpus: str | None = None
-    """Evaluate on another corpus, `prompts` or a list of recordings, without a report. Of a list
-    with splits the test split is scored, any other whole."""
+    """Evaluate on another corpus (a manifest, or `prompts`), without a report: on its test split,
+    or on all of it if it has no splits."""
     sclite: Path | None = None
     """Folder for references (.stm) and time-marked hypotheses (.ctm) for NIST's sclite; also prints
     the error rate of each set, such as SWB and CH of Hub5'00."""
     tune: bool = False
-    """Tune the weights of the language models, or a hybrid's acoustic scale, on the development
-    recordings."""
+    """Tune language model weights, or a hybrid's acoustic scale, on the dev split."""
     graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
 
 
@@ -150,7 +147,7 @@ def _evaluate_classifier(arguments: Arguments) -> int:
 
 
 def _evaluate_translator(arguments: Arguments, words: list[str]) -> int:
-    """Scores a translator again; its beam has a default of its own."""
+    """Scores a translator again, with its own default beam."""
     if dataclasses.replace(arguments, beam=1) != Arguments(run=arguments.run):
         raise ValueError(f"{arguments.run} holds a translator, which takes no options but --beam.")
     from ..language.translation import experiment
@@ -252,7 +249,7 @@ def _write_sclite(
         kinds = f"{substitutions} / {deletions} / {insertions}"
         show(f"{title:<24}{segments:>9}{counts.words:>8}{100 * counts.rate:>7.1f}%   {kinds}")
     if report.unread:
-        show(f"{report.unread} segments of the reference were not read; their words are missing.")
+        show(f"{report.unread} reference segments were not decoded; their words are missing.")
     show(f"The same by NIST's tools: {report.command}")
 
 

@@ -14,11 +14,10 @@ from ..core._guards import limits
 from ..core._guards.texts import show
 from .quantities import UNITS, Duration, Energy, Length, Temperature, split_unit
 
-DESCRIPTION = """Solve the exciton of a monolayer in in-plane electric or perpendicular magnetic
-fields.
+DESCRIPTION = """Solve a monolayer's exciton in in-plane electric or perpendicular magnetic fields.
 
 Writes states.csv, spectra.csv, four PNG figures and the report exciton.html; in magnetic fields
-levels.csv, a figure and the report. Numbers may have another unit: --band-gap 1.89eV,
+levels.csv, a figure and the report. Values may carry a unit: --band-gap 1.89eV,
 --field "0:60:5 kV/cm"; figures show fields in the unit given.
 
 examples:
@@ -56,8 +55,7 @@ class Arguments:
     broadening: Energy = 2.0
     """Homogeneous half width at half maximum, meV."""
     temperature: Temperature | None = None
-    """Temperature in K, from which the broadening by phonons is estimated, instead of
-    `broadening`."""
+    """Temperature in K, to estimate phonon broadening in place of `broadening`."""
     disorder: Energy = 0.0
     """Disorder: standard deviation of the band gap, meV."""
     lifetime: Duration = 1.0
@@ -67,14 +65,13 @@ class Arguments:
     angular: int = 12
     """Angular momenta of the basis; more for higher photon energies."""
     output: Path | None = None
-    """Output folder; by default `runs/exciton-MATERIAL`, with the numbers that replace others."""
+    """Output folder; by default `runs/exciton-MATERIAL`, with overridden parameters appended."""
     magnetic_field: str | None = None
     """Magnetic fields in T instead, perpendicular to the layer."""
     junction_width: Length | None = None
-    """Average spectra over a p-n junction, where the field falls from `field` to zero on this
-    length on either side, nm."""
+    """Average spectra over a p-n junction: half width, nm, over which `field` falls to zero."""
     spot: Length | None = None
-    """1/e^2 radius of the light on the junction, nm; by default only the junction is lit."""
+    """1/e^2 radius of the light spot on the junction, nm; by default only the junction is lit."""
     electron_mass: float | None = None
     """Mass of the electron in a magnetic field, in electron masses; by default that of the hole."""
     g_factor: float = -4.0
@@ -107,7 +104,7 @@ def main(words: list[str]) -> int:
         if arguments.magnetic_field is not None
         else parse_fields(arguments.field)
     )
-    # SciPy, loaded later, reads it: more threads make eigenproblems of this size slower.
+    # Set before SciPy loads: more threads make eigenproblems of this size slower.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     import jax
     from rich.console import Console
@@ -189,11 +186,7 @@ def _refuse_idle_options(words: list[str], is_magnetic: bool) -> None:
 
 
 def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.ndarray:
-    """Fields of ``START:STOP:STEP``, both ends included, or of one number; ascending.
-
-    Raises:
-        ValueError: if it is neither, runs below zero or backwards, or has too many values.
-    """
+    """Parses ``START:STOP:STEP`` (inclusive) or one number into ascending fields >= 0."""
     try:
         number, given = split_unit(text, unit)
         numbers = [float(word) * UNITS[unit][given] for word in number.split(":")]
@@ -218,7 +211,7 @@ def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.n
 
 
 def _choose(arguments: Arguments):
-    """The published set with the user's own numbers in it."""
+    """The published parameter set with the user's overrides."""
     from ..physics.excitons.materials import find
 
     changes = {

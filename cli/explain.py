@@ -35,9 +35,9 @@ class Arguments:
     label: str | None = None
     """Class to explain; by default the predicted one."""
     top: int = 5
-    """Supporting and opposing training texts to show, each."""
+    """Number of supporting texts to show, and of opposing ones."""
     candidates: int = 10
-    """Supporting and opposing training texts whose spans are scored, each."""
+    """Number of supporting texts whose spans are scored, and of opposing ones."""
     longest: int = 4
     """Maximum number of words in a span."""
     page: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
@@ -45,8 +45,8 @@ class Arguments:
     texts: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
     """Texts to explain, instead of one: a table with a column text, or a text in each line."""
     shortlist: int = 0
-    """Training texts to score, chosen by sketches, for large training sets or networks; 0 scores
-    all. Sketches are kept beside the classifier for other texts."""
+    """Score only this many training texts, preselected by gradient sketches, for large training
+    sets or networks; 0 scores all. Sketches are cached beside the classifier."""
     output: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
     """JSON Lines to write for `--texts`; by default explanations.jsonl in the run folder."""
 
@@ -72,7 +72,7 @@ def main(words: list[str]) -> int:
 
 
 def _sketches(run: Path) -> Path:
-    """Where those of a classifier are kept: a folder may hold several packed files."""
+    """Cache of a classifier's gradient sketches; a folder may hold several packed files."""
     return run / "sketches" if run.is_dir() else run.with_suffix(".sketches")
 
 

@@ -20,7 +20,7 @@ and soundfile, or to StableHLO; or a hybrid recognizer to a small folder for `go
 examples:
   gossamer export runs/quantized --output exported
   python exported recording.wav
-  gossamer export prompts --quantize int4_paper --output exported
+  gossamer export runs/float --quantize int4_paper --output exported
   gossamer export runs/quantized --language-model runs/external --source-model runs/source
   gossamer export prompts --stablehlo recognizer.stablehlo
   gossamer export runs/hybrid --arpa words.arpa --output small
@@ -35,7 +35,7 @@ class Arguments:
     """What to export."""
 
     model: Annotated[str, tyro.conf.Positional]
-    """Run folder, packed recognizer, or the name of a bundled model (`prompts`)."""
+    """Run folder or packed recognizer; of the bundled models only `prompts` exports to ONNX."""
     output: Path = Path("exported")
     """Folder to write."""
     overwrite: bool = False
@@ -43,31 +43,25 @@ class Arguments:
     quantize: PolicyName | None = None
     """Quantize a float model by a named policy, calibrated on training recordings."""
     arithmetic: Literal["integer", "blockwise", "float"] = "integer"
-    """Matrix products of a quantized model: exact in integers, ONNX Runtime's with 4-bit weights,
-    or in float32."""
+    """Quantized matrix products: exact integers, ONNX Runtime's 4-bit weights, or float32."""
     model_arithmetic: Literal["integer", "blockwise", "float"] | None = None
-    """The same for quantized language models; `blockwise` is faster for models larger than the
-    processor's cache."""
+    """The same for language models; `blockwise` is faster for those that exceed the CPU cache."""
     language_model: Path | None = None
-    """Language model for shallow fusion: a run folder of `gossamer train language-model`, or its
-    packed file."""
+    """Language model for shallow fusion: a `train language-model` run folder or packed file."""
     language_weight: float = 0.3
     """Weight of its log probability."""
     source_model: Path | None = None
-    """Language model of the recognizer's training transcripts, whose score is subtracted (density
-    ratio)."""
+    """Language model of the training transcripts, whose score is subtracted (density ratio)."""
     source_weight: float = 0.2
     """Weight of its log probability."""
     length_reward: float = 0.0
-    """Score added for each letter, since language models prefer short texts."""
+    """Score added for each label, since language models prefer short texts."""
     arpa: Path | None = None
-    """N-gram model of what a hybrid recognizer will hear; by default that of its run."""
+    """N-gram language model for a hybrid's decoding graph; by default that of its run."""
     acoustic_scale: float | None = None
-    """Weight of the acoustic log-likelihoods of a hybrid recognizer, as `gossamer evaluate --tune`
-    finds it."""
+    """Weight of a hybrid's acoustic log-likelihoods; `gossamer evaluate --tune` tunes it."""
     stablehlo: Path | None = None
-    """Write a StableHLO file for `jax.export.deserialize`, with greedy decoding, instead of a
-    folder."""
+    """Write one StableHLO file for `jax.export.deserialize` instead; greedy decoding only."""
     seconds: float = 12.0
     """Length that recordings are padded to, for `stablehlo`."""
 

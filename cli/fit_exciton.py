@@ -36,10 +36,9 @@ class Arguments:
     file: Annotated[Path, tyro.conf.Positional]
     """Measured lines or spectra, as text."""
     material: str | None = None
-    """Published parameter set to start from, as `gossamer exciton --list` names them; by default
-    WSe2/hBN."""
+    """Initial parameter set, see `gossamer exciton --list`; by default WSe2/hBN."""
     free: tuple[Parameter, ...] = ()
-    """Parameters to fit; by default those that the lines fix. The others are kept."""
+    """Parameters to fit; by default those that the lines determine. The others stay fixed."""
     mass: float | None = None
     """Reduced mass in electron masses, instead of that of the material."""
     screening_length: Length | None = None
@@ -49,10 +48,9 @@ class Arguments:
     unit: str | None = None
     """Unit of the energies or wavelengths, if the header does not name it: meV, eV or nm."""
     decimal: Literal["point", "comma"] | None = None
-    """Decimal mark of the file, if it is in doubt."""
+    """Decimal mark of the file, if ambiguous."""
     field: str | None = None
-    """Fields of the spectra in V/um, as START:STOP:STEP or one number, if the header does not name
-    them."""
+    """Fields of the spectra in V/um, as START:STOP:STEP or one number, if not in the header."""
     column: str | None = None
     """Column with the spectrum, if there are several."""
     output: Path | None = None
@@ -64,7 +62,7 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(
         Arguments, prog="gossamer fit-exciton", description=DESCRIPTION, args=words
     )
-    # SciPy, loaded later, reads it: more threads make eigenproblems of this size slower.
+    # Set before SciPy loads: more threads make eigenproblems of this size slower.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     import jax
     from rich.console import Console

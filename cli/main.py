@@ -1,7 +1,6 @@
 """Entry point of the console script: dispatches to the module of a command.
 
-Each command is one module with a ``main(arguments)``; it is imported when it is called, so that
-help and mistakes answer at once.
+Each command is a module with a ``main(arguments)``, imported on demand to keep startup fast.
 """
 
 import importlib
@@ -27,7 +26,7 @@ COMMANDS = {
     "corpus": "prepare speech corpora, licensed or synthetic",
     "alternatives": "decode n-best lists of a corpus",
     "bench": "run benchmarks and the large-batch study",
-    "exciton": "solve the exciton of a monolayer in an electric field",
+    "exciton": "solve the exciton of a monolayer in an electric or magnetic field",
     "fit-exciton": "fit exciton parameters to measured lines or spectra",
     "spins": "simulate a layered magnet: Curie temperature, order, hysteresis",
     "transition": "find the ordering temperature of a magnet from its couplings",
@@ -58,17 +57,13 @@ Set GOSSAMER_DEBUG=1 for the traceback of an error."""
 
 @closed_pipe()
 def main(arguments: list[str] | None = None) -> int:
-    """Runs the command line.
-
-    Args:
-        arguments: words after ``gossamer``; the process's own by default.
+    """Runs the command line: the words after ``gossamer``, by default from `sys.argv`.
 
     Returns:
-        The exit status: 0, 1 when a run or a part of it failed, 2 when the input was bad, 128 and
-        the number of the signal that stopped it, as 130 for an interrupt.
+        The exit status: 0, 1 if a run or part of it failed, 2 for bad input, 128 + signal number.
 
     Raises:
-        SystemExit: see `closed_pipe`; and from a command's own parser, after help and mistakes.
+        SystemExit: see `closed_pipe`; also from a command's parser, after help or usage errors.
     """
     arguments = sys.argv[1:] if arguments is None else arguments
     if not arguments or arguments[0] in ("-h", "--help"):

@@ -2,7 +2,7 @@
 
 The cells are separated by tabs, semicolons, commas or spaces; a decimal comma, comment lines and
 text below the numbers are understood.  The last line of text above the numbers names the columns
-and their units.  What can be read in two ways is refused.
+and their units.  Ambiguous files are rejected.
 """
 
 import os
@@ -52,14 +52,14 @@ class Measured(NamedTuple):
 
     lines: list[Line]
     spectra: list[Spectrum]
-    notes: list[str]  # what was taken for granted
+    notes: list[str]  # assumptions that were made
 
 
 class _Table(NamedTuple):
     path: str | os.PathLike[str]
     header: list[str]  # empty if no line names the columns
     rows: list[list[str]]
-    numbers: list[int]  # of the lines
+    numbers: list[int]  # line numbers
 
 
 def read(
@@ -75,12 +75,12 @@ def read(
     Args:
         path: the file.
         unit: of the energies or wavelengths, if the header does not name it.
-        decimal: the decimal mark, if it is in doubt.
+        decimal: the decimal mark, if ambiguous.
         fields: of the columns of a spectrum, V/um, if the header does not name them.
         column: name of the column with the spectrum, if there are several.
 
     Raises:
-        ValueError: if it cannot be read, or in two ways; the message names the remedy.
+        ValueError: if it is unreadable or ambiguous; the message names the remedy.
     """
     table = _find_table(path)
     marks = [decimal] if decimal else _find_marks(table)
@@ -102,7 +102,7 @@ def read(
 
 
 def _find_table(path: str | os.PathLike[str]) -> _Table:
-    """The rows of numbers, in the separators that give most of them, and their header."""
+    """The numeric rows and their header, split by the separator that gives most such rows."""
     text = table_file.read_text(path, otherwise="latin-1")
     if "\0" in text:
         raise ValueError(f"{path}: is no text in UTF-8; export the data as text, such as CSV.")
@@ -298,7 +298,7 @@ def _spectra(
 
 
 def _unit(title: str) -> tuple[str, tuple[str, float] | None]:
-    """What stands before the unit of a column, and the unit: of what kind, and by which factor."""
+    """Splits a column title into its name and its unit, as (base unit, factor) or None."""
     text = title.replace("µ", "u").replace("μ", "u").replace("Å", "A").replace("_per_", "/")
     text = re.sub(r"\s*(?:·|\s|\*)\s*(cm|m|um|nm)(?:\^?-1|⁻¹)", r"/\1", text)
     known = [(name, kind, x) for kind in ("meV", "nm", "V/um") for name, x in UNITS[kind].items()]
@@ -323,7 +323,7 @@ def _field(title: str) -> tuple[str, float]:
 
 
 def _energy_unit(path, title: str, unit: str | None, lines: bool, notes) -> tuple[str, float]:
-    """As what the column of energies counts, meV or nm, and by which factor."""
+    """The base unit of the energy column, meV or nm, and the conversion factor."""
     found = _unit(unit or title)[1]
     if found and found[0] != "V/um":
         return found

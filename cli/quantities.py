@@ -16,11 +16,7 @@ UNITS = {  # of the option, and of what may be given instead
 
 
 def split_unit(text: str, unit: str) -> tuple[str, str]:
-    """What stands before a unit, and the name of the unit: that of the option if there is none.
-
-    Raises:
-        ValueError: if the unit is another one.
-    """
+    """Splits text into value and unit (`unit` if absent); ValueError for an incompatible one."""
     last = max((place for place, letter in enumerate(text) if letter in "0123456789."), default=-1)
     number, given = text[: last + 1], text[last + 1 :]
     name = given.strip().replace("µ", "u").replace("μ", "u").replace("Å", "A")
@@ -30,11 +26,7 @@ def split_unit(text: str, unit: str) -> tuple[str, str]:
 
 
 def read_number(text: str, unit: str) -> float:
-    """A number in a unit, of text such as ``1.89 eV``.
-
-    Raises:
-        ValueError: if it is none.
-    """
+    """Parses text such as ``1.89 eV`` into a value in `unit`, or raises ValueError."""
     try:
         return float(text)  # also inf
     except ValueError:

@@ -13,12 +13,12 @@ Parsed = TypeVar("Parsed", bound=SearchOptions)
 def parse_search(
     parse: Callable[[list[str]], Parsed], words: list[str], model: Callable[[Parsed], str]
 ) -> Parsed:
-    """Parses a command line; a model that ships with a search brings the defaults of that.
+    """Parses a command line; a bundled model's decoding options become the defaults.
 
     Args:
         parse: from words to options.
         words: of the command line; `--beam 1` asks for greedy search, with no language model.
-        model: the name of the model that options ask for.
+        model: returns the model name of parsed options.
     """
     plain = parse(words)
     if not (own := bundled.shipped_search(model(plain))):
@@ -28,21 +28,13 @@ def parse_search(
 
 
 def check_transducer(graph: GraphOptions, name: str) -> None:
-    """Refuses the options of a hybrid's search.
-
-    Raises:
-        ValueError: if there are such.
-    """
+    """Raises ValueError if a transducer is given decoding options of hybrids."""
     if graph != GraphOptions():
         raise ValueError(f"{name} is a transducer, which has no graph; leave out `--graph.*`.")
 
 
 def check_hybrid(options: SearchOptions, name: str) -> None:
-    """Refuses the options of a transducer's search.
-
-    Raises:
-        ValueError: if there are such.
-    """
+    """Raises ValueError if a hybrid is given decoding options of transducers."""
     if options.is_transducer:
         raise ValueError(
             f"{name} is a hybrid, whose words are searched in a graph: use `--graph.beam` and "

@@ -39,15 +39,13 @@ class Arguments:
     list_: Annotated[bool, tyro.conf.arg(name="list", help_behavior_hint="")] = False
     """List the parameter sets with their sources and exit."""
     exchange: Energy | None = None
-    """Exchange J in meV, with each bond counted once and unit spins, instead of that of the
-    material."""
+    """Exchange J in meV (each bond counted once, unit spins), instead of that of the material."""
     anisotropy: Energy | None = None
     """Anisotropy K of the monolayer in meV; negative for an easy plane."""
     bulk_anisotropy: Energy | None = None
-    """Anisotropy K of the bulk in meV, for an anisotropy of the surfaces; by default K is that of
-    the monolayer."""
+    """Bulk anisotropy K in meV, to model surface anisotropy; by default that of the monolayer."""
     interlayer: Energy | None = None
-    """Exchange between layers in meV; negative if neighboring layers point opposite ways."""
+    """Interlayer exchange in meV; negative is antiferromagnetic."""
     moment: float | None = None
     """Magnetic moment in Bohr magnetons."""
     stacking: str | None = None
@@ -59,8 +57,7 @@ class Arguments:
     replicas: int = 4
     """Independent runs at each temperature."""
     temperature: Temperature | None = None
-    """Temperature of the hysteresis loops, K; by default 300, or 0.6 times the estimated Curie
-    temperature where that is lower."""
+    """Temperature of the hysteresis loops, K; by default min(300, 0.6 times the estimated Tc)."""
     amplitude: Field | None = None
     """Largest field of the hysteresis loops, T; by default 1.3 times 2 K / mu."""
     loop_steps: int = 100
@@ -70,13 +67,12 @@ class Arguments:
     run: Path | None = None
     """Output folder; `runs/spins-MATERIAL` by default."""
     bulk_moment: float | None = None
-    """Moment of the bulk, towards which that of films falls or rises with their layers; by default
-    that of the monolayer. Couplings follow its square."""
+    """Bulk moment, which thick films approach; by default that of the monolayer. Couplings scale
+    with the square of the moment."""
     magnetic_layers: int | None = None
     """Layers up to which a film keeps the moment of the monolayer; by default 1."""
     export: tuple[Literal["ovf", "vtk"], ...] = ()
-    """Also write the spins of textures.png as files: ovf for OOMMF, mumax and Ubermag, vtk for
-    ParaView."""
+    """Also export the spins of textures.png: ovf (OOMMF, mumax, Ubermag) or vtk (ParaView)."""
 
 
 CHANGES = (
@@ -112,7 +108,7 @@ def main(words: list[str]) -> int:
     from ..physics.spins.study import report, textures
 
     folder = arguments.run or Path("runs") / f"spins-{arguments.material.replace('/', '-')}"
-    if settings.temperature is None and (folder / "config.json").exists():  # the run goes on
+    if settings.temperature is None and (folder / "config.json").exists():  # resuming
         kept = run_folder.read_config(folder).get("settings", {}).get("temperature")
         settings = dataclasses.replace(settings, temperature=kept)
     settings = dataclasses.replace(settings, temperature=study.loop_temperature(magnet, settings))
@@ -152,11 +148,7 @@ def main(words: list[str]) -> int:
 
 
 def parse_layers(text: str) -> tuple[int, ...]:
-    """Rising numbers of ``FIRST:LAST``, both included, or of a list such as ``1,2,4``.
-
-    Raises:
-        ValueError: if it is neither, or does not rise.
-    """
+    """Parses ``FIRST:LAST`` (inclusive) or an ascending list such as ``1,2,4``."""
     try:
         numbers = [int(word) for word in text.replace(":", ",").split(",")]
     except ValueError:
@@ -177,7 +169,7 @@ def parse_layers(text: str) -> tuple[int, ...]:
 
 
 def _choose(arguments: Arguments):
-    """The set with the user's own numbers in it."""
+    """The parameter set with the user's overrides."""
     from ..physics.spins.model.materials import find
 
     magnet = find(arguments.material)

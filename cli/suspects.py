@@ -10,11 +10,9 @@ from ..core._guards.texts import show, visible
 
 DESCRIPTION = """Find training texts whose labels look wrong.
 
-Models that were fitted without a text judge its label. The most suspect texts are printed with the
-class that these models suggest, and with texts from which the classifier learned the opposite.
-
-The table that `--output` writes holds all texts, the most suspect first; mend labels there and
-train on it.
+Labels are checked by cross-validation. The most suspect texts are printed with a suggested class
+and with opposing training texts. `--output` writes all texts, the most suspect first, as a table to
+correct and train on.
 
 examples:
   gossamer suspects runs/sentiment
@@ -26,21 +24,20 @@ WIDTH = 300  # characters of a text that are printed
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """What to look through."""
+    """Classifier and options."""
 
     run: tyro.conf.Positional[Path]
     """Run folder of a trained classifier."""
     number: int = 20
     """Texts to print."""
     folds: int = 5
-    """Parts of the texts, for each of which models are fitted to the others."""
+    """Cross-validation folds."""
     words_only: bool = False
-    """Judge by words, without the pretrained MiniLM, which is downloaded at its first use."""
+    """Use only word n-grams, without the pretrained MiniLM, which is downloaded on first use."""
     output: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
     """Table to write, separated by tabs or, if its name ends in .csv, by commas."""
     relabel: int = 0
-    """Give so many of the most suspect texts the suggested class in the table, where it is more
-    probable than their label."""
+    """Relabel this many of the most suspect texts, if the suggested class is more probable."""
 
 
 def main(words: list[str]) -> int:

@@ -25,10 +25,10 @@ USUAL = {  # the options that most runs need; the full list follows them
   --from runs/first                start from a trained recognizer
   --quantize int4_paper            4-bit quantization-aware training
   --optimizer.steps 5000           number of training steps
-  --optimizer.peak-learning-rate 1e-3  highest learning rate""",
+  --optimizer.peak-learning-rate 1e-3  peak learning rate""",
     "hybrid": """
   --data.corpus my/manifest.tsv    your recordings
-  --lexicon graphemic              letters as phones, for any language
+  --lexicon graphemic              graphemes as phones, for any language
   --from runs/first                start from a trained recognizer
   --quantize int4_paper            4-bit quantization-aware training
   --optimizer.steps 5000           number of training steps""",

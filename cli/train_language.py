@@ -25,10 +25,7 @@ def main(words: list[str]) -> int:
     )
     train.offer_devices(config)
     from ..core import processes
-    from ..language.classification import (  # after parsing, so that help answers at once
-        classifier,
-        training,
-    )
+    from ..language.classification import classifier, training  # after parsing, for quick help
 
     found = training.train(config)
     if processes.is_first():

@@ -26,23 +26,19 @@ class Arguments:
     """Training text: `prompts` (the bundled transcripts), or UTF-8 files with one sentence per
     line, plain or gzipped, of which every 20th sentence is held out."""
     order: int = 3
-    """Words of the longest n-grams."""
+    """N-gram order."""
     words_of: Path | None = None
-    """Run folder of a hybrid recognizer, whose words, all of its corpus, become the vocabulary; by
-    default the words of the text."""
+    """Run folder of a hybrid whose lexicon is the vocabulary; by default the words of the text."""
     min_count: int = 1
-    """Leave words out that the text has less often; not with `--words-of`."""
+    """Minimum count of a vocabulary word; not with `--words-of`."""
     language: str = "en"
     """Language of the texts, for their normalization."""
     mix: tuple[Path, ...] = ()
-    """Finished models of other texts, in ARPA format, to mix with that of the text, for instance
-    much general text with few sentences like those that are to be recognized."""
+    """ARPA models to interpolate with, such as a general one with a small in-domain text."""
     mix_weight: tuple[float, ...] = ()
-    """Share of each mixed model, together below 1; by default those under which the held-out
-    sentences are likeliest."""
+    """Interpolation weights of `--mix`, summing to below 1; by default tuned on held-out text."""
     prune: float = 0.0
-    """Leave out n-grams that tell less than this about the next word, in nats (relative entropy);
-    1e-8 to 1e-6 are usual for millions of words."""
+    """Relative-entropy pruning threshold, in nats; 1e-8 to 1e-6 are usual for millions of words."""
     output: Path
     """File to write; gzipped if its name ends in .gz."""
 

@@ -42,7 +42,7 @@ def main(words: list[str]) -> int:
     folder = chosen.run or Path("runs") / words[0]
     train.offer_devices(config)
     from ..core import processes
-    from ..speech.jobs import transducer  # after parsing, so that help and mistakes answer at once
+    from ..speech.jobs import transducer  # after parsing, for quick help and usage errors
 
     transducer.train(config, folder, command=shlex.join(["gossamer", "train", "speech", *words]))
     if processes.is_first():

@@ -11,8 +11,7 @@ from ..vision.config import VisionConfig
 from . import train
 
 DESCRIPTION = """Train an image classifier and evaluate it on held-out images. The same command
-resumes an interrupted run. Without options, four learners on a ring train ResNet-18 on the bundled
-images.
+resumes an interrupted run. By default four learners on a ring train ResNet-18 on bundled images.
 
 examples:
   gossamer train vision --model resnet18
@@ -39,7 +38,7 @@ def main(words: list[str]) -> int:
     folder = chosen.run or Path("runs") / config.network.name
     offer_devices(config)
     from ..core import processes
-    from ..vision import experiment  # after parsing, so that help and mistakes answer at once
+    from ..vision import experiment  # after parsing, for quick help and usage errors
 
     experiment.train(config, folder)
     if processes.is_first():
@@ -48,5 +47,5 @@ def main(words: list[str]) -> int:
 
 
 def offer_devices(config: VisionConfig) -> None:
-    """A CPU device for each learner: where all share one they take turns."""
+    """Creates a CPU device per learner; on a shared device they would run sequentially."""
     train.offer_devices(config, "auto")

@@ -21,7 +21,7 @@ examples:
   gossamer transcribe --beam 8 --language-model runs/external recording.wav
   gossamer transcribe --stream recording.wav
   gossamer transcribe --runtime onnx --run exported recording.wav
-  gossamer transcribe --pretrained prompts --beam 8 --nbest 5 recording.wav
+  gossamer transcribe --pretrained english-transducer recording.wav
   arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --stream -"""
 _EXAMPLE = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 
@@ -36,12 +36,11 @@ class Arguments(SearchOptions, Options):
     example: bool = False
     """Transcribe a bundled recording, a telephone prompt."""
     pretrained: str | None = None
-    """Bundled model: `english` or `english-transducer`, which have learned from hundreds of
-    speakers, or `prompts` or `hybrid`, which know one voice. By default `english`; with options of
-    transducers, such as `--beam` or `--stream`, `english-transducer`; `prompts` where `--combine`
-    names models of its kind."""
+    """Bundled model: `english` (default) or `english-transducer` (default with transducer options
+    such as `--beam` or `--stream`), trained on hundreds of speakers; or the single-speaker `hybrid`
+    and `prompts` (default if `--combine` names a model without a frozen encoder)."""
     run: Path | None = None
-    """Run folder of your own model, instead of `pretrained`."""
+    """Your own model of any family, instead of `pretrained`: run folder, packed file or export."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
     """Inference runtime: `auto` uses NumPy, which starts fastest, or JAX for `--combine`; `onnx`
     needs `--run` with a folder of `gossamer export`."""
@@ -51,7 +50,7 @@ class Arguments(SearchOptions, Options):
 
     @property
     def needs_jax(self) -> bool:
-        """Whether JAX reads, which takes seconds to start."""
+        """Whether decoding needs JAX, which takes seconds to start."""
         return self.runtime == "jax" or (self.runtime == "auto" and bool(self.combine))
 
     @property
@@ -65,7 +64,7 @@ class Arguments(SearchOptions, Options):
 
 
 def _has_trunk(name: str) -> bool:
-    """Whether a transducer, as `--combine` names it, reads through the network of a hybrid."""
+    """Whether a transducer named by `--combine` has a hybrid's network as its frozen encoder."""
     from ..core.quantization.files.packed_file import read_format
     from ..speech.config.packed_recognizer import TRUNK_FORMAT
 
@@ -81,7 +80,7 @@ def _parse(words: list[str]) -> Arguments:
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    # Before NumPy is there: threads would wait for each other longer than they compute.
+    # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     arguments = parse_search(_parse, words, lambda x: "" if x.run else x.model)
     if arguments.example:

@@ -12,8 +12,7 @@ from .quantities import Energy
 DESCRIPTION = """Find the temperature at which a magnet orders, by Monte Carlo simulation.
 
 FILE holds its couplings: exchange.out of TB2J, a unit cell file of VAMPIRE, a parameter file of
-mcsolver, or a .mcin file of ESpinS. Whatever the order is, a ferromagnet, an antiferromagnet or a
-spiral, it is found first.
+mcsolver, or a .mcin file of ESpinS. The order (ferro-, antiferromagnetic or spiral) is detected.
 
 examples:
   gossamer transition TB2J_results/exchange.out --axis 0.3
@@ -29,16 +28,16 @@ class Arguments:
     materials: Path | None = None
     """Material file of VAMPIRE, with anisotropies."""
     axis: Energy = 0.0
-    """Easy axis along z, meV, added for each site; negative for an easy plane. A single layer needs
-    one to order."""
+    """Easy-axis anisotropy along z in meV, added to each site; negative for an easy plane. A
+    monolayer needs one to order."""
     sites: int = 200
-    """Spins of the smaller of two blocks, at least; the other one is twice as long and wide."""
+    """Minimum spins in the smaller of two supercells; the other is twice as long and wide."""
     measurements: int = 600
     """Measurements at each temperature; more for smaller errors."""
     replicas: int = 4
     """Independent simulations at each temperature."""
     seed: Annotated[int, tyro.conf.arg(help_behavior_hint="")] = 0
-    """Seed of the random numbers."""
+    """Random seed."""
 
 
 def main(words: list[str]) -> int:

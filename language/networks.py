@@ -6,7 +6,7 @@ into the collection "inputs", and the collection "taps" is added to its outputs.
 The encoder is that of BERT: embeddings of tokens and positions, then layers of self-attention and
 a feed-forward network, each followed by a residual sum and layer normalization.  A text is the mean
 of its hidden states, and its logits are a linear function of that.  The same module is the small
-model that is trained from scratch and the MiniLM family, whose weights `minilm` reads.
+model that is trained from scratch and the MiniLM family, whose weights `hub.minilm` loads.
 
 References:
     A. Vaswani et al., "Attention Is All You Need", 2017, arXiv:1706.03762.
@@ -30,7 +30,7 @@ EPSILON = 1e-12  # of layer normalization, as in BERT
 
 
 class KeysValues(NamedTuple):
-    """What is attended to, by heads."""
+    """Keys and values, split into heads."""
 
     keys: jax.Array  # [..., K, heads, size / heads]
     values: jax.Array  # [..., K, heads, size / heads]
@@ -55,7 +55,7 @@ class Dense(nn.Module):
 
 
 class Attention(nn.Module):
-    """Attention by heads; keys and values are projected apart, so that they can be kept."""
+    """Multi-head attention; keys and values are projected separately, so they can be cached."""
 
     size: int  # of inputs and outputs, a multiple of `heads`
     heads: int
@@ -72,15 +72,9 @@ class Attention(nn.Module):
         return KeysValues(self._by_heads(self.key(x)), self._by_heads(self.value(x)))
 
     def __call__(self, x: jax.Array, to: KeysValues, visible: jax.Array) -> jax.Array:
-        """Attends.
+        """Attends from `x` [..., Q, size] to a result of `project`; returns [..., Q, size].
 
-        Args:
-            x: [..., Q, size].
-            to: what `project` gave.
-            visible: [..., Q or 1, K] bool, the positions that each one sees.
-
-        Returns:
-            [..., Q, size].
+        `visible` is the attention mask, [..., Q or 1, K] bool.
         """
         return self.output(attend(self._by_heads(self.query(x)), *to, visible))
 
@@ -103,7 +97,7 @@ class FeedForward(nn.Module):
 
 
 def exact_gelu(x: jax.Array) -> jax.Array:
-    """Each number times the probability that a normal number is below it."""
+    """GELU without the tanh approximation: x Phi(x)."""
     return nn.gelu(x, approximate=False)
 
 
@@ -118,7 +112,7 @@ class EncoderLayer(nn.Module):
 
     @nn.compact
     def __call__(self, x: jax.Array, valid: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """[..., T, size] and which positions are there, [..., T], to [..., T, size]."""
+        """[..., T, size] and the mask of valid positions, [..., T], to [..., T, size]."""
         drop = nn.Dropout(self.dropout, deterministic=deterministic)
         attention = Attention(self.size, self.heads)
         feed_forward = FeedForward(self.size, self.hidden, self.activation)
@@ -138,7 +132,7 @@ class Encoder(nn.Module):
 
     @nn.compact
     def __call__(self, ids: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """[..., T] int, 0 where a text is over, to [..., T, size]."""
+        """[..., T] int, 0 for padding, to [..., T, size]."""
         config, initial = self.config, nn.initializers.normal(0.05)
         tokens = self.param("tokens", initial, (self.vocabulary_size, config.size))[ids]
         positions = self.param("positions", initial, (config.max_length, config.size))
@@ -173,11 +167,11 @@ class Classifier(nn.Module):
         self.head = Dense(self.num_classes)
 
     def __call__(self, ids: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """[..., T] int, 0 where a text is over, to logits [..., num_classes]."""
+        """[..., T] int, 0 for padding, to logits [..., num_classes]."""
         return self.head(self.features(ids, deterministic=deterministic))
 
     def features(self, ids: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """What goes into the last layer, [..., size]."""
+        """The input of the last layer, [..., size]."""
         return pool(self.encoder(ids, deterministic=deterministic), ids)
 
 

@@ -38,7 +38,7 @@ def make_panels(size: tuple[float, float], rows: int, columns: int, **options: A
 
 
 def tidy(*panels: Any) -> None:
-    """Leaves the edges that carry numbers, in gray."""
+    """Keeps only the spines with tick labels, in gray."""
     for panel in panels:
         panel.spines[["top", "right"]].set_visible(False)
         panel.spines[["left", "bottom"]].set_color(GRAY)

@@ -1,6 +1,6 @@
-"""Builds gossamer by setuptools, its machine code first; what pip, uv and `build` call (PEP 517).
+"""Builds gossamer by setuptools, native kernels first; the PEP 517 backend of pip, uv and `build`.
 
-Without a C++ compiler the package is the same but for the machine code, see
+Without a C++ compiler the package is the same but for the native kernels, see
 `core.quantization.native`.
 """
 
@@ -73,13 +73,13 @@ def build_wheel(folder: str, config_settings: Any = None, metadata: str | None =
 
 
 def build_editable(folder: str, config_settings: Any = None, metadata: str | None = None) -> str:
-    """A link to the source tree, where the machine code for this processor comes to lie."""
+    """A link to the source tree, where the native kernels for this processor are compiled."""
     compile_products(everywhere=False)
     return build_meta.build_editable(folder, config_settings, metadata)
 
 
 def compile_products(*, everywhere: bool = True) -> bool:
-    """Compiles what is missing or stale; returns whether there is any machine code.
+    """Compiles what is missing or stale; returns whether there are any native kernels.
 
     Args:
         everywhere: for all processors of this kind, or for the one that is here, in half the time.

@@ -4,9 +4,9 @@
     python tools/build_fashion.py
 
 The first 600 images of each class of the training set and the first 200 of the test set, in the
-order of the package: enough to tell networks and ways of training apart, small enough to ship.
-The archive holds ``train_images`` [6000, 28, 28] and ``train_labels`` [6000], uint8, and the same
-for the test; it is the same byte for byte however often it is built.
+order of the package: enough to compare networks and training methods, small enough to bundle. The
+archive holds ``train_images`` [6000, 28, 28] and ``train_labels`` [6000], uint8, and the same for
+the test; it is the same byte for byte however often it is built.
 """
 
 import argparse

@@ -3,9 +3,9 @@
     .venv/bin/python tools/install.py -e '.[test]'
 
 By uv, which resolves in seconds what takes pip minutes; where there is no uv for the machine, or it
-fails, by pip.  uv reads nothing of pip's configuration, so it is told the index that stands there.
-An environment without pip, which takes seconds to make less, gets it in passing: until then that of
-the Python that made the environment serves.
+fails, by pip.  uv ignores pip's configuration, so its index is passed on. An environment without
+pip, which takes seconds to make less, gets it in passing: until then that of the Python that made
+the environment serves.
 """
 
 import ast

@@ -9,7 +9,7 @@ killed (SIGKILL, with all its processes) at random moments of the time that the 
 at last left alone; with `--every` it is killed after about so many seconds, again and again, until
 it ends before that.  Of several processes of one run a random one is killed, and then the others,
 as a launcher does.  Both folders must hold the same files with the same bytes; in logs and reports
-what tells a time is left out, and of checkpoints only their names are compared.
+times are ignored, and of checkpoints only their names are compared.
 
 Compiled programs are kept in a cache beside the folders, so that most kills hit the work itself.
 """

@@ -70,8 +70,8 @@ def read_trie(path: Path) -> list[Iterator[Entry]]:
     """The unigrams, bigrams and trigrams of a binary model of pocketsphinx.
 
     Its own export crashes on the English one (5.1.1).  The file has three tables of logarithms, the
-    unigrams, rows of bit fields for the longer n-grams, and the words.  Each n-gram tells where
-    those begin that have one more word *before* it.
+    unigrams, rows of bit fields for the longer n-grams, and the words.  Each n-gram points to those
+    that have one more word *before* it.
     """
     with path.open("rb") as file:
         if file.read(len(MAGIC)) != MAGIC:

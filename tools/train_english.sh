@@ -1,5 +1,5 @@
 #!/bin/sh
-# Trains a recognizer like `english`, which ships; that takes hours on two cores:
+# Trains a recognizer like the bundled `english`; that takes hours on two cores:
 #
 #     pip install '.[hybrid]' wordfreq
 #     tools/train_english.sh speech.tsv accented.tsv novels.txt
@@ -14,7 +14,7 @@ runs=runs/english-hybrid
 mkdir -p $runs
 test -f $runs/speakers.tsv ||
   python tools/merge_lists.py "$1" "$2" speech/prompts/transcripts.tsv --output $runs/speakers.tsv
-# The network never hears the voice of the prompts, to which the demo adapts it.
+# The network is never trained on the voice of the prompts, to which the demo adapts it.
 test -f $runs/others.tsv || python tools/merge_lists.py "$1" "$2" --output $runs/others.tsv
 
 train() { # configuration, folder, options
@@ -30,7 +30,7 @@ train whisper mmi --from $runs/entropy --seed 1 --mmi 0.8 \
 train whisper float --from $runs/mmi --seed 2 --mmi 0.9 --mmi-scale 0.3 \
   --optimizer.steps 420 --optimizer.peak-learning-rate 1e-4
 
-# What was read aloud is like the novels; what was said counts for more.
+# Read speech resembles the novels; spontaneous speech gets more weight.
 words() { # which recordings, file
   awk -F '\t' "NR > 1 && \$3 == \"train\" && \$1 $1 /librispeech/ { print \$2 }" \
     $runs/others.tsv > "$2"
@@ -49,6 +49,6 @@ mix() { # threshold of pruning, file
     --mix-weight 0.285 0.02 0.15 0.2
 }
 mix 2e-7 $runs/words.arpa
-mix 3e-8 $runs/large.arpa # for `--graph.rescore`; it does not ship
+mix 3e-8 $runs/large.arpa # for `--graph.rescore`; not bundled
 gossamer export $runs/float --quantize int4_weights --arpa $runs/words.arpa --acoustic-scale 0.2 \
   --output speech/pretrained/english --overwrite

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Trains `english-transducer`, which ships, on the network of `english`; 90 minutes on one core:
+# Trains the bundled `english-transducer` on the network of `english`; 90 minutes on one core:
 #
 #     tools/train_english_transducer.sh runs/english-hybrid/speakers.tsv runs/english-hybrid/words.arpa
 #

@@ -1,11 +1,11 @@
 """Image augmentation on the host: crops, flips, normalization and mixup.
 
 Functions are pure; random ones take a NumPy generator.  Small images, those not larger than the
-network's, are shifted by a few pixels; of larger ones a random part is stretched to the size.
+network's, are shifted by a few pixels; larger ones get a random resized crop.
 
 References:
     K. He et al., "Deep Residual Learning for Image Recognition", 2015, arXiv:1512.03385 (shifts).
-    C. Szegedy et al., "Going Deeper with Convolutions", 2014, arXiv:1409.4842 (random parts).
+    C. Szegedy et al., "Going Deeper with Convolutions", 2014, arXiv:1409.4842 (random crops).
     H. Zhang et al., "mixup: Beyond Empirical Risk Minimization", 2017, arXiv:1710.09412.
 """
 
@@ -50,13 +50,13 @@ def random_part(
     area: tuple[float, float] = (0.08, 1.0),
     ratio: tuple[float, float] = (3 / 4, 4 / 3),
 ) -> np.ndarray:
-    """A random part of an image, stretched to ``[size, size, channels]``.
+    """A random crop of an image, resized to ``[size, size, channels]``.
 
     Args:
         image: uint8 ``[height, width, channels]``.
         size: sides of the result.
-        generator: draws area and place uniformly, the ratio of the sides in its logarithm.
-        area: range of the part's share of the image.
+        generator: draws area and position uniformly, the aspect ratio log-uniformly.
+        area: range of the crop's share of the image.
         ratio: range of its width over its height.
     """
     height, width = image.shape[:2]
@@ -88,10 +88,7 @@ def _stretch(image: np.ndarray, height: int, width: int) -> np.ndarray:
 
 
 def normalize(images: np.ndarray, mean: tuple[float, ...], std: tuple[float, ...]) -> np.ndarray:
-    """Bytes ``[..., channels]`` as float32, less the mean and over the deviation by channel.
-
-    Both are those of pixels in [0, 1].
-    """
+    """Standardizes uint8 ``[..., channels]`` to float32; `mean`, `std` are of pixels in [0, 1]."""
     factor = np.float32(1 / 255) / np.asarray(std, np.float32)
     offset = np.asarray(mean, np.float32) / np.asarray(std, np.float32)
     # Repeated along a row of pixels: NumPy is slow in loops as short as three channels.

@@ -1,11 +1,10 @@
 """Initial variables of a network, calibrated clipping ranges, and batch norm statistics.
 
-In a pass of calibration activations stay in float, and each site notes the clips that its quantizer
-would choose for the batch; their mean over a few batches is the start of training.
+In a calibration pass activations stay in float, and each site records the clips that its quantizer
+would choose for the batch; training starts from their mean over a few batches.
 
-The mean of the learners' weights is another model than each of theirs, and after few steps moving
-averages still remember the first weights.  So the averaged model looks at some batches of training
-images, its weights fixed.  From means m and variances v of each batch,
+The averaged model differs from each learner's, and in short runs moving averages lag.  So its batch
+norm statistics are re-estimated on training batches.  From their means m and variances v,
 
     mean = E[m],    var = E[v + m^2] - mean^2.
 
@@ -58,7 +57,7 @@ def calibrate(
 ) -> dict[str, Any]:
     """Chooses all clips of a quantized network, as means over a number of batches of images.
 
-    Batches may have an axis of learners in front; parameters are in float.
+    Batches may have a leading learner axis; parameters are in float.
 
     Returns:
         The collection "clips", that of weights under "weights".

@@ -39,7 +39,7 @@ class Classifier(NamedTuple):
 
 
 class Score(NamedTuple):
-    """How well a classifier does on labeled images."""
+    """Metrics of a classifier on labeled images."""
 
     loss: float  # mean cross entropy
     accuracy: float  # share of images whose class is the likeliest, 0 to 1
@@ -61,7 +61,7 @@ def create_network(config: NetworkConfig, num_classes: int) -> Network:
 def evaluate(
     classifier: Classifier, data: ImageData, *, batch_size: int = 200, number: int | None = None
 ) -> Score:
-    """Scores a classifier on the images for tests, or on the first `number` of them."""
+    """Scores a classifier on the test images, or on the first `number` of them."""
     if data.class_names != classifier.class_names:
         raise ValueError(
             f"`data` must have the classes of the model, {list(classifier.class_names)[:5]}, got "
@@ -75,7 +75,7 @@ def evaluate(
         logits = np.asarray(_logits(classifier.network, variables, batch["images"]))[valid]
         labels = np.argmax(batch["targets"][valid], axis=-1)
         right = logits[np.arange(len(labels)), labels]
-        # Of equal logits the first wins; the right class is last where there are no numbers.
+        # Of equal logits the first wins; with NaN logits the right class ranks last.
         earlier = np.arange(logits.shape[1]) < labels[:, None]
         beaten = np.where(earlier, logits < right[:, None], logits <= right[:, None])
         rank = np.sum(~beaten, axis=-1)
@@ -103,11 +103,7 @@ def save(path: str | os.PathLike, classifier: Classifier) -> None:
 
 
 def load(path: str | os.PathLike) -> Classifier:
-    """Unpacks a classifier.
-
-    Raises:
-        ValueError: if the file is none.
-    """
+    """Loads a packed classifier, or raises ValueError."""
 
     def build(header: dict[str, str], variables: dict[str, Any]) -> Classifier:
         found = Classifier(

@@ -9,7 +9,7 @@ from ..core.learners_config import CompressionConfig, LearnersConfig
 
 PolicyName = Literal["int4", "int4_max", "int8"]  # `policies`
 
-# The tasks of the large-batch study, see `image_study_config`, and all networks of the catalog.
+# The tasks of the large-batch study, see `study_config`, and all networks of the catalog.
 CifarTask = Literal[
     "efficientnet_b0",
     "senet18",
@@ -40,7 +40,7 @@ class Changes:
     """Parameter of mixup, for instance 0.2; 0 turns it off."""
 
     def check(self) -> None:
-        """Refuses numbers out of range."""
+        """Refuses values out of range."""
         if self.padding < 0:
             raise ValueError(f"`padding` must be at least 0, got {self.padding}.")
         if self.mixup < 0:
@@ -72,8 +72,7 @@ class NetworkConfig:
     width: Annotated[float, tyro.conf.arg(aliases=["--width"])] = 1.0
     """Width multiplier of all channels."""
     precision: Literal["float32", "bfloat16"] = "float32"
-    """Precision of activations and matrix products; parameters, statistics and logits stay in
-    float32."""
+    """Precision of activations and products; parameters, statistics and logits stay in float32."""
     quantize: PolicyName | None = None
     """Quantization-aware training by a named policy, after calibration."""
 
@@ -87,8 +86,7 @@ class OptimizerConfig:
     learning_rate: float = 0.1
     """Peak learning rate."""
     schedule: Literal["steps", "cosine", "constant"] = "steps"
-    """`steps` divides the rate by 10 at one half and at three quarters of the run, `cosine` lowers
-    it to zero."""
+    """`steps` divides the rate by 10 at 50% and 75% of the run; `cosine` decays it to zero."""
     warmup: float = 0.05
     """Fraction of the steps in which the learning rate rises linearly."""
     momentum: float = 0.9
@@ -98,11 +96,10 @@ class OptimizerConfig:
     label_smoothing: float = 0.0
     """Label smoothing: probability spread evenly over all classes."""
     average: float = 0.0
-    """Decay of an exponential moving average of the weights, which is then evaluated; 0 turns it
-    off."""
+    """Decay of an exponential moving average of the weights, used for evaluation; 0 disables it."""
     microbatches: int = 1
-    """Gradient accumulation: parts of a learner's batch that are computed one after another, to
-    save memory; batch norm normalizes each by its own statistics."""
+    """Gradient accumulation: sequential parts of a learner's batch, to save memory; each has its
+    own batch norm statistics."""
     clip_rate: Annotated[
         float, tyro.conf.arg(name="quantizer-learning-rate", aliases=["--optimizer.clip-rate"])
     ] = 0.1

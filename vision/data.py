@@ -48,7 +48,7 @@ class Scale:
 
 FASHION_SCALE = Scale((0.2860,), (0.3530,))  # of all 60,000 training images
 IMAGENET_SCALE = Scale((0.485, 0.456, 0.406), (0.229, 0.224, 0.225))
-# Name, its split for tests, and the scale of its pixels, as commonly used.
+# Name, its test split, and the scale of its pixels, as commonly used.
 NAMED = {
     "cifar10": ("test", Scale((0.4914, 0.4822, 0.4465), (0.2470, 0.2435, 0.2616))),
     "cifar100": ("test", Scale((0.5071, 0.4865, 0.4409), (0.2673, 0.2564, 0.2762))),
@@ -124,7 +124,7 @@ def open_data(
 
 
 def fashion() -> ImageData:
-    """The bundled subset of Fashion-MNIST: 6,000 images for training and 2,000 for tests."""
+    """The bundled subset of Fashion-MNIST: 6,000 training and 2,000 test images."""
     with np.load(BUNDLED, allow_pickle=False) as archive:
         arrays = {name: archive[name] for name in archive.files}
 

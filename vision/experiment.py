@@ -1,14 +1,14 @@
 """Training and evaluation of an image classifier in a run folder.
 
-Its run folder has, beside what any has (see `core.runs.run_folder`),
+Besides the usual files (see `core.runs.run_folder`), the run folder holds
 
     classifier.safetensors   the averaged model at the end, packed
-    result.json              loss and accuracy on the images for tests
+    result.json              loss and accuracy on the test images
     curves.png               loss, accuracy and learning rates by step
 
-The model to score is the mean over the learners, of their moving averages if they keep any, with
-statistics estimated anew from training images, or else the mean of theirs.  It is that of the last
-step: nothing is chosen by the images for tests, on which validation only looks.
+The scored model is the final mean over the learners, of their moving averages if they keep any,
+with batch norm statistics re-estimated on training images, or else averaged.  Validation logs test
+metrics, but nothing is selected by them.
 """
 
 import math
@@ -32,7 +32,7 @@ from .policies import named_policy
 
 PACKED = "classifier.safetensors"
 RESULT = "result.json"
-DIGESTED = 100  # images of a split whose pixels a run remembers
+DIGESTED = 100  # images of a split whose pixels enter its digest
 
 
 def train(
@@ -96,7 +96,7 @@ def train(
 
 
 def digest(data: ImageData) -> data_digest.Digests:
-    """What a run remembers of its images: classes, labels, and some of the pixels."""
+    """Digests of a run's data: classes, labels, and some of the pixels."""
     parts: dict[str, Any] = {"classes": data.class_names}
     for name, images in (("training images", data.train), ("images for tests", data.test)):
         some = range(0, len(images), max(1, len(images) // DIGESTED))
@@ -105,7 +105,7 @@ def digest(data: ImageData) -> data_digest.Digests:
 
 
 def training_batches(config: VisionConfig, data: ImageData) -> Any:
-    """The batches of a run, without end, with a resumable position, or by learner and step."""
+    """The endless batches of a run, with a resumable position, or by learner and step."""
     read = loader.learner_batches if config.learners.asynchronous else loader.batches
     return read(
         data,
@@ -142,7 +142,7 @@ def _draw(config: VisionConfig, data: ImageData, *, calibrates: bool) -> tuple[d
 
 
 def _sample(config: VisionConfig, data: ImageData) -> Any:
-    """Batches of all learners, whoever reads them in training."""
+    """Batches of all learners, whatever the training engine."""
     learners = replace(config.learners, engine="vmap")
     return training_batches(replace(config, learners=learners), data)
 
@@ -153,7 +153,7 @@ def averaged(config: VisionConfig, data: ImageData, state: loop.TrainState) -> C
 
 
 def _pack(config: VisionConfig, data: ImageData, model: Model) -> Classifier:
-    """The classifier of a mean model; what it says of statistics is {} without batch norm."""
+    """The classifier of a mean model; its statistics are {} without batch norm."""
     variables, statistics = model
     if statistics != {} and config.statistics_images:
         statistics = calibration.estimate(
@@ -213,7 +213,7 @@ def score_run(folder: str | Path, data: ImageData | None = None, seconds: float 
 
 
 def _interval(score: Score) -> tuple[float, float]:
-    """The 95% interval of Wilson for the accuracy."""
+    """The 95% Wilson interval of the accuracy."""
     n, p, z = score.number, score.accuracy, 1.96
     center = (p + z * z / (2 * n)) / (1 + z * z / n)
     half = z * math.sqrt(p * (1 - p) / n + z * z / (4 * n * n)) / (1 + z * z / n)

@@ -35,6 +35,6 @@ def draw_run(log: Sequence[Mapping[str, Any]], path: str | os.PathLike[str]) -> 
 
 
 def save(figure: Figure, path: str | os.PathLike[str]) -> None:
-    """Writes a figure as a PNG file, all of it or nothing."""
+    """Writes a figure as a PNG file, atomically."""
     with whole_file.draft(path) as part:
         figure.savefig(part, format="png", dpi=120)

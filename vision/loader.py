@@ -1,8 +1,7 @@
 """Batches of images for training and evaluation, on grain.
 
-Batch ``i`` is a pure function of the seed, so the iterator's state is a number: a run that resumes
-from it sees the batches it would have seen.  Each epoch goes through the images in a new order and
-leaves out those that fill no batch.  Images are read and changed in background threads.
+Batch ``i`` is a pure function of the seed, so the iterator's state is one index.  An epoch drops
+the images that fill no batch.  Images are loaded and augmented in background threads.
 
 A batch is a dict with
 
@@ -59,15 +58,15 @@ def batches(
     seed: int = 0,
     num_threads: int = 2,
 ) -> grain.DatasetIterator[Batch]:
-    """Training batches without end, with ``get_state()`` and ``set_state(state)`` to resume.
+    """Endless training batches, with ``get_state()`` and ``set_state(state)`` to resume.
 
     Args:
         data: the data set, whose training images are read.
         batch_size: rows of a batch, over all learners.
         size: sides of the images that the network sees.
         num_learners: adds the leading axis; must divide `batch_size`.
-        changes: what training changes; by default `Changes()`.
-        seed: of the order and of all changes.
+        changes: data augmentation; by default `Changes()`.
+        seed: of the order and the augmentation.
         num_threads: background readers; 0 reads in the calling thread.
 
     Example:
@@ -104,7 +103,7 @@ def _prepare(
     changes: Changes | None = None,
     seed: int = 0,
 ) -> tuple[_Plan, Callable[[int, np.ndarray], Batch]]:
-    """The images of each batch, and what makes a batch of its number and them."""
+    """The images of each batch, and a function from batch index and images to the batch."""
     changes = changes or Changes()
     changes.check()
     if not 1 <= batch_size <= len(data.train):
@@ -141,7 +140,7 @@ def evaluation_batches(
     size: int = 32,
     number: int | None = None,
 ) -> Iterator[tuple[Batch, np.ndarray]]:
-    """Images once and unchanged, in the order of the split.
+    """One pass without augmentation, in the order of the split.
 
     Args:
         data: the data set.

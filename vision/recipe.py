@@ -2,9 +2,9 @@
 
     loss = mean over rows of - sum_c target_c log softmax(logits)_c
 
-Batch norm divides by the statistics of a learner's own batch; what the network reports of them goes
-to ``core.training``, which keeps their moving averages.  Weight decay is that of kernels, added to
-the gradient before momentum, as in the definitions' recipes.
+Batch norm divides by the statistics of a learner's own batch; the network reports them to
+``core.training``, which keeps their moving averages.  Weight decay is that of kernels, added to the
+gradient before momentum, as in the definitions' recipes.
 
 References:
     P. Goyal et al., "Accurate, Large Minibatch SGD: Training ImageNet in 1 Hour", 2017,

@@ -1,9 +1,8 @@
 """Images as array_record files, by tensorflow-datasets: its own data sets, and folders of images.
 
-Images are stored as they came, as JPEG or PNG, and decoded when they are read; small ones only
-once.  The folder of a prepared data set appears only when it is complete.  The names of the user's
-own hold a digest of the files that went in, so that changed images are never mistaken for prepared
-ones.
+Images are stored as JPEG or PNG and decoded on access; small ones are cached.  A prepared folder is
+written atomically.  For a user's images its name holds a digest of their files, so that changed
+images are never mistaken for prepared ones.
 """
 
 import contextlib
@@ -111,16 +110,12 @@ class Folder(tfds.core.GeneratorBasedBuilder):
 
 
 def decode(content: bytes, num_channels: int) -> np.ndarray:
-    """The pixels of an encoded image, uint8 ``[height, width, num_channels]``.
-
-    Raises:
-        ValueError: if the image is corrupt or cut off.
-    """
+    """Decodes an image to uint8 ``[height, width, num_channels]``; ValueError if it is corrupt."""
     try:
         with Image.open(io.BytesIO(content)) as image:
             pixels = np.asarray(image.convert("L" if num_channels == 1 else "RGB"))
     except (OSError, SyntaxError, ValueError, Image.DecompressionBombError) as error:
-        # The name of the file in memory, a number that changes, helps nobody.
+        # Pillow's message would name the address of the buffer.
         reason = "unknown format" if "cannot identify" in str(error) else error
         raise ValueError(f"not a readable image ({reason})") from None
     return pixels.reshape(*pixels.shape[:2], num_channels)
@@ -145,12 +140,9 @@ def open_folder(
 
 
 def open_named(name: str, splits: Mapping[str, str], data_dir: str | os.PathLike[str]) -> Opened:
-    """Prepares a data set of tensorflow-datasets unless it is prepared, and opens it.
+    """Prepares a data set of tensorflow-datasets if needed, and opens it; ValueError on failure.
 
-    Splits are given by our names, with theirs.
-
-    Raises:
-        ValueError: if it cannot be prepared.
+    `splits` maps our split names to theirs.
     """
     with data_folder.plain_failures(name, data_dir):
         options: Any = {"data_dir": paths.plain_path(data_dir), "file_format": "array_record"}
@@ -162,7 +154,7 @@ def list_images(path: pathlib.Path) -> list[Row]:
     """The images of a folder, in the order of their names.
 
     Raises:
-        ValueError: if there is none, or a class has images for tests only.
+        ValueError: if there is none, or a class has only test images.
     """
     has_splits = (path / "train").is_dir() and (path / "test").is_dir()
     roots = {name: path / name for name in ("train", "test")} if has_splits else {"": path}
@@ -246,7 +238,7 @@ def _labels(
 
 
 def _digest(rows: Sequence[Row], on_error: str) -> str:
-    """Hexadecimal digits that change with the images' files."""
+    """A digest of the image files' paths, sizes and modification times."""
     digest = hashlib.sha256(on_error.encode())
     for row in rows:
         state = row.path.stat()

@@ -1,7 +1,6 @@
 """Resumable execution of the large-batch study.
 
-Runs go into folders of their own, and what diverged says so.  Several processes share a grid by
-`part`.
+Each run has its own folder, which also records divergence.  Processes share a grid by `part`.
 """
 
 import functools
@@ -51,7 +50,7 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
 
 
 def finished(study: StudyConfig, folder: str | Path) -> list[Row]:
-    """What is there of a grid, of all its parts."""
+    """The finished runs of a grid, over all its parts."""
     places = [(each, Path(folder) / each.name) for each in study.runs()]
     return [_row(each, where) for each, where in places if _is_finished(each, where)]
 

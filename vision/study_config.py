@@ -1,12 +1,11 @@
 """The grid of the large-batch study: networks, methods, batch sizes, rates and seeds.
 
 Every run sees the same number of images.  A batch f times as large takes 1/f of the steps at f
-times the learning rate (linear scaling), times a further factor where a ladder of rates is asked
-for.
+times the learning rate (linear scaling), times each factor of `rates`.
 
 Scales are configurations: "toy" for the bundled images, "small" for CIFAR-10 on a CPU, "cifar" and
-"imagenet" with the sizes of the paper as remembered, not verified against it (batch 128 at a rate
-of 0.1, 16 learners, 320 and 90 epochs).
+"imagenet" with the paper's sizes, not verified against it (batch 128 at a rate of 0.1, 16 learners,
+320 and 90 epochs).
 
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
@@ -55,7 +54,7 @@ IMAGENET_TASKS = get_args(ImageNetTask)
 
 
 class Method(NamedTuple):
-    """A way of training together."""
+    """A distributed training method."""
 
     title: str
     learners: dict  # changes of LearnersConfig
@@ -131,11 +130,10 @@ class StudyConfig:
     networks: tuple[NetworkName, ...] = ()
     """Networks; by default the ten of CIFAR, the six of ImageNet, or ResNet-6 for `small`."""
     methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
-    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are rates, and
-    `all` compresses small arrays too."""
+    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are compression
+    rates, and `all` compresses small arrays too."""
     batches: tuple[int, ...] = (1, 4, 16)
-    """Factors of the base batch size; learning rates scale linearly, the number of images is
-    constant."""
+    """Factors of the base batch size; learning rates scale linearly, at constant epochs."""
     rates: tuple[float, ...] = (1.0,)
     """Further factors of the learning rates."""
     seeds: tuple[int, ...] = (0,)
@@ -143,16 +141,15 @@ class StudyConfig:
     epochs: float = 1.0
     """Factor of the number of steps."""
     warmup: float | None = None
-    """Fraction of the steps in which the learning rate rises linearly; by default that of the
-    scale."""
+    """Fraction of the steps with linear warm-up; by default that of the scale."""
     width: float | None = None
     """Factor of the networks' channels; that of the scale by default."""
     learners: int | None = None
     """Number of learners; that of the scale by default."""
     compression: float = 100.0
-    """Rate of the method `scalecom`."""
+    """Compression rate of the method `scalecom`."""
     diagnose: bool = False
-    """Measure the effective learning rate with every log line, for two more gradients."""
+    """Measure the effective learning rate with every log line, at the cost of two gradients."""
     slices: bool = False
     """Measure the loss along a random direction around each final model."""
     data: str | None = field(default=None, kw_only=True)
@@ -164,7 +161,7 @@ class StudyConfig:
         return self.data or SCALES[self.scale].data.name
 
     def check(self) -> None:
-        """Refuses what would only fail in the middle."""
+        """Validates all runs before any starts."""
         for name in ("methods", "batches", "rates", "seeds"):
             if not getattr(self, name):
                 raise ValueError(f"`{name}` must not be empty.")

@@ -1,7 +1,7 @@
 """Results of a study: a table and plots.
 
 A run counts as converged if its training loss over the last tenth of the log is finite and below
-half of what a network that knows nothing has, log(number of classes).
+half that of uniform predictions, log(number of classes).
 
 Slices show the loss around the classifier of a finished run (``core.training.weight_noise``).
 """
@@ -26,13 +26,13 @@ from . import classifier, figures
 from .data import ImageData, Images
 
 SLICE = "slice.json"
-NUMBER = 500  # images that the loss is a mean of
+NUMBER = 500  # images over which the loss is averaged
 
 
 def measure(
     folder: str | Path, packed: str, data: ImageData, *, reach: float = 1.0, points: int = 11
 ) -> dict[str, list[float]]:
-    """Loss on images for tests along a random direction, once for each folder.
+    """Test loss along a random direction, once for each folder.
 
     The statistics of batch norm stay those of the end of training.
 
@@ -40,7 +40,7 @@ def measure(
         folder: of a finished run; `slice.json` is written there.
         packed: name of the packed classifier in it.
         data: its images.
-        reach: the largest distance, in lengths of the weights.
+        reach: the largest distance, relative to the norm of the weights.
         points: number of positions from ``-reach`` to ``reach``.
 
     Returns:
@@ -109,7 +109,7 @@ class Cell(NamedTuple):
 
 
 def read_result(folder: str | Path) -> RunResult:
-    """The result of a finished run; one without a score, or whose score is no number, diverged."""
+    """The result of a finished run; one without a score, or whose score is NaN, diverged."""
     folder = Path(folder)
     log = metrics.read_log(folder)
     path = folder / RESULT

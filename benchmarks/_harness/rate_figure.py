@@ -1,4 +1,4 @@
-"""Measures of training against the learning rate, a line for each way to train."""
+"""Measures of training against the learning rate, a line for each training method."""
 
 from collections.abc import Mapping, Sequence
 

@@ -18,7 +18,7 @@ def alternate(
     Args:
         contenders: functions without arguments; what they return is waited for.
         turns: of each.
-        clock: tells seconds; `time.process_time` is disturbed less by other work on the machine.
+        clock: returns seconds; `time.process_time` is disturbed less by other work on the machine.
 
     Returns:
         [turns] seconds by name.

@@ -10,10 +10,10 @@ and communication of dense gradients may hide behind a part of the computation. 
 of `error_feedback.traffic`: 2 (n - 1) / n of the payload for an all-reduce around a ring.  Error
 feedback with a selection reads gradient and residual and writes residual and mean, 16 bytes for
 each parameter: where the links are fast against the memory, compression does not pay, and
-`break_even` tells from which bandwidth on.
+`break_even` returns the threshold bandwidth.
 
 A model, not a measurement: it leaves out contention, and gives what a kernel at full bandwidth
-could reach.  The model of an accelerator, `latency` and `real_time_factor`, is told in
+could reach.  The model of an accelerator, `latency` and `real_time_factor`, is described in
 `accelerator`.
 """
 

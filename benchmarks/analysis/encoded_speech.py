@@ -1,4 +1,4 @@
-"""A corpus as the encoder of the bundled recognizer reads it, with the tied state of each frame.
+"""The bundled recognizer's encoder outputs for a corpus, with the tied state of each frame.
 
 The encoder takes nearly all of the recognizer's time, so a study of many runs computes it once.
 """

@@ -90,7 +90,7 @@ _BRANCHES = re.compile(r"branch_computations=\{([^}]*)\}")
 
 
 def read(compiled: Any) -> Program:
-    """Reads a compiled program.
+    """Parses a compiled program.
 
     Args:
         compiled: what ``jax.jit(f).lower(...).compile()`` gives, or its text.

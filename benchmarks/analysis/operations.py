@@ -1,6 +1,6 @@
 """Operation counts of encoder and search for an utterance.
 
-The encoder reads a whole utterance, layer by layer,
+The encoder processes a whole utterance, layer by layer,
 
     input products      once, for all frames together
     recurrent products  once for each frame, one after the other
@@ -64,7 +64,7 @@ class Scenario:
     frames_per_second: float = 50.0
     """Frames at the encoder's input, two of 10 ms stacked."""
     labels_per_second: float = 12.4
-    """Letters and spaces of the likeliest sequence: those of the telephone prompts that ship."""
+    """Label rate of the best hypothesis: that of the bundled telephone prompts."""
     beam: int = 16
     """Hypotheses at each alignment length."""
     growing: float = 1 / 3

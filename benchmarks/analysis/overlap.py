@@ -9,9 +9,9 @@ convolutions, each multiplication and addition one, in fusions too, in loops as 
                                          the gradient may lie in between
     ATC, x_i <- sum_j W_ij (x_j + u_j):  messages need the gradient, so that none can
 
-A schedule says what may overlap; how much time that hides, only the machine tells.  The schedules
-of XLA for TPU are had without a TPU, by compiling ahead of time (`jax.experimental.topologies`)
-where libtpu is installed; on CPU collectives are synchronous, and nothing overlaps.
+A schedule says what may overlap; only a measurement shows the time saved.  The schedules of XLA for
+TPU are had without a TPU, by compiling ahead of time (`jax.experimental.topologies`) where libtpu
+is installed; on CPU collectives are synchronous, and nothing overlaps.
 """
 
 import functools
@@ -46,7 +46,7 @@ class Overlap(NamedTuple):
 
     @property
     def share(self) -> float:
-        """While a byte is on its way, the part of the call's FLOPs that is scheduled; on average.
+        """While a byte is in flight, the part of the call's FLOPs that is scheduled; on average.
 
         One if all products lie between start and end of all bytes, 0 if none does for any.
         """

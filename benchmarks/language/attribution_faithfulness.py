@@ -119,7 +119,7 @@ def main():
     lines = [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
     names = ("texts", "queries", "subsets", "encoder", "only")
     sizes = {name: getattr(options, name) for name in names}
-    usual = {name: parser.get_default(name) for name in sizes}  # of lines that do not tell
+    usual = {name: parser.get_default(name) for name in sizes}  # for lines that omit them
     done = [line for line in lines if {name: (usual | line)[name] for name in sizes} == sizes]
     host_memory.keep_freed_memory()
     corpus = data.load_corpus(options.corpus)
@@ -205,7 +205,7 @@ def retrain(problem: Problem, recipe: Recipe, weights: np.ndarray) -> np.ndarray
 
 def losses_of_half(problem: Problem, recipe: Recipe, half: np.ndarray, folder: Path) -> np.ndarray:
     """[Q] losses of the queries after training on some texts, [N] of 0 and 1; kept in `folder`."""
-    if recipe.large:  # as many steps of half the size, in which no text is read for nothing
+    if recipe.large:  # as many steps of half the size, without computing excluded texts
         kept = problem.order[half[problem.order] > 0]
         problem = problem._replace(order=np.resize(kept, (len(problem.order), BATCH // 2)))
     path = folder / f"{fingerprint((problem.rows, problem.order, half))}.json"

@@ -10,7 +10,7 @@ batch, or of a width that gossamer compiles for.  They take turns in one process
 seconds are those of the processor, for 1,000 texts.
 Captum's exact mode differentiates one example after another; its fast modes are timed too, with how
 far their scores agree with the exact ones: one of them leaves out embeddings and normalization
-without a word.  dattri projects gradients at random by default; both ways are timed.
+without a word.  dattri projects gradients at random by default; both variants are timed.
 """
 
 import argparse

@@ -129,7 +129,7 @@ def build_torch(model: Classifier, params: Any) -> Any:
 def report(title: str, contenders: dict[str, Callable], train: int, turns: int, scores: bool):
     """Prints processor seconds for 1,000 of `train` texts, and how far the scores agree.
 
-    On one core they are what a clock would tell if nothing else ran there.
+    On one core they equal the wall time if nothing else ran there.
     """
     found: dict[str, np.ndarray] = {}
 

@@ -6,7 +6,7 @@ An MLP 64-50-50-10 with plain SGD, 16 examples per learner, n learners under `vm
 A run is a scan of 100 steps, by turns: no exchange at all, a mean of the gradients (synchronous
 SGD), the fixed ring, the one-peer exponential graph and the uniform matrix, all in AWC order.
 Learner-steps per second are n times the steps; overheads are ratios of medians, and of the least
-times in parentheses, which tell more where other programs disturb.
+times in parentheses, which are more reliable under load.
 """
 
 import argparse

@@ -9,7 +9,7 @@ TPU is needed.  Models: a perceptron of four layers of 1,024 units on 4,096 exam
 transducer on 16 recordings of 4 seconds.  "Sent" is what a learner sends in a step, in units of its
 weights; the columns after it say what the compiler puts between the start and the end of an average
 byte's message: fusions, loops and products, and the part of the step's floating-point operations
-(those of products).  A schedule tells what may overlap, not what time it saves.
+(those of products).  A schedule shows what may overlap, not what time it saves.
 """
 
 import argparse

@@ -3,7 +3,7 @@
     python benchmarks/learners/wire_bytes.py
     python benchmarks/learners/wire_bytes.py --learners 16 --figure topologies.png
 
-A step mixes 1,000,000 float32 numbers (4 MB) of each learner under ``shard_map``. Bytes are those
+A step mixes 1,000,000 float32 values (4 MB) of each learner under ``shard_map``. Bytes are those
 that a learner sends, counted in the compiled program, in units of the 4 MB; a ring all-reduce sends
 2 (n - 1) / n. The spectral gap says how much of the disagreement a step removes, at worst; "exact
 after" is the number of steps that average exactly; the limit is that of the step size times the

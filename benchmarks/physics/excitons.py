@@ -5,7 +5,7 @@
 
 WSe2 in hBN. Peers are scipy's eigsh on a Cartesian grid (`analysis/exciton_cross_checks.py`) and
 qmsolve 2.0, which also calls eigsh; the size of a grid is what its accuracy costs. Times are
-medians and hold no compilation, which is told apart. Without qmsolve its rows are left out.
+medians and exclude compilation, reported separately. Without qmsolve its rows are left out.
 """
 
 import contextlib

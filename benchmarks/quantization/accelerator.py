@@ -4,7 +4,7 @@
     python benchmarks/quantization/accelerator.py --operations
     python benchmarks/quantization/accelerator.py --machine cpu
 
-Transducer and language models have the sizes that are remembered of the paper (see `PRESETS` of
+Transducer and language models have the paper's sizes (not verified against it; see `PRESETS` of
 both modules) and 46 labels; bits are those of an audit under the policies ``int4_paper`` and
 ``int8``. Prints what bounds the time, the real-time factor against the beam width, and how both
 figures of the paper's abstract, 3.4 times FP16 and a real-time factor of 0.06, move with each

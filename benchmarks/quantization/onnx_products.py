@@ -3,13 +3,13 @@
     taskset -c 0 python benchmarks/quantization/onnx_products.py
 
 First a matrix of 2048 x 8192, that of a language model of the paper's size, times 1 to 32 rows: in
-float32, as bytes, as bytes for weights of 8 bits (which have no sign either), as bytes with a sign,
-and in 4 bits (MatMulNBits); then by `core.quantization.native` with codes of 4 and 8 bits, and what
-one row could reach if the packed weights were only copied.  The matrix has to come from memory each
-time, since others are multiplied in between, as in a search.  Then the same for one of 640 x 2560,
-which stays in the cache.  Prints thousands of millions of multiplications a second.  Then the
-recursion of 640 cells over 600 frames: our Scan over codes, with and without its product, ONNX's
-LSTM operator, ONNX Runtime's DynamicQuantizeLSTM, and ours with 4-bit codes and with numbers.
+float32, as bytes, as bytes for weights of 8 bits (also unsigned), as signed bytes, and in 4 bits
+(MatMulNBits); then by `core.quantization.native` with codes of 4 and 8 bits, and what one row could
+reach if the packed weights were only copied.  The matrix has to come from memory each time, since
+others are multiplied in between, as in a search.  Then the same for one of 640 x 2560, which stays
+in the cache.  Prints billions of multiplications a second.  Then the recursion of 640 cells over
+600 frames: our Scan over codes, with and without its product, ONNX's LSTM operator, ONNX Runtime's
+DynamicQuantizeLSTM, and ours with 4-bit codes and with floats.
 """
 
 import argparse

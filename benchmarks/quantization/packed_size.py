@@ -2,7 +2,7 @@
 
     python benchmarks/quantization/packed_size.py
 
-Transducer and language models have the sizes that are remembered of the paper (see `PRESETS` of
+Transducer and language models have the paper's sizes (not verified against it; see `PRESETS` of
 both modules), 46 labels and random weights. Everything is quantized by the policy ``int4_paper``,
 packed, written to files and read back; the ratio is of four bytes for each parameter to the bytes
 of the file, header included. The head of the auxiliary loss, which recognition does not use, is

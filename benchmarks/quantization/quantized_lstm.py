@@ -6,8 +6,8 @@
 A step is the loss and its gradient with respect to weights and clips. In 4 bits it quantizes as the
 policy ``int4_paper`` does: weights anew at each step, by SAWB+ with a clip for each gate; features
 by asymmetric PACT+; hidden states by PACT+ with a clip for each direction. Both take turns in one
-process on the same inputs. The ratios are of the medians and of the least times; where other
-programs disturb, the least times tell more.
+process on the same inputs. The ratios are of the medians and of the least times; under load, the
+least times are more reliable.
 
 The second part shows what really is quantized: of our layers by the audit; of qwix, whose rules ask
 for 4-bit weights and 8-bit activations in the cells of ``nn.RNN(nn.OptimizedLSTMCell)``, by the
@@ -191,7 +191,7 @@ def count_peers(qwix: Any, variables, inputs, expected) -> None:
 
 
 def quantized(policy: Policy, params, inputs) -> tuple[Callable, dict[str, Any]]:
-    """Our layers with weights quantized on the way, and their variables, calibrated."""
+    """Our layers with weights quantized on the fly, and their variables, calibrated."""
     stack = Stack(policy)
 
     def apply(variables, inputs, **options):

@@ -2,7 +2,7 @@
 
     python benchmarks/speech/beam_search.py --rounds 3
 
-All read 6 s of telephone prompts per utterance with the recognizer that ships.  The plain search
+All decode 6 s of telephone prompts per utterance with the bundled `prompts`.  The plain search
 keeps its beam in a dictionary and calls the jitted predictor, joiner and language models once per
 alignment length, for all hypotheses of an utterance together; both give the same labels, else the
 script stops.  The density ratio takes LSTM language models of 384 and 256 cells, of random weights.
@@ -91,7 +91,7 @@ def _join(params, encoded, predicted):
 
 
 def read_one(params, language_models, frames: np.ndarray, beam: int) -> tuple[int, ...]:
-    """Reads one utterance; predictor vectors and states are kept for each label sequence."""
+    """Decodes one utterance; predictor vectors and states are kept for each label sequence."""
     fused = () if language_models is None else language_models.fusion().initial_state(1)
     start = jax.tree.map(lambda leaf: np.asarray(leaf[0]), (MODEL.initial_state(1), fused))
     memory: dict = {}
@@ -189,7 +189,7 @@ def report(params, models: FusedModels | None, encoded: jax.Array, beam: int, ro
     )
     if beam == 1:
         return line
-    # The plain search reads utterances one by one: some tell the time of all.
+    # The plain search decodes utterances one by one: time a few and extrapolate.
     few = min(batch, 4)
     expected = [read_one(params, models, frames[row], beam) for row in range(few)]
     for row, labels in enumerate(expected):

@@ -3,12 +3,12 @@
     pip install torch torchaudio
     taskset -c 0 python benchmarks/speech/beam_search_torchaudio.py
 
-Both read the same 6 s of telephone prompts per utterance, from the vectors of the encoder of the
-recognizer that ships, and emit at most four labels in a frame.  torchaudio's search takes one
-utterance at a time and expands each frame until no longer sequence beats its beam, where
-gossamer's goes by alignment length, so that the two may differ: printed are real-time factors,
-medians of a few rounds in turns, their ratios, and how many labels differ between the readings.
-Its predictor and joiner are PyTorch modules of the same weights, whose logits are compared first.
+Both decode the same 6 s of telephone prompts per utterance, from the encoder outputs of the bundled
+`prompts`, and emit at most four labels in a frame.  torchaudio's search takes one utterance at a
+time and expands each frame until no longer sequence beats its beam, where gossamer's goes by
+alignment length, so that the two may differ: printed are real-time factors, medians of a few rounds
+in turns, their ratios, and how many labels differ between transcripts. Its predictor and joiner are
+PyTorch modules of the same weights, whose logits are compared first.
 """
 
 import argparse
@@ -85,7 +85,7 @@ def main():
     parser = argparse.ArgumentParser(description="Beam search: gossamer and torchaudio.")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--beams", nargs="+", type=int, default=[4, 16])
-    parser.add_argument("--utterances", type=int, default=4, help="that torchaudio reads")
+    parser.add_argument("--utterances", type=int, default=4, help="that torchaudio decodes")
     options = parser.parse_args()
     torch, torchaudio = peers.require("torch"), peers.require("torchaudio")
     torch.set_num_threads(1)

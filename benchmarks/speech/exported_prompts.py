@@ -1,11 +1,11 @@
-"""Exported recognizers on the telephone prompts: do they read what JAX reads, how fast they start.
+"""Exported recognizers on the telephone prompts: agreement with JAX, and startup time.
 
     python benchmarks/speech/exported_prompts.py float32=prompts int8=runs/int8 int4=runs/int4_paper
 
-Reads the development and test recordings (105) by JAX and by each arithmetic of ONNX Runtime, with
-greedy search and a beam of 8, nothing pruned. Prints errors and how many transcripts are the same.
-Then starts each folder as a program of its own that reads one recording, and prints the time until
-it has ended, the least of several, and its peak memory.
+Transcribes the development and test recordings (105) by JAX and by each arithmetic of ONNX Runtime,
+with greedy search and a beam of 8, nothing pruned. Prints errors and how many transcripts are the
+same. Then starts each folder as a program of its own that transcribes one recording, and prints the
+time until it has ended, the least of several, and its peak memory.
 """
 
 import argparse

@@ -3,10 +3,10 @@
     gossamer export prompts --output exported
     taskset -c 0 python benchmarks/speech/exported_search.py exported
 
-Reads the development and test recordings (105) once for each pruning.  Prints word errors, how many
-texts are those of the search that drops nothing, and for a second of speech how often each network
-runs, how many rows it gets each time, and how many milliseconds it takes; then those that are left
-to Python.
+Decodes the development and test recordings (105) once for each pruning.  Prints word errors, how
+many texts are those of the search that drops nothing, and for a second of speech how often each
+network runs, how many rows it gets each time, and how many milliseconds it takes; then those that
+are left to Python.
 """
 
 import argparse

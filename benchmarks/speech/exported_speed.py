@@ -5,18 +5,16 @@
         --source float32=runs/source int4=runs/source-int4
 
 Encoder (6 bidirectional layers of 640, 50 frames a second), predictor (768), joiner (256) and
-language models (2 layers of 2048, one of 768) have the sizes that are remembered of the paper. How
-much a search does depends on what it reads, and random networks read nothing. So the search is
-real: predictor, joiner and language models are small trained ones, made as large as the paper's by
-units of weight zero, which takes the time of the large ones and gives the results of the small
-ones, and they read the encoder vectors that the small recognizer has of telephone prompts, 25 a
-second, with silence after each to make 50. The large encoder is random and reads the same
-recordings; its vectors are thrown away.
+language models (2 layers of 2048, one of 768) have the paper's sizes, not verified against it.
+Search cost depends on the hypotheses, and random networks emit none. So predictor, joiner and
+language models are small trained ones, widened with zero weights: they take the time of the large
+ones and give the results of the small ones. They decode the small encoder's outputs for telephone
+prompts, 25 a second, interleaved with silence to make 50. The large encoder is random and runs on
+the same recordings; its outputs are discarded.
 
-The rows "packed" are those of `gossamer transcribe`, which reads packed files in machine code of
-our own; the others are exports, read by ONNX Runtime.  The streaming encoder has 6 layers of 1088
-in one direction and reads parts of 0.32 s.  Prints real-time factors and the bytes of all files
-that a search needs.
+The rows "packed" use the native kernels, as `gossamer transcribe` does; the others are exports in
+ONNX Runtime.  The streaming encoder has 6 unidirectional layers of 1088 and takes chunks of 0.32 s.
+Prints real-time factors and the bytes of all files that a search needs.
 """
 
 import argparse
@@ -62,12 +60,7 @@ WEIGHTS = {"external_weight": 0.2, "source_weight": 0.1, "length_reward": 0.1}
 
 
 def widen(tree: Any, like: Any) -> Any:
-    """The same function in larger sizes: units of weight zero added, to each gate by itself.
-
-    Args:
-        tree: parameters of a small network, arrays or codes.
-        like: shapes of the large network's.
-    """
+    """Pads parameters (arrays or codes) with zero units, gate by gate, to the shapes of `like`."""
 
     def pad(name: str, x: Any, shape: tuple[int, ...]) -> Any:
         if isinstance(x, Quantized):
@@ -143,7 +136,7 @@ def enlarge_model(small: TrainedLanguageModel, preset: str) -> TrainedLanguageMo
 
 
 def encode(small: Recognizer, waveforms: list[np.ndarray]) -> list[np.ndarray]:
-    """What the search reads: vectors of the small encoder, with silence between, widened."""
+    """Search inputs: the small encoder's outputs, interleaved with silence and widened."""
     vectors = []
     for waveform in waveforms:
         x = jnp.asarray(waveform)[None]
@@ -231,14 +224,8 @@ def time_xla(
         return search
 
     def measure(beam, models):
-        return timed(lambda: run(build_once(beam, models), encoded, paddings), options.rounds)
-
-    programs: dict[Any, Any] = {}
-
-    def build_once(beam, models):
-        key = beam, models is None
-        programs.setdefault(key, build(beam, models))
-        return programs[key]
+        search = build(beam, models)
+        return timed(lambda: run(search, encoded, paddings), options.rounds)
 
     return (
         encoder,
@@ -314,7 +301,7 @@ def main():
                 )
                 transcriber = Transcriber(path)
                 gc.collect()
-                gc.freeze()  # a program that reads speech does not hold all of JAX
+                gc.freeze()  # a deployed recognizer does not load all of JAX
                 if kind == model_kind:
                     export(streaming, f"{path}-parts", arithmetic=kind)
                     encoders = [

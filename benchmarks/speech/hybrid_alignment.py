@@ -5,8 +5,8 @@
 
 Pocketsphinx dates words to 10 ms with Gaussian mixtures of wide-band US English
 (tools/forced_alignment.py wrote its times, speech/prompts/words.tsv); the hybrid dates them to
-20 ms and has learned from the training prompts where phones begin, from a flat start.  Neither is
-the truth.  Prints the absolute differences of word starts and ends, of recordings that both align.
+20 ms and was trained on the training prompts from a flat start.  Neither is the truth.  Prints the
+absolute differences of word starts and ends, of recordings that both align.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Ways to train together on frames of the telephone prompts, against learning rate and batch.
+"""Distributed training methods on frames of the telephone prompts, against learning rate and batch.
 
     gossamer train hybrid --run runs/hybrid
     python benchmarks/speech/hybrid_learners.py runs/hybrid --folder runs/hybrid-learners
@@ -50,7 +50,7 @@ MEASURES = {"loss": "cross-entropy, nats", "wer": "word error rate, development"
 
 
 def main():
-    parser = argparse.ArgumentParser(description="Trains an acoustic model in different ways.")
+    parser = argparse.ArgumentParser(description="Trains an acoustic model by several methods.")
     parser.add_argument("run", type=Path, help="finished run of `gossamer train hybrid`")
     parser.add_argument("--folder", type=Path, default=Path("runs/hybrid-learners"))
     parser.add_argument("--methods", nargs="+", choices=METHODS, default=list(METHODS))

@@ -2,8 +2,8 @@
 
     OPENBLAS_NUM_THREADS=1 taskset -c 0 python benchmarks/speech/hybrid_products.py speakers.tsv
 
-Each test recording of the list is read in both ways, by turns.  Prints the seconds in products with
-weights and in all, and word errors with a paired interval.
+Each test recording of the list is decoded by both paths in turn.  Prints the seconds in products
+with weights and in all, and word errors with a paired interval.
 """
 
 import argparse

@@ -7,8 +7,7 @@ All have the same weights and take turns in one process on the same inputs, with
 differentiate with respect to inputs and parameters; outputs and gradients must agree.  The floor is
 the time of the matrix products alone, a multiplication and an addition per weight, row and frame
 going forward and twice as many going back, at the rate of a large square product that takes its
-turn among the rest.  The rates are of the medians; where other programs disturb, the least times
-tell more.
+turn among the rest.  The rates are of the medians; under load, the least times are more reliable.
 """
 
 import argparse

@@ -3,7 +3,7 @@
     python benchmarks/speech/prompts_fusion.py --recognizers prompts runs/int4_paper \
         --external runs/external runs/external4 --source runs/source runs/source4
 
-Every recognizer reads without language models and with each pair of them. Rates have the interval
+Every recognizer decodes without language models and with each pair of them. Rates have the interval
 of `gossamer evaluate`; the last column is the difference from the first recognizer with the first
 pair, on development and test utterances together (105, 659 words), with its 95% interval by a
 paired bootstrap, see `prompts_paired`. Weights are what `gossamer evaluate --tune` found for the
@@ -24,7 +24,7 @@ BEAM = 8
 
 
 def main():
-    parser = argparse.ArgumentParser(description="Reads the prompts with language models.")
+    parser = argparse.ArgumentParser(description="Decodes the prompts with language models.")
     parser.add_argument("--recognizers", nargs="+", required=True)
     parser.add_argument("--external", nargs="+", required=True, help="language models to add")
     parser.add_argument("--source", nargs="+", required=True, help="to subtract, one for each")

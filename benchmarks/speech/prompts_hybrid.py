@@ -5,7 +5,7 @@ r"""Hybrid recognizers on the held-out telephone prompts: bits of the network, o
         --optimizer.steps 300 --optimizer.peak-learning-rate 1e-3
     python benchmarks/speech/prompts_hybrid.py runs/hybrid runs/hybrid4
 
-Each network reads the test recordings with n-grams of one to four words, counted on the training
+Each network decodes the test recordings with n-grams of one to four words, counted on the training
 transcripts.  What can be said is either every word of the corpus (a closed vocabulary, as when the
 prompts of a product are known), or those of the training transcripts alone, which lack one test
 word in eight.  The acoustic scale of each row is the best on the development recordings.

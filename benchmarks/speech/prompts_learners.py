@@ -1,4 +1,4 @@
-"""Ways to train together on the telephone prompts, against learning rate and number of learners.
+"""Distributed training on the telephone prompts, against learning rate and number of learners.
 
     gossamer bench prompts_learners --folder runs/learners
     gossamer bench prompts_learners --learners 16 --batches 2 --steps 360 --rates 16e-3 32e-3
@@ -49,7 +49,7 @@ MEASURES = {"loss": "training loss", "dev": "word error rate, development"}
 
 
 def main():
-    parser = argparse.ArgumentParser(description="Trains the demo in different ways.")
+    parser = argparse.ArgumentParser(description="Trains the demo by several methods.")
     parser.add_argument("--folder", type=Path, default=Path("runs/learners"))
     parser.add_argument("--methods", nargs="+", choices=METHODS, default=DENSE)
     parser.add_argument("--learners", nargs="+", type=int, default=[4])

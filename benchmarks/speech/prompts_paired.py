@@ -5,8 +5,8 @@
 
 Development and test utterances together (105, 659 words); the difference of each run from the first
 with its 95% interval by a paired bootstrap over utterances, which the spread between utterances
-does not widen. A run is a folder, a packed recognizer or the name of one that ships; several with a
-plus between them read together.
+does not widen. A run is a folder, a packed recognizer or a bundled model; several joined by a plus
+form an ensemble.
 """
 
 import argparse

@@ -1,12 +1,12 @@
 """Our packed recognizer against pocketsphinx on the held-out telephone prompts.
 
     pip install pocketsphinx
-    python benchmarks/speech/prompts_pocketsphinx.py                    # the recognizer that ships
+    python benchmarks/speech/prompts_pocketsphinx.py                    # the bundled `prompts`
     python benchmarks/speech/prompts_pocketsphinx.py --run runs/small   # your own
     python benchmarks/speech/prompts_pocketsphinx.py --peer-only
 
-Pocketsphinx runs with the US-English models of its wheel and its default beams and weights, in
-four ways, each kinder than the one before: fed in blocks as from a microphone, so that the cepstral
+Pocketsphinx runs with the US-English models of its wheel and its default beams and weights, in four
+setups, each more favorable than the last: fed in blocks as from a microphone, so that the cepstral
 mean is a running one; with whole utterances, whose own mean is subtracted; with a trigram of our
 training transcripts in place of its general one, since our recognizer too has read them; and with
 the empty band above 4 kHz filled by a mirror image of the band below, since its acoustic model
@@ -59,7 +59,7 @@ class Row(NamedTuple):
 def main():
     parser = argparse.ArgumentParser(description="Held-out prompts: gossamer and pocketsphinx.")
     parser.add_argument("--run", type=Path, help="run folder of your own recognizer")
-    parser.add_argument("--pretrained", default="prompts", help="recognizer that ships")
+    parser.add_argument("--pretrained", default="prompts", help="bundled recognizer")
     parser.add_argument("--peer-only", action="store_true", help="pocketsphinx alone")
     options = parser.parse_args()
     prompts = corpus.telephone_prompts()
@@ -123,7 +123,7 @@ def pulse_codes(utterance: corpus.Utterance, mirror: float) -> np.ndarray:
 
 
 def read(decoder: Any, codes: np.ndarray, *, whole: bool) -> str:
-    """What the peer hears in one utterance."""
+    """The peer's transcript of one utterance."""
     decoder.start_utt()
     if whole:
         decoder.process_raw(codes.tobytes(), full_utt=True)

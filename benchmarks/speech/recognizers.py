@@ -7,10 +7,10 @@
     taskset -c 1 gossamer bench recognizers wav2vec2 facebook/wav2vec2-base-960h speech.tsv
     taskset -c 1 gossamer bench recognizers pocketsphinx default speech.tsv
 
-The test rows of the list are read one by one.  Figures, as Whisper writes them, count as their
-digits, 42 as "four two", words in capitals as their letters, and "Mr." as "mister".  Loading is not
-counted.  Memory is the most that the process held.  All get whole recordings, so the latency of the
-first word is that of the text: the median time for a recording.  For streams see
+The test rows of the list are transcribed one by one.  Figures, as Whisper writes them, count as
+their digits, 42 as "four two", words in capitals as their letters, and "Mr." as "mister".  Loading
+is not counted.  Memory is the most that the process held.  All get whole recordings, so the latency
+of the first word is that of the text: the median time for a recording.  For streams see
 `streams.py`.
 """
 
@@ -84,7 +84,7 @@ def _open_ours(options: argparse.Namespace) -> tuple[int, Read]:
 
 
 def open_transducer(name: str) -> tuple[Transcriber, Search]:
-    """A run or one that ships, with the search that it ships with, if any."""
+    """A run or a bundled transducer, with its bundled decoding options, if any."""
     find = packed_recognizer.run_file if Path(name).is_dir() else packed_recognizer.shipped_file
     own = SearchOptions(**bundled.shipped_search(name))
     transducer = packed_transducer.read(find(name), own.weighted_paths, own.length_reward)
@@ -92,7 +92,7 @@ def open_transducer(name: str) -> tuple[Transcriber, Search]:
 
 
 def _open_transformer(options: argparse.Namespace) -> tuple[int, Read]:
-    """Whisper, which writes words, or wav2vec 2.0, which tells the letter of each frame."""
+    """Whisper, which writes words, or wav2vec 2.0, which predicts the character of each frame."""
     transformers, torch = peers.require("transformers"), peers.require("torch")
     torch.set_num_threads(1)
     processor = transformers.AutoProcessor.from_pretrained(options.model)

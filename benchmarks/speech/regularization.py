@@ -35,7 +35,7 @@ PLAIN = {
     "model": {"encoder_layers": 1, "encoder_size": 128, "predictor_size": 128, "joiner_size": 96},
     "optimizer": {"ctc_steps": 100, "peak_learning_rate": 6e-3},
 }
-# The papers' numbers are not known.  These drop and insert a seventh of the frames, replace a
+# The papers' values are not known.  These drop and insert a seventh of the frames, replace a
 # twentieth of the predictor's letters, draw up to a tenth of them, and swap a tenth of the texts.
 LENGTHS = {"drop_fraction": 0.05, "drop_run": 3, "insert_fraction": 0.05, "insert_run": 3}
 PAPERS = {

@@ -28,7 +28,7 @@ BEAM = 10.0  # with the default, the search takes as long as the training
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Trains acoustic models in different ways.")
+    parser = argparse.ArgumentParser(description="Trains acoustic models by several methods.")
     parser.add_argument("recordings", type=Path, help="list of recordings, see docs/data.md")
     parser.add_argument("--run", type=Path, default=Path("runs/speech-study"))
     usual = ["ssgd", "ssgd_star", "dpsgd", "dpsgd_random"]

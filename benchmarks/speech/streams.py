@@ -1,11 +1,11 @@
-"""Errors, speed and delays of a transducer that reads recordings while they are spoken.
+"""Errors, speed and latency of a streaming transducer.
 
     taskset -c 1 python benchmarks/speech/streams.py english-transducer librispeech.tsv
 
 The test rows of the list are fed in tenths of a second.  Delays are medians on the clock of a live
-speaker: a block is read when it has been spoken and the one before has been read.  That of the
-first word goes from its first letter in the sound to the first text shown, that of the end from the
-last sample to the whole text.
+speaker: a block is decoded once it has been spoken and the previous one is done.  That of the first
+word goes from its first label in the audio to the first text shown, that of the end from the last
+sample to the whole text.
 """
 
 import argparse

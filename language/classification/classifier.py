@@ -89,11 +89,7 @@ def save(path: str | os.PathLike, trained: TrainedClassifier) -> None:
 
 
 def load(path: str | os.PathLike) -> TrainedClassifier:
-    """Reads a classifier from its file, or from the folder of its run.
-
-    Raises:
-        ValueError: if there is none.
-    """
+    """Loads a classifier from its file or run folder, or raises ValueError."""
     path = Path(path)
     path = path / PACKED if path.is_dir() else path
     remedy = "train it by `gossamer train language`"

@@ -6,11 +6,11 @@ An example is a dict of arrays without a batch axis: "ids" [T] int, "label" [] i
 programs.
 
     Nll         L(z) = -log p(y | x)
-    Removal     L(z) - L(z \ s): what a training span takes part in
+    Removal     L(z) - L(z \ s): the contribution of a training span to the loss
     Importance  -(logit_y(x) - logit_y(x \ s)): the negative importance of a span, which training
                 lowers where it makes the span matter more
     Margin      -(logit_y(x) - mean of the other logits), which training lowers where it makes the
-                text say y more
+                prediction of y more confident
 """
 
 from dataclasses import dataclass
@@ -105,10 +105,10 @@ class TappedNll:
 
 @dataclass(frozen=True)
 class TappedPredictions:
-    """The same of every class, in proportion to the root of its probability; [classes].
+    """`TappedNll` of every class, weighted by the square root of its probability; [classes].
 
     The sum of their gradients' second moments is the Fisher matrix of the model's predictions; it
-    does not vanish, as that of `TappedNll` does, where a text is known by heart.
+    does not vanish, as that of `TappedNll` does, on memorized texts.
     """
 
     model: Classifier

@@ -1,4 +1,4 @@
-"""Lengths and sketches of the gradients of single texts, without forming these gradients.
+"""Norms and sketches of per-example gradients, without materializing the gradients.
 
 For a text of T tokens the gradient of a dense layer is A^T D, with its inputs A [T, in] and the
 gradient D [T, out] of its outputs; that of the embeddings has one-hot rows for A.  So
@@ -37,7 +37,7 @@ class _Factors(NamedTuple):
     deltas: jax.Array  # D: [T, out]
 
     def square(self) -> jax.Array:
-        """Its squared length."""
+        """Its squared norm."""
         a, d = self
         return jnp.sum((a @ a.T if a.ndim == 2 else a[:, None] == a[None]) * (d @ d.T))
 
@@ -48,11 +48,7 @@ class _Factors(NamedTuple):
 
 
 def norms(loss: Nll | Margin, params: Any, examples: Example, blocks: Blocks) -> np.ndarray:
-    """[N] lengths of the gradients of texts.
-
-    Raises:
-        FloatingPointError: if one is not finite.
-    """
+    """[N] per-example gradient norms; FloatingPointError if one is not finite."""
     label = f"{describe(loss)} norms"
     found = blocks.map(functools.partial(_norms, loss), examples, params, label=label)
     return check_finite(found, "norms of gradients")
@@ -61,11 +57,7 @@ def norms(loss: Nll | Margin, params: Any, examples: Example, blocks: Blocks) ->
 def sketches(
     loss: Nll | Margin, params: Any, examples: Example, key: jax.Array, size: int, blocks: Blocks
 ) -> np.ndarray:
-    """[N, D] sketches of the gradients of texts; arguments and journals as `sketch_gradients` has.
-
-    Raises:
-        FloatingPointError: if one is not finite.
-    """
+    """[N, D] gradient sketches as by `sketch_gradients`; FloatingPointError if not finite."""
     projections = draw_projections(params, key, size)
     found = fit_blocks(blocks, params, at_least=TOGETHER).map(
         lambda block, params, _: _sketches(loss, block, params, projections),
@@ -95,7 +87,7 @@ def _sketches(loss: Nll | Margin, block: Example, params: Any, projections: Any)
 
 
 def _factor(loss: Nll | Margin, params: Any, example: Example) -> list[_Factors]:
-    """The gradient of one text, leaf by leaf; the compiler drops what nothing reads."""
+    """The gradient of one text, leaf by leaf; the compiler drops unused results."""
 
     def tapped(params, taps):
         logits, inputs = tapped_logits(loss.model, params, taps, example)

@@ -1,9 +1,8 @@
 """Training of a text classifier in a run folder.
 
 The loop is that of `core.training`.  Some tokens of each batch are masked at random, so that the
-model knows [MASK] before an explanation hides spans behind it.  After the last step training goes
-on for a little at a small learning rate, and gives the variants near the final parameters that
-TracInF and TracIn++ ask for.
+model has seen [MASK] before explanations mask spans.  A few more steps at a small learning rate
+then give the variants of the final parameters that TracInF and TracIn++ need.
 """
 
 import contextlib
@@ -39,7 +38,7 @@ WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
 
 
 class Result(NamedTuple):
-    """How good a classifier is."""
+    """Test metrics of a classifier."""
 
     accuracy: float  # on the test texts
     majority: float  # share of the largest class among them
@@ -57,7 +56,7 @@ def train(config: LanguageRun) -> Result:
         FloatingPointError: if training diverged.
     """
     config.check()
-    if config.max_length is None and (config.folder / "config.json").exists():  # it goes on
+    if config.max_length is None and (config.folder / "config.json").exists():  # resuming
         kept = run_folder.read_config(config.folder).get("max_length")
         config = dataclasses.replace(config, max_length=kept)
     config = runner.as_begun(config, config.folder)
@@ -112,7 +111,7 @@ def train(config: LanguageRun) -> Result:
 
 
 def _digest(corpus: data.Corpus) -> data_digest.Digests:
-    """What a run remembers of its texts."""
+    """Digests of a run's texts."""
     splits = {"training texts": corpus.train, "dev texts": corpus.dev, "test texts": corpus.test}
     parts = {name: [(x.text, x.label) for x in texts] for name, texts in splits.items()}
     return data_digest.digest({"classes": corpus.classes, **parts})
@@ -145,7 +144,7 @@ def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClass
 
 
 def _make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:
-    """The tokenizer of a run; by default it reads as far as nearly all training texts go."""
+    """The tokenizer of a run; its default length fits nearly all training texts."""
     if config.encoder == "minilm":
         vocabulary = minilm.load_minilm().tokenizer.vocabulary
     else:
@@ -160,13 +159,13 @@ def _make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenize
 
 
 def _tell_of_cuts(texts: list[data.Text], ids: np.ndarray, tokenizer: tokens.Tokenizer) -> None:
-    """Tells how many texts the model does not read to their end."""
+    """Reports how many texts are truncated."""
     full = (texts[row].text for row in np.flatnonzero(ids[:, -1]))
     cut = sum(tokens.unread(text, tokenizer.encode(text)) is not None for text in full)
     if cut:
         runner.console().print(
             f"{cut:,} of {len(texts):,} training texts are longer than {tokenizer.max_length} "
-            "tokens; the model reads their beginnings. `--max-length` sets it.",
+            "tokens; they are truncated. `--max-length` sets it.",
             highlight=False,
         )
 
@@ -205,7 +204,7 @@ def _rule(config: LanguageRun, rate: optax.ScalarOrSchedule) -> optax.GradientTr
 
 
 def _one_learner(config: LanguageRun, start: TrainedClassifier, found: Trained) -> loop.TrainState:
-    """The state of a learner that goes on alone: mean weights, and mean moments of Adam."""
+    """A single learner's state to continue from: mean weights, and mean moments of Adam."""
 
     def is_adam(node: Any) -> bool:
         return isinstance(node, optax.ScaleByAdamState)
@@ -223,10 +222,7 @@ def _one_learner(config: LanguageRun, start: TrainedClassifier, found: Trained) 
 
 
 def add_learner_axis(config: LanguageRun, start: TrainedClassifier, folder: Path) -> None:
-    """Rewrites the newest checkpoint of a run that began when classifiers had one learner only.
-
-    Its state had no axis of learners, and no link of gossip behind the optimizer.
-    """
+    """Upgrades the newest checkpoint of an old run: adds the learner axis and the gossip state."""
     if "learners" in run_folder.read_config(folder) or runner.is_new(folder):
         return
     _, template = make_step(config, start, _schedule(config))
@@ -244,7 +240,7 @@ def loss_function(model: Classifier, masked: float, mask_id: int) -> Callable[..
     def loss(params: Any, batch: Batch, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         mask_key, dropout_key = jax.random.split(key)
         ids = batch["ids"]
-        # Special tokens, which stand before [MASK] in every vocabulary here, stay.
+        # Special tokens, which precede [MASK] in every vocabulary here, are never masked.
         chosen = jax.random.bernoulli(mask_key, masked, ids.shape) & (ids > mask_id)
         logits = model.apply(
             {"params": params},
@@ -262,10 +258,10 @@ def loss_function(model: Classifier, masked: float, mask_id: int) -> Callable[..
 def make_variants(
     config: LanguageRun, start: TrainedClassifier, final: loop.TrainState, examples: Batch
 ) -> list[Any]:
-    """Parameters near the final ones, by training on at a small learning rate."""
+    """Parameters near the final ones, by continued training at a small learning rate."""
     schedule = optax.constant_schedule(config.peak_learning_rate / 50)
     step, state = make_step(config, start, schedule)
-    # The optimizer's moments go on as well: new ones would take large first steps.
+    # The optimizer's moments are kept: new ones would take large first steps.
     state = state._replace(params=final.params, opt_state=final.opt_state, step=final.step)
     batches = draw_batches(examples, config.batch_size, seed=config.seed + 1)
     return continued_variants(
@@ -274,7 +270,7 @@ def make_variants(
 
 
 class TextBatches(NumberedBatches):
-    """Batches without end: each pass takes the examples in another order.
+    """Endless batches, reshuffled each epoch.
 
     Args:
         examples: see `data.as_arrays`.
@@ -320,5 +316,5 @@ def measure(trained: TrainedClassifier, texts: list[data.Text]) -> Result:
 
 
 def _find(corpus: str) -> str:
-    """The corpus by a name that holds in every folder."""
+    """A corpus name that is independent of the working directory."""
     return corpus if corpus in data.CORPORA else str(Path(corpus).resolve())

@@ -1,7 +1,7 @@
 """The spans of training texts that tie them to a prediction.
 
-A span is taken alone, all other words of its text hidden: how much it speaks for the label of its
-text, times how strongly the model ties it to what is explained.
+Each span is scored with all other words masked: its margin for its text's label, times its relative
+influence on the query.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ from ..texts.tokens import TEXTS, Encoded, unread
 from . import spans
 from .spans import Span
 
-FLOOR = 0.1  # of the length of a gradient, over the median
+FLOOR = 0.1  # added to gradient norms, relative to their median
 PRICE = 0.15  # share by which the importance of a span must grow with each further word
 
 
@@ -31,13 +31,13 @@ class Scored(NamedTuple):
 
 
 class Evidence(NamedTuple):
-    """A training text and what it did."""
+    """A training text and its influence."""
 
     text: Text
     score: float  # relative influence of the whole text on the test span; positive supports
     span: Scored  # the span that matters most for it
     spans: list[Scored]  # all of its spans, in falling order of |score|
-    read: int | None = None  # characters that the model reads, None for all
+    read: int | None = None  # characters before truncation, None for all
 
 
 def examine(
@@ -51,16 +51,16 @@ def examine(
     longest: int,
     block_size: int,
 ) -> list[Evidence]:
-    """Scores the spans of training texts, all in one go.
+    """Scores the spans of training texts, all together.
 
     Args:
         model: a trained classifier.
         train: the texts it was trained on.
         rows: which of them, the strongest first.
         scores: [N] of all of them.
-        vectors: what the spans are tied to: a gradient [1, ...] at each variant of the parameters.
-        top: texts to give; those in which no span speaks for the label are passed over.
-        longest: words of a span at most.
+        vectors: the query's gradient [1, ...] at each variant of the parameters.
+        top: texts to return; those without a span of positive margin are skipped.
+        longest: maximum words in a span.
         block_size: texts in a batch.
     """
     texts = []
@@ -81,7 +81,7 @@ def examine(
     if not speaking:
         return []
     values = np.concatenate(margins)
-    # Of the other spans nothing more need be known.
+    # The other spans need no gradients.
     kept = np.isin(np.repeat(np.arange(len(texts)), np.diff(ends, prepend=0)), speaking)
     kept &= values > 0
     alone = {name: each[kept] for name, each in alone.items()}
@@ -120,22 +120,19 @@ def mean_scores(
 
 
 def raise_norms(norms: np.ndarray) -> np.ndarray:
-    """Lengths of gradients [N] to divide influences by.
-
-    The floor keeps texts that are learned to perfection, with no gradient to speak of, in place.
-    """
+    """Gradient norms [N] plus a floor, so that perfectly fitted texts do not dominate rankings."""
     return norms + FLOOR * np.median(norms)
 
 
 def find_decisive(encoded: Encoded, found: Sequence[Span], values: np.ndarray) -> int:
-    """The place of the span with the largest value for its length."""
+    """The index of the span with the largest value for its length."""
     words = [len({encoded.words[number] for number in range(*span)}) for span in found]
     price = 1 + PRICE * (np.array(words) - 1)
     return int(np.argmax(np.where(values > 0, values / price, values * price)))
 
 
 def pad(model: TrainedClassifier, encoded: Encoded) -> np.ndarray:
-    """The ids of a text, as long as the model reads."""
+    """The ids of a text, padded to the model's maximum length."""
     room = model.tokenizer.max_length - len(encoded.ids)
     return np.pad(encoded.ids, (0, room))
 
@@ -146,5 +143,5 @@ def to_characters(encoded: Encoded, span: Span, score: float) -> Scored:
 
 
 def by_size(scored: list[Scored]) -> list[Scored]:
-    """The largest first, whatever their signs."""
+    """Sorted by descending absolute score."""
     return sorted(scored, key=lambda each: -abs(each.score))

@@ -1,7 +1,6 @@
 """Explanations as highlighted terminal output and as an HTML page.
 
-The frame of the page is `explanation.html` beside this file.  Whatever comes from outside passes
-through `html.escape`.
+The template is `explanation.html` beside this file.  All external text passes `html.escape`.
 """
 
 import html
@@ -16,8 +15,8 @@ from ..texts.tokens import split_words
 from .evidence import Evidence, Scored
 from .prediction import Explanation
 
-CONTEXT = 3  # further spans of a training text that are told
-UNREAD = "Words that are struck out lie past the longest input: the model does not read them."
+CONTEXT = 3  # further spans of a training text to show
+UNREAD = "Words that are struck out exceed the maximum input length: the model does not see them."
 
 
 def show(explanation: Explanation, console) -> None:
@@ -61,7 +60,7 @@ def show(explanation: Explanation, console) -> None:
 def write_page(
     explanation: Explanation, path: str | os.PathLike[str], *, command: str, corpus: str
 ) -> None:
-    """Writes the page, all of it or nothing; it tells the command line that made it."""
+    """Writes the page atomically; it shows the command line that made it."""
     whole_file.write_text(path, render_page(explanation, command=command, corpus=corpus))
 
 
@@ -152,7 +151,7 @@ def _apart(evidence: Evidence) -> list[Scored]:
 
 
 def _mark(text: str, span: Scored, read: int | None, side: str) -> str:
-    """A text with its span marked, and struck out what the model did not read."""
+    """A text with its span marked, and its truncated end struck out."""
     read = len(text) if read is None else read
     ends = (0, span.start, span.end, read, len(text))
     before, inside, after, rest = (
@@ -163,5 +162,5 @@ def _mark(text: str, span: Scored, read: int | None, side: str) -> str:
 
 
 def _signed(value: float) -> str:
-    """A number with its sign, as text for HTML."""
+    """A signed number, as text for HTML."""
     return f"{value:+.3g}".replace("-", "&minus;")

@@ -1,25 +1,22 @@
 """Explanations of a prediction by training texts, span by span.
 
 `explain` answers three questions about a text: which class the model gives it, which span of it
-decides that, and which spans of which training texts made the model think so.
+decides that, and which spans of which training texts caused it.
 
-1. The spans of the text are hidden one at a time; the one that takes most from the logit of the
-   class is the test span.  Shorter spans come first: a longer one must earn each further word.
-2. Every training text is scored by its influence on what the test span says alone: the margin of
-   the class with all other words hidden (TracInF with `losses.Margin` for a query).  This is one
-   forward pass with a derivative for each variant of the parameters; no gradient of a training text
-   is ever formed.  (The importance itself is no such query: where the model is sure, training on
-   texts of the same class raises the logit of what is left without the span more than that of the
-   whole, so that texts of the other class come first.)
-3. Texts are ranked by that over the length of their own gradient, known from the end of training.
-   Else a few texts that the model never learned, whose gradients are hundreds of times longer than
-   those of the others, would explain everything.
-   Word-for-word duplicates of the text stand before all others.
-4. Of the first ones, both ways, every span is taken alone, too: how much it speaks for the label of
-   its text, times how strongly the model ties it to the test span (the size of the product of the
-   gradients of their margins, over the length of its own).
+1. Spans are masked one at a time; the test span is the one that lowers the class logit most, with
+   a penalty for each further word.
+2. Every training text is scored by its influence on the class margin of the test span alone, all
+   other words masked (TracInF with the query `losses.Margin`).  This is one forward-mode derivative
+   per variant of the parameters; no gradient of a training text is formed.  (The importance is a
+   poor query: for a confident model, training on texts of the same class raises the logit without
+   the span more than that of the whole text, so that texts of the other class rank first.)
+3. Texts are ranked by influence over their gradient norm, stored at the end of training; otherwise
+   a few unlearned texts with norms hundreds of times larger would explain everything.  Exact
+   duplicates of the text rank first.
+4. In the top supporting and opposing texts, each span is scored alone: its margin for its text's
+   label, times |<g, g_test>| / ||g||, with g the gradient of that margin.
 
-Many texts share each pass over the training texts, in which these texts' gradients are formed.
+Several test texts, whose gradients are formed, share each pass over the training texts.
 
 References:
     W. Zhang et al., "On Sample Based Explanation Methods for NLP: Efficiency, Faithfulness, and
@@ -69,11 +66,11 @@ class Explanation(NamedTuple):
     supporting: list[Evidence]  # falling, duplicates of the text first
     opposing: list[Evidence]  # the strongest first
     scores: np.ndarray  # [N] relative influence of every training text on the test span
-    read: int | None = None  # characters that the model reads, None for all
+    read: int | None = None  # characters before truncation, None for all
 
 
 def describe(explanation: Explanation) -> dict[str, Any]:
-    """What was found, in words and numbers: for JSON."""
+    """An explanation as a JSON-serializable dict."""
 
     def evidence(each: Evidence) -> dict[str, Any]:
         text, span = each.text, each.span
@@ -96,7 +93,7 @@ def describe(explanation: Explanation) -> dict[str, Any]:
 
 
 class _Options(NamedTuple):
-    """What `explain` looks at; see there."""
+    """See `explain`."""
 
     top: int
     candidates: int
@@ -140,13 +137,13 @@ def explain(
         span: the characters (from, to) of the test span, or its words as they stand in the text;
             by default the most important span.
         label: the class to explain; the predicted one by default.
-        top: supporting and opposing training texts to give, each.
+        top: number of supporting texts to return, and of opposing ones.
         candidates: training texts in which spans are looked for, on each side; at least `top`.
-        longest: words of a span at most.
+        longest: maximum words in a span.
         block_size: texts in a batch.
         shortlist: training texts to score, chosen by sketches of the gradients of all, for large
             training sets or networks; the others have the score 0. 0 scores all.
-        journal: folder that keeps the sketches, which take most of the time, for other calls.
+        journal: folder that caches the sketches, which take most of the time.
         report: called with the number of training texts that are scored, or sketched, and of all.
 
     Raises:
@@ -318,7 +315,7 @@ def _duplicates(
 
 
 def _rank(scores: np.ndarray, first: np.ndarray) -> np.ndarray:
-    """Rows with a positive score, the largest first but for some that stand before all others."""
+    """Rows with a positive score, descending, but those marked in `first` in front."""
     order = np.lexsort((-scores, ~first))
     return order[scores[order] > 0]
 

@@ -19,7 +19,7 @@ from ..classification.losses import Margin, Nll
 from ..texts.tokens import TEXTS
 from .evidence import mean_scores, raise_norms
 
-SIZE = 8  # of a sketch: each matrix of the parameters counts with its square
+SIZE = 8  # of a sketch: each parameter matrix is projected to SIZE x SIZE
 Examples = dict[str, np.ndarray]
 Report = Callable[[int, int], None]
 Score = Callable[[list[Any], Examples, np.ndarray], np.ndarray]
@@ -72,7 +72,7 @@ def score_shortlist(
         examples: the texts it was trained on.
         number: how many to score, half of them supporting and half opposing.
         block_size: texts in a batch.
-        journal: folder that keeps the sketches for other calls.
+        journal: folder that caches the sketches.
         report: called with the number of training texts that are sketched and of all.
     """
     key, blocks = jax.random.key(0), Blocks(block_size, padding=TEXTS)

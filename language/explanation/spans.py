@@ -1,7 +1,7 @@
 r"""Attribution between spans of texts.
 
 A span is any run of whole words.  Hiding it puts [MASK] in the place of each of its tokens, so that
-the text keeps its length.  Its importance for a class y is what that takes from the logit,
+the text keeps its length.  Its importance for a class y is the resulting drop of the logit,
 
     imp(s) = logit_y(x) - logit_y(x \ s),
 
@@ -49,17 +49,14 @@ class Hidden(NamedTuple):
     label: np.ndarray  # [S]
 
     def examples(self) -> dict[str, np.ndarray]:
-        """As the losses want them."""
+        """As the dict that the losses take."""
         return self._asdict()
 
 
 def enumerate_spans(
     text: str, encoded: Encoded, *, longest: int = 4, shortest: int = 1
 ) -> list[Span]:
-    """All runs of `shortest` to `longest` whole words that neither start nor end with a sign.
-
-    Signs between words count as words.
-    """
+    """All runs of `shortest` to `longest` words; punctuation counts, but only inside a run."""
     if not 1 <= shortest <= longest:
         raise ValueError(f"`shortest` must be from 1 to `longest`, got {shortest} and {longest}.")
     units = _units(encoded)
@@ -73,13 +70,13 @@ def enumerate_spans(
 
 
 def split_clauses(text: str, encoded: Encoded) -> list[Span]:
-    """The clauses of a text: what lies between signs and conjunctions."""
+    """The clauses of a text: what lies between punctuation and conjunctions."""
     clauses: list[Span] = []
     goes_on = False
     for unit in _units(encoded):
         word = _text_of(text, encoded, unit)
         if fold(word) in BREAKS or not _is_word(text, encoded, unit):
-            goes_on = False  # conjunctions and signs belong to no clause
+            goes_on = False  # conjunctions and punctuation belong to no clause
         elif goes_on:
             clauses[-1] = Span(clauses[-1].start, unit.end)
         else:
@@ -119,16 +116,9 @@ def hide(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) ->
 
 
 def keep(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) -> dict:
-    """A text [T] with all but a span hidden, for each span: examples of `losses.Margin`.
+    """Examples ``{"ids": [S, T], "label": [S]}`` of `losses.Margin`, one for each of S spans.
 
-    Args:
-        ids: the text, padded.
-        spans: S of its spans.
-        label: the class that is asked for.
-        mask_id: number of [MASK]; what is special stands before it, and stays.
-
-    Returns:
-        ``{"ids": [S, T], "label": [S]}``.
+    Each is the padded text [T] with all masked but the span and special tokens (below `mask_id`).
     """
     rows = np.repeat(np.where(ids < mask_id, ids, mask_id)[None], len(spans), axis=0)
     for row, span in zip(rows, spans, strict=True):
@@ -139,7 +129,7 @@ def keep(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) ->
 def span_importance(
     model: Classifier, params: Any, hidden: Hidden, *, block_size: int = 64
 ) -> np.ndarray:
-    """imp(s) of each span, [S]; positive where the span speaks for the label."""
+    """imp(s) of each span, [S]; positive where the span supports the label."""
     found = Blocks(block_size, padding=TEXTS).map(
         functools.partial(_importance, Importance(model)), hidden.examples(), params
     )
@@ -182,7 +172,7 @@ def _importance(loss: Importance, block: Any, params: Any) -> jax.Array:
 
 
 def _units(encoded: Encoded) -> list[Span]:
-    """The words and signs of a text as spans."""
+    """The words and punctuation marks of a text as spans."""
     units: list[Span] = []
     for number, word in enumerate(encoded.words):
         if word < 0:

@@ -1,13 +1,10 @@
 """Training texts whose labels look wrong.
 
-A model says of a text that it has learned by heart what its label says.  So each text is judged by
-models that never saw it: texts are dealt into folds, and for each fold models are fitted to the
-others.  Two linear ones agree on little but the truth, and their mean finds more than either: one
-of words and pairs of words, one of the sentence embeddings of MiniLM.  A label is the more suspect,
-the less probable it is beside the best other class.
+A model that has memorized a text repeats its label, so labels are checked by cross-validation.  Two
+linear models, on word uni- and bigrams and on MiniLM sentence embeddings, make different errors,
+and their mean finds more than either.  Suspicion is p(best other class) - p(label).
 
-The evidence for a suspect are training texts from which the classifier learned the opposite: their
-gradients point most against that of the suspect.
+The evidence for a suspect is the training texts whose gradients oppose its own most.
 
 References:
     C. G. Northcutt, L. Jiang, I. L. Chuang, "Confident Learning: Estimating Uncertainty in Dataset
@@ -30,7 +27,7 @@ from .evidence import raise_norms
 
 
 class Suspicions(NamedTuple):
-    """What models that never saw them think of the labels of N training texts."""
+    """Cross-validated judgments of the labels of N training texts."""
 
     suggested: np.ndarray  # [N] the most probable class besides the label
     scores: np.ndarray  # [N] by how much it is more probable than the label, from -1 to 1
@@ -48,13 +45,13 @@ def judge_labels(
     seed: int = 0,
     report: Callable[[int, int], None] | None = None,
 ) -> Suspicions:
-    """Compares the label of each text with what models without this text expect.
+    """Compares the label of each text with its out-of-fold prediction.
 
     Args:
         train: texts with their labels.
         encoder: of sentences, see `minilm.load_minilm`; None judges by words alone.
-        folds: parts of the texts, from 2 to their number.
-        seed: of the parts.
+        folds: from 2 to the number of texts.
+        seed: of the folds.
         report: called with the number of fitted models and of all.
 
     Example:
@@ -95,12 +92,9 @@ def judge_labels(
 
 
 def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Sequence[Any]]:
-    """A corpus as a table to mend and to train on, the most suspect texts first.
+    """A corpus as a table to correct and train on, the most suspect texts first.
 
-    Args:
-        corpus: its texts.
-        found: what is thought of the labels of its training texts.
-        relabel: how many of these get the suggested class, where it is more probable.
+    The first `relabel` texts get the suggested class, where it is more probable than their label.
     """
     classes = corpus.classes
     rows: list[Sequence[Any]] = [("text", "label", "split", "suggested", "suspicion")]
@@ -117,7 +111,7 @@ def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Seq
 def find_evidence(
     model: TrainedClassifier, train: Sequence[Text], rows: np.ndarray, *, number: int = 2
 ) -> list[list[Text]]:
-    """For each of some training texts, those that taught the classifier most against its label."""
+    """For each of some training texts, those whose influence opposes its label most."""
     loss, blocks = Nll(model.model), Blocks(padding=TEXTS)
     examples = as_arrays(train, model.tokenizer)
     suspects = {name: leaf[rows] for name, leaf in examples.items()}

@@ -1,1 +1,1 @@
-"""Pretrained text networks of others."""
+"""Third-party pretrained text networks."""

@@ -1,8 +1,8 @@
 """The sentence encoder all-MiniLM-L6-v2 in JAX, with weights from the Hugging Face hub.
 
 Weights (safetensors) and vocabulary are downloaded once.  An embedding is the mean hidden state of
-a text, scaled to length 1, so that the product of two is their cosine.  The row that BERT adds for
-the first of two segments is part of the positions here.
+a text, scaled to length 1, so that the product of two is their cosine.  BERT's embedding of the
+first segment is folded into the position embeddings.
 
 References:
     N. Reimers, I. Gurevych, "Sentence-BERT: Sentence Embeddings using Siamese BERT-Networks", 2019,
@@ -25,7 +25,7 @@ from ..networks import Encoder, pool
 from ..texts.tokens import Tokenizer
 
 FOLDER = "sentence-transformers/all-MiniLM-L6-v2"  # on the hub
-BUCKETS = (16, 32, 64, 128, 256)  # lengths to which texts are filled up: each is compiled once
+BUCKETS = (16, 32, 64, 128, 256)  # lengths to which texts are padded: each is compiled once
 ROWS = 32  # texts of a batch
 DENSE = {
     "query": "attention.self.query",
@@ -48,11 +48,7 @@ class SentenceEncoder(NamedTuple):
 
 @functools.cache
 def load_minilm(max_length: int = 256) -> SentenceEncoder:
-    """The pretrained encoder.
-
-    Raises:
-        ValueError: if it cannot be downloaded.
-    """
+    """Loads the pretrained encoder; ValueError if it cannot be downloaded."""
     tensors = load_file(hub.download(FOLDER, "model.safetensors"))
     vocabulary = hub.download(FOLDER, "vocab.txt").read_text(encoding="utf-8").splitlines()
     return SentenceEncoder(
@@ -89,7 +85,7 @@ def embed(encoder: SentenceEncoder, texts: Sequence[str]) -> np.ndarray:
         chosen = order[start : start + ROWS]
         longest = max(len(encoded[number]) for number in chosen)
         ids = np.zeros((ROWS, next(b for b in BUCKETS if b >= longest)), np.int32)
-        ids[:, 0] = encoder.tokenizer.start_id  # rows that are no texts must not be empty
+        ids[:, 0] = encoder.tokenizer.start_id  # padding rows must not be empty
         for row, number in zip(ids, chosen, strict=False):
             row[: len(encoded[number])] = encoded[number]
         found[chosen] = np.asarray(_embed(encoder.model, encoder.params, ids))[: len(chosen)]

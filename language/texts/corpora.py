@@ -6,7 +6,7 @@
     questions   5,382 different questions, 6 classes of answers
     spam        4,837 text messages, 2 classes
 
-Equal texts never stand on both sides of a split, which is by a hash of the text.
+Splits are assigned by a hash of the text, so duplicates never cross them.
 
 References:
     C. J. Hutto, E. Gilbert, "VADER: A Parsimonious Rule-based Model for Sentiment Analysis of

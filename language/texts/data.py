@@ -3,12 +3,10 @@
 Every corpus is written once as array_record files by a tensorflow-datasets builder (`records`) and
 read from there.
 
-A generated corpus in which the span that decides the class is known.
-
-A text joins two remarks about things; the class is that of the first remark, which says something
-good or bad of its thing; the second one is indifferent.  Each adjective is learned from a few
-training texts, so that an explanation is right if it points to the adjective, and to training texts
-with the same one.  It needs no download: for tests, tutorials and first steps.
+In the generated corpus `phrases` the decisive span is known.  A text joins a good or bad remark,
+which gives the class, and a neutral one.  Each adjective is learned from a few training texts, so
+an explanation is right if it points to the adjective and to training texts with the same one.  It
+needs no download: for tests, tutorials and first steps.
 """
 
 import os
@@ -34,11 +32,7 @@ JOINS = (", and", ", while", "; besides,", ", though")
 
 
 def make_phrases(number: int, *, seed: int = 0) -> list[Row]:
-    """Draws different texts.
-
-    Returns:
-        Rows with the classes positive and negative; a tenth each for dev and test.
-    """
+    """Draws distinct texts, positive or negative; a tenth each for dev and test."""
     most = len(GOOD + BAD) * len(THINGS) * (len(THINGS) - 1) * len(INDIFFERENT) * len(JOINS)
     if not 20 <= number <= most // 2:
         raise ValueError(f"`number` must be from 20 to {most // 2}, got {number}.")
@@ -85,7 +79,7 @@ class Corpus(NamedTuple):
 
 
 def load_corpus(name: str, data_dir: str | os.PathLike[str] | None = None) -> Corpus:
-    """A corpus by its name, or a table of one's own.
+    """A corpus by its name, or from a table.
 
     Args:
         name: one of `CORPORA`, or the path of a table with the columns ``text`` and ``label``, and
@@ -122,19 +116,13 @@ def load_corpus(name: str, data_dir: str | os.PathLike[str] | None = None) -> Co
 
 
 def digest(texts: Sequence[Text]) -> str:
-    """Hexadecimal digits that change with the texts, their classes or their order."""
+    """SHA-256 of the texts, their classes and their order."""
     rows = [(each.text, each.label) for each in texts]
     return data_digest.digest({"texts": rows})["texts"]["sha256"]
 
 
 def check_texts(name: str, train: Sequence[Text], kept: str) -> None:
-    """Refuses training texts that are not those a model was trained on.
-
-    Args:
-        name: of their corpus.
-        train: the texts.
-        kept: their `digest` when the model was trained; "" if it was not kept.
-    """
+    """Raises ValueError unless `train`, of the corpus `name`, has the digest `kept` (if any)."""
     if kept and digest(train) != kept:
         raise ValueError(
             f"{name} changed since the model was trained on it: `train` must hold the same texts "
@@ -203,11 +191,7 @@ def wmt14(
 
 
 def as_arrays(texts: Sequence[Text], tokenizer: Tokenizer) -> dict[str, np.ndarray]:
-    """Texts as examples of the losses in `losses`.
-
-    Returns:
-        "ids" [N, max_length] int32 and "label" [N] int32.
-    """
+    """Texts as examples for `classification.losses`: "ids" [N, max_length], "label" [N], int32."""
     return {
         "ids": tokenizer.encode_all(each.text for each in texts),
         "label": np.array([each.label for each in texts], np.int32),

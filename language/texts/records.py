@@ -1,8 +1,7 @@
 """Texts as array_record files: a tensorflow-datasets builder for rows of strings.
 
-A row is a NamedTuple of strings, one of which, "split", says where it belongs.
-The folder's name holds a digest of the rows, so that changed texts are never mistaken for prepared
-ones, and it appears only when it is complete.
+A row is a NamedTuple of strings, one of which is "split".  The folder is written atomically, and
+its name holds a digest of the rows, so changed texts are never mistaken for prepared ones.
 """
 
 import hashlib
@@ -74,11 +73,7 @@ def decode(value: Any) -> str:
 
 
 def load_translations(config: str, split: str, data_dir: str | os.PathLike[str]) -> Any:
-    """Sentence pairs such as ``wmt14_translate/de-en``, downloaded unless they are there.
-
-    Raises:
-        ValueError: if it cannot be prepared.
-    """
+    """Sentence pairs such as ``wmt14_translate/de-en``, downloaded once; ValueError on failure."""
     # The import makes the data set known: data sets are registered one by one.
     importlib.import_module("tensorflow_datasets.translate.wmt14")
     with data_folder.plain_failures(config, data_dir):

@@ -1,9 +1,9 @@
 """Tokenization, with the character range of each token.
 
-A text is put in lower case and split into words and signs; a word becomes the longest pieces that
-the vocabulary has ("##" marks those inside a word), or [UNK].  This is the WordPiece of BERT, so a
-pretrained encoder reads what it was trained on; a vocabulary of whole words, counted in a corpus,
-is the special case without pieces.  Offsets lead back to the characters, for highlighting.
+A text is put in lower case and split into words and punctuation; a word becomes the longest pieces
+in the vocabulary ("##" marks those inside a word), or [UNK].  This is BERT's WordPiece, as
+pretrained encoders expect; a vocabulary of whole words is the special case without pieces.  Offsets
+map tokens back to characters, for highlighting.
 
 Padded batches of texts: arrays [N, T] with 0 as padding.
 
@@ -31,19 +31,19 @@ _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 class Encoded(NamedTuple):
-    """A text as numbers, [CLS] and [SEP] around it."""
+    """A text as token ids, [CLS] and [SEP] around it."""
 
     ids: np.ndarray  # [T] int32
     offsets: list[tuple[int, int]]  # [T] characters from, to; empty for [CLS] and [SEP]
-    words: list[int]  # [T] number of the word or sign in the text; -1 for [CLS] and [SEP]
+    words: list[int]  # [T] index of the word or punctuation mark; -1 for [CLS] and [SEP]
 
 
 class Tokenizer:
-    """Numbers the pieces of texts.
+    """A WordPiece tokenizer.
 
     Args:
-        vocabulary: pieces in the order of their numbers, [PAD] first, with all of `SPECIAL`.
-        max_length: tokens of a text at most, [CLS] and [SEP] included; what is longer is cut.
+        vocabulary: pieces in the order of their ids, [PAD] first, with all of `SPECIAL`.
+        max_length: maximum tokens, [CLS] and [SEP] included; longer texts are truncated.
 
     Example:
         >>> Tokenizer([*SPECIAL, "good"]).encode("Good film").ids.tolist()
@@ -70,7 +70,7 @@ class Tokenizer:
         )
 
     def encode(self, text: str) -> Encoded:
-        """A text as numbers; what is too long is cut at its end."""
+        """Tokenizes a text, truncated to `max_length`."""
         ids, offsets, words = [self.start_id], [(0, 0)], [-1]
         for word, match in enumerate(WORDS.finditer(text)):
             for number, start, end in self._pieces(match.group()):
@@ -82,7 +82,7 @@ class Tokenizer:
         return Encoded(ids, [*offsets[:room], (0, 0)], [*words[:room], -1])
 
     def encode_all(self, texts: Iterable[str], length: int | None = None) -> np.ndarray:
-        """Texts as rows [N, length] int32, filled up with 0; `max_length` by default."""
+        """Texts as rows [N, length] int32, padded with 0; `max_length` by default."""
         rows = [self.encode(text).ids for text in texts]
         ids = np.zeros((len(rows), length or self.max_length), np.int32)
         for row, found in zip(ids, rows, strict=True):
@@ -90,7 +90,7 @@ class Tokenizer:
         return ids
 
     def _pieces(self, word: str) -> list[tuple[int, int, int]]:
-        """Number, start and end of each piece of a word."""
+        """Id, start and end of each piece of a word."""
         plain = fold(word)
         is_text = not _SURROGATE.match(plain)  # which stands for a byte that is not UTF-8
         pieces = self._word_piece.tokenize(plain) if is_text else []
@@ -102,7 +102,7 @@ class Tokenizer:
 
 
 def unread(text: str, encoded: Encoded) -> int | None:
-    """Where the end of a text begins that was cut off; None if there is none."""
+    """The character offset at which a text was truncated; None if it was not."""
     end = max(end for _, end in encoded.offsets)
     return end if text[end:].strip() else None
 
@@ -114,7 +114,7 @@ def fold(word: str) -> str:
 
 
 def split_words(text: str) -> list[str]:
-    """Folded words and signs of a text."""
+    """Folded words and punctuation marks of a text."""
     return [fold(word) for word in WORDS.findall(text)]
 
 

@@ -2,10 +2,9 @@
 
 Pairs are sorted into buckets by their longer side; a bucket's batches have one shape, so that each
 is compiled once.  Batch ``i`` is a function of the seed, so that a run resumes on the batches it
-would have seen.  Each pass takes every pair, in another order; the last batch of a bucket is filled
-up with pairs from its front.
+would have seen.  Each epoch reshuffles all pairs; a bucket's last batch wraps around.
 
-    source    [batch, T] int32, `END` behind each text, then `PAD`
+    source    [batch, T] int32, `END` after each text, then `PAD`
     target    [batch, T] int32, likewise
 
 with a leading axis of learners in training, each with its own rows.
@@ -25,7 +24,7 @@ SHORTEST = 16  # to which texts are padded in evaluation
 
 
 class Encoded(NamedTuple):
-    """Pairs as numbers, one behind the other."""
+    """Pairs as concatenated token ids."""
 
     ids: np.ndarray  # [total] int32: source, target, source, ...
     starts: np.ndarray  # [2 N + 1] int64: where each text begins, and the end
@@ -62,12 +61,12 @@ def encode(pairs: Sequence[Pair], tokenizer: BytePairs, max_length: int) -> Enco
 
 
 class TokenBatches(NumberedBatches):
-    """Batches without end.
+    """Endless training batches.
 
     Args:
         encoded: the pairs.
         tokens: positions of a side of a batch, padding included, over all learners.
-        buckets: shapes at most.
+        buckets: maximum number of batch shapes.
         multiple: what the rows of a batch must be a multiple of: learners times microbatches.
         num_learners: size of the leading axis.
         seed: of the order.
@@ -125,11 +124,7 @@ class TokenBatches(NumberedBatches):
 
 
 def evaluation_batches(encoded: Encoded, *, rows: int = 64) -> Iterator[tuple[Batch, np.ndarray]]:
-    """Pairs once, the short ones first.
-
-    Yields:
-        A batch of `rows` rows, and the numbers of the pairs in it; rows behind them are filler.
-    """
+    """Yields batches by ascending length with the indices of their pairs; extra rows are filler."""
     order = np.argsort(encoded.lengths(), kind="stable")
     for start in range(0, len(order), rows):
         chosen = order[start : start + rows]

@@ -14,7 +14,7 @@ import re
 from collections.abc import Sequence
 
 ORDER = 4
-# What mteval-v13a replaces and splits, for programs that read it here; sacrebleu has its own.
+# What mteval-v13a replaces and splits, for programs that import it; sacrebleu has its own.
 ENTITIES = {"&quot;": '"', "&amp;": "&", "&lt;": "<", "&gt;": ">"}
 SPLITS = (
     (re.compile(r"([{-~\[-` -&(-+:-@/])"), r" \1 "),  # punctuation but . , - '
@@ -36,14 +36,14 @@ def bleu(references: Sequence[str], translations: Sequence[str]) -> float:
             f"`translations` must be as many as `references`, at least one, got "
             f"{len(translations)} and {len(references)}."
         )
-    from sacrebleu.metrics.bleu import BLEU  # late: only those who score wait for it
+    from sacrebleu.metrics.bleu import BLEU  # late: only scoring needs it
 
     # `force` keeps it from warning of texts that look tokenized.
     return BLEU(max_ngram_order=ORDER, force=True).corpus_score(translations, [references]).score
 
 
 def tokenize(text: str) -> list[str]:
-    """Words and signs of a text, as mteval-v13a splits them."""
+    """Words and punctuation of a text, as mteval-v13a splits them."""
     from sacrebleu.tokenizers.tokenizer_13a import Tokenizer13a
 
     return Tokenizer13a()(text).split()

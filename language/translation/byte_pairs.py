@@ -1,9 +1,8 @@
 """Byte-pair encoding.
 
-A word starts as its characters; learning joins, again and again, the pair of neighboring pieces
-that is most frequent in the training text.  A space belongs to the word behind it, so that joining
-the pieces gives back the text, blanks included.  The library `tokenizers` learns and joins; what a
-run keeps are the characters and the pairs in the order in which they were joined.
+Learning starts from characters and repeatedly merges the most frequent adjacent pair.  A space
+belongs to the following word, so that concatenating the pieces restores the text.  The library
+`tokenizers` learns and applies merges; a run stores the characters and the ordered merges.
 
 References:
     R. Sennrich, B. Haddow, A. Birch, "Neural Machine Translation of Rare Words with Subword
@@ -25,10 +24,10 @@ Pair = tuple[str, str]
 
 
 class BytePairs:
-    """Numbers the pieces of texts.
+    """A byte-pair tokenizer.
 
     Args:
-        characters: of the training text, in the order of their numbers.
+        characters: of the training text, in the order of their ids.
         merges: pairs of pieces in the order in which they were joined.
 
     Example:
@@ -42,7 +41,7 @@ class BytePairs:
         self.characters = tuple(characters)
         self.merges: tuple[Pair, ...] = tuple((first, second) for first, second in merges)
         self.pieces = (*SPECIAL, *self.characters, *(x + y for x, y in self.merges))
-        # Backwards, so that a piece that two pairs give has the number of the first.
+        # Backwards, so that a piece that two pairs give has the id of the first.
         numbers = {piece: number for number, piece in reversed([*enumerate(self.pieces)])}
         self._model = Tokenizer(models.BPE(numbers, list(self.merges), unk_token=SPECIAL[UNKNOWN]))
 
@@ -50,24 +49,21 @@ class BytePairs:
         return len(self.pieces)
 
     def encode(self, text: str) -> list[int]:
-        """Numbers of a text's pieces, `END` behind them; a character never seen is `UNKNOWN`."""
+        """Token ids of a text, followed by `END`; an unseen character is `UNKNOWN`."""
         return [*self._model.encode(WORDS.findall(text), is_pretokenized=True).ids, END]
 
     def decode(self, ids: Iterable[int]) -> str:
-        """The text of numbers up to `END`; a replacement character stands for `UNKNOWN`."""
+        """The text of token ids up to `END`; a replacement character stands for `UNKNOWN`."""
         ended = itertools.takewhile(lambda number: number not in (PAD, END), ids)
         return "".join("\ufffd" if x <= UNKNOWN else self.pieces[x] for x in ended)
 
 
 def learn(texts: Iterable[str], size: int) -> BytePairs:
-    """Learns pieces from a text.
+    """Learns merges; ties in frequency go to the pair with the lower ids.
 
     Args:
         texts: training texts, of both languages for a shared vocabulary.
-        size: pieces at most, special ones and characters included; fewer if no pair occurs twice.
-
-    Returns:
-        What encodes texts; equally frequent pairs are joined in the order of their numbers.
+        size: maximum pieces, special ones and characters included; fewer if no pair occurs twice.
     """
     model = Tokenizer(models.BPE())
     trainer = trainers.BpeTrainer(
@@ -97,7 +93,7 @@ def join(pieces: Sequence[str], pair: Pair) -> list[str]:
 
 
 def as_rows(encoded: Sequence[Sequence[int] | np.ndarray], length: int) -> np.ndarray:
-    """Numbers of texts as [N, length] int32, `PAD` behind them; what is longer is cut."""
+    """Token ids of texts as [N, length] int32, padded with `PAD` or truncated."""
     rows = np.full((len(encoded), length), PAD, np.int32)
     for row, ids in zip(rows, encoded, strict=True):
         row[: len(ids)] = ids[:length]

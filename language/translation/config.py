@@ -59,8 +59,7 @@ class DataConfig:
     max_length: int = 64
     """Maximum number of tokens of a sentence; longer ones are left out of training."""
     batch_tokens: int = 1024
-    """Batch size in tokens of one language, including padding, over all learners; 25000 in the
-    paper."""
+    """Tokens of one language per batch, with padding, over all learners; 25000 in the paper."""
     buckets: int = 4
     """Maximum number of batch shapes; each is compiled once."""
 
@@ -70,14 +69,13 @@ class NetworkConfig:
     """The network."""
 
     name: Annotated[Literal["tiny", "small", "base"], tyro.conf.arg(aliases=["--model"])] = "small"
-    """Layers, size, heads and hidden size: 1, 32, 2, 64; 2, 128, 4, 256; Transformer-base: 6, 512,
-    8, 2048."""
+    """Layers/size/heads/hidden size: tiny 1/32/2/64, small 2/128/4/256, base 6/512/8/2048."""
     dropout: float = 0.1
     """Dropout of embeddings and of each layer's output."""
 
     @property
     def sizes(self) -> TransformerConfig:
-        """All of it."""
+        """The preset with this dropout."""
         return replace(PRESETS[self.name], dropout=self.dropout)
 
 
@@ -94,11 +92,9 @@ class OptimizerConfig:
     label_smoothing: float = 0.1
     """Label smoothing: probability spread evenly over all tokens."""
     average: float = 0.0
-    """Decay of an exponential moving average of the weights, which is then evaluated; 0 turns it
-    off."""
+    """Decay of an exponential moving average of the weights, used for evaluation; 0 disables it."""
     microbatches: int = 1
-    """Gradient accumulation: parts of a learner's batch that are computed one after another, to
-    save memory."""
+    """Gradient accumulation: sequential parts of a learner's batch, to save memory."""
 
 
 @dataclass(frozen=True)

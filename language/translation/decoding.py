@@ -28,7 +28,7 @@ IMPOSSIBLE = -1e9
 class Hypotheses(NamedTuple):
     """Translations of a batch, the best ones first."""
 
-    tokens: jax.Array  # [batch, beam, T] int32, `PAD` behind `END`
+    tokens: jax.Array  # [batch, beam, T] int32, `PAD` after `END`
     scores: jax.Array  # [batch, beam] log probabilities over the length penalty
     log_probabilities: jax.Array  # [batch, beam]
     ended: jax.Array  # [batch, beam] bool: False for one that was cut at T
@@ -58,9 +58,9 @@ def beam_search(
     Args:
         model: the network.
         params: its parameters.
-        source: [batch, S] int, `END` behind each text, then `PAD`.
+        source: [batch, S] int, `END` after each text, then `PAD`.
         beam: hypotheses of a text; 1 is greedy decoding.
-        max_length: tokens of a translation at most, `END` included.
+        max_length: maximum tokens of a translation, `END` included.
         alpha: exponent of the length penalty; 0 ranks by probability.
     """
     if beam < 1 or max_length < 1:
@@ -71,7 +71,7 @@ def beam_search(
     batch = source.shape[0]
     memory = apply({"params": params}, source, method=Transformer.read)
     memory = jax.tree.map(lambda x: jnp.repeat(x, beam, axis=0), memory)
-    first = jnp.arange(beam)[None] == 0  # the others stand for no hypothesis yet
+    first = jnp.arange(beam)[None] == 0  # the other slots are empty
     start = _State(
         step=jnp.zeros([], jnp.int32),
         tokens=jnp.full((batch, beam, max_length), PAD, jnp.int32),
@@ -124,8 +124,7 @@ def _choose(totals: jax.Array, ended: jax.Array) -> tuple[jax.Array, jax.Array, 
     batch, beam, size = totals.shape
     stays = jnp.broadcast_to((jnp.arange(size) == PAD)[None, None], totals.shape)
     kept = jnp.where(stays, ENDED, 2 * IMPOSSIBLE)
-    # A text that goes on has no padding.  What stands for no hypothesis must not end: it would keep
-    # its place.
+    # Open hypotheses cannot emit padding.  Empty slots must not end: they would keep their place.
     ends = jnp.broadcast_to((jnp.arange(size) == END)[None, None], totals.shape)
     barred = stays | (ends & (totals < IMPOSSIBLE / 2))
     open_totals = jnp.where(barred, 2 * IMPOSSIBLE, totals)

@@ -1,13 +1,12 @@
 """Training and evaluation of a translator in a run folder.
 
-Its run folder has, beside what any has (see `core.runs.run_folder`),
+Besides the usual files (see `core.runs.run_folder`), the run folder holds
 
     vocabulary.json          pieces of the training text, learned once
     translator.safetensors   the averaged model at the end, packed
-    result.json              its scores on the pairs for tests
+    result.json              its scores on the test pairs
 
-The model to score is the mean over the learners, of their moving averages if they keep any, after
-the last step.
+The scored model is the final mean over the learners, of their moving averages if they keep any.
 """
 
 import json
@@ -33,11 +32,11 @@ from .translator import PACKED, TextScore, TokenScore, Translator
 
 RESULT = "result.json"
 VOCABULARY = "vocabulary.json"
-VALIDATION = 512  # pairs that validation looks at
+VALIDATION = 512  # pairs used for validation
 
 
 class Score(NamedTuple):
-    """How good a translator is on pairs it has not seen."""
+    """Metrics of a translator on held-out pairs."""
 
     tokens: TokenScore
     greedy: TextScore
@@ -89,14 +88,14 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
 
 
 def digest(text: ParallelText) -> data_digest.Digests:
-    """What a run remembers of its pairs."""
+    """Digests of a run's pairs."""
     return data_digest.digest(
         {"training pairs": text.train, "pairs for dev": text.dev, "pairs for tests": text.test}
     )
 
 
 def training_batches(config: TranslationConfig, encoded: batches.Encoded) -> batches.TokenBatches:
-    """The batches of a run, without end, with a resumable position."""
+    """The endless batches of a run, with a resumable position."""
     return batches.TokenBatches(
         encoded,
         config.data.batch_tokens,
@@ -119,7 +118,7 @@ def averaged(state: loop.TrainState) -> Any:
 
 
 def find_vocabulary(config: TranslationConfig, text: ParallelText, folder: Path) -> BytePairs:
-    """The pieces of a run's texts: learned from the training pairs once, then read."""
+    """A run's vocabulary: learned from the training pairs once, then loaded."""
     path = folder / VOCABULARY
 
     def learn() -> None:
@@ -145,7 +144,7 @@ def score_run(
     Args:
         folder: the run folder.
         text: its parallel text; found by the run's configuration if None.
-        beam: hypotheses of the search that stands beside greedy decoding.
+        beam: beam width; greedy decoding is scored too.
         seconds: how long training took, where known.
 
     Raises:

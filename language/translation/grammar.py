@@ -6,7 +6,7 @@
 What a translator must learn is what German asks for: the finite verb is second in a main clause and
 last behind a conjunction, infinitives, participles and separable prefixes go to the end, articles
 and adjectives agree in gender, number and case, and numbers, dates and times have an order of their
-own.  There are some 10^15 sentences; those for tests are none of training.
+own.  There are some 10^15 sentences; test and training sentences are disjoint.
 """
 
 import random

@@ -83,7 +83,7 @@ def load_parallel(
     targets: str | os.PathLike[str] | None = None,
     data_dir: str | os.PathLike[str] | None = None,
 ) -> ParallelText:
-    """A parallel text by its name, or one's own.
+    """A parallel text by its name, or from files.
 
     Args:
         name: ``sentences``, English and German by the rules of `grammar`; ``wmt14/en-de`` or two
@@ -145,11 +145,7 @@ def read_table(path: str | os.PathLike[str]) -> list[_Row]:
 
 
 def read_lines(sources: str | os.PathLike[str], targets: str | os.PathLike[str]) -> list[_Row]:
-    """Rows of two texts, line by line; pairs with an empty side are left out.
-
-    Raises:
-        ValueError: if one text is longer than the other, or none.
-    """
+    """Rows of two line-aligned UTF-8 files of equal length, without pairs with an empty side."""
     texts = []
     for path in (sources, targets):
         try:

@@ -73,7 +73,7 @@ def loss_function(model: Transformer, smoothing: float) -> Callable[..., Any]:
 
 
 def token_measures(logits: jax.Array, target: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array]:
-    """What logits [batch, T, V] say of each token [batch, T]; 0 where there is none.
+    """Per-token metrics of logits [batch, T, V] against targets [batch, T]; 0 for padding.
 
     Returns:
         - log p of the token, the mean of - log p over the vocabulary, and whether the token is the

@@ -1,7 +1,7 @@
 """The encoder-decoder Transformer.
 
     encoder layer    x <- norm(x + attention(x)),   x <- norm(x + feed_forward(x))
-    decoder layer    the same with attention to what was written so far, and between the two
+    decoder layer    the same with causal self-attention, and between the two
                      x <- norm(x + attention(memory))
     logits           x E^T, with E the embeddings of both sides, which the inputs take
                      times sqrt(size), plus sines and cosines of the position
@@ -26,7 +26,7 @@ from .config import TransformerConfig
 
 
 class Memory(NamedTuple):
-    """What the decoder reads of a source text."""
+    """The encoded source, projected for cross-attention."""
 
     layers: tuple[KeysValues, ...]  # of each decoder layer, [batch, S, heads, size / heads]
     valid: jax.Array  # [batch, S] bool
@@ -36,7 +36,7 @@ Cache = tuple[KeysValues, ...]  # of each decoder layer, [batch, T, heads, size 
 
 
 class DecoderLayer(nn.Module):
-    """Attention to what is written, attention to the source, and a feed-forward network."""
+    """Causal self-attention, cross-attention, and a feed-forward network."""
 
     config: TransformerConfig
 
@@ -65,13 +65,13 @@ class DecoderLayer(nn.Module):
         *,
         deterministic: bool = True,
     ) -> tuple[jax.Array, KeysValues]:
-        """Runs over texts from their beginning, or goes on with a cache.
+        """Runs over texts from their beginning, or continues from a cache.
 
         Args:
             x: [batch, Q, size].
-            source: what `project` gave.
-            valid: [batch, S] bool, the positions of the source that are there.
-            cache: keys and values of T positions, of which those before `position` count.
+            source: result of `project`.
+            valid: [batch, S] bool, the valid source positions.
+            cache: keys and values of T positions, of which those before `position` are valid.
             position: that of the first of `x`.
             deterministic: turns dropout off.
 
@@ -128,13 +128,12 @@ class Transformer(nn.Module):
         """Logits of whole translations.
 
         Args:
-            source: [batch, S] int, `PAD` where a text is over.
+            source: [batch, S] int, padded with `PAD`.
             target: [batch, T] int, likewise.
             deterministic: turns dropout off; otherwise a ``dropout`` random key is needed.
 
         Returns:
-            [batch, T, vocabulary_size], at ``t`` those of ``target[:, t]``, of which only earlier
-            tokens were seen.
+            [batch, T, vocabulary_size], at ``t`` those of ``target[:, t]`` given earlier tokens.
         """
         memory = self.read(source, deterministic=deterministic)
         earlier = jnp.pad(target[:, :-1], ((0, 0), (1, 0)), constant_values=START)
@@ -161,8 +160,8 @@ class Transformer(nn.Module):
 
         Args:
             tokens: [batch, Q] int, `START` the first of a text.
-            memory: what `read` gave.
-            cache: what was written before, see `empty_cache`; none at the beginning of a text.
+            memory: result of `read`.
+            cache: earlier keys and values, see `empty_cache`; None at the beginning of a text.
             position: that of the first token.
             deterministic: turns dropout off.
 
@@ -189,12 +188,9 @@ class Transformer(nn.Module):
 
 
 def sinusoids(positions: jax.Array, size: int) -> jax.Array:
-    """Sines, then cosines of positions [T], at wavelengths from 2 pi to 10,000 times that.
+    """[T, size] sines, then cosines of positions [T], at wavelengths from 2 pi to 10,000 * 2 pi.
 
-    The paper interleaves them, which only numbers the elements in another way.
-
-    Returns:
-        [T, size].
+    The paper interleaves them, which only permutes the elements.
     """
     rates = 10_000.0 ** (-np.arange(0, size, 2) / size)
     angles = positions[:, None] * jnp.asarray(rates, jnp.float32)[None]

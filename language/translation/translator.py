@@ -25,7 +25,7 @@ from .transformer import Transformer
 PACKED = "translator.safetensors"
 FORMAT = "gossamer-translator-1"
 ROWS = 64  # texts that are translated together
-LONGER = 2  # times as many tokens as its padded text a translation may have
+LONGER = 2  # maximum length of a translation over that of its padded source
 
 
 class Translator(NamedTuple):
@@ -51,7 +51,7 @@ class Translation(NamedTuple):
 
 
 class TokenScore(NamedTuple):
-    """How well references are predicted token by token, each from those before it."""
+    """Teacher-forced metrics of the references."""
 
     loss: float  # nats of a token
     perplexity: float  # of a token
@@ -59,7 +59,7 @@ class TokenScore(NamedTuple):
 
 
 class TextScore(NamedTuple):
-    """How good translations are."""
+    """Metrics of decoded translations."""
 
     exact_match: float  # share that equals its reference
     bleu: float  # 0 to 100
@@ -73,7 +73,7 @@ def translate(
     Args:
         translator: the model.
         texts: any number of sentences, none longer than those of training.
-        beam: hypotheses of the search, 1 for greedy decoding.
+        beam: beam width, 1 for greedy decoding.
         alpha: exponent of the length penalty, see `decoding`.
     """
     encoded = [translator.tokenizer.encode(text) for text in texts]
@@ -88,7 +88,7 @@ def translate(
     for start in range(0, len(order), ROWS):
         chosen = order[start : start + ROWS]
         length = padded_length(len(encoded[chosen[-1]]))
-        # Texts again fill the rows: empty ones might be translated without end.
+        # Fill the batch by repeating texts: empty rows might never end.
         filled = np.resize(chosen, 1 if len(texts) == 1 else ROWS).tolist()
         rows = as_rows([encoded[number] for number in filled], length)
         best = jax.device_get(
@@ -134,7 +134,7 @@ def score_texts(
 
 
 def encode_for(translator: Translator, pairs: Sequence[Pair]) -> Encoded:
-    """Pairs in the numbers of a translator."""
+    """Pairs as a translator's token ids."""
     return encode(pairs, translator.tokenizer, translator.max_length)
 
 
@@ -151,11 +151,7 @@ def save(path: str | os.PathLike[str], translator: Translator) -> None:
 
 
 def load(path: str | os.PathLike[str]) -> Translator:
-    """Unpacks a translator from its file, or from the folder of its run.
-
-    Raises:
-        ValueError: if there is none.
-    """
+    """Loads a translator from its file or run folder, or raises ValueError."""
     path = Path(path)
     path = path / PACKED if path.is_dir() else path
 

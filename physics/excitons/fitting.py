@@ -1,8 +1,8 @@
 """Material parameters from measured lines, by least squares with exact derivatives.
 
-Lines at zero field fix ``mass / kappa^2`` and ``r0 mass / kappa^2`` only: all three numbers appear
-once a field brings in a length.  Tell the fit which to leave free; it returns how well the lines
-fix them.
+Lines at zero field fix ``mass / kappa^2`` and ``r0 mass / kappa^2`` only: a field brings in a
+length and separates all three parameters.  The fit takes the free ones, and returns how well the
+lines determine them.
 """
 
 import dataclasses

@@ -36,7 +36,7 @@ class Basis(NamedTuple):
     decay: float | None = None  # |lam| in 1/a*; None chooses it by the screening
 
     def check(self) -> "Basis":
-        """Returns itself, if its numbers are in range; widths need float64."""
+        """Returns itself, if its parameters are in range; widths need float64."""
         if self.radial < 4:
             raise ValueError(f"`radial` of a basis must be at least 4, got {self.radial}.")
         if self.angular < 2:

@@ -3,10 +3,10 @@
 An exciton in the effective-mass picture is fixed by its reduced mass, by the screening length
 r0 = 2 pi chi_2D of the sheet and by the dielectric constant kappa = (above + below) / 2 around it,
 in the convention of Goryca et al.: r0 is *not* divided by kappa.  `MATERIALS` holds published sets,
-each with its source and a tag that tells how sure we are of its numbers:
+each with its source and a tag for its reliability:
 
     partial     mass and r0 read in the sources named, the rest recalled
-    recalled    from memory; energies computed from the set agree with published ones within 1%
+    recalled    not verified against the source; its energies agree with published ones within 1%
     derived     a set of one surrounding, with the dielectric constant of another
 
 References:
@@ -41,10 +41,10 @@ MEASURED = {  # on SiO2, which screens fast charges less than its static constan
 
 @dataclasses.dataclass(frozen=True)
 class Material:
-    """A monolayer in its surroundings; a pytree of its numbers, so it can be traced and stacked.
+    """A monolayer in its surroundings; a pytree, so it can be traced and stacked.
 
     Energies and oscillator strengths without a field depend on ``mass / kappa^2`` and
-    ``r0 mass / kappa^2`` alone; lengths, and with them the effect of a field, on all three numbers.
+    ``r0 mass / kappa^2`` alone; lengths, and with them the effect of a field, on all three values.
 
     Example:
         >>> Material(reduced_mass=0.2, screening_length=4.5, dielectric=4.5, band_gap=1890.0)
@@ -124,7 +124,7 @@ def check_energy(name: str, value: Any) -> None:
 
 
 def _check(name: str, value: Any, rule: str, holds: Any) -> None:
-    """Refuses numbers out of range; traced values pass."""
+    """Refuses values out of range; traced values pass."""
     if isinstance(value, Tracer):
         return
     numbers = np.asarray(value, np.float64)

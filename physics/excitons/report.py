@@ -80,7 +80,7 @@ def _tell(study: Study) -> str:
 
 
 def describe_material(material: Material) -> dict[str, str]:
-    """Its numbers and their source, as markup."""
+    """Its parameters and their source, as markup."""
     rows = {
         "Reduced mass": f"{float(material.reduced_mass):g} electron masses",
         "Screening length r0": f"{float(material.screening_length):g} nm",

@@ -61,7 +61,7 @@ class State(NamedTuple):
 class Spectrum:
     """All states of an exciton at fields of a shape ``[...]``; made by `solve_exciton`.
 
-    Followed states are read by their name, as in ``spectrum["2p"].energy``.
+    Followed states are indexed by name, as in ``spectrum["2p"].energy``.
     """
 
     field: Any  # [...], V/um
@@ -140,7 +140,7 @@ def solve_exciton(
     """Energies, widths and strengths of the states of an exciton in a field.
 
     Followed states carry their names from zero field on: each is the state at the next field with
-    the smallest angle to it, in steps as small as that needs (see `ladder`).  Traced numbers, as
+    the smallest angle to it, in steps as small as that needs (see `ladder`).  Traced values, as
     under `jax.vmap` or `jax.grad`, cannot choose them: then a path has `steps` fields.
 
     Args:
@@ -148,7 +148,7 @@ def solve_exciton(
         field: F along x, V/um, any shape.
         states: names of the states to follow, as 1s, 2p, 3d.
         basis: functions, rotation and decay; see `Basis`.  Rotated ones need float64.
-        steps: fields in between, from zero to the largest, where numbers are traced.
+        steps: fields in between, from zero to the largest, where values are traced.
 
     Returns:
         A `Spectrum` of the shape of `field`.

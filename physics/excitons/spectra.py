@@ -174,7 +174,7 @@ def free_step(material: Material) -> jax.Array:
 
 
 def check_positive(name: str, value: ArrayLike) -> None:
-    """Refuses numbers that are not positive; traced values pass."""
+    """Refuses values that are not positive; traced values pass."""
     if not isinstance(value, Tracer) and not np.all(np.asarray(value) > 0):
         raise ValueError(f"`{name}` must be positive, got {value}.")
 

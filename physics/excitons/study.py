@@ -79,7 +79,7 @@ def run_study(
     """
     fields = asked = np.asarray(fields, np.float64)
     if spot:
-        abrupt_junction(1.0, *spot)  # refuses bad numbers before the work
+        abrupt_junction(1.0, *spot)  # validates before solving
         fields = np.union1d(fields, np.linspace(0, fields[-1], _FIELDS_OF_JUNCTION))
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
@@ -160,7 +160,7 @@ def _picture(material: Material, fields: np.ndarray, basis: Basis) -> Iterator[W
     chosen = dict.fromkeys((fields[0], fields[len(fields) // 3], fields[-1]))
     for field in chosen:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # The study has told of the same states.
+            warnings.simplefilter("ignore")  # The study has warned of the same states.
             spectrum = solve_exciton(
                 material, float(field), states=PICTURED, basis=basis._replace(rotation=0.2)
             )

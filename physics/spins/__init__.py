@@ -2,10 +2,10 @@
 
     H = - J sum_<ij> (Sx Sx + Sy Sy + lambda Sz Sz) - J_perp sum S . S - K sum Sz^2 - mu B . sum S
 
-with each bond once and unit spins; `SpinModel` holds the numbers and `Lattice` the film.  Samplers
-are pairs of `init` and `step`, runs are mapped over temperatures and replicas, and every average
-comes with an error that knows of the autocorrelation.  Energies are in meV, temperatures in K,
-fields in T, lengths in nm, times in ps.
+with each bond once and unit spins; `SpinModel` holds the couplings and `Lattice` the film.
+Samplers are pairs of `init` and `step`, runs are mapped over temperatures and replicas, and every
+average comes with an error that knows of the autocorrelation.  Energies are in meV, temperatures in
+K, fields in T, lengths in nm, times in ps.
 
 Example:
     >>> lattice = Lattice("triangular", (24, 24))

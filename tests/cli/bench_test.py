@@ -47,7 +47,7 @@ def test_an_installed_package_finds_the_scripts_of_the_checkout_it_is_called_in(
     monkeypatch.chdir(tmp_path)
     assert benchmark_scripts.find() == {}
     assert bench.main([]) == 0
-    assert "call this from there" in capsys.readouterr().out
+    assert "run this from a checkout" in capsys.readouterr().out
     (tmp_path / "benchmarks").mkdir()
     (tmp_path / "benchmarks/count.py").write_text(SCRIPT)
     assert benchmark_scripts.find() == {}  # some other folder of that name
@@ -89,7 +89,7 @@ def test_unknown_names(scripts, monkeypatch):
     with pytest.raises(ValueError, match=r"no benchmark 'speed'; choose from study, count\."):
         bench.main(["speed"])
     monkeypatch.setattr(benchmark_scripts, "find", dict)
-    with pytest.raises(ValueError, match="in the folder benchmarks of its repository"):
+    with pytest.raises(ValueError, match="in the repository's benchmarks folder"):
         bench.main(["count"])
 
 

@@ -2,7 +2,7 @@
 
 The ten CIFAR forms of the large-batch study follow the definitions of ``kuangliu/pytorch-cifar``,
 the six ImageNet forms those of torchvision; ResNet-34 (CIFAR), ResNet-18 and MobileNetV2 (ImageNet)
-are those of ScaleCom.  ResNet-6 is our own, for CPUs: two blocks behind a stride of two.
+are those of ScaleCom.  ResNet-6 is our own, for CPUs: two blocks after a stride of two.
 
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized

@@ -17,10 +17,10 @@ from .layers import Layers, Options, max_pool, mean_pool
 
 
 class DenseLayer(nn.Module):
-    """A bottleneck of 1 x 1 and a convolution of 3 x 3, appended to what came."""
+    """A bottleneck of 1 x 1 and a convolution of 3 x 3, concatenated with the input."""
 
     growth: int  # number of new channels
-    new_first: bool  # whether they stand before what came
+    new_first: bool  # whether they precede the input channels
     norms: tuple[str, str]  # what the definition calls its batch norms
     options: Options
 

@@ -38,7 +38,7 @@ STAGES = (
 
 
 class Inception(nn.Module):
-    """Four branches, their channels one after another."""
+    """Four branches, concatenated along channels."""
 
     branches: Branches
     options: Options

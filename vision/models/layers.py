@@ -2,11 +2,11 @@
 
 A network calls them by the names that its PyTorch definition gives to the same layers, such as
 ``f.norm("bn1", f.conv("conv1", x, 64))``, so that counts and weights of the definitions carry over
-as they are, see `conversion`.  Images are ``[batch, height, width, channels]``.
+as they are, see `torch_weights`.  Images are ``[batch, height, width, channels]``.
 
 Weights come to a layer as they are to be used, in float or as codes, see ``core.quantization``;
 activations are quantized at the site "input" of each convolution and dense layer.  In training,
-batch norm divides by the statistics of the batch at hand and reports them, not their moving
+batch norm divides by the statistics of the current batch and reports them, not their moving
 average, as the collection "batch_stats": averaging is left to ``core.training``.
 """
 
@@ -31,7 +31,7 @@ _DENSE_INIT = nn.initializers.variance_scaling(1 / 3, "fan_in", "uniform")  # th
 def _conv_init(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
     """Normal, of variance 2 / (height width out).
 
-    Drawn in a row: draws of four dimensions take XLA ten times longer to compile on a CPU.
+    Drawn flat: draws of four dimensions take XLA ten times longer to compile on a CPU.
     """
     height, width, _, outputs = shape
     noise = jax.random.normal(key, (math.prod(shape),)).reshape(shape)
@@ -72,7 +72,7 @@ class Conv(nn.Module):
     kernel_size: int  # height and width of the kernel
     stride: int  # of the window, in both directions
     padding: int | None  # zeros around the image; None for half the kernel, which keeps the size
-    groups: int  # of channels that do not meet
+    groups: int  # of a grouped convolution
     bias: bool
     options: Options
 
@@ -168,7 +168,7 @@ class Layers:
         if not self.train or rate == 0:
             return x
         shape = (len(x),) + (1,) * (x.ndim - 1) if whole else x.shape
-        # Drawn in a row: draws of four dimensions take long to compile.
+        # Drawn flat: draws of four dimensions take long to compile.
         keep = jax.random.bernoulli(module.make_rng("dropout"), 1 - rate, (math.prod(shape),))
         return jnp.where(keep.reshape(shape), x / (1 - rate), 0)
 

@@ -1,8 +1,7 @@
 """MobileNet, MobileNetV2 and EfficientNet-B0: depthwise convolutions between those of 1 x 1.
 
-A depthwise convolution sees each channel by itself and costs little.  The second version widens the
-channels, convolves them by themselves and narrows them again, with a shortcut between the narrow
-ends; EfficientNet adds squeeze and excitation and drops whole blocks in training.
+MobileNetV2 uses inverted residuals: expansion, depthwise convolution and projection, with a
+shortcut between the bottlenecks.  EfficientNet adds squeeze and excitation, and stochastic depth.
 
 References:
     A. Howard et al., "MobileNets", 2017, arXiv:1704.04861.
@@ -84,14 +83,13 @@ class MobileNet(nn.Module):
 
 
 class InvertedBlock(nn.Module):
-    """Wider, depthwise, narrower, with a shortcut around all three where the resolution stays."""
+    """An inverted residual: expansion, depthwise, projection, with a shortcut at stride 1."""
 
     features: int  # channels of the result
-    expansion: int  # how many times as many channels there are inside
+    expansion: int  # inner over input channels
     stride: int  # of the depthwise convolution
     cifar: bool
-    """Whether it is the CIFAR form, which widens by a factor of one too, and projects the shortcut
-    where channels differ."""
+    """The CIFAR form also expands by a factor of 1, and projects shortcuts if channels differ."""
     options: Options
 
     @nn.compact
@@ -155,7 +153,7 @@ class SqueezedBlock(nn.Module):
     """An inverted block with squeeze and excitation."""
 
     features: int  # channels of the result
-    expansion: int  # how many times as many channels there are inside
+    expansion: int  # inner over input channels
     stride: int  # of the depthwise convolution
     kernel_size: int  # its height and width
     drop_rate: float  # how often the block is left out in training
@@ -166,8 +164,7 @@ class SqueezedBlock(nn.Module):
         """``[batch, height, width, channels] -> [batch, height', width', features]``."""
         f, channels = Layers(self.options, train), x.shape[-1]
         inner = self.expansion * channels
-        # The definition declares this even where nothing reads it, at an expansion of one; so do
-        # we, that counts and converted weights agree.
+        # Unused at an expansion of 1, but declared as in the definition, so that weights convert.
         y = nn.swish(f.conv_norm(("conv1", "bn1"), x, inner, 1))
         y = y if self.expansion > 1 else x
         names, size = ("conv2", "bn2"), self.kernel_size

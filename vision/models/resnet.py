@@ -1,7 +1,7 @@
 """Residual networks in their CIFAR and ImageNet forms, ResNeXt among them.
 
-A block adds what it computes to what it got, y = relu(x + F(x)).  The CIFAR forms begin with one
-convolution at full resolution, the ImageNet forms with a stride of four.
+A block computes y = relu(x + F(x)).  The CIFAR forms begin with one convolution at full resolution,
+the ImageNet forms with a stride of four.
 
 References:
     K. He et al., "Deep Residual Learning for Image Recognition", 2015, arXiv:1512.03385.
@@ -56,7 +56,7 @@ class Bottleneck(nn.Module):
 
 
 def _project(f: Layers, name: str, x: jax.Array, features: int, stride: int) -> jax.Array:
-    """What came in, in the shape of the block's result."""
+    """The shortcut: the input, projected to the shape of the block's result."""
     if stride == 1 and x.shape[-1] == features:
         return x
     return f.conv_norm((f"{name}.0", f"{name}.1"), x, features, 1, stride=stride)

@@ -16,7 +16,7 @@ GROUPS = 2
 
 
 class ShuffleBlock(nn.Module):
-    """Narrower, shuffled, depthwise, wider; at a stride of 2 appended to what came."""
+    """Bottleneck, shuffle, depthwise, expansion; at stride 2 concatenated with the input."""
 
     features: int  # channels of the result
     stride: int  # of the depthwise convolution, 1 or 2

@@ -30,8 +30,7 @@ def from_torch(state: Mapping[str, Any], variables: Any) -> Any:
     """Variables of a network from the state of the same network in PyTorch.
 
     Args:
-        state: what ``state_dict()`` gave, as NumPy arrays or what they are made of; counters of
-            batches are passed over.
+        state: a ``state_dict()`` of array-likes; "num_batches_tracked" is ignored.
         variables: "params" and "batch_stats" of the network, by arrays or shapes.
 
     Example:

@@ -40,7 +40,7 @@ G_FACTOR = -4.0
 
 
 class Level(NamedTuple):
-    """A state at magnetic fields of a shape ``[...]``, which all its numbers have."""
+    """A state at magnetic fields of a shape ``[...]``, as all its arrays are."""
 
     sigma_plus: jax.Array  # meV, from the band gap: in the valley that absorbs sigma+
     sigma_minus: jax.Array  # meV, in the other valley
@@ -151,7 +151,7 @@ def diamagnetic_coefficient(material: Material, radius: ArrayLike = 1.0) -> jax.
     """The shift e^2 <r^2> / (8 mu) of a state in weak fields, meV / T^2.
 
     Args:
-        material: its mass counts.
+        material: only its mass is used.
         radius: root mean square distance of electron and hole without a field, nm, any shape.
     """
     moment = BOHR_MAGNETON / jnp.asarray(material.reduced_mass)

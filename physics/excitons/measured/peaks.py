@@ -105,7 +105,7 @@ def fit_peaks(photon_energy: np.ndarray, values: np.ndarray, *, dispersive: bool
         fits.append((found, shapes))
         if gains[-1] < needed:
             break
-    # What is left of the richest fit is noise, and tells how many points have it in common.
+    # The residual of the richest fit is noise, and gives the number of correlated points.
     while gains[-1] < needed * _common(shapes.residuals):
         gains.pop()
         fits.pop()

@@ -70,7 +70,7 @@ def find_lines(
         names = DRIVEN if spectrum.field else STILL
         basis = None if spectrum.field else Basis(angular=2, rotation=0)
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # The fit tells of the same states.
+            warnings.simplefilter("ignore")  # The fit warns of the same states.
             solved = solve_exciton(start, spectrum.field, states=names, basis=basis)
         states = {
             name: (

@@ -4,7 +4,7 @@ With the Fourier transform J(q) of the couplings, ``[3 sites, 3 sites]``, the en
 
     H = - 1/2 sum_q S(q)^* (J(q) + 2 A) S(q),
 
-so that the vectors to its largest eigenvalue tell the first instability of the disordered state:
+so that its leading eigenvectors give the first instability of the disordered state:
 ferromagnets, antiferromagnets of any period and spirals alike.
 
 How fast that eigenvalue falls around the order is its stiffness.  It makes all directions of a

@@ -17,7 +17,7 @@ def surround(values: jax.Array, lattice: Lattice, axis_name: str | None = None) 
     Args:
         values: ``[..., depth, rows, cells]``, with all cells of a row, and under `axis_name` the
             rows of this device.
-        lattice: tells which axes are periodic.
+        lattice: defines which axes are periodic.
         axis_name: mesh axis over which rows are spread; None where one device has them all.
 
     Returns:

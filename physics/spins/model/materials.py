@@ -1,6 +1,6 @@
 """Material parameters of two-dimensional magnets, and their dependence on thickness.
 
-Energies are those of `SpinModel`: bonds once, unit spins.  Tags tell how sure we are of a set:
+Energies are those of `SpinModel`: bonds once, unit spins.  Tags give a set's reliability:
 
     illustrative   chosen so that the model has one published number; no fit to anything else
     published      couplings read in the source

@@ -46,7 +46,7 @@ _NUMBERS = (
 
 @dataclasses.dataclass(frozen=True)
 class SpinModel:
-    """Spins on a lattice and their couplings; a pytree of its numbers.
+    """Spins on a lattice and their couplings; a pytree of its parameters.
 
     Args:
         lattice: where the spins are.
@@ -108,11 +108,11 @@ class SpinModel:
 
     @property
     def components(self) -> int:
-        """Numbers stored for each spin: 1 for Ising, its Sz, or 3."""
+        """Components stored for each spin: 1 for Ising, its Sz, or 3."""
         return 1 if self.spin == "ising" else 3
 
     def replace(self, **changes: Any) -> "SpinModel":
-        """The model with other numbers, lattice or terms."""
+        """The model with other parameters, lattice or terms."""
         return dataclasses.replace(self, **changes)
 
     def resized(self, size: int | tuple[int, int]) -> "SpinModel":

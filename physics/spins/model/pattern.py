@@ -1,9 +1,9 @@
-"""How spins of a collinear order stand to each other: the signs that the couplings ask for.
+"""The sign pattern of a collinear order, as the couplings favor it.
 
-Where each bond can have its way, the signs s_i = +-1 make a ferromagnet of the model: with spins
-s_i S_i and couplings |J| it has the same energies and the same transition.  So the magnetization of
-s_i S_i is the order parameter of ferromagnets, of layers that point up and down by turns, and of
-two sublattices alike.
+Without frustration, the signs s_i = +-1 make a ferromagnet of the model: with spins s_i S_i and
+couplings |J| it has the same energies and the same transition.  So the magnetization of s_i S_i is
+the order parameter of ferromagnets, of layers that point up and down by turns, and of two
+sublattices alike.
 """
 
 from typing import Literal

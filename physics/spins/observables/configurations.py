@@ -92,7 +92,7 @@ def _to_ovf(lattice: Lattice, places: np.ndarray, vectors: np.ndarray) -> bytes:
         lines += [f"{axis}max: {first + (number - 0.5) * step:.9g}"]
     lines += ["End: Header", "Begin: Data Binary 4"]
     head = "".join(f"# {line}\n" for line in lines).encode()
-    check = np.array(1234567.0, "<f4").tobytes()  # tells a reader the order of bytes
+    check = np.array(1234567.0, "<f4").tobytes()  # byte order mark
     return head + check + grid.tobytes() + b"\n# End: Data Binary 4\n# End: Segment\n"
 
 

@@ -1,7 +1,7 @@
 """Hysteresis loops.
 
 The coercivity depends on how long the spins may wait for a reversal: it falls with temperature and
-rises with the sweep rate, which every loop tells.  Without thermal noise a single domain follows
+rises with the sweep rate, which every loop reports.  Without thermal noise a single domain follows
 Stoner and Wohlfarth, with a coercivity of 2 K / mu along the easy axis.
 """
 

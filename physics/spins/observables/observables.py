@@ -49,7 +49,7 @@ from .errors import Estimate, estimate, jackknife
 
 
 class Snapshot(NamedTuple):
-    """One configuration in numbers; a run stacks them along leading axes."""
+    """The observables of one configuration; a run stacks them along leading axes."""
 
     energy: jax.Array  # [], meV per spin
     magnetization: jax.Array  # [3], per spin

@@ -25,7 +25,7 @@ def start(
         temperatures: ``[num]``, K.
         replicas: at each temperature.
         how: "random", "up", "plane"; "order", as the couplings ask for; or "both", by turns in
-            order and at random, which tells runs that do not forget their start.
+            order and at random, which reveals runs that do not equilibrate.
 
     Returns:
         A state with leaves ``[num, replicas, ...]``.

@@ -74,7 +74,7 @@ def _cross(a: jax.Array, b: jax.Array) -> jax.Array:
 
 
 def _normal(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
-    """Normal numbers ``[3, ...]``, by the transform of Box and Muller."""
+    """Normal variates ``[3, ...]``, by the Box-Muller transform."""
     number = int(np.prod(shape[1:]))
     site = jax.lax.iota(jnp.uint32, number).reshape(shape[1:])
     seed = words(key)

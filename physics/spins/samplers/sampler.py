@@ -101,7 +101,7 @@ class State(NamedTuple):
 
 
 class Info(NamedTuple):
-    """What a step tells."""
+    """Diagnostics of a step."""
 
     acceptance: jax.Array  # []: part of the proposals that were taken, 1 where all are
 

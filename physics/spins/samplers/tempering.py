@@ -5,7 +5,7 @@ After a step of all replicas, neighbors in temperature swap with probability
     min(1, exp((1/kT_i - 1/kT_j)(E_i - E_j))),
 
 pairs (0, 1), (2, 3), ... and (1, 2), (3, 4), ... in turn.  States stay where they are; temperatures
-move.  `order` tells which replica has which temperature.
+move.  `order` records which replica has which temperature.
 
 References:
     K. Hukushima, K. Nemoto, "Exchange Monte Carlo method and application to spin glass

@@ -1,7 +1,7 @@
 """Simulation of a layered magnet: what ``gossamer spins`` computes.
 
 A study is a list of parts that do not depend on each other.  Each has a random key of its own, made
-from the seed and its name, and its numbers are written as JSON when they are complete: a run that
+from the seed and its name, and its results are written as JSON when they are complete: a run that
 was stopped computes what is missing and ends with the same bits.
 """
 
@@ -101,7 +101,7 @@ def read_parts(folder: Path) -> dict[str, Part]:
 
 
 def check(magnet: Magnet, settings: Settings) -> None:
-    """Refuses numbers and settings that do not fit."""
+    """Refuses parameters and settings that do not fit."""
     if not magnet.exchange:
         raise ValueError("`exchange` must not be zero, in meV.")
     if not magnet.moment > 0:

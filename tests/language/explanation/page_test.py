@@ -56,7 +56,7 @@ def test_what_was_not_read_is_struck_out(found):
     assert "<s>" not in render_page(found, command="", corpus="")
     page = render_page(found._replace(read=18), command="", corpus="")
     assert "film<s> &amp; more</s>" in page
-    assert "past the longest input" in page
+    assert "exceed the maximum input length" in page
 
 
 def test_duplicates_are_named(found):
