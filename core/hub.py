@@ -1,7 +1,7 @@
 """Files of public models on the Hugging Face hub.
 
-The models that gossamer names itself are pinned to a revision: a branch may move, and with it all
-results.  A pinned file that is in the cache opens without a connection.
+The models that gossamer names itself are pinned to a revision, for reproducible results. A pinned
+file that is in the cache opens offline.
 """
 
 from pathlib import Path

@@ -56,9 +56,9 @@ def pack(codes: ArrayLike, bits: int, axis: int = -2) -> jax.Array:
     """Packs signed integer codes into bytes along one axis; see the module for the layout.
 
     Args:
-        codes: weights [..., in, out] or any other shape; whole numbers in
-            [-2^(bits-1), 2^(bits-1) - 1], of an integer or a floating dtype.  While tracing they
-            are not tested: codes out of range then come back as others.
+        codes: weights [..., in, out] or any other shape; integers in [-2^(bits-1), 2^(bits-1) - 1],
+            of an integer or a floating dtype.  Tracers are not checked: codes out of range then
+            unpack to other values.
         bits: width of a code, one of 2, 3, 4 and 8.
         axis: the axis to pack along, by default the contraction axis; -1 for a vector.
 
@@ -82,7 +82,7 @@ def unpack(packed: ArrayLike, bits: int, shape: tuple[int, ...], axis: int = -2)
     Args:
         packed: uint8 array from `pack`.
         bits: width of a code, one of 2, 3, 4 and 8.
-        shape: shape of the codes; packed bytes do not tell how many codes fill the last group.
+        shape: shape of the codes, which the padded last group leaves ambiguous.
         axis: the axis of `shape` that was packed.
 
     Example:
@@ -155,8 +155,7 @@ def integer_matmul(
             `max_contraction`.
         w: integer-valued codes [..., K, N] of any of these dtypes; leading axes broadcast as in
             ``jnp.matmul``.
-        max_abs_x: bound of the magnitudes in `x`, which the caller vouches for; a larger code is
-            not noticed.
+        max_abs_x: bound of the magnitudes in `x`; not checked.
         max_abs_w: the same for `w`.
         dtype: dtype of the operands in the product, float32, bfloat16 or int8; which is fastest
             depends on the back end and the shape.
@@ -183,8 +182,8 @@ def integer_matmul(
 def _exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
     """The product of codes of any length: the exact sums, rounded once to float32.
 
-    Deployed codes, those of an integer dtype, meet in int8 or bfloat16 on an accelerator; XLA's
-    fastest on a CPU is float32.
+    Deployed codes (of an integer dtype) are multiplied in int8 or bfloat16 on an accelerator, and
+    in float32 on a CPU, where XLA is fastest with that.
     """
     largest = max(max_abs_x, max_abs_w)
     sums = functools.partial(_sliced_sums, bounds=(max_abs_x, max_abs_w))
@@ -204,7 +203,7 @@ def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any
         for start in range(0, max(length, 1), longest)
     ]
     total = functools.reduce(jnp.add, parts)
-    # Whole numbers have no NaN, which zero times it brings back.
+    # Integers have no NaN; adding zero times the float input propagates it.
     if dtype == jnp.int8:
         flaws = 0 * jnp.sum(x, axis=-1, keepdims=True, dtype=jnp.float32)
         return total + flaws.reshape((1,) * (total.ndim - flaws.ndim) + flaws.shape)
@@ -282,7 +281,7 @@ def _unpack(packed: jax.Array, bits: int, shape: tuple[int, ...], axis: int) -> 
 
 
 def _regroup(words: jax.Array, width: int, new_width: int, axis: int) -> jax.Array:
-    """Reads the stream of the `width` low bits of uint8 words as words of `new_width` bits."""
+    """Regroups the stream of the `width` low bits of uint8 words into `new_width`-bit words."""
     head, length, tail = words.shape[:axis], words.shape[axis], words.shape[axis + 1 :]
     by_bit = (*head, length, width, *tail)
     places = jax.lax.broadcasted_iota(jnp.uint8, by_bit, axis + 1)

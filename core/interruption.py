@@ -16,7 +16,7 @@ from ._guards.texts import show
 
 
 class Interruption:
-    """Context in which SIGINT and SIGTERM are noted instead of obeyed.
+    """Context in which SIGINT and SIGTERM are recorded instead of ending the process.
 
     Only the main thread may handle signals; in other threads the context does nothing.
 
@@ -54,8 +54,8 @@ def closed_pipe() -> Iterator[None]:
     """Ends the program without a traceback when nobody reads its output, as behind ``| head``.
 
     Raises:
-        SystemExit: with the status 141, that of programs which SIGPIPE stops; with 2 where the
-            output goes to a full disk, which the program has told.
+        SystemExit: with status 141, as after SIGPIPE; with 2 if the output goes to a full disk,
+            which the program has already reported.
     """
     try:
         try:

@@ -10,9 +10,8 @@ engines run it:
     pmap        the same through the older interface
     auto        shard_map where there are as many devices as learners, and more than one; else vmap
 
-By default learners get a mesh of their own.  One's own mesh, given as `mesh` or by
-``jax.set_mesh``, may have further axes: a learner then has several devices, over which the
-compiler, or the function itself, spreads its arrays.
+By default learners get their own mesh.  A custom one, given as `mesh` or by ``jax.set_mesh``, may
+have further axes: each learner's arrays are then sharded, by the compiler or the function itself.
 
 The engines agree on gradients too.  Under ``jax.shard_map`` with its default type checks, the
 gradient with respect to parameters that all devices share is silently their *sum*; here each
@@ -56,7 +55,7 @@ def parallelize(
         axis_name: the name of the axis of learners inside `function`.
         devices: JAX devices of the learners, in their order; the default is the first n of
             ``jax.devices()``, none for "vmap".
-        mesh: one's own, for "shard_map", whose axis `axis_name` has n positions; by default that of
+        mesh: a custom mesh for "shard_map", whose axis `axis_name` has size n; by default that of
             ``jax.set_mesh``, if any.
         donate_argnums: positions of arguments whose buffers the results may reuse.
         static_argnums: positions of arguments that are no arrays and the same for all learners,
@@ -127,9 +126,8 @@ def place(
 ) -> Any:
     """Puts arrays [num_learners, ...] where `parallelize` with the same options leaves its results.
 
-    A state that starts anywhere else makes the first call of a step over devices a program of its
-    own, so that the step is compiled twice.  Several processes give the same arrays, of which each
-    sends what its own devices keep.
+    A state placed elsewhere makes a multi-device step compile twice.  With several processes, all
+    pass the same arrays, and each transfers the shards of its own devices.
 
     Example:
         >>> state = place(training.init_state(params, optimizer, key, num_learners=8), 8,
@@ -226,7 +224,7 @@ def average(params: Any) -> Any:
     if not spread:
         return means(params)
     if spread[0].is_fully_addressable:
-        # By way of the host: means over devices, one by one, can starve the threads of a CPU.
+        # Via the host: many separate cross-device means can starve the threads of a CPU.
         return means(jax.device_get(params))
     everywhere = jax.sharding.NamedSharding(spread[0].sharding.mesh, jax.sharding.PartitionSpec())
     return jax.device_get(jax.jit(means, out_shardings=everywhere)(params))
@@ -271,7 +269,7 @@ def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any
 
 
 def _lay_on_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any:
-    """Puts the first axis of arrays on that of the learners, where a mesh has explicit axes."""
+    """Shards the first axis of arrays over the learners, where a mesh has explicit axes."""
     (axis,) = placement.spec
     if axis not in placement.mesh.explicit_axes:
         return tree
@@ -284,7 +282,7 @@ def _lay_on_axis(tree: Any, placement: jax.sharding.NamedSharding) -> Any:
 
 
 def _on_any_mesh(mapped: Callable[..., Any], arguments: Sequence[Any]) -> Any:
-    """Calls a function that knows of no mesh with arrays that may lie on explicit axes of one."""
+    """Calls a mesh-unaware function with arrays that may be sharded over explicit axes."""
     leaves = jax.tree.leaves(arguments)
     shardings = [x for x in (jax.typeof(leaf).sharding for leaf in leaves) if any(x.spec)]
     if not shardings or not shardings[0].mesh.explicit_axes:

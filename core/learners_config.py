@@ -1,6 +1,6 @@
 """Configuration of learners and gradient compression, for the command line.
 
-`exchange` makes of them what trains.  This module comes without JAX, for quick help.
+`training.distribute` builds the optimizer from them.  JAX is not imported, so `--help` is fast.
 """
 
 from dataclasses import dataclass

@@ -25,15 +25,15 @@ SHUTDOWN_SECONDS = 30  # that a process which failed waits for the others, which
 
 
 def join(cluster: str) -> None:
-    """Meets the other processes of this program; call it before anything else touches JAX.
+    """Initializes ``jax.distributed``; call it before anything else touches JAX.
 
-    On CPUs every process compiles for itself: with jax 0.12, programs from a compilation cache wait
-    for ever in their first exchange.
+    On CPUs it disables the compilation cache: with jax 0.12, cached programs hang in their first
+    collective.
 
     Args:
-        cluster: who launched them, one of `DETECTED` ("auto" for whoever JAX finds, TPU pods
-            among them), or "HOST:PORT,NUMBER,INDEX": the address of the first process, how many
-            there are, and which one this is, from 0.
+        cluster: the launcher, one of `DETECTED` ("auto" lets JAX detect it, including TPU pods), or
+            "HOST:PORT,NUMBER,INDEX": the first process's address, the number of processes, and this
+            one's index, from 0.
 
     Example:
         The first of two processes calls ``join("localhost:12345,2,0")``, and waits for the second.
@@ -44,7 +44,7 @@ def join(cluster: str) -> None:
 
 
 def _have_only_cpus() -> bool:
-    """Whether JAX will find no accelerator; asked of its settings, since devices are still to come.
+    """Whether JAX will find no accelerator, judged by its settings without initializing devices.
 
     Programs may set ``jax_num_cpu_devices`` until the first one is used.
     """
@@ -119,7 +119,7 @@ def are_several() -> bool:
 
 
 def is_first() -> bool:
-    """Whether this process is the one that writes files and talks."""
+    """Whether this process is the one that writes files and prints."""
     return jax.process_index() == 0
 
 
@@ -137,26 +137,23 @@ def largest(value: int) -> int:
 
 
 def gather(leaf: Any) -> np.ndarray:
-    """An array, whoever holds it, on the host of every process; all must call it."""
+    """Gathers an array to the host of every process; all must call it."""
     if isinstance(leaf, jax.Array) and not leaf.is_fully_addressable:
         return np.asarray(multihost_utils.process_allgather(leaf, tiled=True))
     return np.asarray(leaf)
 
 
 def local(leaf: Any) -> Any:
-    """What this process holds of an array that several hold; anything else as it is."""
+    """This process's first shard of a multi-process array; anything else unchanged."""
     if isinstance(leaf, jax.Array) and not leaf.is_fully_addressable:
         return leaf.addressable_shards[0].data
     return leaf
 
 
 def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:
-    """Puts an array on devices, also where these belong to several processes.
+    """Puts an array or typed random key on devices, which may belong to several processes.
 
-    Args:
-        leaf: an array or a typed random key, the same in all processes, each of which sends what
-            its own devices keep; or an array that lies there already.
-        sharding: where to.
+    All processes pass the same value; an array that is already distributed is returned unchanged.
     """
     if sharding.is_fully_addressable:
         return jax.device_put(leaf, sharding)

@@ -1,6 +1,6 @@
-"""Pytrees of parameters: names of their leaves, and Gaussian noise of their form.
+"""Pytrees of parameters: names of their leaves, and Gaussian noise of their shape.
 
-A leaf is named by the keys on the way to it, joined by slashes.
+A leaf is named by its key path, joined by slashes.
 """
 
 import math
@@ -17,22 +17,17 @@ PARTS = 8  # of a draw; few, since on a GPU they come one after another
 
 
 def initialize(network: Any, key: jax.Array, *inputs: Any) -> Any:
-    """The variables of a flax module before training, drawn by one program.
+    """Initializes a flax module in one program, which compiles in half the time of eager mode.
 
-    Operation by operation, compiling takes twice as long.
-
-    Args:
-        network: the module.
-        key: typed random key.
-        *inputs: shapes of what it reads, as of `jax.ShapeDtypeStruct`; it need not run.
+    `inputs` may be `jax.ShapeDtypeStruct`; the forward pass is not run.
     """
     return run_once(lambda key: network.lazy_init(key, *inputs), key)
 
 
 def run_once(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Calls a function as one program, for which compiling takes longer than running.
+    """Jits and calls a function whose compilation takes longer than its run.
 
-    On a CPU machine code is left as it comes, which takes half the time.
+    On a CPU, backend optimization is turned off, which halves the time.
     """
     if isinstance(jnp.zeros(()), Tracer) or jax.default_backend() != "cpu":
         return jax.jit(function)(*arguments)  # part of another program, which has its own options
@@ -41,11 +36,11 @@ def run_once(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 def normal_like(key: jax.Array, tree: Any) -> Any:
-    """Independent standard normal numbers, one for each of the tree's.
+    """Independent standard normal noise with the structure, shapes and dtypes of a tree.
 
     One draw, cut into pieces: XLA takes up to a second and a half to compile a draw of four
-    dimensions on a CPU, and a network has dozens of them.  It is made in a loop: else XLA would
-    calculate numbers anew wherever they are used, those of a batch norm once for each pixel.
+    dimensions on a CPU, and a network has dozens of them.  It is made in a loop, or XLA would
+    recompute the values at each use, those of a batch norm once for each pixel.
 
     Example:
         >>> noise = normal_like(jax.random.key(0), {"kernel": jnp.ones((3, 3, 8, 8))})
@@ -88,6 +83,6 @@ def nest(named: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def find(tree: Any, kind: type[Node]) -> list[Node]:
-    """The nodes of a type in a tree, such as the states of a link in a chain of optimizers."""
+    """The nodes of a type in a tree, such as the states of one transform in an optax chain."""
     nodes = jax.tree.leaves(tree, is_leaf=lambda node: isinstance(node, kind))
     return [node for node in nodes if isinstance(node, kind)]

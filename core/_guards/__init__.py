@@ -1,1 +1,1 @@
-"""What stands between gossamer and input from outside: limits, odd paths, and text that acts."""
+"""Guards against untrusted input: size limits, unusual paths, and control characters in text."""

@@ -1,4 +1,4 @@
-"""Limits of input, far above what people bring; docs/limits.md lists them for users."""
+"""Input size limits, far above normal use; docs/limits.md lists them for users."""
 
 import io
 import os
@@ -9,13 +9,13 @@ FIELDS = 10_000  # values of a range START:STOP:STEP
 LAYERS = 200  # of a film
 COLUMNS = 10_000  # of a table
 CHARACTERS = 10_000_000  # of a line, and of a cell
-RULE = 300  # characters of one that maps words for scoring
+RULE = 300  # characters of a word-mapping rule for scoring
 NUMBERS = 20_000_000  # cells of a table of measurements
-DIGITS = 100  # in a row, in files of numbers
+DIGITS = 100  # consecutive ones, in numeric files
 SAMPLE_RATES = 1_000, 1_000_000  # Hz, of recordings
-MODEL_RATES = 1_000, 96_000  # Hz, of what a recognizer reads
+MODEL_RATES = 1_000, 96_000  # Hz, of a recognizer's input
 HOURS = 200  # of a recording that ffmpeg decodes
-UNPACKED = 64_000_000, 100  # bytes of a compressed file: so many, and so many for each one read
+UNPACKED = 64_000_000, 100  # decompressed size: a base in bytes, plus a multiple of bytes read
 
 _MANY_DIGITS = re.compile(rf"(?<!\d)\d{{{DIGITS + 1}}}")
 
@@ -46,11 +46,9 @@ def long_line(path: str | os.PathLike[str], number: int) -> ValueError:
 
 
 def unpack(file: BinaryIO, opener: Any) -> BinaryIO:
-    """Reads a compressed file as long as it keeps within `UNPACKED`.
+    """Decompresses `file` by `opener`, such as `gzip.open`, within the limit `UNPACKED`.
 
-    Args:
-        file: open at its beginning; whoever opened it closes it.
-        opener: such as `gzip.open`.
+    `file` must be at its beginning; the caller closes it.
     """
     return io.BufferedReader(_Unpacking(file, opener(file)), 1 << 20)
 

@@ -1,7 +1,6 @@
-"""Plain names for folders, since orbax and tensorflow-datasets take theirs for patterns.
+"""Safe folder paths for orbax and tensorflow-datasets, which treat theirs as glob patterns.
 
-Both search below a folder with its path as a part of the pattern, and find nothing where that has
-brackets.  Neither takes a name that is no UTF-8.
+Both find nothing below a path with brackets, and neither accepts a name that is not UTF-8.
 """
 
 import atexit
@@ -16,17 +15,17 @@ _ODD = re.compile(r"[][*?{}%\\\x00-\x1f\ud800-\udfff]")
 
 
 def plain_name(name: str) -> str:
-    """A name without the signs of patterns and templates."""
+    """A name with glob and template characters replaced by underscores."""
     return _ODD.sub("_", name)
 
 
 def as_bytes(path: str | os.PathLike[str]) -> Any:
-    """A name for soundfile, which takes any as bytes, though its types do not say so."""
+    """A path as bytes, in which soundfile accepts any name, despite its type annotations."""
     return os.fsencode(path)
 
 
 def plain_path(folder: str | os.PathLike[str]) -> str:
-    """The folder itself, or if its path is odd a link to it that lasts as long as the process."""
+    """The folder itself or, if its path is unsafe, a symlink that lasts as long as the process."""
     whole = os.path.abspath(folder)
     if not _ODD.search(whole):
         return os.fspath(folder)

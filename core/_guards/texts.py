@@ -1,4 +1,4 @@
-"""Users' text stays text: terminals do not obey it, and spreadsheets do not compute it."""
+"""Escapes users' text against terminal control sequences and spreadsheet formulas."""
 
 import csv
 import io
@@ -14,9 +14,7 @@ _NEGATIVE = re.compile(r"-(\d+(\.\d+)?(e[+-]\d+)?|inf)")  # numbers, as Python w
 
 
 def visible(text: object) -> str:
-    r"""A text with control characters spelled out, but for tabs and line breaks.
-
-    So are the bytes of a file's name that are no UTF-8.
+    r"""Escapes control characters other than tab and newline, and non-UTF-8 bytes of file names.
 
     Example:
         >>> print(visible("red\x1b[31m"))
@@ -26,7 +24,7 @@ def visible(text: object) -> str:
 
 
 def one_line(text: object) -> str:
-    """`visible`, with tabs and line breaks spelled out too."""
+    """`visible`, with tabs and line breaks escaped too."""
     return _BREAKING.sub(_spell, visible(text))
 
 
@@ -36,18 +34,18 @@ def one_word(name: str) -> str:
 
 
 def show(text: object = "", *, end: str = "\n", file: TextIO | None = None) -> None:
-    """Prints what may hold users' text, at once."""
+    """Prints text that may be untrusted, escaped, and flushes."""
     print(visible(text), end=end, file=file, flush=True)
 
 
 def as_json(content: Any) -> str:
-    """One line of JSON with letters as they are, and nothing for a terminal to obey."""
+    """One line of JSON, with non-ASCII characters kept and control characters escaped."""
     text = json.dumps(content, ensure_ascii=False)
     return _ACTING.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def format_row(cells: Iterable[Any], separator: str) -> str:
-    """A line of a table without its end; what looks like a formula gets an apostrophe first.
+    """A CSV row without line ending; cells that look like formulas get a leading apostrophe.
 
     Example:
         >>> print(format_row(["=1+1", -2, "a, b"], ","))

@@ -77,13 +77,13 @@ class Offer(NamedTuple):
     """The weights that a learner sends to a neighbor."""
 
     learner: int
-    life: int  # how often the learner has returned from a failure
+    life: int  # number of the learner's restarts
     number: int  # of the offer in that life
     weights: Any  # pytree of one learner's arrays
 
 
 class Receipt(NamedTuple):
-    """What the log answers."""
+    """The log's acknowledgment of an entry."""
 
     finished: bool  # whether the run is over, at least for a writer that counts as dead
     progress: int  # see `Journal.progress`, of the event's learner
@@ -149,7 +149,7 @@ class Member:
 
     Args:
         learner: its number.
-        life: how often it has returned.
+        life: number of its restarts.
         params: pytree of its arrays.
         opt_state: state of its optimizer.
         update: ``update(gradients, opt_state, params, progress) -> (params, opt_state)``.

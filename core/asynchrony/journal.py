@@ -1,9 +1,9 @@
 """The journal of an asynchronous run: its trace and the metrics of each update.
 
-A runtime writes every event here in the order of the trace.  The journal counts: who made how many
-updates, how many fell between read and application of a gradient (its staleness), and how far the
-whole run had come when a learner read its weights (its progress, by which `async_training` steers
-learning rates).  Both are functions of the trace, see `traces.staleness` and `traces.progress`.
+A runtime records every event here in trace order.  The journal counts each learner's updates, those
+between read and application of a gradient (its staleness), and those before a learner read its
+weights (its progress, which drives learning rates in `training.asynchronous`).  Both are functions
+of the trace, see `traces.staleness` and `traces.progress`.
 """
 
 from collections.abc import Mapping, Sequence

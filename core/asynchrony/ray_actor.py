@@ -1,7 +1,7 @@
 """An AD-PSGD learner as a Ray actor: one thread computes, another communicates; experimental.
 
 While the actor computes a gradient of the weights it read, its offer of these weights travels to a
-random neighbor, see `push_pull`.  `ray_runtime` starts and watches the actors.
+random neighbor, see `exchange`.  `ray_runtime` starts and watches the actors.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ _SECONDS_BETWEEN_LOOKS = 5.0
 
 
 class Task(NamedTuple):
-    """What all learners do."""
+    """The work that all learners share."""
 
     gradient: Callable[..., tuple[Any, dict[str, Any]]]
     optimizer: optax.GradientTransformation
@@ -39,13 +39,13 @@ class Task(NamedTuple):
 
 
 class Life(NamedTuple):
-    """What a learner begins with, at the start or after a failure."""
+    """A learner's initial state, at the start or after a failure."""
 
-    number: int  # how often it has returned
+    number: int  # number of restarts
     params: Any
     opt_state: Any
     steps: int  # updates made before
-    progress: int  # see `push_pull.Receipt`
+    progress: int  # see `exchange.Receipt`
 
 
 class Learner:
@@ -68,7 +68,7 @@ class Learner:
         self._evaluate(self._sample())  # Compiled before anybody waits for the learner.
 
     def meet(self, peer: int, life: int, handle: Any) -> None:
-        """Learns who plays a neighbor in which life; nobody, if the handle is None."""
+        """Registers a neighbor's actor and restart count; a None handle marks it as dead."""
         self._confirmed(self._member.retire(peer, life))
         self._peers = {j: other for j, other in self._peers.items() if j != peer}
         if handle is not None:
@@ -90,10 +90,10 @@ class Learner:
         return jax.device_get(self._member.state())
 
     def ping(self) -> None:
-        """Shows that the process answers."""
+        """A liveness check."""
 
     def live(self) -> None:
-        """Gradient after gradient until the log says that the run is over."""
+        """The training loop, until the log reports the end of the run."""
         exchange = self._exchange(self._choose())
         finished = False
         while not finished:
@@ -155,7 +155,7 @@ class Learner:
 
 
 class _Exchange:
-    """An offer on its way to a neighbor, and what came of it."""
+    """An offer in flight to a neighbor, and its outcome."""
 
     def __init__(self, ray: Any, peer: Any, offer: Offer):
         self._ray, self._peer, self._offer = ray, peer, offer
@@ -213,11 +213,7 @@ def _turn():
 
 
 def import_ray() -> Any:
-    """Ray, which is an extra.
-
-    Raises:
-        ValueError: if it is not installed.
-    """
+    """Imports Ray, an optional dependency; raises a ValueError if it is not installed."""
     try:
         return importlib.import_module("ray")
     except ImportError as error:

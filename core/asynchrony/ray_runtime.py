@@ -1,7 +1,7 @@
 """AD-PSGD with one Ray actor per learner, across processes and hosts; experimental.
 
 While an actor computes a gradient of the weights it read, its offer of these weights travels to a
-random neighbor; another thread of the actor answers such offers all the time (see `push_pull` for
+random neighbor; another thread of the actor answers such offers all the time (see `exchange` for
 the exchange, and for why the log of a run replays to its weights).  A learner that has its gradient
 waits for the answer no longer than median + factor * MAD of past exchange times, then goes on: the
 half comes late and is settled then, or is lost with the neighbor.
@@ -42,7 +42,7 @@ _SECONDS_BETWEEN_PINGS = 5.0
 
 
 class Actors:
-    """The `async_runtime.Runtime` of Ray actors: who lives, and what to do when somebody dies.
+    """The `runtime.Runtime` of Ray actors, which detects failures and restarts learners.
 
     It joins a cluster, or starts one, when its context is entered.  See `run_ray` for the
     arguments.
@@ -148,9 +148,9 @@ class Actors:
     def snapshot(self) -> Run:
         """See `Runtime.snapshot`.
 
-        Learners answer one after the other, and halves on their way are in no weights: before the
-        end the trace replays to this state only up to that, and the mean of the weights is kept up
-        to that.  A learner that is dead by now has the state of another one.
+        Learners answer one by one, and halves in flight are in no weights: until the end, the
+        trace's replay and the mean of the weights match only up to those.  A dead learner gets the
+        state of another one.
         """
         n = len(self._lives)
         states = self._ask({i: actor.state.remote() for i, actor in self._actors.items()})
@@ -177,7 +177,7 @@ class Actors:
         self._actors[i] = actor.remote(self._task, i, life, rows, self._log)
 
     def _begin(self, i: int) -> None:
-        """Introduces a learner and its neighbors to each other, and lets it live."""
+        """Connects a learner with its neighbors, and starts its training loop."""
         actor = self._actors[i]
         for j, peer in self._actors.items():
             if j in self._neighbors[i]:
@@ -187,7 +187,7 @@ class Actors:
         self._living[actor.live.options(concurrency_group="compute").remote()] = i
 
     def _look_after_all(self) -> None:
-        """Waits a little for learners that end, and starts those again that died."""
+        """Waits briefly for learners to end, and restarts those that died."""
         self._ping()
         ready, _ = self._ray.wait(list(self._living), timeout=_SECONDS_BETWEEN_LOOKS)
         for reference in ready:
@@ -270,12 +270,11 @@ def run_ray(
         num_updates: updates of all learners together; each learner may make one more at the end.
         **options: of `Actors`:
             batches, see `asynchrony.replay`; each actor receives its own, or calls the function.
-            has_aux and before_gradient, see `async_runtime.run_threads`.
-            max_restarts, how often each learner may return after its process died or its gradient
-            raised; 1 by default.
-            deadline_factor and deadline_floor, see `push_pull.Deadline`; 5, and 1 second.
-            patience, seconds after which a learner is killed that answers nothing at all, also when
-            it returns and compiles; 60 by default.
+            has_aux and before_gradient, see `runtime.run_threads`.
+            max_restarts, per learner, after its process died or its gradient raised; 1 by default.
+            deadline_factor and deadline_floor, see `exchange.Deadline`; 5, and 1 second.
+            patience, seconds after which an unresponsive learner is killed, even while it compiles
+            after a restart; 60 by default.
             num_threads, that XLA may use in each actor, on the CPU; 1 by default.
             environment, variables of the actors' processes; "JAX_PLATFORMS" is "cpu" unless given.
             Under a "JAX_COMPILATION_CACHE_DIR" one learner of a host compiles for all.
@@ -304,12 +303,12 @@ def run_ray(
 
 @contextlib.contextmanager
 def _cluster(ray: Any, num_learners: int):
-    """The cluster of the program or of `RAY_ADDRESS`, or one for the time being."""
+    """The cluster of the program or of `RAY_ADDRESS`, or a temporary one."""
     if ray.is_initialized():
         yield
         return
     with warnings.catch_warnings():
-        # JAX fears forks; Ray's are followed by another program at once.
+        # JAX warns of forks; Ray's are followed by an exec at once.
         warnings.filterwarnings("ignore", message=r"os\.fork")
         if os.environ.get("RAY_ADDRESS"):
             ray.init(address="auto")

@@ -35,7 +35,7 @@ _SECONDS_BETWEEN_LOOKS = 5.0
 
 
 class Run(NamedTuple):
-    """What an asynchronous run leaves, or has come to."""
+    """The result of an asynchronous run, or a snapshot of it."""
 
     state: AsyncState  # after the last event, [num_learners, ...] on the default device
     trace: Trace  # in seconds since the start
@@ -192,9 +192,8 @@ def run_threads(
 ) -> Run:
     """Trains learners in threads until they have made `num_updates` updates; experimental.
 
-    A learner whose gradient raises, or whose update is not finite, dies: nobody chooses it any more
-    and all others go on.  While it has restarts left it returns, with the weights and optimizer
-    state of a living neighbor.
+    A learner whose gradient raises, or whose update is not finite, dies, and the others continue.
+    While it has restarts left, it restarts with a living neighbor's weights and optimizer state.
 
     Args:
         gradient: see `asynchrony.replay`; it is jitted here, once for each shape of batches.

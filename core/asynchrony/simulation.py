@@ -1,15 +1,14 @@
 """Event-driven simulation of asynchronous training, with exact replay of a trace.
 
-Collectives run in lockstep and cannot express learners that do not wait.  But asynchrony is only
-an order of events, so that it splits in two: `simulate` plays the clocks of n learners and yields a
-trace of events without touching a weight, and `replay` runs a trace through gradients and optimizer
-as one ``lax.scan``, deterministic and differentiable.  A trace may as well come from a real run,
-see `async_runtime`.  Synchronous schemes have the same form, one event for a round of all
-learners, so that one replay compares all of them on one clock.
+Collectives run in lockstep and cannot express asynchronous learners.  But asynchrony is only an
+order of events: `simulate` simulates the clocks of n learners and yields a trace of events without
+touching a weight, and `replay` runs a trace through gradients and optimizer as one ``lax.scan``,
+deterministic and differentiable.  A trace may also come from a real run, see `runtime`.  In
+synchronous schemes one event is a round of all learners, so one replay compares all schemes.
 
 The k-th gradient of learner i sees the key ``fold_in(fold_in(key, i), k)`` and the k-th of its
 batches, whatever the order of events: two schemes train on the same data.  An optimizer that takes
-it as a further argument is told the `progress` of the run, see `traces.progress`.
+it as an extra argument receives the `progress` of the run, see `traces.progress`.
 
 References:
     X. Lian et al., "Asynchronous Decentralized Parallel Stochastic Gradient Descent", 2017,
@@ -43,7 +42,7 @@ def simulate(
     num_bytes: float = 0.0,
     seed: int = 0,
 ) -> Trace:
-    """Plays the clocks of the learners.
+    """Simulates the timing of the learners.
 
     Args:
         scheme: who averages when, see `schemes`.
@@ -104,12 +103,11 @@ def replay(
         optimizer: the optimizer that each learner runs; without gossip, which the trace brings.
         params: pytree [num_learners, ...]; equal rows, unless disagreement is the subject.
         key: typed random key.
-        batches: pytree [num_learners, num_batches, ...], used around and around; None for
-            gradients that need none or draw their own from the key; or a function
-            ``(learner, step) -> batch``, also of several shapes, under which the events run one by
-            one.
+        batches: pytree [num_learners, num_batches, ...], cycled; None for gradients that need none
+            or draw their own from the key; or a function ``(learner, step) -> batch``, also of
+            several shapes, under which the events run one by one.
         observe: function of the params [num_learners, ...], evaluated after each event.
-        state: where the trace begins, instead of `params` that nobody has updated yet.
+        state: the initial state, instead of a fresh one from `params`.
 
     Returns:
         The state after the last event, and the observations [num_events, ...] (None without

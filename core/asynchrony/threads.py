@@ -1,6 +1,6 @@
 """AD-PSGD learners as threads, and their shared state; experimental.
 
-See `async_runtime`, which starts and watches the threads.
+See `runtime`, which starts and watches the threads.
 """
 
 import contextlib
@@ -93,7 +93,7 @@ def live(board: Board, i: int, learn: Learn, update, max_restarts: int, generato
         i: the number of the learner.
         learn: ``learn(i) -> (gradients, metrics)`` at the learner's snapshot.
         update: ``update(gradients, opt_state, params, progress) -> (params, opt_state)``.
-        max_restarts: how often it may return.
+        max_restarts: how often it may restart.
         generator: of the choice of neighbors.
     """
     while not board.finished:

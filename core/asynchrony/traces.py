@@ -213,7 +213,7 @@ def summarize(trace: Trace) -> Summary:
 
 
 def save(path: str | Path, trace: Trace) -> None:
-    """Writes a trace as compressed npz of plain arrays, all of it or nothing."""
+    """Atomically writes a trace as compressed npz of plain arrays."""
     if Path(path).suffix != ".npz":
         raise ValueError(f'`path` must end in ".npz", got {path}.')
     with whole_file.draft(path) as part, part.open("wb") as file:

@@ -1,7 +1,7 @@
 """Training-data attribution for any pure ``loss(params, example) -> scalar``.
 
 One convention throughout: scores are [queries, training examples], and a positive one supports the
-query, which is to say that training on the example lowers what is explained of the query.
+query: training on the example lowers the query's explained quantity, such as its loss.
 
     gradient_dot, gradient_cosine, self_influence    at one set of parameters
     tracin, tracin_f                                 over checkpoints, over variants of the last

@@ -22,14 +22,14 @@ from ..files import whole_file
 
 
 class Padding(NamedTuple):
-    """How examples of several lengths, such as texts, were brought to one.
+    """The padding of variable-length examples, such as texts.
 
-    Examples are then worked through by rising length, and what no example of a block needs is cut
-    off.  What is computed of an example must not depend on its padding.
+    Examples are processed by rising length, and each block is trimmed to the length that it needs.
+    An example's result must not depend on its padding.
     """
 
     lengths: Callable[[Any], np.ndarray]
-    """examples -> [N] int, how much of each is no padding"""
+    """examples -> [N] int, their unpadded lengths"""
     cut: Callable[[Any, int], Any]
     """(block, length) -> the block, without what lies beyond that length"""
     widths: tuple[int, ...]
@@ -38,14 +38,14 @@ class Padding(NamedTuple):
 
 @dataclass(frozen=True)
 class Blocks:
-    """How a set of examples is worked through."""
+    """Options for processing a set of examples block by block."""
 
     size: int = 64
     """Examples in a block; rounded up to a multiple of the number of devices."""
     devices: Sequence[Any] | None = None
     """JAX devices to spread a block over; the default one if None."""
     journal: str | os.PathLike[str] | None = None
-    """Folder that keeps finished blocks, to go on after a stop; None keeps nothing."""
+    """Folder that keeps finished blocks, for resuming; None keeps nothing."""
     report: Callable[[int, int], None] | None = None
     """Called after each block with the number of finished examples and of all."""
     padding: Padding | None = None
@@ -132,7 +132,7 @@ class Blocks:
 
 
 def describe(function: Callable) -> str:
-    """What a journal knows a function by, in every process: its name, or how an object shows."""
+    """Identifies a function in a journal, across processes: its name, or an object's repr."""
     name = getattr(function, "__qualname__", None)
     return repr(function) if name is None else f"{function.__module__}.{name}"
 

@@ -51,7 +51,7 @@ def directional_scores(
         params: pytree of arrays.
         vectors: directions, like `params` with a leading axis [Q, ...] on every leaf.
         train: pytree of arrays with a leading axis [N, ...].
-        engine: how, see the module; "auto" chooses by the number of queries.
+        engine: the method, see the module; "auto" chooses by the number of queries.
         blocks: block size, devices, journal, progress.
 
     Returns:

@@ -45,7 +45,7 @@ TOGETHER = 8  # examples whose gradients may exist at once, however large
 
 
 class _Signals(NamedTuple):
-    """What a forward and a backward pass tell of B examples with R rows of the loss."""
+    """The results of a forward and a backward pass over B examples with R rows of the loss."""
 
     inputs: Taps  # [B, T, in], with a column of ones for a bias
     deltas: Taps  # [B, R, T, out]

@@ -1,8 +1,7 @@
-"""Text in code pages of older Windows programs, where its letters leave no doubt which one it is.
+"""Detects legacy Windows code pages, where the text is unambiguous.
 
-A byte stands for another letter in each code page.  A page counts only if all letters beyond ASCII
-are those of one language that is written in it, in words as that language has them.  Where two
-pages count and give different texts, none is taken.
+A code page matches only if all non-ASCII letters belong to one language that it encodes, in
+plausible words. If two match and give different texts, neither is chosen.
 """
 
 import re
@@ -33,13 +32,7 @@ SIGN_IN_WORD = re.compile(r"[^\W\d_][^\w\s\x00-\x7f\xad\u2019\u2013\u2014\u2026]
 
 
 def decode(content: bytes) -> tuple[str, str] | None:
-    """Reads bytes that are not UTF-8.
-
-    Args:
-        content: a text in an unknown encoding.
-
-    Returns:
-        The text and Python's name of the code page; None where that is in doubt.
+    """Decodes non-UTF-8 bytes to (text, codec name); None if the code page is uncertain.
 
     Example:
         >>> decode("Grüße aus Köln".encode("cp1252"))
@@ -58,7 +51,7 @@ def decode(content: bytes) -> tuple[str, str] | None:
 
 
 def _has_words(text: str) -> bool:
-    """Whether words have no signs, no capitals within, and not only letters beyond ASCII."""
+    """Whether words have no inner symbols or capitals, and not only non-ASCII letters."""
     foreign = {word for word in re.findall(r"\w+", text) if not word.isascii()}
     return not SIGN_IN_WORD.search(text) and all(
         word in (word.lower(), word.upper(), word.capitalize())

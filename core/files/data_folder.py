@@ -27,7 +27,7 @@ def default_data_dir() -> pathlib.Path:
 
 @contextlib.contextmanager
 def quiet() -> Iterator[None]:
-    """Leaves the standard output to results while a data set is prepared."""
+    """Suppresses standard output and warnings while a data set is prepared."""
     verbosity = logging.get_verbosity()
     logging.set_verbosity(logging.ERROR)  # it warns that what it is about to write is not there
     try:
@@ -58,7 +58,7 @@ def prepare(make: Callable[[], Builder]) -> Builder:
 
 @contextlib.contextmanager
 def plain_failures(name: str, data_dir: str | os.PathLike[str]) -> Iterator[None]:
-    """Whatever stops tensorflow-datasets from preparing a data set becomes a ValueError."""
+    """Turns failures of tensorflow-datasets to prepare a data set into a ValueError."""
     try:
         yield
     except ImportError as error:

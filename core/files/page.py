@@ -21,7 +21,7 @@ HEAD = """<!doctype html>
 
 
 def fill(frame: Path, **fields: str) -> str:
-    """A page from its frame, a file with ``$name`` where fields go.
+    """Fills a page template, a file with ``$name`` placeholders.
 
     Args:
         frame: the file; ``$head`` and ``$style`` in it become the first lines and the style that
@@ -54,7 +54,7 @@ def _render(figure: "Figure", kind: str) -> bytes:
 
 
 def to_url(content: bytes, media_type: str = "image/png") -> str:
-    """A picture or a sound as its source within the page."""
+    """A data URL that embeds an image or audio in the page."""
     return f"data:{media_type};base64,{base64.b64encode(content).decode()}"
 
 

@@ -1,11 +1,10 @@
-"""Reads tables as spreadsheets, pandas and people save them.
+"""Parses CSV and TSV tables as spreadsheets, pandas and people save them.
 
-Columns are known by the names in the first line, in any letter case, separated by tabs, commas or
-semicolons: whichever gives the names that are asked for.  Text is UTF-8, UTF-16 with a byte-order
-mark, or in a code page that `code_pages` knows for certain.  Cells may stand in quotes, as the
-module `csv` writes them; a quotation mark that does not close at the end of its cell is part of the
-text.  An apostrophe before ``=``, ``+``, ``-`` or ``@`` keeps spreadsheets from computing a cell,
-and is dropped.  Lines end as on Unix, on Windows, or in CR alone.
+The first line names the columns, in any case; the separator is whichever of tab, comma and
+semicolon yields the required names. Text is UTF-8, UTF-16 with a byte-order mark, or a code page
+that `code_pages` detects. Cells may be quoted, as by the module `csv`; a quote that does not close
+at the end of its cell is literal. An apostrophe that escapes a leading ``=``, ``+``, ``-`` or ``@``
+is dropped. Lines end in LF, CRLF or CR.
 """
 
 import codecs
@@ -24,7 +23,7 @@ from .._guards import limits, texts
 from . import code_pages
 
 SEPARATORS = ("\t", ",", ";")
-NAMED = 5  # of several bad lines, those that a message names
+NAMED = 5  # most bad lines that one message lists
 MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 QUOTED = re.compile(r'"((?:[^"]++|"")*+)"')
 
@@ -42,15 +41,12 @@ def read(
     *,
     aliases: Mapping[str, str] | None = None,
 ) -> list[Line]:
-    """Reads a table.
+    """Parses the non-blank lines of a table.
 
     Args:
         path: the file.
         columns: names in lower case, all of which the first line must have.
-        aliases: other names of columns, where the usual one is not there.
-
-    Returns:
-        The lines that are not blank.
+        aliases: alternative column names, used where the usual one is absent.
 
     Raises:
         ValueError: if the file is no such table; the message names the cause, and the lines.
@@ -84,18 +80,16 @@ def read(
 
 
 def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
-    """The text of a file; one ending in .gz is unpacked.
+    """The text of a file; one ending in .gz is decompressed.
 
-    Standard error tells of a code page that is taken for that of the file, with a word that it
-    decides.
+    A detected code page is reported on standard error, with a sample word.
 
     Args:
         path: the file.
-        otherwise: the encoding of what is not in Unicode, where it is known.
+        otherwise: the encoding to assume for non-Unicode files, if known.
 
     Raises:
-        ValueError: if it is damaged, too large or in an unknown encoding; the message names the
-            lines.
+        ValueError: naming the lines, if it is damaged, too large or in an unknown encoding.
     """
     text = _decode(path, _read_bytes(pathlib.Path(path)), otherwise)
     if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
@@ -112,16 +106,7 @@ def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> 
 def refuse(
     path: str | os.PathLike[str], faults: Sequence[tuple[int, str]], remedy: str = ""
 ) -> None:
-    """Raises one error for all bad lines of a file; none for none.
-
-    Args:
-        path: the file.
-        faults: numbers of lines, and what is wrong there.
-        remedy: what to do about all of them.
-
-    Raises:
-        ValueError: if there are any.
-    """
+    """Raises one ValueError for all `faults` of a file, (line number, problem), if any."""
     if not faults:
         return
     named = [f"line {number} {fault}" for number, fault in faults[:NAMED]]

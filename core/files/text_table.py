@@ -9,8 +9,8 @@ def align(rows: Sequence[Sequence[str]], *, right: Collection[int] = ()) -> str:
     """Rows of cells as lines with aligned columns.
 
     Args:
-        rows: cells, the same number in each row; the first row is the head.
-        right: indices of the columns that stand to the right, such as numbers.
+        rows: cells, the same number in each row; the first row is the header.
+        right: indices of the right-aligned columns, such as numbers.
     """
     rows = [[texts.one_line(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]

@@ -1,8 +1,7 @@
 """Atomic writing of files.
 
-A file is written under another name beside its own and renamed when it is complete, so that a
-process that is killed, or a disk that is full, leaves what was there before.  Of a file that cannot
-be read, `reason` says why.
+A file is written under a temporary name in the same folder and renamed when complete, so a killed
+process or a full disk leaves the previous contents intact.
 """
 
 import contextlib
@@ -18,13 +17,10 @@ from .._guards import texts
 
 @contextlib.contextmanager
 def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
-    """A name to write to, which becomes `path` when the block ends.
+    """Yields a temporary path, which is renamed to `path` when the block ends.
 
-    When the block fails the draft is removed and the file at `path` stays as it was.  The name ends
-    in ``.part``, so writers that look at the ending must be told their format.
-
-    Args:
-        path: where the file goes; its folder must exist.
+    If the block fails, the draft is removed and `path` is unchanged. The folder must exist. The
+    name ends in ``.part``, so writers that infer the format from the suffix need it explicitly.
 
     Example:
         >>> with draft("table.csv") as part:
@@ -39,7 +35,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     try:
         part.touch(exist_ok=False)
         try:
-            mode = part.stat().st_mode  # as usual: some writers make files for their owner alone
+            mode = part.stat().st_mode  # the default mode; some writers make files private
             yield part
             part.chmod(mode)
             os.replace(part, target)
@@ -52,20 +48,20 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
 
 
 def check_folder(path: str | os.PathLike[str]) -> None:
-    """Refuses a path whose folder is missing; ask before long work that ends in writing there."""
+    """Refuses a path whose folder is missing; call it before long work that writes there."""
     folder = Path(path).absolute().parent
     if not folder.is_dir():
         raise FileNotFoundError(f"{folder}: there is no such folder; make it first.")
 
 
 def write_text(path: str | os.PathLike[str], text: str) -> None:
-    """Writes a text in UTF-8, all of it or nothing."""
+    """Atomically writes UTF-8 text."""
     with draft(path) as part:
         part.write_text(text, encoding="utf-8", errors="backslashreplace")  # of names of files
 
 
 def write_bytes(path: str | os.PathLike[str], content: bytes | bytearray) -> None:
-    """Writes bytes, all of them or none."""
+    """Atomically writes bytes."""
     with draft(path) as part:
         part.write_bytes(content)
 
@@ -73,7 +69,7 @@ def write_bytes(path: str | os.PathLike[str], content: bytes | bytearray) -> Non
 def write_table(
     path: str | os.PathLike[str], rows: Iterable[Sequence[Any]], *, separator: str = ","
 ) -> None:
-    """Writes rows as CSV, numbers in six digits, all of them or none.
+    """Atomically writes rows as CSV, floats with six significant digits.
 
     Text that a spreadsheet would take for a formula gets an apostrophe, which `table_file` drops.
     """
@@ -89,12 +85,12 @@ def reason(error: Exception) -> str:
 
 
 def _draft_name(path: Path) -> Path:
-    """A name beside a file or folder that nobody else has; short, however long its own is."""
+    """A unique temporary name beside a file or folder, of bounded length."""
     return path.with_name(f".{path.name[:40]}.{secrets.token_hex(8)}.part")
 
 
 def _as_system_error(error: Exception, path: str | os.PathLike[str]) -> OSError | None:
-    """The error of a full or locked disk, where a library passes on its words alone."""
+    """Recovers the OSError of a full or read-only disk from a library's error message."""
     codes = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES
     told = (code for code in codes if os.strerror(code) in str(error))
     return next((OSError(code, os.strerror(code), os.fspath(path)) for code in told), None)

@@ -21,7 +21,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     part.mkdir(parents=True)
     try:
         yield part
-        if path.exists():  # Two names, since no folder takes the place of one that is not empty.
+        if path.exists():  # Two renames: a non-empty folder cannot be replaced.
             path.rename(former)
         part.rename(path)
     except OSError as error:
@@ -36,12 +36,9 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
 
 
 def _check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None:
-    """Refuses a place that is taken, unless by an export that may go.
+    """Refuses an existing `path`, unless it is an export and `overwrite` is set.
 
-    Args:
-        path: the folder to write.
-        names: all that the export there may hold; none if it is no export.
-        overwrite: whether an export may go.
+    `names` are the entries that the export may hold; empty if `path` is not an export.
     """
     if not path.exists():
         return

@@ -1,6 +1,6 @@
 """Gossip averaging: learners mix their weights with those of their neighbors.
 
-`mix` and `dpsgd` are links of an optax chain, `topology` has the graphs that they run on.
+`mix` and `dpsgd` are transforms of an optax chain, `topology` has the graphs that they run on.
 """
 
 import lazy_loader

@@ -47,7 +47,7 @@ def track(
 ) -> optax.GradientTransformationExtraArgs:
     """Replaces a learner's updates g by a running estimate y of their mean over the learners.
 
-    The link of `gradient_tracking`, for chains of one's own.  First in a chain it tracks gradients;
+    The transform of `gradient_tracking`, for custom chains.  First in a chain it tracks gradients;
     between a momentum and the learning rate it tracks the momentum, as Momentum Tracking does:
 
         optax.chain(optax.trace(0.9), track(graph), optax.scale_by_learning_rate(0.1),
@@ -55,7 +55,7 @@ def track(
 
     Args:
         topology: who averages with whom.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
 
     Returns:
         A transform that exchanges updates and keeps their dtype.

@@ -1,4 +1,4 @@
-"""Gossip averaging as the last link of an optax chain: decentralized SGD in two orders.
+"""Gossip averaging as the last transform of an optax chain: decentralized SGD in two orders.
 
 Each of n learners holds its own weights x_i and computes its update u_i (for SGD, -a g_i) at x_i.
 Instead of averaging gradients, learners average weights with their neighbors through a doubly
@@ -14,7 +14,7 @@ modes of ATC are lambda_k (1 - a h), never worse than those of synchronous SGD.
 A learner is a position on a named axis; `learners` runs the same function under ``jax.vmap``,
 ``jax.shard_map`` and ``jax.pmap``.  Every sum here has one fixed order, so in float32 and float64
 the engines agree bit for bit; only after Adam, on a CPU and jax 0.12, the compiler contracts a
-product with such a sum in one engine, and last bits differ.  Whatever precedes the link sees one
+product with such a sum in one engine, and last bits differ.  Whatever precedes `mix` sees one
 learner only: a clipping by global norm is local, and momenta are not averaged.  Statistics of batch
 normalization are no parameters and are not mixed: each learner keeps its own, of its own data, and
 evaluation takes their mean together with that of the weights, see `learners.average`.
@@ -58,9 +58,9 @@ class DelayState(NamedTuple):
 def mix(
     topology: Topology, axis_name: str | None = "learner", order: Order = "awc"
 ) -> optax.GradientTransformationExtraArgs:
-    """Averages the parameters of neighboring learners; the last link of an optax chain.
+    """Averages the parameters of neighboring learners; last in an optax chain.
 
-    With y = x (AWC) or y = x + u (ATC) the link turns the update u into
+    With y = x (AWC) or y = x + u (ATC) the transform turns the update u into
 
         u_i + sum_j W_ij (y_j - y_i),
 
@@ -71,7 +71,7 @@ def mix(
 
     Args:
         topology: who averages with whom; as many learners as `axis_name` has positions.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
         order: "awc" for W x + u, "atc" for W (x + u).
 
     Returns:
@@ -82,7 +82,7 @@ def mix(
     """
 
     def pull(weights, step):
-        # Old weights are ready before any gradient; new ones are, array by array, as it goes on.
+        # Old weights are ready before any gradient; new ones become ready array by array.
         return mixing.pull(weights, topology, step, str(axis_name), together=order == "awc")
 
     return mix_by(pull, topology.num_learners, axis_name, order)
@@ -94,13 +94,13 @@ def mix_by(
     axis_name: str | None = "learner",
     order: Order = "awc",
 ) -> optax.GradientTransformationExtraArgs:
-    """The link of `mix` for any way of exchanging weights.
+    """The transform of `mix`, for any method of exchanging weights.
 
     Args:
         pull: ``pull(y, step) -> (W - I) y``, in float32 or better, for one learner's weights y and
             the [] number of the step.
         num_learners: as many learners as `axis_name` must have positions.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
         order: "awc" for W x + u, "atc" for W (x + u).
     """
     check_order(order)
@@ -173,14 +173,14 @@ def of_good_gradients(
 def all_reduce(
     axis_name: str | None = "learner", *, dtype: Any = None
 ) -> optax.GradientTransformation:
-    """Averages gradients over all learners: synchronous SGD, as the first link of an optax chain.
+    """Averages gradients over all learners: synchronous SGD; first in an optax chain.
 
     Learners that start from the same parameters keep them in common.  The mean is the engine's
     all-reduce, so that engines agree up to rounding only.  A gradient that is not finite counts as
     zero in it.
 
     Args:
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
         dtype: of what learners send, such as ``jnp.bfloat16`` for half the bytes of float32; by
             default that of the gradients.
 

@@ -70,7 +70,7 @@ def node_dpsgd(
 def all_reduce_inside(
     learners_per_node: int, axis_name: str | None = "learner"
 ) -> optax.GradientTransformation:
-    """Averages gradients over the learners of a node, as the first link of an optax chain.
+    """Averages gradients over the learners of a node; first in an optax chain.
 
     Args:
         learners_per_node: number of learners m >= 1 in each node.
@@ -102,7 +102,7 @@ def mix_across(
     axis_name: str | None = "learner",
     order: gossip.Order = "awc",
 ) -> optax.GradientTransformationExtraArgs:
-    """Averages the weights of neighboring nodes; the last link of an optax chain.
+    """Averages the weights of neighboring nodes; last in an optax chain.
 
     Args:
         across: topology of the nodes.

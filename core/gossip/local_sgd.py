@@ -1,7 +1,7 @@
 """Local SGD: several local steps between exchanges, with an optional outer optimizer.
 
-    every         a link of a chain, such as `gossip.mix`, acts on each H-th step only
-    outer_step    on each H-th step an outer optimizer acts, on the way back as its gradient
+    every         a transform, such as `gossip.mix`, acts on each H-th step only
+    outer_step    on each H-th step an outer optimizer acts, with d_i below as its gradient
 
 With weights x_i, an anchor z_i, which is the weights after the last outer step, and the outer
 optimizer's update v_i, an outer step is
@@ -42,13 +42,13 @@ class OuterState(NamedTuple):
 def every(
     link: optax.GradientTransformation, num_steps: int, *, axis_name: str | None = "learner"
 ) -> optax.GradientTransformationExtraArgs:
-    """Lets a link act on the steps H, 2 H, 3 H, ... and pass updates through in between.
+    """Applies a transform at steps H, 2 H, 3 H, ... and passes updates through in between.
 
-    The state of the link rests meanwhile: a changing topology moves on once in H steps.
+    Its state is frozen meanwhile: a time-varying topology advances once in H steps.
 
     Args:
         link: a transform that may use collectives over `axis_name`.
-        num_steps: H >= 1; 1 is the link itself.
+        num_steps: H >= 1; 1 is `link` itself.
         axis_name: the axis of learners; None for a single learner.
 
     Example:

@@ -51,7 +51,7 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
 
 
 def _fill(rows: np.ndarray, columns: np.ndarray) -> np.ndarray:
-    """Whole numbers [n, n] with these sums."""
+    """Integers [n, n] with these sums."""
     rows, columns, filled = rows.copy(), columns.copy(), np.zeros((len(rows), len(rows)), int)
     i = j = 0
     while i < len(rows) and j < len(rows):

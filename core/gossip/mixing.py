@@ -90,8 +90,8 @@ def choose(
 def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     """The step counter, known to be the same for all learners.
 
-    All learners count the same steps.  Taking their maximum tells so to ``jax.vmap``, which
-    otherwise computes every branch of a choice by step for every learner.
+    All learners count the same steps.  Their maximum is unbatched under ``jax.vmap``, which would
+    otherwise compute every step-dependent branch for every learner.
     """
     return jax.lax.pmax(step, axis_name)
 
@@ -112,7 +112,7 @@ def leave_out_bad(updates: Any) -> Any:
     gradient counts as zero in that step, and its weights still take part in the averages.
     """
     finite = jnp.array([jnp.all(jnp.isfinite(x)) for x in jax.tree.leaves(updates)], bool)
-    # A loop: XLA would fuse anything else with each array's selection, and compile each anew. It
+    # A loop: XLA would fuse anything else with each array's selection, and recompile it. It
     # starts from a value that varies over the learners, as the type checks of `shard_map` ask.
     is_good, _ = jax.lax.scan(lambda good, one: (good & one, None), jnp.all(finite[:1]), finite)
     return jax.tree.map(lambda x: jnp.where(is_good, x, jnp.zeros_like(x)), updates)
@@ -123,10 +123,9 @@ def map_packed(
 ) -> Any:
     """``jax.tree.map`` of an elementwise function over vectors, one for all arrays of a dtype.
 
-    A message has a latency, and compilers let only a few be on their way at a time, XLA for TPU
-    five: sent one by one, most arrays of a model would leave when the gradient is done.  Simulated
-    learners send nothing, and their arrays stay apart: packing would be a copy, and compiling would
-    take longer.
+    Messages have latency, and compilers allow only a few in flight, XLA for TPU five: sent one by
+    one, most arrays of a model would leave after the gradient is done.  Simulated learners send
+    nothing, so their arrays are not packed, which would cost a copy and compile time.
 
     Args:
         move: function of a vector; what it gives may have further axes before that of the vector.
@@ -157,9 +156,8 @@ def check_learners(params: Any, num_learners: int, axis_name: str) -> None:
     """Refuses parameters that are no learner's own, and an axis of the wrong size.
 
     Under ``jax.shard_map`` with its type checks, ``check_vma=True``, the gradient with respect to
-    parameters that all devices share is silently the sum over the devices.  The types that these
-    checks keep tell which arrays are shared; without the checks gradients are local, there is
-    nothing to see, and nothing is refused.
+    parameters that all devices share is silently the sum over the devices.  Those checks' types
+    reveal which arrays are shared; without them gradients are local, and nothing is refused.
     """
     check_own(params, axis_name)
     axis_size = jax.lax.axis_size(axis_name)

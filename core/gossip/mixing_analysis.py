@@ -177,7 +177,7 @@ def stationary_distance(
 
 
 def effective_neighbors(topology: Topology, decay: float) -> float:
-    """How many learners one learner averages with, over the time in which it forgets.
+    """The effective number of neighbors: how many learners one averages with, given a decay.
 
     In the random walk z <- W (sqrt(gamma) z + xi) the variance of a learner is smaller than without
     mixing, where it is 1 / (1 - gamma), by

@@ -43,9 +43,9 @@ class PushSumState(NamedTuple):
 def push_sum(
     matrix: np.ndarray, axis_name: str | None = "learner", order: gossip.Order = "atc"
 ) -> optax.GradientTransformationExtraArgs:
-    """Averages the parameters over a directed graph; the last link of an optax chain.
+    """Averages the parameters over a directed graph; last in an optax chain.
 
-    With the update u of the links before, computed at z, the sum x = w z moves by
+    With the update u of the preceding transforms, computed at z, the sum x = w z moves by
 
         ATC:  x <- P (x + u)        AWC:  x <- P x + u
 
@@ -55,7 +55,7 @@ def push_sum(
     Args:
         matrix: [n, n] or [period, n, n], column stochastic; column j holds the shares that learner
             j hands out.  The links of one period must lead from every learner to every other.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
         order: "atc" as in stochastic gradient push, or "awc".
 
     Returns:

@@ -1,7 +1,7 @@
-"""What stands around an exchange between learners: the axis, its devices, and other optax links.
+"""Checks the context of a gossip transform: its axis, its devices, and the rest of the chain.
 
-A link sees only what passes through it.  Some ways to combine it are wrong in silence, or stop all
-learners; the calls in progress tell them, while JAX traces the program.
+Some combinations are silently wrong, or hang all learners; they are detected from the call stack
+while JAX traces the program.
 """
 
 import inspect
@@ -53,7 +53,7 @@ def check(axis_name: str) -> None:
 
 
 def check_average(params: Any) -> Any:
-    """The weights to average; refuses none, and an optax link behind that changes the average."""
+    """The weights to average; refuses None, and a later transform that changes the average."""
     if params is None:
         raise ValueError("`params` must be given to the update of gossip, which averages them.")
     for frame in _callers():

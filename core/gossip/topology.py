@@ -6,7 +6,7 @@ In one gossip step learner i replaces its weights by a weighted average over its
 
 so that the mean over the learners is conserved and their disagreement shrinks.  Each function here
 builds a `Topology`, a periodic sequence of such matrices held as mixtures of permutations (see
-`mixture`).  What a learner sends in one step, and how fast n learners agree:
+`mixing_matrix`).  What a learner sends in one step, and how fast n learners agree:
 
     graph                                 arrays sent         spectral gap
     ring                                  2                   (2/3)(1 - cos(2 pi / n)), O(1/n^2)

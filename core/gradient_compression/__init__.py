@@ -1,6 +1,6 @@
 """Compressed gradients with error feedback: sparse, of low rank, or signs alone.
 
-`scalecom`, `power_sgd` and `error_feedback.error_feedback` are the first link of an optax chain,
+`scalecom`, `power_sgd` and `error_feedback.error_feedback` come first in an optax chain,
 `compressed_gossip.compressed_mix`, which sends weights, is the last.
 """
 

@@ -31,7 +31,7 @@ from .selection import CHUNKWISE, Selection
 
 
 class Code(NamedTuple):
-    """A way to send an array in fewer bytes."""
+    """A lossy encoding of an array in fewer bytes."""
 
     encode: Callable[[jax.Array], Any]
     """x -> pytree of arrays"""
@@ -47,7 +47,7 @@ class CompressedState(NamedTuple):
 
 
 def few_bits(bits: int = 8) -> Code:
-    """Each array as whole numbers of 2, 3, 4 or 8 bits, in units of its largest magnitude."""
+    """Each array as integers of 2, 3, 4 or 8 bits, scaled by its largest magnitude."""
     if bits not in integers.BITS:
         raise ValueError(f"`bits` must be one of {integers.BITS}, got {bits}.")
     most = 2 ** (bits - 1) - 1
@@ -86,7 +86,7 @@ def compressed_mix(
     rate: float = 1.0,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """Averages the weights of neighbors by compressed messages; the last link of an optax chain.
+    """Averages the weights of neighbors by compressed messages; last in an optax chain.
 
     Start all learners from identical parameters.
 
@@ -95,7 +95,7 @@ def compressed_mix(
         code: how weights are sent, such as `few_bits(4)` or `largest(100)`.
         rate: g in (0, 1]: how far a learner goes towards its neighbors.  Coarser codes need less:
             1 for 8 bits, some 0.1 for one element of a hundred.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
 
     Example:
         >>> optimizer = optax.chain(optax.adam(1e-3), compressed_mix(ring(8), few_bits(4)))

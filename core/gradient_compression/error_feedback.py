@@ -1,4 +1,4 @@
-"""Compressed mean gradients with error feedback, as the first link of an optax chain.
+"""Compressed mean gradients with error feedback, as the first transform of an optax chain.
 
 Learner i sends a compressed part c_i of its gradient plus what it did not send before; all learners
 get the same mean; the rest stays in the residual m_i, through a low-pass filter:
@@ -8,7 +8,7 @@ get the same mean; the rest stays in the residual m_i, through a low-pass filter
 beta = 1 is classic error feedback, where nothing is lost: the sum of all means plus the mean
 residual is the sum of all mean gradients.  A smaller beta keeps (1 - beta) of the residual of what
 was sent and lets beta of each new gradient in, which calms residuals at large learning rates.
-Momentum, Adam and clipping come after this link and see the mean.  A gradient that is not finite
+Momentum, Adam and clipping come after it and see the mean.  A gradient that is not finite
 counts as zero, so that it enters no residual.
 
 How c_i is chosen and summed is the compressor's matter: see `sparsification` for the indices of
@@ -85,16 +85,15 @@ def error_feedback(
         rate: elements for each element sent, at least 1: a number, a tree of them that is a prefix
             of the parameters', or a function from the parameters to such a tree.  1 is dense.
         beta: the filter, in (0, 1], or a schedule of it.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
         dense: which arrays are not compressed: a tree of booleans that is a prefix of the
             parameters', or a function from the parameters to it, as for ``optax.masked``; False
             compresses all.  By default those of fewer than `SMALL` elements, such as biases and
-            norms, if the model has larger ones and `rate` is one number for all; a state that has
-            residuals of those goes on with them, see `as_stored`.
+            norms, if the model has larger ones and `rate` is one number for all; a restored state
+            that has residuals of those keeps them, see `as_stored`.
         warmup_steps: number of first steps that are dense.
-        specs: tree of ``jax.P`` like the parameters', where a learner has several devices: how
-            these share its arrays.  Each then compresses its own part.  Arrays on explicit axes of
-            a mesh tell it themselves.
+        specs: tree of ``jax.P`` like the parameters', where a learner's arrays are sharded over
+            several devices, each of which compresses its shard.  Inferred on explicit mesh axes.
 
     Returns:
         A transform of local gradients that keeps their dtype.  Its ``update`` takes

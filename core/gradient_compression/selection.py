@@ -10,7 +10,7 @@ chunk.  An offset says which element of its chunk is meant; one byte holds it fo
 
 Magnitude and offset of an element are compared as one integer, the bits of a float32 whose last
 bits are replaced by the offset: elements whose magnitudes differ by less than C 2^-23 of
-themselves, 2^-16 for C = 128, count as equal.  Not-a-numbers are larger than everything.
+themselves, 2^-16 for C = 128, count as equal.  NaN is larger than everything.
 
 References:
     C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
@@ -28,7 +28,7 @@ LARGEST_CHUNK = 1 << 16
 
 
 class Selection(NamedTuple):
-    """A way to choose one element of every `rate`, and to name those chosen."""
+    """A method to choose one element of every `rate`, and to encode the chosen indices."""
 
     choose: Callable[[jax.Array, float], jax.Array]
     """(x of p elements, rate) -> names [k]"""

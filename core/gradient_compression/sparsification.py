@@ -11,9 +11,9 @@ bytes do not depend on the number of learners.  The leader changes in turn.
     local_top_k     their own, gathered by all                                 grows as n
     global_top_k    those of the mean of u, an oracle                          a dense mean
 
-All are compressors for `error_feedback.error_feedback`; `scalecom` is the link for an optax chain.
+All are compressors for `error_feedback.error_feedback`; `scalecom` is the optax transform.
 Arrays are compressed one by one, and what they send is joined into one message.  To choose from the
-whole gradient as one vector, wrap the link: ``optax.flatten(scalecom(...))``.
+whole gradient as one vector, wrap the transform: ``optax.flatten(scalecom(...))``.
 
 References:
     C.-Y. Chen et al., "ScaleCom: Scalable Sparsified Gradient Compression for
@@ -48,21 +48,21 @@ def scalecom(
     selection: Selection = CHUNKWISE,
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """ScaleCom as the first link of an optax chain: sparse mean gradients at constant traffic.
+    """ScaleCom, the first transform of an optax chain: sparse mean gradients at constant traffic.
 
     At step t learner t mod n leads.  All send their u = residual + gradient at the leader's indices
     and go on from the residual (1 - beta) residual + beta (u - sent).  Begin with dense steps, a
     tenth of training or less, leave first layers dense, and lower `beta` to 0.1 where the learning
     rate is scaled up for large batches.
 
-    As the last link it sends each learner's own updates instead.  Adam needs that: it divides by
+    Last in a chain it sends each learner's own updates instead.  Adam needs that: it divides by
     the size of what it sees, so that what arrives rarely moves the weights too little.
 
     Args:
         rate: elements for each element sent, 65 to 400 in the paper; a number, a tree of them for
             the layers, see `layer_rates`, or a function from the parameters to the tree.
         beta: filter of the residual, in (0, 1], or a schedule of it; 1 is classic error feedback.
-        axis_name: the axis of learners; None for a single learner, where the link is the identity.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
         warmup_steps: number of first steps that are dense.
         dense: which arrays are not compressed; by default the small ones, see
             `error_feedback.error_feedback`.

@@ -23,7 +23,7 @@ def attend(query: jax.Array, key: jax.Array, value: jax.Array, visible: jax.Arra
     product = jnp.vectorize(product_of_numbers, signature="(q,d),(d,k)->(q,k)")
     scores = product(query / query.shape[-1] ** 0.5, key.mT)
     scores = jnp.where(jnp.broadcast_to(visible[..., None, :, :], scores.shape), scores, -1e9)
-    # The softmax divides the mixtures, which are far fewer than the weights.
+    # Normalizing the outputs is cheaper than normalizing the far more numerous weights.
     weights = jnp.exp(scores - jax.lax.stop_gradient(scores.max(-1, keepdims=True)))
     mixtures = (weights @ value / weights.sum(-1, keepdims=True)).swapaxes(-2, -3)
     return mixtures.reshape(*mixtures.shape[:-2], -1)

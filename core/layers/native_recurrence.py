@@ -1,8 +1,8 @@
-"""The recursion of a layer in machine code, for training on a CPU.
+"""The LSTM recurrence as a native kernel, for training on a CPU.
 
-XLA starts a product and a handful of loops for every frame, and copies frames into the order of the
-recursion.  Here all frames run in one call where they lie, each direction and part of the batch on
-a thread of its own.  Results are those of `recurrence` up to the last digits of the gates.
+XLA launches a product and several loops per frame, and copies frames into time-major order. Here
+one call processes all frames in place, with a thread for each direction and part of the batch.
+Results match `recurrence` up to the last digits of the gates.
 """
 
 import functools
@@ -20,7 +20,7 @@ from .recurrence import LSTMState, differentiate
 
 
 def suits(recurrent: Tensor, state: LSTMState, clips: Params, quantizer: Quantizer | None) -> bool:
-    """Whether there is machine code, and for such a layer; see `run`."""
+    """Whether the native kernel is available and supports this layer; see `run`."""
     if state[0].dtype != jnp.float32 or not calls.register():
         return False
     if isinstance(recurrent, Quantized):
@@ -48,7 +48,7 @@ def run(
     clips: Params,
     quantizer: Quantizer | None,
 ) -> tuple[jax.Array, LSTMState]:
-    """Runs the recursion, the second direction from the last valid frame to the first.
+    """Runs the recurrence, the second direction from the last valid frame to the first.
 
     Args:
         projected: ``x W_x + b``, ``[batch, time, directions, 4 size]``.
@@ -100,7 +100,7 @@ run.defvjp(_forward, _backward)
 
 
 def _operands(recurrent, state, clips, quantizer):
-    """Weights; and where hidden states become codes, how, and the scales of products."""
+    """The kernel's weights, product scales, and quantization parameters of the hidden state."""
     if quantizer is None:
         return dequantize(recurrent), jnp.zeros([0]), jnp.zeros([0])
     low, high = (

@@ -7,8 +7,8 @@ quantizer of the hidden state (the identity in float),
     c_t = sigmoid(z^f_t) c_{t-1} + sigmoid(z^i_t) tanh(z^g_t)
     h_t = sigmoid(z^o_t) tanh(c_t)
 
-Everything but the product stays in float, as does the carried cell. The backward recursion carries
-only ``dh, dc`` and returns ``dz``; what needs no recursion is done once for all frames after it:
+Everything but the product stays in float, as does the carried cell. The backward scan carries
+only ``dh, dc`` and returns ``dz``; what is not recurrent is done once for all frames after it:
 the weight gradient ``dW_h = sum_t Q(h_{t-1})^T dz_t``, where automatic differentiation would read
 and write a matrix of the size of ``W_h`` at every step, and the gradient of the clips of Q.
 
@@ -41,21 +41,19 @@ def lstm_scan(
     quantizer: Quantizer | None = None,
     name: str = "",
 ) -> tuple[jax.Array, LSTMState]:
-    """Runs the recursion over all frames.
+    """Runs the recurrence over all frames.
 
     Args:
         projected: ``x W_x + b``, ``[time, ..., batch, 4 size]``; the dots are directions, if any.
-        recurrent: ``W_h``, ``[..., size, 4 size]``, in float or quantized; in bfloat16 only the
-            products with it are.
+        recurrent: ``W_h``, ``[..., size, 4 size]``, float or quantized; if bfloat16, only its
+            products use that precision.
         state: hidden and cell state before the first frame, each ``[..., batch, size]``.
         clips: parameters of the quantizer.
-        quantizer: of the hidden state, before it meets ``W_h``; its scale must not depend on the
-            values.
+        quantizer: of the hidden state, before the product with ``W_h``; its scale must be static.
         name: of ``W_h``, for the audit.
 
     Returns:
-        The hidden states ``[time, ..., batch, size]``, not quantized, and the state after the last
-        frame.
+        The unquantized hidden states ``[time, ..., batch, size]``, and the final state.
     """
     outputs: Any = _scan(projected, recurrent, state, clips, quantizer, name)
     return outputs
@@ -67,7 +65,7 @@ def _scan(projected, recurrent, state, clips, quantizer, name):
 
 
 def quantize_frames(quantizer: Quantizer, clips: Params, hidden: jax.Array) -> Quantized:
-    """The codes of hidden states ``[time, ..., batch, size]``, as the recursion saw them.
+    """The codes of hidden states ``[time, ..., batch, size]``, as the recurrence used them.
 
     Raises:
         ValueError: if the quantizer's scale depends on the values, which differ between frames.
@@ -164,11 +162,10 @@ def _scan_backward(quantizer, name, residuals, gradients):
 def differentiate(
     quantizer: Quantizer | None, clips: Params, hidden: jax.Array
 ) -> tuple[jax.Array, jax.Array | None, Callable[[Any], Params]]:
-    """What products saw of hidden states ``[time, ..., batch, size]``.
+    """Fake-quantizes hidden states ``[time, ..., batch, size]`` for the backward pass.
 
     Returns:
-        The rounded numbers, their slope with respect to the hidden states (None without a
-        quantizer), and what turns their gradient into that of the clips.
+        The values, their elementwise derivative (None without a quantizer), and the clips' VJP.
     """
     if quantizer is None:
         return hidden, None, lambda _: clips

@@ -1,11 +1,10 @@
 """Crash-safe checkpoints: orbax storage with checksums, and recovery of the last intact one.
 
 A checkpoint holds one pytree of arrays and one JSON object of plain metadata, such as the state of
-the data iterator.  Both become visible at once, by the renaming of one folder, so that a process
-killed while it writes leaves the previous checkpoint as the newest.  The leaves are stored under
-their paths in the tree ("params.encoder.kernel"), with shape, dtype and CRC-32 of each kept beside
-them: a flipped bit on the disk is found (orbax alone does not find it), and the error for another
-model names the leaves that differ.  Nothing is pickled.
+the data iterator. One folder rename publishes both, so a process killed while writing leaves the
+previous checkpoint as the newest. Leaves are stored under their tree paths
+("params.encoder.kernel") with shape, dtype and CRC-32: a flipped bit is detected (orbax alone
+misses it), and the error for another model names the leaves that differ. Nothing is pickled.
 
     checkpoints/<step>/state   the arrays, as an orbax (OCDBT) store
     checkpoints/<step>/record  the metadata, the manifest of the leaves and their checksums, as JSON
@@ -35,18 +34,17 @@ _PARTS = {"state", "record", "_CHECKPOINT_METADATA", "commit_success.txt", ".DS_
 
 
 def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, keep: int = 2) -> None:
-    """Writes a checkpoint, all of it or nothing.
+    """Writes a checkpoint atomically.
 
-    The history in a folder is linear: checkpoints of this step or of later ones, left by a run
-    that had to go back, are removed first; earlier ones when the new one was read back.  With
-    several processes all must call this: each gathers the whole state, the first one writes it, and
-    the others wait.
+    History is linear: checkpoints of this or later steps, left by a run that rolled back, are
+    removed first; earlier ones after the new one was read back. With several processes all must
+    call this: each gathers the whole state, the first writes it, and the others wait.
 
     Args:
         folder: the folder of all checkpoints of a run.
         step: number of finished steps >= 0, the name of the checkpoint.
         state: pytree of arrays; typed random keys are allowed.
-        metadata: what JSON can express.
+        metadata: any JSON-serializable value.
         keep: number of newest checkpoints that stay, >= 1.
 
     Raises:
@@ -92,7 +90,7 @@ def _write(
 
 
 def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
-    """Reads the newest checkpoint that is whole.
+    """Loads the newest intact checkpoint.
 
     Args:
         folder: the folder given to `save`.
@@ -101,7 +99,7 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
 
     Returns:
         (step, state, metadata), or None where there is no checkpoint.  A damaged newest checkpoint
-        is passed over with a warning.
+        is skipped with a warning.
 
     Raises:
         ValueError: if all checkpoints are damaged, or the stored tree is not the template's.
@@ -157,7 +155,7 @@ def _one_error(path: Path) -> Iterator[None]:
     levels, hook = [logger.level for logger in loggers], sys.unraisablehook
 
     def without_orphans(caught: Any) -> None:
-        """Writes that end after the first one has failed find nobody to tell."""
+        """Ignores writes that finish after the first failure has closed the event loop."""
         if str(caught.exc_value) != "Event loop is closed":
             hook(caught)
 
@@ -282,7 +280,7 @@ def _to_device(value: np.ndarray, like: Any, key_kind: str | None) -> jax.Array:
     array = jnp.asarray(value)
     if key_kind is not None:
         array = jax.random.wrap_key_data(array, impl=key_kind)
-    # Arrays that no one placed must stay free, or they could not meet others on several devices.
+    # Uncommitted arrays must stay so, or they could not be combined with sharded ones.
     return processes.put(array, like.sharding) if getattr(like, "committed", False) else array
 
 

@@ -1,7 +1,7 @@
 """Digests of a run's training data, by which later changes are detected.
 
-A run folder keeps, of each part of its data (texts, labels, recordings, a vocabulary), how many
-items it has and the SHA-256 of them in their order.  Folders that began without it open as before.
+For each part of its data (texts, labels, recordings, a vocabulary), a run folder records the number
+of items and their order-dependent SHA-256. Folders without this file are not checked.
 
     data.json    {"training texts": {"number": 362, "sha256": "..."}, "classes": ...}
 """
@@ -22,13 +22,7 @@ Digests = Mapping[str, Mapping[str, Any]]
 
 
 def digest(parts: Mapping[str, Iterable[Any]]) -> Digests:
-    """Digests of the parts of some data.
-
-    Args:
-        parts: items by the name of their part: strings, numbers, arrays, or tuples of those.
-
-    Returns:
-        The number of items and their SHA-256, by the name of the part.
+    """The item count and SHA-256 of each named part: strings, numbers, arrays, or tuples of those.
 
     Example:
         >>> digest({"classes": ["negative", "positive"]})["classes"]["number"]
@@ -72,7 +66,7 @@ def check(folder: str | Path, found: Digests) -> None:
 
 
 def tell(folder: str | Path, found: Digests) -> None:
-    """Says on standard error that a score is that of other data than the run was trained on."""
+    """Warns on standard error that a score is of other data than the run was trained on."""
     if changed := changes(folder, found):
         show(
             f"the data changed since the run in {folder} was trained: {changed}; the score is that "

@@ -82,8 +82,8 @@ class Log:
 class _EventFile:
     """A TensorBoard event file; TensorBoard hides what earlier files hold after `step`.
 
-    It is written at once, unlike that of ``tensorboardX.SummaryWriter``, which passes the events
-    through a thread; a killed process takes those with it.
+    It is written synchronously: ``tensorboardX.SummaryWriter`` queues events in a thread, which a
+    killed process loses.
     """
 
     def __init__(self, folder: Path, step: int):
@@ -113,11 +113,7 @@ class _EventFile:
 
 
 class Window:
-    """The metrics of the steps since the last log line.
-
-    Args:
-        values: metrics of earlier steps, as `values` gave them when the run was interrupted.
-    """
+    """The metrics since the last log line; `values` restores those of an interrupted run."""
 
     def __init__(self, values: list[dict[str, float | None]] | None = None):
         self._values = [_from_json(row) for row in values or []]
@@ -126,8 +122,8 @@ class Window:
     def add(self, metrics: dict[str, jax.Array]) -> None:
         """Takes the metrics of one step, arrays [] or, equal for all learners, [num_learners].
 
-        Waits until the step two before this one is done: the device never idles, but the host
-        cannot fill the memory with batches, and a request to stop is answered soon.
+        Blocks until the step two before this one is done: the device never idles, but the host
+        cannot queue batches without bound, and a stop request is answered soon.
         """
         self._pending.append(metrics)
         if len(self._pending) > 2:
@@ -175,7 +171,7 @@ def read_log(path: str | Path) -> list[dict[str, Any]]:
 
 
 def cut_log(path: str | Path, step: int) -> None:
-    """Removes the lines of steps after `step`, and a torn last line, by one renaming."""
+    """Atomically removes the lines of steps after `step`, and a torn last line."""
     path = Path(path)
     if not path.exists():
         return

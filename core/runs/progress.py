@@ -2,9 +2,8 @@
 
 In a terminal or a notebook `Display` draws one bar with step, loss, learning rate, steps per
 second, time left and the last validation.  Elsewhere, as in the log of a cluster job, it prints one
-line per log interval.  Before the first step, whose program is yet to be compiled, it says so.
-Speed is that of steps: neither the first one nor validations count, nor compilation, of which each
-shape of a batch needs one.  Everything goes to standard error.
+line per log interval. Speed excludes the first step, validations and compilation (once per batch
+shape). Everything goes to standard error.
 """
 
 import datetime
@@ -71,7 +70,7 @@ class Display:
             monitoring.unregister_event_duration_listener(self._note_compilation)
 
     def advance(self, step: int) -> None:
-        """Notes that `step` steps are finished."""
+        """Records that `step` steps are finished."""
         if step == self._start + 1:
             self._set_mark(step)
         if self._bar is not None:
@@ -127,11 +126,11 @@ class Display:
 
 
 class Amount:
-    """Shows how much of something is done, where that is no step of a training; a context manager.
+    """Shows the progress of work other than training steps; a context manager.
 
     Args:
-        total: all of it.
-        unit: what it is counted in.
+        total: the amount of work.
+        unit: the name of its unit.
         console: a `rich.console.Console` to write to; the default is standard error.
 
     Example:
@@ -166,11 +165,11 @@ class Amount:
             self._bar.stop()
 
     def advance(self, more: float) -> None:
-        """Notes that more is done."""
+        """Adds to the amount done."""
         self.report(self._done + more)
 
     def report(self, done: float, note: str = "") -> None:
-        """Notes how much is done; in a log, a line for each twentieth."""
+        """Sets the amount done; a log gets a line for each twentieth."""
         self._done = done
         shown = f"{done}" if isinstance(done, int) else f"{done:.2f}"
         line = f"{shown} of {self._total:g} {self._unit}  {note}".rstrip()

@@ -6,7 +6,7 @@
     data.json          digests of what it was trained on, see `data_digest`
     metrics.jsonl      see `metrics`; beside it the event files of TensorBoard
     checkpoints/       see `checkpoint`; best/ keeps the best one by a validation metric
-    traces/            who did what when, of learners that do not wait for each other
+    traces/            event traces of asynchronous learners
 
 Opening a folder again continues its run, and only that run: another configuration is refused.
 """
@@ -79,7 +79,7 @@ def open_run(
 def check_run(
     folder: str | Path, config: Any, *, seed: int, free_fields: Collection[str] = ()
 ) -> None:
-    """Refuses what `open_run` would refuse, before anything long is done; writes nothing."""
+    """Raises as `open_run` would, without writing; call it before expensive work."""
     folder = Path(folder)
     if (folder / "config.json").exists():
         _check_same_run(folder, config, seed, free_fields)
@@ -99,7 +99,7 @@ def _note_revisions(folder: Path, revisions: dict[str, str]) -> None:
 
 
 def _read_json(path: Path) -> dict[str, Any]:
-    """An object that a run has written."""
+    """Loads a JSON object that a run has written."""
     try:
         found = json.loads(path.read_text(encoding="utf-8"))
     except (ValueError, RecursionError):
@@ -135,7 +135,7 @@ def as_json(config: Any) -> Any:
 
 
 def versions() -> dict[str, Any]:
-    """Versions of Python and of the packages that decide the numbers, platform and devices."""
+    """Versions of Python and of the packages that affect results, platform and devices."""
     import jax
 
     found = {"python": platform.python_version()}

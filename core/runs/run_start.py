@@ -1,8 +1,7 @@
 """A fingerprint of a run's initial state, which distinguishes it from other runs.
 
-Whoever calls `training.fit` in the folder of a finished run receives its result at once, which is
-right for the same call only.  Numbers agree up to rounding: another version of a package may draw
-the same random numbers with other last bits.
+`training.fit` on a finished run's folder returns the stored result, which is right only for the
+same call. Values are compared with a tolerance: package versions may differ in the last bits.
 """
 
 from pathlib import Path
@@ -27,9 +26,9 @@ def check(folder: Path, kept: Start, given: Start, result: Start) -> None:
 
     Args:
         folder: the run folder.
-        kept: what `describe` gave then; arguments that are not there are not compared.
-        given: what it gives now.
-        result: what it gives of the result, which may also come back as the state to begin with.
+        kept: the stored fingerprint; arguments that it lacks are not compared.
+        given: the fingerprint of this call.
+        result: that of the run's result, which is also accepted as the initial state.
     """
     for name in kept.keys() & given.keys():
         known = (each[name] for each in (kept, result) if name in each)

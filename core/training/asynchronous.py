@@ -1,21 +1,17 @@
 """Asynchronous training as steps of the common training loop.
 
-A step of `training.fit` is here n updates of n learners together, whoever makes them: the loop asks
-for the next step, and `Steps` waits until a runtime of `async_runtime` or `ray_runtime` has made
-that many.  A fast learner makes more than one update in a step, a slow one none.
+A step of `training.fit` is n updates by any of the n learners: `Steps` waits until a runtime of
+`asynchrony` has made that many. A fast learner makes several updates in a step, a slow one none.
 
-Learning rates follow the progress of the run and not a learner's own count: with u updates of all
-learners before the read of a gradient, `scale_by_progress` takes the schedule at u / n.  By its own
-count a learner that is ten times slower would still warm up when the others are done, and pull them
-with its high rate; those would have left the schedule behind.  Its data follow its own count, so
-that the k-th batch of learner i is the same in any order of events.
+Learning rates follow global progress: with u updates of all learners before a gradient's weights
+were read, `scale_by_progress` evaluates the schedule at u / n. By its own count, a learner ten
+times slower would still be warming up when the others are done, and pull them with its high rate.
+Data follow a learner's own count, so its k-th batch is the same in any order of events.
 
-A learner whose loss or gradient is not finite leaves out that update, see `guard`; it still
-averages, and nobody else notices.
+A learner whose loss or gradient is not finite skips that update (`guard`), but still averages.
 
-A run that continues goes on from weights, optimizer states and counts of all learners; gradients
-and messages that were on their way are computed anew, in another order of events, so that it does
-not end in the same bits.
+A resumed run restores weights, optimizer states and counts of all learners. Gradients and messages
+in flight are recomputed in another order of events, so resuming is not bit-exact.
 """
 
 import sys
@@ -45,8 +41,8 @@ def scale_by_progress(
     """Scales updates by schedule(progress / n), a learning rate that all n learners share.
 
     Returns:
-        The last link of an optimizer, with a rate of 1 before it, for a runtime or a replay, which
-        give it `progress`, see `traces.progress`.
+        The last transform of a chain whose own rate is 1. A runtime or a replay passes it
+        `progress`, see `traces.progress`.
 
     Example:
         >>> optimizer = optax.chain(optax.adam(1.0), scale_by_progress(schedule, 8))
@@ -61,7 +57,7 @@ def scale_by_progress(
 
 
 def guard(optimizer: optax.GradientTransformation) -> optax.GradientTransformationExtraArgs:
-    """An optimizer that leaves out, and counts, updates by gradients that are not finite."""
+    """Wraps an optimizer to skip, and count, updates with non-finite gradients."""
     guarded = optax.apply_if_finite(optimizer, max_consecutive_errors=_NEVER)
     return optax.with_extra_args_support(guarded)
 
@@ -88,7 +84,7 @@ def gradient_of(
 
 
 class Steps:
-    """Steps for `training.fit` that the learners of a runtime make.
+    """Adapts an asynchronous runtime to the step function of `training.fit`.
 
     Give `fit` the object itself as the step, ``itertools.count(1)`` as the batches (the learners
     have their own; the loop's are the numbers of the steps), and `read` and `totals`.
@@ -114,7 +110,7 @@ class Steps:
         self._num_failures: dict[int, int] = {}
 
     def __call__(self, state: AsyncState, number: int) -> tuple[AsyncState, dict[str, float]]:
-        """Waits for the updates of a step; the state is as old as it was, see `read`."""
+        """Waits for the updates of a step; returns `state` unchanged, see `read`."""
         if self._first is None:
             self._first = number
             self._steps += np.asarray(state.steps)
@@ -178,6 +174,6 @@ def _consensus_distance(params: Any) -> jax.Array:
 
 
 def _store(path: Path, trace: traces.Trace) -> None:
-    """Writes a trace, all of it or nothing."""
+    """Writes a trace atomically."""
     path.parent.mkdir(parents=True, exist_ok=True)
     traces.save(path, trace)

@@ -16,8 +16,8 @@ before the step, what the loss was given, and the gradients."""
 def periodic(measure: Diagnostics, every: int, axis_name: str = "learner") -> Diagnostics:
     """Measures in one step of every few; the others cost nothing and report NaN.
 
-    The first measurement is after ``every - 1`` steps, so that each line of a log of equal rhythm
-    has one; the log leaves NaN out of its means.
+    The first measurement is after ``every - 1`` steps, so that a log with the same interval has one
+    in each line; the log leaves NaN out of its means.
 
     Args:
         measure: what to measure; collectives in it use `axis_name`.

@@ -1,7 +1,7 @@
 """The distributed optimizer and training step of a configuration.
 
-One learner's rule becomes that of many by what it is chained with: a mean of gradients in front or
-of updates behind, dense or compressed, or an average of weights behind.
+A single learner's optimizer is distributed by chaining: with a dense or compressed mean of
+gradients before it or of updates after it, or with an average of weights after it.
 
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
@@ -37,16 +37,16 @@ def learner_optimizer(
     average: float = 0.0,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """The optimizer of a run: one learner's rule with what learners exchange.
+    """The optimizer of a run: one learner's optimizer chained with the learners' communication.
 
-    Learners that do not wait exchange nothing here, and share the learning rate of the whole run.
+    Asynchronous learners communicate in their runtime instead, and share one global learning rate.
 
     Args:
-        rule: makes the optimizer of one learner of its learning rate, ``rule(rate)``; it calls
-            ``rate()``, or ``rate(factor)`` for parameters with a rate of their own.
-        rate: gives the schedule, ``rate(factor) -> schedule``.
-        learners: how many and how they mix.
-        compression: what they send of gradients or updates.
+        rule: builds one learner's optimizer, ``rule(rate)``; it calls ``rate()``, or
+            ``rate(factor)`` for parameters with their own learning rate.
+        rate: builds the schedule, ``rate(factor) -> schedule``.
+        learners: their number and mixing algorithm.
+        compression: of gradients or updates.
         num_steps: of the whole run.
         average: decay of a moving average of the weights, which is then evaluated; 0 keeps none.
         axis_name: the axis of learners; None for a single learner.
@@ -79,7 +79,7 @@ def distribute(
     num_steps: int,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """One learner's rule together with what learners in step exchange; see `learner_optimizer`."""
+    """Chains an optimizer with synchronous communication; see `learner_optimizer`."""
     if learners.algorithm == "ssgd":
         mean = _mean(compression, num_steps, axis_name)
         links = (rule, mean) if compression.of == "updates" else (mean, rule)
@@ -134,11 +134,10 @@ def learner_step(
     statistics_decay: float | None = None,
     consensus_every: int | None = None,
 ) -> Callable[..., Any]:
-    """The step of one learner, see `training.train_step`, with what the learners are to measure.
+    """One learner's step, see `training.train_step`, with the configured diagnostics.
 
-    `learning_rate` by step is for the effective one, and `curvature` for `landscape.diagnose`.
-    Without `consensus_every` simulated learners measure their distance in each step, others as
-    often as they log.
+    `learning_rate` and `curvature` go to `landscape.diagnose`. Without `consensus_every`, simulated
+    learners measure their consensus distance at every step, others at every log line.
     """
     loss = noisy_loss(loss, learners)
     diagnostics, every = None, learners.diagnose_every

@@ -24,7 +24,7 @@ from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
 
 MAX_RESTARTS = 3  # of a learner that failed
-PATIENCE = 600.0  # s: a learner that returns compiles while others compute
+PATIENCE = 600.0  # s: a restarted learner compiles while others compute
 
 
 class Engine(NamedTuple):
@@ -129,7 +129,7 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
 
 
 def _without_statistics(loss: Callable[..., Any]) -> Callable[..., Any]:
-    """The loss alone: learners without a barrier keep no statistics of their batches."""
+    """Drops the statistics of a loss: asynchronous learners keep no batch statistics."""
 
     def plain(params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, Any]:
         value, (metrics, _) = loss(params, batch, key)
@@ -139,7 +139,7 @@ def _without_statistics(loss: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _actor_environment() -> dict[str, str]:
-    """Where actors find prepared data, and what others have compiled."""
+    """The environment that points actors to prepared data and the compilation cache."""
     found = {"JAX_COMPILATION_CACHE_DIR": str(cache_dir() / "compiled")}
     names = ("JAX_COMPILATION_CACHE_DIR", "GOSSAMER_CACHE", "TFDS_DATA_DIR")
     return found | {name: os.environ[name] for name in names if name in os.environ}

@@ -136,7 +136,7 @@ def _compressed(gradients: Any, residual: Any) -> list[jax.Array]:
 
 
 def find_state(opt_state: optax.OptState) -> ErrorFeedbackState:
-    """The state of the first link with error feedback in a chain."""
+    """The state of the first error-feedback transform in a chain."""
     for state in find(opt_state, ErrorFeedbackState):
         return state
     raise ValueError("`optimizer` must have a link with error feedback, such as scalecom.")

@@ -17,17 +17,12 @@ _LARGEST = 2**31 - 1  # that mallopt takes
 
 @functools.cache
 def keep_freed_memory() -> bool:
-    """Lets the process keep what it frees, to use it again.
+    """Makes glibc keep freed memory for reuse; returns whether it was configured (Linux only).
 
-    To be called before the threads of JAX exist, so before its first computation: one arena then
-    serves all threads, since the arenas of further threads cannot hold large buffers. Buffers above
-    1/64 of the memory of the machine (at most 2 GiB) are still given back: kept, they leave holes
-    that the next ones do not fit, and the process grows to several times its need. Where the
-    environment sets the allocator, by ``MALLOC_ARENA_MAX`` and its like or by ``GLIBC_TUNABLES``,
-    it is left alone.
-
-    Returns:
-        Whether the allocator was told; only that of glibc, on Linux, can be.
+    Call it before JAX's first computation starts its threads: one arena then serves all of them,
+    since per-thread arenas cannot hold large buffers. Buffers above 1/64 of the machine's memory
+    (at most 2 GiB) are still released: kept, they fragment the heap, which grows to several times
+    its need. It does nothing if ``MALLOC_*`` or ``GLIBC_TUNABLES`` is set.
 
     Example:
         >>> keep_freed_memory()

@@ -39,7 +39,7 @@ Gradient = Callable[[Any], Any]  # params -> their gradient, both pytrees of one
 
 
 class Noise(NamedTuple):
-    """Squared lengths of noise in one step, all across the reference gradient; see the module."""
+    """Squared norms of one step's noise, orthogonal to the reference gradient; see the module."""
 
     total: jax.Array  # [] float: ||eta||^2 of the step that was taken
     minibatch: jax.Array  # [] float: ||eta||^2 of the same minibatches at the mean weights
@@ -83,7 +83,7 @@ def noise_decomposition(
     learning_rate: Any = 1.0,
     axis_name: str = "learner",
 ) -> Noise:
-    """Splits the noise of a step into what the minibatches and what the landscape brings.
+    """Splits the noise of a step into the parts due to minibatches and to the landscape.
 
     With the mean gradients g_a of the step and g_S of the same minibatches at the mean weights,
 
@@ -214,8 +214,7 @@ def diagnose(
         learning_rate: the step size a, or a schedule of it by step.
         reference: pytree [num_learners, ...] of a large batch, a share of it for each learner; the
             default takes the learners' minibatches, which sets the minibatch noise to zero.
-        every: number of steps from one measurement to the next, at least 1; the first is after
-            ``every - 1`` steps, so that each line of a log of equal rhythm has one.
+        every: steps between measurements, at least 1, see `diagnostics.periodic`.
         curvature: whether to measure `sharpness`, of the reference.
         num_pairs: pairs of each learner for the `smoothed_gradient` of the reference; 0 for none.
         axis_name: the axis of learners.

@@ -1,9 +1,8 @@
 """The resumable training loop: logging, validation and checkpoints.
 
 `fit` runs the step of `train_step` without waiting for the device, logs, validates, and writes
-checkpoints of everything that decides the future of a run: state with its random key, position in
-the data, metrics not logged yet, best validation so far.  A run killed at any moment and started
-again ends in the same bits as one left alone.
+checkpoints of everything that determines a run: state with its random key, data position, unlogged
+metrics, best validation so far. A run killed at any moment resumes bit-exactly.
 """
 
 import dataclasses
@@ -56,15 +55,15 @@ def fit(
     same call then continues.  The metrics of ``metrics.jsonl`` are means since the last line; those
     of `validate` are written as "validation/<name>".
 
-    Several processes (see `processes`) share the folder, in which the first one writes; all stop
-    after the log line at which one of them was asked to.
+    Several processes (see `processes`) share the folder, in which the first writes; all stop at the
+    next log line after any of them receives a signal.
 
     Args:
         step: a jitted step, see `train_step`.
         state: the state before the first step; it stays usable.
         batches: an iterator over batches.  With ``get_state`` and ``set_state`` (grain) its
-            position is in the checkpoints; any other is taken to start anew with the same batches,
-            and those of the finished steps are drawn again and dropped.
+            position is checkpointed; any other must yield the same batches after a restart, and
+            those of finished steps are skipped.
         run_folder: folder of the run, see `run_folder`.
         num_steps: number of steps of the whole run.
         checkpoint_every: steps between checkpoints; the last step has one in any case.
@@ -76,10 +75,10 @@ def fit(
         best_mode: whether the smallest ("min") or largest ("max") is best; the first of equals.
         schedule: learning rate by step, for display and log only; skipped steps do not advance
             the schedule of an optimizer, so that it then lags behind this one.
-        read: gives the state to validate, store and return, where a step's result only stands for
-            it, see `async_training.Steps`.
-        place: puts a batch where `step` wants it; with several processes, see `learners.place`.
-        totals: gives more metrics of a log line, which are no means over its steps.
+        read: fetches the state to validate, store and return, where a step returns only a
+            placeholder, see `asynchronous.Steps`.
+        place: puts a batch on the devices of `step`; with several processes, see `learners.place`.
+        totals: returns extra metrics for a log line, which are not averaged over its steps.
         max_skipped: number of steps skipped in a row at which training stops, >= 1.
         keep: number of newest checkpoints to keep.
         show_progress: whether to show progress on standard error.
@@ -180,7 +179,7 @@ def fit(
 
 @dataclasses.dataclass
 class _Memory:
-    """What the loop itself must remember across a crash; it is the metadata of a checkpoint."""
+    """The loop's own state, stored as the metadata of a checkpoint."""
 
     step: int = 0
     skipped: int = 0  # Steps skipped in a row.

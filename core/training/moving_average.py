@@ -1,4 +1,4 @@
-"""An exponential moving average of the weights, the last link of an optax chain.
+"""An exponential moving average of the weights, as the last transform of an optax chain.
 
     m_0 = x_0,    m <- d m + (1 - d) x,    d = min(decay, (1 + k) / (10 + k))
 

@@ -1,8 +1,7 @@
 """Batches as a function of their index, for resumable and asynchronous training.
 
-A run that continues at step k draws batch k, whatever was drawn before it was killed.  Without a
-barrier each learner counts its own steps and reads its own rows of the batch of that number, so
-that the k-th batch of a learner is the same in any order of events.
+A run resumed at step k draws batch k. An asynchronous learner counts its own steps and takes its
+rows of the batch of that number, so its k-th batch is the same in any order of events.
 """
 
 import abc
@@ -17,10 +16,7 @@ KEPT = 8  # batches that learners at different steps share
 
 
 class NumberedBatches(Iterator[Any]):
-    """Batches without end, with ``get_state()`` and ``set_state(state)`` to resume.
-
-    A subclass gives `load`.
-    """
+    """An endless, resumable iterator over batches; subclasses implement `load`."""
 
     _position = 0
 
@@ -45,8 +41,7 @@ class LearnerRows:
     """``(learner, step) -> batch``, the learner's rows of the batch of that number.
 
     Args:
-        load: gives the batch of a number, of all learners, see `NumberedBatches.load`.  Threads
-            take turns in it; other processes receive a copy.
+        load: see `NumberedBatches.load`. Threads call it under a lock; processes get a copy.
     """
 
     def __init__(self, load: Callable[[int], Any]):

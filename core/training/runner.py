@@ -1,7 +1,6 @@
 """The runner of all training jobs: it trains a `Task` in a run folder.
 
-The folder, the check that configuration and data are those of its run, learners under every engine,
-what they exchange, metrics, progress, checkpoints and the best state are the same for all:
+All jobs share the run folder and its checks, engines, communication, metrics and checkpoints:
 
     config = as_begun(config, folder)
     check_run(config, folder)                              # before anything takes long
@@ -36,7 +35,7 @@ from .task import Task as Task
 
 
 class Trained(NamedTuple):
-    """What a run leaves."""
+    """The result of a run."""
 
     model: Model  # the best one in validation, or the last
     state: Any  # of all learners after the last step
@@ -44,9 +43,9 @@ class Trained(NamedTuple):
 
 
 def as_begun(config: Any, folder: str | Path) -> Any:
-    """The configuration with which the run in a folder goes on.
+    """The configuration with which to resume the run in a folder.
 
-    One that was stored without `compression.every_array` has a residual for every array.
+    A run stored without `compression.every_array` has a residual for every array.
     """
     if config.compression.scheme == "none" or not _unsaid(folder):
         return config
@@ -55,12 +54,7 @@ def as_begun(config: Any, folder: str | Path) -> Any:
 
 
 def check_run(config: RunConfig, folder: str | Path) -> None:
-    """Refuses what cannot run, or not in this folder, before anything takes long.
-
-    Args:
-        config: the run; its own options are checked by whoever calls.
-        folder: its run folder, new or of the same configuration.
-    """
+    """Refuses invalid learners, compression or folder early; the caller checks its own options."""
     config.learners.check()
     processes.check_learners(config.learners.number, config.learners.engine)
     config.compression.check(config.learners)
@@ -81,7 +75,7 @@ def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
 
 
 def is_new(folder: str | Path) -> bool:
-    """Whether a run has yet to make its first checkpoint, else it goes on from its own."""
+    """Whether a run has no checkpoint yet."""
     return not checkpoint.steps(Path(folder) / "checkpoints")
 
 
@@ -97,8 +91,8 @@ def train(
     """Trains, or continues where an interrupted run stopped.
 
     Args:
-        task: what is trained.
-        config: how.
+        task: the loss, parameters, optimizer and data.
+        config: learners, compression, seed, and intervals of logs and checkpoints.
         folder: for checkpoints, metrics and traces.
         keep: number of newest checkpoints to keep.
         show_progress: whether to show progress on standard error.
@@ -148,14 +142,14 @@ def write_once(write: Callable[[], Any]) -> None:
 
 
 def is_missing(path: Path) -> bool:
-    """Whether a file is yet to be made, as all processes find before one of them makes it."""
+    """Whether a file is missing; all processes agree on it before any of them creates it."""
     return bool(processes.largest(not path.exists()))
 
 
 def write_result(path: Path, facts: dict[str, Any], seconds: float | None = None) -> None:
-    """Lets the first process write what a run achieved as JSON, and the others wait.
+    """Writes a run's results as JSON in the first process; the others wait.
 
-    Without the `seconds` that training took, the file keeps those that it has.
+    Without `seconds`, the file keeps its recorded training time.
     """
 
     def write() -> None:
@@ -175,17 +169,17 @@ def say(line: str) -> None:
 
 
 def console() -> Console:
-    """Standard error, on which the first process alone tells of its progress."""
+    """A console on standard error that is silent in all but the first process."""
     return Console(stderr=True, quiet=not processes.is_first())
 
 
 def _described(config: Any) -> Any:
-    """What the folder remembers of a configuration: all but its own name."""
+    """The configuration as stored: without the name of its folder."""
     return dataclasses.replace(config, run=None) if hasattr(config, "run") else config
 
 
 def _unsaid(folder: str | Path) -> list[str]:
-    """Options that the run in a folder does not name, and whose defaults do not hold for it."""
+    """Options absent from a stored configuration, whose current defaults do not apply to it."""
     if not (Path(folder) / "config.json").exists():
         return []
     stored = run_folder.read_config(folder).get("compression")

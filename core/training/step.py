@@ -27,14 +27,13 @@ Loss = Callable[[Any, Any, jax.Array], tuple[jax.Array, Any]]
 
 
 def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
-    """The value and gradient of a loss as means over parts of the batch.
+    """Gradient accumulation: the value and gradient of a loss, averaged over microbatches.
 
-    For a loss that is a mean over rows, this is the gradient of the whole batch.  One that is a
-    mean over something that parts have more or less of, such as labels, weighs them equally.
+    For a loss that is a mean over rows, this is the gradient of the whole batch. For a mean over
+    something else, such as labels, microbatches weigh equally whatever their counts.
 
     Args:
-        loss: ``loss(params, batch, key) -> (scalar, details)``, the latter a pytree of arrays, such
-            as metrics.
+        loss: ``loss(params, batch, key) -> (scalar, details)``; details are a pytree of arrays.
         num_parts: number of equal parts of the rows, >= 1; each has a random key of its own.
 
     Returns:
@@ -82,7 +81,7 @@ class TrainState(NamedTuple):
     opt_state: Any  # state of the optimizer
     key: jax.Array  # [] typed random key: constant, each step folds its number into it
     skipped: jax.Array  # [] int32: number of steps skipped in a row, up to now
-    statistics: Any = ()  # pytree of arrays: moving averages of what the loss saw, of batch norm
+    statistics: Any = ()  # pytree of arrays: running statistics, such as batch norm's
 
 
 def init_state(
@@ -101,7 +100,7 @@ def init_state(
         key: typed random key, ``jax.random.key(seed)``.
         num_learners: None for one learner; else all n start from the same parameters, each with
             its own key, and every leaf has a leading axis [num_learners, ...].
-        statistics: pytree of the first statistics, without a leading axis, see `train_step`.
+        statistics: pytree of initial statistics, without a leading axis, see `train_step`.
     """
     if not jnp.issubdtype(key.dtype, jax.dtypes.prng_key):
         raise TypeError(
@@ -131,11 +130,10 @@ def train_step(
 
     Args:
         loss: ``loss(params, batch, key) -> (scalar, {name: scalar})`` on one learner's batch.
-        optimizer: an optax transform; its links may use collectives over `axis_name`.  It gets the
+        optimizer: an optax transform, which may use collectives over `axis_name`.  It gets the
             gradient at `gossip.gradient_params`, which are x unless it asks for delayed weights.
         axis_name: the axis of learners, None for a single learner.
-        num_parts: parts of a learner's batch that are worked on one after another, see
-            `microbatches`.
+        num_parts: microbatches of a learner's batch, see `gradient_in_parts`.
         diagnostics: measures the step beside the update, for instance `landscape.diagnose`:
             ``diagnostics(state, batch, key, gradients) -> {name: scalar}`` with the state before
             the step, what `loss` was given, and its gradients.
@@ -219,11 +217,10 @@ def train_step(
 def staged(
     first: Callable[[TrainState, Any], Any], num_first: int, then: Callable[[TrainState, Any], Any]
 ) -> Callable[[TrainState, Any], Any]:
-    """One step function for the first steps and another one from there on.
+    """Switches from one step function to another after `num_first` steps.
 
-    Each is a program of its own, so neither holds branches for the other: dense gradients first,
-    compressed ones later, at one structure of the state.  As long as the first is in use, a step
-    waits for the one before it.
+    Each is compiled separately, without branches for the other, and both share the state's
+    structure. While the first is in use, each step waits for the previous one.
 
     Args:
         first: the jitted step of steps 0 ... num_first - 1, see `train_step`.

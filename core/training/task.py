@@ -1,4 +1,4 @@
-"""`Task`, the input of `runner`, and the configuration that it reads."""
+"""`Task`, the input of `runner`, and the configuration that it needs."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,28 +14,28 @@ class Model(NamedTuple):
     """The mean over the learners, which is what one evaluates, stores and uses."""
 
     params: Any  # pytree like `Task.params`; of moving averages, if the optimizer keeps any
-    statistics: Any = ()  # pytree like `Task.statistics`; () where learners did not wait
+    statistics: Any = ()  # pytree like `Task.statistics`; () for asynchronous learners
 
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """What is trained."""
+    """The loss, parameters, optimizer and data of a training run."""
 
     loss: Loss
     """``loss(params, batch, key) -> (scalar, {name: scalar})`` of one learner's batch."""
     params: Any
-    """Pytree that all learners start from; of a run that goes on, its template."""
+    """Pytree that all learners start from; the checkpoint template when resuming."""
     optimizer: optax.GradientTransformation
-    """One learner's rule with what learners exchange, see `exchange.learner_optimizer`."""
+    """One learner's optimizer with communication, see `distribute.learner_optimizer`."""
     schedule: optax.Schedule
     """Learning rate by step, for the log and the diagnostics."""
     batches: Any
-    """An iterator over batches [num_learners, rows, ...], see `numbered_batches`; or, for learners
-    that do not wait, ``(learner, step) -> batch``."""
+    """An iterator over batches [num_learners, rows, ...], see `numbered_batches`; or, for
+    asynchronous learners, ``(learner, step) -> batch``."""
     num_steps: int
     """Steps of the whole run, of one update of each learner."""
     num_parts: int = 1
-    """Parts of a learner's batch that are worked on one after another, see `microbatches`."""
+    """Microbatches of a learner's batch, see `step.gradient_in_parts`."""
     validate: Callable[[Model], dict[str, float]] | None = None
     """Metrics of the mean model."""
     validate_every: int | None = None
@@ -43,9 +43,9 @@ class Task:
     best_metric: str | None = None
     """Metric of `validate` whose smallest value chooses the model; the default is the last one."""
     first: tuple[Loss, int] | None = None
-    """Another loss for a number of first steps."""
+    """Another loss for the first steps, and their number."""
     statistics: Any = ()
-    """Pytree of first statistics, of a loss that has any, see `train_step.train_step`."""
+    """Pytree of initial statistics, if the loss has any, see `step.train_step`."""
     statistics_decay: float | None = None
     """Decay of their moving averages."""
     curvature: bool = True
@@ -53,10 +53,7 @@ class Task:
 
 
 class RunConfig(Protocol):
-    """What the runner reads of a run's configuration, a frozen dataclass.
-
-    A field ``run``, the folder, is no part of what the folder remembers.
-    """
+    """The fields that the runner needs of a frozen dataclass; a field ``run`` is not stored."""
 
     @property
     def learners(self) -> LearnersConfig:
@@ -65,7 +62,7 @@ class RunConfig(Protocol):
 
     @property
     def compression(self) -> CompressionConfig:
-        """What they send of gradients."""
+        """Gradient compression."""
         ...
 
     @property

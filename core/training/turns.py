@@ -1,8 +1,8 @@
 """Simulated learners that compute their gradients one after the other.
 
 Under ``vmap`` the convolutions of learners with weights of their own become one grouped
-convolution, which takes a CPU several times as long as its groups one by one.  In turns, moreover,
-the activations of only one learner are in memory.
+convolution, which takes a CPU several times as long as its groups one by one. Sequentially, only
+one learner's activations are in memory, too.
 """
 
 from typing import Any

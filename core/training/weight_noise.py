@@ -1,7 +1,7 @@
 """Noise on the weights (SSGD*), and slices of the loss through them.
 
-Learners of decentralized SGD compute gradients away from their mean.  To tell what this owes to the
-landscape, SSGD* takes the gradients of synchronous SGD at equally noisy but blind weights,
+Learners of decentralized SGD compute gradients away from their mean.  As a control for the role of
+the landscape, SSGD* takes the gradients of synchronous SGD at weights with isotropic noise,
 
     w <- w - (a/n) sum_j g_j(w + s d_j),    d_j ~ N(0, I).
 
@@ -11,8 +11,7 @@ Slices of the loss landscape are comparable between networks:
 
 with a random direction d whose filters (the columns of a matrix, the kernels of an output channel)
 have the lengths of the weights' own: networks with batch norm do not change when a filter is
-scaled, so that a direction of one length for all would say nothing.  Vectors, such as biases and
-scales, stay.
+scaled, so one length for all filters would be meaningless.  Vectors, such as biases, are not moved.
 
 References:
     W. Zhang et al., "Loss Landscape Dependent Self-Adjusting Learning Rates in Decentralized
@@ -58,11 +57,7 @@ def perturb(loss: Loss, scale: float) -> Loss:
 
 
 def filter_direction(key: jax.Array, params: Any) -> Any:
-    """A random direction with the filters' lengths of the weights.
-
-    Returns:
-        A pytree like `params`; zero where arrays have less than two axes.
-    """
+    """A filter-normalized random direction like `params`; zero for arrays of under two axes."""
     noise = normal_like(key, params)
 
     def scale(x: jax.Array, d: jax.Array) -> jax.Array:
