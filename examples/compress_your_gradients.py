@@ -2,17 +2,15 @@
 
     python examples/compress_your_gradients.py
 
-`train_densely` is a plain data-parallel loop: eight devices, their gradients averaged by `pmean`.
-`train_sparsely` is the same loop, which sends one element of 32 of its large matrix, and where
-it is:
+`train` is a plain data-parallel loop of eight devices. With another optimizer, and its import, it
+sends one element in 32 of the large matrix instead of a `pmean` of all:
 
     - optimizer = optax.chain(dense_mean(), optax.adam(1e-2))
-    + optimizer = optax.chain(sparsification.scalecom(32, beta=0.1, warmup_steps=60),
+    + optimizer = optax.chain(gossamer.scalecom(32, beta=0.1, warmup_steps=60),
                               optax.adam(1e-2))
 
-and, at the top, the import. Each device keeps what it has not sent yet in its own optimizer state,
-so that this state has a leading axis of devices, as under ``jax.pmap``; here ``jax.vmap`` simulates
-the devices. Weights stay the same on all devices.
+Each device keeps its residual in its optimizer state, which thus has a leading axis of devices, as
+under ``jax.pmap``; here ``jax.vmap`` simulates them. Weights stay the same on all devices.
 """
 
 import functools
@@ -21,7 +19,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from gossamer.core.gradient_compression import error_feedback, sparsification
+import gossamer
+from gossamer.core.gradient_compression import clt_k, error_feedback
 
 DEVICES = 8
 
@@ -45,7 +44,7 @@ def logits(weights, points):
 
 
 def step(optimizer, carry, batch):
-    """A training step, as anybody would write it; the mean over the devices is an optax link."""
+    """An ordinary training step; the mean over the devices is an optax transform."""
 
     def loss(weights):
         points, labels = batch
@@ -57,7 +56,7 @@ def step(optimizer, carry, batch):
 
 
 def dense_mean():
-    """What data-parallel training does first."""
+    """All-reduce of the gradients."""
     return optax.stateless(lambda gradients, _: jax.lax.pmean(gradients, "learner"))
 
 
@@ -71,7 +70,7 @@ def train(optimizer, weights, batches):
 
 
 def main():
-    """Trains both ways on the same examples and compares."""
+    """Trains with both optimizers on the same examples and compares."""
     keys = jax.random.split(jax.random.key(0), 600)
     batches = [jax.vmap(draw, (0, None))(jax.random.split(key, DEVICES), 64) for key in keys]
     points, labels = draw(jax.random.key(1), 10_000)
@@ -80,16 +79,14 @@ def main():
     weights = [(kernel, jnp.zeros(size[1])) for kernel, size in zip(kernels, sizes, strict=True)]
     optimizers = {
         "dense mean": optax.chain(dense_mean(), optax.adam(1e-2)),
-        "ScaleCom": optax.chain(
-            sparsification.scalecom(32, beta=0.1, warmup_steps=60), optax.adam(1e-2)
-        ),
+        "ScaleCom": optax.chain(gossamer.scalecom(32, beta=0.1, warmup_steps=60), optax.adam(1e-2)),
     }
     for (name, optimizer), rate in zip(optimizers.items(), (1, 32), strict=True):
         learned = train(optimizer, weights, batches)
         one = jax.tree.map(lambda x: x[0], learned)
         right = 100 * jnp.mean((logits(one, points) > 0) == labels)
         same = all(bool(jnp.all(x == x[:1])) for x in jax.tree.leaves(learned))
-        sent = error_feedback.traffic(sparsification.clt_k(), rate, weights, DEVICES)
+        sent = error_feedback.traffic(clt_k(), rate, weights, DEVICES)
         print(
             f"{name:12}{right:6.1f}% right, {sent:8,.0f} bytes a step and device, all equal: {same}"
         )

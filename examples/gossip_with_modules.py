@@ -5,7 +5,7 @@
 
 Each function below trains the same perceptron with four learners on a ring. What differs is how a
 library keeps its parameters: linen gives a tree of arrays, nnx a module that a step changes and
-returns, equinox a module whose arrays are parted from its functions.
+returns, equinox a module whose arrays are partitioned from its functions.
 """
 
 import equinox as eqx
@@ -16,10 +16,10 @@ import numpy as np
 import optax
 from flax import nnx
 
-from gossamer.core import gossip, learners
+import gossamer
 
 LEARNERS, STEPS = 4, 400
-OPTIMIZER = gossip.dpsgd(optax.adam(1e-2), gossip.topology.ring(LEARNERS))
+OPTIMIZER = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(LEARNERS))
 
 
 def batches():
@@ -44,13 +44,13 @@ def train_linen():
         updates, state = OPTIMIZER.update(gradients, state, params)
         return optax.apply_updates(params, updates), state, loss
 
-    run = learners.parallelize(step, LEARNERS)
+    run = gossamer.parallelize(step, LEARNERS)
     params = model.init(jax.random.key(0), jnp.zeros((1, 2)))
-    params, state = learners.replicate((params, OPTIMIZER.init(params)), LEARNERS)
+    params, state = gossamer.replicate((params, OPTIMIZER.init(params)), LEARNERS)
     loss = jnp.zeros(LEARNERS)
     for x, y in batches():
         params, state, loss = run(params, state, x, y)
-    return loss, learners.average(params)
+    return loss, gossamer.average(params)
 
 
 def train_nnx():
@@ -65,16 +65,16 @@ def train_nnx():
         optimizer.update(model, gradients)
         return model, optimizer, loss
 
-    run = learners.parallelize(step, LEARNERS)
-    model, optimizer = learners.replicate((model, optimizer), LEARNERS)
+    run = gossamer.parallelize(step, LEARNERS)
+    model, optimizer = gossamer.replicate((model, optimizer), LEARNERS)
     loss = jnp.zeros(LEARNERS)
     for x, y in batches():
         model, optimizer, loss = run(model, optimizer, x, y)
-    return loss, learners.average(model)
+    return loss, gossamer.average(model)
 
 
 def train_equinox():
-    """The arrays of a module are parted from the rest."""
+    """The arrays of a module are partitioned from the rest."""
     model = eqx.nn.MLP(2, 1, 32, 2, activation=jnp.tanh, key=jax.random.key(0))
     params, rest = eqx.partition(model, eqx.is_array)
 
@@ -86,12 +86,12 @@ def train_equinox():
         updates, state = OPTIMIZER.update(gradients, state, params)
         return eqx.apply_updates(params, updates), state, loss
 
-    run = learners.parallelize(step, LEARNERS)
-    params, state = learners.replicate((params, OPTIMIZER.init(params)), LEARNERS)
+    run = gossamer.parallelize(step, LEARNERS)
+    params, state = gossamer.replicate((params, OPTIMIZER.init(params)), LEARNERS)
     loss = jnp.zeros(LEARNERS)
     for x, y in batches():
         params, state, loss = run(params, state, x, y)
-    return loss, eqx.combine(learners.average(params), rest)
+    return loss, eqx.combine(gossamer.average(params), rest)
 
 
 if __name__ == "__main__":

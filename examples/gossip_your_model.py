@@ -6,11 +6,11 @@
 learners with 64 of the examples each, who average their weights with two neighbors on a ring:
 
     - optimizer = optax.adam(1e-2)
-    + optimizer = gossip.dpsgd(optax.adam(1e-2), topology.ring(8))
+    + optimizer = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(8))
     - run = jax.jit(functools.partial(step, optimizer))
-    + run = learners.parallelize(functools.partial(step, optimizer), 8)
+    + run = gossamer.parallelize(functools.partial(step, optimizer), 8)
     - carry = weights, optimizer.init(weights)
-    + carry = learners.replicate((weights, optimizer.init(weights)), 8)
+    + carry = gossamer.replicate((weights, optimizer.init(weights)), 8)
 
 The learners are simulated on one device; with ``engine="shard_map"`` each has a device of its own.
 The model to use is their mean. Other graphs, orders and algorithms are a matter of that first line.
@@ -22,8 +22,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from gossamer.core import gossip, learners
-from gossamer.core.gossip import topology
+import gossamer
 
 
 def draw(key, number):
@@ -45,7 +44,7 @@ def logits(weights, points):
 
 
 def step(optimizer, carry, batch):
-    """A training step, as anybody would write it."""
+    """An ordinary training step."""
 
     def loss(weights):
         points, labels = batch
@@ -69,16 +68,16 @@ def train_alone(weights, batches):
 
 def train_with_gossip(weights, batches):
     """Eight models, an eighth of the examples each."""
-    optimizer = gossip.dpsgd(optax.adam(1e-2), topology.ring(8))
-    run = learners.parallelize(functools.partial(step, optimizer), 8)
-    carry = learners.replicate((weights, optimizer.init(weights)), 8)
+    optimizer = gossamer.dpsgd(optax.adam(1e-2), gossamer.topology.ring(8))
+    run = gossamer.parallelize(functools.partial(step, optimizer), 8)
+    carry = gossamer.replicate((weights, optimizer.init(weights)), 8)
     for batch in batches:
         carry, _ = run(carry, batch)
     return carry[0]
 
 
 def main():
-    """Trains both ways on the same examples and compares."""
+    """Runs both loops on the same examples and compares."""
     keys = jax.random.split(jax.random.key(0), 500)
     batches = [jax.vmap(draw, (0, None))(jax.random.split(key, 8), 64) for key in keys]
     points, labels = draw(jax.random.key(1), 10_000)
@@ -90,9 +89,9 @@ def main():
         return 100 * jnp.mean((logits(weights, points) > 0) == labels)
 
     learned = train_with_gossip(weights, batches)
-    distance = jax.vmap(gossip.consensus_distance, axis_name="learner")(learned)[0]
+    distance = jax.vmap(gossamer.consensus_distance, axis_name="learner")(learned)[0]
     print(f"one model:                 {accuracy(train_alone(weights, batches)):.1f}% right")
-    print(f"mean of eight by gossip:   {accuracy(learners.average(learned)):.1f}% right")
+    print(f"mean of eight by gossip:   {accuracy(gossamer.average(learned)):.1f}% right")
     print(
         f"the eight, one by one:     {', '.join(f'{x:.1f}' for x in jax.vmap(accuracy)(learned))}"
     )

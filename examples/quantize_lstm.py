@@ -2,15 +2,14 @@
 
     python examples/quantize_lstm.py
 
-The model is a plain function, `classify`, that tells at which of eight speeds a noisy point runs
+The model is a plain function, `classify`, that predicts at which of eight speeds a noisy point runs
 around a circle. Quantization asks two things of it: each product names its weight, and what it
 multiplies passes the quantizer of a named site. A policy then decides what becomes codes and how:
 here a clip for each gate from the statistics of its weights (SAWB+), and fixed clips for the
-activations, whose bounds are known; for others there are clips that training moves, `pact_plus`.
+activations, whose bounds are known; for others there are learned clips, `pact_plus`.
 The same function trains in float or through codes, and runs deployed with int8 codes.
 
-A good twenty lines are about quantization: `FOUR_BITS`, `multiply`, the codes in the loss, and the
-end, which deploys and audits. The others are the model, its data and its training.
+Quantization takes some twenty lines: `FOUR_BITS`, `multiply`, the codes in the loss, and the end.
 """
 
 import functools
@@ -19,19 +18,12 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from gossamer.core.quantization import (
-    Policy,
-    deploy,
-    fake_quantize,
-    fixed,
-    gates,
-    matmul,
-    sawb_plus,
-)
+import gossamer
+from gossamer.core.quantization import deploy, fake_quantize, fixed, gates, matmul, sawb_plus
 from gossamer.core.quantization.audit import audit, site_of, table
 
-FLOAT = Policy()
-FOUR_BITS = Policy(
+FLOAT = gossamer.Policy()
+FOUR_BITS = gossamer.Policy(
     weights=(("lstm/.*", sawb_plus(4, gates(4))), ("output/.*", sawb_plus(4))),
     activations=(("lstm/input", fixed(4, clip=1.5)), (".*", fixed(4, clip=1.0))),
 )
@@ -67,7 +59,7 @@ def classify(policy, weights, inputs):
 
 
 def train(policy, weights, num_steps=500):
-    """Weights, in float, that are good at classifying once the policy has quantized them."""
+    """Float weights after quantization-aware training under the policy."""
 
     def loss(weights, key):
         inputs, labels = draw(key)
@@ -99,7 +91,7 @@ codes = jax.jit(fake_quantize(FOUR_BITS).codes)(train(FOUR_BITS, weights), {})
 logits = run(FOUR_BITS, codes, inputs)
 print(f"4 bits:            {100 * jnp.mean(logits.argmax(-1) == labels):.1f}% right")
 
-deployed = deploy(codes)  # int8 in place of whole numbers in float32
+deployed = deploy(codes)  # int8 in place of integers in float32
 same = jnp.array_equal(run(FOUR_BITS, deployed, inputs), logits)
 print(f"deployed:          the same in every bit: {same}\n")
 model = functools.partial(classify, FOUR_BITS)

@@ -2,10 +2,9 @@
 
     python examples/quantize_modules.py
 
-`quantize` reads the program of a function and multiplies codes where a weight that the policy names
-meets an activation.  Each network here learns in float which of two spirals a point lies on, is
-rounded to 4 bits with clips from one batch, trains on in these bits, and is deployed: its weights
-are then packed codes.
+`gossamer.quantize` traces a function and quantizes the products of the weights that a policy names.
+Each network is trained in float to classify two spirals, calibrated on one batch, fine-tuned in 4
+bits, and deployed as packed codes.
 """
 
 import equinox
@@ -15,7 +14,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from gossamer.core.quantization import CHANNEL, Policy, pact_plus, quantize, sawb_plus
+import gossamer
+from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
 
 SIZES = (2, 64, 64, 1)
 BITS = sawb_plus(4, CHANNEL)  # a scale for each output, wherever a weight has this axis
@@ -72,7 +72,7 @@ def nnx_module():
 
 
 def train(apply, variables, steps, rate):
-    """Variables that are good at telling the spirals apart."""
+    """Variables trained to classify the spirals."""
     optimizer = optax.adam(optax.cosine_decay_schedule(rate, steps))
 
     def advance(carry, key):
@@ -91,7 +91,7 @@ def train(apply, variables, steps, rate):
 
 
 def main():
-    """Prints how often each network is right."""
+    """Prints the accuracy of each network."""
     points, labels = draw(jax.random.key(2), 10_000)
     for make in (linen, equinox_module, nnx_module):
         function, params, weights = make()
@@ -101,7 +101,7 @@ def main():
             return f"{100 * jnp.mean(found == labels):.1f}%"
 
         (params,) = train(function, (params,), steps=300, rate=1e-2)
-        network = quantize(function, Policy(((weights, BITS),), ACTIVATIONS))
+        network = gossamer.quantize(function, gossamer.Policy(((weights, BITS),), ACTIVATIONS))
         clips = network.init(params, points[:512])
         rounded = accuracy(network.apply, params, clips)
         learned = train(network.apply, (params, clips), steps=150, rate=2e-3)

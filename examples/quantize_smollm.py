@@ -2,9 +2,9 @@
 
     python examples/quantize_smollm.py book.txt smollm.safetensors
 
-The text is what the network is calibrated on: 100 kB or more of the kind that it is to read.  The
-checkpoint is taken as it comes from the Hugging Face hub: in bfloat16, with the dotted names of
-PyTorch, and with one table for tokens and logits.  Takes some minutes on two cores.
+The text, 100 kB or more and representative, is for calibration.  The checkpoint is used as it comes
+from the Hugging Face hub: in bfloat16, with PyTorch's dotted names and tied embeddings.
+Takes some minutes on two cores.
 """
 
 import argparse
@@ -16,8 +16,8 @@ import numpy as np
 from safetensors.flax import load_file
 from tokenizers import Tokenizer
 
+import gossamer
 from gossamer.core import hub
-from gossamer.core.quantization import deployed, quantize_pretrained
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 HEADS, SHARED_HEADS, HEAD, THETA, EPSILON = 9, 3, 64, 100_000.0, 1e-5  # of its config.json
@@ -39,13 +39,13 @@ def apply(params: Params, tokens: jax.Array) -> jax.Array:
 
 
 def step(params: Params, tokens: jax.Array, cache: Cache, start: int) -> tuple[jax.Array, Cache]:
-    """Reads further tokens, and gives the logits after the last of them."""
+    """Consumes further tokens, and returns the logits after the last of them."""
     x, cache = decode(params, tokens, cache, start)
     return logits(params, x[:, -1]), cache
 
 
 def empty_cache(params: Params, batch: int, length: int) -> Cache:
-    """Room for so many tokens."""
+    """A key-value cache for `length` tokens."""
     layers = sum(name.endswith("q_proj.weight") for name in params)
     keys, values = (batch, SHARED_HEADS, HEAD, length), (batch, SHARED_HEADS, length, HEAD)
     return [(jnp.zeros(keys), jnp.zeros(values)) for _ in range(layers)]
@@ -95,7 +95,7 @@ def logits(params: Params, x: jax.Array) -> jax.Array:
 
 
 def normalize(weight: jax.Array, x: jax.Array) -> jax.Array:
-    """By the root of the mean square."""
+    """RMSNorm."""
     return x * jax.lax.rsqrt(jnp.mean(x**2, -1, keepdims=True) + EPSILON) * weight[None, None]
 
 
@@ -106,7 +106,7 @@ def windows(tokenizer: Tokenizer, text: str) -> list[np.ndarray]:
 
 
 def main() -> None:
-    """Quantizes, saves, and lets the small network go on with a sentence."""
+    """Quantizes, saves, and continues a sentence."""
     parser = argparse.ArgumentParser(description="SmolLM2-135M in four bits.")
     parser.add_argument("text", type=Path)
     parser.add_argument("output", type=Path)
@@ -115,17 +115,17 @@ def main() -> None:
     params, tokenizer = load()
     batches = windows(tokenizer, options.text.read_text(encoding="utf-8")[:200_000])[:35]
 
-    small = quantize_pretrained(apply, params, batches, max_bytes=options.max_bytes)
+    small = gossamer.quantize_pretrained(apply, params, batches, max_bytes=options.max_bytes)
     small.save(options.output)
 
-    read = jax.jit(deployed(step), donate_argnums=2)  # any function of these parameters
+    advance = jax.jit(gossamer.deployed(step), donate_argnums=2)  # any function of these parameters
     tokens, cache, start = (
         tokenizer.encode("The capital of France").ids,
         empty_cache(params, 1, 64),
         0,
     )
     while len(tokens) < 32:
-        scores, cache = read(small.params, np.array([tokens[start:]]), cache, start)
+        scores, cache = advance(small.params, np.array([tokens[start:]]), cache, start)
         tokens, start = [*tokens, int(scores.argmax())], len(tokens)
     print(tokenizer.decode(tokens))
 

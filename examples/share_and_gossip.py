@@ -1,11 +1,11 @@
-"""Parameters shared by the devices of a node (FSDP), and averaged between nodes by gossip.
+"""Parameters sharded over the devices of a node (FSDP), and averaged between nodes by gossip.
 
     python examples/share_and_gossip.py
 
-A node is one learner on several devices. Each of them keeps a part of every matrix and of its
-momentum, and reads a part of the node's batch; the compiler gathers a matrix where it is needed and
-sums its gradient. Between nodes only neighbors exchange weights, each device its own part: this is
-what slow links between nodes ask for. On a CPU the program simulates its eight devices.
+A node is one learner on several devices. Each of them keeps a shard of every matrix and of its
+momentum, and takes a part of the node's batch; the compiler gathers a matrix where it is needed and
+sums its gradient. Between nodes only neighbors exchange weights, each device its own shard, which
+suits slow links. On a CPU the program simulates its eight devices.
 """
 
 import jax
@@ -13,7 +13,7 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from gossamer.core import gossip, learners
+import gossamer
 
 NODES, DEVICES, STEPS = 4, 2, 200
 SIZES = ((32, 256), (256, 256), (256, 8))
@@ -33,19 +33,19 @@ def loss(params, batch):
 
 
 def share(tree):
-    """Cuts every matrix by rows, a part for each device of the node."""
+    """Shards every matrix by rows over the devices of the node."""
     return jax.tree.map(
         lambda x: jax.lax.with_sharding_constraint(x, jax.P("device")) if jnp.ndim(x) else x, tree
     )
 
 
 def main():
-    """Trains, and tells what a device holds."""
+    """Trains, and prints what a device holds."""
     jax.config.update("jax_num_cpu_devices", NODES * DEVICES)
     kinds = (jax.sharding.AxisType.Auto,) * 2
     mesh = jax.make_mesh((NODES, DEVICES), ("node", "device"), axis_types=kinds)
-    optimizer = gossip.dpsgd(
-        optax.sgd(0.03, momentum=0.9), gossip.topology.ring(NODES), axis_name="node"
+    optimizer = gossamer.dpsgd(
+        optax.sgd(0.03, momentum=0.9), gossamer.topology.ring(NODES), axis_name="node"
     )
 
     def step(params, state, batch):
@@ -54,7 +54,7 @@ def main():
         params = optax.apply_updates(params, updates)
         return share(params), share(state), jax.lax.pmean(value, "node")
 
-    run = learners.parallelize(
+    run = gossamer.parallelize(
         step, NODES, engine="shard_map", mesh=mesh, axis_name="node", donate_argnums=(0, 1)
     )
     generator = np.random.default_rng(0)
@@ -62,8 +62,8 @@ def main():
     start = [jnp.asarray(kernel, jnp.float32) for kernel in draw]
     teacher = [jnp.roll(kernel, 1, axis=0) for kernel in start]
     rows = jax.NamedSharding(mesh, jax.P("node", "device"))
-    params = jax.device_put(learners.replicate(start, NODES), rows)
-    state = learners.replicate(optimizer.init(start), NODES)
+    params = jax.device_put(gossamer.replicate(start, NODES), rows)
+    state = gossamer.replicate(optimizer.init(start), NODES)
     for number in range(STEPS):
         x = generator.normal(size=(NODES, 32, SIZES[0][0])).astype(np.float32)
         batch = jax.device_put((x, predict(teacher, x)), rows)

@@ -15,8 +15,8 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from gossamer.core import gossip, learners, processes
-from gossamer.core.gossip import topology
+import gossamer
+from gossamer.core import learners, processes
 
 DIM, BATCH, STEPS = 20, 16, 200
 
@@ -31,7 +31,7 @@ def main():
     n = len(jax.devices())
     placement = learners.learner_sharding(n)
     seeds = jax.make_array_from_callback((n,), placement, lambda index: np.arange(n)[index])
-    losses, distances = learners.parallelize(make_training(n), n, engine="shard_map")(seeds)
+    losses, distances = gossamer.parallelize(make_training(n), n, engine="shard_map")(seeds)
     mine = [float(x.addressable_shards[0].data[0]) for x in (losses, distances)]
     print(
         f"process {jax.process_index()} of {jax.process_count()}, {n} learners: "
@@ -41,7 +41,7 @@ def main():
 
 def make_training(n):
     """A function of one learner's seed: its final loss and distance, averaged over all."""
-    optimizer = gossip.dpsgd(optax.sgd(0.05), topology.ring(n))
+    optimizer = gossamer.dpsgd(optax.sgd(0.05), gossamer.topology.ring(n))
     weights = jnp.ones(DIM) / jnp.sqrt(DIM)
 
     def loss(params, key):
@@ -61,7 +61,7 @@ def make_training(n):
 
         start = jnp.zeros(DIM)
         (params, _), values = jax.lax.scan(step, (start, optimizer.init(start)), jnp.arange(STEPS))
-        distance = gossip.consensus_distance(params, "learner")
+        distance = gossamer.consensus_distance(params, "learner")
         return jax.lax.pmean(values[-1], "learner"), distance
 
     return train

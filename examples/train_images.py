@@ -10,7 +10,8 @@ from dataclasses import replace
 
 import jax
 
-from gossamer.core import learners, training
+import gossamer
+from gossamer.core import learners
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.training import host_memory
 from gossamer.vision import classifier, data, experiment, recipe
@@ -27,7 +28,7 @@ CONFIG = VisionConfig(
 
 
 def main():
-    """Trains and compares with what one learner alone makes of its own images."""
+    """Trains one learner, then four, and compares."""
     host_memory.keep_freed_memory()  # faster on a CPU; `gossamer` does so too
     jax.config.update("jax_num_cpu_devices", CONFIG.learners.number)
     images = data.fashion()
@@ -39,13 +40,13 @@ def main():
             learners=replace(CONFIG.learners, number=number),
         )
         network = classifier.create_network(config.network, len(images.class_names))
-        step = training.train_step(
+        step = gossamer.train_step(
             recipe.loss_function(config, network),
             recipe.optimizer(config),
             axis_name="learner",
             statistics_decay=recipe.STATISTICS_DECAY,
         )
-        step = learners.parallelize(step, number, engine="shard_map", donate_argnums=0)
+        step = gossamer.parallelize(step, number, engine="shard_map", donate_argnums=0)
         state = learners.place(experiment.initial_state(config, images), number, engine="shard_map")
         batches = experiment.training_batches(config, images)
         report = {}
