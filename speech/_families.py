@@ -34,7 +34,7 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Fami
         raise ValueError(f"`runtime` must be auto, jax or onnx, got {runtime!r}.")
     if (hybrid := hybrid_folder.find(model)) is not None:
         if runtime == "onnx":
-            raise ValueError(f"{model} is a hybrid, which does not support `--runtime onnx`.")
+            raise ValueError(f"{model} is a hybrid, not an ONNX export; leave out `--runtime`.")
         return _open_hybrid(hybrid, runtime, _choose(GraphOptions, options, model))
     if model in bundled.shipped() and not Path(model, "config.json").exists():
         path = bundled.shipped_file(str(model))
@@ -79,7 +79,7 @@ def _open_hybrid(path: Path, runtime: str, options: GraphOptions) -> Family:
 
     def reader(nbest: int, part_seconds: float | None) -> batch.Reader:
         if part_seconds is not None:
-            raise ValueError(f"{path} is a hybrid, which does not support `--stream`.")
+            raise ValueError(f"{path} is a hybrid, which cannot stream; leave out `--stream`.")
         search = open_search()
 
         def read(waveform: np.ndarray) -> tuple[list[Transcript], list[Word]]:

@@ -26,7 +26,9 @@ def test_it_is_found_by_its_name(tmp_path, monkeypatch):
     assert hybrid_folder.find(PRETRAINED) == PRETRAINED
     assert hybrid_folder.find("prompts") is None
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "hybrid").mkdir()  # a run of that name that is not finished
+    (tmp_path / "hybrid").mkdir()
+    assert hybrid_folder.find("hybrid") == PRETRAINED  # not a folder of recordings
+    (tmp_path / "hybrid/config.json").touch()  # but a run, finished or not
     assert hybrid_folder.find("hybrid") is None
 
 
