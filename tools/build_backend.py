@@ -42,7 +42,8 @@ FLAGS = [
     "-pthread",
     "-w",
 ]
-SOURCES = ["products.cpp", "numbers.cpp", "lstm.cpp"]  # compiled for each set of instructions
+# Compiled for each set of instructions.
+SOURCES = ["products.cpp", "numbers.cpp", "lstm.cpp", "attention.cpp"]
 SETS = {  # of instructions, see `core.quantization.native.library`; the best last
     "x86_64": {
         "avx2": ["-mavx2", "-mfma"],

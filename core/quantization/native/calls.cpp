@@ -1,4 +1,4 @@
-// What XLA calls: products of codes and the recursion of LSTM layers, from JAX programs on a CPU.
+// What XLA calls: products of codes, attention and the recursion of LSTM layers, from JAX programs on a CPU.
 
 #include "calls.h"
 
@@ -20,10 +20,11 @@ struct ffi::CtxBinding<ffi::ThreadPool> {
 static Project* product = nullptr;
 static LSTMForward* forward = nullptr;
 static LSTMBackward* backward = nullptr;
+static Attend* attention = nullptr;
 
 // What to call, of the library that suits this processor.
-extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward) {
-  product = project, forward = lstm_forward, backward = lstm_backward;
+extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend) {
+  product = project, forward = lstm_forward, backward = lstm_backward, attention = attend;
 }
 
 static Helpers helpers_of(ffi::ThreadPool& pool) {
@@ -76,6 +77,37 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_product, RunProduct,
                                   .Attr<int32_t>("bits")
                                   .Attr<int32_t>("kind")
                                   .Attr<int32_t>("rotation"));
+
+static ffi::Error RunAttention(ffi::ThreadPool pool, Numbers query, ffi::AnyBuffer key, ffi::AnyBuffer value,
+                               ffi::Buffer<ffi::PRED> visible, Result output, bool heads_first) {
+  const auto wrong = [] { return ffi::Error::InvalidArgument("the arrays of attention do not fit each other"); };
+  const auto sizes = query.dimensions();
+  const size_t rank = sizes.size(), count = query.element_count();
+  if (rank < 3 || visible.dimensions().size() != rank - 1 || !count || count >= 1 << 30) return wrong();
+  const size_t queries = sizes[rank - 3], heads = sizes[rank - 2], size = sizes[rank - 1], batch = count / (queries * heads * size);
+  const size_t masks = visible.dimensions()[rank - 3], keys = visible.dimensions()[rank - 2];
+  const bool is_half = key.element_type() == ffi::BF16;
+  if ((size != 64 && size != 128) || (masks != 1 && masks != queries) || keys >= 1 << 30 || output->element_count() != count ||
+      visible.element_count() != batch * masks * keys || key.element_count() != batch * keys * heads * size ||
+      value.element_count() != key.element_count() || value.element_type() != key.element_type() ||
+      (!is_half && key.element_type() != ffi::F32))
+    return wrong();
+  const Attention arrays{query.typed_data(), key.untyped_data(), value.untyped_data(), static_cast<uint8_t*>(visible.untyped_data()),
+                         output->typed_data(), int(batch), int(queries), int(keys), int(heads), int(size), int(masks), heads_first, is_half};
+  const Helpers helpers = helpers_of(pool);
+  attention(&arrays, &helpers);
+  return ffi::Error::Success();
+}
+
+XLA_FFI_DEFINE_HANDLER_SYMBOL(run_attention, RunAttention,
+                              ffi::Ffi::Bind()
+                                  .Ctx<ffi::ThreadPool>()
+                                  .Arg<Numbers>()
+                                  .Arg<ffi::AnyBuffer>()
+                                  .Arg<ffi::AnyBuffer>()
+                                  .Arg<ffi::Buffer<ffi::PRED>>()
+                                  .Ret<Numbers>()
+                                  .Attr<bool>("heads_first"));
 
 // Of a layer whose gates are [..., batch, frames, directions, 4 size].
 static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths) {

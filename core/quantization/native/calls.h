@@ -97,7 +97,22 @@ struct LSTMShape {
   const int32_t* lengths;  // [problems, batch]; the second direction runs from the last of so many frames to the first
 };
 
+// The arrays of attention.  A query that sees no key gets zeros.
+struct Attention {
+  const float* query;       // [batch, queries, heads, size]
+  const void *key, *value;  // [batch, keys, heads, size], or with `heads_first` [batch, heads, keys, size]
+  const uint8_t* visible;   // [batch, masks, keys], 0 or 1
+  float* output;            // as the queries
+  int batch, queries, keys, heads;
+  int size;   // 64 or 128
+  int masks;  // one for each query, or 1
+  bool heads_first, is_half;  // the second: keys and values are bfloat16, not float32
+};
+
 extern "C" {
+
+using Attend = void(const Attention* attention, const Helpers* helpers);
+Attend attend;
 
 // y [rows, outputs] = x W + bias.  Sums of whole numbers are exact in 32 bits.  `helpers` may be null.
 using Project = void(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers);

@@ -94,6 +94,15 @@ inline int32_t as_step(int step) { return int32_t(uint16_t(step) * 0x10001u); }
 inline Ints total(Ints sums) { return pairs_of_shorts(sums, repeat(as_step(1))); }
 #endif
 
+// Adds the two products of the 16-bit halves of each lane, where an instruction does that.
+#if defined(VNNI) || defined(AVX512) || defined(AVX2)
+constexpr bool kHasPairs = true;
+inline Ints add_halves(Ints sums, Ints a, Ints b) { return as_it_stands(add_times(sums, a, b)); }
+#else
+constexpr bool kHasPairs = false;
+Ints add_halves(Ints sums, Ints a, Ints b);
+#endif
+
 // What a lane holds whose total is an even number.
 inline int32_t as_sum(int even) { return kNarrow ? as_step(even / 2) : even; }
 

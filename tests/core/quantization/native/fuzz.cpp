@@ -75,7 +75,21 @@ static void train() {
                 cell.data(), dz.data(), entered.data(), last_hidden.data(), last_cell.data(), nullptr);
 }
 
+static void mix() {
+  Attention a{};
+  a.batch = between(1, 2), a.queries = between(1, between(0, 1) ? 8 : 70), a.keys = between(0, 140), a.heads = between(1, 2);
+  a.size = 64 << between(0, 1), a.masks = between(0, 1) ? a.queries : 1, a.heads_first = between(0, 1), a.is_half = between(0, 1);
+  const size_t row = size_t(a.batch) * a.heads * a.size;
+  const auto query = draw(row * a.queries), keys = draw(row * a.keys);
+  const auto halves = draw<uint16_t>(row * a.keys, 0, 65535);
+  const auto visible = draw<uint8_t>(size_t(a.batch) * a.masks * a.keys, 0, between(0, 9) > 0);
+  auto output = query;
+  a.query = query.data(), a.visible = visible.data(), a.output = output.data();
+  a.key = a.value = a.is_half ? static_cast<const void*>(halves.data()) : keys.data();
+  attend(&a, nullptr);
+}
+
 int main(int, char** words) {
   generator.seed(std::atoi(words[1]));
-  for (int left = std::atoi(words[2]); left > 0; --left) multiply(), recur(), train();
+  for (int left = std::atoi(words[2]); left > 0; --left) multiply(), recur(), train(), mix();
 }

@@ -10,7 +10,7 @@ import pytest
 from gossamer.core.quantization.native import library
 
 FOLDER = Path(library.__file__).parent
-SOURCES = [FOLDER / name for name in ("products.cpp", "numbers.cpp", "lstm.cpp")]
+SOURCES = [FOLDER / name for name in ("products.cpp", "numbers.cpp", "lstm.cpp", "attention.cpp")]
 
 
 @pytest.mark.slow

@@ -1,18 +1,24 @@
 """Machine code against sums of whole numbers in NumPy, on this processor and on emulated ones."""
 
 import ctypes
+import itertools
 import shutil
+import struct
 import subprocess
 from pathlib import Path
 
 import numpy as np
 import pytest
+from ml_dtypes import bfloat16
 from scipy.linalg import hadamard
 
 from gossamer.core.quantization.native import library
 from gossamer.speech.runtime.array_products import Site, State, Weight
 
-SOURCES = [Path(library.__file__).with_name(name) for name in ("products.cpp", "numbers.cpp")]
+SOURCES = [
+    Path(library.__file__).with_name(name)
+    for name in ("products.cpp", "numbers.cpp", "attention.cpp")
+]
 EMULATED = {"VNNI": "immintrin.h", "AVX512": "immintrin.h", "AVX2": "immintrin.h"}
 EMULATED |= {"DOTPROD": "arm_neon.h"}
 HEADERS = {"immintrin.h": "x86/avx512.h", "arm_neon.h": "arm/neon.h"}
@@ -35,6 +41,24 @@ needs_library = pytest.mark.skipif(library.load() is None, reason="no C++ compil
 
 def draw(seed, low, high, *shape):
     return np.random.default_rng(seed).integers(low, high, shape, endpoint=True)
+
+
+def check_attention(kernels):
+    """One head, by both paths and in both types; tolerances as in the tests of `attend`."""
+    random = np.random.default_rng(0)
+    for queries, (dtype, error) in itertools.product(
+        (3, 70), ((np.float32, 1e-5), (bfloat16, 5e-3))
+    ):
+        query, found = random.normal(size=(2, queries, 64)).astype(np.float32)
+        key, value = random.normal(size=(2, 150, 64)).astype(dtype)
+        visible = random.random((queries, 150)) < 0.7
+        arrays = (x.ctypes.data for x in (query, key, value, visible, found))
+        sizes = 1, queries, 150, 1, 64, queries
+        kernels.attend(struct.pack("5P6i2?6x", *arrays, *sizes, False, dtype == bfloat16), None)
+        weights = np.exp(query @ key.astype(float).T / 8) * visible
+        np.testing.assert_allclose(
+            found, weights @ value.astype(float) / weights.sum(1)[:, None], atol=error
+        )
 
 
 def check(products, monkeypatch):
@@ -131,6 +155,7 @@ def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
     options = ["-std=c++17", "-O1", "-w", "-shared", "-fPIC", f"-I{tmp_path}", f"-D{name}"]
     subprocess.run([compiler, *options, *SOURCES, "-o", target], check=True)
     check(ctypes.CDLL(str(target)), monkeypatch)
+    check_attention(ctypes.CDLL(str(target)))
 
 
 @needs_library
