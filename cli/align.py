@@ -75,11 +75,10 @@ def main(words: list[str]) -> int:
 
 
 def _format(arguments: Arguments, found: "Alignment") -> str:
-    from ..speech.corpora import sclite
     from ..speech.graphs.hmm import alignment, textgrid
 
     if arguments.phones and not found.phones:
-        raise ValueError(f"{arguments.run} is a transducer, which has no phones; take a hybrid.")
+        raise ValueError(f"{arguments.run} aligns no phones; take a hybrid.")
     if arguments.format == "textgrid":
         tiers = {"words": found.words, "phones": found.phones}
         return textgrid.format_tiers(
@@ -90,11 +89,10 @@ def _format(arguments: Arguments, found: "Alignment") -> str:
             found.seconds,
         )
     name = one_word(arguments.audio.stem)
-    lines = sclite.format_ctm(
-        sclite.TimedWord(name, "1", one.start, one.end - one.start, one.text)
+    return "".join(
+        f"{name} 1 {one.start:.3f} {one.end - one.start:.3f} {one.text} {one.confidence:.3f}\n"
         for one in (found.phones if arguments.phones else found.words)
     )
-    return "".join(f"{line}\n" for line in lines)
 
 
 def _read(text: str) -> str:

@@ -5,13 +5,13 @@ import functools
 import shlex
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
 from ..core._guards.texts import show
 from ..speech.config import hybrid_folder
-from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
+from .search import _for_family, _ModelOptions, parse_search
 
 if TYPE_CHECKING:
     from ..speech.config.run import SpeechConfig
@@ -27,6 +27,7 @@ examples:
   gossamer evaluate english --corpus calls.tsv      the bundled recognizer, on your recordings
   gossamer evaluate english-transducer --corpus calls.tsv
   gossamer evaluate runs/demo --beam 16
+  gossamer evaluate openai/whisper-base --corpus calls.tsv
   gossamer evaluate runs/demo --corpus my/manifest.tsv
   gossamer evaluate runs/a --combine runs/b runs/c  an ensemble
   gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
@@ -49,12 +50,12 @@ SCALES = (0.05, 0.1, 0.15, 0.2, 0.3, 0.4, 0.6, 0.8)  # what `--tune` tries for a
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Arguments(SearchOptions):
+class Arguments(_ModelOptions):
     """Model and options."""
 
     run: Annotated[str, tyro.conf.Positional]
     """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
-    `hybrid`). Only run folders of transducers get a report."""
+    `hybrid`), or Whisper by its name or folder. Only run folders of transducers get a report."""
     corpus: str | None = None
     """Evaluate on another corpus (a manifest, or `prompts`), without a report: on its test split,
     or on all of it if it has no splits."""
@@ -63,7 +64,9 @@ class Arguments(SearchOptions):
     the error rate of each set, such as SWB and CH of Hub5'00."""
     tune: bool = False
     """Tune language model weights, or a hybrid's acoustic scale, on the dev split."""
-    graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
+    normalizer: Literal["auto", "whisper"] = "auto"
+    """`whisper` transcribes as `gossamer transcribe` does, and compares by Whisper's rules for
+    numbers, spellings and contractions; so does `auto` for Whisper and with own words."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -86,9 +89,23 @@ def main(words: list[str]) -> int:
         return _evaluate_classifier(arguments)
     if (Path(arguments.run) / "translator.safetensors").exists():
         return _evaluate_translator(arguments, words)
+    from ..speech._families import is_whisper
+    from . import _evaluate_written
+
+    options = _for_family(arguments, arguments.run, words)
+    if (
+        is_whisper(arguments.run)
+        or arguments.normalizer == "whisper"
+        or arguments.words
+        or arguments.domain
+    ):
+        if arguments.tune or arguments.sclite:
+            raise ValueError(
+                "Whisper's normalizer goes with neither `--tune` nor `--sclite`; leave them out."
+            )
+        return _evaluate_written.evaluate(arguments.run, arguments.corpus, options)
     if (hybrid := hybrid_folder.find(arguments.run)) is not None:
         return _evaluate_hybrid(hybrid, arguments)
-    check_transducer(arguments.graph, arguments.run)
     if arguments.tune and arguments.language_model is None:
         raise ValueError("`--tune` chooses the weights of language models; name one.")
     from ..speech.jobs import evaluation
@@ -159,7 +176,6 @@ def _evaluate_translator(arguments: Arguments, words: list[str]) -> int:
 
 def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     """Scores a hybrid recognizer."""
-    check_hybrid(arguments, arguments.run)
     from ..core.runs import data_digest
     from ..speech.config.run import SpeechConfig
     from ..speech.decoding import word_search
@@ -205,6 +221,10 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
         corpus = training_data.load_corpus(config)
     else:
         corpus = training_data.load_other(config, arguments.corpus, folder)
+    if arguments.corpus and Path(arguments.corpus).is_file() and config.data.language == "en":
+        from . import _evaluate_written
+
+        _evaluate_written.warn_of_numbers(arguments.corpus)
     is_whole = not len(corpus.train) + len(corpus.dev)
     if not len(corpus.test) or (arguments.tune and not len(corpus.dev)):
         needed = "dev and test" if arguments.tune else "test"

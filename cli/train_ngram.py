@@ -24,7 +24,7 @@ class Arguments:
 
     text: tuple[str, ...] = ("prompts",)
     """Training text: `prompts` (the bundled transcripts), or UTF-8 files with one sentence per
-    line, plain or gzipped, of which every 20th sentence is held out."""
+    line, plain or gzipped, of which every 20th is first held out, for weights and perplexity."""
     order: int = 3
     """N-gram order."""
     words_of: Path | None = None
@@ -59,7 +59,10 @@ def main(words: list[str]) -> int:
             f"got {' '.join(map(str, given))} for {len(arguments.mix)} models."
         )
     texts = sentences.read_sentences(arguments.text, language=arguments.language)
-    counts = collections.Counter(word for text in texts.train for word in text.split())
+    # Held-out sentences of a user's text count too, once they have tuned and measured the model.
+    bundled = sentences.read_sentences(["prompts"]).dev if "prompts" in arguments.text else []
+    every = texts.train + [text for text in texts.dev if text not in bundled]
+    counts = collections.Counter(word for text in every for word in text.split())
     known = {word for word, number in counts.items() if number >= arguments.min_count}
     if not known:
         raise ValueError(f"`--min-count {arguments.min_count}` leaves no word; lower it.")
@@ -67,20 +70,22 @@ def main(words: list[str]) -> int:
         known = lexicon.read(
             arguments.words_of / hybrid_folder.LEXICON, language=None
         ).pronunciations
-    model = ngram.train(texts.train, order=arguments.order, vocabulary=known)
+    tried, model = (
+        ngram.train(x, order=arguments.order, vocabulary=known) for x in (texts.train, every)
+    )
     if arguments.mix:
-        parts = [model, *map(arpa.read_arpa, arguments.mix)]
+        parts = [tried, *map(arpa.read_arpa, arguments.mix)]
         shares = [1 - sum(given), *given] if given else mixing.weigh(parts, texts.dev)
         for path, share in zip(arguments.mix, shares[1:], strict=True):
             show(f"{path} has a share of {share:.3f}")
-        model = mixing.mix(parts, shares)
+        tried, model = (mixing.mix([x, *parts[1:]], shares) for x in (tried, model))
     if arguments.prune:
-        model = pruning.prune(model, arguments.prune)
+        tried, model = (pruning.prune(x, arguments.prune) for x in (tried, model))
     arpa.write_arpa(arguments.output, model)
-    found = model.perplexity(texts.dev)
+    found = tried.perplexity(texts.dev)
     total = found.tokens + found.unknown
     show(
-        f"{len(texts.train)} sentences, {len(model.words) - len(ngram.SPECIAL)} words, "
+        f"{len(every)} sentences, {len(model.words) - len(ngram.SPECIAL)} words, "
         f"{len(model.parents) - 1} n-grams; held out: "
         f"perplexity {found.value:.1f}, {100 * found.unknown / total:.1f}% unknown"
     )

@@ -2,20 +2,25 @@
 
 import dataclasses
 import os
+import statistics
+import sys
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import tyro
 
+from ..core._guards.texts import show
 from ..speech.config import bundled, hybrid_folder
 from ..speech.transcriber.options import Options
-from .search import GraphOptions, SearchOptions, check_hybrid, check_transducer, parse_search
+from .search import _for_family, _ModelOptions, parse_search
 
 DESCRIPTION = """Transcribe audio files, or folders of them, as text, subtitles, tables or JSON.
 
 examples:
   gossamer transcribe recording.wav
-  gossamer transcribe --format srt --output subtitles calls/
+  gossamer transcribe --pretrained openai/whisper-base recording.wav
+  gossamer transcribe --pretrained openai/whisper-small --format srt --output subtitles videos/
+  gossamer transcribe --pretrained openai/whisper-base --words names.txt --language de call.wav
   gossamer transcribe --run runs/demo --times *.flac
   gossamer transcribe --beam 8 --nbest 5 recording.wav
   gossamer transcribe --beam 8 --language-model runs/external recording.wav
@@ -23,11 +28,12 @@ examples:
   gossamer transcribe --runtime onnx --run exported recording.wav
   gossamer transcribe --pretrained english-transducer recording.wav
   arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --stream -"""
+_UNSURE = 0.6  # mean confidence of the default model, below which a better one is named
 _EXAMPLE = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Arguments(SearchOptions, Options):
+class Arguments(_ModelOptions, Options):
     """Audio, model and output."""
 
     audio: Annotated[tuple[Path, ...], tyro.conf.Positional]
@@ -36,9 +42,9 @@ class Arguments(SearchOptions, Options):
     example: bool = False
     """Transcribe a bundled recording, a telephone prompt."""
     pretrained: str | None = None
-    """Bundled model: `english` (default) or `english-transducer` (default with transducer options
-    such as `--beam` or `--stream`), trained on hundreds of speakers; or the single-speaker `hybrid`
-    and `prompts` (default if `--combine` names a model without a frozen encoder)."""
+    """Whisper by its name on the Hugging Face hub, such as `openai/whisper-base`, or its folder. Or
+    a bundled model: `english` (default), `english-transducer` (default with `--beam`, `--stream`),
+    the single-speaker `hybrid` and `prompts` (default if `--combine` names one of its kind)."""
     run: Path | None = None
     """Your own model of any family, instead of `pretrained`: run folder, packed file or export."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
@@ -46,7 +52,6 @@ class Arguments(SearchOptions, Options):
     needs `--run` with a folder of `gossamer export`."""
     part_seconds: float = 0.32
     """Seconds of audio per streaming step."""
-    graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
 
     @property
     def needs_jax(self) -> bool:
@@ -93,26 +98,45 @@ def main(words: list[str]) -> int:
     from ..speech import api
     from ..speech.transcriber import batch
 
-    options = _check_options(arguments)
-    model = api.load(
-        arguments.run or arguments.model,
-        runtime=arguments.runtime,
-        **{field.name: getattr(options, field.name) for field in dataclasses.fields(options)},
-    )
-    reader = model._family.reader(
+    name = arguments.run or arguments.model
+    options = _for_family(arguments, name, words)
+    _check(arguments)
+    model = api.load(name, runtime=arguments.runtime, **options)
+    engine = model._family.engine(
         arguments.nbest, arguments.part_seconds if arguments.stream else None
     )
-    return batch.run(arguments.audio, reader, arguments, prefix="gossamer: ")
+    if arguments.run or arguments.pretrained or not sys.stderr.isatty():
+        return batch.run(arguments.audio, engine, arguments, prefix="gossamer: ")
+    confidences = []
+
+    def note(pieces: Any) -> Any:
+        found = engine.transcribe(pieces)
+        confidences.extend(
+            x.confidence for heard in found for x in heard.words if x.confidence is not None
+        )
+        return found
+
+    status = batch.run(
+        arguments.audio,
+        dataclasses.replace(engine, transcribe=note),
+        arguments,
+        prefix="gossamer: ",
+    )
+    if confidences and statistics.fmean(confidences) < _UNSURE:
+        show(
+            "gossamer: the bundled model is unsure of this; `--pretrained openai/whisper-base` is "
+            "far more accurate on everyday speech, and knows 99 languages (a download of 290 MB).",
+            file=sys.stderr,
+        )
+    return status
 
 
-def _check_options(arguments: Arguments) -> GraphOptions | SearchOptions:
-    """The options of the model's family; refuses those that make no sense together."""
+def _check(arguments: Arguments) -> None:
+    """Refuses options that make no sense together."""
     if arguments.nbest < 1:
         raise ValueError(f"`--nbest` must be at least 1, got {arguments.nbest}.")
     if hybrid_folder.find(arguments.model) is not None:
-        check_hybrid(arguments, arguments.model)
-        return arguments.graph
-    check_transducer(arguments.graph, arguments.model)
+        return
     if arguments.nbest > arguments.beam:
         raise ValueError(
             f"`--nbest` must be between 1 and `--beam`, got {arguments.nbest} with a beam of "
@@ -128,5 +152,3 @@ def _check_options(arguments: Arguments) -> GraphOptions | SearchOptions:
             "`--runtime onnx` needs `--run FOLDER`, which `gossamer export` writes, as in "
             "`gossamer export prompts --output exported`."
         )
-    names = [field.name for field in dataclasses.fields(SearchOptions)]
-    return SearchOptions(**{name: getattr(arguments, name) for name in names})

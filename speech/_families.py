@@ -2,40 +2,62 @@
 
 import dataclasses
 import functools
+import json
 import math
+import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
 from .config import bundled, hybrid_folder, packed_recognizer
-from .decoding.options import GraphOptions, SearchOptions
+from .decoding.options import BiasOptions, GraphOptions, SearchOptions, WhisperOptions
 from .transcriber import batch, folder
+from .transcriber._pipeline import Engine
+from .transcriber.networks import StepNetwork
 from .transcriber.transcriber import Search, Transcriber
 from .transcript import Transcript, Word, join_words
 
-Options = TypeVar("Options", GraphOptions, SearchOptions)
-Aligned = tuple[list[Word], list[Word]] | None  # words and phones
+if TYPE_CHECKING:
+    from ._aligning import Aligned
+    from .decoding._biasing import Bias
+
+_BIASED_BEAM = 4  # of a model that would search greedily
 
 
 class Family(NamedTuple):
     """A loaded model."""
 
     sample_rate: int
-    language: str  # for text normalization
-    reader: Callable[[int, float | None], batch.Reader]  # (nbest, seconds per stream step)
-    align: Callable[[Iterable[np.ndarray], str, str | None], Aligned]  # (samples, text, lexicon)
+    engine: Callable[[int, float | None], Engine]  # (nbest, seconds per step of partial results)
+    align: Callable[[Iterable[np.ndarray], str, str | None], "Aligned"]  # (samples, text, lexicon)
+
+
+def is_whisper(model: str | Path) -> bool:
+    """Whether it is the folder of a model of transformers, or looks like a name on the hub."""
+    try:
+        return "model_type" in json.loads(Path(model, "config.json").read_bytes())
+    except (OSError, ValueError, TypeError):
+        is_name = isinstance(model, str) and re.fullmatch(r"\w[\w.-]*/[\w.-]+", model)
+        return bool(is_name) and not Path(model).parent.exists()
 
 
 def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Family:
     """See `api.load`."""
     if runtime not in ("auto", "jax", "onnx"):
         raise ValueError(f"`runtime` must be auto, jax or onnx, got {runtime!r}.")
-    if (hybrid := hybrid_folder.find(model)) is not None:
-        if runtime == "onnx":
-            raise ValueError(f"{model} is a hybrid, not an ONNX export; leave out `--runtime`.")
-        return _open_hybrid(hybrid, runtime, _choose(GraphOptions, options, model))
+    hybrid = hybrid_folder.find(model)
+    if runtime == "onnx" and (hybrid or is_whisper(model)):
+        kind = "a hybrid" if hybrid else "Whisper"
+        raise ValueError(f"{model} is {kind}, not an ONNX export; leave out `--runtime`.")
+    bias = _read_bias(options)
+    if hybrid is not None:
+        return _open_hybrid(hybrid, runtime, _choose(GraphOptions, options, model), bias)
+    if is_whisper(model):
+        beam = options.pop("beam", _BIASED_BEAM if bias else 1)
+        SearchOptions(beam=beam).check()
+        return _open_whisper(model, _choose(WhisperOptions, options, model), beam, bias)
     if model in bundled.shipped() and not Path(model, "config.json").exists():
         path = bundled.shipped_file(str(model))
         if options.get("beam") != 1:
@@ -43,43 +65,85 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Fami
     elif not (path := Path(model)).exists():
         raise ValueError(
             f"{model}: there is no such folder or file, nor a bundled model of that name "
-            f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))})."
+            f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); Whisper's "
+            "names are like openai/whisper-base."
         )
-    search = _choose(SearchOptions, options, model)
+    search = _choose(SearchOptions, ({"beam": _BIASED_BEAM} if bias else {}) | options, model)
     search.check()
+    if bias and (search.beam == 1 or runtime == "jax" or search.combine):
+        raise ValueError(
+            "own words need a beam search in NumPy; leave out `--beam 1`, `--runtime jax` and "
+            "`--combine`."
+        )
     if runtime == "onnx" or (runtime == "auto" and (path / folder.MANIFEST).exists()):
-        return _of_transcriber(_open_export(path, search), Search(beam=search.beam))
-    from .runtime import packed_transducer
-
+        return _of_transcriber(_open_export(path, search), Search(beam=search.beam), bias)
     path = packed_recognizer.run_file(path) if path.is_dir() else path
     if runtime == "jax" or search.combine:
-        return _open_jax(path, search, functools.partial(packed_transducer.read, path))
-    transcriber = packed_transducer.read(path, search.weighted_paths, search.length_reward)
-    return _of_transcriber(transcriber, Search(beam=search.beam, prune=math.inf))
+        return _open_jax(path, search)
+    return _open_packed(path, search, bias)
 
 
-def _choose(kind: type[Options], options: dict[str, Any], model: object) -> Options:
+def _choose(kind: Any, options: dict[str, Any], model: object) -> Any:
     known = [field.name for field in dataclasses.fields(kind)]
     if unknown := sorted(set(options) - set(known)):
         raise ValueError(f"{model} has no option `{unknown[0]}`; it takes {', '.join(known)}.")
     return kind(**options)
 
 
-def _open_hybrid(path: Path, runtime: str, options: GraphOptions) -> Family:
+def _read_bias(options: dict[str, Any]) -> "Bias | None":
+    """Takes the options of own words out of the others."""
+    own = BiasOptions(
+        **{x.name: options.pop(x.name, x.default) for x in dataclasses.fields(BiasOptions)}
+    )
+    if own.words is None and own.domain is None:
+        return None
+    from .decoding import _biasing
+
+    return _biasing.Bias(
+        _biasing.read_words(own.words), _biasing.read_domain(own.domain), own.boost
+    )
+
+
+def _open_whisper(
+    model: str | Path, options: WhisperOptions, beam: int, bias: "Bias | None"
+) -> Family:
+    from .whisper._recognizer import MAX_SECONDS, RATE, Whisper
+
+    whisper = Whisper(model, options, beam, bias)
+
+    def engine(nbest: int, part_seconds: float | None) -> Engine:
+        return Engine(
+            RATE, MAX_SECONDS, functools.partial(whisper.transcribe, nbest=nbest), whisper.batch
+        )
+
+    def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> "Aligned":
+        from . import _aligning
+
+        _refuse_lexicon(lexicon)
+        return _aligning.by_transcript(engine(1, None), blocks, text)
+
+    return Family(RATE, engine, align)
+
+
+def _open_hybrid(path: Path, runtime: str, options: GraphOptions, bias: "Bias | None") -> Family:
     from .decoding import word_search
     from .runtime import packed_hybrid
 
     model = packed_hybrid.read(path / hybrid_folder.PACKED)
-    open_search = functools.cache(
-        lambda: options.open_run(path, None if runtime == "jax" else model)
-    )
 
-    if options != GraphOptions():  # else build the graph lazily: alignment does not need it
+    @functools.cache
+    def open_search() -> word_search.WordSearch:
+        search = options.open_run(path, None if runtime == "jax" else model)
+        if bias is None:
+            return search
+        from .decoding import _own_words
+
+        return _own_words.add_to_graph(search, path, bias)
+
+    if bias or options != GraphOptions():  # else the graph can wait: alignment does not need it
         open_search()
 
-    def reader(nbest: int, part_seconds: float | None) -> batch.Reader:
-        if part_seconds is not None:
-            raise ValueError(f"{path} is a hybrid, which cannot stream; leave out `--stream`.")
+    def engine(nbest: int, part_seconds: float | None) -> Engine:
         search = open_search()
 
         def read(waveform: np.ndarray) -> tuple[list[Transcript], list[Word]]:
@@ -88,36 +152,68 @@ def _open_hybrid(path: Path, runtime: str, options: GraphOptions) -> Family:
             transcript, words = word_search.transcribe_words(search, waveform)
             return [transcript], words
 
-        return batch.Reader(model.data.sample_rate, read, word_search.LONGEST_SECONDS)
-
-    def align(blocks: Iterable[np.ndarray], said: str, lexicon: str | None) -> Aligned:
-        from .graphs import pronunciations
-
-        spoken = pronunciations.of_run(path, lexicon, said.split())
-        if (found := packed_hybrid.align(model, blocks, said.split(), spoken)) is None:
-            return None
-        phones, words = ([Word(x.label, x.start, x.end) for x in tier] for tier in found)
-        return words, phones
-
-    return Family(model.data.sample_rate, model.data.language, reader, align)
-
-
-def _of_transcriber(transcriber: Transcriber, search: Search) -> Family:
-    def reader(nbest: int, part_seconds: float | None) -> batch.Reader:
-        listed, stream = dataclasses.replace(search, nbest=nbest), part_seconds is not None
-        return batch.open_transducer(
-            transcriber, listed, stream=stream, part_seconds=part_seconds or 0.0
+        return batch._as_engine(
+            batch.Reader(model.data.sample_rate, read, word_search.LONGEST_SECONDS)
         )
 
-    def align(blocks: Iterable[np.ndarray], said: str, lexicon: str | None) -> Aligned:
-        if lexicon is not None:
-            raise ValueError("a transducer aligns letters, not phones; leave out `lexicon`.")
-        words = transcriber.align(blocks, said)
-        return None if words is None else (words, [])
+    def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> "Aligned":
+        from . import _aligning
 
-    return Family(
-        transcriber.sample_rate, transcriber.manifest.get("language", "en"), reader, align
+        return _aligning.by_hybrid(model, path, blocks, text, lexicon)
+
+    return Family(model.data.sample_rate, engine, align)
+
+
+def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Family:
+    from .graphs import spelling
+    from .runtime import packed_transducer
+
+    models, ngrams = options.weighted_paths, options.language_model
+    search = Search(beam=options.beam, prune=math.inf)
+    if not (bias and ngrams and spelling.is_arpa(ngrams)):
+        return _of_transcriber(
+            packed_transducer.read(path, models, options.length_reward), search, bias
+        )
+    from .decoding import _own_words
+
+    # N-grams all but forbid words that they lack, so the own ones join them.
+    del models["external"]
+    transcriber = packed_transducer.read(path, models, options.length_reward)
+    mixed = _own_words.mix_ngrams(ngrams, bias, transcriber.manifest["language"])
+    network = packed_transducer.speller(spelling.Spelling(mixed, transcriber._vocabulary))
+    transcriber._models["external"] = StepNetwork(network)
+    return _of_transcriber(
+        transcriber, dataclasses.replace(search, external_weight=options.language_weight)
     )
+
+
+def _of_transcriber(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Family:
+    if bias is not None:
+        from .decoding._own_words import BiasNetwork
+
+        transcriber._bias = functools.partial(BiasNetwork, bias, transcriber.manifest["vocabulary"])
+
+    def engine(nbest: int, part_seconds: float | None) -> Engine:
+        listed = dataclasses.replace(search, nbest=nbest)
+        stream = part_seconds is not None and transcriber.is_streaming
+        return batch._as_engine(
+            batch.open_transducer(
+                transcriber, listed, stream=stream, part_seconds=part_seconds or 0.0
+            )
+        )
+
+    def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> "Aligned":
+        from . import _aligning
+
+        _refuse_lexicon(lexicon)
+        return _aligning.by_transducer(transcriber, blocks, text)
+
+    return Family(transcriber.sample_rate, engine, align)
+
+
+def _refuse_lexicon(lexicon: str | None) -> None:
+    if lexicon is not None:
+        raise ValueError("only hybrids align phones; leave out `lexicon`.")
 
 
 def _open_export(path: Path, options: SearchOptions) -> Transcriber:
@@ -136,7 +232,7 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
         ) from error
 
 
-def _open_jax(path: Path, options: SearchOptions, packed: Callable[[], Transcriber]) -> Family:
+def _open_jax(path: Path, options: SearchOptions) -> Family:
     from .decoding import recognizer, streaming
     from .features.mel import HOP_SECONDS, STACK
 
@@ -145,7 +241,7 @@ def _open_jax(path: Path, options: SearchOptions, packed: Callable[[], Transcrib
     search = {"beam": options.beam, "language_models": options.load_models(model.vocabulary)}
     frame_seconds = HOP_SECONDS * STACK * sizes.reduction
 
-    def reader(nbest: int, part_seconds: float | None) -> batch.Reader:
+    def engine(nbest: int, part_seconds: float | None) -> Engine:
         def read(waveform: np.ndarray) -> tuple[list[Transcript], list[Word]]:
             (transcripts,) = recognizer.transcribe_nbest(model, [waveform], nbest=nbest, **search)
             return transcripts, join_words(transcripts[0].labels, frame_seconds)
@@ -154,9 +250,11 @@ def _open_jax(path: Path, options: SearchOptions, packed: Callable[[], Transcrib
         if part_seconds is not None:
             follow = functools.partial(streaming.Stream, model, part_seconds=part_seconds)
             follow()  # refuses a model that cannot stream
-        return batch.Reader(data.sample_rate, read, sizes.longest_seconds, follow, frame_seconds)
+        return batch._as_engine(
+            batch.Reader(data.sample_rate, read, sizes.longest_seconds, follow, frame_seconds)
+        )
 
-    def align(*arguments: Any) -> Aligned:
-        return _of_transcriber(packed(), Search()).align(*arguments)
+    def align(*arguments: Any) -> "Aligned":
+        return _open_packed(path, SearchOptions(), None).align(*arguments)
 
-    return Family(data.sample_rate, data.language, reader, align)
+    return Family(data.sample_rate, engine, align)

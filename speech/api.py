@@ -2,6 +2,8 @@
 
 import dataclasses
 import os
+import statistics
+import warnings
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Literal
@@ -9,11 +11,13 @@ from typing import Any, Literal
 import numpy as np
 
 from . import _families
-from .audio import pauses, reading
-from .text import normalize
-from .transcriber import batch, formats, terminal
+from .audio import reading
+from .transcriber import batch, formats
+from .transcriber._pipeline import Pipeline
 from .transcriber.formats import Segment
-from .transcript import Word
+from .transcript import Word, _join_words
+
+_FITTING = 0.15  # mean confidence of aligned words below which a text is another one
 
 Audio = str | os.PathLike[str] | np.ndarray
 """A file, or ``[samples]`` or ``[samples, channels]``: floats in [-1, 1], int16 or int32."""
@@ -24,11 +28,12 @@ class Transcription:
     """The transcript of a recording."""
 
     segments: list[Segment]  # of all channels, by time
+    language: str | None = None  # code of that of most words, if the model detects it
 
     @property
     def text(self) -> str:
         """The full text."""
-        return " ".join(segment.text for segment in self.segments)
+        return _join_words(segment.text for segment in self.segments)
 
     @property
     def words(self) -> list[Word]:
@@ -48,8 +53,8 @@ class Alignment:
 class SpeechRecognizer:
     """A recognizer with its decoding options; see `load`."""
 
-    def __init__(self, family: _families.Family):
-        self._family = family
+    def __init__(self, family: _families.Family, *, vad: bool = True):
+        self._family, self._vad = family, vad
 
     def transcribe(
         self, audio: Audio, sample_rate: int | None = None, *, channel: int | None = None
@@ -59,15 +64,14 @@ class SpeechRecognizer:
         Args:
             audio: a file, or samples.
             sample_rate: of an array, in Hz; it is resampled as needed.
-            channel: 1-based; by default each channel is transcribed separately.
+            channel: 1-based; by default each channel that is no copy of another, separately.
 
         Raises:
             ValueError: if the audio cannot be read.
         """
-        reader, (name, blocks) = self._family.reader(1, None), self._open(audio, sample_rate)
-        channels = batch._split_channels(blocks, name, channel, is_one=False)
-        parts = [batch.read_parts(each, reader, number) for number, each in channels.items()]
-        return Transcription([*formats.segments(formats.Recording(Path(name), name, parts))])
+        name, blocks = self._open(audio, sample_rate)
+        channels = batch._read_channels(blocks, name, self._pipeline(), channel)
+        return Transcription(*formats._collect(formats.Recording(Path(name), name, channels)))
 
     def align(
         self,
@@ -78,7 +82,7 @@ class SpeechRecognizer:
         channel: int | None = None,
         lexicon: str | None = None,
     ) -> Alignment:
-        """Force-aligns a known text; transducers report the times at which they emit words.
+        """Force-aligns a text as it is written, and warns if it does not fit.
 
         Args:
             audio: a file, or samples.
@@ -99,14 +103,12 @@ class SpeechRecognizer:
             blocks: samples of one channel as they arrive, in blocks of any size.
             sample_rate: of the samples, in Hz.
         """
-        reader = self._family.reader(1, None)
-        rate, longest = reader.sample_rate, reader.max_seconds
-        converted = reading._convert_samples(blocks, sample_rate, rate)
+        converted = reading._convert_samples(blocks, sample_rate, self._family.sample_rate)
         (mono,) = batch._split_channels(converted, "samples", None, is_one=True).values()
-        pieces = (piece for block in mono for piece in terminal.pieces(block))
-        for first, part in pauses.split_stream(pieces, rate, min_seconds=1, max_seconds=longest):
-            found = batch._place(1, first / rate, *reader.read(np.concatenate([*part])))
-            yield from formats.segments(formats.Recording(Path(), "", [iter([found])]))
+        yield from formats.segments(formats.Recording(Path(), "", [self._pipeline().follow(mono)]))
+
+    def _pipeline(self) -> Pipeline:
+        return Pipeline(self._family.engine(1, None), vad=self._vad)
 
     def _open(self, audio: Audio, sample_rate: int | None) -> tuple[str, Iterator[np.ndarray]]:
         if isinstance(audio, str | os.PathLike):
@@ -121,15 +123,20 @@ class SpeechRecognizer:
         channel: int | None,
         lexicon: str | None,
     ) -> Alignment:
-        if not (said := normalize(text, language=self._family.language)):
-            raise ValueError("`text` must hold at least one word.")
         (mono,), sizes = batch._split_channels(blocks, name, channel, is_one=True).values(), []
-        found = self._family.align((sizes.append(len(x)) or x for x in mono), said, lexicon)
+        found = self._family.align((sizes.append(len(x)) or x for x in mono), text, lexicon)
         seconds = sum(sizes) / self._family.sample_rate
         if found is None:
             raise ValueError(
-                f"{name}: its {seconds:.2f} s do not fit the {len(said.split())} words; is it the "
+                f"{name}: its {seconds:.2f} s do not fit the {len(text.split())} words; is it the "
                 "right text?"
+            )
+        confidence = statistics.fmean(word.confidence or 0.0 for word in found[0])
+        if confidence < _FITTING:
+            warnings.warn(
+                f"{name}: the text does not fit the audio (mean confidence {confidence:.2f}); "
+                "is it the right text?",
+                stacklevel=3,
             )
         return Alignment(*found, seconds)
 
@@ -138,16 +145,20 @@ def load(
     model: str | os.PathLike[str] = "english",
     *,
     runtime: Literal["auto", "jax", "onnx"] = "auto",
+    vad: bool = True,
     **options: Any,
 ) -> SpeechRecognizer:
     """Loads a speech recognizer.
 
     Args:
-        model: a bundled one (`english`, `english-transducer`), a run folder, a packed transducer,
-            or an export.
-        runtime: `auto` uses NumPy and native kernels, or ONNX Runtime for ONNX exports.
-        **options: of the search: for a hybrid the fields of `decoding.options.GraphOptions`, for a
-            transducer those of `decoding.options.SearchOptions`.
+        model: a bundled one (`english`, `english-transducer`), Whisper by its name on the Hugging
+            Face hub (`openai/whisper-base`) or its folder, a run folder, a packed transducer, or an
+            export.
+        runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, JAX for Whisper.
+        vad: whether only what a voice activity detector takes for speech is transcribed.
+        **options: the fields of `decoding.options.BiasOptions`, where `words` may be a list; and
+            for Whisper `beam` and those of `decoding.options.WhisperOptions`, for a hybrid of
+            `decoding.options.GraphOptions`, for a transducer of `decoding.options.SearchOptions`.
 
     Raises:
         ValueError: if there is no such model, or it has no such option.
@@ -157,4 +168,4 @@ def load(
         >>> print(recognizer.transcribe("greeting.flac").text)
     """
     name = model if isinstance(model, str) else Path(model)
-    return SpeechRecognizer(_families.open_model(name, runtime, options))
+    return SpeechRecognizer(_families.open_model(name, runtime, options), vad=vad)

@@ -3,8 +3,13 @@
 import heapq
 import itertools
 import math
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
+
+_UNSPACED = re.compile(
+    "[\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3001-\u30ff\u3400-\u9fff\uff00-\uff9f]"
+)
 
 
 class Transcript(NamedTuple):
@@ -105,6 +110,16 @@ def join_words(
         )
         for word, place in zip(join_characters(labels), _find_words(labels), strict=True)
     ]
+
+
+def _is_unspaced(character: str) -> bool:
+    """Whether it is of a script without spaces: Chinese, Japanese, Thai, Lao, Khmer, Burmese."""
+    return bool(_UNSPACED.match(character))
+
+
+def _join_words(words: Iterable[str]) -> str:
+    """Words with spaces between them, where their script has any."""
+    return re.sub(f"(?<={_UNSPACED.pattern}) (?={_UNSPACED.pattern})", "", " ".join(words))
 
 
 def _find_words(labels: Sequence[tuple[str, float]]) -> Iterator[slice]:

@@ -45,35 +45,31 @@ def split(
     if max_seconds <= 0:
         raise ValueError(f"`max_seconds` must be positive, got {max_seconds}.")
     longest = int(max_seconds * sample_rate)
-    start, rest = 0, np.zeros(0, np.float32)
+    start, held, length = 0, [np.zeros(0, np.float32)], 0
     for block in blocks:
-        rest = np.concatenate([rest, block]) if len(rest) else block
-        while len(rest) > longest:
+        held, length = [*held, block] if length else [block], length + len(block)
+        while length > longest:
+            rest = np.concatenate(held) if len(held) > 1 else held[0]
             end = _find_pause(rest[:longest], int(FRAME_SECONDS * sample_rate))
             yield start, rest[:end]
-            start, rest = start + end, rest[end:]
-    yield start, rest
+            start, held, length = start + end, [rest[end:]], length - end
+    yield start, np.concatenate(held)
 
 
 def split_stream(
-    pieces: Iterable[np.ndarray],
-    sample_rate: int,
-    *,
-    min_seconds: float = 60.0,
-    max_seconds: float | None = None,
+    pieces: Iterable[np.ndarray], sample_rate: int, *, min_seconds: float = 60.0
 ) -> Iterator[tuple[int, Iterator[np.ndarray]]]:
     """Cuts a live stream at pauses, without look-ahead.
 
     Args:
         pieces: its samples as they come, ``[samples]`` each.
         sample_rate: samples per second.
-        min_seconds: shortest part.
-        max_seconds: where a part without a pause ends; by default twice `min_seconds`.
+        min_seconds: shortest part; without a pause it ends at twice this length.
 
     Yields:
         The first sample of each part and its pieces, which must be consumed before the next part.
     """
-    position, lengths = 0, (min_seconds, max_seconds or 2 * min_seconds)
+    position = 0
 
     def count() -> Iterator[np.ndarray]:
         nonlocal position
@@ -84,11 +80,11 @@ def split_stream(
     counted = count()
     for first in counted:
         part = itertools.chain([first], counted)
-        yield position - len(first), _until_pause(part, sample_rate, *lengths)
+        yield position - len(first), _until_pause(part, sample_rate, min_seconds)
 
 
 def _until_pause(
-    pieces: Iterable[np.ndarray], sample_rate: int, min_seconds: float, max_seconds: float
+    pieces: Iterable[np.ndarray], sample_rate: int, min_seconds: float
 ) -> Iterator[np.ndarray]:
     """Ends after half a second that is 20 dB below the mean so far."""
     length, quiet, energy = 0, 0, 0.0
@@ -99,7 +95,7 @@ def _until_pause(
         energy += own
         quiet = quiet + len(piece) if own * length <= 0.01 * energy * len(piece) else 0
         seconds = length / sample_rate
-        if seconds >= max_seconds or (seconds >= min_seconds and quiet >= sample_rate / 2):
+        if seconds >= 2 * min_seconds or (seconds >= min_seconds and quiet >= sample_rate / 2):
             return
 
 

@@ -1,8 +1,8 @@
-"""Decoding options of transducers and of hybrids; without NumPy, for quick help."""
+"""Decoding options of each family of recognizers; without NumPy, for quick help."""
 
 import dataclasses
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 if TYPE_CHECKING:
     from ..text import Vocabulary
@@ -159,3 +159,29 @@ class GraphOptions:
         options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam, "rescorer": rescorer}
         given = {name: value for name, value in options.items() if value is not None}
         return dataclasses.replace(found, **given)
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class BiasOptions:
+    """One's own words, for a recognizer of any family; its vocabulary stays."""
+
+    words: Path | None = None
+    """File of names, products and terms to prefer, a word or phrase on each line."""
+    domain: Path | None = None
+    """Text of your domain, a sentence on each line, or its n-grams (.arpa, .arpa.gz)."""
+    boost: float = 1.0
+    """Strength of `words` and `domain`; more finds more of them, and invents more."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class WhisperOptions:
+    """Options of Whisper models."""
+
+    bits: Literal[4, 8, 32] = 4
+    """Bits of Whisper's weights; it is quantized at the first use, and cached."""
+    language: str | None = None
+    """Code of the spoken language, such as `de`; by default Whisper detects it."""
+    translate: bool = False
+    """Let Whisper translate into English."""
+    full_windows: bool = False
+    """Pad all audio to 30 s, as Whisper was trained; several times slower on short recordings."""

@@ -31,6 +31,7 @@ CODE = (
     "core/files/whole_file.py",
     "core/_guards",
     "speech/__init__.py",
+    "speech/_cues.py",
     "speech/audio",
     "speech/corpora/__init__.py",  # for the old paths of modules
     "speech/text.py",

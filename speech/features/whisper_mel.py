@@ -57,15 +57,43 @@ def normalize(energies: Any, paddings: Any) -> Any:
     return numbers.where(valid, numbers.maximum(powers, loudest - RANGE) / 4 + 1, np.float32(0))
 
 
+def window(waveform: np.ndarray, frames: int, filters: int = FILTERS) -> np.ndarray:
+    """The input of Whisper itself: centered frames of a recording that is padded with silence.
+
+    Args:
+        waveform: ``[samples]`` at 16 kHz, no longer than the frames.
+        frames: of 10 ms; Whisper was trained on 3,000.
+        filters: 80, or 128 from large-v3 on.
+
+    Returns:
+        ``[frames, filters]`` float32.
+    """
+    size, hop = frame_size(RATE)
+    number = min(frames, (len(waveform) + size) // hop)  # the others are silent
+    samples = np.pad(
+        np.asarray(waveform, np.float32), (0, min(2 * size, frames * hop - len(waveform)))
+    )
+    samples = np.pad(samples, size // 2, "reflect")
+    analysis, bank = _constants(RATE, size, filters)
+    spectrum = (
+        np.lib.stride_tricks.sliding_window_view(samples, size)[::hop][:number].copy() @ analysis
+    )
+    power = spectrum[:, : len(bank)] ** 2 + spectrum[:, len(bank) :] ** 2
+    energies = np.log(np.maximum(np.pad(power @ bank, [(0, frames - number), (0, 0)]), POWER_FLOOR))
+    return normalize(energies, np.zeros(frames))
+
+
 @lru_cache
-def _constants(sample_rate: int, window: int) -> tuple[np.ndarray, np.ndarray]:
+def _constants(
+    sample_rate: int, window: int, number: int = FILTERS
+) -> tuple[np.ndarray, np.ndarray]:
     """From the samples of a frame to its spectrum, ``[window, 2 * bins]``, and on to filters."""
     frequencies = np.fft.rfftfreq(window, 1 / sample_rate)
     heard = frequencies <= RATE / 2
     hann = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(window) / window)
     spectrum = RATE / sample_rate * np.fft.rfft(np.diag(hann), axis=1)[:, heard]
-    edges = _hertz(np.linspace(0, _mel(RATE / 2), FILTERS + 2))
-    low, middle, high = (edges[k : k + FILTERS] for k in range(3))
+    edges = _hertz(np.linspace(0, _mel(RATE / 2), number + 2))
+    low, middle, high = (edges[k : k + number] for k in range(3))
     heard_frequencies = frequencies[heard, None]
     rising = (heard_frequencies - low) / (middle - low)
     falling = (high - heard_frequencies) / (high - middle)

@@ -179,7 +179,7 @@ def _match(
         cut = number == len(words) and not complete
         ends: dict[int, tuple[int, int]] = {}
         for done in reached[-1]:
-            begin = done + (phones[done : done + 1] == [SILENCE])
+            begin = next((x for x in range(done, len(phones)) if phones[x] != SILENCE), len(phones))
             for said in lexicon[word]:
                 heard = tuple(phones[begin : begin + len(said)])
                 if heard == said or (cut and heard == said[: len(heard)]):

@@ -13,6 +13,8 @@ from ..config.hybrid_folder import LEXICON
 from . import letter_to_sound, lexicon
 from .lexicon import Lexicon
 
+_LARGE = 50_000  # words of a lexicon that letter-to-sound conversion can learn from as well
+
 
 def load(
     name: str,
@@ -72,6 +74,8 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
 
     config = run_folder.read_config(folder)
     language = config.get("data", {}).get("language", "en")
+    if name is None and config["lexicon"] == "cmu" and len(known) > _LARGE:
+        return letter_to_sound.cover(known, missing).of(words)
     others = load(name or config["lexicon"], missing, phones=known.phones, language=language)
     return Lexicon({**known.pronunciations, **others.pronunciations}).of(words)
 

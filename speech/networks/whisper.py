@@ -11,6 +11,7 @@ References:
         arXiv:2212.04356.
 """
 
+import functools
 from typing import Any
 
 import flax.linen as nn
@@ -25,17 +26,10 @@ from ...core.quantization.policy import Policy
 from ..config.hybrid import AcousticModelConfig, Encoder
 from ..features.whisper_mel import FILTERS
 from ..hub.whisper_constants import EPSILON, HEAD, SIZES, sinusoids
+from ..hub.whisper_encoder import DENSE as DENSE
+from ..hub.whisper_encoder import NORMS as NORMS
+from ..hub.whisper_encoder import encoder_layers
 from .layers import Dense, zero_padding
-
-DENSE = {
-    "query": "self_attn.q_proj",
-    "key": "self_attn.k_proj",
-    "value": "self_attn.v_proj",
-    "mixture": "self_attn.out_proj",
-    "expand": "fc1",
-    "contract": "fc2",
-}
-NORMS = {"attention_norm": "self_attn_layer_norm", "feed_forward_norm": "final_layer_norm"}
 
 
 class WhisperModel(nn.Module):
@@ -68,8 +62,8 @@ class WhisperModel(nn.Module):
         number, size = SIZES[self.config.encoder]
         drop = nn.Dropout(self.config.dropout, deterministic=deterministic)
 
-        def dense(name: str, x: jax.Array, outputs: int = size) -> jax.Array:
-            return Dense(outputs, self.policy, name=name)(x)
+        def dense(name: str, x: jax.Array) -> jax.Array:
+            return Dense(4 * size if name.startswith("expand") else size, self.policy, name=name)(x)
 
         def norm(name: str, x: jax.Array) -> jax.Array:
             return nn.LayerNorm(epsilon=EPSILON, name=name)(x)
@@ -79,14 +73,9 @@ class WhisperModel(nn.Module):
         x = _gelu(dense("convolution_1", with_neighbors(frames)))
         x = _gelu(dense("convolution_2", with_neighbors(zero_padding(x, halves))[:, ::2]))
         x = zero_padding(x + sinusoids(x.shape[1], size)[None], paddings)
-        for layer in range(1, number + 1):
-            seen = norm(f"attention_norm_{layer}", x)
-            parts = (dense(f"{name}_{layer}", seen) for name in ("query", "key", "value"))
-            x += drop(dense(f"mixture_{layer}", attend(*parts, paddings)))
-            seen = norm(f"feed_forward_norm_{layer}", x)
-            wide = _gelu(dense(f"expand_{layer}", seen, 4 * size))
-            x += drop(dense(f"contract_{layer}", wide))
-        return dense("states", norm("norm", x), self.num_pdfs)
+        heads = functools.partial(attend, paddings=paddings)
+        x = encoder_layers(x, number, dense=dense, norm=norm, attend=heads, gelu=_gelu, drop=drop)
+        return Dense(self.num_pdfs, self.policy, name="states")(x)
 
     def survey(self, features: jax.Array, paddings: jax.Array) -> None:
         """Visits every site of quantization, for calibration; arguments as in a call."""

@@ -1,11 +1,14 @@
 """`speech.networks.whisper` in NumPy, for one recording at a time."""
 
+import functools
+
 import numpy as np
 
 from ..config.hybrid import Encoder
 from ..features import whisper_mel
 from ..features.filter_bank import frame_size
 from ..hub.whisper_constants import EPSILON, HEAD, SIZES, sinusoids
+from ..hub.whisper_encoder import encoder_layers
 from .array_layers import Layers, join_pairs
 
 
@@ -23,13 +26,8 @@ def encode(layers: Layers, encoder: Encoder, features: np.ndarray) -> np.ndarray
     x = _gelu(layers.project("convolution_1", _with_neighbors(frames)))
     x = _gelu(layers.project("convolution_2", _with_neighbors(x)[::2]))
     x += sinusoids(*x.shape)
-    for layer in range(1, SIZES[encoder][0] + 1):
-        seen = _normalize(layers, f"attention_norm_{layer}", x)
-        parts = (layers.project(f"{name}_{layer}", seen) for name in ("query", "key", "value"))
-        x += layers.project(f"mixture_{layer}", _attend(*parts))
-        seen = _normalize(layers, f"feed_forward_norm_{layer}", x)
-        x += layers.project(f"contract_{layer}", _gelu(layers.project(f"expand_{layer}", seen)))
-    return _normalize(layers, "norm", x)
+    parts = {"dense": layers.project, "norm": functools.partial(_normalize, layers)}
+    return encoder_layers(x, SIZES[encoder][0], **parts, attend=_attend, gelu=_gelu)
 
 
 def read_features(waveform: np.ndarray, sample_rate: int) -> np.ndarray:

@@ -5,6 +5,7 @@ decoded, so memory stays bounded.
 """
 
 import contextlib
+import functools
 import itertools
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -15,9 +16,10 @@ import numpy as np
 
 from ...core._guards import texts
 from ...core.files import whole_file
-from ..audio import pauses
+from ..audio import _channels
 from ..transcript import Transcript, Word, join_words
-from . import formats, inputs, terminal
+from . import _pipeline, formats, inputs, terminal
+from ._pipeline import Engine, Heard, Pipeline
 from .formats import Part, Recording
 from .options import Options
 from .transcriber import Search, Transcriber
@@ -66,12 +68,14 @@ def open_transducer(
     return reader._replace(follow=follow) if stream else reader
 
 
-def run(paths: Iterable[Path], reader: Reader, options: Options, *, prefix: str = "") -> int:
+def run(
+    paths: Iterable[Path], reader: Reader | Engine, options: Options, *, prefix: str = ""
+) -> int:
     """Transcribes recordings; a failure in one does not stop the others.
 
     Args:
         paths: files, folders, or `-` for standard input.
-        reader: the recognizer.
+        reader: the recognizer; a `Reader` is given all samples, whatever `options.vad` says.
         options: what to write.
         prefix: of error messages.
 
@@ -97,11 +101,15 @@ def run(paths: Iterable[Path], reader: Reader, options: Options, *, prefix: str 
     if options.output is None:
         texts.show(formats.HEADS.get(options.format, ""), end="")
     failures = 0
-    for number, entry in enumerate(found, start=1):
+    pipeline = Pipeline(_as_engine(reader), vad=options.vad and isinstance(reader, Engine))
+    started = (_start(entry.path, pipeline, options, progress.show) for entry in found)
+    waiting = _pipeline.ahead(started, 0 if options.stream else pipeline.engine.batch - 1)
+    for number, (entry, channels) in enumerate(zip(found, waiting, strict=True), start=1):
         progress.begin(f"{number} of {len(found)}, {entry.path}")
         last = "\n"
         try:
-            channels = _read_channels(entry.path, reader, options, progress.show)
+            if isinstance(channels, Exception):
+                raise channels
             with _open_results(options, entry.name) as file:
                 for last in write(Recording(entry.path, entry.name, channels)):
                     progress.clear()
@@ -132,37 +140,55 @@ def read_parts(
         channel: its number, from 1.
         show: progress callback, given the seconds processed so far.
     """
+    pipeline = Pipeline(_as_engine(reader), vad=False)
     if reader.follow is not None:
-        pieces = (piece for block in blocks for piece in terminal.pieces(block))
-        for first, part in pauses.split_stream(pieces, reader.sample_rate):
-            start = first / reader.sample_rate
-            found = terminal.follow(reader.follow(), part, reader.sample_rate, start)
-            yield _place(channel, start, [found], join_words(found.labels, reader.frame_seconds))
-        return
-    for first, waveform in pauses.split(blocks, reader.sample_rate, max_seconds=reader.max_seconds):
-        start = first / reader.sample_rate
-        show(start)
-        yield _place(channel, start, *reader.read(waveform))
+        return pipeline.follow(blocks, channel)
+    return itertools.islice(pipeline.read(blocks, channel, show), 1, None)
 
 
-def _place(channel: int, start: float, transcripts: list[Transcript], words: list[Word]) -> Part:
-    """The results of a piece, with times shifted by `start` seconds."""
-    return Part(
-        channel,
-        start,
-        [each.after(start) for each in transcripts],
-        [word._replace(start=start + word.start, end=start + word.end) for word in words],
+def _as_engine(reader: Reader | Engine) -> Engine:
+    if isinstance(reader, Engine):
+        return reader
+    return Engine(
+        reader.sample_rate,
+        reader.max_seconds,
+        lambda pieces: [Heard(*reader.read(piece.waveform)) for piece in pieces],
+        follow=reader.follow,
+        frame_seconds=reader.frame_seconds,
     )
 
 
-def _read_channels(
-    path: Path, reader: Reader, options: Options, show: Callable[[float], None]
-) -> list[Iterator[Part]]:
-    """Starts to transcribe a recording; an unreadable one fails here."""
+def _start(
+    path: Path, pipeline: Pipeline, options: Options, show: Callable[[float], None]
+) -> list[Iterator[Part]] | Exception:
+    """The channels of a recording, which wait to be transcribed; or why it cannot be read."""
     how = {"stream": options.stream, "raw": options.raw, "audio_stream": options.audio_stream}
-    blocks = inputs.read(path, reader.sample_rate, **how)
-    channels = _split_channels(blocks, path, options.channel, is_one=options.stream)
-    return [read_parts(each, reader, number, show) for number, each in channels.items()]
+    blocks = inputs.read(path, pipeline.engine.sample_rate, **how)
+    try:
+        if not options.stream:
+            return _read_channels(blocks, path, pipeline, options.channel, show)
+        ((number, live),) = _split_channels(blocks, path, options.channel, is_one=True).items()
+    except (ValueError, OSError) as error:
+        return error
+    return [
+        pipeline.follow(
+            _pipeline.mark_stalls(live) if path == inputs.STANDARD_INPUT else live, number
+        )
+    ]
+
+
+def _read_channels(
+    blocks: Iterator[np.ndarray],
+    name: object,
+    pipeline: Pipeline,
+    channel: int | None,
+    show: Callable[[float], Any] = lambda seconds: None,
+) -> list[Iterator[Part]]:
+    """The parts of one channel, or of all that are no copies."""
+    if channel is None:
+        blocks = _channels.merge_copies(blocks, pipeline.engine.sample_rate)
+    channels = _split_channels(blocks, name, channel, is_one=False)
+    return [pipeline.read(each, number, show) for number, each in channels.items()]
 
 
 def _split_channels(
@@ -191,9 +217,20 @@ def _choose_format(options: Options, *, is_named: bool) -> Callable[[Recording],
         return lambda recording: formats.listed(
             recording, times=options.times, nbest=options.nbest, is_named=is_named
         )
+    if options.format == "txt" and options.stream:
+        return lambda recording: _utterances(recording, is_named=is_named)
     if options.format == "txt":
         return lambda recording: formats.plain(recording, is_named=is_named)
+    if options.format in formats.SUBTITLES:
+        sizes = {"line_length": options.line_length, "lines": options.lines}
+        return functools.partial(formats.FORMATS[options.format], **sizes)
     return formats.FORMATS[options.format]
+
+
+def _utterances(recording: Recording, *, is_named: bool) -> Iterator[str]:
+    """A line for each part, for whoever follows a stream line by line."""
+    for part in (part for part in recording.channels[0] if part.transcripts[0].text):
+        yield from formats.plain(recording._replace(channels=[iter([part])]), is_named=is_named)
 
 
 @contextlib.contextmanager

@@ -6,16 +6,19 @@ with times merge the channels of a call; the others give one channel after the o
 
 import heapq
 import html
+import math
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from ...core._guards import texts
-from ..transcript import Transcript, Word, join_pieces
+from .. import _cues
+from ..transcript import Transcript, Word, _join_words, join_pieces
 from . import terminal
 
 PAUSE = 0.6  # s without a word that end a segment
-LONGEST = 80  # characters of a segment: two lines of subtitles
+LONGEST = 80  # characters of a segment
 
 
 class Part(NamedTuple):
@@ -25,6 +28,12 @@ class Part(NamedTuple):
     start: float  # s
     transcripts: list[Transcript]  # the best first
     words: list[Word]  # of the best
+
+
+class _SpokenPart(Part):
+    """One whose recognizer may have detected its language; `Part` has no room for that."""
+
+    language: str | None = None
 
 
 class Recording(NamedTuple):
@@ -50,7 +59,7 @@ class Segment(NamedTuple):
     @property
     def text(self) -> str:
         """The words with spaces."""
-        return " ".join(word.text for word in self.words)
+        return _join_words(word.text for word in self.words)
 
 
 def segments(recording: Recording) -> Iterator[Segment]:
@@ -89,21 +98,20 @@ def listed(
         parts = []
 
 
-def srt(recording: Recording) -> Iterator[str]:
-    """SubRip subtitles."""
-    for number, segment in enumerate(segments(recording), start=1):
-        speaker = f"Channel {segment.channel}: " if len(recording.channels) > 1 else ""
+def srt(recording: Recording, *, line_length: int = 42, lines: int = 2) -> Iterator[str]:
+    """SubRip subtitles, each of at most so many lines of so many characters."""
+    cues = _subtitles(recording, "Channel {}:", line_length, lines)
+    for number, (segment, text) in enumerate(cues, start=1):
         times = f"{_clock(segment.start, ',')} --> {_clock(segment.end, ',')}"
-        text = segment.text.replace("-->", "->")  # SubRip has no escapes
-        yield f"{number}\n{times}\n{speaker}{text}\n\n"
+        yield f"{number}\n{times}\n{text.replace('-->', '->')}\n\n"  # SubRip has no escapes
 
 
-def vtt(recording: Recording) -> Iterator[str]:
-    """WebVTT subtitles, with a voice for each of several channels."""
-    for segment in segments(recording):
+def vtt(recording: Recording, *, line_length: int = 42, lines: int = 2) -> Iterator[str]:
+    """WebVTT subtitles, likewise, with a voice for each of several channels."""
+    for segment, text in _subtitles(recording, "", line_length, lines):
         voice = f"<v Channel {segment.channel}>" if len(recording.channels) > 1 else ""
-        text = html.escape(segment.text, quote=False)
-        yield f"{_clock(segment.start)} --> {_clock(segment.end)}\n{voice}{text}\n\n"
+        times = f"{_clock(segment.start)} --> {_clock(segment.end)}"
+        yield f"{times}\n{voice}{html.escape(text, quote=False)}\n\n"
 
 
 def tsv(recording: Recording) -> Iterator[str]:
@@ -115,10 +123,11 @@ def tsv(recording: Recording) -> Iterator[str]:
 
 def jsonl(recording: Recording) -> Iterator[str]:
     """An object for the recording, with its segments and words."""
-    found = list(segments(recording))
+    found, language = _collect(recording)
     line = {
         "audio": str(recording.path),
-        "text": " ".join(segment.text for segment in found),
+        "text": _join_words(segment.text for segment in found),
+        **({"language": language} if language else {}),
         **_confidence([word for segment in found for word in segment.words]),
         "segments": [
             {
@@ -146,7 +155,7 @@ def ctm(recording: Recording) -> Iterator[str]:
             yield f"{name} {part.channel} {times} {word.text}{confidence}\n"
 
 
-FORMATS: dict[str, Callable[[Recording], Iterator[str]]] = {
+FORMATS: dict[str, Callable[..., Iterator[str]]] = {
     "srt": srt,
     "vtt": vtt,
     "tsv": tsv,
@@ -155,6 +164,32 @@ FORMATS: dict[str, Callable[[Recording], Iterator[str]]] = {
 }
 HEADS = {"vtt": "WEBVTT\n\n", "tsv": "start\tend\ttext\tchannel\taudio\n"}  # once for each file
 SUBTITLES = ("srt", "vtt")  # of one recording
+
+
+def _collect(recording: Recording) -> tuple[list[Segment], str | None]:
+    """All segments, and the language of most words if the recognizer detects it."""
+    parts = [*heapq.merge(*recording.channels, key=_start)]
+    languages = Counter(getattr(part, "language", None) for part in parts for _ in part.words)
+    found = sorted((x for x in _split(iter(parts)) if x.words), key=_start)
+    return found, max(languages, key=languages.__getitem__, default=None)
+
+
+def _subtitles(
+    recording: Recording, label: str, line_length: int, lines: int
+) -> Iterator[tuple[Segment, str]]:
+    """The cues of all channels with their lines; `label` names a channel, if there are several."""
+
+    def cut(parts: Iterator[Part]) -> Iterator[tuple[Segment, str]]:
+        for sentence in _split(parts, math.inf):
+            head = label.format(sentence.channel) if len(recording.channels) > 1 else ""
+            for words, text in _cues.cut(sentence.words, head, line_length, lines):
+                yield (
+                    Segment(sentence.channel, words[0].start if words else sentence.start, words),
+                    text,
+                )
+
+    merged = heapq.merge(*map(cut, recording.channels), key=lambda cue: cue[0].start)
+    return (cue for cue in merged if cue[0].words)
 
 
 def _in_order(recording: Recording) -> Iterator[Part | None]:
@@ -176,13 +211,13 @@ def _in_order(recording: Recording) -> Iterator[Part | None]:
         yield None
 
 
-def _split(parts: Iterator[Part]) -> Iterator[Segment]:
+def _split(parts: Iterator[Part], longest: float = LONGEST) -> Iterator[Segment]:
     for part in parts:
         yield Segment(part.channel, part.start, [])  # lets the merge advance the other channels
         words: list[Word] = []
         for word in part.words:
             length = sum(len(each.text) + 1 for each in words) + len(word.text)
-            if words and (word.start - words[-1].end >= PAUSE or length > LONGEST):
+            if words and (_cues.ends(words, word, PAUSE) or length > longest):
                 yield Segment(part.channel, words[0].start, words)
                 words = []
             words.append(word)

@@ -76,9 +76,9 @@ def read(
     if path != STANDARD_INPUT:
         yield from audio.stream(path, sample_rate, audio_stream=audio_stream)
     elif raw:
-        yield from _as_columns(terminal.raw_samples(sys.stdin.buffer))
+        yield from _as_columns(terminal.raw_samples(_open_input()))
     elif stream:
-        yield from _follow(sys.stdin.buffer, sample_rate)
+        yield from _follow(_open_input(), sample_rate)
     else:
         with tempfile.NamedTemporaryFile() as copy:
             shutil.copyfileobj(sys.stdin.buffer, copy)
@@ -125,6 +125,14 @@ class Pipe:
         surplus = max(0, len(self._kept) - KEPT)
         self._kept, self._first = self._kept[surplus:], self._first + surplus
         return piece
+
+
+def _open_input() -> BinaryIO:
+    """Standard input with its own lock: Python aborts if a thread holds that of `sys.stdin`."""
+    try:
+        return open(sys.stdin.buffer.fileno(), "rb", closefd=False)
+    except (OSError, AttributeError):  # no real file
+        return sys.stdin.buffer
 
 
 def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:

@@ -32,7 +32,7 @@ def main(folder: Path, words: list[str]) -> int:
         search = Search(**_select(Search, arguments))
         options = Options(**_select(Options, arguments))
         reader = batch.open_transducer(transcriber, search, stream=options.stream)
-        return batch.run(arguments["audio"], reader, options)
+        return batch.run(arguments["audio"], batch._as_engine(reader), options)
     except BrokenPipeError:
         raise
     except (ValueError, OSError) as error:
@@ -99,6 +99,9 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument("--length-reward", type=float, help="score added per character")
     parser.add_argument("--prune", type=float, help="drop hypotheses so many nats below the best")
     parser.add_argument("--threads", type=int, default=1, help="processor cores")
+    parser.add_argument("--line-length", type=int, help="most characters in a line of subtitles")
+    parser.add_argument("--lines", type=int, help="most lines of a subtitle")
+    parser.add_argument("--no-vad", dest="vad", action="store_false", help="transcribe pauses too")
     for name, help_text in (
         ("--times", "JSON with the start of each word"),
         ("--stream", "streaming recognition"),

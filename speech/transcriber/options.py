@@ -17,7 +17,7 @@ class Options:
     output: Path | None = None
     """Folder for a file of results for each recording; by default all go to standard output."""
     channel: int | None = None
-    """Channel to transcribe, counted from 1; by default each one separately."""
+    """Channel to transcribe, counted from 1; by default each one that is no copy of another."""
     audio_stream: int | None = None
     """Audio stream of a video, counted from 1; by default the one that players take."""
     times: bool = False
@@ -25,10 +25,16 @@ class Options:
     nbest: int = 1
     """Hypotheses printed per file, best first, with log probabilities; at most `--beam`."""
     stream: bool = False
-    """Streaming recognition, with partial results on standard error; needs a streaming model
-    (`english-transducer`, or one of `gossamer train speech streaming`)."""
+    """Live recognition: each utterance is written at the pause after it. Streaming transducers also
+    show partial results on standard error."""
     raw: bool = False
     """Standard input holds raw 16-bit samples at the model's sample rate."""
+    vad: bool = True
+    """Transcribe only what a voice activity detector takes for speech."""
+    line_length: int = 42
+    """Most characters in a line of subtitles."""
+    lines: int = 2
+    """Most lines of a subtitle."""
 
     @property
     def is_listed(self) -> bool:
@@ -46,5 +52,7 @@ class Options:
             raise ValueError(
                 "`--times` and `--nbest` have formats of their own; leave them out, or `--format`."
             )
+        if min(self.line_length, self.lines) < 1:
+            raise ValueError("`--line-length` and `--lines` must be at least 1.")
         if self.channel is not None and self.channel < 1:
             raise ValueError(f"`--channel` counts from 1, got {self.channel}.")

@@ -2,7 +2,7 @@
 
 import itertools
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -99,6 +99,7 @@ class Transcriber:
     ) -> None:
         self.manifest = manifest
         self._front_end = front_end
+        self._bias: Callable[[], Runnable] | None = None  # makes costs of labels for a search
         self._vocabulary = Vocabulary(tuple(manifest["vocabulary"]))
         self._encoder, self._joiner = networks["encoder"], networks["joiner"]
         self._predictor = StepNetwork(networks["predictor"])
@@ -233,9 +234,9 @@ class Transcriber:
             "external": _chosen(search.external_weight, weights.get("external", 0.0)),
             "source": -_chosen(search.source_weight, weights.get("source", 0.0)),
         }
-        return tuple(
-            Fused(network, chosen[name]) for name, network in self._models.items() if chosen[name]
-        )
+        fused = [Fused(network, chosen[name]) for name, network in self._models.items()]
+        fused += [Fused(StepNetwork(self._bias()), -1.0)] if self._bias else []
+        return tuple(model for model in fused if model.weight)
 
     def transcript(self, hypothesis: Hypothesis, offset: float = 0.0) -> Transcript:
         """The text of a label sequence, `offset` seconds after the beginning."""

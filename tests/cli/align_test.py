@@ -25,7 +25,8 @@ def test_words_start_where_they_are_spoken(tmp_path, capsys, encoding):
         text.write_text(TEXT, encoding)
     assert main(["align", RECORDING, str(text)]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert [line.split()[-1] for line in lines] == TEXT.split()
+    assert [line.split()[4] for line in lines] == TEXT.split()
+    assert 0.5 < np.median([float(line.split()[5]) for line in lines]) <= 1
     check_starts(lines)
 
 

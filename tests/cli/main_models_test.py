@@ -48,8 +48,8 @@ main({[*words, "8.wav"]})
     assert "exported with their recognizer" in capsys.readouterr().err
     assert main(["transcribe", "--runtime", "onnx", "8.wav"]) == 2
     assert "needs `--run FOLDER`" in capsys.readouterr().err
-    assert main([*words, "--stream", "8.wav"]) == 2
-    assert "needs whole recordings" in capsys.readouterr().err
+    assert main([*words, "--stream", "8.wav"]) == 0  # by utterances, without partial results
+    assert capsys.readouterr().err == ""
 
     assert (
         main(["export", "small.safetensors", "--stablehlo", "a.stablehlo", "--seconds", "1"]) == 0

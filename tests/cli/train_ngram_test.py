@@ -75,3 +75,12 @@ def test_several_models_are_mixed_with_their_shares(tmp_path):
 def test_shares_that_do_not_fit_the_models_are_refused(options, capsys):
     assert main(f"train ngram --output none --mix-weight {options}".split()) == 2
     assert "`--mix-weight` must give each model of `--mix` a positive" in capsys.readouterr().err
+
+
+def test_every_word_of_a_text_is_in_the_model(tmp_path):
+    (tmp_path / "menu.txt").write_text("billing\nsales\nsupport\n")
+    words = ["--text", str(tmp_path / "menu.txt"), "--output", str(tmp_path / "menu.arpa")]
+    assert main(["train", "ngram", *words]) == 0
+    model = arpa.read_arpa(tmp_path / "menu.arpa")
+    assert model.log_prob("billing") == pytest.approx(model.log_prob("sales"))
+    assert "billing" in model.ids

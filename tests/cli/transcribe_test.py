@@ -6,7 +6,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
+import soundfile
 
 from gossamer.cli import transcribe
 from gossamer.cli.main import main
@@ -141,3 +143,34 @@ def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
     assert capsys.readouterr().out == "thank you\n"
     assert main(["align", "--run", "hybrid", "--audio-stream", "2", video, "thank you"]) == 0
     assert capsys.readouterr().out.startswith("_;a_b 1 0.0")
+
+
+@pytest.mark.slow
+def test_a_terminal_is_told_of_whisper_where_the_default_is_unsure(tmp_path, capsys, monkeypatch):
+    samples, rate = soundfile.read(PATH)
+    soundfile.write(tmp_path / "backward.wav", samples[::-1], rate)
+    for is_terminal, path, is_told in (
+        (True, PATH, False),
+        (True, tmp_path, True),
+        (False, tmp_path, False),
+    ):
+        monkeypatch.setattr(sys.stderr, "isatty", lambda answer=is_terminal: answer)
+        assert main(["transcribe", str(path)]) == 0
+        assert ("openai/whisper-base" in capsys.readouterr().err) == is_told
+
+
+def test_options_of_whisper_are_refused_for_others(capsys):
+    assert main(["transcribe", "--language", "de", PATH]) == 2
+    assert "`--language` is for Whisper" in capsys.readouterr().err
+
+
+def test_numbers_of_a_list_are_compared_as_such_or_with_a_warning(tmp_path, capsys):
+    names = ["digits/20", "digits/5", "digits/dollars"]
+    samples = np.concatenate([soundfile.read(PROMPTS / f"{name}.flac")[0] for name in names])
+    soundfile.write(tmp_path / "price.wav", samples, 8000)
+    (tmp_path / "price.tsv").write_text("audio\ttext\nprice.wav\t$25.\n")
+    command = ["evaluate", "english", "--corpus", str(tmp_path / "price.tsv")]
+    assert main([*command, "--normalizer", "whisper"]) == 0
+    assert "word error rate 0.0%" in capsys.readouterr().out
+    with pytest.warns(UserWarning, match=r"numbers such as \$25 are compared digit by digit"):
+        assert main(command) == 0

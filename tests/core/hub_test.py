@@ -56,3 +56,12 @@ def test_our_models_stay_at_their_revision_and_open_without_a_connection(asked):
 def test_other_models_and_revisions_are_as_asked_for(asked):
     assert hub.download("someone/model", "vocab.txt").read_text() == NEWER
     assert hub.download(MINILM, "vocab.txt", revision="main").read_text() == NEWER
+
+
+def test_a_hub_that_cannot_be_reached_gives_one_line(tmp_path, monkeypatch):
+    monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    with pytest.raises(
+        ValueError, match=r"^config\.json of a/b .*check name and connection\. [^\n]*$"
+    ):
+        hub.download("a/b", "config.json")

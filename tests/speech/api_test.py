@@ -53,6 +53,17 @@ def test_alignment_finds_the_words(recognizer):
         recognizer.align(SAMPLES, f"{TEXT} " * 40, RATE)
 
 
+def test_another_text_gets_a_warning(recognizer, no_speech):
+    with pytest.warns(UserWarning, match="the text does not fit the audio"):
+        recognizer.align(PATH, "the number is not in service today")
+    with pytest.warns(UserWarning, match="the text does not fit the audio"):
+        recognizer.align(no_speech["hiss"], "hello", RATE)
+
+
+def test_no_words_without_speech(recognizer, no_speech):
+    assert not any(recognizer.transcribe(samples, RATE).words for samples in no_speech.values())
+
+
 def test_a_stream_that_never_ends_gives_each_utterance_at_its_pause(recognizer):
     turn = np.concatenate([SAMPLES, np.zeros(RATE, np.float32)])
     given = []

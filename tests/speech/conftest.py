@@ -1,12 +1,17 @@
 """What tests of speech share: noise, and a batch of sequences."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+
+from gossamer.core import hub
+from gossamer.speech import audio
+from gossamer.speech.corpora.corpus import PROMPTS
 
 
 @pytest.fixture(scope="session")
@@ -37,3 +42,51 @@ def batch(key):
     lengths = [7, 1, 4, 0]
     inputs = normal(key, 4, 7, 5)
     return inputs, jnp.asarray(paddings_of(lengths, 7)), lengths
+
+
+@pytest.fixture(scope="session")
+def whisper_tiny(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Its name, once it is downloaded; the session has a cache of its own for it."""
+    name = "openai/whisper-tiny"
+    try:
+        for file in (
+            "config.json",
+            "generation_config.json",
+            "tokenizer.json",
+            "model.safetensors",
+        ):
+            hub.download(name, file)
+    except ValueError as error:
+        pytest.skip(str(error))
+    with pytest.MonkeyPatch.context() as patch:
+        folder = tmp_path_factory.mktemp("whisper")
+        patch.setattr("gossamer.speech.whisper._recognizer.cache_dir", lambda: folder)
+        yield name
+
+
+@pytest.fixture(scope="session")
+def prompt() -> Callable[..., np.ndarray]:
+    """``(name, rate) -> samples`` of a bundled recording."""
+    return lambda name, rate=8000: audio.read(PROMPTS / f"{name}.flac", rate)
+
+
+@pytest.fixture(scope="session")
+def no_speech() -> dict[str, np.ndarray]:
+    """Six seconds of each of some sounds of a telephone line, at 8 kHz."""
+    time, hiss = np.arange(48_000) / 8000, np.random.default_rng(0).normal(size=48_000)
+
+    def tone(*frequencies: Any) -> Any:
+        return sum(0.12 * np.sin(2 * np.pi * x * time) for x in frequencies)
+
+    pitch = np.repeat([220, 294, 247, 330, 262, 196] * 2, 4000)
+    chords = tone(*(pitch * x * y for x in (1, 1.26, 1.5) for y in (1, 2, 3)))
+    return {
+        "silence": 0 * time,
+        "hiss": 0.003 * hiss,
+        "hum": tone(50, 150) / 10 + 0.001 * hiss,
+        "ringback": tone(440, 480) * (time % 4 < 2),
+        "busy": tone(480, 620) * (time % 1 < 0.5),
+        "keys": tone(np.where(time < 3, 697, 852), 1336) * (time % 0.35 < 0.15),
+        "beep": tone(1000) * (np.abs(time - 3) < 0.25),
+        "music": chords * np.exp(-6 * (time % 0.5)) / 2,
+    }

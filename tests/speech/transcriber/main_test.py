@@ -18,7 +18,9 @@ def test_an_export_writes_all_formats(make_recognizer, noise, tmp_path, capsys):
     (whole,) = transcriber.transcribe(soundfile.read(tmp_path / "calls" / "noise.wav")[0])
     assert whole.text
     assert read(transcriber, tmp_path / "calls" / "noise.wav", Search()) == [whole]
-    assert main(tmp_path / "exported", [str(tmp_path / "calls"), "--format", "ctm"]) == 0
+    assert (
+        main(tmp_path / "exported", [str(tmp_path / "calls"), "--format", "ctm", "--no-vad"]) == 0
+    )
     words = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert " ".join(word for _, _, _, _, word, _ in words) == whole.text
     assert {tuple(word[:2]) for word in words} == {("noise", "1")}

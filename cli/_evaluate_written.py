@@ -1,0 +1,79 @@
+"""Word errors of any recognizer against texts as they are written, after Whisper's normalizer."""
+
+import contextlib
+import io
+import re
+import sys
+import time
+import warnings
+from pathlib import Path
+from typing import Any
+
+from ..core._guards.texts import show
+from ..speech import api, audio
+from ..speech.corpora import manifest_file
+from ..speech.scoring.word_error import word_error_rate
+
+
+def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
+    """Prints the errors on the test rows of a list, or on all if it names no splits."""
+    from whisper_normalizer.basic import BasicTextNormalizer
+    from whisper_normalizer.english import EnglishTextNormalizer
+
+    if corpus is None or corpus == "prompts":
+        raise ValueError("name a list of recordings with their texts, as by `--corpus calls.tsv`.")
+    rows = _read_rows(Path(corpus))
+    recognizer = api.load(model, **options)
+    rate, normalizers = (
+        recognizer._family.sample_rate,
+        (BasicTextNormalizer(), EnglishTextNormalizer()),
+    )
+    pairs, seconds, elapsed = [], 0.0, 0.0
+    for row, columns in rows:
+        samples = audio.read(row.path, rate, start=row.start, end=row.end, channel=row.channel)
+        start = time.perf_counter()
+        found = recognizer.transcribe(samples, rate)
+        elapsed, seconds = elapsed + time.perf_counter() - start, seconds + len(samples) / rate
+        language = columns.get("language") or options.get("language") or found.language or "en"
+        normalize = normalizers[options.get("translate") or str(language).lower()[:2] == "en"]
+        pairs.append([" ".join(normalize(text).split()) for text in (columns["text"], found.text)])
+    errors = word_error_rate(*zip(*pairs, strict=True))
+    show(
+        f"{corpus}: {len(rows)} recordings, {seconds / 60:.1f} minutes, {errors.words} words",
+        file=sys.stderr,
+    )
+    show(
+        f"{Path(corpus).stem}: word error rate {100 * errors.rate:.1f}% ({100 * errors.low:.1f} to "
+        f"{100 * errors.high:.1f}), characters {100 * errors.character_error_rate:.1f}%, "
+        f"real-time factor {elapsed / seconds:.3g}"
+    )
+    return 0
+
+
+def warn_of_numbers(corpus: str) -> None:
+    """Warns if a list has numbers, which `text.normalize` spells digit by digit."""
+    with contextlib.redirect_stderr(io.StringIO()):  # its unused columns were named already
+        texts = [
+            str(x.get("text")) for _, x in manifest_file._open(Path(corpus)) if isinstance(x, dict)
+        ]
+    if found := re.search(r"[$\u00a3\u20ac]\d+|\d[\d,.]*\d|\d%", "\n".join(texts)):
+        warnings.warn(
+            f"{corpus}: numbers such as {found[0]} are compared digit by digit; `--normalizer "
+            "whisper` compares them as numbers.",
+            stacklevel=2,
+        )
+
+
+def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
+    rows = []
+    for number, columns in manifest_file._open(path):
+        try:
+            if isinstance(columns, ValueError):
+                raise columns
+            rows.append((manifest_file._make_row(path, number, columns, "any"), columns))
+        except ValueError as error:
+            raise ValueError(f"{path}, line {number}: {error}") from None
+    is_split = any(row.split for row, _ in rows)
+    if not (chosen := [pair for pair in rows if not is_split or pair[0].split == "test"]):
+        raise ValueError(f"{path} must have test recordings; name them in its column `split`.")
+    return chosen

@@ -1,0 +1,189 @@
+"""Whisper as pure functions of its checkpoint on the Hugging Face hub.
+
+Parameters are the tensors of the checkpoint by their names, without the prefix ``model.``, in any
+floating-point type; sizes follow from their shapes.  Every function runs batched on any platform,
+and takes quantized parameters through `deployed`.
+
+References:
+    A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
+        arXiv:2212.04356.
+"""
+
+import functools
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+from jax.typing import DTypeLike
+
+from ...core.layers.attention import attend
+from .whisper_constants import EPSILON, HEAD
+from .whisper_encoder import DENSE, NORMS, encoder_layers
+
+Params = Mapping[str, Any]
+KeysValues = list[list[jax.Array]]
+"""Keys and values of each decoder layer, ``[batch, heads, positions, 64]``."""
+
+
+class Decoded(NamedTuple):
+    """What the decoder gives for some tokens."""
+
+    logits: jax.Array  # [batch, tokens, vocabulary], of the next token
+    cache: KeysValues
+    queries: jax.Array  # [batch, tokens, layers, heads, 64] of cross-attention, for word times
+
+
+def apply(params: Params, features: jax.Array, tokens: jax.Array) -> jax.Array:
+    """Logits ``[batch, length, vocabulary]`` of the token after each of `tokens`.
+
+    Args:
+        params: the checkpoint.
+        features: ``[batch, frames, filters]``, see `features.whisper_mel.window`.
+        tokens: ``[batch, length]``.
+    """
+    positions = jnp.broadcast_to(jnp.arange(tokens.shape[1]), tokens.shape)
+    return apply_packed(params, features, tokens, positions)
+
+
+def apply_packed(
+    params: Params, features: jax.Array, tokens: jax.Array, positions: jax.Array
+) -> jax.Array:
+    """`apply` for several texts in a row of `tokens`, each of which starts at the position 0."""
+    index = jnp.arange(tokens.shape[1])
+    back = (index[:, None] - index[None])[None]
+    visible = (back >= 0) & (back <= positions[:, :, None])
+    memory = remember(params, encode(params, features))
+    cache = empty_cache(params, len(tokens), tokens.shape[1])
+    return decode(params, tokens, positions, cache, visible, memory).logits
+
+
+def encode(params: Params, features: jax.Array, dtype: DTypeLike = jnp.float32) -> jax.Array:
+    """``[batch, frames, filters] -> [batch, frames / 2, size]``, for up to 3,000 frames.
+
+    `dtype` is that of attention's keys and values.
+    """
+    x = _gelu(_convolve(params, "encoder.conv1", features, stride=1))
+    x = _gelu(_convolve(params, "encoder.conv2", x, stride=2))
+    x += params["encoder.embed_positions.weight"][None, : x.shape[1]].astype(x.dtype)
+
+    def named(ours: str) -> str:
+        part, _, layer = ours.rpartition("_")
+        return (
+            f"encoder.layers.{int(layer) - 1}.{(DENSE | NORMS)[part]}"
+            if part
+            else "encoder.layer_norm"
+        )
+
+    def attend_all(query: jax.Array, *others: jax.Array) -> jax.Array:
+        visible = jnp.ones((1, query.shape[1]), bool)
+        return attend(_heads(query), *(_heads(x).astype(dtype) for x in others), visible)
+
+    return encoder_layers(
+        x,
+        _count_layers(params, "encoder"),
+        dense=lambda name, x: _dense(params, named(name), x),
+        norm=lambda name, x: _norm(params, named(name), x),
+        attend=attend_all,
+        gelu=_gelu,
+    )
+
+
+def remember(params: Params, encoded: jax.Array, dtype: DTypeLike = jnp.float32) -> KeysValues:
+    """What cross-attention takes of the encoder's output."""
+    return [
+        _keys_values(params, f"decoder.layers.{layer}.encoder_attn", encoded, dtype)
+        for layer in range(_count_layers(params, "decoder"))
+    ]
+
+
+def empty_cache(
+    params: Params, batch: int, length: int, dtype: DTypeLike = jnp.float32
+) -> KeysValues:
+    """Room for the self-attention of so many tokens."""
+    shape = batch, params["decoder.layer_norm.bias"].size // HEAD, length, HEAD
+    return [
+        [jnp.zeros(shape, dtype) for _ in "kv"] for _ in range(_count_layers(params, "decoder"))
+    ]
+
+
+def decode(
+    params: Params,
+    tokens: jax.Array,
+    positions: jax.Array,
+    cache: KeysValues,
+    visible: jax.Array,
+    memory: KeysValues,
+    audible: jax.Array | None = None,
+    start: jax.Array | int = 0,
+) -> Decoded:
+    """Runs the decoder on further tokens: of one text, or one for each hypothesis of a beam.
+
+    Args:
+        params: the checkpoint.
+        tokens: ``[batch, tokens]``.
+        positions: ``[batch, tokens]``, of each in its text.
+        cache: of earlier tokens.
+        visible: ``[batch, tokens, cache length]`` bool: each token itself and those before it.
+        memory: see `remember`.
+        audible: ``[batch, 1, frames]`` bool, the part of `memory` that counts; all by default.
+        start: where in the cache these tokens go.
+    """
+    table = params["decoder.embed_tokens.weight"]
+    x = table[tokens].astype(jnp.float32) + params["decoder.embed_positions.weight"][positions]
+    audible = jnp.ones((1, memory[0][0].shape[2]), bool) if audible is None else audible
+    write = functools.partial(jax.lax.dynamic_update_slice_in_dim, start_index=start, axis=2)
+    written, queries = [], []
+    for layer, (before, heard) in enumerate(zip(cache, memory, strict=True)):
+        name = f"decoder.layers.{layer}"
+        seen = _norm(params, f"{name}.self_attn_layer_norm", x)
+        new = _keys_values(params, f"{name}.self_attn", seen, before[0].dtype)
+        written.append([*map(write, before, new)])
+        query = _heads(_dense(params, f"{name}.self_attn.q_proj", seen))
+        mixed = attend(query, *written[-1], visible, heads_first=True)
+        x += _dense(params, f"{name}.self_attn.out_proj", mixed)
+        seen = _norm(params, f"{name}.encoder_attn_layer_norm", x)
+        queries.append(_heads(_dense(params, f"{name}.encoder_attn.q_proj", seen)))
+        mixed = attend(queries[-1], *heard, audible, heads_first=True)
+        x += _dense(params, f"{name}.encoder_attn.out_proj", mixed)
+        wide = _dense(params, f"{name}.fc1", _norm(params, f"{name}.final_layer_norm", x))
+        x += _dense(params, f"{name}.fc2", _gelu(wide))
+    output = params.get("proj_out.weight", table)
+    logits = _norm(params, "decoder.layer_norm", x) @ output.astype(x.dtype).T
+    return Decoded(logits, written, jnp.stack(queries, axis=2))
+
+
+def _count_layers(params: Params, part: str) -> int:
+    return sum(name.startswith(part) and name.endswith("fc1.bias") for name in params)
+
+
+def _keys_values(params: Params, name: str, x: jax.Array, dtype: DTypeLike) -> list[jax.Array]:
+    both = (_dense(params, f"{name}.{part}_proj", x) for part in "kv")
+    return [_heads(each).swapaxes(1, 2).astype(dtype) for each in both]
+
+
+def _heads(x: jax.Array) -> jax.Array:
+    return x.reshape(*x.shape[:-1], -1, HEAD)
+
+
+def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
+    y = x @ params[f"{name}.weight"].astype(x.dtype).T
+    return y + params[f"{name}.bias"][None, None] if f"{name}.bias" in params else y
+
+
+def _convolve(params: Params, name: str, x: jax.Array, stride: int) -> jax.Array:
+    weight = params[f"{name}.weight"].astype(x.dtype)
+    y = jax.lax.conv_general_dilated(
+        x, weight, (stride,), [(1, 1)], dimension_numbers=("NWC", "OIW", "NWC")
+    )
+    return y + params[f"{name}.bias"][None, None]
+
+
+def _norm(params: Params, name: str, x: jax.Array) -> jax.Array:
+    x -= x.mean(-1, keepdims=True)
+    x *= jax.lax.rsqrt(jnp.mean(x**2, -1, keepdims=True) + EPSILON)
+    return x * params[f"{name}.weight"][None, None] + params[f"{name}.bias"][None, None]
+
+
+def _gelu(x: jax.Array) -> jax.Array:
+    return x * (0.5 + 0.5 * jax.lax.erf(x * 0.5**0.5))

@@ -1,0 +1,194 @@
+"""whisper-tiny as users call it."""
+
+import json
+import shutil
+import subprocess
+
+import numpy as np
+import pytest
+import soundfile
+
+import gossamer
+from gossamer.cli.main import main
+from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.text import normalize as plain
+from gossamer.speech.transcript import Word
+from gossamer.speech.whisper import _recognizer, _weights
+
+pytestmark = pytest.mark.slow
+
+PATH = str(PROMPTS / "agent-pass.flac")
+TEXT = "Please enter your password followed by the pound key."
+STARTS = [0.0, 0.32, 0.53, 0.71, 1.73, 2.16, 2.3, 2.39, 2.8]  # by pocketsphinx, see words.tsv
+
+
+@pytest.fixture(scope="module")
+def tiny(whisper_tiny):
+    return gossamer.speech.load(whisper_tiny, bits=32)
+
+
+def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, monkeypatch, capsys):
+    monkeypatch.setattr(_weights, "_BATCHES", 6)
+    command = ["transcribe", "--pretrained", whisper_tiny, PATH]
+    for is_first in (True, False):
+        assert main(command) == 0
+        printed = capsys.readouterr()
+        assert gossamer.speech.word_error_rate([plain(TEXT)], [plain(printed.out)]).rate < 0.15
+        assert ("quantizing to 4 bits" in printed.err) == is_first
+    (path,) = _recognizer.cache_dir().glob("whisper/*/4-bits.safetensors")
+    assert path.stat().st_size < 24e6
+    small = gossamer.load_pretrained(path, print)
+    monkeypatch.setattr("gossamer.core.quantization.quantize_pretrained", lambda *_, **__: small)
+    path.write_bytes(path.read_bytes()[:-100])
+    assert main(command) == 0
+    assert capsys.readouterr().out == printed.out
+    assert gossamer.load_pretrained(path, print).report == small.report
+
+
+def test_words_have_capitals_times_and_confidences(tiny):
+    found = tiny.transcribe(PATH)
+    assert (plain(found.text), found.language) == (plain(TEXT), "en")
+    assert found.text[0] + found.text[-1] == "P."
+    np.testing.assert_allclose([word.start for word in found.words], STARTS, atol=0.25)
+    assert all(0.2 < word.confidence <= 1 for word in found.words)
+
+
+def test_no_words_without_speech(tiny, no_speech):
+    assert {name: tiny.transcribe(x, 8000).text for name, x in no_speech.items()} == dict.fromkeys(
+        no_speech, ""
+    )
+
+
+def test_a_long_recording_that_repeats_itself_is_written_as_often(tiny, prompt):
+    turn = np.pad(prompt("agent-pass"), (0, 4000))
+    found = tiny.transcribe(np.tile(turn, 12), 8000)
+    starts = [word.start for word in found.words if plain(word.text) == "password"]
+    np.testing.assert_allclose(starts, STARTS[3] + np.arange(12) * len(turn) / 8000, atol=0.3)
+
+
+def test_a_folder_goes_in_batches_with_the_same_results(
+    tiny, whisper_tiny, tmp_path, capsys, monkeypatch
+):
+    names = ["agent-loginok", "agent-pass", "auth-thankyou", "conf-full", "vm-goodbye"]
+    for name in names:
+        shutil.copy(PROMPTS / f"{name}.flac", tmp_path)
+    (tmp_path / "broken.wav").write_bytes(b"RIFF")
+    expected = [tiny.transcribe(tmp_path / f"{name}.flac").text for name in names]
+    sizes, transcribe = [], _recognizer.Whisper.transcribe
+
+    def count(self, pieces, nbest):
+        sizes.append(len(pieces))
+        return transcribe(self, pieces, nbest)
+
+    monkeypatch.setattr(_recognizer.Whisper, "transcribe", count)
+    assert (
+        main(
+            [
+                "transcribe",
+                "--pretrained",
+                whisper_tiny,
+                "--bits=32",
+                "--format=jsonl",
+                str(tmp_path),
+            ]
+        )
+        == 2
+    )
+    printed = capsys.readouterr()
+    assert [json.loads(line)["text"] for line in printed.out.splitlines()] == expected
+    assert "broken.wav" in printed.err
+    assert sizes == [3, 2]
+
+
+def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, capsys):
+    command = ["transcribe", "--pretrained", whisper_tiny, "--bits=32", PATH]
+    assert main([*command, "--beam=4", "--nbest=3"]) == 0
+    texts = [line.split("\t")[1] for line in capsys.readouterr().out.splitlines()]
+    assert (plain(texts[0]), len({*texts})) == (plain(TEXT), 3)
+    (tmp_path / "words.txt").write_text("PoundKey\nKubernetes\n", encoding="utf-16")
+    assert main([*command, "--words", str(tmp_path / "words.txt"), "--boost=2"]) == 0
+    assert capsys.readouterr().out.replace(",", "") == TEXT.replace("pound key", "PoundKey") + "\n"
+
+
+@pytest.mark.skipif(shutil.which("espeak-ng") is None, reason="espeak-ng is not installed")
+def test_another_language_is_kept_or_translated(whisper_tiny, tmp_path):
+    text = "Buenos días. Mi casa es muy grande, y tengo un perro."
+    subprocess.run(
+        ["espeak-ng", "-v", "es", "-s", "140", "-w", tmp_path / "a.wav", text], check=True
+    )
+    spoken, english = (
+        gossamer.speech.load(whisper_tiny, bits=32, **options).transcribe(tmp_path / "a.wav")
+        for options in ({}, {"language": "es", "translate": True})
+    )
+    assert (spoken.language, english.language) == ("es", "es")
+    assert "grande" in spoken.text
+    assert "my house" in english.text.lower()
+
+
+def test_alignment_and_evaluation_take_texts_as_written(
+    tiny, whisper_tiny, prompt, tmp_path, capsys
+):
+    parts = [
+        prompt(x)
+        for x in ("auth-thankyou", "digits/20", "digits/5", "digits/dollars", "auth-thankyou")
+    ]
+    soundfile.write(tmp_path / "price.wav", np.concatenate(parts), 8000)
+    words = tiny.align(tmp_path / "price.wav", "Thank you! $25. Thank you.").words
+    assert [word.text for word in words] == ["Thank", "you!", "$25.", "Thank", "you."]
+    ends = np.cumsum([len(part) for part in parts]) / 8000
+    assert ends[0] - 0.3 < words[2].start < ends[1] < words[2].end < ends[3] + 0.3
+    (tmp_path / "list.tsv").write_text(
+        "audio\ttext\nprice.wav\tthank you twenty five dollars thank you\n"
+    )
+    assert (
+        main(["evaluate", whisper_tiny, "--bits=32", "--corpus", str(tmp_path / "list.tsv")]) == 0
+    )
+    assert "word error rate 0.0%" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (["--language", "german"], "de el en"),
+        (["--graph.beam", "9"], "has no `--graph.beam`"),
+        (["--beam", "0"], "at least 1"),
+        (["--runtime", "jax", "--boost", "0", "--words", __file__], "`boost` must be positive"),
+        (["--words", "absent.txt"], "absent.txt"),
+    ],
+)
+def test_bad_options_get_one_line(whisper_tiny, options, message, capsys):
+    assert main(["transcribe", "--pretrained", whisper_tiny, "--bits=32", *options, PATH]) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert message in line
+
+
+def test_only_a_copy_without_time_of_its_own_is_dropped():
+    def timed(text, start, step):
+        return [
+            Word(x, start + step * n, start + step * (n + 1)) for n, x in enumerate(text.split())
+        ]
+
+    first = timed("We call it a bear.", 0, 0.3)
+    twice = first + timed("we call it a bear", 1.5, 0.3)
+    assert _recognizer.drop_repeats(twice, False) == (twice, False)
+    assert _recognizer.drop_repeats(first + timed("we call it a bear", 1.5, 0.01), False) == (
+        first,
+        True,
+    )
+
+
+def test_speech_that_is_passed_over_is_decoded_again(tiny, prompt, monkeypatch):
+    search, calls = _recognizer._search.search, []
+
+    def stop_early(decoder, tokens, prefixes, limits, bias):
+        calls.append(limits)
+        found = search(decoder, tokens, prefixes, [3] if len(calls) < 3 else limits, bias)
+        return [[each[0]._replace(is_cut=False)] for each in found]
+
+    monkeypatch.setattr(_recognizer._search, "search", stop_early)
+    samples = np.concatenate(
+        [prompt("agent-pass"), prompt("all-circuits-busy-now"), prompt("conf-full")]
+    )
+    text = plain(tiny.transcribe(samples, 8000).text)
+    assert text.startswith("please enter your password")
+    assert text.endswith("conference is full")
