@@ -17,8 +17,9 @@ from ..speech.scoring.word_error import word_error_rate
 
 def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
     """Prints the errors on the test rows of a list, or on all if it names no splits."""
-    from whisper_normalizer.basic import BasicTextNormalizer
-    from whisper_normalizer.english import EnglishTextNormalizer
+    with warnings.catch_warnings(action="ignore"):  # of an escape in one of its docstrings
+        from whisper_normalizer.basic import BasicTextNormalizer
+        from whisper_normalizer.english import EnglishTextNormalizer
 
     if corpus is None or corpus == "prompts":
         raise ValueError("name a list of recordings with their texts, as by `--corpus calls.tsv`.")

@@ -39,7 +39,7 @@ def is_whisper(model: str | Path) -> bool:
     try:
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):
-        is_name = isinstance(model, str) and re.fullmatch(r"\w[\w.-]*/[\w.-]+", model)
+        is_name = isinstance(model, str) and re.fullmatch(r"(?!runs/)\w[\w.-]*/[\w.-]+", model)
         return bool(is_name) and not Path(model).parent.exists()
 
 
@@ -63,6 +63,8 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Fami
         if options.get("beam") != 1:
             options = bundled.shipped_search(str(model)) | options
     elif not (path := Path(model)).exists():
+        if isinstance(model, Path):
+            packed_recognizer.run_file(path)  # raises, with the command that makes a run
         raise ValueError(
             f"{model}: there is no such folder or file, nor a bundled model of that name "
             f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); Whisper's "

@@ -95,7 +95,10 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
             str(name), lambda x: folder / x if (folder / x).is_file() else None, version
         )
     else:
-        commit = hub.download(str(name), "config.json").parent.name
+        try:
+            commit = hub.download(str(name), "config.json").parent.name
+        except ValueError as error:
+            raise ValueError(f"{name}: there is no such folder, and {error}") from None
         found = Checkpoint(str(name), lambda x: hub._find(str(name), x, commit), commit)
     config = found.read_json("config.json")
     if config.get("model_type") != "whisper":
@@ -112,6 +115,7 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
 
 
 def _damaged(path: Path) -> ValueError:
+    path = path.resolve() if path.is_symlink() else path  # as those of the hub's cache are
     return ValueError(
         f"{path}: is damaged or cut off; remove it to download it again, or save it anew."
     )

@@ -122,14 +122,14 @@ class Pipeline:
         return self._waiting[-1][1]
 
     def _complete(self, result: list[Heard]) -> None:
-        while not result:
-            jobs, self._waiting = (
-                self._waiting[: self.engine.batch],
-                self._waiting[self.engine.batch :],
-            )
-            found = self.engine.transcribe([piece for piece, _ in jobs])
-            for (_, place), heard in zip(jobs, found, strict=True):
-                place.append(heard)
+        try:
+            while not result:
+                jobs = [job for job in self._waiting if not job[1]][: self.engine.batch]
+                found = self.engine.transcribe([piece for piece, _ in jobs])
+                for (_, place), heard in zip(jobs, found, strict=True):
+                    place.append(heard)
+        finally:  # after an error too, which then costs the others of its batch nothing
+            self._waiting = [job for job in self._waiting if not job[1] and job[1] is not result]
 
 
 def ahead(items: Iterator[Item], number: int) -> Iterator[Item]:

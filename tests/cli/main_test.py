@@ -234,7 +234,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],
         "with `--data.corpus`": ["evaluate", "prompts", "--corpus", "absent.tsv"],
         "that ship (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
-        "one of english-transducer, prompts, english": ["transcribe", "--pretrained", "x", "0.wav"],
+        "(english, english-transducer, hybrid": ["transcribe", "--pretrained", "x", "0.wav"],
         "norun: there is no such folder;": ["transcribe", "--run", "norun", "0.wav"],
         "norun: there is no such folder or file": ["audit", "norun"],
         "hybrid: a hybrid, where": ["alternatives", "hybrid", "--output", "n.jsonl"],

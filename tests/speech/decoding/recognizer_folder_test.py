@@ -14,5 +14,5 @@ def test_what_is_no_recognizer_is_told_in_one_line(tmp_path):
     with pytest.raises(ValueError, match=r"nowhere: there is no such folder; `gossamer train"):
         recognizer_folder.read_run(tmp_path / "nowhere")
     (tmp_path / "config.json").write_text("{}")  # of a run of another kind, or that has not ended
-    with pytest.raises(ValueError, match=r"no recognizer\.safetensors there; the command that"):
+    with pytest.raises(ValueError, match=r"no recognizer\.safetensors there; the training command"):
         recognizer_folder.find_recognizer(str(tmp_path))

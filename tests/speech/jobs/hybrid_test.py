@@ -123,10 +123,10 @@ def test_the_command_line_aligns(config, trained, tmp_path, capsys):
     assert main([*words, "AB!"]) == 0
     (line,) = capsys.readouterr().out.splitlines()
     assert line.split()[0] == "one_two"
-    assert line.split()[-1] == "ab"
+    assert line.split()[4] == "ab"
     (tmp_path / "said.txt").write_text("ab")
     assert main([*words, str(tmp_path / "said.txt"), "--phones"]) == 0
-    labels = [line.split()[-1] for line in capsys.readouterr().out.splitlines()]
+    labels = [line.split()[4] for line in capsys.readouterr().out.splitlines()]
     assert [label for label in labels if label != "SIL"] == ["a", "b"]
     assert main([*words, "ab", "--format", "textgrid"]) == 0
     assert 'name = "phones"' in capsys.readouterr().out
@@ -163,8 +163,8 @@ def test_the_command_line_reads(config, trained, tmp_path, capsys):
         )
         == 0
     )
-    assert "28 sentences, 4 words" in capsys.readouterr().out
-    words = ["transcribe", "--run", run, str(tmp_path / "one.wav")]
+    assert "30 sentences, 4 words" in capsys.readouterr().out
+    words = ["transcribe", "--no-vad", "--run", run, str(tmp_path / "one.wav")]  # tones
     assert main([*words, "--graph.arpa", str(model), "--graph.acoustic-scale", "1"]) == 0
     assert capsys.readouterr().out == "ab\n"
     assert main([*words, "--nbest", "2", "--graph.beam", "60"]) == 0
@@ -193,7 +193,7 @@ def test_a_graph_is_built_once(config, trained, tmp_path, monkeypatch):
     [
         (["evaluate", "{run}", "--beam", "8"], "use `--graph.beam`"),
         (["evaluate", "{run}", "--graph.beam", "0"], "`beam` must be positive"),
-        (["transcribe", "--run", "{run}", "--stream", "-"], "leave out `--stream`"),
+        (["transcribe", "--run", "{run}", "--runtime", "onnx", "-"], "leave out `--runtime`"),
         (["transcribe", "--run", "{run}", "--nbest", "0", "a.wav"], "`--nbest` must be"),
         (["transcribe", "--run", "{run}", "--graph.arpa", "none.arpa", "a.wav"], "none.arpa"),
     ],

@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 
+import jax
 import numpy as np
 import pytest
 import soundfile
@@ -11,6 +12,7 @@ import soundfile
 import gossamer
 from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.hub import whisper
 from gossamer.speech.text import normalize as plain
 from gossamer.speech.transcript import Word
 from gossamer.speech.whisper import _recognizer, _weights
@@ -38,6 +40,8 @@ def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, monkeypatch, 
     (path,) = _recognizer.cache_dir().glob("whisper/*/4-bits.safetensors")
     assert path.stat().st_size < 24e6
     small = gossamer.load_pretrained(path, print)
+    inputs = small.params, np.zeros((3, 200, 80), np.float32), np.zeros((3, 5), np.int32)
+    jax.export.export(jax.jit(gossamer.deployed(whisper.apply)), platforms=["cuda", "tpu"])(*inputs)
     monkeypatch.setattr("gossamer.core.quantization.quantize_pretrained", lambda *_, **__: small)
     path.write_bytes(path.read_bytes()[:-100])
     assert main(command) == 0
