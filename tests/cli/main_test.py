@@ -157,28 +157,31 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
     words += [word for option in TINY.items() for word in " ".join(option).split()]
     assert main(words) == 0
     capsys.readouterr()
-    assert main(["transcribe", "--run", "run", "8.wav", "--times"]) == 0
+    assert main(["transcribe", "--no-vad", "--run", "run", "8.wav", "--times"]) == 0
     whole = json.loads(capsys.readouterr().out)
-    reading = ["transcribe", "--run", "run", "--stream"]
+    reading = ["transcribe", "--no-vad", "--run", "run", "--stream"]
     assert main([*reading, "8.wav", "--times"]) == 0
     assert json.loads(capsys.readouterr().out) == whole
     samples, _ = soundfile.read(tmp_path / "8.wav", dtype="int16")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(samples.tobytes() + b"x")))
         assert main([*reading, "-"]) == 0
-    assert capsys.readouterr().out == whole["text"] + "\n"
+    assert capsys.readouterr().out.strip() == whole["text"]
 
     assert main([*reading, "8.wav", "--times", "--runtime", "jax"]) == 0
     assert json.loads(capsys.readouterr().out) == whole
     assert main([*reading, "8.wav", "--beam", "2"]) == 0
     assert main([*reading, "8.wav", "--beam", "2", "--runtime", "jax"]) == 2
-    assert "leave out `--beam`" in capsys.readouterr().err
+    assert "set `--beam 1`" in capsys.readouterr().err
     with pytest.MonkeyPatch.context() as patch:
         recording = io.BytesIO((tmp_path / "8.wav").read_bytes())
         patch.setattr("sys.stdin", io.TextIOWrapper(recording))
-        assert main(["transcribe", "--run", "run", "-"]) == 0
+        assert main(["transcribe", "--no-vad", "--run", "run", "-"]) == 0
     assert capsys.readouterr().out == whole["text"] + "\n"
-    assert main(["transcribe", "8.wav", "--stream", "--pretrained", "prompts"]) == 2
+    assert (
+        main(["transcribe", "8.wav", "--stream", "--pretrained", "prompts", "--runtime", "jax"])
+        == 2
+    )
     assert "gossamer train speech streaming" in capsys.readouterr().err
 
 
@@ -233,7 +236,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "`--number`": ["alternatives", "prompts", "--output", "n.jsonl", "--number", "17"],
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],
         "with `--data.corpus`": ["evaluate", "prompts", "--corpus", "absent.tsv"],
-        "that ship (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
+        "bundled models (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
         "(english, english-transducer, hybrid": ["transcribe", "--pretrained", "x", "0.wav"],
         "norun: there is no such folder;": ["transcribe", "--run", "norun", "0.wav"],
         "norun: there is no such folder or file": ["audit", "norun"],

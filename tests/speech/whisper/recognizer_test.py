@@ -141,9 +141,8 @@ def test_alignment_and_evaluation_take_texts_as_written(
     assert [word.text for word in words] == ["Thank", "you!", "$25.", "Thank", "you."]
     ends = np.cumsum([len(part) for part in parts]) / 8000
     assert ends[0] - 0.3 < words[2].start < ends[1] < words[2].end < ends[3] + 0.3
-    (tmp_path / "list.tsv").write_text(
-        "audio\ttext\nprice.wav\tthank you twenty five dollars thank you\n"
-    )
+    rows = f"{PATH}\t{TEXT.upper()}\ttest\nprice.wav\tnot scored\ttrain\n"
+    (tmp_path / "list.tsv").write_text(f"audio\ttext\tsplit\n{rows}")
     assert (
         main(["evaluate", whisper_tiny, "--bits=32", "--corpus", str(tmp_path / "list.tsv")]) == 0
     )
