@@ -163,7 +163,7 @@ def spin_state(_):
 
 
 def mlperf_transducer(_):
-    with np.load(Path(__file__).parent / "speech/decoding/mlperf.npz") as file:
+    with np.load(Path(__file__).parent / "speech/hub/mlperf.npz") as file:
         tensors = {x[6:]: file[x].astype(np.float32) for x in file if x.startswith("state/")}
     return imported("speech.hub.mlperf.load")(tensors)
 

@@ -2,7 +2,7 @@
 
     git clone https://github.com/k2-fsa/icefall
     pip install torch lhotse
-    python tools/icefall_transducer.py icefall tests/speech/decoding/icefall.npz
+    python tools/icefall_transducer.py icefall tests/speech/hub/icefall.npz
 
 Writes the tensors of a small network (``state/...``), a waveform, its features, logits for some
 labels, and the labels that a greedy search of the reference's networks finds.

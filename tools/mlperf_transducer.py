@@ -3,7 +3,7 @@
     git clone https://github.com/mlcommons/inference
     pip install torch librosa
     python tools/mlperf_transducer.py inference/retired_benchmarks/speech_recognition/rnnt/pytorch \
-        tests/speech/decoding/mlperf.npz
+        tests/speech/hub/mlperf.npz
 
 Writes the tensors of a small network (``state/...``), a waveform, its features, the vectors of the
 encoder, logits for some labels, and the labels that the greedy decoder of the reference finds.
