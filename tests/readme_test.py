@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from gossamer.core import hub
+
 pytestmark = pytest.mark.checkout
 
 ROOT = Path(__file__).parents[1]
@@ -24,6 +26,11 @@ def test_there_are_examples():
 @pytest.mark.slow
 @pytest.mark.parametrize("page", EXAMPLES)
 def test_examples_run(page, monkeypatch, tmp_path):
+    for name in re.findall(r'"(openai/[\w.-]+)"', EXAMPLES[page]):
+        try:
+            hub.download(name, "model.safetensors")
+        except ValueError as error:
+            pytest.skip(str(error))
     (tmp_path / "speech").symlink_to(ROOT / "speech")  # its recordings; runs stay apart
     monkeypatch.chdir(tmp_path)
     exec(compile(EXAMPLES[page], page, "exec"), {"__name__": "example"})
