@@ -10,7 +10,7 @@ INSTALL := $(BIN)/python tools/install.py
 .PHONY: help demo test check docs wheel data clean
 
 help:
-	@echo "make demo    transcribe, adapt the recognizer to a telephone voice, write $(RUN)/report.html"
+	@echo "make demo    transcribe, quantize Whisper, adapt it to a voice, write $(RUN)/report.html"
 	@echo "make test    run the tests           (ARGS='-k gossip' passes options to pytest)"
 	@echo "make check   run ruff, pyright and import-linter"
 	@echo "make docs    build the site into build/docs"
@@ -20,8 +20,7 @@ help:
 	@echo "Another Python than $(PYTHON): make demo PYTHON=python3.12"
 
 demo: .venv/.demo
-	$(BIN)/gossamer transcribe examples/stranger.flac
-	$(BIN)/gossamer train hybrid demo --run $(RUN)
+	$(BIN)/gossamer demo --run $(RUN)
 
 test: .venv/.test
 	@$(BIN)/python -m pytest -n 2 --dist worksteal $(if $(ARGS),$(ARGS),-m "not slow")

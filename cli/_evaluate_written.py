@@ -12,23 +12,35 @@ from typing import Any
 from ..core._guards.texts import show
 from ..speech import api, audio
 from ..speech.corpora import manifest_file
+from ..speech.scoring._normalizer import normalize
 from ..speech.scoring.word_error import word_error_rate
 
 
 def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
     """Prints the errors on the test rows of a list, or on all if it names no splits."""
-    with warnings.catch_warnings(action="ignore"):  # of an escape in one of its docstrings
-        from whisper_normalizer.basic import BasicTextNormalizer
-        from whisper_normalizer.english import EnglishTextNormalizer
-
     if corpus is None or corpus == "prompts":
         raise ValueError("name a list of recordings with their texts, as by `--corpus calls.tsv`.")
-    rows = _read_rows(Path(corpus))
+    return _score(model, corpus, _read_rows(Path(corpus)), options)
+
+
+def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
+    """Scores a run of Whisper on its held-out rows; without options it rewrites the report."""
+    from ..speech.jobs import _whisper_report
+
+    written, split, languages = _whisper_report.read_held_out(folder)
+    if not options or not languages:
+        _whisper_report.score(folder, command)
+        return 0
+    pairs = zip(written.rows[split], languages, strict=True)
+    rows = [(row, {"text": row.text, "language": language}) for row, language in pairs]
+    return _score(str(folder), written.corpus.name, rows, options)
+
+
+def _score(
+    model: str, corpus: str, rows: list[tuple[Any, dict[str, Any]]], options: dict[str, Any]
+) -> int:
     recognizer = api.load(model, **options)
-    rate, normalizers = (
-        recognizer._family.sample_rate,
-        (BasicTextNormalizer(), EnglishTextNormalizer()),
-    )
+    rate = recognizer._family.sample_rate
     pairs, seconds, elapsed = [], 0.0, 0.0
     for row, columns in rows:
         samples = audio.read(row.path, rate, start=row.start, end=row.end, channel=row.channel)
@@ -36,8 +48,8 @@ def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
         found = recognizer.transcribe(samples, rate)
         elapsed, seconds = elapsed + time.perf_counter() - start, seconds + len(samples) / rate
         language = columns.get("language") or options.get("language") or found.language or "en"
-        normalize = normalizers[options.get("translate") or str(language).lower()[:2] == "en"]
-        pairs.append([" ".join(normalize(text).split()) for text in (columns["text"], found.text)])
+        language = "en" if options.get("translate") else str(language)
+        pairs.append([normalize(text, language) for text in (columns["text"], found.text)])
     errors = word_error_rate(*zip(*pairs, strict=True))
     show(
         f"{corpus}: {len(rows)} recordings, {seconds / 60:.1f} minutes, {errors.words} words",

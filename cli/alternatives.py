@@ -1,14 +1,19 @@
 """``gossamer alternatives MODEL ... --output FILE``: decode n-best lists of a corpus."""
 
 import dataclasses
+import functools
 import sys
+from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import tyro
 
 from ..core._guards.texts import one_line, show
 from .search import SearchOptions
+
+if TYPE_CHECKING:
+    from ..speech.corpora.corpus import Corpus
 
 DESCRIPTION = """Decode n-best lists of a corpus, by one or more recognizers, for n-best label
 smoothing. The same command resumes an interrupted one.
@@ -24,7 +29,7 @@ class Arguments(SearchOptions):
     """Recognizers, corpus and output."""
 
     models: Annotated[tuple[str, ...], tyro.conf.Positional]
-    """Transducers: run folders, packed files or bundled models."""
+    """Transducers (run folders, packed files or bundled models), or Whisper and its runs."""
     output: Path
     """JSON Lines file to write; recordings that it already has are skipped."""
     corpus: str = "prompts"
@@ -56,33 +61,64 @@ def main(words: list[str]) -> int:
     from rich.progress import Progress, TextColumn
 
     from ..core.files import whole_file
-    from ..speech.jobs import alternatives, transducer
-    from ..speech.training import training_data
+    from ..speech._families import is_whisper
+    from ..speech.jobs import alternatives
 
     whole_file.check_folder(arguments.output)
-    found = {
-        name: arguments.join_partners(transducer.find_recognizer(name)) for name in arguments.models
+    opened = {
+        name: (_open_whisper if is_whisper(name) else _open_transducer)(name, arguments)
+        for name in arguments.models
     }
     total = 0
     names = TextColumn("{task.description}", markup=False)  # as they are, also with brackets
     columns = (names, *Progress.get_default_columns()[1:])
     with Progress(*columns, console=Console(stderr=True)) as progress:
-        for name, model in found.items():
-            options = dataclasses.replace(
-                model.config.data, corpus=arguments.corpus, letters=None, split_by="speakers"
-            )  # as a new run splits it
-            config = dataclasses.replace(model.config, data=options)
-            utterances = getattr(training_data.load_corpus(config), arguments.split)
+        for name, (read, corpus) in opened.items():
+            utterances = getattr(corpus, arguments.split)
             task = progress.add_task(one_line(name), total=len(utterances))
-            total += alternatives.decode(
-                arguments.output,
-                name,
-                model,
-                utterances,
-                beam=arguments.beam,
-                number=arguments.number,
-                language_models=arguments.load_models(model.vocabulary),
-                advance=lambda count, task=task: progress.advance(task, count),
-            )
+            advance = functools.partial(progress.advance, task)
+            total += alternatives._decode(arguments.output, name, read, utterances, advance)
     show(f"{arguments.output}: {total} lists added.", file=sys.stderr)
     return 0
+
+
+def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
+    """From utterances to their n-best lists, and the corpus as a new run splits it."""
+    from ..speech.decoding import recognizer
+    from ..speech.jobs import transducer
+    from ..speech.training import training_data
+
+    model = arguments.join_partners(transducer.find_recognizer(name))
+    data = dataclasses.replace(
+        model.config.data, corpus=arguments.corpus, letters=None, split_by="speakers"
+    )
+    read = functools.partial(
+        recognizer.transcribe_nbest,
+        model,
+        beam=arguments.beam,
+        nbest=arguments.number,
+        language_models=arguments.load_models(model.vocabulary),
+        cached=True,
+    )
+    corpus = training_data.load_corpus(dataclasses.replace(model.config, data=data))
+    return lambda some: read([x.waveform for x in some]), corpus
+
+
+def _open_whisper(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
+    from ..speech.config.whisper import WhisperData
+    from ..speech.decoding.options import WhisperOptions
+    from ..speech.hub.whisper_files import open_checkpoint
+    from ..speech.training.whisper import _data
+    from ..speech.whisper._recognizer import Whisper
+    from ..speech.whisper._tokens import Tokens
+
+    if arguments.weighted_paths or arguments.combine:
+        raise ValueError(f"{name} is Whisper, which takes no language models and no `--combine`.")
+    corpus = _data.load(WhisperData(arguments.corpus), Tokens(open_checkpoint(name))).corpus
+    model = Whisper(name, WhisperOptions(), arguments.beam, None)
+
+    def read(some: list[Any]) -> list[Any]:
+        heard = model.transcribe_all((x.waveform for x in some), arguments.number)
+        return [x.transcripts for x in heard]
+
+    return read, corpus

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import tyro
 
 from ..core._guards.texts import show
-from ..speech.config import hybrid_folder
+from ..speech.config import hybrid_folder, whisper_folder
 from .search import _for_family, _ModelOptions, parse_search
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class Arguments(_ModelOptions):
 
     run: Annotated[str, tyro.conf.Positional]
     """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
-    `hybrid`), or Whisper by its name or folder. Only run folders of transducers get a report."""
+    `hybrid`), or Whisper by its name or folder. Runs of transducers and Whisper get a report."""
     corpus: str | None = None
     """Evaluate on another corpus (a manifest, or `prompts`), without a report: on its test split,
     or on all of it if it has no splits."""
@@ -93,6 +93,12 @@ def main(words: list[str]) -> int:
     from . import _evaluate_written
 
     options = _for_family(arguments, arguments.run, words)
+    if whisper_folder.is_run(arguments.run) and not (arguments.tune or arguments.sclite):
+        from ..speech.jobs import _whisper_report
+
+        if _whisper_report.is_own_corpus(Path(arguments.run), arguments.corpus):
+            command = shlex.join(["gossamer", "evaluate", *words])
+            return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
     if (
         is_whisper(arguments.run)
         or arguments.normalizer == "whisper"

@@ -14,6 +14,7 @@ from ..core.training.host_memory import keep_freed_memory
 from . import _messages
 
 COMMANDS = {
+    "demo": "transcribe, quantize and adapt a recognizer, in five minutes",
     "train": "train a model and write a run folder",
     "evaluate": "evaluate a model on held-out data",
     "explain": "explain a text classifier by its training texts",
@@ -32,7 +33,7 @@ COMMANDS = {
     "transition": "find the ordering temperature of a magnet from its couplings",
 }
 
-TRAINED = ("speech", "vision", "language-model", "hybrid", "language", "translation")
+TRAINED = ("whisper", "speech", "vision", "language-model", "hybrid", "language", "translation")
 ON_CLUSTERS = (*(["train", field] for field in TRAINED), ["bench", "study"])
 
 USAGE = """usage: gossamer [--cluster CLUSTER] COMMAND [options]

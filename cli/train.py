@@ -6,6 +6,7 @@ from typing import Any
 from ..core._guards.texts import show
 
 FIELDS = {
+    "whisper": "Whisper, fine-tuned on your recordings: all weights, or adapters on 4 bits",
     "speech": "an LSTM transducer on telephone prompts or on your own recordings",
     "language-model": "an LSTM language model of a recognizer's labels, on any text",
     "hybrid": "a hybrid recognizer: bidirectional LSTM with hidden Markov models",
@@ -19,6 +20,11 @@ COMMON = """  --run FOLDER                     run folder; the same command resu
   --learners.engine threads        asynchronous training; auto, shard_map: one device per learner
   --seed 1                         random seed"""
 USUAL = {  # the options that most runs need; the full list follows them
+    "whisper": """
+  --data.corpus my/manifest.tsv    your recordings
+  --from openai/whisper-small      the model to start from
+  --rank 0                         train all weights, not adapters
+  --optimizer.epochs 4             passes over the recordings""",
     "speech": """
   --data.corpus my/manifest.tsv    your recordings
   --data.language de               their language, if not English
@@ -57,6 +63,7 @@ fields:
 {fields}
 
 examples:
+  gossamer train whisper --data.corpus calls.tsv
   gossamer train speech demo
   gossamer train language-model --run runs/source
   gossamer train vision --model resnet18

@@ -20,7 +20,7 @@ examples:
   gossamer train hybrid --lexicon graphemic --data.corpus my/manifest.tsv --pdfs 800
   gossamer train hybrid speakers --data.corpus my/speakers.tsv     hours of many speakers
   gossamer train hybrid whisper --data.corpus my/speakers.tsv      from a pretrained encoder
-  gossamer train hybrid adapted --data.corpus my/voice.tsv         from the bundled recognizer
+  gossamer train hybrid gentle --data.corpus my/voice.tsv          from the bundled recognizer
   gossamer train hybrid demo                                       the same by four 4-bit learners
   gossamer train hybrid paper --data.corpus swb300/manifest.tsv    6 layers of 512 cells"""
 

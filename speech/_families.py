@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from .config import bundled, hybrid_folder, packed_recognizer
+from .config import bundled, hybrid_folder, packed_recognizer, whisper_folder
 from .decoding.options import BiasOptions, GraphOptions, SearchOptions, WhisperOptions
 from .transcriber import batch, folder
 from .transcriber._pipeline import Engine
@@ -35,7 +35,9 @@ class Family(NamedTuple):
 
 
 def is_whisper(model: str | Path) -> bool:
-    """Whether it is the folder of a model of transformers, or looks like a name on the hub."""
+    """Whether it is a folder of transformers or of a run, or looks like a name on the hub."""
+    if whisper_folder.is_run(model):
+        return True
     try:
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):
@@ -109,22 +111,17 @@ def _read_bias(options: dict[str, Any]) -> "Bias | None":
 def _open_whisper(
     model: str | Path, options: WhisperOptions, beam: int, bias: "Bias | None"
 ) -> Family:
-    from .whisper._recognizer import MAX_SECONDS, RATE, Whisper
+    from .whisper._recognizer import RATE, Whisper
 
     whisper = Whisper(model, options, beam, bias)
-
-    def engine(nbest: int, part_seconds: float | None) -> Engine:
-        return Engine(
-            RATE, MAX_SECONDS, functools.partial(whisper.transcribe, nbest=nbest), whisper.batch
-        )
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> "Aligned":
         from . import _aligning
 
         _refuse_lexicon(lexicon)
-        return _aligning.by_transcript(engine(1, None), blocks, text)
+        return _aligning.by_transcript(whisper.engine(), blocks, text)
 
-    return Family(RATE, engine, align)
+    return Family(RATE, lambda nbest, _: whisper.engine(nbest), align)
 
 
 def _open_hybrid(path: Path, runtime: str, options: GraphOptions, bias: "Bias | None") -> Family:

@@ -65,6 +65,8 @@ def power_sgd(seed: int = 0) -> Compressor:
             jnp.zeros_like(x) if q is None else x - m
             for x, q, m in zip(arrays, memory, mean, strict=True)
         ]
+        # A column of zeros, as LoRA's first gradient leaves, would remain one for good.
+        q = jax.tree.map(lambda q, old: jnp.where(q.any(0, keepdims=True), q, old), q, memory)
         return Reduced(mean, rest, q)
 
     def traffic(arrays, rates, num_learners):

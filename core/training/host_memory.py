@@ -16,13 +16,13 @@ _LARGEST = 2**31 - 1  # that mallopt takes
 
 
 @functools.cache
-def keep_freed_memory() -> bool:
+def keep_freed_memory(share: float = 1 / 64) -> bool:
     """Makes glibc keep freed memory for reuse; returns whether it was configured (Linux only).
 
     Call it before JAX's first computation starts its threads: one arena then serves all of them,
-    since per-thread arenas cannot hold large buffers. Buffers above 1/64 of the machine's memory
-    (at most 2 GiB) are still released: kept, they fragment the heap, which grows to several times
-    its need. It does nothing if ``MALLOC_*`` or ``GLIBC_TUNABLES`` is set.
+    since per-thread arenas cannot hold large buffers. Buffers above `share` of the machine's memory
+    (at most 2 GiB) are still released: kept, they fragment the heap, which may grow to several
+    times its need. It does nothing if ``MALLOC_*`` or ``GLIBC_TUNABLES`` is set.
 
     Example:
         >>> keep_freed_memory()
@@ -37,7 +37,7 @@ def keep_freed_memory() -> bool:
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     settings = {
         _ARENA_MAX: 1,
-        _MMAP_THRESHOLD: min(memory // 64, _LARGEST),
+        _MMAP_THRESHOLD: min(int(share * memory), _LARGEST),
         _TRIM_THRESHOLD: _LARGEST,
     }
     return all([library.mallopt(name, value) == 1 for name, value in settings.items()])

@@ -106,6 +106,8 @@ class HybridRun:
     frozen_layers: int = 0
     """Freeze this many of the lowest Whisper encoder layers, and the convolutions; a frozen layer
     takes a third of the time."""
+    interpolation: float = 1.0
+    """Fraction of the trained change that the result keeps; less forgets less of other voices."""
 
     @property
     def speech(self) -> SpeechConfig:
@@ -138,6 +140,11 @@ class HybridRun:
             raise ValueError(
                 f"`mmi` must lie in 0..1 and `mmi_scale` be positive, got {self.mmi} and "
                 f"{self.mmi_scale}."
+            )
+        if not 0 < self.interpolation <= 1 or (self.interpolation < 1 and not self.start_from):
+            raise ValueError(
+                f"`interpolation` must lie in (0, 1], and be 1 without `--from`, got "
+                f"{self.interpolation}."
             )
         if self.mmi and self.start_from is None:
             raise ValueError(
@@ -231,6 +238,8 @@ RUNS = {
     ),
     # Adapts the bundled recognizer to a voice from a few minutes of recordings.
     "adapted": _ADAPTED,
+    # The same without forgetting other voices.
+    "gentle": dataclasses.replace(_ADAPTED, frozen_layers=3, interpolation=0.3),
     # The same in 4 bits, by four learners on a ring; short recordings alone, to compile once.
     "demo": dataclasses.replace(
         _ADAPTED,

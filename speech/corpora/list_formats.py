@@ -23,7 +23,18 @@ from ...core.files import table_file
 Columns = dict[str, Any]  # by name, without empty ones
 Lines = Iterable[tuple[int, Columns | ValueError]]  # by number in the file, from 1
 
-COLUMNS = ("audio", "name", "text", "split", "start", "end", "channel", "speaker", "duration")
+COLUMNS = (
+    "audio",
+    "name",
+    "text",
+    "split",
+    "start",
+    "end",
+    "channel",
+    "speaker",
+    "duration",
+    "language",
+)
 ALIASES = {
     "audio_filepath": "audio",
     "file_name": "audio",

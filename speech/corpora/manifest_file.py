@@ -40,6 +40,7 @@ def read(
     split_by: SplitBy = "texts",
     unsplit: list[str] | None = None,
     speakers: dict[str, str] | None = None,
+    written: dict[str, Columns] | None = None,
 ) -> list[Row]:
     """Loads a manifest.
 
@@ -53,6 +54,7 @@ def read(
         split_by: keeps speakers (or recordings) or equal texts together, where ``split`` is absent.
         unsplit: collects the names of the lines without a ``split``.
         speakers: collects the manifest's speakers, by utterance name.
+        written: collects the columns as the manifest has them, by utterance name.
 
     Returns:
         One row per usable line. A repeated name gets its start time, line number or both appended.
@@ -87,6 +89,8 @@ def read(
         names.add(row.name)
         if speakers is not None and columns.get("speaker"):
             speakers[row.name] = str(columns["speaker"])
+        if written is not None:
+            written[row.name] = columns
         if not row.split:
             audio = columns["audio"]
             groups[len(rows)] = (str(columns.get("speaker") or audio), audio, row.name)

@@ -2,11 +2,13 @@
 
 Parameters are the tensors of the checkpoint by their names, without the prefix ``model.``, in any
 floating-point type; sizes follow from their shapes.  Every function runs batched on any platform,
-and takes quantized parameters through `deployed`.
+and takes quantized parameters through `deployed`.  A linear layer with ``lora_A`` ``[rank, in]``
+and ``lora_B`` ``[out, rank]`` beside its ``weight`` W multiplies by W + B A.
 
 References:
     A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
         arXiv:2212.04356.
+    E. Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", 2021, arXiv:2106.09685.
 """
 
 import functools
@@ -167,7 +169,11 @@ def _heads(x: jax.Array) -> jax.Array:
 
 
 def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
-    y = x @ params[f"{name}.weight"].astype(x.dtype).T
+    rows = x.reshape(-1, x.shape[-1])  # XLA takes twice as long to sum a gradient over two axes
+    y = rows @ params[f"{name}.weight"].astype(x.dtype).T
+    if f"{name}.lora_A" in params:
+        y += rows @ params[f"{name}.lora_A"].T @ params[f"{name}.lora_B"].T
+    y = y.reshape(*x.shape[:-1], -1)
     return y + params[f"{name}.bias"][None, None] if f"{name}.bias" in params else y
 
 

@@ -3,7 +3,8 @@
 import dataclasses
 import hashlib
 import json
-from collections.abc import Callable
+import shutil
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +14,17 @@ import safetensors.numpy
 import tokenizers
 
 from ...core import hub
+from ...core.files import whole_folder
+from ..config import whisper_folder
 from .whisper_constants import HEAD
 
 _WEIGHTS, _INDEX = "model.safetensors", "model.safetensors.index.json"
+_PROCESSOR = (  # of each line the first file that exists
+    ("preprocessor_config.json", "processor_config.json"),
+    ("tokenizer_config.json",),
+    ("tokenizer.json",),
+    *((name,) for name in ("vocab.json", "merges.txt", "added_tokens.json", "normalizer.json")),
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -25,6 +34,7 @@ class Checkpoint:
     name: str
     find: Callable[[str], Path | None]  # a file by its name; None if there is none
     version: str  # changes whenever the weights do
+    packed: tuple[Path, ...] = ()  # the files with which a run was trained in 4 bits
 
     def read_json(self, name: str) -> dict[str, Any]:
         """A file of settings; empty if there is none."""
@@ -58,7 +68,7 @@ class Checkpoint:
         return params
 
     def load_tokenizer(self) -> tokenizers.Tokenizer:
-        """The tokenizer; of older files only one that decodes and knows the special tokens."""
+        """The tokenizer; of older files without merges, one that only decodes rightly."""
         if (path := self.find("tokenizer.json")) is not None:
             try:
                 return tokenizers.Tokenizer.from_str(path.read_text(encoding="utf-8-sig"))
@@ -67,10 +77,44 @@ class Checkpoint:
         pieces = self.read_json("vocab.json") | self.read_json("added_tokens.json")
         if not pieces:
             raise self._lacks("tokenizer.json", "processor")
-        tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE(pieces, []))
+        lines = path.read_text("utf-8").splitlines() if (path := self.find("merges.txt")) else []
+        merges = [(x[0], x[1]) for x in map(str.split, lines) if x and x[0] != "#version:"]
+        tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE(pieces, merges))
         tokenizer.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
         tokenizer.decoder = tokenizers.decoders.ByteLevel()
         return tokenizer
+
+    def find_processor(self) -> list[Path]:
+        """The files of features and tokenizer that transformers needs."""
+        found = (next(filter(None, map(self.find, names)), None) for names in _PROCESSOR)
+        return [path for path in found if path is not None]
+
+    def save(self, folder: Path, params: Mapping[str, Any], language: str | None) -> None:
+        """Atomically writes a folder for transformers: these settings, with other parameters.
+
+        Args:
+            folder: it is replaced.
+            params: floats, as `load_params` names them.
+            language: the code of the one to transcribe; None to detect it.
+        """
+        config = self.read_json("config.json") | {"dtype": "float32", "torch_dtype": "float32"}
+        generation = self.read_json("generation_config.json")
+        for settings in (config, generation):
+            for name in ("forced_decoder_ids", "language", "task", "_from_model_config"):
+                settings.pop(name, None)
+        if language is not None:
+            generation |= {"language": language, "task": "transcribe"}
+        tensors = {
+            name if name.startswith("proj_out") else f"model.{name}": np.ascontiguousarray(x)
+            for name, x in params.items()
+        }
+        with whole_folder.draft(folder) as draft:
+            for path in self.find_processor():
+                shutil.copyfile(path, draft / path.name)
+            for name, settings in {"config": config, "generation_config": generation}.items():
+                text = json.dumps(settings, indent=2)
+                (draft / f"{name}.json").write_text(f"{text}\n", encoding="utf-8")
+            (draft / _WEIGHTS).write_bytes(safetensors.numpy.save(tensors, {"format": "pt"}))
 
     def _lacks(self, what: str, owner: str) -> ValueError:
         return ValueError(
@@ -80,11 +124,13 @@ class Checkpoint:
 
 
 def open_checkpoint(name: str | Path) -> Checkpoint:
-    """Finds a Whisper model: a folder, or a name on the hub such as ``openai/whisper-base``.
+    """Finds a Whisper model: a folder, a run, or a name on the hub such as ``openai/whisper-base``.
 
     Raises:
         ValueError: if there is none, or it is another kind of model.
     """
+    if whisper_folder.is_run(name):
+        return _open_run(Path(name))
     if (folder := Path(name)).is_dir():
         stamps = [
             (x.name, x.stat().st_size, x.stat().st_mtime_ns)
@@ -112,6 +158,15 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
             f"{name}: only Whisper's own architecture runs: GELU, and heads of {HEAD}."
         )
     return found
+
+
+def _open_run(folder: Path) -> Checkpoint:
+    if not (folder / whisper_folder.MODEL).is_dir():
+        raise ValueError(f"{folder}: the run has not finished; its `gossamer train` resumes it.")
+    files = folder / whisper_folder.PACKED, folder / whisper_folder.ADAPTERS
+    found = open_checkpoint(folder / whisper_folder.MODEL)
+    packed = tuple(filter(Path.exists, files))
+    return dataclasses.replace(found, name=str(folder), packed=packed if len(packed) > 1 else ())
 
 
 def _damaged(path: Path) -> ValueError:

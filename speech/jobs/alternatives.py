@@ -4,6 +4,7 @@ Recordings are decoded in chunks and each chunk's lines are appended in one writ
 the recognizer; a restarted job drops a truncated last line and resumes after the one before.
 """
 
+import functools
 import json
 import os
 from collections.abc import Callable, Sequence
@@ -47,6 +48,25 @@ def decode(
     Raises:
         ValueError: if a line of the file is malformed, or `number` is larger than `beam`.
     """
+    read = functools.partial(
+        recognizer.transcribe_nbest,
+        model,
+        beam=beam,
+        nbest=number,
+        language_models=language_models,
+        cached=True,
+    )
+    return _decode(path, source, lambda some: read([x.waveform for x in some]), utterances, advance)
+
+
+def _decode(
+    path: str | os.PathLike[str],
+    source: str,
+    read: Callable[[list[Utterance]], list[list[Transcript]]],
+    utterances: Sequence[Utterance],
+    advance: Callable[[int], object],
+) -> int:
+    """`decode` for a recognizer of any family."""
     path = Path(path)
     finished, total = _finished(path, source), 0
     chunk: list[Utterance] = []
@@ -56,15 +76,7 @@ def decode(
         else:
             chunk.append(utterance)
         if chunk and (len(chunk) == CHUNK or index == len(utterances) - 1):
-            found = recognizer.transcribe_nbest(
-                model,
-                [each.waveform for each in chunk],
-                beam=beam,
-                nbest=number,
-                language_models=language_models,
-                cached=True,
-            )
-            _append(path, source, chunk, found)
+            _append(path, source, chunk, read(chunk))
             advance(len(chunk))
             total, chunk = total + len(chunk), []
     return total

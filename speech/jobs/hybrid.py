@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 import jax
+import optax
 from rich.console import Console
 
 from ...core import hub
@@ -220,7 +221,7 @@ def _fit(
     if model.policy is not None and "clips" not in variables:  # an export brings its own
         clips = _clips(config, model, current, path, utterances, targets)
         variables = variables | {"clips": clips}
-    variables = frame_loss.fit(
+    trained = frame_loss.fit(
         config,
         model,
         variables,
@@ -231,10 +232,12 @@ def _fit(
         stage=number,
         rivals=rivals,
     )
+    if config.interpolation < 1:
+        trained = optax.incremental_update(trained, variables, config.interpolation)
     kept = [frames for frames in targets if frames is not None]
     adapts = hybrid_source.is_export(config.start_from)
     return current._replace(
-        params=deploy_variables(model.policy, variables),
+        params=deploy_variables(model.policy, trained),
         log_priors=current.log_priors if adapts else count_priors(kept, current.tying.num_pdfs),
         quantize=config.quantize,
     )

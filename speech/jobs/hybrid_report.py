@@ -14,6 +14,12 @@ from ..runtime import packed_hybrid
 from ..training import training_data
 from . import evaluation, hybrid_source, run_report
 
+_LOSS = "The loss is the cross-entropy of the HMM state of a frame, in nats."
+_MMI = (
+    " It is mixed with MMI, which falls as the right states win against all other sequences of "
+    "phones, and may be negative."
+)
+
 
 def score(folder: Path, command: str) -> None:
     """Scores the run's test split, if any, prints it and writes `report.html` with `command`."""
@@ -25,10 +31,13 @@ def score(folder: Path, command: str) -> None:
     params = hybrid.read_run(folder).params["params"]
     run = run_report.summarize(config, folder / PACKED, params, corpus, result)
     if config.start_from is not None and hybrid_source.is_export(config.start_from):
-        run = run._replace(errors_before=_evaluate(config.start_from, corpus.test).errors)
+        before = _evaluate(config.start_from, corpus.test)
+        run, prompts = run_report.compare(run, corpus.test, before, result)
+    else:
+        prompts = evaluation.showcase(corpus.test, result)
     log = metrics.read_log(folder / "stages" / str(config.realignments))
-    prompts = evaluation.showcase(corpus.test, result)
-    run_report.show(folder, run._replace(command=command), prompts, log)
+    run = run._replace(command=command, loss=_LOSS + _MMI * bool(config.mmi))
+    run_report.show(folder, run, prompts, log)
 
 
 def _evaluate(folder: Path, utterances: Utterances) -> evaluation.Evaluation:

@@ -6,16 +6,21 @@ from typing import Any
 
 import cattrs
 import jax
+import numpy as np
 
 from ...core._guards.texts import show as show_text
 from ...core.quantization.policy import is_quantized
 from ...core.runs import run_folder
 from ..config.hybrid import HybridRun
 from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
-from ..corpora.corpus import Corpus
+from ..config.whisper import WhisperRun
+from ..corpora.corpus import Corpus, Utterances
 from ..reports import report, summary
 from ..reports.summary import PromptResult, RunSummary
-from .evaluation import Evaluation
+from ..scoring import word_error
+from .evaluation import Evaluation, _prompt_result
+
+_SHOWN = 5  # recordings
 
 
 def summarize(
@@ -30,16 +35,26 @@ def summarize(
         data: the corpus.
         result: on its test recordings.
     """
-    number = config.learners.number
-    learners = "one learner" if number == 1 else f"{number} learners"
     leaves = jax.tree.leaves(params, is_leaf=is_quantized)
-    return RunSummary(
-        title=f"{packed.parent.name}: speech recognition, trained by {learners}",
-        corpus=data.name,
-        num_prompts=len(data.test),
-        errors=result.errors,
+    return describe(config, packed.parent, data, result)._replace(
         num_parameters=sum(math.prod(leaf.shape) for leaf in leaves),
         num_bytes=packed.stat().st_size,
+    )
+
+
+def describe(
+    config: SpeechConfig | HybridRun | WhisperRun, folder: Path, data: Corpus, result: Evaluation
+) -> RunSummary:
+    """`summarize` without the size of the recognizer."""
+    number = config.learners.number
+    learners = "one learner" if number == 1 else f"{number} learners"
+    return RunSummary(
+        title=f"{folder.name}: speech recognition, trained by {learners}",
+        corpus=data.name,
+        num_prompts=len(result.transcripts),
+        errors=result.errors,
+        num_parameters=0,
+        num_bytes=0,
         real_time_factor=None if math.isnan(result.real_time_factor) else result.real_time_factor,
         num_learners=number,
         topology=_describe_exchange(config.learners, config.compression),
@@ -49,6 +64,26 @@ def summarize(
         versions={name: str(value) for name, value in run_folder.versions().items()},
         attribution=data.attribution,
     )
+
+
+def compare(
+    run: RunSummary, utterances: Utterances, before: Evaluation, after: Evaluation
+) -> tuple[RunSummary, list[PromptResult]]:
+    """The summary of an adaptation, and recordings to show with both of their transcripts.
+
+    They are a random sample, first of those whose transcript changed, for better or worse.
+    """
+    old, new = ([x.text for x in each.transcripts] for each in (before, after))
+    change = word_error.paired_difference(utterances.texts, old, new)
+    order = np.random.default_rng(0).permutation(len(new)).tolist()
+    order.sort(key=lambda x: (old[x] == new[x], not 4 <= len(utterances.texts[x].split()) <= 14))
+    prompts = [
+        _prompt_result(utterances[x], after.transcripts[x])._replace(
+            reference=utterances.texts[x], before=old[x]
+        )
+        for x in order[:_SHOWN]
+    ]
+    return run._replace(errors_before=before.errors, change=change), prompts
 
 
 def show(

@@ -41,13 +41,18 @@ def render_prompt(prompt: summary.PromptResult) -> str:
     rate = f", word error rate {summary.format_percent(errors / words)}" if words else ""
     seconds = len(prompt.log_mel) / _FRAMES_PER_SECOND
     name = html.escape(prompt.name)
+    if prompt.before is None:
+        texts = _render_alignment(columns, "recognized")
+    else:
+        before = word_error.align(prompt.reference, prompt.before)
+        texts = _render_alignment(before, "before") + _render_alignment(columns, "after")
     return (
         f'<article class="card prompt" data-seconds="{seconds:.2f}"><div class="prompt-head">'
         f"<h3>{name}</h3><p><strong>{summary.describe_errors(columns)}</strong>{rate}</p></div>"
         f"{_render_spectrogram(prompt, seconds)}"
         f'<audio controls preload="metadata" aria-label="Recording {name}" '
         f'src="{page.to_url(_encode_wav(prompt), "audio/wav")}"></audio>'
-        f"{_render_alignment(columns)}</article>"
+        f"{texts}</article>"
     )
 
 
@@ -121,7 +126,7 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> str:
     )
 
 
-def _render_alignment(columns: Sequence[word_error.Column]) -> str:
+def _render_alignment(columns: Sequence[word_error.Column], title: str) -> str:
     items = []
     for reference, hypothesis in columns:
         kind = summary.classify(reference, hypothesis)
@@ -129,7 +134,7 @@ def _render_alignment(columns: Sequence[word_error.Column]) -> str:
         below = _render_word("hyp", hypothesis, kind)
         items.append(f"<li>{above}{below}</li>")
     return (
-        '<ol class="alignment"><li class="row-names"><span>reference</span><span>recognized</span>'
+        f'<ol class="alignment"><li class="row-names"><span>reference</span><span>{title}</span>'
         f"</li>{''.join(items)}</ol>"
     )
 

@@ -61,7 +61,7 @@ def render_report(
         tiles=_render_tiles(run),
         corpus=html.escape(run.corpus),
         rows=_render_rows(summary.list_facts(run)),
-        curves=_render_curves(log),
+        curves=_render_curves(log, run.loss),
         prompts=_render_prompts(prompts),
         command=html.escape(run.command),
         config=html.escape(config),
@@ -103,6 +103,9 @@ def _render_tiles(run: summary.RunSummary) -> str:
     if run.real_time_factor is not None:
         speed = f"{1.0 / max(run.real_time_factor, 1e-9):.3g} times as fast as speech"
         tiles.append(("Real-time factor", f"{run.real_time_factor:.3g}", speed))
+    if (before := run.errors_before) is not None:
+        interval = f"{summary.format_percent(before.low)} to {summary.format_percent(before.high)}"
+        tiles.insert(0, ("Before adaptation", summary.format_percent(before.rate), interval))
     cells = "".join(
         f"<div><dt>{label}</dt><dd>{value}<small>{note}</small></dd></div>"
         for label, value, note in tiles
@@ -117,11 +120,12 @@ def _render_rows(facts: Sequence[tuple[str, str]]) -> str:
     )
 
 
-def _render_curves(log: Sequence[Mapping[str, Any]]) -> str:
+def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
     captions = (
         (
             figures.draw_loss(log),
-            "Training loss, auxiliary parts included: as logged, faint, and its running mean."
+            html.escape(loss or "The training loss includes its auxiliary parts.")
+            + " It is drawn as logged, faint, and as its running mean."
             + (VALIDATED if any("validation/wer" in line for line in log) else ""),
         ),
         (
@@ -150,14 +154,16 @@ def _render_curves(log: Sequence[Mapping[str, Any]]) -> str:
 def _render_prompts(prompts: Sequence[summary.PromptResult]) -> str:
     if not prompts:
         return ""
+    which = "" if prompts[0].before is None else ", first those whose transcript changed"
     legend = "".join(
         f'<li><span class="mark {style}"><b>{sign}</b>{name}</span></li>'
         for style, sign, name in prompt_card.ERROR_MARKS.values()
     )
     return (
         '<section aria-labelledby="prompts"><h2 id="prompts">Listen and compare</h2>'
-        '<p class="lead">Held-out recordings. Each vertical line is a word, each tick a character, '
-        "at the moment the recognizer emitted it; mel bands rise from low to high pitch.</p>"
+        f'<p class="lead">Held-out recordings, drawn at random{which}. Each vertical line is a '
+        "word, each tick a character, at the moment the recognizer emitted it; mel bands rise from "
+        "low to high pitch.</p>"
         f'<ul class="legend" aria-label="Marks of errors">{legend}</ul>'
         f'<div class="prompts">{"".join(map(prompt_card.render_prompt, prompts))}</div></section>'
     )

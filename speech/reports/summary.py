@@ -34,6 +34,7 @@ class PromptResult(NamedTuple):
     sample_rate: int  # Hz
     log_mel: np.ndarray  # [frames, bands], one frame each 10 ms
     labels: Sequence[tuple[str, float]]  # emitted characters and their times in seconds, in order
+    before: str | None = None  # the hypothesis of the recognizer that was adapted
 
 
 class RunSummary(NamedTuple):
@@ -57,6 +58,8 @@ class RunSummary(NamedTuple):
     versions: Mapping[str, str] = {}
     attribution: str = ""  # the credit that the corpus requires
     errors_before: word_error.WordErrorRate | None = None  # of the recognizer that was adapted
+    change: word_error.Difference | None = None  # from that one's word error rate
+    loss: str = ""  # what the logged loss is, in a sentence
 
 
 def classify(reference: str | None, hypothesis: str | None) -> str:
@@ -113,7 +116,19 @@ def state_verdict(summary: RunSummary) -> str:
         f"{format_percent(errors.low)} to {format_percent(errors.high)}, on "
         f"{summary.num_prompts:,} held-out prompts with {errors.words:,} words."
         + ("" if before is None else f" Before adaptation: {format_percent(before.rate)}.")
+        + ("" if summary.change is None else f" {_judge(summary.change)}")
     )
+
+
+def _judge(difference: word_error.Difference) -> str:
+    is_chance = difference.low <= 0 <= difference.high
+    kind = "within chance" if is_chance else "more than chance"
+    return f"The change, {_format_change(difference)}, is {kind}."
+
+
+def _format_change(difference: word_error.Difference) -> str:
+    change, low, high = (f"{100 * x:+.1f}" for x in difference)
+    return f"{change} points ({low} to {high})"
 
 
 def list_facts(summary: RunSummary) -> list[tuple[str, str]]:
@@ -122,6 +137,7 @@ def list_facts(summary: RunSummary) -> list[tuple[str, str]]:
     rates = {"Word error rate": errors, "Before adaptation": summary.errors_before}
     facts = [
         *((label, _format_rate(rate)) for label, rate in rates.items() if rate is not None),
+        *([("Change, paired", _format_change(summary.change))] if summary.change else []),
         ("Character error rate", format_percent(errors.character_error_rate)),
         ("Substitutions", f"{errors.substitutions:,}"),
         ("Deletions", f"{errors.deletions:,}"),
@@ -170,6 +186,11 @@ def print_summary(
         console.print(Text(f"{one_line(prompt.name)}: {describe_errors(columns)}", style="dim"))
         for line in layout_alignment(columns, width=console.width):
             console.print(line)
+        if prompt.before is not None:
+            console.print(Text(f"was {one_line(prompt.before)}", style="dim"))
+    if summary.change is not None:
+        console.print()
+        console.print(Text(state_verdict(summary)))
 
 
 def layout_alignment(columns: Sequence[word_error.Column], *, width: int) -> list[Text]:

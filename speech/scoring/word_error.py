@@ -93,6 +93,33 @@ def word_error_rate(
     )
 
 
+class Difference(NamedTuple):
+    """How a word error rate exceeds another one on the same utterances."""
+
+    change: float
+    low: float  # ends of the interval of a paired bootstrap
+    high: float
+
+
+def paired_difference(
+    references: Sequence[str], first: Sequence[str], second: Sequence[str]
+) -> Difference:
+    """The word error rate of the second hypotheses minus that of the first, with a 95% interval.
+
+    Utterances are resampled in pairs, so the spread between them does not widen the interval.
+
+    Example:
+        >>> paired_difference(["a b", "c d"], ["a x", "c x"], ["a b", "c d"])
+        Difference(change=-0.5, low=-0.5, high=-0.5)
+    """
+    before, after = (
+        np.array([_count(*pair) for pair in zip(references, each, strict=True)])
+        for each in (first, second)
+    )
+    more, words = (after - before)[:, :3].sum(axis=1), before[:, 3]
+    return Difference(_ratio(more.sum(), words.sum()), *_bootstrap(more, words, 0.95, 10_000, 0))
+
+
 def align(reference: str, hypothesis: str) -> list[Column]:
     """Aligns the words of a hypothesis with those of its reference.
 

@@ -6,22 +6,22 @@ even then in two halves.
 """
 
 import dataclasses
+import functools
 import math
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import jax
 import numpy as np
 
-from ...core.files.data_folder import cache_dir
 from ...core.quantization.native import calls
 from ..audio import pauses
 from ..decoding import _biasing
 from ..decoding.options import WhisperOptions
 from ..features.whisper_mel import RATE, window
 from ..hub.whisper_files import open_checkpoint
-from ..transcriber._pipeline import Heard, Piece
+from ..transcriber._pipeline import Engine, Heard, Piece, Pipeline, ahead
 from ..transcript import Transcript, Word, _join_words, join_pieces
 from . import _search, _timing, _weights
 from ._programs import LENGTH, LONGEST, Programs
@@ -66,7 +66,6 @@ class Whisper:
             )
         self._language = options.language or (self._tokens.language if len(known) > 1 else "en")
         self.beam, self._bias = beam, bias
-        folder = cache_dir() / "whisper" / checkpoint.version
         bits, is_cpu = options.bits, jax.default_backend() == "cpu"
         if bits < 32 and is_cpu and not calls.register():  # XLA would unpack them for each token
             warnings.warn(
@@ -75,10 +74,27 @@ class Whisper:
                 stacklevel=2,
             )
             bits = 32
-        params = _weights.load(checkpoint, self._tokens, bits, folder)
-        self._programs = Programs(params, bits, folder / "programs")
+        params = _weights.load(checkpoint, self._tokens, bits)
+        self._programs = Programs(params, bits, _weights.cache_folder() / "programs")
         rows = 4 if is_cpu else 16
         self.batch = rows if self.beam == 1 else rows // 4
+
+    def engine(self, nbest: int = 1) -> Engine:
+        """What a pipeline needs of it."""
+        transcribe = functools.partial(self.transcribe, nbest=nbest)
+        return Engine(RATE, MAX_SECONDS, transcribe, self.batch)
+
+    def transcribe_all(self, waveforms: Iterable[np.ndarray], nbest: int = 1) -> list[Heard]:
+        """What `gossamer transcribe` makes of each of some recordings, which share batches."""
+        pipeline = Pipeline(self.engine(nbest))
+        return [
+            Heard(
+                join_pieces([part.transcripts for part in parts], nbest),
+                [word for part in parts for word in part.words],
+                getattr(parts[-1], "language", None),
+            )
+            for parts in map(list, ahead((pipeline.read([x]) for x in waveforms), self.batch))
+        ]
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int = 1) -> list[Heard]:
         """What is said in up to `batch` pieces of at most `MAX_SECONDS`."""

@@ -60,6 +60,11 @@ class Tokens:
         penalties[self._suppressed] = penalties[self.end + 1 :] = -np.inf
         return penalties
 
+    def encode(self, text: str) -> list[int]:
+        """The tokens of a text; what looks like a special token stays text."""
+        self.tokenizer.encode_special_tokens = True
+        return self.tokenizer.encode(text, add_special_tokens=False).ids
+
     def decode(self, tokens: Sequence[int]) -> str:
         """Their text."""
         return self.tokenizer.decode(list(tokens))

@@ -10,7 +10,9 @@ import numpy as np
 
 from ...core._guards.texts import show
 from ...core.files import table_file
+from ...core.files.data_folder import cache_dir
 from ...core.quantization import load_pretrained
+from ...core.quantization.files import _weight_file
 from .. import audio
 from ..features import whisper_mel
 from ..hub import whisper
@@ -23,17 +25,25 @@ _BYTES = 0.55  # for each weight in 4 bits; the most sensitive matrices fill tha
 _POSITIONS = r".*embed_positions.*"
 
 
-def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, folder: Path) -> Any:
-    """The parameters for `deployed` functions; `folder` is the checkpoint's own in the cache."""
+def cache_folder() -> Path:
+    """Where quantized weights are kept, by checkpoint, and compiled programs, which are shared."""
+    return cache_dir() / "whisper"
+
+
+def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, mixed: bool = True) -> Any:
+    """The parameters for `deployed` functions; without `mixed`, 4 bits hold for all matrices."""
     if bits == 32:
         return {name: np.asarray(x, np.float32) for name, x in checkpoint.load_params().items()}
-    path = folder / f"{bits}-bits.safetensors"
+    if bits == 4 and checkpoint.packed:
+        return {name: x for path in checkpoint.packed for name, x in read(path).items()}
+    name = f"{bits}-bits.safetensors" if mixed else f"{bits}-bits-only.safetensors"
+    path = cache_folder() / checkpoint.version / name
     with contextlib.suppress(ValueError):  # missing or damaged
         return load_pretrained(path, whisper.apply).params
     from ...core.quantization import quantize_pretrained
 
-    folder.mkdir(parents=True, exist_ok=True)
-    params = load(checkpoint, tokens, 32, folder)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    params = load(checkpoint, tokens, 32)
     params |= {
         name: x.astype(np.float16) for name, x in params.items() if "embed_positions" in name
     }
@@ -42,10 +52,20 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, folder: Path) -> Any
     )
     batches = _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1])
     size = sum(x.nbytes if x.dtype == np.float16 else _BYTES * x.size for x in params.values())
-    options = {"keep": _POSITIONS, "max_bytes": int(size + 1e6) if bits == 4 else None}
+    options = {"keep": _POSITIONS, "max_bytes": int(size + 1e6) if bits == 4 and mixed else None}
     small = quantize_pretrained(whisper.apply_packed, params, batches, weight_bits=bits, **options)
     small.save(path)
     return small.params
+
+
+def read(path: Path) -> dict[str, Any]:
+    """The parameters in a file of a run."""
+    return _weight_file.read(path, "train anew in another folder").leaves
+
+
+def write(path: Path, params: dict[str, Any]) -> None:
+    """Atomically writes what `read` loads."""
+    _weight_file.write(path, _weight_file.Contents(params, {}, {}))
 
 
 def _calibration_batches(tokens: Tokens, filters: int) -> Iterator[tuple[np.ndarray, ...]]:
@@ -66,7 +86,7 @@ def _calibration_batches(tokens: Tokens, filters: int) -> Iterator[tuple[np.ndar
         speech = np.concatenate([_read_prompt(row, rate) for row in chosen])
         features = whisper_mel.window(_vary(speech[: 150 * _FRAMES], random), _FRAMES, filters)
         sentences = "".join(f" {x['text'].capitalize()}." for x in chosen)
-        said = np.array(tokens.tokenizer.encode(sentences, add_special_tokens=False).ids)
+        said = np.array(tokens.encode(sentences))
         texts = [[*tokens.prefix("en"), *said]]
         while sum(map(len, texts)) < _TOKENS:
             language = random.choice([*tokens.languages][:30] or ["en"])

@@ -80,3 +80,14 @@ def test_orthonormal_columns_span_those_given(key):
     np.testing.assert_allclose(q.T @ q, np.eye(6), atol=1e-5)
     np.testing.assert_allclose(q @ (q.T @ x), x, rtol=1e-4, atol=1e-4)
     np.testing.assert_array_equal(orthonormalize(jnp.zeros((4, 2))), 0.0)
+
+
+def test_a_first_gradient_of_zeros_does_not_end_the_training():
+    compressor, matrix = power_sgd(), jnp.outer(jnp.arange(8.0), jnp.arange(6.0))
+
+    def second(x):
+        first = compressor.reduce([0 * x], [3.0], compressor.init([x], [3.0]), 0, "learner")
+        return compressor.reduce([x], [3.0], first.memory, 1, "learner").mean[0]
+
+    found = learners.parallelize(second, 2)(jnp.stack([matrix, matrix]))
+    np.testing.assert_allclose(found[0], matrix, atol=1e-4)

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import scipy.stats
 
-from gossamer.speech.scoring.word_error import align, word_error_rate
+from gossamer.speech.scoring.word_error import align, paired_difference, word_error_rate
 
 WORDS = ["press", "one", "two", "three", "for", "the", "sales", "department", "please", "hold"]
 
@@ -123,3 +123,12 @@ def test_an_alignment_spells_both_texts(seed):
 def test_bad_arguments_are_named(arguments, options, error, message):
     with pytest.raises(error, match=message):
         word_error_rate(*arguments, **options)
+
+
+def test_a_paired_difference_ignores_the_spread_between_utterances():
+    references = ["a b c d"] * 20
+    first = ["a b c x"] * 10 + ["x x x x"] * 10
+    second = ["a b c d"] * 10 + ["a x x x"] * 10
+    assert paired_difference(references, first, second) == (-0.25, -0.25, -0.25)
+    change, low, high = paired_difference(references, first, first[::-1])
+    assert low < change == 0 < high

@@ -37,7 +37,7 @@ def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, monkeypatch, 
         printed = capsys.readouterr()
         assert gossamer.speech.word_error_rate([plain(TEXT)], [plain(printed.out)]).rate < 0.15
         assert ("quantizing to 4 bits" in printed.err) == is_first
-    (path,) = _recognizer.cache_dir().glob("whisper/*/4-bits.safetensors")
+    (path,) = _weights.cache_dir().glob("whisper/*/4-bits.safetensors")
     assert path.stat().st_size < 24e6
     small = gossamer.load_pretrained(path, print)
     inputs = small.params, np.zeros((3, 200, 80), np.float32), np.zeros((3, 5), np.int32)

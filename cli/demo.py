@@ -1,0 +1,66 @@
+"""``gossamer demo``: transcribe, quantize Whisper, and adapt it with gossiping learners."""
+
+import dataclasses
+import time
+from pathlib import Path
+
+import tyro
+
+from ..core._guards.texts import show
+from . import train_hybrid, train_whisper, transcribe
+
+DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
+telephone voice with four learners on a ring. It takes under five minutes on two cores."""
+
+_MODEL = "openai/whisper-tiny"
+_PROMPTS = "agent-newlocation", "confbridge-conf-end", "demo-echodone"  # of the test split
+
+
+@dataclasses.dataclass(frozen=True)
+class _Arguments:
+    run: Path = Path("runs/adaptation")
+    """Run folder, with the report."""
+
+
+def main(words: list[str]) -> int:
+    """Runs the command; see the module."""
+    run = tyro.cli(_Arguments, prog="gossamer demo", description=DESCRIPTION, args=words).run
+    show("1. The bundled recognizer transcribes a recording:\n")
+    transcribe.main(["--example"])
+    from ..speech.hub.whisper_files import open_checkpoint
+
+    show(f"\n2. {_MODEL}, from the Hugging Face hub, in 32 and in 4 bits:\n")
+    try:
+        checkpoint = open_checkpoint(_MODEL)
+        checkpoint.find("model.safetensors")
+        checkpoint.find_processor()
+    except ValueError:
+        show("The hub cannot be reached, so the demo goes on with the bundled recognizer.")
+        show("\n3. Four learners adapt it to an English telephone voice:\n")
+        return train_hybrid.main(["demo", "--run", f"{run}-bundled"])
+    for bits in (32, 4):
+        _compare(bits)
+    show("3. Four learners on a ring adapt it to an Italian telephone voice:\n")
+    return train_whisper.main(["demo", "--run", str(run)])
+
+
+def _compare(bits: int) -> None:
+    """Shows the size, speed and transcripts of Whisper in so many bits."""
+    import jax
+
+    from ..speech import api
+    from ..speech.hub.whisper_files import open_checkpoint
+    from ..speech.whisper import _tokens, _weights
+
+    recognizer = api.load(_MODEL, bits=bits, language="en")
+    paths = [Path(api.__file__).with_name("prompts") / f"{name}.flac" for name in _PROMPTS]
+    texts = [recognizer.transcribe(path).text for path in paths]  # compiles
+    start = time.perf_counter()
+    for path in paths:
+        recognizer.transcribe(path)
+    seconds = (time.perf_counter() - start) / len(paths)
+    checkpoint = open_checkpoint(_MODEL)
+    arrays = jax.tree.leaves(_weights.load(checkpoint, _tokens.Tokens(checkpoint), bits))
+    size = sum(x.nbytes for x in arrays) / 1e6
+    show(f"{bits} bits: {size:.0f} MB, {1000 * seconds:.0f} ms for a recording")
+    show("".join(f"  {text}\n" for text in texts))

@@ -1,0 +1,44 @@
+"""``gossamer train whisper``: fine-tune Whisper in a resumable run folder."""
+
+import shlex
+import sys
+
+import tyro
+
+from ..core._guards.texts import show
+from ..core.training.host_memory import keep_freed_memory
+from ..speech.config import whisper_folder
+from ..speech.config.whisper import RUNS, WhisperRun
+from . import train
+
+DESCRIPTION = """Fine-tune Whisper on your recordings, and compare word errors before and after.
+The same command resumes an interrupted run.
+
+examples:
+  gossamer train whisper --data.corpus calls.tsv --run runs/calls      adapters on a 4-bit base
+  gossamer train whisper --from openai/whisper-tiny --rank 0 --data.corpus calls.tsv   all weights
+  gossamer train whisper demo                                          four gossiping learners"""
+
+
+def main(words: list[str]) -> int:
+    """Runs the command; see the module."""
+    command, default = shlex.join(["gossamer", "train", "whisper", *words]), WhisperRun()
+    if words and words[0] in RUNS:
+        default, words = RUNS[words[0]], words[1:]
+    config = tyro.cli(
+        WhisperRun,
+        default=default,
+        prog="gossamer train whisper",
+        description=DESCRIPTION,
+        args=words,
+    )
+    keep_freed_memory(1 / 8)  # else clearing the pages of a step takes a fifth of its time
+    train.offer_devices(config)
+    from ..core import processes
+    from ..speech.jobs import _whisper_report, whisper  # after parsing, for quick help
+
+    folder = whisper.train(config)
+    if processes.is_first():
+        show(f"For transformers: {folder / whisper_folder.MODEL}", file=sys.stderr)
+        _whisper_report.score(folder, command)
+    return 0

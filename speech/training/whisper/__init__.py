@@ -1,0 +1,1 @@
+"""Fine-tuning of Whisper: its data, batches, trainable parameters and loss."""

@@ -1,0 +1,148 @@
+"""Fine-tuning as a user runs it, on a miniature Whisper that learns to tell two prompts apart."""
+
+import json
+import shutil
+
+import jax
+import numpy as np
+import pytest
+
+import gossamer
+from gossamer.cli import demo
+from gossamer.cli.main import main
+from gossamer.core.runs import metrics
+from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.hub import whisper
+from gossamer.speech.hub.whisper_files import open_checkpoint
+from gossamer.speech.training.whisper._batches import WindowBatches
+from gossamer.speech.whisper import _weights
+from gossamer.speech.whisper._tokens import Tokens
+
+TEXTS = {"auth-thankyou": "Grüße, 42 <|en|>!", "vm-goodbye": "Ade."}
+WRITTEN = {"auth-thankyou": "Grüße, 42 !", "vm-goodbye": "Ade."}  # without marks
+
+
+@pytest.fixture
+def train(miniature, tmp_path, monkeypatch):
+    monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "data"))
+    monkeypatch.setattr(_weights, "cache_dir", lambda: miniature.with_name("cache"))
+    monkeypatch.setattr(_weights, "_BATCHES", 6)
+    monkeypatch.chdir(tmp_path)
+    rows = [
+        f"{PROMPTS / name}.flac\t{text}\t{split}\tde-AT\n"
+        for split in ("train", "dev")
+        for name, text in TEXTS.items()
+    ]
+    (tmp_path / "list.tsv").write_text("audio\ttext\tsplit\tlanguage\n" + "".join(rows))
+    common = f"train whisper --from {miniature} --data.corpus list.tsv --data.windows 6"
+    return lambda words: main(f"{common} --data.batch-seconds 12 {words}".split())
+
+
+@pytest.mark.slow
+def test_all_weights_learn_texts_as_written_and_every_command_opens_the_run(train, capsys):
+    words = "--rank 0 --optimizer.steps 150 --optimizer.peak-learning-rate 5e-3 --run run"
+    assert train(words) == 0
+    assert "Word error rate 0.0%" in capsys.readouterr().out
+    assert metrics.read_log("run")[-1]["validation/loss"] < 0.1
+    for folder in ("run", "run/model"):
+        recognizer = gossamer.speech.load(folder, bits=32, vad=False)
+        for name, text in WRITTEN.items():
+            found = recognizer.transcribe(PROMPTS / f"{name}.flac")
+            assert (found.text, found.language) == (text, "de")
+    assert main(["evaluate", "run", "--bits", "32"]) == 0
+    assert "list: word error rate 0.0%" in capsys.readouterr().out
+    assert main(["evaluate", "run"]) == 0
+    assert "Change, paired" in capsys.readouterr().out
+    assert train(words + " --seed 1") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["", "--quantize int4_paper"])
+def test_adapters_train_on_four_bits_and_merge_for_transformers(train, words):
+    rate = "--optimizer.peak-learning-rate 1e-2"
+    assert train(f"--optimizer.steps 40 {rate} --interpolation 0.9 --run run {words}") == 0
+    losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
+    assert losses[-1] < 0.7 * losses[0]
+    run = open_checkpoint("run")
+    packed = _weights.load(run, Tokens(run), 4)
+    assert packed["decoder.layers.0.fc1.weight"].activation.bits == (4 if words else 8)
+    inputs = np.ones((1, 100, 80), np.float32), np.array([[257, 259, 261, 263, 220, 32]])
+    deployed = jax.jit(gossamer.deployed(whisper.apply))(packed, *inputs)
+    merged = jax.jit(whisper.apply)(run.load_params(), *inputs)
+    # They differ by the rounding of activations alone: to 8 bits about 1%, to 4 bits 16 times that.
+    assert np.std(deployed - merged) < (0.3 if words else 0.02) * np.std(merged)
+    assert json.loads(run.find("generation_config.json").read_text())["language"] == "de"
+
+
+@pytest.mark.slow
+def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monkeypatch, capsys):
+    listing = f"alternatives {miniature} --corpus list.tsv --beam 2 --number 2 --output n.jsonl"
+    assert main(listing.split()) == 0
+    words = (
+        "--rank 0 --optimizer.steps 6 --checkpoint-every 2 --validate-every 0 --learners 2 "
+        "--augmentation.length-perturb.probability 0.5 --label-noise.switchout 0.5 "
+        "--label-noise.scheduled-sampling 0.3 --label-noise.language-model-steps 10 "
+        "--label-noise.nbest 0.3 --label-noise.alternatives n.jsonl --run "
+    )
+    assert train(words + "whole") == 0
+    load = WindowBatches.load
+    monkeypatch.setattr(WindowBatches, "load", lambda self, n: load(self, n) if n < 3 else 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        train(words + "parts")
+    monkeypatch.setattr(WindowBatches, "load", load)
+    assert main(["evaluate", "parts"]) == 2
+    assert "has not finished" in capsys.readouterr().err
+    assert train(words + "parts") == 0
+    whole, parts = (open_checkpoint(x).load_params() for x in ("whole", "parts"))
+    jax.tree.map(np.testing.assert_array_equal, whole, parts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--engine threads",
+        "--learners.algorithm ssgd --compression.scheme power_sgd --compression.dense-steps 0",
+    ],
+)
+def test_other_learners_train_both_factors(train, words):
+    assert train(f"--optimizer.steps 5 --learners 2 --validate-every 0 --run run {words}") == 0
+    trained = _weights.read(open_checkpoint("run").packed[1])
+    assert np.all(trained["encoder.layers.0.fc1.lora_B"].any(axis=0))
+    assert np.abs(trained["encoder.layers.0.fc1.lora_A"]).max() > 64**-0.5  # its first bound
+
+
+@pytest.mark.parametrize(
+    ("words", "row", "message"),
+    [
+        ("--rank -1", "", "`rank` must be at least 0"),
+        ("--interpolation 2", "", "`interpolation` must be in"),
+        ("--data.windows 40", "", "between 1 and 30 s"),
+        ("--rank 0 --quantize int4_max", "", "leave out `--rank 0`"),
+        ("--data.language Klingon", "", "knows the language(s) de en, not 'Klingon'"),
+        ("", "a.wav\tHi\ttrain\tfr", "line 6: this model knows the language(s) de en"),
+        ("", f"a.wav\t{'a' * 500}\ttrain\tde", "line 6: `text` has 501 tokens"),
+        ("", "a.wav\tHi\ttrain\tde", "line 6: a.wav"),
+    ],
+)
+def test_bad_input_is_refused_and_leaves_no_run(train, tmp_path, capsys, words, row, message):
+    with (tmp_path / "list.tsv").open("a") as file:
+        file.write(row)
+    assert train(words) == 2
+    assert message in capsys.readouterr().err
+    assert not (tmp_path / "runs").exists()
+
+
+@pytest.mark.slow
+def test_the_demo_compares_widths_and_trains_its_preset(miniature, train, monkeypatch, capsys):
+    trained = []
+    monkeypatch.setattr(demo.train_whisper, "main", lambda words: trained.append(words))
+    monkeypatch.setattr(demo.train_hybrid, "main", lambda words: trained.append(words))
+    monkeypatch.setattr(demo, "_MODEL", str(shutil.copytree(miniature, "model")))
+    assert main(["demo", "--run", "a"]) == 0
+    printed = capsys.readouterr().out
+    assert all(x in printed for x in ("your password", "32 bits: 1 MB", "4 bits: 0 MB"))
+    monkeypatch.setattr(demo, "_MODEL", "not a name")
+    assert main(["demo", "--run", "a"]) == 0
+    assert "The hub cannot be reached" in capsys.readouterr().out
+    assert trained == [["demo", "--run", "a"], ["demo", "--run", "a-bundled"]]
