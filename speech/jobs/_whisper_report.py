@@ -63,7 +63,8 @@ def score(folder: Path, command: str) -> None:
         return
     texts = tuple(map(normalize, held_out.texts, languages))
     held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if config.rank else 32
-    before, after = (_evaluate(x, held_out, languages, bits) for x in (config.start_from, folder))
+    before = _evaluate(config.start_from, held_out, languages, 32 if config.quantize else bits)
+    after = _evaluate(folder, held_out, languages, bits)
     files = checkpoint.packed or [folder / MODEL / "model.safetensors"]
     result = json.loads((folder / "result.json").read_bytes())
     run = run_report.describe(config, folder, written.corpus, after)._replace(
@@ -73,12 +74,12 @@ def score(folder: Path, command: str) -> None:
         num_steps=result["steps"],
         training_seconds=result["training_seconds"],
         command=command,
-        loss=_LOSS,
+        errors_before=before.errors,
     )
-    run, prompts = run_report.compare(run, held_out, before, after)
-    result |= dict(summary.list_facts(run))
+    prompts, remarks = run_report.compare(held_out, before, after, _LOSS)
+    result |= dict(summary.list_facts(run, remarks.change))
     whole_file.write_text(folder / "result.json", json.dumps(result, indent=2) + "\n")
-    run_report.show(folder, run, prompts, metrics.read_log(folder))
+    run_report.show(folder, run, prompts, metrics.read_log(folder), remarks)
 
 
 def _evaluate(

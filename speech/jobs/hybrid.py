@@ -23,7 +23,7 @@ import itertools
 import json
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import jax
 import optax
@@ -233,7 +233,7 @@ def _fit(
         rivals=rivals,
     )
     if config.interpolation < 1:
-        trained = optax.incremental_update(trained, variables, config.interpolation)
+        trained = cast(Any, optax.incremental_update(trained, variables, config.interpolation))
     kept = [frames for frames in targets if frames is not None]
     adapts = hybrid_source.is_export(config.start_from)
     return current._replace(

@@ -10,6 +10,7 @@ from ..config.hybrid import HybridRun
 from ..config.hybrid_folder import PACKED
 from ..corpora.corpus import Utterances
 from ..decoding import hybrid, word_search
+from ..reports.summary import Remarks
 from ..runtime import packed_hybrid
 from ..training import training_data
 from . import evaluation, hybrid_source, run_report
@@ -30,14 +31,15 @@ def score(folder: Path, command: str) -> None:
     result = _evaluate(folder, corpus.test)
     params = hybrid.read_run(folder).params["params"]
     run = run_report.summarize(config, folder / PACKED, params, corpus, result)
+    loss = _LOSS + _MMI * bool(config.mmi)
     if config.start_from is not None and hybrid_source.is_export(config.start_from):
         before = _evaluate(config.start_from, corpus.test)
-        run, prompts = run_report.compare(run, corpus.test, before, result)
+        run = run._replace(errors_before=before.errors)
+        prompts, remarks = run_report.compare(corpus.test, before, result, loss)
     else:
-        prompts = evaluation.showcase(corpus.test, result)
+        prompts, remarks = evaluation.showcase(corpus.test, result), Remarks(loss)
     log = metrics.read_log(folder / "stages" / str(config.realignments))
-    run = run._replace(command=command, loss=_LOSS + _MMI * bool(config.mmi))
-    run_report.show(folder, run, prompts, log)
+    run_report.show(folder, run._replace(command=command), prompts, log, remarks)
 
 
 def _evaluate(folder: Path, utterances: Utterances) -> evaluation.Evaluation:

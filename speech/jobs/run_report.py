@@ -1,5 +1,6 @@
 """The end of a run of any recognizer: its result in the terminal and in `report.html`."""
 
+import dataclasses
 import math
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus, Utterances
 from ..reports import report, summary
-from ..reports.summary import PromptResult, RunSummary
+from ..reports.summary import _NO_REMARKS, PromptResult, Remarks, RunSummary
 from ..scoring import word_error
 from .evaluation import Evaluation, _prompt_result
 
@@ -67,9 +68,9 @@ def describe(
 
 
 def compare(
-    run: RunSummary, utterances: Utterances, before: Evaluation, after: Evaluation
-) -> tuple[RunSummary, list[PromptResult]]:
-    """The summary of an adaptation, and recordings to show with both of their transcripts.
+    utterances: Utterances, before: Evaluation, after: Evaluation, loss: str
+) -> tuple[list[PromptResult], Remarks]:
+    """Recordings to show of an adaptation, and the remarks that hold their earlier transcripts.
 
     They are a random sample, first of those whose transcript changed, for better or worse.
     """
@@ -77,21 +78,24 @@ def compare(
     change = word_error.paired_difference(utterances.texts, old, new)
     order = np.random.default_rng(0).permutation(len(new)).tolist()
     order.sort(key=lambda x: (old[x] == new[x], not 4 <= len(utterances.texts[x].split()) <= 14))
+    shown = order[:_SHOWN]
     prompts = [
-        _prompt_result(utterances[x], after.transcripts[x])._replace(
-            reference=utterances.texts[x], before=old[x]
-        )
-        for x in order[:_SHOWN]
+        _prompt_result(utterances[x], after.transcripts[x])._replace(reference=utterances.texts[x])
+        for x in shown
     ]
-    return run._replace(errors_before=before.errors, change=change), prompts
+    return prompts, Remarks(loss, change, [old[x] for x in shown])
 
 
 def show(
-    folder: Path, run: RunSummary, prompts: list[PromptResult], log: list[dict[str, Any]]
+    folder: Path,
+    run: RunSummary,
+    prompts: list[PromptResult],
+    log: list[dict[str, Any]],
+    remarks: Remarks = _NO_REMARKS,
 ) -> None:
     """Writes the report into the run folder and prints the result; see `report.write_report`."""
-    report.write_report(folder / "report.html", run, prompts, log)
-    summary.print_summary(run, prompts)
+    report.write_report(folder / "report.html", run, prompts, log, remarks)
+    summary.print_summary(run, prompts, remarks=remarks)
     show_text(f"\nReport: {folder / 'report.html'}")
 
 
@@ -101,6 +105,10 @@ def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -
         return None
     if config.asynchronous:
         return f"{config.topology}, pairs without a barrier, {config.engine}"
+    if config.local_steps > 1:
+        exchange = _describe_exchange(dataclasses.replace(config, local_steps=1), compression)
+        by = config.topology if config.algorithm == "dpsgd" else exchange
+        return f"{by}, after {config.local_steps} local steps"
     if compression.scheme != "none":
         return f"{compression.scheme}, one element of {compression.rate:g}"
     everyone = {"ssgd": "mean of gradients", "delay_by_one": "mean of weights, delayed by one"}

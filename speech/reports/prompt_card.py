@@ -34,18 +34,18 @@ ERROR_MARKS = {
 }
 
 
-def render_prompt(prompt: summary.PromptResult) -> str:
-    """Renders one prompt as an `<article>`, with its image and audio embedded."""
+def render_prompt(prompt: summary.PromptResult, before: str | None = None) -> str:
+    """Renders an `<article>` with image and audio embedded; `before` is an earlier hypothesis."""
     columns = word_error.align(prompt.reference, prompt.hypothesis)
     errors, words = summary.count_errors(columns)
     rate = f", word error rate {summary.format_percent(errors / words)}" if words else ""
     seconds = len(prompt.log_mel) / _FRAMES_PER_SECOND
     name = html.escape(prompt.name)
-    if prompt.before is None:
+    if before is None:
         texts = _render_alignment(columns, "recognized")
     else:
-        before = word_error.align(prompt.reference, prompt.before)
-        texts = _render_alignment(before, "before") + _render_alignment(columns, "after")
+        earlier = word_error.align(prompt.reference, before)
+        texts = _render_alignment(earlier, "before") + _render_alignment(columns, "after")
     return (
         f'<article class="card prompt" data-seconds="{seconds:.2f}"><div class="prompt-head">'
         f"<h3>{name}</h3><p><strong>{summary.describe_errors(columns)}</strong>{rate}</p></div>"

@@ -6,6 +6,7 @@ page adapts to light or dark mode and to the screen width. The functions here fi
 """
 
 import html
+import itertools
 import json
 import os
 from collections.abc import Mapping, Sequence
@@ -29,6 +30,7 @@ def write_report(
     run: summary.RunSummary,
     prompts: Sequence[summary.PromptResult],
     log: Sequence[Mapping[str, Any]],
+    remarks: summary.Remarks = summary._NO_REMARKS,
 ) -> None:
     """Atomically writes the report of a run as one self-contained HTML file.
 
@@ -39,8 +41,9 @@ def write_report(
         log: Lines of `metrics.jsonl`: mappings with `step` and any of `loss`, `validation/loss`,
             `validation/wer`, `consensus_distance`, `learning_rate`, `effective_learning_rate` and
             diagnostics of the learners; other keys are ignored.
+        remarks: On the run and its prompts.
     """
-    text = render_report(run, prompts, log)
+    text = render_report(run, prompts, log, remarks)
     path = Path(path)
     path.parent.mkdir(parents=True, exist_ok=True)
     whole_file.write_text(path, text)
@@ -50,19 +53,20 @@ def render_report(
     run: summary.RunSummary,
     prompts: Sequence[summary.PromptResult],
     log: Sequence[Mapping[str, Any]],
+    remarks: summary.Remarks = summary._NO_REMARKS,
 ) -> str:
     """Renders the page that `write_report` writes; see there for the arguments."""
     config = json.dumps(run.config, indent=2, default=str, ensure_ascii=False)
     return page.fill(
         Path(__file__).with_name("report.html"),
         title=html.escape(run.title),
-        verdict=html.escape(summary.state_verdict(run)),
+        verdict=html.escape(summary.state_verdict(run, remarks.change)),
         interval=_render_interval(run),
         tiles=_render_tiles(run),
         corpus=html.escape(run.corpus),
-        rows=_render_rows(summary.list_facts(run)),
-        curves=_render_curves(log, run.loss),
-        prompts=_render_prompts(prompts),
+        rows=_render_rows(summary.list_facts(run, remarks.change)),
+        curves=_render_curves(log, remarks.loss),
+        prompts=_render_prompts(prompts, remarks.before),
         command=html.escape(run.command),
         config=html.escape(config),
         versions=_render_rows(list(run.versions.items())),
@@ -151,10 +155,11 @@ def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
     )
 
 
-def _render_prompts(prompts: Sequence[summary.PromptResult]) -> str:
+def _render_prompts(prompts: Sequence[summary.PromptResult], before: Sequence[str]) -> str:
     if not prompts:
         return ""
-    which = "" if prompts[0].before is None else ", first those whose transcript changed"
+    which = ", first those whose transcript changed" if before else ""
+    cards = itertools.starmap(prompt_card.render_prompt, itertools.zip_longest(prompts, before))
     legend = "".join(
         f'<li><span class="mark {style}"><b>{sign}</b>{name}</span></li>'
         for style, sign, name in prompt_card.ERROR_MARKS.values()
@@ -165,5 +170,5 @@ def _render_prompts(prompts: Sequence[summary.PromptResult]) -> str:
         "word, each tick a character, at the moment the recognizer emitted it; mel bands rise from "
         "low to high pitch.</p>"
         f'<ul class="legend" aria-label="Marks of errors">{legend}</ul>'
-        f'<div class="prompts">{"".join(map(prompt_card.render_prompt, prompts))}</div></section>'
+        f'<div class="prompts">{"".join(cards)}</div></section>'
     )

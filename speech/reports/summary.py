@@ -7,6 +7,8 @@ The terminal shows a prompt as NIST's sclite does: reference over hypothesis, co
 gap as `***`, and S, D or I beneath each substituted, deleted or inserted word.
 """
 
+import dataclasses
+import itertools
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
@@ -34,7 +36,6 @@ class PromptResult(NamedTuple):
     sample_rate: int  # Hz
     log_mel: np.ndarray  # [frames, bands], one frame each 10 ms
     labels: Sequence[tuple[str, float]]  # emitted characters and their times in seconds, in order
-    before: str | None = None  # the hypothesis of the recognizer that was adapted
 
 
 class RunSummary(NamedTuple):
@@ -58,8 +59,18 @@ class RunSummary(NamedTuple):
     versions: Mapping[str, str] = {}
     attribution: str = ""  # the credit that the corpus requires
     errors_before: word_error.WordErrorRate | None = None  # of the recognizer that was adapted
-    change: word_error.Difference | None = None  # from that one's word error rate
+
+
+@dataclasses.dataclass(frozen=True)
+class Remarks:
+    """What helps to read a result: the meaning of the loss, and what an adaptation changed."""
+
     loss: str = ""  # what the logged loss is, in a sentence
+    change: word_error.Difference | None = None  # from `RunSummary.errors_before`
+    before: Sequence[str] = ()  # the adapted recognizer's hypothesis of each prompt, or of none
+
+
+_NO_REMARKS = Remarks()
 
 
 def classify(reference: str | None, hypothesis: str | None) -> str:
@@ -108,7 +119,7 @@ def format_seconds(seconds: float) -> str:
     return f"{minutes // 60} h {minutes % 60} min"
 
 
-def state_verdict(summary: RunSummary) -> str:
+def state_verdict(summary: RunSummary, change: word_error.Difference | None = None) -> str:
     """States the result in a sentence or two."""
     errors, before = summary.errors, summary.errors_before
     return (
@@ -116,7 +127,7 @@ def state_verdict(summary: RunSummary) -> str:
         f"{format_percent(errors.low)} to {format_percent(errors.high)}, on "
         f"{summary.num_prompts:,} held-out prompts with {errors.words:,} words."
         + ("" if before is None else f" Before adaptation: {format_percent(before.rate)}.")
-        + ("" if summary.change is None else f" {_judge(summary.change)}")
+        + ("" if change is None else f" {_judge(change)}")
     )
 
 
@@ -131,13 +142,15 @@ def _format_change(difference: word_error.Difference) -> str:
     return f"{change} points ({low} to {high})"
 
 
-def list_facts(summary: RunSummary) -> list[tuple[str, str]]:
+def list_facts(
+    summary: RunSummary, change: word_error.Difference | None = None
+) -> list[tuple[str, str]]:
     """A run's facts as (label, value) rows in display order; values that are None have no row."""
     errors = summary.errors
     rates = {"Word error rate": errors, "Before adaptation": summary.errors_before}
     facts = [
         *((label, _format_rate(rate)) for label, rate in rates.items() if rate is not None),
-        *([("Change, paired", _format_change(summary.change))] if summary.change else []),
+        *([("Change, paired", _format_change(change))] if change else []),
         ("Character error rate", format_percent(errors.character_error_rate)),
         ("Substitutions", f"{errors.substitutions:,}"),
         ("Deletions", f"{errors.deletions:,}"),
@@ -164,7 +177,11 @@ def _format_rate(errors: word_error.WordErrorRate) -> str:
 
 
 def print_summary(
-    summary: RunSummary, prompts: Sequence[PromptResult], *, console: Console | None = None
+    summary: RunSummary,
+    prompts: Sequence[PromptResult],
+    *,
+    console: Console | None = None,
+    remarks: Remarks = _NO_REMARKS,
 ) -> None:
     """Prints the table of a run and its prompts, reference over hypothesis.
 
@@ -172,25 +189,26 @@ def print_summary(
         summary: The run.
         prompts: Any number of prompts with their hypotheses.
         console: Where to print; None prints to the standard output.
+        remarks: On the run and its prompts.
     """
     console = console or Console()
     table = Table(title=Text(visible(summary.title)), show_header=False, title_justify="left")
     table.add_column(style="dim")
     table.add_column(justify="right", overflow="fold")
-    for label, value in list_facts(summary):
+    for label, value in list_facts(summary, remarks.change):
         table.add_row(label, Text(visible(value)))
     console.print(table)
-    for prompt in prompts:
+    for prompt, before in itertools.zip_longest(prompts, remarks.before):
         columns = word_error.align(prompt.reference, prompt.hypothesis)
         console.print()
         console.print(Text(f"{one_line(prompt.name)}: {describe_errors(columns)}", style="dim"))
         for line in layout_alignment(columns, width=console.width):
             console.print(line)
-        if prompt.before is not None:
-            console.print(Text(f"was {one_line(prompt.before)}", style="dim"))
-    if summary.change is not None:
+        if before is not None:
+            console.print(Text(f"was {one_line(before)}", style="dim"))
+    if remarks.change is not None:
         console.print()
-        console.print(Text(state_verdict(summary)))
+        console.print(Text(state_verdict(summary, remarks.change)))
 
 
 def layout_alignment(columns: Sequence[word_error.Column], *, width: int) -> list[Text]:

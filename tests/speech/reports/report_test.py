@@ -224,3 +224,13 @@ def test_contrast_reaches_wcag_aa(mode, text, ground):
     palette = read_palettes()[mode]
     low, high = sorted(luminance(palette[name]) for name in (text, ground))
     assert (high + 0.05) / (low + 0.05) >= 4.5
+
+
+def test_remarks_give_each_prompt_its_earlier_transcript_as_text():
+    prompts = [make_prompt(name="one"), make_prompt(name="another-one")]
+    change = word_error.Difference(-0.1, -0.3, 0.1)
+    remarks = summary.Remarks("In <nats>.", change, ["tank <b>", "yak"])
+    text = Page(report.render_report(make_run(), prompts, LOG, remarks)).text
+    assert "In <nats>." in text
+    assert "-10.0 points (-30.0 to +10.0), is within chance" in text
+    assert text.index("tank") < text.index("<b>") < text.index("another-one") < text.index("yak")
