@@ -7,6 +7,7 @@ from .core.gossip import consensus_distance as consensus_distance
 from .core.gossip import delay_by_one as delay_by_one
 from .core.gossip import dpsgd as dpsgd
 from .core.gossip import topology as topology
+from .core.gossip.local_sgd import local_steps as local_steps
 from .core.gradient_compression import power_sgd as power_sgd
 from .core.gradient_compression import scalecom as scalecom
 from .core.learners import average as average

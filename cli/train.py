@@ -18,6 +18,7 @@ FIELDS = {
 COMMON = """  --run FOLDER                     run folder; the same command resumes the run
   --learners.number 8              data-parallel learners
   --learners.engine threads        asynchronous training; auto, shard_map: one device per learner
+  --learners.local-steps 20        steps between exchanges, for slow links
   --seed 1                         random seed"""
 USUAL = {  # the options that most runs need; the full list follows them
     "whisper": """

@@ -52,6 +52,17 @@ class LearnersConfig:
     `auto` chooses by the available devices. `threads` and `ray` (experimental) train asynchronously
     by AD-PSGD, in threads or in Ray actors, on the cluster at RAY_ADDRESS if it is set; a step is
     then `number` updates of any learners."""
+    local_steps: int = 1
+    """Steps from one exchange to the next (DiLoCo), which is by gossip for `dpsgd`, and dense or
+    compressed for `ssgd`."""
+    outer_learning_rate: float = 0.7
+    """Of the outer step after local steps; 1 without momentum averages the weights."""
+    outer_momentum: float = 0.9
+    """Nesterov momentum of the outer step."""
+    elastic: bool = False
+    """Resume a run that had another number of learners, from their mean."""
+    patience: float = 1800.0
+    """Seconds without a finished step after which a process of a cluster gives up."""
 
     @property
     def asynchronous(self) -> bool:
@@ -62,9 +73,22 @@ class LearnersConfig:
         """Refuses options that make no sense together."""
         if self.number < 1:
             raise ValueError(f"`learners.number` must be at least 1, got {self.number}.")
+        for name in ("local_steps", "outer_learning_rate", "patience"):
+            if not getattr(self, name) > 0:
+                raise ValueError(f"`learners.{name}` must be positive, got {getattr(self, name)}.")
+        if not 0 <= self.outer_momentum < 1:
+            raise ValueError(
+                f"`learners.outer_momentum` must be in [0, 1), got {self.outer_momentum}."
+            )
+        if self.local_steps > 1 and (self.algorithm == "delay_by_one" or self.diagnose_every):
+            raise ValueError(
+                "`learners.local_steps` goes with neither `delay_by_one` nor `diagnose_every`, "
+                "which exchange in other steps; leave one out."
+            )
         if not self.asynchronous:
             return
         needed = {"algorithm": "dpsgd", "order": "awc", "diagnose_every": 0}
+        needed |= {"local_steps": 1, "elastic": False}
         for name, value in needed.items():
             if getattr(self, name) != value:
                 raise ValueError(

@@ -150,6 +150,18 @@ def local(leaf: Any) -> Any:
     return leaf
 
 
+def _means(leaves: list[Any]) -> list[float]:
+    """The mean of each array, whose shards may lie with several processes, by one message."""
+    if not are_several() or not leaves:
+        return [float(np.mean(x, dtype=np.float64)) for x in jax.device_get(leaves)]
+    shards = [
+        [s.data for s in x.addressable_shards] if isinstance(x, jax.Array) else x for x in leaves
+    ]
+    own = np.array([np.mean(x, dtype=np.float64) for x in jax.device_get(shards)])
+    every = multihost_utils.process_allgather(own.view(np.uint32))  # JAX would round to float32
+    return np.asarray(every).view(np.float64).mean(axis=0).tolist()
+
+
 def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:
     """Puts an array or typed random key on devices, which may belong to several processes.
 

@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from ...core.gossip.messages import find_messages
+from ...core.gossip.mixing import _FEW, _is_uniform
 from ...core.gossip.mixing_matrix import Topology
 from . import hlo
 
@@ -75,12 +76,13 @@ def predict(topology: Topology, num_bytes: float) -> float:
         num_bytes: size of one learner's parameters.
 
     Returns:
-        Bytes: one array for each message; with uniform weights over all, where arrays are gathered,
-        n - 1 of them.
+        Bytes: one array for each message; with uniform weights over all, those of an all-reduce.
     """
     n = topology.num_learners
     sent = [
-        sum(i != source for message in find_messages(mixing) for i, source in enumerate(message[0]))
+        2 * (n - 1)
+        if n > _FEW and _is_uniform(mixing, n)
+        else sum(i != source for x in find_messages(mixing) for i, source in enumerate(x.sources))
         for mixing in topology.mixings
     ]
     return num_bytes * sum(sent) / len(sent) / n

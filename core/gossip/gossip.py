@@ -13,11 +13,12 @@ modes of ATC are lambda_k (1 - a h), never worse than those of synchronous SGD.
 
 A learner is a position on a named axis; `learners` runs the same function under ``jax.vmap``,
 ``jax.shard_map`` and ``jax.pmap``.  Every sum here has one fixed order, so in float32 and float64
-the engines agree bit for bit; only after Adam, on a CPU and jax 0.12, the compiler contracts a
-product with such a sum in one engine, and last bits differ.  Whatever precedes `mix` sees one
-learner only: a clipping by global norm is local, and momenta are not averaged.  Statistics of batch
-normalization are no parameters and are not mixed: each learner keeps its own, of its own data, and
-evaluation takes their mean together with that of the weights, see `learners.average`.
+the engines agree bit for bit; last bits differ only in the all-reduce of the complete graph, and
+after Adam on a CPU and jax 0.12, where the compiler contracts a product with such a sum in one
+engine.  Whatever precedes `mix` sees one learner only: a clipping by global norm is local, and
+momenta are not averaged.  Statistics of batch normalization are no parameters and are not mixed:
+each learner keeps its own, of its own data, and evaluation takes their mean together with that of
+the weights, see `learners.average`.
 
 References:
     X. Lian et al., "Can Decentralized Algorithms Outperform Centralized Algorithms?", 2017,
@@ -47,6 +48,10 @@ class MixState(NamedTuple):
     """State of `mix`."""
 
     step: jax.Array  # [] int32: number of updates so far; selects the mixing matrix
+
+
+class _MeanState(NamedTuple):
+    """State of `all_reduce`: none, but a chain that has it keeps its learners equal."""
 
 
 class DelayState(NamedTuple):
@@ -190,13 +195,12 @@ def all_reduce(
     if axis_name is None:
         return optax.identity()
 
-    def average(updates, params):
+    def update(updates, state, params=None):
         del params
         surroundings.check(axis_name)
-        sent = optax.tree.cast(mixing.leave_out_bad(updates), dtype)
-        return optax.tree.cast_like(jax.lax.pmean(sent, axis_name), updates)
+        return mixing._mean(mixing.leave_out_bad(updates), axis_name, dtype), state
 
-    return optax.stateless(average)
+    return optax.GradientTransformation(lambda params: _MeanState(), update)
 
 
 def delay_by_one(

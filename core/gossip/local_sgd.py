@@ -1,5 +1,6 @@
 """Local SGD: several local steps between exchanges, with an optional outer optimizer.
 
+    local_steps   DiLoCo, with an outer exchange that is dense, compressed or by gossip
     every         a transform, such as `gossip.mix`, acts on each H-th step only
     outer_step    on each H-th step an outer optimizer acts, with d_i below as its gradient
 
@@ -8,9 +9,9 @@ optimizer's update v_i, an outer step is
 
     d_i = z_i - x_i,    z_i <- z_i + v_i(d_i),    x_i <- z_i.
 
-With an outer `gossip.dpsgd` the learners agree on anchors by neighbor averages.  On the complete
-graph with Nesterov momentum that is DiLoCo; on random pairs, in the spirit of NoLoCo.  The steps in
-between communicate nothing: the exchange stands in one branch of a ``jax.lax.cond``.
+With the mean of all d_i and Nesterov momentum that is DiLoCo; with gossip of the anchors on random
+pairs, in the spirit of NoLoCo.  The steps in between communicate nothing: the exchange stands in
+one branch of a ``jax.lax.cond``.
 
 References:
     S. U. Stich, "Local SGD Converges Fast and Communicates Little", 2018, arXiv:1805.09767.
@@ -26,8 +27,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from . import mixing
-from .mixing_matrix import check_positive
+from . import gossip, mixing
+from .mixing_matrix import Topology, check_positive
 
 
 class OuterState(NamedTuple):
@@ -36,7 +37,40 @@ class OuterState(NamedTuple):
     step: jax.Array  # [] int32: number of inner steps so far
     inner: Any  # state of the inner optimizer
     outer: Any  # state of the outer optimizer
-    anchor: Any  # z, tree, shapes and dtypes of the parameters
+    anchor: Any  # z, the tree and shapes of the parameters, float32 or better
+
+
+def local_steps(
+    inner: optax.GradientTransformation,
+    num_steps: int,
+    exchange: optax.GradientTransformation | Topology | None = None,
+    *,
+    learning_rate: float = 0.7,
+    momentum: float = 0.9,
+    axis_name: str | None = "learner",
+) -> optax.GradientTransformationExtraArgs:
+    """DiLoCo: steps without a message, then one of SGD with Nesterov momentum on what they did.
+
+    With a learning rate of 1 and no momentum the outer step averages the weights: local SGD.
+
+    Args:
+        inner: the optimizer each learner runs on its own gradients.
+        num_steps: H >= 1, the number of inner steps for an outer one.
+        exchange: a transform that gives the mean over the learners, such as ``scalecom(10)``, or a
+            topology to gossip on; by default `gossip.all_reduce`.
+        learning_rate: of the outer step; this default and the next are those of the paper.
+        momentum: of the outer step.
+        axis_name: the axis of learners; None for a single learner.
+
+    Example:
+        >>> optimizer = local_steps(optax.adamw(1e-3), 100, ring(8))
+    """
+    descent = optax.sgd(learning_rate, momentum or None, nesterov=True)
+    if isinstance(exchange, Topology):
+        outer = gossip.dpsgd(descent, exchange, axis_name=axis_name, order="atc")
+    else:
+        outer = optax.chain(exchange or gossip.all_reduce(axis_name), descent)
+    return outer_step(inner, outer, num_steps, axis_name=axis_name)
 
 
 def every(
@@ -80,7 +114,8 @@ def outer_step(
         axis_name: the axis of learners; None for a single learner.
 
     Returns:
-        A transform whose ``update`` needs `params`.
+        A transform whose ``update`` needs `params`.  Its updates are in float32 or better: rounded
+        to half precision, they would not lead all learners to the same weights.
 
     Example:
         >>> nesterov = optax.sgd(0.7, momentum=0.9, nesterov=True)
@@ -91,9 +126,9 @@ def outer_step(
     inner, outer = optax.with_extra_args_support(inner), optax.with_extra_args_support(outer)
 
     def init(params):
-        anchor = jax.tree.map(jnp.copy, params)
+        anchor = jax.tree.map(jnp.copy, _widen(params))
         zero = jnp.zeros([], jnp.int32)
-        return OuterState(zero, inner.init(params), outer.init(params), anchor)
+        return OuterState(zero, inner.init(params), outer.init(anchor), anchor)
 
     def update(updates, state, params=None, **extra_args):
         if params is None:
@@ -101,13 +136,15 @@ def outer_step(
         updates = mixing.leave_out_bad(updates)
         updates, inner_state = inner.update(updates, state.inner, params, **extra_args)
 
+        updates = _widen(updates)
+
         def synchronize():
-            local = optax.apply_updates(params, updates)
+            local = optax.apply_updates(_widen(params), updates)
             way_back = optax.tree.sub(state.anchor, local)
             moves, outer_state = outer.update(way_back, state.outer, state.anchor, **extra_args)
             anchor = optax.apply_updates(state.anchor, moves)
-            jump = jax.tree.map(lambda z, x, u: (z - x).astype(u.dtype), anchor, params, updates)
-            return jump, outer_state, anchor
+            jump = optax.tree.sub(_widen(optax.tree.cast_like(anchor, params)), _widen(params))
+            return optax.tree.cast_like(jump, updates), outer_state, anchor
 
         def go_on():
             return updates, state.outer, state.anchor
@@ -118,6 +155,10 @@ def outer_step(
         return updates, OuterState(step, inner_state, outer_state, anchor)
 
     return optax.GradientTransformationExtraArgs(init, update)
+
+
+def _widen(tree: Any) -> Any:
+    return jax.tree.map(lambda x: jnp.asarray(x, jnp.promote_types(jnp.result_type(x), "f4")), tree)
 
 
 def _is_due(step: jax.Array, num_steps: int, axis_name: str | None) -> jax.Array:

@@ -8,8 +8,9 @@ every learner, and
 Where fewer messages do, the weights w_k are each learner's own, see `messages`.
 
 Every sum has one fixed order and every product is rounded before it is added, so in float32 and
-float64 ``jax.vmap``, ``jax.shard_map`` and ``jax.pmap`` agree bit for bit.  The links of an optax
-chain that exchange anything, see `gossip`, are built on these functions.
+float64 ``jax.vmap``, ``jax.shard_map`` and ``jax.pmap`` agree bit for bit, but for the all-reduce
+of the complete graph.  The links of an optax chain that exchange anything, see `gossip`, are built
+on these functions.
 """
 
 import functools
@@ -26,6 +27,8 @@ from .messages import Message, find_messages
 from .mixing_matrix import Exchange, Topology
 from .surroundings import have_devices
 
+_FEW = 3  # learners whose complete graph is a ring: a gather sends what a ring does
+
 
 def pull(
     tree: Any, topology: Topology, step: jax.Array, axis_name: str, *, together: bool = False
@@ -34,8 +37,8 @@ def pull(
 
     Learners that agree get exact zeros, and what one neighbor gains the other loses.  Sums run in
     the order of the topology's exchanges.  Learners exchange the dtype of `tree`, one array for
-    each exchange with others; a uniform W gathers all arrays instead, which fixes the order of its
-    sum but moves n / 2 times the bytes of an all-reduce.
+    each exchange with others; a uniform W is one all-reduce instead, which on devices sums in an
+    order of its own.
 
     Args:
         tree: pytree of one learner's arrays x.
@@ -51,6 +54,8 @@ def pull(
 
     def branch(mixing):
         if _is_uniform(mixing, topology.num_learners):
+            if topology.num_learners > _FEW and not surroundings.are_simulated(axis_name):
+                return functools.partial(_pull_by_all_reduce, axis_name=axis_name)
             move = functools.partial(_pull_to_mean, axis_name=axis_name)
             return functools.partial(jax.tree.map, move)
         messages = find_messages(mixing)
@@ -88,12 +93,25 @@ def choose(
 
 
 def share_step(step: jax.Array, axis_name: str) -> jax.Array:
-    """The step counter, known to be the same for all learners.
+    """The step counter, known to be the same for all learners; it sends nothing.
 
     All learners count the same steps.  Their maximum is unbatched under ``jax.vmap``, which would
     otherwise compute every step-dependent branch for every learner.
     """
-    return jax.lax.pmax(step, axis_name)
+    return jax.lax.pmax(step, axis_name) if surroundings.are_simulated(axis_name) else step
+
+
+def _mean(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> Any:
+    """The mean over the learners, sent in `dtype`; in float16 a sum would overflow before it."""
+
+    def mean(x: jax.Array) -> jax.Array:
+        sent = x.dtype if dtype is None else dtype
+        if jnp.dtype(sent) != jnp.float16:
+            return jax.lax.pmean(x.astype(sent), axis_name, axis_index_groups=groups)
+        part = x / (len(groups[0]) if groups else jax.lax.axis_size(axis_name))
+        return jax.lax.psum(part.astype(sent), axis_name, axis_index_groups=groups)
+
+    return jax.tree.map(lambda x: mean(x).astype(x.dtype), tree)
 
 
 def rounded(x: jax.Array) -> jax.Array:
@@ -112,9 +130,13 @@ def leave_out_bad(updates: Any) -> Any:
     gradient counts as zero in that step, and its weights still take part in the averages.
     """
     finite = jnp.array([jnp.all(jnp.isfinite(x)) for x in jax.tree.leaves(updates)], bool)
-    # A loop: XLA would fuse anything else with each array's selection, and recompile it. It
+
+    # On a CPU XLA would fuse anything but a loop with each array's selection, and recompile it. It
     # starts from a value that varies over the learners, as the type checks of `shard_map` ask.
-    is_good, _ = jax.lax.scan(lambda good, one: (good & one, None), jnp.all(finite[:1]), finite)
+    def in_turn(finite: jax.Array) -> jax.Array:
+        return jax.lax.scan(lambda good, one: (good & one, None), jnp.all(finite[:1]), finite)[0]
+
+    is_good = jax.lax.platform_dependent(finite, cpu=in_turn, default=jnp.all)
     return jax.tree.map(lambda x: jnp.where(is_good, x, jnp.zeros_like(x)), updates)
 
 
@@ -255,13 +277,15 @@ def _receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Arra
     return jax.lax.ppermute(x, axis_name, [(source, i) for i, source in enumerate(sources)])
 
 
+def _pull_by_all_reduce(tree: Any, axis_name: str) -> Any:
+    """mean_j x_j - x_i on devices; a sum of half precision would round by more than a step."""
+    wide = jax.tree.map(lambda x: x.astype(jnp.promote_types(x.dtype, jnp.float32)), tree)
+    return jax.tree.map(jnp.subtract, jax.lax.pmean(wide, axis_name), wide)
+
+
 @functools.partial(jax.jit, static_argnames="axis_name")
 def _pull_to_mean(x: jax.Array, axis_name: str) -> jax.Array:
-    """mean_j x_j - x_i, the mean summed in the order of the learners.
-
-    An all-reduce sums in an order of the engine's choice.  This gathers instead: every learner
-    sends its array n - 1 times and holds n of them, one leaf of the tree at a time.
-    """
+    """mean_j x_j - x_i of few or simulated learners, gathered and summed in their order."""
     wide = jnp.promote_types(x.dtype, jnp.float32)
     gathered = jax.lax.all_gather(x, axis_name)  # [num_learners, ...]
     first = gathered[0].astype(wide)

@@ -25,8 +25,9 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .. import processes
+from .. import learners, processes
 from .._guards import paths
+from .._guards.texts import show
 from ..files import whole_file
 from ..gradient_compression import error_feedback
 
@@ -95,7 +96,9 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
     Args:
         folder: the folder given to `save`.
         template: pytree of the structure, shapes and dtypes of the saved state, of arrays or of
-            `jax.ShapeDtypeStruct`; arrays that are committed to devices give their sharding.
+            `jax.ShapeDtypeStruct`; arrays that are committed to devices give their sharding.  A
+            `TrainState` of another number of learners gets the mean of the stored ones in each, and
+            float32 takes what was stored in half precision.
 
     Returns:
         (step, state, metadata), or None where there is no checkpoint.  A damaged newest checkpoint
@@ -232,6 +235,11 @@ def _unflatten(template, leaves, manifest, path):
     stored = {
         name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in manifest.items()
     }
+    for name in stored.keys() & expected.keys():
+        if stored[name]["dtype"].endswith("float16") and expected[name]["dtype"] == "float32":
+            leaves[name], stored[name]["dtype"] = leaves[name].astype(np.float32), "float32"
+    if all(len(x.get("skipped", {}).get("shape", ())) == 1 for x in (stored, expected)):
+        leaves = _for_learners(leaves, stored, expected["skipped"]["shape"][0], path)
     if expected != stored:
         raise ValueError(
             f"`template` must have the tree of the checkpoint {path}, but "
@@ -243,6 +251,26 @@ def _unflatten(template, leaves, manifest, path):
         for name, leaf in _flatten(template).items()
     ]
     return jax.tree.unflatten(jax.tree.structure(template), restored)
+
+
+def _for_learners(
+    leaves: dict[str, np.ndarray], stored: dict[str, Any], number: int, path: Path
+) -> dict[str, np.ndarray]:
+    """The leaves of a `TrainState` for so many learners; it changes `stored` to their shapes."""
+    if (before := stored["skipped"]["shape"][0]) == number:
+        return leaves
+    if processes.is_first():
+        show(f"{path}: {number} learners begin from the mean of its {before}.", file=sys.stderr)
+    for entry in stored.values():
+        entry["shape"] = [number, *entry["shape"][1:]]
+
+    def spread(name: str, x: np.ndarray) -> np.ndarray:
+        is_key = stored[name]["dtype"].startswith("key")
+        one = learners.average(jax.random.wrap_key_data(jax.numpy.asarray(x)) if is_key else x)
+        rows = learners.replicate(one, number)
+        return np.asarray(jax.random.key_data(rows) if is_key else rows)
+
+    return {name: spread(name, x) for name, x in leaves.items()}
 
 
 def _difference(expected: dict[str, Any], stored: dict[str, Any], limit: int = 3) -> str:

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import jax
-import numpy as np
 
 from .. import processes
 from ..files import whole_file
@@ -120,7 +119,7 @@ class Window:
         self._pending: list[dict[str, jax.Array]] = []
 
     def add(self, metrics: dict[str, jax.Array]) -> None:
-        """Takes the metrics of one step, arrays [] or, equal for all learners, [num_learners].
+        """Takes the metrics of one step, arrays [] or [num_learners], of which the mean counts.
 
         Blocks until the step two before this one is done: the device never idles, but the host
         cannot queue batches without bound, and a stop request is answered soon.
@@ -130,11 +129,9 @@ class Window:
             jax.block_until_ready(self._pending[-3])
 
     def drain(self) -> list[dict[str, float]]:
-        """Waits for the device; returns the metrics of the steps added since the last call."""
-        fresh = [
-            {name: float(np.mean(value, dtype=np.float64)) for name, value in metrics.items()}
-            for metrics in jax.device_get(jax.tree.map(processes.local, self._pending))
-        ]
+        """The metrics of the steps added since the last call; all processes must call it."""
+        leaves, tree = jax.tree.flatten(self._pending)
+        fresh = tree.unflatten(processes._means(leaves))
         self._pending = []
         self._values += fresh
         return fresh

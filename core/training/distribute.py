@@ -17,12 +17,12 @@ from typing import Any
 
 import optax
 
-from ..gossip import gossip
+from ..gossip import gossip, local_sgd
 from ..gradient_compression import error_feedback, low_rank, sign, sparsification
 from ..learners_config import CompressionConfig, LearnersConfig
 from . import asynchronous, gradient_similarity, landscape, loop, weight_noise
 from .moving_average import moving_average
-from .step import Loss
+from .step import Loss, _consensus_distance
 
 Rate = Callable[..., optax.ScalarOrSchedule]  # rate(factor=1.0): the learning rate times a factor
 
@@ -80,6 +80,16 @@ def distribute(
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
     """Chains an optimizer with synchronous communication; see `learner_optimizer`."""
+    if learners.local_steps > 1:
+        exchange = learners.build() if learners.algorithm == "dpsgd" else None
+        return local_sgd.local_steps(
+            rule,
+            learners.local_steps,
+            exchange or _mean(compression, num_steps // learners.local_steps, axis_name),
+            learning_rate=learners.outer_learning_rate,
+            momentum=learners.outer_momentum,
+            axis_name=axis_name,
+        )
     if learners.algorithm == "ssgd":
         mean = _mean(compression, num_steps, axis_name)
         links = (rule, mean) if compression.of == "updates" else (mean, rule)
@@ -133,11 +143,13 @@ def learner_step(
     curvature: bool = True,
     statistics_decay: float | None = None,
     consensus_every: int | None = None,
+    global_messages: bool = True,
 ) -> Callable[..., Any]:
     """One learner's step, see `training.train_step`, with the configured diagnostics.
 
     `learning_rate` and `curvature` go to `landscape.diagnose`. Without `consensus_every`, simulated
-    learners measure their consensus distance at every step, others at every log line.
+    learners measure their consensus distance at every step, others at every log line.  Without
+    `global_messages` those measurements and the diagnostics are the only ones.
     """
     loss = noisy_loss(loss, learners)
     diagnostics, every = None, learners.diagnose_every
@@ -147,12 +159,20 @@ def learner_step(
         diagnostics = landscape.diagnose(
             loss, learning_rate=learning_rate, every=every, curvature=curvature
         )
-    return loop.train_step(
+    every = consensus_every or (1 if learners.engine == "vmap" else log_every)
+    step = loop.train_step(
         loss,
         optimizer,
         axis_name="learner",
         num_parts=num_parts,
         diagnostics=diagnostics,
-        consensus_every=consensus_every or (1 if learners.engine == "vmap" else log_every),
+        consensus_every=every,
         statistics_decay=statistics_decay,
+        global_messages=global_messages,
     )
+
+    def measured(state: Any, batch: Any) -> tuple[Any, dict[str, Any]]:
+        state, metrics = step(state, batch)
+        return state, metrics | {"consensus_distance": _consensus_distance(state, every, "learner")}
+
+    return step if global_messages else measured

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import itertools
 import os
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -14,7 +15,8 @@ from typing import Any, NamedTuple
 import jax
 import optax
 
-from .. import learners, trees
+from .. import learners, processes, trees
+from .._guards.texts import show
 from ..asynchrony import simulation
 from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.runtime import Runtime, Threads
@@ -44,6 +46,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
 
     Asynchronous runs leave their traces in the folder.
     """
+    _warn_of_backlog(config, task.num_steps)
     state = initial_state(task.params, task.optimizer, config, statistics=task.statistics)
     number, engine = config.learners.number, config.learners.engine
     if engine == "threads" or engine == "ray":
@@ -65,6 +68,7 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
             curvature=task.curvature,
             statistics_decay=task.statistics_decay,
             consensus_every=config.log_every,  # It costs as much as the mixing, or more.
+            global_messages=number == 1,  # which skips a bad step, and has nobody to wait for
         )
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 
@@ -88,6 +92,19 @@ def initial_state(
         return loop.init_state(params, optimizer, key, num_learners=number, statistics=statistics)
 
     return trees.run_once(start, params, _key(config), statistics)
+
+
+def _warn_of_backlog(config: RunConfig, num_steps: int) -> None:
+    """Says if the filter of a compressor delays gradients for much of a run."""
+    options = config.compression
+    delay = options.rate / options.beta * config.learners.local_steps if options.beta > 0 else 0
+    is_sparse = options.scheme not in ("none", "power_sgd", "one_bit")
+    if is_sparse and num_steps < 5 * delay and processes.is_first():
+        show(
+            f"Compression delays gradients by about {delay:.0f} steps (rate / beta), and the run "
+            f"has {num_steps}; a part of them will not arrive. Train longer, or lower the rate.",
+            file=sys.stderr,
+        )
 
 
 def _as_it_is(x: Any) -> Any:

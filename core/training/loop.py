@@ -19,6 +19,7 @@ import numpy as np
 from .. import interruption, processes
 from .._guards.texts import show
 from ..runs import checkpoint, metrics, progress, run_start
+from ..runs._watchdog import Watchdog
 from .step import TrainState as TrainState
 from .step import init_state as init_state
 from .step import staged as staged
@@ -48,6 +49,7 @@ def fit(
     keep: int = 2,
     show_progress: bool = True,
     check_start: bool = True,
+    patience: float = 1800.0,
 ) -> State:
     """Trains, or continues where the run in the folder stopped.
 
@@ -56,7 +58,8 @@ def fit(
     of `validate` are written as "validation/<name>".
 
     Several processes (see `processes`) share the folder, in which the first writes; all stop at the
-    next log line after any of them receives a signal.
+    next log line after any of them receives a signal.  A `TrainState` of another number of
+    learners than the checkpoint's goes on from their mean.
 
     Args:
         step: a jitted step, see `train_step`.
@@ -84,6 +87,8 @@ def fit(
         show_progress: whether to show progress on standard error.
         check_start: whether a finished folder refuses another `state`, `schedule` or first batch
             than it began with, instead of returning its old result.
+        patience: seconds without a finished step after which one of several processes ends with a
+            message; validation does not count.
 
     Raises:
         ValueError: if an argument is out of range, `batches` ends early, `validate` does not give
@@ -125,6 +130,7 @@ def fit(
             num_steps, start=start, enabled=show_progress and processes.is_first()
         ) as display,
         interruption.Interruption() as stop,
+        Watchdog(patience if processes.are_several() else None) as watchdog,
     ):
         for number in range(start + 1, num_steps + 1):
             if number == 1 and given is not None:
@@ -135,6 +141,7 @@ def fit(
             state, values = step(state, place(batch))
             window.add(values)
             memory.step = number
+            watchdog.reset()
             display.advance(number)
             last = number == num_steps
             logs = last or number % log_every == 0
@@ -150,7 +157,9 @@ def fit(
                 window.clear()
             if validates and validate is not None:
                 state = read(state)
+                watchdog.pause()
                 measured = {name: float(value) for name, value in validate(state).items()}
+                watchdog.reset()
                 log.write(number, {f"validation/{name}": x for name, x in measured.items()})
                 display.report_validation(number, measured)
                 if best_metric is not None and _improves(memory, measured, best_metric, best_mode):

@@ -58,7 +58,9 @@ def check_run(config: RunConfig, folder: str | Path) -> None:
     config.learners.check()
     processes.check_learners(config.learners.number, config.learners.engine)
     config.compression.check(config.learners)
-    run_folder.check_run(folder, _described(config), seed=config.seed, free_fields=_unsaid(folder))
+    run_folder.check_run(
+        folder, _described(config), seed=config.seed, free_fields=_free(config, folder)
+    )
 
 
 def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
@@ -68,7 +70,7 @@ def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
         ValueError: if the folder belongs to another run, or the data changed since it began.
     """
     opened = run_folder.open_run(
-        folder, _described(config), seed=config.seed, data=data, free_fields=_unsaid(folder)
+        folder, _described(config), seed=config.seed, data=data, free_fields=_free(config, folder)
     )
     data_digest.check(opened, data)
     return opened
@@ -122,6 +124,7 @@ def train(
             keep=keep,
             show_progress=show_progress,
             check_start=check_start,
+            patience=config.learners.patience,
         )
     seconds = time.perf_counter() - start
     best = None if task.best_metric is None else checkpoint.restore(folder / "best", final)
@@ -176,6 +179,12 @@ def console() -> Console:
 def _described(config: Any) -> Any:
     """The configuration as stored: without the name of its folder."""
     return dataclasses.replace(config, run=None) if hasattr(config, "run") else config
+
+
+def _free(config: RunConfig, folder: str | Path) -> list[str]:
+    """The options that may change when a run is resumed."""
+    own = ["elastic", "patience", *(["number"] if config.learners.elastic else [])]
+    return _unsaid(folder) + [f"learners.{name}" for name in own]
 
 
 def _unsaid(folder: str | Path) -> list[str]:

@@ -6,8 +6,9 @@ A step is written from the view of one learner,
 
 and runs for one learner under ``jax.jit`` or for n under `learners.parallelize`.  Where loss or
 gradient is not finite on any learner, all of them skip the step: if only that one did, the mixing
-matrix of gossip would not be doubly stochastic and the mean of the learners would drift.  With
-microbatches the gradient of a batch is accumulated in parts, one of which is in memory at a time.
+matrix of gossip would not be doubly stochastic and the mean of the learners would drift.  That
+takes a message from all to all; without `global_messages` such a gradient counts as zero instead.
+With microbatches the gradient of a batch is accumulated in parts, one in memory at a time.
 """
 
 import functools
@@ -21,6 +22,7 @@ import optax
 
 from .. import learners, processes
 from ..gossip import gossip, mixing
+from ..gradient_compression.error_feedback import ErrorFeedbackState
 from .diagnostics import Diagnostics, measure_if
 
 Loss = Callable[[Any, Any, jax.Array], tuple[jax.Array, Any]]
@@ -124,6 +126,8 @@ def train_step(
     diagnostics: Diagnostics | None = None,
     consensus_every: int | None = 1,
     statistics_decay: float | None = None,
+    global_messages: bool = True,
+    weight: Callable[[Any], jax.Array] | None = None,
     **update_options: Any,
 ) -> Callable[[TrainState, Any], tuple[TrainState, dict[str, jax.Array]]]:
     """Builds the training step of one learner, a pure function that is not jitted yet.
@@ -140,12 +144,18 @@ def train_step(
         consensus_every: number of steps from one measurement of the consensus distance to the next,
             the first after ``consensus_every - 1`` steps; None for none.  It takes an all-reduce of
             all weights, as many bytes as gossip on a ring: where learners are devices, measure as
-            often as you log.
+            often as you log.  A chain with `gossip.all_reduce` or a compressor in it keeps learners
+            equal, and its distance is 0 without a message.
         statistics_decay: None for a loss without statistics.  Else the loss returns
             ``(scalar, (metrics, statistics))``, the latter those of its batch, such as means and
             variances of batch norm, and ``state.statistics`` moves by
             s <- decay s + (1 - decay) statistics.  They are no parameters: each learner keeps those
             of its own data, see `learners.average`.
+        global_messages: False sends nothing but what the optimizer does, so that a learner waits
+            for its neighbors alone.  Metrics are then each learner's own, without the consensus
+            distance, and a learner's gradient that is not finite counts as zero.
+        weight: ``weight(batch) -> []``, such as the number of valid rows or tokens that the loss is
+            a mean over; learners and microbatches then count by it, not equally.
         update_options: further arguments of the optimizer's update, such as ``compress=False``.
 
     Returns:
@@ -166,10 +176,16 @@ def train_step(
         raise ValueError(f"`consensus_every` must be at least 1, got {consensus_every}.")
     if statistics_decay is not None and not 0 <= statistics_decay < 1:
         raise ValueError(f"`statistics_decay` must be in [0, 1), got {statistics_decay}.")
-    gradient = gradient_in_parts(loss, num_parts)
+    if weight is not None and axis_name is not None and not global_messages:
+        raise ValueError("`weight` takes a sum over all learners; leave out `global_messages`.")
+    gradient_in_parts(loss, num_parts)  # checks their number
+    shared = axis_name if global_messages else None
+    skips = axis_name is None or global_messages
 
     def step(state, batch):
         key = jax.random.fold_in(state.key, state.step)
+        weighted = loss if weight is None else _weighted(loss, weight, batch, num_parts, axis_name)
+        gradient = gradient_in_parts(weighted, num_parts)
         (value, details), gradients = gradient(
             gossip.gradient_params(state.opt_state, state.params), batch, key
         )
@@ -179,8 +195,10 @@ def train_step(
             statistics = optax.tree.update_moment(found, statistics, statistics_decay, order=1)
         grad_norm = optax.tree.norm(gradients)
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
-        if axis_name is not None:
-            finite = jax.lax.pmin(finite.astype(jnp.int32), axis_name) == 1
+        if shared is not None:
+            finite = jax.lax.pmin(finite.astype(jnp.int32), shared) == 1
+        if not skips:
+            gradients = jax.tree.map(lambda x: jnp.where(finite, x, 0), gradients)
         measured = {}
         if diagnostics is not None:
             measured = diagnostics(state, batch, key, gradients)
@@ -188,11 +206,10 @@ def train_step(
             gradients, state.opt_state, state.params, **update_options
         )
         params = optax.apply_updates(state.params, updates)
-        params, opt_state, statistics = jax.tree.map(
-            lambda new, old: jnp.where(finite, new, old),
-            (params, opt_state, statistics),
-            (state.params, state.opt_state, state.statistics),
-        )
+        if_finite = functools.partial(jax.tree.map, functools.partial(jnp.where, finite))
+        statistics = if_finite(statistics, state.statistics)
+        if skips:
+            params, opt_state = if_finite((params, opt_state), (state.params, state.opt_state))
         state = TrainState(
             step=state.step + 1,
             params=params,
@@ -203,12 +220,10 @@ def train_step(
         )
         report = details | measured | {"loss": value, "grad_norm": grad_norm, "finite": finite}
         report = {name: _widen(x) for name, x in report.items()}
-        if axis_name is not None:
-            report = jax.lax.pmean(report, axis_name)
+        if shared is not None:
+            report = jax.lax.pmean(report, shared)
             if consensus_every is not None:
-                report["consensus_distance"] = _consensus_distance(
-                    params, state.step, consensus_every, axis_name
-                )
+                report["consensus_distance"] = _consensus_distance(state, consensus_every, shared)
         return state, report
 
     return step
@@ -243,11 +258,36 @@ def staged(
     return step
 
 
-def _consensus_distance(params: Any, step: jax.Array, every: int, axis_name: str) -> jax.Array:
+def _weighted(
+    loss: Loss, weight: Callable[[Any], Any], batch: Any, num_parts: int, axis_name: str | None
+) -> Loss:
+    """The loss of a microbatch times its weight, over the mean weight of all learners' ones."""
+    mean = _widen(weight(batch)) / num_parts
+    mean = mean if axis_name is None else jax.lax.pmean(mean, axis_name)
+
+    def weighted(params: Any, part: Any, key: jax.Array) -> tuple[jax.Array, Any]:
+        value, details = loss(params, part, key)
+        return value * (weight(part) / jnp.where(mean > 0, mean, 1)), details
+
+    return weighted
+
+
+def _consensus_distance(state: TrainState, every: int, axis_name: str) -> jax.Array:
     """`gossip.consensus_distance` after each `every` steps, else NaN."""
-    measure = functools.partial(gossip.consensus_distance, axis_name=axis_name)
-    is_due = mixing.share_step(step, axis_name) % every == 0 if every > 1 else True
-    return measure_if(is_due, measure, params)
+    kinds = set(map(type, _links(state.opt_state)))
+    are_equal = kinds & {gossip._MeanState, ErrorFeedbackState} and gossip.MixState not in kinds
+
+    def measure(params: Any) -> jax.Array:
+        return _widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
+
+    is_due = mixing.share_step(state.step, axis_name) % every == 0 if every > 1 else True
+    return measure_if(is_due, measure, state.params)
+
+
+def _links(opt_state: Any) -> list[Any]:
+    """The states of an optax chain, without those inside wrappers."""
+    is_chain = type(opt_state) is tuple
+    return [x for link in opt_state for x in _links(link)] if is_chain else [opt_state]
 
 
 def _widen(value: Any) -> jax.Array:

@@ -109,3 +109,40 @@ def test_one_process_is_first_and_waits_for_nobody():
     assert processes.largest(3) == 3
     np.testing.assert_array_equal(processes.gather(np.arange(3)), np.arange(3))
     processes.check_learners(5, "vmap")
+
+
+STALLING = """
+import itertools, sys, time, jax, numpy as np, optax
+from gossamer.core import gossip, learners, processes, training
+processes.join(sys.argv[2])
+optimizer = optax.chain(gossip.all_reduce(), optax.sgd(0.1))
+options = {"axis_name": "learner", "global_messages": False}
+step = training.train_step(lambda x, batch, key: (x + batch, {}), optimizer, **options)
+place = lambda tree: learners.place(tree, 2, engine="shard_map")
+state = place(training.init_state(np.float32(0), optimizer, jax.random.key(0), num_learners=2))
+step = learners.parallelize(step, 2, engine="shard_map")
+batch = place(np.float32([1, 3]))
+step(state, batch)  # compiles
+pauses = itertools.chain([0] * 3, [0 if processes.is_first() else 600])
+batches = (time.sleep(pause) or batch for pause in pauses)
+training.fit(step, state, batches, run_folder=sys.argv[1], num_steps=9, checkpoint_every=9,
+             log_every=1, patience=10 if processes.is_first() else 600)
+"""
+
+
+@pytest.mark.slow
+def test_metrics_are_gathered_and_a_stalled_process_ends_the_run(tmp_path, free_address):
+    environment = os.environ | {"JAX_PLATFORMS": "cpu", "JAX_NUM_CPU_DEVICES": "1"}
+    command, address = [sys.executable, "-c", STALLING, str(tmp_path)], free_address()
+    first, second = (
+        subprocess.Popen([*command, f"{address},2,{i}"], env=environment, stderr=subprocess.PIPE)
+        for i in range(2)
+    )
+    try:
+        assert b"no step has finished for 10 s" in first.communicate(timeout=200)[1]
+    finally:
+        for process in (first, second):
+            process.kill()
+            process.communicate()
+    assert first.returncode == 1
+    assert [row["loss"] for row in metrics.read_log(tmp_path)] == pytest.approx([2, 1.9, 1.8])

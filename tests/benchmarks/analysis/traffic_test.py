@@ -33,15 +33,14 @@ def mixing(graph):
         (topology.ring(N), 2),
         (topology.torus(2, 4), 3),
         (topology.hypercube(N), 3),
-        (topology.complete(N), N - 1),
+        (topology.complete(N), 2 * (N - 1) / N),
         (topology.star(N), 2 * (N - 1) / N),
         (topology.random_ring(N, seed=0, period=3), 2),
     ],
 )
 def test_gossip_sends_what_its_exchanges_say(graph, arrays):
     found = traffic.measure(mixing(graph))
-    # A changing graph agrees on its step by a maximum of one number.
-    assert found.mean == pytest.approx(arrays * NUM_BYTES, abs=0 if graph.period == 1 else 8)
+    assert found.mean == pytest.approx(arrays * NUM_BYTES, abs=0)
     assert traffic.predict(graph, NUM_BYTES) == pytest.approx(arrays * NUM_BYTES)
 
 

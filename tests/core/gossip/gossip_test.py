@@ -10,6 +10,7 @@ import pytest
 
 from gossamer.core import learners
 from gossamer.core.gossip import gossip, topology
+from gossamer.core.gradient_compression import scalecom
 
 from .gossip_cases import (
     CHANGING,
@@ -199,3 +200,16 @@ def test_gradients_may_travel_in_sixteen_bits(engine):
         mean = np.broadcast_to(gradients[name].mean(axis=0), found.shape)
         np.testing.assert_allclose(found, mean, atol=0.02)
         assert not np.allclose(found, mean, atol=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("mean", "dtype"),
+    [
+        (gossip.all_reduce(dtype=jnp.float16), jnp.float32),
+        (gossip.all_reduce(), jnp.float16),
+        (scalecom(1), jnp.float16),
+    ],
+)
+def test_a_mean_in_float16_does_not_overflow_in_its_sum(mean, dtype):
+    many = learners.parallelize(lambda g: mean.update(g, mean.init(g))[0], 4, engine="shard_map")
+    assert many(jnp.full(4, 20_000, dtype)).tolist() == [20_000] * 4

@@ -8,6 +8,7 @@ import pytest
 
 from gossamer.core import learners
 from gossamer.core.gossip import gossip, local_sgd, topology
+from gossamer.core.gradient_compression import scalecom
 
 N, RATE = 4, 0.1
 _generator = np.random.default_rng(0)
@@ -154,3 +155,15 @@ def test_bad_arguments_are_refused():
     optimizer = outer(topology.ring(N))
     with pytest.raises(ValueError, match="`params` must be given"):
         optimizer.update(jnp.ones(3), optimizer.init(jnp.ones(3)))
+
+
+@pytest.mark.parametrize("exchange", [None, topology.complete(N), scalecom(1)])
+def test_local_steps_are_diloco_by_any_exact_exchange(exchange, float64):
+    found = train(local_sgd.local_steps(optax.sgd(RATE), 3, exchange), 14)
+    np.testing.assert_allclose(found, train(outer(topology.complete(N)), 14), atol=1e-12)
+
+
+def test_an_outer_step_makes_weights_of_half_precision_equal():
+    found = train(local_sgd.local_steps(optax.sgd(RATE), 3), 30, dtype=jnp.bfloat16)
+    assert (found[2::3] == found[2::3, :1]).all()
+    assert (found[1] != found[1, :1]).any()

@@ -163,3 +163,8 @@ def test_a_bad_batch_stops_no_engine(engine):
 
 def test_nothing_is_good():
     assert mixing.leave_out_bad({"frozen": None}) == {"frozen": None}
+
+
+def test_an_accelerator_finds_a_bad_array_without_a_loop():
+    traced = jax.jit(mixing.leave_out_bad).trace([jnp.ones(2)] * 3)
+    assert "stablehlo.while" not in traced.lower(lowering_platforms=("cuda",)).as_text()

@@ -11,7 +11,6 @@ from gossamer.core import learners
 from gossamer.core.gossip import gossip, topology
 from gossamer.core.gradient_compression import sparsification
 from gossamer.core.gradient_compression.error_feedback import (
-    all_reduce_bytes,
     error_feedback,
     resolve_rates,
 )
@@ -245,10 +244,7 @@ def test_compiled_programs_send_what_the_formulas_say(name, n):
     params = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape[1:], x.dtype), arguments[0])
     rate = 1.0 if name == "dense" else 6.0
     expected = predicted_traffic(COMPRESSORS.get(name, sign_compressor()), rate, params, n)
-    found = traffic.measure(compiled).mean
-    if name in ("clt_k", "clt_k, sorted", "random_k"):  # All agree on the step, of 4 bytes.
-        expected += all_reduce_bytes(4, n)
-    assert found == pytest.approx(expected)
+    assert traffic.measure(compiled).mean == pytest.approx(expected)
 
 
 def test_bytes_do_not_grow_with_learners_but_those_of_local_top_k_do():

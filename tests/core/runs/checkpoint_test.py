@@ -224,3 +224,9 @@ def test_a_full_disk_is_one_line(tmp_path):
     line = "gossamer: run/2: File too large; make room, and give the same command again.\n"
     assert (done.returncode, done.stderr) == (2, line)
     assert checkpoint.steps(tmp_path / "run") == [1]
+
+
+def test_half_precision_is_restored_into_float32(tmp_path):
+    checkpoint.save(tmp_path, 1, {"anchor": jnp.full(2, 1.5, jnp.bfloat16)})
+    found = checkpoint.restore(tmp_path, {"anchor": jnp.zeros(2)})[1]["anchor"]
+    assert (found.dtype, found.tolist()) == (jnp.float32, [1.5, 1.5])

@@ -168,3 +168,28 @@ def test_a_folder_that_does_not_say_which_arrays_are_compressed_goes_on_with_all
     after = train(runner.as_begun(config, tmp_path))
     np.testing.assert_array_equal(after.params["x"], before.params["x"])
     assert after.opt_state[0].residual["x"].shape == (4,)
+
+
+@pytest.mark.slow
+def test_an_elastic_run_goes_on_with_another_number_of_learners(tmp_path):
+    class Rows(NumberedBatches):
+        def __init__(self, number, last):
+            self.number, self.last = number, last
+
+        def load(self, number):
+            return {"target": TARGETS[: self.number, None] + 0 / (number < self.last)}
+
+    def train(last, **options):
+        config = Config(LearnersConfig(**options), steps=21)
+        runner.open_run(config, tmp_path, {})
+        task = dataclasses.replace(make_task(config), batches=Rows(config.learners.number, last))
+        return runner.train(task, config, tmp_path, show_progress=False)
+
+    with pytest.raises(ZeroDivisionError):
+        train(20, number=4)
+    with pytest.raises(ValueError, match="number is 4 there and 3 here"):
+        train(21, number=3)
+    found = train(21, number=3, elastic=True).state
+    mean = 1.5 + 3.5 * 0.9**20  # of the four; then one step of each toward its own target
+    np.testing.assert_allclose(found.params["x"], mean + 0.1 * (TARGETS[:3] - mean), rtol=1e-6)
+    assert len({*map(bytes, np.asarray(jax.random.key_data(found.key)))}) == 3

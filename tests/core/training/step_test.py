@@ -7,7 +7,7 @@ import optax
 import pytest
 
 from gossamer.core import learners
-from gossamer.core.gossip import gossip, topology
+from gossamer.core.gossip import gossip, local_sgd, topology
 from gossamer.core.gradient_compression import sparsification
 from gossamer.core.training import loop
 from gossamer.core.training.step import gradient_in_parts, init_state, staged, train_step
@@ -295,3 +295,66 @@ def test_options_reach_the_update_of_the_optimizer(key):
         step = train_step(loss, optimizer, axis_name="learner", compress=compress)
         moved, _ = learners.parallelize(step, 2)(state, jnp.ones((2, 6)))
         assert np.count_nonzero(moved.params[0] - 1.0) == count
+
+
+def mean_of_valid(params, batch, key):
+    total = jnp.sum(batch["valid"] * (params - batch["x"]) ** 2) / 2
+    return total / jnp.maximum(jnp.sum(batch["valid"]), 1), {}
+
+
+@pytest.mark.parametrize("num_parts", [1, 2])
+def test_learners_and_parts_count_by_their_weight(num_parts):
+    batch = {"valid": np.zeros((4, 4), "f4"), "x": np.ones((4, 4), "f4")}
+    batch["valid"][0], batch["valid"][1, 0], batch["x"][1] = 1, 1, 6  # five rows, of the mean 2
+    optimizer = optax.chain(gossip.all_reduce(), optax.sgd(1.0))
+    options = {"num_parts": num_parts, "weight": lambda batch: batch["valid"].sum()}
+    step = train_step(mean_of_valid, optimizer, axis_name="learner", **options)
+    state = init_state(jnp.zeros(()), optimizer, jax.random.key(0), num_learners=4)
+    state, metrics = learners.parallelize(step, 4)(state, batch)
+    np.testing.assert_allclose(state.params, 2.0, rtol=1e-6)
+    np.testing.assert_allclose(metrics["loss"], (4 + 36) / 2 / 5, rtol=1e-6)
+
+
+def test_without_global_messages_a_bad_gradient_counts_as_zero():
+    optimizer = optax.chain(optax.sgd(1.0, momentum=0.5), gossip.mix(topology.ring(4), order="atc"))
+    step = train_step(mean_of_valid, optimizer, axis_name="learner", global_messages=False)
+    state = init_state(jnp.zeros(()), optimizer, jax.random.key(0), num_learners=4)
+    batch = {"valid": np.ones((4, 1), "f4"), "x": np.array([[3], [np.nan], [6], [9]], "f4")}
+    state, metrics = learners.parallelize(step, 4)(state, batch)
+    np.testing.assert_allclose(state.params, [4, 3, 5, 6], rtol=1e-6)
+    assert (metrics["finite"].tolist(), state.skipped.tolist()) == ([1, 0, 1, 1], [0, 1, 0, 0])
+    assert all(np.isfinite(x).all() for x in jax.tree.leaves(state.opt_state))
+
+
+def test_a_mean_that_acts_now_and_then_does_not_pass_for_consensus():
+    optimizer = optax.chain(local_sgd.every(gossip.all_reduce(), 2), optax.sgd(1.0))
+    state = init_state(jnp.zeros(()), optimizer, jax.random.key(0), num_learners=2)
+    step = learners.parallelize(train_step(mean_of_valid, optimizer, axis_name="learner"), 2)
+    batch = {"valid": np.ones((2, 1), "f4"), "x": np.array([[0], [4]], "f4")}
+    assert step(state, batch)[1]["consensus_distance"].tolist() == [4, 4]
+
+
+def test_the_first_state_can_be_donated():
+    optimizer = optax.sgd(1.0)
+    step = jax.jit(train_step(mean_of_valid, optimizer), donate_argnums=0)
+    batch = {"valid": np.ones(1, "f4"), "x": np.full(1, 2, "f4")}
+    state, _ = step(init_state(jnp.zeros(()), optimizer, jax.random.key(0)), batch)
+    assert (state.step, state.params) == (1, 2)
+
+
+@pytest.mark.parametrize("agrees", [False, True])
+def test_learners_stay_equal_after_an_overflow_if_none_undoes_its_step_alone(agrees, key):
+    optimizer = optax.chain(sparsification.scalecom(4, dense=False), optax.sgd(0.1))
+
+    def step(params, state, gradient):
+        finite = jax.lax.pmin(jnp.isfinite(gradient).all().astype(int), "learner")
+        updates, after = optimizer.update(gradient, state, params)
+        new = optax.apply_updates(params, updates), after
+        return optax.tree.where(finite, new, (params, state)) if agrees else new
+
+    many, gradients = learners.parallelize(step, 4), jax.random.normal(key, (4, 16))
+    carry = learners.replicate((jnp.zeros(16), optimizer.init(jnp.zeros(16))), 4)
+    for each in (gradients, gradients.at[1, 0].set(jnp.inf), gradients):
+        carry = many(*carry, each)
+    assert np.any(carry[0])
+    assert np.all(carry[0] == carry[0][:1])
