@@ -7,12 +7,13 @@ BIN := .venv/bin
 SOURCES := pyproject.toml $(wildcard core/quantization/native/*.cpp core/quantization/native/*.h)
 INSTALL := $(BIN)/python tools/install.py
 
-.PHONY: help demo test check docs wheel data clean
+.PHONY: help demo test check accelerators docs wheel data clean
 
 help:
 	@echo "make demo    transcribe, quantize Whisper, adapt it to a voice, write $(RUN)/report.html"
 	@echo "make test    run the tests           (ARGS='-k gossip' passes options to pytest)"
 	@echo "make check   run ruff, pyright and import-linter"
+	@echo "make accelerators   compile for GPUs and lower for TPUs, without either (Linux)"
 	@echo "make docs    build the site into build/docs"
 	@echo "make wheel   build the source archive and the wheel into dist/"
 	@echo "make data    rebuild the bundled corpus from its two Debian packages"
@@ -30,6 +31,9 @@ check: .venv/.test
 	$(BIN)/ruff format --check .
 	$(BIN)/pyright
 	$(BIN)/lint-imports
+
+accelerators: .venv/.cuda
+	@PYTHONPATH=.venv/cuda $(BIN)/python benchmarks/devices/compile_ahead.py $(ARGS)
 
 docs: .venv/.docs
 	@$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going \
@@ -74,3 +78,11 @@ clean:
 .venv/.docs: .venv/.python $(SOURCES)
 	@$(INSTALL) -e '.[docs]'
 	@touch $@ .venv/.demo
+
+# Apart from the environment, where JAX would look for a GPU at every start.
+.venv/.cuda: .venv/.demo
+	@rm -rf .venv/cuda
+	@version=$$($(BIN)/python -c 'import jaxlib.version as x; print(x.__version__)') && \
+	  $(INSTALL) --target .venv/cuda --no-deps nvidia-cuda-nvcc nvidia-nvvm \
+	    jax-cuda13-plugin==$$version jax-cuda13-pjrt==$$version
+	@touch $@

@@ -44,7 +44,7 @@ def shipped_folders() -> list[Path]:
         and not path.name.startswith((".", "__"))
         and path.suffix != ".egg-info"
     ]
-    return [*top, ROOT / "benchmarks/analysis", ROOT / "benchmarks/_harness"]
+    return [*top, *(ROOT / "benchmarks" / x for x in ("analysis", "_harness", "_programs"))]
 
 
 def shipped_files() -> set[str]:

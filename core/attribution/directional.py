@@ -26,6 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from .._accelerators import precise
 from .blocks import Blocks, count, describe
 from .parameters import check_params
 
@@ -163,6 +164,7 @@ def _gradient(loss: Loss, block: Any, params: Any, vectors: Any) -> jax.Array:
     return sum_products(gradients, vectors)
 
 
+@precise
 def sum_products(left: Any, right: Any) -> jax.Array:
     """Inner products of all pairs from two stacks of trees: [B, ...], [Q, ...] -> [B, Q]."""
     products = jax.tree.map(

@@ -34,6 +34,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .._accelerators import precise
 from ..trees import join, named_leaves
 from .blocks import Blocks
 from .curvature import System
@@ -72,6 +73,7 @@ class EKFAC:
         if not self.relative_damping >= 0:
             raise ValueError(f"`relative_damping` must be at least 0, got {self.relative_damping}.")
 
+    @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
         """See `solvers`."""
         first, second = jax.random.split(key)

@@ -23,6 +23,7 @@ import jax.numpy as jnp
 import optax
 from jax.scipy.sparse.linalg import cg
 
+from .._accelerators import precise
 from .curvature import System
 from .directional import sum_products
 from .spectrum import largest_eigenvalue, leading_eigenpairs
@@ -39,6 +40,7 @@ class CG:
     tolerance: float = 1e-5
     """Length of the residual over that of the right side at which it stops."""
 
+    @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
         """See the module."""
         del key
@@ -62,6 +64,7 @@ class LiSSA:
     scale: float | None = None
     """s; above the largest eigenvalue of any block, or the series diverges. None measures it."""
 
+    @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
         """See the module."""
         number = len(system.weights)
@@ -105,6 +108,7 @@ class Arnoldi:
     steps: int = 64
     """Products of Lanczos' method (Arnoldi's for symmetric curvature)."""
 
+    @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
         """See the module."""
         pairs = leading_eigenpairs(system, key, rank=self.rank, steps=self.steps)

@@ -16,6 +16,7 @@ import jax.numpy as jnp
 import optax
 from jax.flatten_util import ravel_pytree
 
+from .._accelerators import precise
 from .curvature import Product, System
 
 SHARE = 1e-2  # of the largest eigenvalue
@@ -28,6 +29,7 @@ class Eigenpairs(NamedTuple):
     vectors: Any  # like the parameters, leaves [rank, ...], orthonormal
 
 
+@precise
 def largest_eigenvalue(
     product: Product, like: Any, key: jax.Array, *, steps: int = 20
 ) -> jax.Array:
@@ -60,6 +62,7 @@ def choose_damping(system: System, key: jax.Array, *, share: float = SHARE) -> j
     return share * magnitude + jnp.maximum(0, -smallest)
 
 
+@precise
 def leading_eigenpairs(system: System, key: jax.Array, *, rank: int, steps: int) -> Eigenpairs:
     """Ritz pairs of the largest magnitude after Lanczos' method.
 

@@ -18,6 +18,7 @@ import math
 import jax
 import jax.numpy as jnp
 
+from .._accelerators import precise
 from .error_feedback import Compressor, Reduced, all_reduce_bytes
 
 _TINY = 1e-20
@@ -93,6 +94,7 @@ def choose_rank(shape: tuple[int, ...], rate: float) -> int:
     return max(1, int(rows * columns / (rate * (rows + columns))))
 
 
+@precise
 def orthonormalize(matrix: jax.Array) -> jax.Array:
     """Orthonormal columns [rows, rank] with the span of those given, by Gram and Schmidt.
 

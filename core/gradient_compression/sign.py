@@ -15,6 +15,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
+from .._accelerators import precise
 from ..gossip import mixing
 from .error_feedback import Compressor, Reduced
 
@@ -42,6 +43,7 @@ def sign_compressor() -> Compressor:
     return Compressor(lambda arrays, rates: (), reduce, traffic)
 
 
+@precise
 def _decode(bits: jax.Array, magnitudes: jax.Array, like: jax.Array) -> jax.Array:
     """The mean over the learners of their signs [n, bytes] times their magnitudes [n]."""
     positive = jnp.unpackbits(bits, axis=1, count=like.size)

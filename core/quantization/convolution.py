@@ -8,7 +8,7 @@ is exact too: zero is a level of every quantizer.
 A depthwise convolution is computed tap by tap, as elementwise products of shifted images, which
 fuse forward and backward, also when several learners are simulated on one device. A few groups are
 computed sequentially for the same reason; on a CPU both are several times faster than XLA's grouped
-convolution. A 1x1 convolution is a matmul: two to ten times faster on a CPU, with gradients.
+convolution. On a CPU a 1x1 convolution is a matmul: two to ten times faster, with gradients.
 """
 
 import functools
@@ -118,10 +118,6 @@ def _convolve(x: jax.Array, kernel: jax.Array, *, stride: int, padding: int, gro
 
 
 def _dense(x: jax.Array, kernel: jax.Array, stride: int, padding: int, groups: int) -> jax.Array:
-    if kernel.shape[:2] == (1, 1) and padding == 0 and groups == 1:
-        x = x[:, ::stride, ::stride]
-        sums = x.reshape(-1, x.shape[-1]) @ kernel[0, 0]
-        return sums.reshape(*x.shape[:-1], -1)
     plain = functools.partial(
         jax.lax.conv_general_dilated,
         window_strides=(stride, stride),
@@ -131,8 +127,16 @@ def _dense(x: jax.Array, kernel: jax.Array, stride: int, padding: int, groups: i
     )
     if groups > 1:
         return plain(x, kernel)
-    cpu = functools.partial(cpu_convolution, stride=stride, padding=padding)
+    if kernel.shape[:2] == (1, 1) and padding == 0:  # as a product it aborts XLA's GPU compiler
+        cpu = functools.partial(_pointwise, stride=stride)
+    else:
+        cpu = functools.partial(cpu_convolution, stride=stride, padding=padding)
     return jax.lax.platform_dependent(x, kernel, cpu=cpu, default=plain)
+
+
+def _pointwise(x: jax.Array, kernel: jax.Array, stride: int) -> jax.Array:
+    x = x[:, ::stride, ::stride]
+    return (x.reshape(-1, x.shape[-1]) @ kernel[0, 0]).reshape(*x.shape[:-1], -1)
 
 
 def _depthwise(x: jax.Array, kernel: jax.Array, stride: int, padding: int) -> jax.Array:

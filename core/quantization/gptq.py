@@ -18,6 +18,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.scipy.linalg import solve
 
+from .._accelerators import precise
 from .quantizer import Quantizer, positive
 from .tensor import Quantized, dequantize
 
@@ -43,6 +44,7 @@ def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> 
 
 
 @functools.partial(jax.jit, static_argnums=0)
+@precise
 def _round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> Quantized:
     nearest = quantizer.codes(quantizer.init(weight), weight)
     scales = dequantize(nearest.replace(jnp.ones_like(weight)))
@@ -80,6 +82,7 @@ def round_layer(
 
 
 @functools.partial(jax.jit, static_argnums=0)
+@precise
 def _round_layer(
     quantizer: Quantizer, weight: jax.Array, inputs: jax.Array, outputs: jax.Array
 ) -> tuple[Quantized, jax.Array]:
@@ -97,5 +100,5 @@ def _check_finite(**arrays: jax.Array) -> None:
 
 
 def _hessian(inputs: jax.Array) -> jax.Array:
-    gram = jnp.matmul(inputs.T, inputs, precision="highest")
+    gram = inputs.T @ inputs
     return gram + positive(DAMPING * jnp.mean(jnp.diag(gram))) * jnp.eye(len(gram))

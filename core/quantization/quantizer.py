@@ -23,6 +23,7 @@ from typing import Any, ClassVar
 import jax
 import jax.numpy as jnp
 
+from .._accelerators import unfused
 from .granularity import TENSOR, Granularity
 from .tensor import Quantized, dequantize
 
@@ -161,6 +162,7 @@ class Quantizer(abc.ABC):
             blocked, scale, low, high, self._passes(), self._residual() and not self._passes()
         )
         scale = self.blocks.expand(scale, x.shape)
+        scale = unfused(scale) if scale.shape == (1, 1) else scale
         codes = codes.reshape(x.shape).astype(x.dtype)
         return Quantized(codes, scale, self.bits, self.max_abs_code)
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import jax
 import jax.numpy as jnp
+from jax.experimental.compute_on import compute_on
 
 from .hamiltonian import Hamiltonian
 
@@ -46,11 +47,14 @@ def eigensystem(matrix: jax.Array) -> tuple[jax.Array, jax.Array]:
     if not jnp.iscomplexobj(matrix):
         energies, vectors = jnp.linalg.eigh(matrix)
         return energies, vectors
-    # JAX's own derivative is the spare one: partial evaluation under `jit` drops the rule below.
-    energies, vectors = jax.lax.linalg.eig(
-        matrix, compute_left_eigenvectors=False, enable_eigvec_derivs=True
-    )
+    on_host = compute_on("device_host")(jax.jit(_decompose))  # TPUs have no such operation
+    energies, vectors = jax.lax.platform_dependent(matrix, tpu=on_host, default=_decompose)
     return energies, vectors / jnp.sqrt(jnp.sum(vectors**2, axis=0, keepdims=True))
+
+
+def _decompose(matrix: jax.Array) -> list[jax.Array]:
+    # JAX's own derivative is the spare one: partial evaluation under `jit` drops the rule below.
+    return jax.lax.linalg.eig(matrix, compute_left_eigenvectors=False, enable_eigvec_derivs=True)
 
 
 @eigensystem.defjvp

@@ -28,6 +28,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.typing import ArrayLike
 
+from ...core._accelerators import precise
 from ..units import HBAR, scales
 from . import hamiltonian, ladder, laguerre, resonances
 from .hamiltonian import Basis
@@ -88,6 +89,7 @@ class Spectrum:
         """A followed state by its name at zero field."""
         return _state(self, self._place(name))
 
+    @precise
     def radius(self, name: str) -> jax.Array:
         """The root mean square distance of electron and hole in a followed state, nm, ``[...]``."""
         coefficients = self.coefficients[..., self._place(name), :, :]
@@ -222,6 +224,7 @@ def parse_state(name: str, basis: Basis) -> tuple[int, int]:
 
 
 @jax.jit
+@precise
 def _state(spectrum: Spectrum, place: int) -> State:
     coefficients, amplitude, energy, convergence, continuity = (
         jnp.moveaxis(leaf, spectrum.field.ndim, 0)[place]
@@ -262,6 +265,7 @@ def _wavefunction(
 
 
 @functools.partial(jax.jit, static_argnums=(2, 3))
+@precise
 def _solve(
     material: Material, path: jax.Array, labels, basis: Basis, below: jax.Array | None = None
 ) -> dict[str, jax.Array]:

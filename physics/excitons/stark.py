@@ -18,6 +18,7 @@ import jax
 import jax.numpy as jnp
 from jax.typing import ArrayLike
 
+from ...core._accelerators import precise
 from ..units import scales
 from . import hamiltonian, resonances
 from .hamiltonian import Basis
@@ -36,6 +37,7 @@ class TwoLevels(NamedTuple):
 
 
 @functools.partial(jax.jit, static_argnames=("state", "basis"))
+@precise
 def polarizability(material: Material, state: str = "1s", basis: Basis | None = None) -> jax.Array:
     """The polarizability alpha of a state in the plane.
 
@@ -61,6 +63,7 @@ def polarizability(material: Material, state: str = "1s", basis: Basis | None = 
 
 
 @functools.partial(jax.jit, static_argnames="basis")
+@precise
 def two_level(material: Material, field: ArrayLike, basis: Basis | None = None) -> TwoLevels:
     """2s and 2p coupled to each other alone.
 

@@ -19,6 +19,7 @@ import jax
 import jax.numpy as jnp
 from jax.typing import DTypeLike
 
+from ...core._accelerators import unfused
 from ...core.layers.attention import attend
 from .whisper_constants import EPSILON, HEAD
 from .whisper_encoder import DENSE, NORMS, encoder_layers
@@ -172,7 +173,7 @@ def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
     rows = x.reshape(-1, x.shape[-1])  # XLA takes twice as long to sum a gradient over two axes
     y = rows @ params[f"{name}.weight"].astype(x.dtype).T
     if f"{name}.lora_A" in params:
-        y += rows @ params[f"{name}.lora_A"].T @ params[f"{name}.lora_B"].T
+        y += unfused(rows @ params[f"{name}.lora_A"].T @ params[f"{name}.lora_B"].T)
     y = y.reshape(*x.shape[:-1], -1)
     return y + params[f"{name}.bias"][None, None] if f"{name}.bias" in params else y
 

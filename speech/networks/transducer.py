@@ -21,6 +21,7 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
+from ...core._accelerators import unfused
 from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, Tensor, dequantize, map_codes
@@ -231,7 +232,9 @@ class Transducer(nn.Module):
             joint = encoded * predicted
         else:
             joint = encoded + predicted
-        return self.output(jnp.tanh(joint))
+        rows = unfused(jnp.tanh(joint).reshape(-1, joint.shape[-1]))
+        logits = self.output(rows)
+        return logits.reshape(*joint.shape[:-1], logits.shape[-1])
 
     def connect(self, encoded: jax.Array) -> jax.Array:
         """Logits of the auxiliary CTC loss, ``[..., joiner] -> [..., vocabulary]``."""

@@ -134,8 +134,8 @@ def joint_arc_log_probs(
         labels: ``[batch, U]`` integers.
         blank_id: index of the blank.
         frames_per_tile: frames whose logits exist together; the default takes as many as keep a
-            tile within 2048 nodes and 2**19 logits, at least one, which suits the caches of a CPU.
-            A GPU wants more.
+            tile within 2048 nodes and 2**19 logits, at least one, which suits the caches of a CPU;
+            on an accelerator within 64 times as many.
 
     Returns:
         Log-probabilities of the arcs, each ``[batch, T, U + 1]``.
@@ -143,13 +143,29 @@ def joint_arc_log_probs(
     Raises:
         ValueError: if `blank_id` or `frames_per_tile` is out of range.
     """
+    tiled = functools.partial(_tiled_arcs, joiner, encoded, predicted, labels, blank_id)
+    if frames_per_tile is not None:
+        if frames_per_tile < 1:
+            raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
+        return tiled(frames_per_tile)
+    batch, num_frames, _ = encoded.shape
+    frame = jax.eval_shape(joiner, encoded[:, :1, None], predicted[:, None])
+    frames = min(2048, 2**19 // frame.shape[-1]) / (batch * predicted.shape[1])
+    return jax.lax.platform_dependent(
+        cpu=lambda: tiled(max(1, int(frames))),
+        default=lambda: tiled(max(1, min(int(64 * frames), num_frames))),
+    )
+
+
+def _tiled_arcs(
+    joiner: Joiner,
+    encoded: jax.Array,
+    predicted: jax.Array,
+    labels: jax.Array,
+    blank_id: int,
+    frames_per_tile: int,
+) -> Arcs:
     batch, num_frames, size = encoded.shape
-    if frames_per_tile is None:
-        frame = jax.eval_shape(joiner, encoded[:, :1, None], predicted[:, None])
-        nodes_per_tile = min(2048, 2**19 // frame.shape[-1])
-        frames_per_tile = max(1, nodes_per_tile // (batch * predicted.shape[1]))
-    if frames_per_tile < 1:
-        raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
     num_tiles = -(-num_frames // frames_per_tile)
     extra = num_tiles * frames_per_tile - num_frames
     tiles = jnp.pad(encoded, ((0, 0), (0, extra), (0, 0)))

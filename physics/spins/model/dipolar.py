@@ -24,7 +24,8 @@ def dipolar_field(model: SpinModel, spins: jax.Array) -> jax.Array:
     kernel, size = _kernel(lattice)
     grid = to_grid(lattice, spins)  # [3, layers, basis, j, i]
     moments = jnp.fft.rfft2(grid, s=size)
-    field = jnp.fft.irfft2(jnp.einsum("abpqyx,blqyx->alpyx", kernel, moments), s=size)
+    waves = jnp.einsum("abpqyx,blqyx->alpyx", kernel, moments, precision="highest")
+    field = jnp.fft.irfft2(waves, s=size)
     height, width = grid.shape[-2:]
     field = field[..., :height, :width].astype(spins.dtype)
     return (DIPOLE * model.moment**2) * from_grid(lattice, field)

@@ -91,7 +91,9 @@ def hysteresis(
         if model.spin == "ising":
             along = spins[:, 0] * axis[2]
         else:
-            along = jnp.einsum("a,rabcde->rbcde", jnp.asarray(axis, jnp.float32), spins)
+            along = jnp.einsum(
+                "a,rabcde->rbcde", jnp.asarray(axis, "f4"), spins, precision="highest"
+            )
         number = model.lattice.num_sites
         layers = jax.vmap(lambda each: layer_magnetizations(model.lattice, each))(spins[:, -1])
         return states, (jnp.sum(along, (1, 2, 3, 4)) / number, layers.mean(0))

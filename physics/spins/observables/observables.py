@@ -39,6 +39,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ....core._accelerators import precise
 from ...units import BOHR_MAGNETON, BOLTZMANN
 from ..model.fields import energy
 from ..model.halo import exists, look, surround
@@ -74,6 +75,7 @@ class Averages(NamedTuple):
     autocorrelation_time: float  # of |m|, in measurements
 
 
+@precise
 def snapshot(model: SpinModel, spins: jax.Array) -> Snapshot:
     """Measures a configuration ``[components, colors, depth, rows, cells]``."""
     lattice = model.lattice
@@ -100,6 +102,7 @@ def snapshot(model: SpinModel, spins: jax.Array) -> Snapshot:
     )
 
 
+@precise
 def layer_magnetizations(lattice: Lattice, values: jax.Array) -> jax.Array:
     """Means of ``[colors, depth, rows, cells]`` over each layer, ``[layers]``."""
     sums = jnp.sum(values, (2, 3)).ravel()

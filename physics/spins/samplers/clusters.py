@@ -98,7 +98,7 @@ def _reflecting(model: SpinModel, axis: Axis, name: str):
     def draw(key: jax.Array, state: State) -> tuple[jax.Array, jax.Array]:
         turn, bonds = jax.random.split(key)
         direction = _direction(turn, model, axis)
-        along = jnp.tensordot(direction, state.spins, 1)  # S . r
+        along = jnp.tensordot(direction, state.spins, 1, precision="highest")  # S . r
         mirrored = state.spins - 2 * direction[:, None, None, None, None] * along[None]
         set_bonds = _set_bonds(model, axis, words(bonds), along, state, neighbor_ids)
         return label_clusters(model.lattice, set_bonds), mirrored

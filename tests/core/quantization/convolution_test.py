@@ -143,3 +143,9 @@ def test_refuses_what_does_not_fit():
     wide = max_abs(8).codes({}, jnp.ones((1, 40, 40, 4)))
     with pytest.raises(ValueError, match="at most 1040 weights"):
         convolve(wide, max_abs(8).codes({}, jnp.ones((40, 40, 1, 4))), groups=4)
+
+
+def test_a_kernel_of_one_pixel_is_a_product_only_on_a_cpu():
+    traced = jax.jit(convolve).trace(jnp.ones((1, 4, 4, 2)), jnp.ones((1, 1, 2, 3)))
+    cpu, gpu = (traced.lower(lowering_platforms=(x,)).as_text() for x in ("cpu", "cuda"))
+    assert ("stablehlo.convolution" in cpu, "stablehlo.convolution" in gpu) == (False, True)

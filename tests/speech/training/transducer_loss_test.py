@@ -350,3 +350,13 @@ def test_bad_arguments_are_named():
     weights, encoded, predicted, rest = joint_problem(13)
     with pytest.raises(ValueError, match="`frames_per_tile` must be at least 1, got 0"):
         joint_losses(weights, encoded, predicted, rest, frames_per_tile=0)
+
+
+@pytest.mark.parametrize(("platform", "frames"), [("cpu", 8), ("cuda", 512), ("tpu", 512)])
+def test_tiles_follow_the_platform(platform, frames):
+    def arcs(encoded, predicted):
+        labels = jnp.ones((8, 31), jnp.int32)
+        return transducer_loss.joint_arc_log_probs(jnp.add, encoded, predicted, labels)
+
+    traced = jax.jit(arcs).trace(jnp.zeros((8, 1024, 5)), jnp.zeros((8, 32, 5)))
+    assert f"<8x{frames}x32x5xf32>" in traced.lower(lowering_platforms=(platform,)).as_text()

@@ -1,0 +1,71 @@
+"""Training steps on images and texts, and the search of translations."""
+
+import functools
+from typing import Any
+
+import jax
+
+from ...language.classification import training
+from ...language.config import EncoderConfig
+from ...language.networks import Classifier
+from ...language.translation import decoding, experiment
+from ...language.translation import recipe as translation_recipe
+from ...language.translation.config import TransformerConfig
+from ...language.translation.transformer import Transformer
+from ...vision import classifier, recipe
+from ...vision.config import NetworkConfig, VisionConfig
+from .program import Program, step
+
+ROWS, LENGTH, TOKENS, CLASSES = 32, 32, 1000, 10
+_TRANSLATOR = Transformer(TransformerConfig(layers=1), TOKENS)
+
+
+def _images(name: Any, n: int) -> Program:
+    config = VisionConfig(network=NetworkConfig(name))
+    network = classifier.create_network(config.network, CLASSES)
+
+    def start(key: jax.Array) -> tuple[Any, ...]:
+        images = jax.random.normal(key, (ROWS, 32, 32, 3))
+        targets = jax.nn.one_hot(jax.random.randint(key, (ROWS,), 0, CLASSES), CLASSES)
+        found = network.init(key, images, train=False)
+        batch = {"images": images, "targets": targets}
+        return {"params": found["params"]}, batch, found["batch_stats"]
+
+    return step(recipe.loss_function(config, network), start, n, statistics_decay=0.9)
+
+
+def _tokens(key: jax.Array) -> jax.Array:
+    return jax.random.randint(key, (ROWS, LENGTH), 5, TOKENS)
+
+
+def _text_classifier(n: int) -> Program:
+    model = Classifier(EncoderConfig(layers=1), TOKENS, CLASSES)
+
+    def start(key: jax.Array) -> tuple[Any, ...]:
+        ids = _tokens(key)
+        return model.init(key, ids)["params"], {"ids": ids, "label": ids[:, 0] % CLASSES}
+
+    return step(training.loss_function(model, 0.1, 4), start, n)
+
+
+def _translation(n: int) -> Program:
+    def start(key: jax.Array) -> tuple[Any, ...]:
+        batch = {"source": _tokens(key), "target": _tokens(key)[:, ::-1]}
+        return experiment.initial_params(_TRANSLATOR, 0), batch
+
+    return step(translation_recipe.loss_function(_TRANSLATOR, 0.1), start, n)
+
+
+def _translation_search(n: int) -> Program:
+    return Program(
+        functools.partial(decoding.beam_search, _TRANSLATOR),
+        lambda key: (experiment.initial_params(_TRANSLATOR, 0), _tokens(key)[:4]),
+    )
+
+
+PROGRAMS = {
+    "resnet18": functools.partial(_images, "resnet18"),
+    "text_classifier": _text_classifier,
+    "translation": _translation,
+    "translation_search": _translation_search,
+}

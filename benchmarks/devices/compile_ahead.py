@@ -1,0 +1,124 @@
+"""Compiles every kind of program for H100 GPUs and lowers it for TPUs, on a machine with neither.
+
+    make accelerators
+    make accelerators ARGS='ring scalecom --learners 256 --save programs'
+
+`make` puts JAX's CUDA plugin and NVIDIA's compiler into a folder of their own.  Programs for the
+GPU are optimized, scheduled and assembled, but neither tuned nor run.  For TPUs `jax.export` stops
+before the compiler: it finds missing operations, and products that promise their precision and do
+not name it.  Megabytes are those that a device sends in the step that sends most.  The exit status
+tells whether all went well.
+"""
+
+import argparse
+import re
+import time
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import jax
+from jax.experimental import topologies
+
+from gossamer.benchmarks import _programs
+from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._programs.program import Program
+from gossamer.benchmarks.analysis import traffic
+from gossamer.core import learners
+
+NODE = 8  # GPUs
+AT_SCALE = ("ring", "one_peer", "delay_by_one", "scalecom")  # by default also on 256 devices
+# A `GpuTargetConfigProto` of XLA, with the figures of NVIDIA's H100 SXM.
+H100 = """
+platform_name: "CUDA"
+device_description_str: "NVIDIA H100 80GB HBM3"
+runtime_version { major: 13 }
+dnn_version_info { major: 9 minor: 10 }
+gpu_device_info {
+  cuda_compute_capability { major: 9 }
+  core_count: 132  fpus_per_core: 128  clock_rate_ghz: 1.98
+  device_memory_size: 85000000000  memory_bandwidth: 3352000000000  l2_cache_size: 52428800
+  threads_per_warp: 32  threads_per_block_limit: 1024  threads_per_core_limit: 2048
+  registers_per_block_limit: 65536  registers_per_core_limit: 65536
+  shared_memory_per_block: 49152  shared_memory_per_block_optin: 232448
+  shared_memory_per_core: 233472
+  block_dim_limit_x: 2147483647  block_dim_limit_y: 65535  block_dim_limit_z: 65535
+}"""
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Compiles for accelerators without one.")
+    parser.add_argument("programs", nargs="*", help="all by default")
+    parser.add_argument("--learners", type=int, default=NODE, choices=[2**x for x in range(3, 11)])
+    parser.add_argument("--tpu-only", action="store_true", help="needs no plugin")
+    parser.add_argument("--save", type=Path, help="a folder for the GPU's programs")
+    options = parser.parse_args()
+    builders = _programs.choose(options.programs)
+    jobs = [(name, options.learners) for name in builders]
+    jobs += [] if options.programs else [(name, 256) for name in AT_SCALE]
+    jax.config.update("jax_platforms", "cpu")
+    jax.config.update("jax_enable_compilation_cache", False)
+    if options.tpu_only:
+        jax.config.update("jax_num_cpu_devices", max(n for _, n in jobs))
+    print(f"{'':24}{'devices':>8}{'seconds':>9}{'sent, MB':>10}")
+    failed = []
+    for name, n in jobs:
+        program, start = builders[name](n), time.perf_counter()
+        n = n if program.of_learner else 1
+        print(f"{name:24}{n:8}", end="", flush=True)  # the compiler may abort
+        devices = jax.devices() if options.tpu_only else find_gpus(n)
+        try:
+            text = check(program, devices[:n], compiles=not options.tpu_only)
+        except (ValueError, RuntimeError) as error:
+            failed.append(name)
+            print(f"  {str(error)[:500]}")
+            continue
+        sent = f"{traffic.measure(text).most / 1e6:10.2f}" if text and n > 1 else ""
+        print(f"{time.perf_counter() - start:9.1f}{sent}")
+        if options.save:
+            options.save.mkdir(parents=True, exist_ok=True)
+            (options.save / f"{name}-{n}.hlo").write_text(text)
+    if failed:
+        raise SystemExit(f"failed: {' '.join(failed)}")
+
+
+def find_gpus(n: int) -> list[Any]:
+    """Devices to compile for."""
+    nodes = f"{-(-n // NODE)}x1x{NODE}"
+    try:
+        return topologies.get_topology_desc("", "cuda", target_config=H100, topology=nodes).devices
+    except NotImplementedError:
+        raise SystemExit("\nJAX's CUDA plugin is missing: run `make accelerators`.") from None
+
+
+def check(program: Program, devices: list[Any], *, compiles: bool) -> str:
+    """Lowers a program for TPUs, and returns what the devices' compiler makes of it.
+
+    Raises:
+        ValueError: if it promises precision, and a product of float32 leaves that to the device.
+    """
+    n = len(devices)
+    if program.of_learner:
+        function = learners.parallelize(program.function, n, engine="shard_map", devices=devices)
+        first, sharding = (n,), learners.learner_sharding(n, devices=devices)
+    else:
+        function, first = jax.jit(program.function), ()
+        sharding = jax.NamedSharding(jax.sharding.Mesh(devices, "one"), jax.P())
+    with jax.enable_x64(program.needs_float64):
+        arguments = jax.tree.map(
+            lambda x: jax.ShapeDtypeStruct((*first, *x.shape), x.dtype, sharding=sharding),
+            jax.eval_shape(program.arguments, jax.random.key(0)),
+        )
+        lowered = jax.export.export(function, platforms=["tpu"])(*arguments).mlir_module()
+        products = re.findall(r"stablehlo.dot_general .*: \(tensor<[^,]*f32>.*", lowered)
+        if program.is_precise and (loose := [x for x in products if "HIGHEST" not in x]):
+            raise ValueError(f"{len(loose)} products name no precision, such as {loose[0]}")
+        if not compiles:
+            return ""
+        # JAX asks cuSOLVER for its version to lower `eig`: that is a gigabyte of libraries.
+        with mock.patch("jax._src.lax.linalg.cuda_versions", cusolver_get_version=lambda: 12000):
+            return function.lower(*arguments).compile().as_text() or ""
+
+
+if __name__ == "__main__":
+    plain_errors.run(main)

@@ -1,0 +1,26 @@
+import jax
+import jax.numpy as jnp
+import pytest
+
+from gossamer.benchmarks._programs.program import Program
+from gossamer.benchmarks.devices import compile_ahead
+from gossamer.core._accelerators import precise
+
+pytestmark = pytest.mark.checkout
+
+
+def check(function, **promises):
+    program = Program(function, lambda key: (jnp.eye(3),), **promises)
+    return compile_ahead.check(program, jax.devices()[:1], compiles=False)
+
+
+def test_a_promise_of_precision_must_be_named():
+    check(lambda x: x @ x)
+    check(precise(lambda x: x @ x), is_precise=True)
+    with pytest.raises(ValueError, match="1 products name no precision"):
+        check(lambda x: x @ x, is_precise=True)
+
+
+def test_an_operation_that_tpus_lack_is_found():
+    with pytest.raises(NotImplementedError, match="eig"):
+        check(jnp.linalg.eigvals)
