@@ -1,5 +1,6 @@
 """``gossamer train whisper``: fine-tune Whisper in a resumable run folder."""
 
+import os
 import shlex
 import sys
 
@@ -32,6 +33,7 @@ def main(words: list[str]) -> int:
         description=DESCRIPTION,
         args=words,
     )
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # idle ones would spin beside those of XLA
     keep_freed_memory(1 / 8)  # else clearing the pages of a step takes a fifth of its time
     train.offer_devices(config)
     from ..core import processes

@@ -1,6 +1,7 @@
 """The installer of the make targets uses the index that pip is configured to use."""
 
 import runpy
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ def test_uv_is_told_what_configures_pip(tmp_path, monkeypatch):
     (tmp_path / "pip.conf").write_text(f"[global]\n{settings}")
     monkeypatch.setenv("PIP_CONFIG_FILE", str(tmp_path / "pip.conf"))
     monkeypatch.delenv("PIP_INDEX_URL", raising=False)
+    monkeypatch.delitem(sys.modules, "distutils", raising=False)  # setuptools would warn of it
     options = install["configured"](install["find_pip"]())
     assert set(options) >= {
         "--index-url=https://one.test/simple",

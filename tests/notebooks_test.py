@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from gossamer.core import hub
+
 pytestmark = pytest.mark.checkout
 
 NOTEBOOKS = sorted((Path(__file__).parents[1] / "notebooks").glob("*.ipynb"))
 
-LONG_LOOPS = {"spins"}  # worth the time that optimized machine code takes to compile
+LONG_LOOPS = {"spins", "whisper"}  # worth the time that optimized machine code takes to compile
 
 
 def read_code(path):
@@ -56,6 +58,11 @@ def test_the_first_cell_installs_what_the_user_names(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
 def test_notebook_runs(path, tmp_path):
+    if path.stem == "whisper":
+        try:
+            hub.download("openai/whisper-tiny", "model.safetensors")
+        except ValueError as error:
+            pytest.skip(str(error))
     run = subprocess.run(
         [sys.executable, "-c", read_code(path)],
         cwd=tmp_path,

@@ -15,12 +15,12 @@ EXAMPLES = {
     page.relative_to(ROOT).as_posix(): "\n".join(blocks)
     for page in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     if (blocks := re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.M | re.S))
-    and page.name != "tour.md"  # `docs_test` runs it and compares what it prints
+    and page.name not in ("tour.md", "README.md")  # what these print is compared
 }
 
 
 def test_there_are_examples():
-    assert {"README.md", "docs/gossip.md"} <= set(EXAMPLES)
+    assert {"docs/whisper.md", "docs/gossip.md"} <= set(EXAMPLES)
 
 
 @pytest.mark.slow
@@ -45,3 +45,13 @@ def test_counts_of_the_prompts(split):
     words = sum(len(row["text"].split()) for row in rows)
     line = f"| {split} | {recordings} | {len(rows)} | {minutes:.1f} | {words:,} |"
     assert line in (ROOT / "docs/data.md").read_text(encoding="utf-8").splitlines()
+
+
+@pytest.mark.slow
+def test_the_front_page_prints_what_it_says(capsys):
+    text = (ROOT / "README.md").read_text(encoding="utf-8")
+    pairs = re.findall(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", text, re.M | re.S)
+    assert len(pairs) == 2
+    for code, said in pairs:
+        exec(compile(code, "README.md", "exec"), {"__name__": "example"})
+        assert capsys.readouterr().out == said

@@ -3,9 +3,10 @@
     gossamer bench whisper_adaptation runs/base --lists accented.tsv librispeech.tsv
     gossamer bench whisper_adaptation runs/a runs/b --lists accented.tsv --split dev --scales 1 0.5
 
-Each run is compared with the model that it started from, in the bits that it was trained in, with a
-paired interval.  `--scales` multiplies the change that a run made, so that `--interpolation` can be
-chosen without training again.  Transcripts are kept in the folder, and are not made twice.
+Each run is compared with the model that it started from, with a paired interval: in the bits of the
+run's weights, or in float if it quantized activations.  `--scales` multiplies the change that a run
+made, so that `--interpolation` can be chosen without training again.  Transcripts are kept in the
+folder, and are not made twice.
 """
 
 import argparse
@@ -45,7 +46,8 @@ def main() -> None:
         for run in options.runs:
             config = run_folder.read_config(run)
             bits = 4 if config["rank"] else 32
-            before = transcribe(config["start_from"], held_out, options.folder, bits)
+            source = 32 if config["quantize"] else bits
+            before = transcribe(config["start_from"], held_out, options.folder, source)
             for scale in options.scales:
                 after = transcribe(run, held_out, options.folder, bits, scale)
                 old, new = (word_error.word_error_rate(texts, x).rate for x in (before, after))

@@ -2,7 +2,7 @@
 
     gossamer bench whisper_regularizers accented.tsv
 
-All weights of whisper-tiny are trained on every tenth training row, for six epochs, and the last
+All weights of whisper-tiny are trained on every tenth training row, for four epochs, and the last
 model is scored in float.  Each regularizer (arXiv:2203.15176, arXiv:2108.10803) is tried at the
 strengths below with seed 0, and keeps that of the fewest errors on the development rows.  Then each
 alone and the papers' two pairs run with three seeds, and only these runs see the test rows.  N-best
@@ -30,7 +30,7 @@ from gossamer.speech.corpora.list_formats import open_list
 from gossamer.speech.jobs import whisper
 from gossamer.speech.scoring._normalizer import normalize
 
-EVERY, EPOCHS, SEEDS = 10, 6, (0, 1, 2)
+EVERY, EPOCHS, SEEDS = 10, 4, (0, 1, 2)
 PLAIN = {
     "start_from": "openai/whisper-tiny",
     "rank": 0,
@@ -38,7 +38,7 @@ PLAIN = {
     "data": {"language": "en", "windows": (3.5, 5.0, 9.0), "join_probability": 0.0},
     "optimizer": {"epochs": EPOCHS, "peak_learning_rate": 5e-5},
     "validate_every": 0,
-    "checkpoint_every": 60,
+    "checkpoint_every": 1000,
 }
 STRENGTHS = {
     "length": (0.02, 0.06),  # frames that start a run of three, dropped and inserted
@@ -116,7 +116,7 @@ class Study:
                 "nbest": changes.get("n-best", 0.0),
                 "alternatives": str(self.nbest),
             },
-            "validate_every": 0 if changes or seed else 25,
+            "validate_every": 0 if changes or seed else 15,
         }
         if "n-best" in changes:
             early = self._run("early", {"optimizer": {"steps": 25}})

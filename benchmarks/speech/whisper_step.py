@@ -78,7 +78,7 @@ def ours(trainables: _trainables.Trainables, table: np.ndarray) -> Callable:
 
 
 def theirs(name: str, table: np.ndarray) -> Callable:
-    folder = open_checkpoint(name).find("config.json").parent
+    folder = open_checkpoint(name).find_processor()[0].parent
     model = transformers.WhisperForConditionalGeneration.from_pretrained(folder).float().train()
     optimizer = torch.optim.AdamW(model.parameters(), 1e-5, fused=True)
 

@@ -7,9 +7,11 @@ shape). Everything goes to standard error.
 """
 
 import datetime
+import importlib.util
 import math
 import time
 from collections.abc import Mapping
+from typing import Any
 
 from .._guards import texts
 
@@ -51,7 +53,7 @@ class Display:
         monitoring.register_event_duration_secs_listener(self._note_compilation)
         self._console = self._console or rich.console.Console(stderr=True)
         self._mark = (self._start, time.monotonic())
-        if self._console.is_terminal or self._console.is_jupyter:
+        if _can_draw(self._console):
             self._bar = _make_bar(self._console)
             self._task = self._bar.add_task(
                 "training", total=self._total, completed=self._start, metrics=COMPILES, speed=""
@@ -149,7 +151,7 @@ class Amount:
         from rich import progress
 
         self._console = self._console or rich.console.Console(stderr=True)
-        if self._console.is_terminal or self._console.is_jupyter:
+        if _can_draw(self._console):
             self._bar = progress.Progress(
                 progress.BarColumn(bar_width=None),
                 progress.TextColumn("{task.description}", markup=False),
@@ -178,6 +180,13 @@ class Amount:
         elif self._console is not None and done * self.LINES >= (self._lines + 1) * self._total:
             self._lines = int(done / self._total * self.LINES)
             self._console.out(texts.visible(line), highlight=False)
+
+
+def _can_draw(console: Any) -> bool:
+    """Whether a bar can be redrawn; in a notebook that takes widgets."""
+    if console.is_jupyter:
+        return importlib.util.find_spec("ipywidgets") is not None
+    return console.is_terminal
 
 
 def _make_bar(console):

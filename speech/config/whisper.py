@@ -44,7 +44,7 @@ class WhisperOptimizer:
     steps: int | None = None
     """Training steps, instead of `epochs`."""
     peak_learning_rate: float | None = None
-    """By default 1e-3 for adapters and 5e-5 for all weights."""
+    """By default 1e-3 for adapters and 3e-5 for all weights."""
     warmup: float = 0.1
     """Fraction of the steps in which the learning rate rises to its peak."""
     weight_decay: float = 0.0
@@ -62,7 +62,7 @@ class WhisperRun:
     data: WhisperData = field(default_factory=WhisperData)
     rank: int = 16
     """Rank of the low-rank adapters (LoRA) on a frozen 4-bit base; 0 trains all weights."""
-    interpolation: float = 1.0
+    interpolation: float = 0.6
     """Fraction of the trained change that the result keeps; less forgets less of other voices."""
     quantize: Literal["int4_paper", "int4_max"] | None = None
     """Train with weights and activations in 4 bits, by the papers' quantizers or with clips at the
@@ -118,7 +118,8 @@ RUNS = {
     "demo": WhisperRun(
         start_from="openai/whisper-tiny",
         data=WhisperData("italian", batch_seconds=32.0, windows=(4.0,), join_probability=0.0),
-        optimizer=WhisperOptimizer(steps=60),
+        interpolation=1.0,
+        optimizer=WhisperOptimizer(steps=80, peak_learning_rate=1.5e-3),
         learners=LearnersConfig(number=4),
         log_every=5,
         validate_every=0,

@@ -27,7 +27,7 @@ from ..whisper._tokens import Tokens
 from . import _whisper_report, transducer
 
 _LEAST_STEPS = 50
-_RATES = {True: 1e-3, False: 5e-5}  # by whether adapters are trained
+_RATES = {True: 1e-3, False: 3e-5}  # by whether adapters are trained
 _VALIDATED = 200  # development recordings, at most
 _DETECTED = 12  # recordings that tell the language
 
@@ -92,7 +92,7 @@ def _open_trainables(
         return _trainables.all_weights(_weights.load(checkpoint, tokens, 32))
 
     def keep_base() -> None:  # another processor would round some weights otherwise
-        base = _weights.load(checkpoint, tokens, 4, mixed=config.quantize is None)
+        base = _weights.load(checkpoint, tokens, 4, lean=config.quantize is not None)
         base = _trainables.with_activations(base, config.quantize) if config.quantize else base
         _weights.write(folder / PACKED, base)
 

@@ -30,13 +30,13 @@ def cache_folder() -> Path:
     return cache_dir() / "whisper"
 
 
-def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, mixed: bool = True) -> Any:
-    """The parameters for `deployed` functions; without `mixed`, 4 bits hold for all matrices."""
+def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = False) -> Any:
+    """The parameters for `deployed` functions; if `lean`, few matrices get 8 bits in place of 4."""
     if bits == 32:
         return {name: np.asarray(x, np.float32) for name, x in checkpoint.load_params().items()}
     if bits == 4 and checkpoint.packed:
         return {name: x for path in checkpoint.packed for name, x in read(path).items()}
-    name = f"{bits}-bits.safetensors" if mixed else f"{bits}-bits-only.safetensors"
+    name = f"{bits}-bits-lean.safetensors" if lean else f"{bits}-bits.safetensors"
     path = cache_folder() / checkpoint.version / name
     with contextlib.suppress(ValueError):  # missing or damaged
         return load_pretrained(path, whisper.apply).params
@@ -52,7 +52,7 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, mixed: bool = Tru
     )
     batches = _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1])
     size = sum(x.nbytes if x.dtype == np.float16 else _BYTES * x.size for x in params.values())
-    options = {"keep": _POSITIONS, "max_bytes": int(size + 1e6) if bits == 4 and mixed else None}
+    options = {"keep": _POSITIONS, "max_bytes": int(size + 1e6) if bits == 4 and not lean else None}
     small = quantize_pretrained(whisper.apply_packed, params, batches, weight_bits=bits, **options)
     small.save(path)
     return small.params

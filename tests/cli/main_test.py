@@ -231,7 +231,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "`learners.number`": ["train", "speech", "demo", "--run", "r", "--learners.number", "0"],
         "`--tune` chooses": ["evaluate", "prompts", "--tune"],
         "`--cluster CLUSTER` stands before": ["--cluster", "slurm"],
-        "`--cluster` is for train speech": ["--cluster", "slurm", "evaluate", "prompts"],
+        "`--cluster` is for train whisper": ["--cluster", "slurm", "evaluate", "prompts"],
         "such as localhost:12345,2,0": ["--cluster", "pbs", "train", "vision"],
         "`--number`": ["alternatives", "prompts", "--output", "n.jsonl", "--number", "17"],
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],

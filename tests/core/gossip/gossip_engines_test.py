@@ -86,7 +86,8 @@ def test_battery(family, n, engine):
 )
 def test_fifty_steps_agree_bit_for_bit_in_all_engines(family, inner, order, assert_engines_agree):
     local = {"momentum": optax.sgd(0.05, momentum=0.9), "adam": optax.adam(0.03)}[inner]
-    optimizer = gossip.dpsgd(local, FAMILIES[family](8), order=order)
+    n = 3 if family == "complete" else 8  # more take an all-reduce, with an order of its own
+    optimizer = gossip.dpsgd(local, FAMILIES[family](n), order=order)
 
     def train(params, targets):
         def loss(x):
@@ -99,10 +100,10 @@ def test_fifty_steps_agree_bit_for_bit_in_all_engines(family, inner, order, asse
 
         return jax.lax.scan(step, (params, optimizer.init(params)), length=50)[0]
 
-    arguments = random_tree(0, 8), random_tree(1, 8)
-    simulated = learners.parallelize(train, 8)(*arguments)
+    arguments = random_tree(0, n), random_tree(1, n)
+    simulated = learners.parallelize(train, n)(*arguments)
     for engine in ("shard_map", "pmap"):
-        found = learners.parallelize(train, 8, engine=engine)(*arguments)
+        found = learners.parallelize(train, n, engine=engine)(*arguments)
         assert_engines_agree(found, simulated)
 
 

@@ -1,6 +1,7 @@
 """The display prints plain lines outside a terminal, one bar inside, and nothing when off."""
 
 import io
+import sys
 
 import jax.monitoring
 import pytest
@@ -116,3 +117,12 @@ def test_amounts_in_a_terminal_are_a_bar():
     shown = show_amount(terminal=True)
     assert "\x1b[" in shown
     assert "2.00 of 2 hours  20 utterances" in shown
+
+
+def test_a_notebook_without_widgets_gets_lines(monkeypatch):
+    monkeypatch.setitem(sys.modules, "ipywidgets", None)
+    console, lines = rich.console.Console(force_jupyter=True), []
+    monkeypatch.setattr(console, "out", lambda line, **_: lines.append(line))
+    with progress.Amount(2, "hours", console=console) as amount:
+        amount.report(1)
+    assert lines == ["1 of 2 hours"]

@@ -41,6 +41,7 @@ def train(miniature, tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_all_weights_learn_texts_as_written_and_every_command_opens_the_run(train, capsys):
     words = "--rank 0 --optimizer.steps 150 --optimizer.peak-learning-rate 5e-3 --run run"
+    words += " --interpolation 1"
     assert train(words) == 0
     assert "Word error rate 0.0%" in capsys.readouterr().out
     assert metrics.read_log("run")[-1]["validation/loss"] < 0.1
