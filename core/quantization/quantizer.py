@@ -162,6 +162,7 @@ class Quantizer(abc.ABC):
             blocked, scale, low, high, self._passes(), self._residual() and not self._passes()
         )
         scale = self.blocks.expand(scale, x.shape)
+        # The GPU's compiler confuses the scale of a whole matrix with a scalar when it fuses it.
         scale = unfused(scale) if scale.shape == (1, 1) else scale
         codes = codes.reshape(x.shape).astype(x.dtype)
         return Quantized(codes, scale, self.bits, self.max_abs_code)

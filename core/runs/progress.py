@@ -183,7 +183,7 @@ class Amount:
 
 
 def _can_draw(console: Any) -> bool:
-    """Whether a bar can be redrawn; in a notebook that takes widgets."""
+    """Whether a bar can be redrawn, which in a notebook needs ipywidgets."""
     if console.is_jupyter:
         return importlib.util.find_spec("ipywidgets") is not None
     return console.is_terminal
