@@ -47,8 +47,11 @@ def eigensystem(matrix: jax.Array) -> tuple[jax.Array, jax.Array]:
     if not jnp.iscomplexobj(matrix):
         energies, vectors = jnp.linalg.eigh(matrix)
         return energies, vectors
-    on_host = compute_on("device_host")(jax.jit(_decompose))  # TPUs have no such operation
-    energies, vectors = jax.lax.platform_dependent(matrix, tpu=on_host, default=_decompose)
+    if jax.__version_info__ < (0, 11):  # later, `compute_on` takes other arguments
+        on_host = compute_on("device_host")(jax.jit(_decompose))  # TPUs have no such operation
+        energies, vectors = jax.lax.platform_dependent(matrix, tpu=on_host, default=_decompose)
+    else:
+        energies, vectors = _decompose(matrix)
     return energies, vectors / jnp.sqrt(jnp.sum(vectors**2, axis=0, keepdims=True))
 
 
