@@ -2,16 +2,21 @@
 
 XLA's CPU backend has a fast kernel for one axis order. JAX's gradients have other orders: they are
 transposed first or, inside a loop or branch, run 30 times slower. This JVP is written so that its
-transpose, the gradient, is a convolution in the fast order plus one matmul per kernel tap.
+transpose, the gradient, is a convolution in the fast order plus one matmul per kernel tap. That
+kernel is slow with strides and on tiny images: if their windows fit the cache, they are unfolded
+instead (im2col), and each of the three passes is one matmul.
 """
 
 import functools
+import math
 
 import jax
 import jax.numpy as jnp
 from jax.lax import optimization_barrier
 
 FEW_CHANNELS = 4  # as in an input image; the fast kernel is slow for so few
+_TINY = 4  # pixels in a row
+_CACHED = 2**20  # elements of all windows of a batch
 
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(2, 3))
@@ -25,6 +30,10 @@ def _derivative(
     stride: int, padding: int, primals: tuple[jax.Array, ...], tangents: tuple[jax.Array, ...]
 ) -> tuple[jax.Array, jax.Array]:
     (x, kernel), (dx, dkernel) = primals, tangents
+    fits = x.size * math.prod(kernel.shape[:2]) <= _CACHED * stride**2
+    if fits and (stride > 1 or x.shape[2] <= _TINY):
+        unfolded = functools.partial(_unfolded, stride=stride, padding=padding)
+        return jax.jvp(unfolded, primals, tangents)
     # Barriers keep XLA from folding the transposes back into the products.
     dy = _convolve(dx, optimization_barrier(kernel.mT), stride, padding, "HWOI")
     if x.shape[-1] > FEW_CHANNELS:
@@ -37,6 +46,12 @@ def _derivative(
         y = (windows @ weights).reshape(dy.shape)
         by_kernel = optimization_barrier(dweights.T) @ windows.T
     return y, dy + optimization_barrier(by_kernel).T.reshape(dy.shape)
+
+
+def _unfolded(x: jax.Array, kernel: jax.Array, stride: int, padding: int) -> jax.Array:
+    windows = jnp.concatenate(list(taps(x, kernel.shape[:2], stride, padding).values()), axis=-1)
+    y = windows.reshape(-1, windows.shape[-1]) @ kernel.reshape(-1, kernel.shape[-1])
+    return y.reshape(*windows.shape[:-1], kernel.shape[-1])
 
 
 def _tap_by_tap(x: jax.Array, kernel: jax.Array, stride: int, padding: int) -> jax.Array:

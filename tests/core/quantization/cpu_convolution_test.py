@@ -20,7 +20,9 @@ def plain(x, kernel, stride, padding):
     ("shape", "stride", "padding"),
     [((3, 3, 6, 5), 1, 1), ((3, 3, 3, 5), 2, 1), ((2, 4, 5, 5), 3, 0), ((1, 1, 6, 2), 1, 2)],
 )
-def test_first_and_second_derivatives(shape, stride, padding):
+@pytest.mark.parametrize("cached", [0, 2**20])
+def test_first_and_second_derivatives(shape, stride, padding, cached, monkeypatch):
+    monkeypatch.setattr("gossamer.core.quantization.cpu_convolution._CACHED", cached)
     draw = np.random.default_rng(0).integers  # small integers, whose sums are exact
     at, along = (
         tuple(draw(-2, 3, each).astype(np.float32) for each in ((2, 7, 8, shape[2]), shape))
