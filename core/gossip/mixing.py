@@ -114,6 +114,14 @@ def _mean(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> A
     return jax.tree.map(lambda x: mean(x).astype(x.dtype), tree)
 
 
+def _packed_mean(tree: Any, axis_name: str) -> Any:
+    """`_mean` of many small arrays as one message, unless a learner's devices may share them."""
+    mesh = jax.sharding.get_abstract_mesh()
+    if set(mesh.axis_names) - set(mesh.manual_axes) or not have_devices(axis_name):
+        return _mean(tree, axis_name)
+    return map_packed(lambda x: _mean(x, axis_name), tree)
+
+
 def rounded(x: jax.Array) -> jax.Array:
     """The value x, rounded to its dtype.
 

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from gossamer.core import learners
+from gossamer.core.gradient_compression.error_feedback import error_feedback
 from gossamer.core.gradient_compression.low_rank import choose_rank, orthonormalize, power_sgd
 
 N = 4
@@ -91,3 +92,19 @@ def test_a_first_gradient_of_zeros_does_not_end_the_training():
 
     found = learners.parallelize(second, 2)(jnp.stack([matrix, matrix]))
     np.testing.assert_allclose(found[0], matrix, atol=1e-4)
+
+
+def test_devices_send_three_arrays_and_only_their_mean_gradient_matters():
+    draw = np.random.default_rng(0).normal
+    shapes = [(40, 30), (30, 50), (60, 20), (30,), (50,)]
+    gradients = [draw(size=(4, *shape)).astype(np.float32) for shape in shapes]
+    link = error_feedback(power_sgd(), 8)
+
+    def compress(gradients):
+        return link.update(gradients, link.init(gradients))[0]
+
+    spread = learners.parallelize(compress, 4, engine="shard_map")
+    assert spread.lower(gradients).as_text().count("stablehlo.all_reduce") == 3
+    alone = learners.parallelize(compress, 1)([x.mean(0, keepdims=True) for x in gradients])
+    for found, expected in zip(spread(gradients), alone, strict=True):
+        np.testing.assert_allclose(np.asarray(found)[:1], expected, atol=1e-6)
