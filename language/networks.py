@@ -24,6 +24,7 @@ import jax
 import jax.numpy as jnp
 
 from ..core.layers.attention import attend
+from ..core.quantization.tensor import product_of_numbers
 from .config import EncoderConfig
 
 EPSILON = 1e-12  # of layer normalization, as in BERT
@@ -47,7 +48,7 @@ class Dense(nn.Module):
         kernel = self.param("kernel", nn.initializers.lecun_normal(), (x.shape[-1], self.size))
         bias = self.param("bias", nn.initializers.zeros, (self.size,))
         self.sow("inputs", "x", x)
-        outputs = x @ kernel
+        outputs = product_of_numbers(x, kernel)
         outputs = outputs + jnp.broadcast_to(bias, outputs.shape)
         if self.has_variable("taps", "y"):
             outputs = outputs + self.get_variable("taps", "y")
@@ -112,14 +113,15 @@ class EncoderLayer(nn.Module):
 
     @nn.compact
     def __call__(self, x: jax.Array, valid: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """[..., T, size] and the mask of valid positions, [..., T], to [..., T, size]."""
+        """[..., T, size] to the same; `valid` masks keys, [..., T], or by query, [..., T, T]."""
+        visible = valid if valid.ndim == x.ndim else valid[..., None, :]
         drop = nn.Dropout(self.dropout, deterministic=deterministic)
         attention = Attention(self.size, self.heads)
         feed_forward = FeedForward(self.size, self.hidden, self.activation)
         # Their layers are this layer's own: "query" stands beside "expand", as in BERT.
         nn.share_scope(self, attention)
         nn.share_scope(self, feed_forward)
-        mixed = drop(attention(x, attention.project(x), valid[..., None, :]))
+        mixed = drop(attention(x, attention.project(x), visible))
         x = nn.LayerNorm(epsilon=EPSILON, name="attention_norm")(x + mixed)
         return nn.LayerNorm(epsilon=EPSILON, name="output_norm")(x + drop(feed_forward(x)))
 
@@ -131,19 +133,29 @@ class Encoder(nn.Module):
     vocabulary_size: int
 
     @nn.compact
-    def __call__(self, ids: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """[..., T] int, 0 for padding, to [..., T, size]."""
+    def __call__(
+        self, ids: jax.Array, *, deterministic: bool = True, positions: jax.Array | None = None
+    ) -> jax.Array:
+        """[..., T] int, 0 for padding, to [..., T, size].
+
+        With `positions` [..., T] a row packs several texts, which do not see each other: one
+        begins at every position 0, which is also that of padding.
+        """
         config, initial = self.config, nn.initializers.normal(0.05)
         tokens = self.param("tokens", initial, (self.vocabulary_size, config.size))[ids]
-        positions = self.param("positions", initial, (config.max_length, config.size))
-        x = tokens + jnp.broadcast_to(positions[: ids.shape[-1]], tokens.shape)
+        table = self.param("positions", initial, (config.max_length, config.size))
+        if positions is None:
+            x, valid = tokens + jnp.broadcast_to(table[: ids.shape[-1]], tokens.shape), ids > 0
+        else:
+            texts = jnp.cumsum(positions == 0, axis=-1)
+            x, valid = tokens + table[positions], texts[..., None] == texts[..., None, :]
         x = nn.LayerNorm(epsilon=EPSILON, name="norm")(x)
         x = nn.Dropout(config.dropout, deterministic=deterministic)(x)
         for number in range(config.layers):
             layer = EncoderLayer(
                 config.size, config.heads, config.hidden, config.dropout, name=f"layer_{number}"
             )
-            x = layer(x, ids > 0, deterministic=deterministic)
+            x = layer(x, valid, deterministic=deterministic)
         return x
 
 

@@ -112,3 +112,11 @@ def test_padding_does_not_matter(key):
     np.testing.assert_allclose(whole, cut, rtol=1e-5, atol=1e-6)
     single = apply({"params": params}, jnp.asarray(IDS[0]))
     np.testing.assert_allclose(single, whole[0], rtol=1e-5, atol=1e-6)
+
+
+def test_packed_texts_do_not_see_each_other(key):
+    encoder = Encoder(EncoderConfig(layers=1, size=8, heads=2, hidden=8), 20)
+    apart = np.array([[2, 7, 9, 3], [2, 5, 3, 0]])
+    variables, apply = jax.jit(encoder.init)(key, apart), jax.jit(encoder.apply)
+    packed = apply(variables, apart.ravel(), positions=np.array([0, 1, 2, 3, 0, 1, 2, 0]))
+    np.testing.assert_allclose(packed[:7], apply(variables, apart)[apart > 0], rtol=1e-6, atol=1e-6)
