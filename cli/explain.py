@@ -29,7 +29,7 @@ class Arguments:
     run: tyro.conf.Positional[Path]
     """Run folder of a trained classifier, or its packed file."""
     text: tyro.conf.Positional[str | None] = None
-    """The text whose class is explained."""
+    """The text whose class is explained; of a pair, "first [SEP] second"."""
     span: str | None = None
     """Words of the text to explain; by default the most important span."""
     label: str | None = None
@@ -61,11 +61,12 @@ def main(words: list[str]) -> int:
     from ..language.classification import classifier
     from ..language.texts import data
 
-    model = classifier.load(arguments.run)
-    train = data.load_corpus(model.corpus).train
+    model, columns = classifier.load(arguments.run), classifier.load_columns(arguments.run)
+    train = data.load_corpus(model.corpus, columns=columns).train
     folder = arguments.run if arguments.run.is_dir() else arguments.run.parent
     if arguments.texts is not None:
-        show(_explain_file(arguments.texts, arguments, model, train, folder))
+        texts = data.read_texts(arguments.texts, columns)
+        show(_explain_file(texts, arguments, model, train, folder))
     elif arguments.text is not None:
         show(_explain_one(arguments.text, arguments, model, train, folder, words))
     return 0
@@ -116,13 +117,11 @@ def _explain_one(
     return path
 
 
-def _explain_file(file: Path, arguments: Arguments, model, train, folder: Path) -> Path:
+def _explain_file(texts: list[str], arguments: Arguments, model, train, folder: Path) -> Path:
     from ..core.files import whole_file
     from ..core.runs.progress import Amount
     from ..language import explanation
-    from ..language.texts import data
 
-    texts = data.read_texts(file)
     path = arguments.output or folder / "explanations.jsonl"
     whole_file.check_folder(path)
     with Amount(len(texts), "texts") as amount:

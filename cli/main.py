@@ -18,7 +18,7 @@ COMMANDS = {
     "train": "train a model and write a run folder",
     "evaluate": "evaluate a model on held-out data",
     "explain": "explain a text classifier by its training texts",
-    "suspects": "find training texts whose labels look wrong",
+    "suspects": "find the texts of a table whose labels look wrong",
     "translate": "translate sentences",
     "audit": "analyze a quantized model",
     "transcribe": "transcribe audio files",

@@ -1,22 +1,29 @@
-"""``gossamer suspects RUN``: training texts of a classifier whose labels look wrong."""
+"""``gossamer suspects TABLE``: texts whose labels look wrong."""
 
 import dataclasses
+import sys
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import tyro
 
-from ..core._guards.texts import show, visible
+from ..core._guards.texts import one_line, show
+from ..language.config import Columns
 
-DESCRIPTION = """Find training texts whose labels look wrong.
+if TYPE_CHECKING:
+    from ..language.explanation._review import Review
+    from ..language.explanation.suspects import Suspicions
+    from ..language.texts.data import Text
 
-Labels are checked by cross-validation. The most suspect texts are printed with a suggested class
-and with opposing training texts. `--output` writes all texts, the most suspect first, as a table to
+DESCRIPTION = """Find the texts of a table whose labels look wrong.
+
+Every row is checked by cross-validation. The most suspect texts are printed with a suggested class
+and with texts that speak for it. `--output` writes all rows, the most suspect first, as a table to
 correct and train on.
 
 examples:
-  gossamer suspects runs/sentiment
-  gossamer suspects runs/mine --output mended.tsv --relabel 100
+  gossamer suspects reviews.xlsx
+  gossamer suspects mine.csv --output mended.tsv --relabel 100
   gossamer train language --corpus mended.tsv --run runs/mended"""
 
 WIDTH = 300  # characters of a text that are printed
@@ -24,10 +31,10 @@ WIDTH = 300  # characters of a text that are printed
 
 @dataclasses.dataclass(frozen=True)
 class Arguments:
-    """Classifier and options."""
+    """Texts and options."""
 
-    run: tyro.conf.Positional[Path]
-    """Run folder of a trained classifier."""
+    run: Annotated[tyro.conf.Positional[Path], tyro.conf.arg(metavar="TABLE")]
+    """A table of texts and labels, or the run folder of a classifier that was trained on one."""
     number: int = 20
     """Texts to print."""
     folds: int = 5
@@ -38,6 +45,7 @@ class Arguments:
     """Table to write, separated by tabs or, if its name ends in .csv, by commas."""
     relabel: int = 0
     """Relabel this many of the most suspect texts, if the suggested class is more probable."""
+    columns: Columns = dataclasses.field(default_factory=Columns)
 
 
 def main(words: list[str]) -> int:
@@ -51,47 +59,73 @@ def main(words: list[str]) -> int:
     from ..core.files import whole_file
     from ..core.runs.progress import Amount
     from ..language.classification import classifier
-    from ..language.explanation import suspects
+    from ..language.explanation import _review, suspects
     from ..language.hub import minilm
     from ..language.texts import data
 
     if arguments.output is not None:
         whole_file.check_folder(arguments.output)
-    model = classifier.load(arguments.run)
-    corpus = data.load_corpus(model.corpus)
-    data.check_texts(model.corpus, corpus.train, model.texts)
+        if arguments.output.suffix.lower() in data._TYPED:
+            raise ValueError(f"`--output` must be a .csv or .tsv, got {arguments.output}.")
+    model = classifier.load(arguments.run) if _is_classifier(arguments.run) else None
+    if model is None:
+        review, train = _review.open_review(str(arguments.run), arguments.columns), []
+    else:
+        review = _review.open_review(model.corpus, classifier.load_columns(arguments.run))
+        data.check_texts(model.corpus, train := review.train(), model.texts)
     encoder = None if arguments.words_only else minilm.load_minilm()
     with Amount(arguments.folds * (2 - arguments.words_only), "models") as amount:
         found = suspects.judge_labels(
-            corpus.train,
+            review.texts,
             encoder=encoder,
             folds=arguments.folds,
             report=lambda done, _: amount.report(done),
         )
-    if arguments.number:
-        _show(model, corpus, found, arguments.number)
+    rows = found.first(arguments.number)
+    if model is None:
+        _show(review, found, _review.find_similar(review.texts, found, rows))
+    elif arguments.number:
+        _show(review, found, suspects._find_opposing(model, train, [review.texts[i] for i in rows]))
+    _show_conflicts(review, _review.find_conflicts(review.texts), arguments.number)
     if arguments.output is not None:
-        lines = suspects.as_table(corpus, found, relabel=arguments.relabel)
-        separator = "," if arguments.output.suffix == ".csv" else "\t"
+        relabeled = _review.choose_relabeled(review, found, arguments.relabel, arguments.folds)
+        if arguments.relabel:
+            show(f"Labels changed: {len(relabeled):,}.", file=sys.stderr)
+        lines = _review.tabulate(review, found, relabeled)
+        separator = "," if arguments.output.suffix.lower() == ".csv" else "\t"
         whole_file.write_table(arguments.output, lines, separator=separator)
         show(arguments.output)
     return 0
 
 
-def _show(model, corpus, found, number: int) -> None:
+def _is_classifier(path: Path) -> bool:
+    """Whether a path is a run folder or safetensors: eight bytes of a length, then JSON."""
+    if not path.is_file():
+        return path.is_dir()
+    with path.open("rb") as file:
+        return file.read(9)[4:] == b"\0\0\0\0{" or path.suffix == ".safetensors"
+
+
+def _show(review: "Review", found: "Suspicions", evidence: "list[list[Text]]") -> None:
     """Prints the most suspect texts with their evidence."""
     from rich.console import Console
-    from rich.text import Text
+    from rich.text import Text as Styled
 
-    from ..language.explanation import suspects
-
-    console, classes, rows = Console(), [*map(visible, corpus.classes)], found.first(number)
-    shown = suspects.find_evidence(model, corpus.train, rows)
-    for row, evidence in zip(rows, shown, strict=True):
-        text = corpus.train[row]
+    console, classes = Console(soft_wrap=True), [*map(one_line, review.classes)]
+    for row, others in zip(found.first(len(evidence)), evidence, strict=True):
+        text = review.texts[row]
         head = f"{found.scores[row]:+.2f}  {classes[text.label]} -> {classes[found.suggested[row]]}"
-        line = Text(head, style="bold") + Text(f"  {visible(text.text[:WIDTH])}", style="not bold")
-        console.print(line, soft_wrap=True)
-        for each in evidence:
-            line = Text(f"       {classes[each.label]}: {visible(each.text[:WIDTH])}", style="dim")
-            console.print(line, soft_wrap=True)
+        words = f"  {one_line(text.text[:WIDTH])}  (line {text.name})"
+        console.print(Styled.assemble((head, "bold"), words))
+        for each in others:
+            line = f"       {classes[each.label]}: {one_line(each.text[:WIDTH])}"
+            console.print(Styled(line, style="dim"))
+
+
+def _show_conflicts(review: "Review", groups: "list[list[Text]]", number: int) -> None:
+    if groups:
+        show(f"\nTexts that occur with different labels: {len(groups):,}")
+    for group in groups[:number]:
+        lines = {review.classes[text.label]: text.name for text in reversed(group)}
+        named = ", ".join(f"{label} in line {line}" for label, line in sorted(lines.items()))
+        show(one_line(f"  {group[0].text[:WIDTH]}  ({named})"))

@@ -1,10 +1,10 @@
-"""Parses CSV and TSV tables as spreadsheets, pandas and people save them.
+"""Parses tables as spreadsheets, pandas and people save them.
 
 The first line names the columns, in any case; the separator is whichever of tab, comma and
 semicolon yields the required names. Text is UTF-8, UTF-16 with a byte-order mark, or a code page
 that `code_pages` detects. Cells may be quoted, as by the module `csv`; a quote that does not close
 at the end of its cell is literal. An apostrophe that escapes a leading ``=``, ``+``, ``-`` or ``@``
-is dropped. Lines end in LF, CRLF or CR.
+is dropped. Lines end in LF, CRLF or CR. JSON Lines, Parquet and xlsx are told by their content.
 """
 
 import codecs
@@ -20,12 +20,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from .._guards import limits, texts
-from . import code_pages
+from . import _typed_tables, code_pages
 
 SEPARATORS = ("\t", ",", ";")
 NAMED = 5  # most bad lines that one message lists
 MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 QUOTED = re.compile(r'"((?:[^"]++|"")*+)"')
+_JSON = re.compile(r'\s*(\[\s*)?\{\s*"')
 
 
 class Line(NamedTuple):
@@ -55,28 +56,18 @@ def read(
         >>> read("reviews.csv", ["text", "label"])[0].cells["label"]
         'positive'
     """
-    text = read_text(path)
-    named = (pair for pair in enumerate(text.split("\n"), start=1) if pair[1].strip(" \t,;\r"))
-    start, first = next(named, (0, ""))
-    limits.check_cells(path, 1, 1 + max(map(first.count, SEPARATORS)))
-    found = {mark: _header(_cells(first, mark), aliases or {}) for mark in SEPARATORS}
-    separator = max(SEPARATORS, key=lambda mark: len(set(columns) & set(found[mark])))
-    header = found[separator]
+    others = [name for name, usual in (aliases or {}).items() if usual in columns]
+    names, rows = _parse(path, [*columns, *others])
+    header = _header(names, aliases or {})
     if missing := [name for name in columns if name not in header]:
         raise ValueError(
             f"{path}: the first line must name the columns {', '.join(columns)}, separated by "
             f"tabs, commas or semicolons; {', '.join(missing)} is not among {header!s:.80}."
         )
-    lines, faults = [], []
-    for number, cells in _records(path, text, separator, len(header)):
-        if not any(cells) or number == start:
-            continue
-        if any(cells[len(header) :]) or len(cells) < len(header):
-            faults.append((number, f"has {len(cells)} cells, the first line {len(header)}"))
-        pairs = zip(header, cells, strict=False)
-        lines.append(Line(number, {name: texts.read_cell(cell) for name, cell in pairs if cell}))
-    refuse(path, faults)
-    return lines
+    return [
+        Line(number, {name: cell for name, cell in zip(header, cells, strict=True) if cell})
+        for number, cells in rows
+    ]
 
 
 def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
@@ -91,16 +82,7 @@ def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> 
     Raises:
         ValueError: naming the lines, if it is damaged, too large or in an unknown encoding.
     """
-    text = _decode(path, _read_bytes(pathlib.Path(path)), otherwise)
-    if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
-        text = re.sub(r"\r\n?", "\n", text)
-    start = 0
-    while len(text) - start > limits.CHARACTERS:
-        end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
-        if end < 0:
-            raise limits.long_line(path, text.count("\n", 0, start) + 1)
-        start = end + 1
-    return text
+    return _as_text(path, _read_bytes(pathlib.Path(path)), otherwise)
 
 
 def refuse(
@@ -113,6 +95,51 @@ def refuse(
     if len(faults) > NAMED:
         named.append(f"and {len(faults) - NAMED} more lines")
     raise ValueError(f"{path}: {'; '.join([*named, *([remedy] if remedy else [])])}.")
+
+
+def _parse(path: str | os.PathLike[str], names: Collection[str]) -> _typed_tables.Table:
+    """A table that is expected to have some of these columns; its rows raise their faults last."""
+    content = _read_bytes(pathlib.Path(path))
+    if found := _typed_tables.parse_binary(path, content, names):
+        return found
+    text = _as_text(path, content, None)
+    if _JSON.match(text):
+        return _typed_tables.parse_json(path, text)
+    named = (pair for pair in enumerate(text.split("\n"), start=1) if pair[1].strip(" \t,;\r"))
+    start, first = next(named, (0, ""))
+    limits.check_cells(path, 1, 1 + max(map(first.count, SEPARATORS)))
+
+    def fit(mark: str) -> tuple[int, int]:
+        return len({*names} & {*_header(_cells(first, mark), {})}), first.count(mark)
+
+    separator = max(SEPARATORS, key=fit)
+    header = _cells(first, separator)
+
+    def rows() -> Iterator[tuple[int, list[str]]]:
+        faults = []
+        for number, cells in _records(path, text, separator, len(header)):
+            if not any(cells) or number == start:
+                continue
+            if any(cells[len(header) :]) or len(cells) < len(header):
+                faults.append((number, f"has {len(cells)} cells, the first line {len(header)}"))
+            else:
+                yield number, [texts.read_cell(cell) for cell in cells[: len(header)]]
+        refuse(path, faults)
+
+    return header, rows()
+
+
+def _as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
+    text = _decode(path, content, otherwise)
+    if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
+        text = re.sub(r"\r\n?", "\n", text)
+    start = 0
+    while len(text) - start > limits.CHARACTERS:
+        end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
+        if end < 0:
+            raise limits.long_line(path, text.count("\n", 0, start) + 1)
+        start = end + 1
+    return text
 
 
 def _read_bytes(path: pathlib.Path) -> bytes:

@@ -20,7 +20,7 @@ from ...core.attribution.blocks import Blocks
 from ...core.files import whole_file
 from ...core.quantization.files import packed_file, packing
 from ...core.trees import named_leaves, nest
-from ..config import EncoderConfig
+from ..config import _RELEASED_COLUMNS, Columns, EncoderConfig
 from ..networks import Classifier
 from ..texts.tokens import TEXTS, Tokenizer
 from .losses import Predict
@@ -70,8 +70,11 @@ def _jitted(predict: Predict, block: Any, params: Any) -> jax.Array:
     return predict(params, block)
 
 
-def save(path: str | os.PathLike, trained: TrainedClassifier) -> None:
-    """Writes one file, atomically, in float32."""
+def save(
+    path: str | os.PathLike, trained: TrainedClassifier, columns: Columns | None = None
+) -> None:
+    """Writes one file, atomically, in float32; `columns` are those of its training table."""
+    columns = columns or (Columns() if trained.tokenizer.all_scripts else _RELEASED_COLUMNS)
     trees = {"params": trained.params}
     trees |= {f"variant_{number}": tree for number, tree in enumerate(trained.variants)}
     header = {
@@ -83,6 +86,8 @@ def save(path: str | os.PathLike, trained: TrainedClassifier) -> None:
         "corpus": trained.corpus.encode(errors="replace").decode(),
         "corpus_bytes": os.fsencode(trained.corpus).hex(),  # the name of a file need not be UTF-8
         "texts": trained.texts,
+        "columns": json.dumps(cattrs.unstructure(columns)),
+        "all_scripts": json.dumps(trained.tokenizer.all_scripts),
     }
     trees["gradient_norms"] = trained.gradient_norms
     whole_file.write_bytes(path, packed_file._serialize(dict(named_leaves(trees)), header))
@@ -90,10 +95,7 @@ def save(path: str | os.PathLike, trained: TrainedClassifier) -> None:
 
 def load(path: str | os.PathLike) -> TrainedClassifier:
     """Loads a classifier from its file or run folder, or raises ValueError."""
-    path = Path(path)
-    path = path / PACKED if path.is_dir() else path
-    remedy = "train it by `gossamer train language`"
-    header, tensors = packing.read_tensors(path, (FORMAT,), "classifier", remedy)
+    path, header, tensors = _read(path)
     with packing.refuse_damage(path, "classifier"):
         gradient_norms = tensors.pop("gradient_norms")
         trees = jax.tree.map(jnp.asarray, nest(tensors))
@@ -101,7 +103,11 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
         trained = TrainedClassifier(
             cattrs.structure(json.loads(header["config"]), EncoderConfig),
             tuple(json.loads(header["classes"])),
-            Tokenizer(json.loads(header["vocabulary"]), int(header["max_length"])),
+            Tokenizer(
+                json.loads(header["vocabulary"]),
+                int(header["max_length"]),
+                all_scripts=header.get("all_scripts") == "true",
+            ),
             trees.pop("params"),
             [trees[name] for name in sorted(trees, key=lambda name: int(name.split("_")[1]))],
             gradient_norms,
@@ -114,3 +120,19 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
         for tree in (trained.params, *trained.variants):
             packing._check_like(tree, like)
         return trained
+
+
+def load_columns(path: str | os.PathLike[str]) -> Columns:
+    """How the training table of a stored classifier was read, for `data.load_corpus`."""
+    path, header, _ = _read(path)
+    if "columns" not in header:
+        return _RELEASED_COLUMNS
+    with packing.refuse_damage(path, "classifier"):
+        return cattrs.structure(json.loads(header["columns"]), Columns)
+
+
+def _read(path: str | os.PathLike[str]) -> tuple[Path, Any, Any]:
+    """The packed file, its header and its tensors."""
+    file = Path(path) / PACKED if Path(path).is_dir() else Path(path)
+    remedy = "train it by `gossamer train language`"
+    return file, *packing.read_tensors(file, (FORMAT,), "classifier", remedy)

@@ -17,6 +17,7 @@ import numpy as np
 import optax
 
 from ...core import hub, learners
+from ...core._guards.texts import visible
 from ...core.attribution import Blocks, continued_variants
 from ...core.gossip.gossip import MixState
 from ...core.runs import checkpoint, data_digest, progress, run_folder
@@ -26,15 +27,15 @@ from ...core.training.runner import Model, Task, Trained
 from ..config import MINILM, LanguageRun
 from ..hub import minilm
 from ..networks import Classifier
-from ..texts import data, tokens
+from ..texts import data
 from ..texts.tokens import TEXTS
-from . import classifier, text_gradients
+from . import _reading, classifier, text_gradients
+from ._reading import LENGTHS as LENGTHS
+from ._reading import WHOLE as WHOLE
 from .classifier import TrainedClassifier
 from .losses import Nll, nll
 
 Batch = dict[str, Any]
-LENGTHS = (48, 64, 96, 128, 192, 256)  # of texts, to choose from
-WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
 
 
 class Result(NamedTuple):
@@ -61,9 +62,10 @@ def train(config: LanguageRun) -> Result:
         config = dataclasses.replace(config, max_length=kept)
     config = runner.as_begun(config, config.folder)
     runner.check_run(config, config.folder)
-    corpus = data.load_corpus(config.corpus)
+    columns = _reading.columns(config)
+    corpus = data.load_corpus(config.corpus, columns=columns)
     if config.max_length is None:
-        length = _make_tokenizer(config, corpus).max_length
+        length = _reading.make_tokenizer(config, corpus).max_length
         config = dataclasses.replace(config, max_length=length)
     folder = runner.open_run(config, config.folder, _digest(corpus))
     if config.encoder == "minilm" and runner.is_new(folder):
@@ -71,7 +73,8 @@ def train(config: LanguageRun) -> Result:
     start = initial_classifier(config, corpus)
     examples = data.as_arrays(corpus.train, start.tokenizer)
     held_out = data.as_arrays(corpus.dev or corpus.train, start.tokenizer)
-    _tell_of_cuts(corpus.train, examples["ids"], start.tokenizer)
+    for remark in _reading.describe(corpus, examples["ids"], start.tokenizer):
+        runner.console().out(visible(remark), highlight=False)
 
     def validate(found: Model) -> dict[str, float]:
         logits = classifier.predict_ids(start.model, found.params, held_out["ids"])
@@ -104,7 +107,7 @@ def train(config: LanguageRun) -> Result:
         variants=make_variants(config, start, final, examples),
         gradient_norms=norms,
     )
-    runner.write_once(lambda: classifier.save(folder / classifier.PACKED, trained))
+    runner.write_once(lambda: classifier.save(folder / classifier.PACKED, trained, columns))
     result = measure(trained, corpus.test or corpus.dev)
     runner.write_result(folder / "result.json", result._asdict(), found.seconds)
     return result
@@ -119,7 +122,7 @@ def _digest(corpus: data.Corpus) -> data_digest.Digests:
 
 def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClassifier:
     """The classifier before training; its variants are the parameters themselves."""
-    tokenizer = _make_tokenizer(config, corpus)
+    tokenizer = _reading.make_tokenizer(config, corpus)
     if config.encoder == "minilm":
         sizes = dataclasses.replace(MINILM, dropout=config.model.dropout)
     else:
@@ -141,33 +144,6 @@ def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClass
         corpus=_find(config.corpus),
         texts=data.digest(corpus.train),
     )
-
-
-def _make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:
-    """The tokenizer of a run; its default length fits nearly all training texts."""
-    if config.encoder == "minilm":
-        vocabulary = minilm.load_minilm().tokenizer.vocabulary
-    else:
-        texts = (each.text for each in corpus.train)
-        vocabulary = tokens.count_vocabulary(texts, size=config.vocabulary)
-    if config.max_length is not None:
-        return tokens.Tokenizer(vocabulary, config.max_length)
-    longest = tokens.Tokenizer(vocabulary, LENGTHS[-1])
-    lengths = [len(longest.encode(each.text).ids) for each in corpus.train]
-    needed = np.quantile(lengths, WHOLE, method="higher")
-    return tokens.Tokenizer(vocabulary, next(each for each in LENGTHS if each >= needed))
-
-
-def _tell_of_cuts(texts: list[data.Text], ids: np.ndarray, tokenizer: tokens.Tokenizer) -> None:
-    """Reports how many texts are truncated."""
-    full = (texts[row].text for row in np.flatnonzero(ids[:, -1]))
-    cut = sum(tokens.unread(text, tokenizer.encode(text)) is not None for text in full)
-    if cut:
-        runner.console().print(
-            f"{cut:,} of {len(texts):,} training texts are longer than {tokenizer.max_length} "
-            "tokens; they are truncated. `--max-length` sets it.",
-            highlight=False,
-        )
 
 
 def make_step(

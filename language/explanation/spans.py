@@ -27,7 +27,7 @@ import numpy as np
 from ...core.attribution import Blocks, tracin_f
 from ..classification.losses import Importance, Removal
 from ..networks import Classifier
-from ..texts.tokens import TEXTS, WORDS, Encoded, fold
+from ..texts.tokens import SPECIAL, TEXTS, Encoded, fold
 
 BREAKS = frozenset(
     "and or but yet so because although though while whereas however which who that".split()  # noqa: SIM905
@@ -61,11 +61,12 @@ def enumerate_spans(
         raise ValueError(f"`shortest` must be from 1 to `longest`, got {shortest} and {longest}.")
     units = _units(encoded)
     solid = [_is_word(text, encoded, unit) for unit in units]
+    parting = [_text_of(text, encoded, unit) == SPECIAL[3] for unit in units]  # a pair
     return [
         Span(units[first].start, units[last].end)
         for first in range(len(units))
         for last in range(first + shortest - 1, min(first + longest, len(units)))
-        if solid[first] and solid[last]
+        if solid[first] and solid[last] and not any(parting[first:last])
     ]
 
 
@@ -192,5 +193,4 @@ def _text_of(text: str, encoded: Encoded, span: Span) -> str:
 def _is_word(text: str, encoded: Encoded, unit: Span) -> bool:
     """Whether a unit has letters or digits."""
     found = _text_of(text, encoded, unit)
-    match = WORDS.fullmatch(found)
-    return bool(match) and (found[0].isalnum() or found[0] == "_")
+    return found[:1].isalnum() or found[:1] == "_"

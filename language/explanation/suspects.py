@@ -60,12 +60,10 @@ def judge_labels(
     """
     if not 2 <= folds <= len(train):
         raise ValueError(f"`folds` must be from 2 to {len(train)} training texts, got {folds}.")
-    from sklearn.feature_extraction.text import TfidfVectorizer
     from sklearn.linear_model import LogisticRegression
 
     labels = np.array([text.label for text in train])
-    plain = [" ".join(split_words(text.text)) for text in train]
-    counts = TfidfVectorizer(ngram_range=(1, 2), token_pattern=r"\S+").fit_transform(plain)
+    plain, counts = _count_words(train)
     views = [np.sqrt(10) * counts]  # with larger features less regularization: a tenth
     if encoder is not None:
         views.append(embed(encoder, [text.text for text in train]))
@@ -112,10 +110,23 @@ def find_evidence(
     model: TrainedClassifier, train: Sequence[Text], rows: np.ndarray, *, number: int = 2
 ) -> list[list[Text]]:
     """For each of some training texts, those whose influence opposes its label most."""
+    return _find_opposing(model, train, [train[row] for row in rows], number)
+
+
+def _count_words(texts: Sequence[Text]) -> tuple[list[str], Any]:
+    """The folded texts, and the TF-IDF of their uni- and bigrams in sparse rows of length 1."""
+    from sklearn.feature_extraction.text import TfidfVectorizer
+
+    plain = [" ".join(split_words(text.text)) for text in texts]
+    return plain, TfidfVectorizer(ngram_range=(1, 2), token_pattern=r"\S+").fit_transform(plain)
+
+
+def _find_opposing(
+    model: TrainedClassifier, train: Sequence[Text], suspects: Sequence[Text], number: int = 2
+) -> list[list[Text]]:
     loss, blocks = Nll(model.model), Blocks(padding=TEXTS)
     examples = as_arrays(train, model.tokenizer)
-    suspects = {name: leaf[rows] for name, leaf in examples.items()}
-    vectors = example_gradients(loss, model.params, suspects)
+    vectors = example_gradients(loss, model.params, as_arrays(suspects, model.tokenizer))
     scores = directional_scores(loss, model.params, vectors, examples, blocks=blocks)
     scores /= raise_norms(model.gradient_norms)
     against = np.argsort(scores, axis=1, kind="stable")[:, :number]

@@ -10,7 +10,6 @@ needs no download: for tests, tutorials and first steps.
 """
 
 import os
-import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,7 +19,8 @@ import numpy as np
 from ...core.files import table_file
 from ...core.files.data_folder import default_data_dir
 from ...core.runs import data_digest
-from . import corpora, records, table
+from ..config import Columns
+from . import _columns, _labels, corpora, records
 from .corpora import Row
 from .tokens import Tokenizer
 
@@ -29,6 +29,7 @@ GOOD = ("lovely", "superb", "charming", "brilliant", "delicious", "moving", "per
 BAD = ("awful", "dull", "horrible", "stale", "clumsy", "boring", "broken", "bitter")
 INDIFFERENT = ("large", "red", "new", "old", "round", "local", "quiet", "daily")
 JOINS = (", and", ", while", "; besides,", ", though")
+_TYPED = (".json", ".jsonl", ".parquet", ".xlsx")  # suffixes of files that are always tables
 
 
 def make_phrases(number: int, *, seed: int = 0) -> list[Row]:
@@ -78,7 +79,9 @@ class Corpus(NamedTuple):
     test: list[Text]
 
 
-def load_corpus(name: str, data_dir: str | os.PathLike[str] | None = None) -> Corpus:
+def load_corpus(
+    name: str, data_dir: str | os.PathLike[str] | None = None, *, columns: Columns | None = None
+) -> Corpus:
     """A corpus by its name, or from a table.
 
     Args:
@@ -86,6 +89,7 @@ def load_corpus(name: str, data_dir: str | os.PathLike[str] | None = None) -> Co
             optionally ``split`` (train, dev or test; else a tenth of the texts goes to dev and a
             tenth to test).
         data_dir: folder of prepared data, by default in the cache.
+        columns: of a table that has other names for them, or pairs of texts.
 
     Raises:
         ValueError: if there is none, or the table is unusable.
@@ -98,7 +102,7 @@ def load_corpus(name: str, data_dir: str | os.PathLike[str] | None = None) -> Co
     if name in CORPORA:
         rows, label = CORPORA[name](), name
     elif Path(name).is_file():
-        rows, label = read_table(name), "table"
+        rows, label = read_table(name, columns), "table"
     else:
         raise ValueError(f"no corpus {name!r}: give a table, or one of {', '.join(CORPORA)}.")
     classes = tuple(sorted({row.label for row in rows}))
@@ -130,34 +134,43 @@ def check_texts(name: str, train: Sequence[Text], kept: str) -> None:
         )
 
 
-def read_table(path: str | os.PathLike[str]) -> list[Row]:
+def read_table(path: str | os.PathLike[str], columns: Columns | None = None) -> list[Row]:
     """Rows of a table, see `load_corpus`.
 
     Raises:
         ValueError: if a column, a class or the training split is missing, naming the line.
     """
-    rows = [
-        Row(f"line-{number}", text, label, split)
-        for number, (text, label), split in table.read(path, ("text", "label"))
-    ]
-    if len({row.label for row in rows if row.split == "train"}) < 2:
+    table, labels = _labels.open_labeled(path, columns or Columns())
+    names = (f"line-{number}" for number in table.numbers)
+    rows = [x for x in map(Row, names, table.texts(), labels, table.splits("text")) if x.label]
+    trained = {row.label for row in rows if row.split == "train"}
+    if len(trained) < 2:
         raise ValueError(f"{path}: the training texts must have at least two classes.")
     if not any(row.split in ("dev", "test") for row in rows):
         raise ValueError(
             f"{path}: no texts for dev or test; give more, or name splits in a column."
         )
+    if unknown := sorted({row.label for row in rows} - trained):
+        table.tell(f"classes without a training text cannot be learned: {unknown!s:.200}.")
     return rows
 
 
-def read_texts(path: str | os.PathLike[str]) -> list[str]:
-    """Texts of a file: the column ``text`` of a table, else a text in each line.
+def read_texts(path: str | os.PathLike[str], columns: Columns | None = None) -> list[str]:
+    """Texts of a file: those of a table, in `columns` or the usual ones, else a text in each line.
 
     Raises:
         ValueError: if it has none, or the table is unusable.
     """
-    lines = table_file.read_text(path).splitlines()
-    if lines and "text" in re.split(r"[\t,;]", lines[0].lower().replace('"', "")):
-        lines = [line.cells.get("text", "") for line in table_file.read(path, ["text"])]
+    columns = columns or Columns()
+    known = {*_columns.usual_names("text"), (columns.text or "text").lower()}
+    header = {name.strip().lower() for name in table_file._parse(path, known)[0]}
+    is_plain = Path(path).suffix.lower() in ("", ".txt")  # whose first line may be "Question, ..."
+    if header & ({"text"} if is_plain else known) or Path(path).suffix.lower() in _TYPED:
+        given = {"text": columns.text, "pair": columns.pair}
+        names = {role: x for role, x in given.items() if not x or x.lower() in header}
+        lines = _columns.open_table(path, ["text"], names).texts()
+    else:
+        lines = table_file.read_text(path).splitlines()
     texts = [line.strip() for line in lines if line.strip()]
     if not texts:
         raise ValueError(f"{path}: has no texts.")

@@ -1,11 +1,10 @@
 """Tables of texts: with labels, or with their translations."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from ...core.files import table_file
-from . import corpora, records
+from ._columns import open_table
 
 
 class Line(NamedTuple):
@@ -16,26 +15,27 @@ class Line(NamedTuple):
     split: str
 
 
-def read(path: str | os.PathLike[str], columns: Sequence[str]) -> list[Line]:
+def read(
+    path: str | os.PathLike[str],
+    columns: Sequence[str],
+    *,
+    names: Mapping[str, str | None] | None = None,
+    option: str = "",
+) -> list[Line]:
     """Reads a table, see `core.files.table_file`.
 
     Args:
         path: the file.
         columns: those that every line must fill; without a column ``split`` the first one's text
             decides which split a line belongs to.
+        names: what the table calls some of the columns, if not as usual.
+        option: by which users give those names, for messages, with ``{}`` for the column.
 
     Raises:
         ValueError: if the file is no such table or lines lack a cell, naming them.
     """
-    lines, faults = [], []
-    for number, row in table_file.read(path, columns):
-        missing = [column for column in columns if column not in row]
-        split = row.get("split") or ("" if missing else corpora.assign_split(row[columns[0]]))
-        if missing:
-            faults.append((number, f"has no {' and no '.join(missing)}"))
-        elif split not in records.SPLITS:
-            splits = ", ".join(records.SPLITS)
-            faults.append((number, f"has the split {split!r:.80}, which must be one of {splits}"))
-        lines.append(Line(number, tuple(row.get(column, "") for column in columns), split))
-    table_file.refuse(path, faults)
-    return lines
+    found = open_table(path, columns, names or {}, option)
+    found.tell_columns()
+    found.require(*columns)
+    cells = zip(*map(found.column, columns), strict=True)
+    return list(map(Line, found.numbers, cells, found.splits(columns[0])))

@@ -5,6 +5,9 @@ in the vocabulary ("##" marks those inside a word), or [UNK].  This is BERT's Wo
 pretrained encoders expect; a vocabulary of whole words is the special case without pieces.  Offsets
 map tokens back to characters, for highlighting.
 
+Each Chinese character is a word, as in BERT.  In a vocabulary of whole words, so is each letter of
+the other scripts without blanks, such as kana and Thai.  "[SEP]" parts the two texts of a pair.
+
 Padded batches of texts: arrays [N, T] with 0 as padding.
 
 References:
@@ -20,6 +23,7 @@ from typing import Any, NamedTuple
 
 import jax
 import numpy as np
+import regex
 from tokenizers.models import WordPiece
 
 from ...core.attribution import Padding
@@ -27,6 +31,12 @@ from ...core.attribution import Padding
 SPECIAL = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]")
 WORDS = re.compile(r"\w+|[^\w\s]")
 LONGEST_WORD = 100  # characters; longer ones are [UNK]
+_HAN = r"\p{Unified_Ideograph}\uf900-\ufaff"
+_UNSPACED = _HAN + r"\p{Hiragana}\p{Katakana}\p{Thai}\p{Lao}\p{Khmer}\p{Myanmar}"
+_WITH_PIECES, _WHOLE = (
+    regex.compile(rf"(?V1)\[SEP\]|[[\w\p{{N}}]--[{single}]]+|\S\p{{M}}*")
+    for single in (_HAN, _UNSPACED)
+)
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
@@ -44,15 +54,21 @@ class Tokenizer:
     Args:
         vocabulary: pieces in the order of their ids, [PAD] first, with all of `SPECIAL`.
         max_length: maximum tokens, [CLS] and [SEP] included; longer texts are truncated.
+        all_scripts: False splits by `WORDS`, as classifiers of releases up to 0.2.0 expect.
 
     Example:
         >>> Tokenizer([*SPECIAL, "good"]).encode("Good film").ids.tolist()
         [2, 5, 1, 3]
     """
 
-    def __init__(self, vocabulary: Sequence[str], max_length: int = 64):
+    def __init__(
+        self, vocabulary: Sequence[str], max_length: int = 64, *, all_scripts: bool = True
+    ):
         self.vocabulary = tuple(vocabulary)
         self.max_length = max_length
+        self.all_scripts = all_scripts
+        has_pieces = any(piece.startswith("##") for piece in self.vocabulary)
+        self._words = (_WITH_PIECES if has_pieces else _WHOLE) if all_scripts else WORDS
         self._numbers = {piece: number for number, piece in enumerate(self.vocabulary)}
         missing = [piece for piece in SPECIAL if piece not in self._numbers]
         if missing or self.vocabulary[0] != SPECIAL[0]:
@@ -72,12 +88,16 @@ class Tokenizer:
     def encode(self, text: str) -> Encoded:
         """Tokenizes a text, truncated to `max_length`."""
         ids, offsets, words = [self.start_id], [(0, 0)], [-1]
-        for word, match in enumerate(WORDS.finditer(text)):
+        for word, match in enumerate(self._words.finditer(text)):
             for number, start, end in self._pieces(match.group()):
                 ids.append(number)
                 words.append(word)
                 offsets.append((match.start() + start, match.start() + end))
         room = self.max_length - 1
+        if self.end_id in ids:  # the second text of a pair keeps up to half of the room
+            second = ids.index(self.end_id)
+            cut = slice(max(room // 2, room - len(ids) + second), second)
+            del ids[cut], offsets[cut], words[cut]
         ids = np.array([*ids[:room], self.end_id], np.int32)
         return Encoded(ids, [*offsets[:room], (0, 0)], [*words[:room], -1])
 
@@ -91,7 +111,7 @@ class Tokenizer:
 
     def _pieces(self, word: str) -> list[tuple[int, int, int]]:
         """Id, start and end of each piece of a word."""
-        plain = fold(word)
+        plain = word if word == SPECIAL[3] else fold(word)
         is_text = not _SURROGATE.match(plain)  # which stands for a byte that is not UTF-8
         pieces = self._word_piece.tokenize(plain) if is_text else []
         # Offsets are those of the word as written, if folding kept its length.
@@ -115,12 +135,16 @@ def fold(word: str) -> str:
 
 def split_words(text: str) -> list[str]:
     """Folded words and punctuation marks of a text."""
-    return [fold(word) for word in WORDS.findall(text)]
+    return [fold(word) for word in _WHOLE.findall(text) if word != SPECIAL[3]]
 
 
 def count_vocabulary(texts: Iterable[str], *, size: int = 8000, min_count: int = 2) -> list[str]:
     """A vocabulary of at most `size` entries: the special ones and the most frequent words."""
-    counts: Any = collections.Counter(word for text in texts for word in split_words(text))
+    return _most_frequent((word for text in texts for word in split_words(text)), size, min_count)
+
+
+def _most_frequent(words: Iterable[str], size: int, min_count: int = 2) -> list[str]:
+    counts = collections.Counter(words)
     frequent = sorted(
         (word for word in counts if counts[word] >= min_count),
         key=lambda word: (-counts[word], word),

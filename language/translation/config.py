@@ -62,6 +62,10 @@ class DataConfig:
     """Tokens of one language per batch, with padding, over all learners; 25000 in the paper."""
     buckets: int = 4
     """Maximum number of batch shapes; each is compiled once."""
+    source_column: str | None = None
+    """Column of a table's texts, such as `en` or `translation.en`; by default `source` or `src`."""
+    target_column: str | None = None
+    """Column of their translations; by default `target`, `tgt` or `trg`."""
 
 
 @dataclass(frozen=True)

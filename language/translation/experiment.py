@@ -25,7 +25,7 @@ from ...core.training import loop, runner
 from ...core.training.runner import Task
 from . import batches, byte_pairs, recipe, translator
 from .byte_pairs import BytePairs
-from .config import TranslationConfig
+from .config import DataConfig, TranslationConfig
 from .parallel import ParallelText, load_parallel
 from .transformer import Transformer
 from .translator import PACKED, TextScore, TokenScore, Translator
@@ -58,7 +58,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
     config.check()
     config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
-    text = load_parallel(config.data.name, config.data.targets)
+    text = _load(config.data)
     folder = runner.open_run(config, folder, digest(text))
     tokenizer = find_vocabulary(config, text, folder)
     model = Transformer(config.network.sizes, len(tokenizer))
@@ -159,7 +159,7 @@ def score_run(
     model = translator.load(folder / PACKED)
     if text is None:
         described = json.loads((folder / "config.json").read_text(encoding="utf-8"))
-        text = load_parallel(described["data"]["name"], described["data"]["targets"])
+        text = _load(DataConfig(**described["data"]))
         data_digest.tell(folder, digest(text))
     pairs = [
         pair for pair in text.test if len(model.tokenizer.encode(pair.source)) <= model.max_length
@@ -183,3 +183,9 @@ def score_run(
         f"{searched.bleu:.1f} by a beam of {beam}; perplexity {tokens.perplexity:.3f}"
     )
     return Score(tokens, greedy, searched)
+
+
+def _load(data: DataConfig) -> ParallelText:
+    return load_parallel(
+        data.name, data.targets, source_column=data.source_column, target_column=data.target_column
+    )

@@ -82,17 +82,22 @@ def load_parallel(
     name: str,
     targets: str | os.PathLike[str] | None = None,
     data_dir: str | os.PathLike[str] | None = None,
+    *,
+    source_column: str | None = None,
+    target_column: str | None = None,
 ) -> ParallelText:
     """A parallel text by its name, or from files.
 
     Args:
         name: ``sentences``, English and German by the rules of `grammar`; ``wmt14/en-de`` or two
-            other languages of WMT14 (gigabytes, network needed); the path of a table in UTF-8 with
-            tab-separated columns and a head, ``source``, ``target`` and optionally ``split``
+            other languages of WMT14 (gigabytes, network needed); the path of a table with the
+            columns ``source``, ``target`` and optionally ``split``
             (train, dev or test; else a tenth of the texts goes to dev and a tenth to test); or,
             with `targets`, the path of a text with one sentence for each line.
         targets: path of the translations, line by line.
         data_dir: folder of prepared data, by default in the cache.
+        source_column: what a table calls its texts, if not as usual.
+        target_column: and their translations.
 
     Returns:
         The text; no source text of a table or of lines stands in two splits.
@@ -110,7 +115,8 @@ def load_parallel(
     if name in readers and targets is None:
         rows, label = readers[name](), name
     elif Path(name).is_file():
-        rows = read_table(name) if targets is None else read_lines(name, targets)
+        names = {"source": source_column, "target": target_column}
+        rows = read_table(name, names) if targets is None else read_lines(name, targets)
         label = "pairs"
     else:
         raise ValueError(
@@ -134,13 +140,15 @@ def make_sentences(number: int = SENTENCES, *, seed: int = 0) -> list[_Row]:
     return [_Row(*pair, splits.get(place % 20, "train")) for place, pair in enumerate(drawn)]
 
 
-def read_table(path: str | os.PathLike[str]) -> list[_Row]:
-    """Rows of a table, see `load_parallel`.
+def read_table(
+    path: str | os.PathLike[str], names: Mapping[str, str | None] | None = None
+) -> list[_Row]:
+    """Rows of a table, see `load_parallel`; `names` are those of "source" and "target" in it.
 
     Raises:
         ValueError: if a column is missing or a text empty, naming the line.
     """
-    lines = table.read(path, ("source", "target"))
+    lines = table.read(path, ("source", "target"), names=names, option="--data.{}-column")
     return _once([_Row(source, target, split) for _, (source, target), split in lines])
 
 

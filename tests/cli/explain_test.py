@@ -53,7 +53,7 @@ def test_suspects_are_listed_and_written(phrases, tmp_path, monkeypatch, capsys)
     printed = capsys.readouterr().out
     assert printed.count(" -> ") == 2
     assert printed.strip().endswith("mended.csv")
-    assert table.read_text().startswith("text,label,split,suggested,suspicion\n")
+    assert table.read_text().startswith("text,label,split,suggested,suspicion,line,")
     assert main([*words, "--relabel", "3"]) == 2
     assert "`--relabel` needs a table to write" in capsys.readouterr().err
 

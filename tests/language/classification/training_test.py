@@ -73,13 +73,13 @@ def test_texts_decide_how_far_is_read(phrases, tmp_path, monkeypatch, capsys):
 
     longer = [lengthen(*pair) for pair in zip(corpus.train, range(960), strict=True)]
     longer[0] = longer[0]._replace(text="fine " * 300)
-    monkeypatch.setattr(data, "load_corpus", lambda name: corpus._replace(train=longer))
+    monkeypatch.setattr(data, "load_corpus", lambda name, **options: corpus._replace(train=longer))
     config = dataclasses.replace(phrases["config"], steps=2, max_length=None, run=tmp_path / "run")
     training.train(config)
     assert "1 of 960 training texts are longer than 96 tokens" in capsys.readouterr().err
     assert run_folder.read_config(config.run)["max_length"] == 96
     training.train(config)  # is the same run
-    monkeypatch.setattr(data, "load_corpus", lambda name: corpus)
+    monkeypatch.setattr(data, "load_corpus", lambda name, **options: corpus)
     start = training.initial_classifier(config, corpus)
     assert start.tokenizer.max_length == 48
 
@@ -88,7 +88,7 @@ def test_changed_texts_are_refused(phrases, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     corpus = phrases["corpus"]
     other = corpus._replace(train=corpus.train[::-1])
-    monkeypatch.setattr(data, "load_corpus", lambda name: other)
+    monkeypatch.setattr(data, "load_corpus", lambda name, **options: other)
     with pytest.raises(ValueError, match=r"the data changed since .* began: training texts\."):
         training.train(phrases["config"])
     with pytest.raises(ValueError, match="must hold the same texts in the same order"):

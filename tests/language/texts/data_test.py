@@ -61,8 +61,8 @@ def test_a_table_of_ones_own(tmp_path):
     ("content", "message"),
     [
         ("text\tlabel\n\tgood\n", "line 2 has no text"),
-        ("text\tlabel\tsplit\nFine.\tgood\ttraining\n", "line 2 has the split"),
-        ("sentence\tlabel\nFine.\tgood\n", "must name the columns text, label"),
+        ("text\tlabel\tsplit\nFine.\tgood\tspare\n", "line 2 has the split"),
+        ("remark\tlabel\nFine.\tgood\n", "must name the columns text, label"),
         ("text\tlabel\tsplit\nFine.\tgood\ttrain\n", "at least two classes"),
         (
             "text\tlabel\tsplit\nFine.\tgood\ttrain\nAwful.\tbad\ttrain\n",

@@ -18,8 +18,8 @@ def test_lines_have_their_cells_and_a_split(tmp_path):
     [
         (b"a\tb\none\t\n", "line 2 has no b"),
         (
-            b"a\tb\tsplit\none\ttwo\tvalid\n",
-            "line 2 has the split 'valid', .*one of train, dev",
+            b"a\tb\tsplit\none\ttwo\tspare\n",
+            "line 2 has the split 'spare', .*one of train, dev",
         ),
         (b"\xff", "line 1 is not UTF-8"),
     ],

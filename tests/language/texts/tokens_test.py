@@ -4,6 +4,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
+from tokenizers import BertWordPieceTokenizer
 
 from gossamer.core.attribution import Blocks, directional_scores, example_gradients, gradient_norms
 from gossamer.language.classification.losses import Importance, Nll, Removal
@@ -104,3 +105,27 @@ def test_offsets_count_characters_and_bytes_that_are_no_text_are_unknown():
     found = Tokenizer([*SPECIAL, "жи", "##вет"]).encode("Живет \udce9")
     assert found.ids.tolist() == [2, 5, 6, 1, 3]
     assert found.offsets[1:-1] == [(0, 2), (2, 5), (6, 7)]
+
+
+@pytest.mark.parametrize("text", ["日本の文化", "यह फिल्म अच्छी है", "หนังดีมาก it", "it [SEP] it's"])
+def test_other_scripts_have_the_tokens_of_bert(text):
+    letters = sorted({*text} - {" ", "化"} - {*PIECES})
+    pieces = [*PIECES, *letters, *(f"##{letter}" for letter in letters)]
+    bert = BertWordPieceTokenizer({piece: number for number, piece in enumerate(pieces)})
+    assert Tokenizer(pieces).encode(text).ids.tolist() == bert.encode(text).ids
+
+
+def test_scripts_without_blanks_have_a_vocabulary_of_letters():
+    texts = ["很棒のไทย", "ยทไの棒很"]
+    tokenizer = Tokenizer(count_vocabulary(texts))
+    assert [tokenizer.vocabulary[i] for i in tokenizer.encode(texts[0]).ids[1:-1]] == [*texts[0]]
+    released = Tokenizer([*SPECIAL, texts[0]], all_scripts=False)
+    assert released.encode(texts[0]).ids.tolist() == [2, 5, 3]
+
+
+@pytest.mark.parametrize(
+    ("lengths", "kept"), [((9, 1), (5, 1)), ((1, 9), (1, 5)), ((9, 9), (3, 3))]
+)
+def test_the_longer_text_of_a_pair_is_cut(lengths, kept):
+    found = Tokenizer(PIECES, 9).encode("it " * lengths[0] + "[SEP]" + " s" * lengths[1])
+    assert found.ids.tolist() == [2, *[8] * kept[0], 3, *[10] * kept[1], 3]

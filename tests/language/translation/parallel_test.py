@@ -57,7 +57,7 @@ def test_two_texts_line_by_line(tmp_path):
     ("content", "message"),
     [
         ("source\ttarget\none\t\n", "line 2 has no target"),
-        ("source\ttarget\tsplit\none\teins\ttraining\n", "line 2 has the split"),
+        ("source\ttarget\tsplit\none\teins\tspare\n", "line 2 has the split"),
         ("text\ttarget\none\teins\n", "source is not among"),
         ("source\ttarget\tsplit\none\teins\ttrain\n", "no pairs for dev and test among 1"),
     ],

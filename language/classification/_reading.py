@@ -1,0 +1,70 @@
+"""How a run reads its texts: columns and tokenizer, and what it tells of them before training."""
+
+import collections
+import functools
+from collections.abc import Iterator
+
+import numpy as np
+
+from ...core.runs import run_folder
+from ..config import _RELEASED_COLUMNS, Columns, LanguageRun
+from ..hub import minilm
+from ..texts import data, tokens
+
+LENGTHS = (48, 64, 96, 128, 192, 256)  # of texts, to choose from
+WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
+_NAMED = 30  # most classes that are listed
+
+
+def columns(config: LanguageRun) -> Columns:
+    """Those that the run began with."""
+    return _RELEASED_COLUMNS if _is_of_release(config) else config.columns
+
+
+def make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:
+    """The tokenizer of a run; its default length fits nearly all training texts."""
+    texts, all_scripts = [each.text for each in corpus.train], not _is_of_release(config)
+    if config.encoder == "minilm":
+        vocabulary = minilm.load_minilm().tokenizer.vocabulary
+    elif all_scripts:
+        vocabulary = tokens.count_vocabulary(texts, size=config.vocabulary)
+    else:
+        words = (tokens.fold(word) for text in texts for word in tokens.WORDS.findall(text))
+        vocabulary = tokens._most_frequent(words, config.vocabulary)
+    of_length = functools.partial(tokens.Tokenizer, vocabulary, all_scripts=all_scripts)
+    if config.max_length is not None:
+        return of_length(config.max_length)
+    lengths = [len(each.ids) for each in map(of_length(LENGTHS[-1]).encode, texts)]
+    needed = np.quantile(lengths, WHOLE, method="higher")
+    return of_length(next(each for each in LENGTHS if each >= needed))
+
+
+def describe(corpus: data.Corpus, ids: np.ndarray, tokenizer: tokens.Tokenizer) -> Iterator[str]:
+    """The classes with their counts, and what the model cannot see of the encoded texts."""
+    counts = collections.Counter(text.label for text in corpus.train)
+    named = [f"{name:.40} ({counts[i]:,})" for i, name in enumerate(corpus.classes[:_NAMED])]
+    yield (
+        f"{len(corpus.train):,} training texts in {len(corpus.classes):,} classes: "
+        f"{', '.join(named)}{', ..' if len(corpus.classes) > _NAMED else ''}."
+    )
+    longer = tokens.Tokenizer(
+        tokenizer.vocabulary, tokenizer.max_length + 1, all_scripts=tokenizer.all_scripts
+    )
+    full = longer.encode_all(corpus.train[row].text for row in np.flatnonzero(ids[:, -1]))
+    if cut := np.count_nonzero(full[:, -1]):
+        yield (
+            f"{cut:,} of {len(ids):,} training texts are longer than {tokenizer.max_length} "
+            "tokens; they are truncated. `--max-length` sets it."
+        )
+    unknown = np.sum(ids == tokenizer.unknown_id) / max(np.count_nonzero(ids) - 2 * len(ids), 1)
+    if unknown > 1 / 3:
+        yield (
+            f"{unknown:.0%} of the tokens are unknown, so little can be learned. `--encoder small` "
+            "knows the `--vocabulary` most frequent words that occur twice; MiniLM knows English."
+        )
+
+
+def _is_of_release(config: LanguageRun) -> bool:
+    """Whether a release up to 0.2.0 began the run, whose classes and vocabulary must stay."""
+    is_begun = (config.folder / "config.json").exists()
+    return is_begun and "columns" not in run_folder.read_config(config.folder)

@@ -1,0 +1,25 @@
+"""What a run says of its texts, and how a run of an earlier release reads them."""
+
+from gossamer.language.classification import _reading
+from gossamer.language.config import LanguageRun
+from gossamer.language.texts import data
+
+TEXTS = [data.Text("", text, int("棒" in text)) for text in ("很棒", "真棒", "真很差")]
+CORPUS = data.Corpus("", ("bad", "good"), TEXTS, [], [])
+
+
+def remarks(config):
+    tokenizer = _reading.make_tokenizer(config, CORPUS)
+    return list(_reading.describe(CORPUS, data.as_arrays(TEXTS, tokenizer)["ids"], tokenizer))
+
+
+def test_classes_are_counted(tmp_path):
+    told = remarks(LanguageRun(run=tmp_path))
+    assert told == ["3 training texts in 2 classes: bad (1), good (2)."]
+
+
+def test_a_run_without_columns_keeps_its_words_and_classes(tmp_path):
+    (tmp_path / "config.json").write_text("{}")
+    config = LanguageRun(run=tmp_path)
+    assert _reading.columns(config).exact_labels
+    assert remarks(config)[1].startswith("100% of the tokens are unknown")
