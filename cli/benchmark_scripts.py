@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 OWN = Path(__file__).parents[1] / "benchmarks"  # of a checkout; a wheel has none
-SHARED = ("_harness", "_programs", "analysis", "attribution_methods")  # these are no scripts
+SHARED = ("_harness", "_links", "_programs", "analysis", "attribution_methods")  # no scripts
 
 
 class Script(NamedTuple):

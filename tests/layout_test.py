@@ -44,7 +44,8 @@ def shipped_folders() -> list[Path]:
         and not path.name.startswith((".", "__"))
         and path.suffix != ".egg-info"
     ]
-    return [*top, *(ROOT / "benchmarks" / x for x in ("analysis", "_harness", "_programs"))]
+    shared = ("analysis", "_harness", "_links", "_programs")
+    return [*top, *(ROOT / "benchmarks" / x for x in shared)]
 
 
 def shipped_files() -> set[str]:
