@@ -136,4 +136,4 @@ class LanguageRun:
     @property
     def folder(self) -> Path:
         """The run folder."""
-        return self.run or Path("runs") / f"language-{Path(self.corpus).stem}"
+        return Path(self.run or f"runs/language-{Path(self.corpus).stem}")
