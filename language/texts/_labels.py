@@ -31,10 +31,10 @@ def _plain(label: str) -> str:
 
 
 def _merge_spellings(table: Table, labels: list[str]) -> list[str]:
-    """Each label in the most frequent spelling of its class."""
+    """Each label in the shortest spelling of its class, and of those the most frequent."""
     names: dict[str, str] = {}
     frequent = [label for label, _ in collections.Counter(labels).most_common()]
-    merged = {label: names.setdefault(_plain(label), label) for label in frequent}
+    merged = {label: names.setdefault(_plain(label), label) for label in sorted(frequent, key=len)}
     if changed := [f"{label!r} as {name!r}" for label, name in merged.items() if label != name]:
         table.tell(f"reads {', '.join(changed):.200}; `--columns.exact-labels` keeps them apart.")
     return [merged[label] for label in labels]

@@ -147,9 +147,10 @@ def read_table(path: str | os.PathLike[str], columns: Columns | None = None) -> 
     if len(trained) < 2:
         raise ValueError(f"{path}: the training texts must have at least two classes.")
     if not any(row.split in ("dev", "test") for row in rows):
-        raise ValueError(
-            f"{path}: no texts for dev or test; give more, or name splits in a column."
-        )
+        remedy = "give more, or name splits in a column"
+        if set(table.splits("text")) != {"train"}:
+            remedy = "label them, or split the rest by `--columns.split '' --columns.no-label -1`"
+        raise ValueError(f"{path}: no texts for dev or test; {remedy}.")
     if unknown := sorted({row.label for row in rows} - trained):
         table.tell(f"classes without a training text cannot be learned: {unknown!s:.200}.")
     return rows

@@ -59,7 +59,7 @@ def test_formats(tmp_path, suffix, capsys):
 @pytest.mark.parametrize(
     ("written", "columns", "expected", "remark"),
     [
-        ("1 1 1.0 0 0.0 0", {}, "1 1 1 0 0 0", "'1.0' as '1'"),
+        ("1 1 1.0 0.0 0.0 0", {}, "1 1 1 0 0 0", "'1.0' as '1'"),
         ("Good good bad good", {}, "good good bad good", "'Good' as 'good'"),
         ("A a A", {"exact_labels": True}, "A a A", ""),
         ("1.1 1.10 01 1 1.000 1", {}, "1.1 1.10 01 1 1.000 1", ""),
@@ -95,6 +95,14 @@ def test_columns(tmp_path, header, columns, text):
     assert data.read_texts(path, Columns(**columns))[0] == text
     with pytest.raises(ValueError, match=r"other is not among .* `--columns.pair`"):
         data.read_table(path, Columns(**columns | {"pair": "other"}))
+
+
+def test_unlabeled_test_texts_alone_have_a_remedy(tmp_path):
+    rows = [{"text": f"Text {i}", "label": i % 2, "split": "train"} for i in range(40)]
+    path = save(tmp_path / "a.jsonl", [*rows, {"text": "More", "label": -1, "split": "test"}])
+    with pytest.raises(ValueError, match=r"--columns.split '' --columns.no-label -1"):
+        data.read_table(path)
+    assert len(data.read_table(path, Columns(split="", no_label="-1"))) == 40
 
 
 def test_a_list_of_texts_may_begin_with_the_name_of_a_column(tmp_path):
