@@ -144,6 +144,8 @@ class StudyConfig:
     """Fraction of the steps with linear warm-up; by default that of the scale."""
     width: float | None = None
     """Factor of the networks' channels; that of the scale by default."""
+    size: int | None = field(default=None, kw_only=True)
+    """Width and height of the networks' input; that of the scale by default."""
     learners: int | None = None
     """Number of learners; that of the scale by default."""
     compression: float = 100.0
@@ -208,7 +210,10 @@ class Run(NamedTuple):
         return replace(
             base,
             data=replace(
-                base.data, name=study.data_name, batch_size=base.data.batch_size * self.batch
+                base.data,
+                name=study.data_name,
+                size=study.size or base.data.size,
+                batch_size=base.data.batch_size * self.batch,
             ),
             network=replace(
                 base.network, name=self.network, width=study.width or base.network.width
