@@ -119,7 +119,7 @@ def _packed_mean(tree: Any, axis_name: str) -> Any:
     mesh = jax.sharding.get_abstract_mesh()
     if set(mesh.axis_names) - set(mesh.manual_axes) or not have_devices(axis_name):
         return _mean(tree, axis_name)
-    return map_packed(lambda x: _mean(x, axis_name), tree)
+    return _map_vectors(lambda x: _mean(x, axis_name), tree, _split_apart)
 
 
 def rounded(x: jax.Array) -> jax.Array:
@@ -165,17 +165,40 @@ def map_packed(
     Returns:
         The same pytree, arrays with the further axes first.
     """
-    leaves, structure = jax.tree.flatten(tree)
     if axis_name is not None and not have_devices(axis_name):
-        return structure.unflatten(_unpack(move(leaf.ravel()), leaf.shape) for leaf in leaves)
+        return jax.tree.map(lambda leaf: _unpack(move(leaf.ravel()), leaf.shape), tree)
+    return _map_vectors(move, tree, _split)
+
+
+def _map_vectors(
+    move: Callable[[jax.Array], jax.Array], tree: Any, split: Callable[..., list[jax.Array]]
+) -> Any:
+    leaves, structure = jax.tree.flatten(tree)
     moved = list(leaves)
     for dtype in dict.fromkeys(leaf.dtype for leaf in leaves):
         group = [i for i, leaf in enumerate(leaves) if leaf.dtype == dtype]
         vector = move(jnp.concatenate([leaves[i].ravel() for i in group]))
-        ends = np.cumsum([leaves[i].size for i in group])
-        for i, part in zip(group, jnp.split(vector, ends[:-1], axis=-1), strict=True):
-            moved[i] = _unpack(part, leaves[i].shape)
+        for i, part in zip(group, split(vector, [leaves[i] for i in group]), strict=True):
+            moved[i] = part
     return structure.unflatten(moved)
+
+
+def _split(vector: jax.Array, like: list[jax.Array]) -> list[jax.Array]:
+    parts = jnp.split(vector, np.cumsum([x.size for x in like])[:-1], axis=-1)
+    return [_unpack(part, x.shape) for part, x in zip(parts, like, strict=True)]
+
+
+def _split_apart(vector: jax.Array, like: list[jax.Array]) -> list[jax.Array]:
+    """`_split` in a branch, which XLA for CPUs does not fuse with what follows.
+
+    Fused, each offset makes kernels of its own: equal layers no longer share those of an optimizer.
+    """
+    split = functools.partial(_split, like=like)
+
+    def in_branch(vector: jax.Array) -> list[jax.Array]:
+        return jax.lax.cond(vector.any(), split, lambda x: split(jnp.zeros_like(x)), vector)
+
+    return jax.lax.platform_dependent(vector, cpu=in_branch, default=split)
 
 
 def _unpack(vector: jax.Array, shape: tuple[int, ...]) -> jax.Array:
