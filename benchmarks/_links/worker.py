@@ -44,6 +44,7 @@ def run(job: Job) -> Any:
         hosts = stack.enter_context(network.open_hosts(job.number))
         variables = os.environ | {"HF_HUB_OFFLINE": "1", "GLOO_SOCKET_IFNAME": network.DEVICE}
         variables |= {"JAX_PLATFORMS": "cpu", "RAY_AUTH_MODE": "disabled", "RAY_ADDRESS": FIRST}
+        variables["RAY_TMPDIR"] = str(result.parent)  # else later programs find its dead address
 
         def start(index: int, *command: str) -> subprocess.Popen:
             options = {"env": variables, "stdout": subprocess.DEVNULL}

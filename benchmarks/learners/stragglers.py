@@ -122,7 +122,7 @@ def real(run) -> dict[int, Curve]:
 def real_in_ray() -> dict[int, Curve]:
     """All runs in one cluster."""
     ray = import_ray()
-    ray.init(num_cpus=N, include_dashboard=False, log_to_driver=False)
+    ray.init("local", num_cpus=N, include_dashboard=False, log_to_driver=False)
     try:
         return real(functools.partial(run_ray, patience=600.0))
     finally:

@@ -313,7 +313,8 @@ def _cluster(ray: Any, num_learners: int):
         if os.environ.get("RAY_ADDRESS"):
             ray.init(address="auto")
         else:
-            ray.init(num_cpus=num_learners, include_dashboard=False, log_to_driver=False)
+            # Without "local" Ray takes the address that any `ray start` left, living or not.
+            ray.init("local", num_cpus=num_learners, include_dashboard=False, log_to_driver=False)
     try:
         yield
     finally:
