@@ -84,5 +84,5 @@ def _read(
         raise ValueError("this is a material file; give it as `materials` of a unit cell file.")
     raise ValueError(
         "this is no file of TB2J, VAMPIRE, mcsolver or ESpinS, nor one that an inpsd.dat of UppASD "
-        "beside it names."
+        "beside it names. Of TB2J's results, give exchange.out."
     )

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from ..crystal import Bond, Crystal
-from . import tb2j
+from . import tb2j, vampire_lattices
 from .parsing import (
     ANGSTROM,
     JOULE,
@@ -46,6 +46,8 @@ from .vampire_materials import (
 WIDTHS = {"isotropic": 1, "vectorial": 3, "tensorial": 9, "0": 1, "1": 3, "2": 9, "tensor": 9}
 COMPLEX = re.compile(rf"\(?({NUMBER})({NUMBER})j\)?|({NUMBER})j")
 CELL_FILE, MATERIAL_FILE = "material:unit-cell-file", "material:file"
+# TB2J 0.9.9 fills numbers to twelve characters by a zero, which turns 1.00000e-22 into e-220.
+PADDED = re.compile(r"(?<=\s\d\.\d{5}e-[1-3]\d)0\b")
 OF_TB2J = re.compile(r"# Unit cell size \(Angstrom\):\s.*\s# Unit cell lattice vectors:")
 
 
@@ -55,6 +57,14 @@ class Interactions(NamedTuple):
     pairs: list[Bond]  # with [3, 3] numbers as they stand there
     kind: str  # of `WIDTHS`
     normalized: bool
+
+
+class UnitCell(NamedTuple):
+    """Atoms and their pairs, before materials give them constants."""
+
+    sites: Sites
+    kinds: list[int]  # the material of each atom
+    blocks: list[Interactions]  # exchange, and perhaps biquadratic exchange
 
 
 def recognizes(text: str) -> bool:
@@ -69,12 +79,32 @@ def read(
 ) -> Crystal:
     """The crystal of a unit cell file and its materials, or of the file `input` that names both."""
     settings = read_settings(text) if _is_input(text) else _settings_beside(path)
-    if _is_input(text):
-        if CELL_FILE not in settings:
-            raise ValueError(f"it has no `{CELL_FILE}`; the built-in crystals are not read.")
-        text = read_named(path.parent / settings[CELL_FILE])
     if materials is None and MATERIAL_FILE in settings:
         materials = path.parent / settings[MATERIAL_FILE]
+    found = _materials(materials, remarks)
+    if not _is_input(text):
+        cell = _unit_cell(text, remarks)
+    elif CELL_FILE in settings:
+        cell = _unit_cell(read_named(path.parent / settings[CELL_FILE]), remarks)
+    else:
+        cell = _built_in(settings, found, remarks)
+    sites, kinds, blocks = cell if materials is None else _magnetic(cell, found, remarks)
+    known = [found[kind] for kind in kinds if found]
+    factor = 1.0 if settings.get("exchange:ab-initio", "false").lower() == "false" else 2.0
+    bonds = _exchange(blocks[0], known, kinds, factor, remarks)
+    if known:
+        sites = sites._replace(anisotropy=np.array([each.anisotropy for each in known]))
+    biquadratic = _biquadratic(blocks, sites, known, kinds, factor, remarks)
+    return assemble(sites, bonds, biquadratic, **_terms(known, settings, remarks))
+
+
+def _unit_cell(text: str, remarks: list[str]) -> UnitCell:
+    text, padded = PADDED.subn("", text)
+    if padded:
+        remarks.append(
+            f"{padded} exponents end in a zero too many, as TB2J 0.9.9 wrote them: e-220 is read "
+            "as e-22. VAMPIRE itself would lose these couplings."
+        )
     rows = iter(_rows(text))
     lengths = numbers(next(rows), 3)
     # Vectors are given in units of the cell's size along x, y and z.
@@ -85,15 +115,43 @@ def read(
     blocks = [_interactions(head, rows, len(atoms)) for head in rows]
     if not 1 <= len(blocks) <= 2:
         raise ValueError(f"it has {len(blocks)} blocks of interactions; give one or two.")
-    known = _materials(materials, kinds, remarks)
-    factor = 1.0 if settings.get("exchange:ab-initio", "false").lower() == "false" else 2.0
-    bonds = _exchange(blocks[0], known, kinds, factor, remarks)
     if OF_TB2J.search("\n".join(line.strip() for line in text[:1000].splitlines())):
-        bonds = _from_tb2j(bonds, blocks[0].kind, lengths, remarks)
-    anisotropy = [each.anisotropy for each in known] or np.zeros((len(atoms), 3, 3))
-    sites = Sites(cell, positions, np.array(anisotropy))
-    biquadratic = _biquadratic(blocks, sites, known, kinds, factor, remarks)
-    return assemble(sites, bonds, biquadratic, **_terms(known, settings, remarks))
+        pairs = _from_tb2j(blocks[0].pairs, blocks[0].kind, lengths, remarks)
+        blocks[0] = blocks[0]._replace(pairs=pairs)
+    return UnitCell(Sites(cell, positions, np.zeros((len(atoms), 3, 3))), kinds, blocks)
+
+
+def _built_in(settings: dict[str, str], found: dict[int, Material], remarks: list[str]) -> UnitCell:
+    sites, pairs = vampire_lattices.build(settings, remarks)
+    if found.keys() != {0}:
+        raise ValueError(
+            f"a built-in crystal is read with material[1] alone, but it has {len(found)} "
+            "materials; give a unit cell file."
+        )
+    block = Interactions(pairs, "isotropic", normalized=True)
+    return UnitCell(sites, [0], [block] * (1 + any(found[0].biquadratic.values())))
+
+
+def _magnetic(cell: UnitCell, found: dict[int, Material], remarks: list[str]) -> UnitCell:
+    """Without the atoms whose material is `non-magnetic`."""
+    if missing := sorted(set(cell.kinds) - found.keys()):
+        raise ValueError(f"its material file has no material[{missing[0] + 1}]; add it.")
+    kept = [atom for atom, kind in enumerate(cell.kinds) if found[kind].is_magnetic]
+    if len(kept) == len(cell.kinds):
+        return cell
+    if not kept:
+        raise ValueError("all its atoms are `non-magnetic`; give one a moment.")
+    remarks.append("atoms that are `non-magnetic` are left out, with their couplings.")
+    site = {atom: place for place, atom in enumerate(kept)}
+
+    def renumber(pairs: list[Bond]) -> list[Bond]:
+        return [Bond(site[a], site[b], n, j) for a, b, n, j in pairs if a in site and b in site]
+
+    return UnitCell(
+        Sites(cell.sites.cell, cell.sites.positions[kept], cell.sites.anisotropy[kept]),
+        [cell.kinds[atom] for atom in kept],
+        [block._replace(pairs=renumber(block.pairs)) for block in cell.blocks],
+    )
 
 
 def _rows(text: str) -> list[list[str]]:
@@ -145,20 +203,15 @@ def _interactions(head: list[str], rows: Iterator[list[str]], atoms: int) -> Int
     return Interactions(pairs, kind, kind != name)
 
 
-def _materials(
-    path: str | os.PathLike[str] | None, kinds: list[int], remarks: list[str]
-) -> list[Material]:
-    """That of each atom; none without a file."""
+def _materials(path: str | os.PathLike[str] | None, remarks: list[str]) -> dict[int, Material]:
+    """None without a file."""
     if path is None:
-        return []
+        return {}
     text = read_named(Path(path))
     try:
-        found = read_materials(text, remarks)
+        return read_materials(text, remarks)
     except ValueError as error:
         raise ValueError(f"in {Path(path).name}, {error}") from None
-    if missing := sorted(set(kinds) - found.keys()):
-        raise ValueError(f"{Path(path).name} has no material[{missing[0] + 1}]; add it.")
-    return [found[kind] for kind in kinds]
 
 
 def _in_joules(block: Interactions) -> list[Bond]:

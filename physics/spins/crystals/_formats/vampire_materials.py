@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ....units import BOHR_MAGNETON, HARTREE
-from .parsing import JOULE, RYDBERG, direction, integer, number, uniaxial
+from .parsing import ANGSTROM, JOULE, RYDBERG, direction, integer, number, uniaxial
 
 LARGEST = 1e-17 * JOULE  # meV; VAMPIRE refuses more
 ENERGIES = {  # meV
@@ -24,6 +24,7 @@ MOMENTS = {  # meV / T
     **{"muB": BOHR_MAGNETON, "eV/T": 1e3},
 }
 FIELDS = {"": 1.0, "T": 1.0, "mT": 1e-3, "uT": 1e-6, "Oe": 1e-4, "kOe": 0.1}  # T
+LENGTHS = {"": ANGSTROM, "A": ANGSTROM, "nm": 1.0, "um": 1e3, "mm": 1e6, "cm": 1e7, "m": 1e9}  # nm
 DEFAULT_MOMENT = 1.72  # Bohr magnetons
 AXIS, CUBIC = "uniaxial-anisotropy-constant", "cubic-anisotropy-constant"
 EXCHANGE, BIQUADRATIC = "exchange-matrix", "biquadratic-exchange-matrix"
@@ -36,7 +37,7 @@ SYNONYMS = {
 }
 USED = {
     *SYNONYMS.values(),
-    *("atomic-spin-moment", "uniaxial-anisotropy-direction"),
+    *("atomic-spin-moment", "non-magnetic", "uniaxial-anisotropy-direction"),
     *("cubic-anisotropy-direction-1", "cubic-anisotropy-direction-2"),
 }
 IRRELEVANT = re.compile(  # names, dynamics, heating, constraints, transport, shapes of samples
@@ -60,6 +61,7 @@ class Material(NamedTuple):
     cubic_axes: np.ndarray  # [3, 3]
     exchange: dict[int, np.ndarray]  # [3] for x, y and z, by the other material
     biquadratic: dict[int, float]
+    is_magnetic: bool
 
 
 def read_materials(text: str, remarks: list[str]) -> dict[int, Material]:
@@ -98,6 +100,17 @@ def applied_field(settings: dict[str, str]) -> np.ndarray | None:
     if angles := [key for key in settings if key.startswith("sim:applied-field-angle")]:
         raise ValueError(f"`{angles[0]:.60}` is not read; give sim:applied-field-unit-vector.")
     return strength * _axis(settings.get("sim:applied-field-unit-vector", "0,0,1"))
+
+
+def cell_size(settings: dict[str, str]) -> np.ndarray:
+    """The edges of a built-in cell in a file `input`, nm."""
+    size = np.full(3, 3.54 * ANGSTROM)
+    for name, value in settings.items():
+        if match := re.fullmatch(r"dimensions:unit-cell-size(?:-([xyz]))?", name):
+            size["xyz".index(match[1]) if match[1] else slice(3)] = _quantity(name, value, LENGTHS)[
+                0
+            ]
+    return size
 
 
 def _lines(text: str) -> list[str]:
@@ -161,4 +174,5 @@ def _material(values: dict[tuple[str, int], str]) -> Material:
             for (name, other), value in values.items()
             if name == BIQUADRATIC
         },
+        single.get("non-magnetic", "false") in ("false", "0"),
     )

@@ -6,6 +6,7 @@ import pytest
 MEV = 1.602176634e-22  # J
 TEN = f"{10 * MEV:.9e}"
 CELLS = [sign * np.eye(3, dtype=int)[axis] for axis in range(3) for sign in (1, -1)]
+INPUT = "material:file = a.mat\n"
 OF_TB2J = "# Unit cell size (Angstrom):\n{0} {0} {0}\n# Unit cell lattice vectors:\n"
 
 
@@ -57,6 +58,37 @@ def test_old_exports_of_tb2j_have_half_the_coupling(kind, read_text):
     with pytest.warns(UserWarning, match="doubled"):
         found = read_text(cell(kind, tensor(), OF_TB2J.format(1)))
     np.testing.assert_allclose(found.bonds[0].exchange, 20 * np.eye(3))
+
+
+def test_exponents_that_tb2j_padded_with_a_zero(read_text):
+    ten, zero = f"{10 * MEV:<012.5e}", f"{0:<012.5e}"
+    with pytest.warns(UserWarning, match="18 exponents"):
+        found = read_text(cell("tensorial", tensor(ten, ten, ten, zero), OF_TB2J.format(3)))
+    np.testing.assert_allclose(found.bonds[0].exchange, 10 * np.eye(3), rtol=5e-6)  # six digits
+
+
+@pytest.mark.parametrize(
+    ("name", "neighbors", "distance", "atoms"),
+    [("sc", 6, 1, 1), ("bcc", 8, 0.75**0.5, 2), ("fcc", 12, 0.5**0.5, 4)],
+)
+def test_built_in_crystals(name, neighbors, distance, atoms, read_text):
+    text = f"{INPUT}create:crystal-structure = {name}\ndimensions:unit-cell-size = 4 !A"
+    materials = material(f"exchange-matrix[1] = {TEN}", f"biquadratic-exchange[1] = {MEV}")
+    with pytest.warns(UserWarning, match="shape and size"):
+        found = read_text(text, beside={"a.mat": materials})
+    np.testing.assert_allclose(found.shells(), [(round(0.4 * distance, 4), neighbors / 2, 10)])
+    assert np.linalg.det(found.cell) == pytest.approx(0.4**3 / atoms)
+    assert [bond.exchange for bond in found.biquadratic] == pytest.approx([1] * neighbors)
+
+
+def test_atoms_that_are_not_magnetic_are_removed(read_text):
+    text = "3 3 3\n1 0 0\n0 1 0\n0 0 1\n2 2\n0 0 0 0 0\n1 .5 .5 .5 1\n2 isotropic\n"
+    text += f"0 0 1 0 0 0 {MEV}\n1 1 1 1 0 0 {TEN}\n"
+    materials = material("non-magnetic = remove") + "material[2]:atomic-spin-moment = 5 !muB"
+    with pytest.warns(UserWarning, match="non-magnetic"):
+        found = read_text(text, materials)
+    np.testing.assert_allclose(found.shells(), [(0.3, 1, 10)])
+    np.testing.assert_allclose([*found.positions[0], *found.moments], [0.5, 0.5, 0.5, 5])
 
 
 @pytest.mark.parametrize("name", ["uniaxial", "second-order-uniaxial"])
@@ -140,7 +172,10 @@ def test_what_is_set_aside_is_named(line, read_text):
         (cell() + block("vectorial", f"0 0 {TEN}"), None, "not isotropic"),
         (cell("tensorial", tensor(z=f"-{TEN}"), OF_TB2J.format(3)), None, "single spin direction"),
         (cell().replace("0.0 0 0 0", "0.0 1 0 0"), "density = 1", r"no material\[2\]"),
-        ("material:file = a.mat\ncreate:crystal-structure = sc", None, "built-in"),
+        (f"{INPUT}create:crystal-structure = spinel", "density = 1", "spinel"),
+        (f"{INPUT}exchange:interaction-range = 2", "density = 1", "interaction-range"),
+        (f"{INPUT}exchange:function = RKKY", "density = 1", "exchange:function"),
+        (INPUT, "density = 1\nmaterial[2]:density = 1", "2 materials"),
         (cell(), "uniaxial-anisotropy-constant = 1.0", "too large"),
         (cell(), "uniaxial-anisotropy-constant = 1.0 !K", "got !k"),
         (cell(), "uniaxial-anisotropy-direction = random", "random"),
