@@ -83,6 +83,8 @@ class Arguments:
     """Thickness of the hBN below the monolayer, nm; searched for if the material is in hBN."""
     bare_reference: bool = False
     """R0 was measured beside the hBN too."""
+    aperture: float | None = None
+    """Numerical aperture of the objective, 0 for normal incidence; by default fitted."""
 
 
 def main(words: list[str]) -> int:
@@ -186,7 +188,8 @@ def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
     from ..physics.excitons.measured.study import Stack
 
     films = [arguments.top_hbn, arguments.bottom_hbn]
-    if {*films, arguments.oxide, arguments.substrate} == {None} and not arguments.bare_reference:
+    given = {*films, arguments.oxide, arguments.substrate, arguments.aperture}
+    if given == {None} and not arguments.bare_reference:
         return None
     substrate = arguments.substrate or "silicon"
     if substrate == "silicon" and arguments.oxide is None:
@@ -195,7 +198,8 @@ def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
         )
     if not start.name.endswith("/hBN"):
         films = [each or 0.0 for each in films]
-    return Stack(films[0], films[1], arguments.oxide or 0.0, substrate, arguments.bare_reference)
+    oxide = arguments.oxide or 0.0
+    return Stack(films[0], films[1], oxide, substrate, arguments.bare_reference, arguments.aperture)
 
 
 def _read_energy(option: str, text: str) -> float:

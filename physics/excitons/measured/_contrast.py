@@ -1,12 +1,12 @@
 """Reflectance contrast, fitted through the stack that it was measured on.
 
-    (R - R0) / R0 = c (|r(s)|^2 / |r(0)|^2 - 1) + background,
+    (R - R0) / R0 = c (R(s) / R(0) - 1) + background,
     s(E) = -2 pi i chi / lambda + sum_k 2 i Gamma_k K(E - E_k + i gamma_k).
 
 Gamma_k is the radiative half width that a line has in vacuum, chi the polarizability that the sheet
 owes to higher transitions, c the share of the light that falls on the flake.  The stack shifts and
-broadens each line by about Gamma_k, and decides its shape; E_k is free of that.  Thicknesses, chi,
-c and the background are fitted too, held near what is known of them.
+broadens each line by about Gamma_k, and decides its shape; E_k is free of that.  Thicknesses, the
+aperture, chi, c and the background are fitted too, held near what is known of them.
 """
 
 import itertools
@@ -25,7 +25,10 @@ _POLARIZABILITY = (10.0, 5.0)  # chi and its spread, nm: (eps - 1) d for eps = 1
 _RADIATIVE = (0.4, 0.8, 1.6)  # half widths of 1s to try, meV
 _SHARE = (1.0, 0.1)
 _DRIFT = 0.05  # spread of each term of the background
-_HELD = 5 + _search.BACKGROUND + 1  # thicknesses, chi, c, background; then variance and lines
+_PUPIL = (0.3, 0.3)  # the squared aperture of an unknown objective, and its spread
+_PUPILS = (0.05, 0.3, 0.6)  # to try
+_TERMS = _search.BACKGROUND + 1
+_HELD = 6 + _TERMS  # thicknesses, pupil, chi, c, background; then variance and lines
 
 
 class _Model:
@@ -36,29 +39,30 @@ class _Model:
         self.substrate = _stack.refractive_index(stack.substrate, energy)
         self.beside = np.array([0, 0, 1]) if stack.bare_reference else np.ones(3)
 
-    def contrast(self, films: np.ndarray, sheet: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """(R - R0) / R0 and its response to the sheet."""
-        mirror = beside = _stack.build_mirror(self.energy, films, self.substrate)
+    def build(self, optics: np.ndarray) -> tuple[_stack.Mirror, np.ndarray]:
+        """The mirror and R0, of three thicknesses and the pupil."""
+        films, pupil = optics[:3], optics[3]
+        mirror = beside = _stack.build_mirror(self.energy, films, self.substrate, pupil)
         if not self.beside.all():
-            beside = _stack.build_mirror(self.energy, films * self.beside, self.substrate)
-        reference = np.abs(beside.reflect(0.0)) ** 2
-        return np.abs(mirror.reflect(sheet)) ** 2 / reference - 1, mirror.respond(sheet) / reference
+            beside = _stack.build_mirror(self.energy, films * self.beside, self.substrate, pupil)
+        return mirror, beside.reflect(0.0)
 
     def linearize(self, values: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """The spectrum ``[num]``, its slopes ``[num, num_values]`` and its response to a line."""
-        films, (chi, share), terms = np.split(values[:_HELD], [3, 5])
+        optics, (chi, share), terms = np.split(values[:_HELD], [4, 6])
         positions, widths, strengths = values[_HELD + 1 :].reshape(-1, 3).T
         kernel, first, second = _search.voigt(self.energy, values[_HELD], positions, widths)
         inert = -2j * np.pi * self.energy / _stack.PLANCK
         sheet = chi * inert + 2j * kernel @ strengths
-        contrast, response = self.contrast(films, sheet)
-        response, step = share * response, 1e-5
-        thicker = [self.contrast(each, sheet)[0] for each in films + step * np.eye(3)]
+        (mirror, reference), step = self.build(optics), 1e-6
+        contrast = mirror.reflect(sheet) / reference - 1
+        response = share * mirror.respond(sheet) / reference
+        moved = [x.reflect(sheet) / r - 1 for x, r in map(self.build, optics + step * np.eye(4))]
         lines = np.stack([-first * strengths, 1j * first * strengths, kernel], axis=-1)
         lines = np.column_stack([second @ strengths / 2, lines.reshape(len(sheet), -1)])
         slopes = np.column_stack(
             [
-                share * (np.array(thicker) - contrast).T / step,
+                share * (np.array(moved) - contrast).T / step,
                 (response * inert).real,
                 contrast,
                 self.smooth,
@@ -81,19 +85,19 @@ def fit_contrast(
         energy: meV, ``[num]``, ascending.
         measured: the contrast, ``[num]``.
         stack: what it was measured on.
-        free: its fit by lines of free shape, which gives the noise and the first line.
+        free: its fit by lines of free shape, which gives the noise and the first lines.
         hints: see `add_lines`.
 
     Returns:
-        A fit whose first values are the thicknesses of `FILMS` in nm, and whose strengths are
-        radiative half widths in meV.
+        A fit whose first values are the thicknesses of `FILMS` in nm and the squared aperture, and
+        whose strengths are radiative half widths in meV.
     """
     model, (low, high) = _Model(energy, stack), _search.limits(energy)
-    given = (stack.top_hbn, stack.bottom_hbn, stack.oxide)
     known, spread = _hold(stack)
     # Where noise is low, a misfit outweighs what is known; so far, but no further.
-    lowest = np.r_[np.maximum(known - 3 * spread, 0.0)[:4], 0.2, [-np.inf] * (_HELD - 5)]
-    highest = np.r_[(known + 3 * spread)[:5], [np.inf] * (_HELD - 5)]
+    lowest = np.r_[np.maximum(known - 3 * spread, 0.0)[:5], 0.2, [-np.inf] * _TERMS]
+    highest = np.r_[(known + 3 * spread)[:6], [np.inf] * _TERMS]
+    highest[3] = min(highest[3], _stack.WIDEST**2)
     linearize = remember_last(model.linearize)
     misfit = free.computed - measured
     noise = np.sqrt(np.mean(misfit**2) * _search.common(misfit))
@@ -119,7 +123,7 @@ def fit_contrast(
         strength = max(-fewer.residuals @ shape / (shape @ shape), 1e-3)
         return refine(np.append(fewer.values, [position, width, strength]))
 
-    starts = _first_guesses(model, measured, given, known, free)
+    starts = _first_guesses(energy, measured, stack, free)
     first = min((refine(each, 20) for each in starts), key=_search.noise)
     return _search.add_lines(energy, refine(first.values), add, hints)
 
@@ -133,33 +137,41 @@ def is_strained(found: Trial, stack: _stack.Stack) -> bool:
 def _hold(stack: _stack.Stack) -> np.ndarray:
     """What is known of the parameters before the lines, and how well: ``[2, _HELD]``."""
     given = (stack.top_hbn, stack.bottom_hbn, stack.oxide)
-    # An objective of aperture 0.6 makes films seem some percent thinner.
     films = [
         (40.0, 100.0) if each is None else (each, 0.05 * each + (1.0 if each else 1e-3))
         for each in given
     ]
-    return np.array([*films, _POLARIZABILITY, _SHARE, *[(0.0, _DRIFT)] * (_HELD - 5)]).T
+    # Light seldom fills a pupil evenly.
+    pupil = _PUPIL if stack.aperture is None else (stack.aperture**2, stack.aperture**2 / 5 + 1e-5)
+    return np.array([*films, pupil, _POLARIZABILITY, _SHARE, *[(0.0, _DRIFT)] * _TERMS]).T
 
 
 def _first_guesses(
-    model: _Model,
-    measured: np.ndarray,
-    given: Sequence[float | None],
-    known: np.ndarray,
-    free: Trial,
+    energy: np.ndarray, measured: np.ndarray, stack: _stack.Stack, free: Trial
 ) -> list[np.ndarray]:
-    """Parameters with the most prominent line, for the thicknesses that suit it best."""
-    line = max(free.lines, key=lambda each: each.height / each.breadth)
-    variance = 4 * _search.limits(model.energy)[0][0]
-    inert = -2j * np.pi * model.energy / _stack.PLANCK * known[3]
-    tried = []
-    kernel = 2j / (model.energy - line.energy + 0.7j * line.breadth)
-    for films in itertools.product(*(_UNKNOWN if each is None else [each] for each in given)):
-        sheets = inert + np.outer(_RADIATIVE, kernel)
-        misfits = np.var(model.contrast(np.array(films), sheets)[0] - measured, axis=1)
-        first = [line.energy, 0.7 * line.breadth, _RADIATIVE[np.argmin(misfits)]]
-        tried.append((misfits.min(), [*films, *known[3:], variance, *first]))
-    return [np.array(values) for _, values in sorted(tried)[:4]]
+    """Parameters with the sharpest lines, for the thicknesses that suit each pupil best."""
+    model, known = _Model(energy, stack), _hold(stack)[0]
+    line, *rest = sorted(free.lines, key=lambda each: -each.height / each.breadth)
+    # The phases of two lines tell stacks apart that explain one of them alike.
+    others = [each for each in rest[:1] if each.breadth < 3 * line.breadth]
+    variance, width = 4 * _search.limits(energy)[0][0], 0.7 * line.breadth
+    inert = -2j * np.pi * energy / _stack.PLANCK * _POLARIZABILITY[0]
+    sheets = inert + np.outer(_RADIATIVE, 2j / (energy - line.energy + 1j * width))
+
+    def attempt(*optics: float) -> tuple[float, list[float]]:
+        mirror, reference = model.build(np.array(optics))
+        misfits = [float(np.var(mirror.reflect(sheet) / reference - measured)) for sheet in sheets]
+        scale = _RADIATIVE[np.argmin(misfits)] / line.strength
+        rows = [(x.energy, 0.7 * x.breadth, scale * x.strength) for x in (line, *others)]
+        return min(misfits), [*optics, *known[4:], variance, *np.ravel(rows)]
+
+    given = (stack.top_hbn, stack.bottom_hbn, stack.oxide)
+    films = [*itertools.product(*(_UNKNOWN if each is None else [each] for each in given))]
+    return [
+        np.array(values)
+        for pupil in (_PUPILS if stack.aperture is None else [known[3]])
+        for _, values in sorted(attempt(*each, pupil) for each in films)[:4]
+    ]
 
 
 def _describe(model: _Model, values: np.ndarray, measured: np.ndarray, holds: np.ndarray) -> Trial:
@@ -169,9 +181,10 @@ def _describe(model: _Model, values: np.ndarray, measured: np.ndarray, holds: np
     noise = np.sqrt(np.sum(residuals**2) / freedom * _search.common(residuals))
     errors = _search.deviations(np.vstack([slopes / noise, holds]))[_HELD + 1 :: 3]
     positions, widths, strengths = values[_HELD + 1 :].reshape(-1, 3).T
+    # Aperture, share and thicknesses stand in for each other, and leave the radiative shift open.
+    errors = np.hypot(errors, _SHARE[1] * strengths)
     heights = np.max(np.abs(slopes[:, _HELD + 3 :: 3]), axis=0) * strengths
-    mirror = _stack.build_mirror(model.energy, values[:3], model.substrate)
-    emission = 2 * np.interp(positions, model.energy, (mirror.d / mirror.c).real)  # 1 in vacuum
+    emission = np.interp(positions, model.energy, model.build(values[:4])[0].emission)
     breadths = _search.half_width(widths + emission * strengths, values[_HELD])
     rows = zip(positions, errors, widths, heights, breadths, strengths, strict=True)
     lines = [Resonance(*map(float, row)) for row in rows]

@@ -67,7 +67,7 @@ def name_lines(
         at
         for at, line in enumerate(lines)
         if line.error < line.breadth
-        and window[0] < line.energy - line.breadth / 2 < window[1] - line.breadth
+        and window[0] + line.breadth < line.energy < window[1] - line.breadth
         and at not in given.values()
     ]
     choices = {name: [at] for name, at in given.items()}
@@ -131,10 +131,11 @@ class _Judge(NamedTuple):
     def _surprise(self, at: int) -> float:
         """How unlikely it is that a line is nothing known."""
         line, anchor = self.lines[at], self.lines[self.anchor]
+        share = _prominence(line) / max(map(_prominence, self.lines))
         if self.emitted:  # Excitons relax before they shine: little comes from above 1s.
             is_above = line.energy > anchor.energy + anchor.breadth
-            return _PROMINENT * min(1.0, 10 * _prominence(line) / _prominence(anchor)) * is_above
-        return _PROMINENT * (_prominence(line) / max(map(_prominence, self.lines))) ** 2
+            return _PROMINENT * min(1.0, 10 * share) * is_above
+        return _PROMINENT * share**2
 
     def _gain(self, name: str, at: int, named: dict[str, int]) -> float:
         """How much likelier a line is under a name than as a faint stray."""

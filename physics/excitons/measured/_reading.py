@@ -252,7 +252,8 @@ def _fit_stack(
         _contrast.FILMS, (stack.top_hbn, stack.bottom_hbn, stack.oxide), found.values, strict=False
     )
     told = [f"{name} {value:.0f} nm" for name, given, value in films if given != 0]
-    notes.append(f"fitted through the stack: {', '.join([*told, stack.substrate])}")
+    told += [stack.substrate, f"aperture {np.sqrt(found.values[3]):.2f}"]
+    notes.append(f"fitted through the stack: {', '.join(told)}")
     return found
 
 
@@ -288,6 +289,11 @@ def _tell_of_luminescence(lines: list[Resonance], named: list[Line]) -> Iterator
             f"the line at {first.photon_energy:.0f} meV is named {first.state}, and the brightest, "
             f"at {brightest.energy:.0f} meV, is taken for trions or localized excitons; `--lines` "
             "names them otherwise"
+        )
+    elif len(named) == 1:
+        yield (
+            f"the brightest line is named {first.state}; in a cold or doped sample it may be of "
+            "trions or localized excitons, tens of meV lower, which absorption would tell"
         )
 
 

@@ -23,3 +23,16 @@ def test_the_stack_takes_out_the_radiative_shift(stack):
     for line, (energy, _, strength) in zip(found.lines, LINES, strict=True):
         assert abs(line.energy - energy) < 3 * line.error < 0.6
         assert line.strength == pytest.approx(strength, rel=0.2)  # twice the spread of the share
+
+
+@pytest.mark.parametrize("given", [None, 0.8])
+def test_an_objective_fills_the_minimum_of_the_reflectance(given):
+    sample, beside = reflectances(ENERGY, LINES, 25.0, 35.0, 285.0, aperture=0.8)
+    contrast = noisy(sample / beside - 1, 0.002)
+    free = fit_shapes(ENERGY, contrast, dispersive=True)
+    found = fit_contrast(ENERGY, contrast, Stack(25.0, 35.0, 285.0, aperture=given), free)
+    assert np.std(found.residuals) < 0.0022  # three standard errors above the noise
+    normal = fit_contrast(ENERGY, contrast, Stack(25.0, 35.0, 285.0, aperture=0.0), free)
+    assert len(normal.lines) > len(LINES)  # mends its misfit by lines that are not there
+    for line, (energy, *_) in zip(found.lines, LINES, strict=True):
+        assert abs(line.energy - energy) < 3 * line.error < 0.6

@@ -45,13 +45,19 @@ def test_in_luminescence_1s_is_the_last_strong_line(emitted, ground):
     assert name([(1700, 8, 1), (1759, 4, 0.03)], emitted=emitted)[0]["1s"] == ground
 
 
-def test_a_line_half_as_far_as_2s_above_the_luminescence_is_1s():
-    rows = [(1676, 7, 1.2), (1697, 6, 1), (1758, 6, 0.05)]
+@pytest.mark.parametrize("background", [[], [(1990, 140, 0.3)]])
+def test_a_line_half_as_far_as_2s_above_the_luminescence_is_1s(background):
+    rows = [(1676, 7, 1.2), (1697, 6, 1), (1758, 6, 0.05), *background]
     assert [naming["1s"] for naming in name(rows, emitted=True)] == [1758]
 
 
 def test_a_faint_band_above_the_luminescence_is_not_1s():
     assert name([(1692, 20, 1), (1723, 6, 1), (1770, 33, 0.2)], emitted=True)[0]["1s"] == 1723
+
+
+def test_a_line_that_is_cut_off_above_half_its_height_has_no_name():
+    rows = [(1660, 15, 1), (1780, 18, 0.03)]
+    assert name(rows, window=(1520, 1790), emitted=True) == [{"1s": 1660}]
 
 
 def test_a_spectrum_may_begin_above_1s():

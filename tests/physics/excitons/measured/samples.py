@@ -29,16 +29,19 @@ def luminescence():
     return energy, 320.0 + np.random.default_rng(0).poisson(peaks(energy, lines) + 20)
 
 
-def reflect(energy, indices, thicknesses):
-    """Fresnel's amplitudes, summed over the bounces in each film from the substrate upwards."""
-    indices, total = [1.0, *indices], 0.0
-    for above, below, thickness in [*zip(indices, indices[1:], [*thicknesses, 0], strict=False)][
-        ::-1
-    ]:
-        face = (above - below) / (above + below)
-        back = total * np.exp(4j * np.pi * below * thickness * energy / PLANCK)
+def reflect(energy, indices, thicknesses, aperture=0.0):
+    """The reflectance: Fresnel's amplitudes, summed over the bounces in each film upwards.
+
+    It is the mean of both polarizations and of 200 rings of a pupil that have equal areas.
+    """
+    sines = aperture * np.sqrt((np.arange(200) + 0.5) / 200)[:, None]
+    media = [(n + 0 * energy, np.sqrt(1 - (sines / n) ** 2)) for n in (1.0, *indices)]
+    faces, total = [*zip(media, media[1:], [*thicknesses, 0], strict=False)], 0.0
+    for (n, a), (m, b), thickness in faces[::-1]:
+        face = np.array([(n * a - m * b) / (n * a + m * b), (n * b - m * a) / (n * b + m * a)])
+        back = total * np.exp(4j * np.pi * m * b * thickness * energy / PLANCK)
         total = (face + back) / (1 + face * back)
-    return total
+    return np.mean(np.abs(total) ** 2, (0, 1))
 
 
 def slab(energy, lines, thickness=0.65):
@@ -47,11 +50,9 @@ def slab(energy, lines, thickness=0.65):
     return np.sqrt(1 + chi / thickness)
 
 
-def reflectances(energy, lines, top, bottom, oxide):
+def reflectances(energy, lines, top, bottom, oxide, aperture=0.0):
     """R and R0 of a slab in hBN on silicon, with rounded indices for 1.75 eV."""
     silicon, hbn, silica = 3.76 + 0.01j + 3.5e-4 * (energy - 1750), 2.11, 1.455
-    sample = reflect(
-        energy, [hbn, slab(energy, lines), hbn, silica, silicon], [top, 0.65, bottom, oxide]
-    )
-    beside = reflect(energy, [hbn, silica, silicon], [top + bottom, oxide])
-    return np.abs(sample) ** 2, np.abs(beside) ** 2
+    indices = [hbn, slab(energy, lines), hbn, silica, silicon]
+    sample = reflect(energy, indices, [top, 0.65, bottom, oxide], aperture)
+    return sample, reflect(energy, [hbn, silica, silicon], [top + bottom, oxide], aperture)

@@ -27,21 +27,25 @@ def test_indices(medium, wavelength, index, tolerance):
 
 
 @pytest.mark.parametrize("films", [(0.0, 0.0, 0.0), (0.0, 0.0, 285.0), (12.0, 47.0, 90.0)])
-def test_a_sheet_is_the_limit_of_a_thin_film(films):
+# Three rings integrate a phase of two radians to about 2^6 / 2016000 (Gauss), 3e-5.
+@pytest.mark.parametrize(("aperture", "tolerance"), [(0.0, 1e-7), (0.8, 1e-4)])
+def test_a_sheet_is_the_limit_of_a_thin_film(films, aperture, tolerance):
     hbn, silica, silicon = (refractive_index(x, ENERGY) for x in ("hBN", "silica", "silicon"))
     chi, thin = 10 + 400 / (1900 - ENERGY - 20j), 1e-6  # nm; the difference is of order `thin`
     indices = [hbn, np.sqrt(chi / thin), hbn, silica, silicon]
-    expected = reflect(ENERGY, indices, [films[0], thin, *films[1:]])
+    expected = reflect(ENERGY, indices, [films[0], thin, *films[1:]], aperture)
     mirror, sheet = (
-        build_mirror(ENERGY, np.array(films), silicon),
+        build_mirror(ENERGY, np.array(films), silicon, aperture**2),
         -2j * np.pi * chi * ENERGY / PLANCK,
     )
-    np.testing.assert_allclose(mirror.reflect(sheet), expected, atol=1e-7)
+    np.testing.assert_allclose(mirror.reflect(sheet), expected, atol=tolerance)
     step = 1e-6 * (1 + 2j)
-    more, less = (np.abs(mirror.reflect(sheet + each)) ** 2 for each in (step, -step))
+    more, less = (mirror.reflect(sheet + each) for each in (step, -step))
     np.testing.assert_allclose((mirror.respond(sheet) * step).real, (more - less) / 2, atol=1e-14)
 
 
 def test_thicknesses_are_checked():
     with pytest.raises(ValueError, match="`oxide` is a thickness from 0 to 2000 nm, got -1"):
         Stack(oxide=-1.0)
+    with pytest.raises(ValueError, match="`aperture` must be from 0"):
+        Stack(aperture=50.0)
