@@ -147,6 +147,9 @@ def _of_color(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
 
 def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
     """Sum over neighbors of J S, ``[components, sites of the color, states]``, meV."""
+    if tables.crossed is not None:
+        matrices = tables.crossed[color] + jax.vmap(jnp.diag)(tables.exchange[color])
+        return _field_of_matrices(spins, tables.neighbors[color], matrices)
     rows = spins.reshape(len(spins), -1)
     diagonal = jnp.repeat(tables.exchange[color], spins.shape[-1], axis=1)
 
@@ -156,11 +159,18 @@ def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
 
     total = jnp.zeros((tables.neighbors.shape[2], rows.shape[1]), spins.dtype)
     total, _ = jax.lax.scan(add, total, (tables.neighbors[color], diagonal))
-    field = jnp.moveaxis(total.reshape(-1, *spins.shape[1:]), 1, 0)
-    if tables.crossed is None:
-        return field
-    there = spins[tables.neighbors[color]]  # [bonds, sites, 3, states]
-    return field + jnp.einsum("kab,knbs->ans", tables.crossed[color], there)
+    return jnp.moveaxis(total.reshape(-1, *spins.shape[1:]), 1, 0)
+
+
+def _field_of_matrices(spins: jax.Array, neighbors: jax.Array, matrices: jax.Array) -> jax.Array:
+    """As `_field`; bond by bond, since one product would first copy all neighbors."""
+
+    def add(total, bond):
+        there, matrix = spins[bond[0]], bond[1]
+        return total + sum(matrix[None, :, b, None] * there[:, None, b] for b in range(3)), None
+
+    total = jnp.zeros((neighbors.shape[1], *spins.shape[1:]), spins.dtype)
+    return jnp.moveaxis(jax.lax.scan(add, total, (neighbors, matrices))[0], 1, 0)
 
 
 def _outer_field(
