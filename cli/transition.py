@@ -227,13 +227,14 @@ def _simulate(crystal: "Crystal", arguments: Arguments, folder: Path | None) -> 
 
 @contextlib.contextmanager
 def _noting(notes: list[str]) -> Iterator[None]:
-    """Keeps warnings for the page, and lets them through afterwards."""
-    caught = []
-    try:
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always", UserWarning)
-            yield
-    finally:
-        for each in caught:
-            notes += [str(each.message)] * issubclass(each.category, UserWarning)
-            warnings.warn(each.message, stacklevel=1)
+    """Shows warnings as they come, and keeps them for the page."""
+    shown = warnings.showwarning
+
+    def note(message: Warning | str, category: type[Warning], *where, **options) -> None:
+        notes.extend([str(message)] * issubclass(category, UserWarning))
+        shown(message, category, *where, **options)
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("always", UserWarning)
+        warnings.showwarning = note
+        yield

@@ -17,33 +17,38 @@ import os
 import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 import jax
 import numpy as np
 
 from ...units import BOLTZMANN
-from ..observables.crossing import fit_crossing
 from ..observables.curie import INDEPENDENT
-from ._curves import Peak, average, find_peak, join
-from ._ground import zeeman
-from ._runs import Run, Runner, Supercell, check_counts, prepare, splice
-from ._symmetry import free_axes, isolate
+from ._analysis import expectations, searches
+from ._analysis.curves import average, join
+from ._runs import Run, Runner, check_counts, prepare
+from ._symmetry import isolate
 from .crystal import Crystal
-from .order import EQUAL, find_period, mean_field, reduce_cell
+from .order import EQUAL, find_period, reduce_cell
 
-ATTEMPTS = 6  # at temperatures around the transition
-ORDERED = 0.5  # the cumulant at which a block seems to order
+ATTEMPTS = searches.ATTEMPTS
+ORDERED = searches.ORDERED
 ROOM = 6  # times as many sites as asked for, for blocks of thin layers
 FREE = 2.0  # energy, about in kT, up to which the order of a small block turns freely
-_STEEP = 0.45  # fall of the cumulant from a temperature to the next that asks for finer steps
-_DIP = -0.15  # of the cumulant, which stays positive through a continuous transition
-_TWO_PEAKS = 2.0  # kurtosis of the energy below which two phases coexist
+_LOOSE = 0.25  # of the energy of a spin, about kT: a large block turns if that costs less
 _STIFF = 2.0  # field of dipoles on a spin, in kT, above which its auxiliary field holds it
-_OVERLAP = 4.0  # widths of the energy that temperatures may be apart for that to be seen
 
-_Kind = Literal["continuous", "first order", "Kosterlitz-Thouless", "crossover", "none", "unknown"]
-_REASONS: dict[_Kind, str] = {
+_UNHELD = (
+    "the anisotropy of this layer cancels in its order, or is too weak to hold that of the blocks, "
+    "and an isotropic layer does not order (Mermin and Wagner); give an easy axis (`--axis`) or "
+    "dipoles (`--dipoles`), or far more `sites`"
+)
+_WEAK: dict[expectations.Kind, str] = {  # reasons for layers whose axis does not hold a small block
+    "unknown": _UNHELD,
+    "continuous": "the Binder cumulants of both blocks cross; with so weak an axis they do so some "
+    "percent too high, and lower with more `sites`",
+}
+_REASONS: dict[expectations.Kind, str] = {
     "continuous": "the Binder cumulants of both blocks cross",
     "first order": "the Binder cumulant dips below zero, as where two phases coexist, but the "
     "energy has no two peaks yet; give more `sites` to be sure",
@@ -85,23 +90,12 @@ class Scan:
     """
 
     transition: Transition
-    kind: _Kind
+    kind: expectations.Kind
     reason: str
     temperatures: np.ndarray
     values: dict[str, np.ndarray]
     errors: dict[str, np.ndarray]
     histogram: np.ndarray | None = None
-
-
-class _Finding(NamedTuple):
-    kind: _Kind
-    temperature: float
-    error: float
-    reason: str = ""
-    histogram: np.ndarray | None = None
-
-
-_Window = Callable[..., list[Run]]  # (center, width, spliced) -> runs of both blocks
 
 
 def transition_temperature(
@@ -164,13 +158,14 @@ def scan_transition(
             stop the scan.
 
     Warns:
-        UserWarning: if runs are so short that they depend on their start.
+        UserWarning: if runs are so short that they depend on their start, or if a layer is nearly
+            isotropic.
     """
     check_counts(sites=sites, measurements=measurements, replicas=replicas, num=num)
     if not 0 < width < 1:
         raise ValueError(f"`width` must be between 0 and 1, got {width}.")
     repeats = find_period(crystal)
-    if reason := _explain_disorder(isolate(crystal)):
+    if reason := expectations.explain_disorder(isolate(crystal)):
         nothing = np.zeros((2, 0))
         none = Transition(0.0, 0.0, repeats, ((0, 0, 0), (0, 0, 0)), nothing[0], nothing, nothing)
         return Scan(none, "none", reason, nothing[0], {}, {})
@@ -178,15 +173,21 @@ def scan_transition(
     period = find_period(crystal)
     small = choose_size(crystal, period, sites, lengths)
     large = _double(crystal, small)
-    # Layers have no order but that along their axis.
-    free = FREE / (np.prod(small) * len(crystal.positions)) if all(crystal.dimensions) else EQUAL
+    free = FREE / (np.prod(small) * len(crystal.positions))
+    loose = max(_LOOSE / (np.prod(large) * len(crystal.positions)), EQUAL)
+    directions = expectations.count_directions(crystal, large, loose)
+    is_held = expectations.count_directions(crystal, small, free) == 1
+    if directions == 3:
+        warnings.warn(f"{_UNHELD}.", stacklevel=2)
+    if not all(crystal.dimensions):  # Layers have no order but that along their axis or plane.
+        free = loose if directions == 2 else EQUAL
     pair = prepare(crystal, period, (small, large), free)
-    kind = _expect(crystal, pair[0])
+    kind = "Kosterlitz-Thouless" if directions == 2 else expectations.expect(crystal, pair[0])
     runner = Runner(key, None if folder is None else Path(folder), progress)
     # As many states as later, so that the program is compiled once.
     states, copies, few = max(num * replicas, 10), max(replicas // 2, 1), max(measurements // 2, 20)
-    grid = _bound(crystal) * np.geomspace(0.01, 1.1, states)
-    center = _locate(runner.run("survey", pair[0], grid, 1, few), kind)
+    grid = expectations.bound(crystal) * np.geomspace(0.01, 1.1, states)
+    center = searches.locate(runner.run("survey", pair[0], grid, 1, few), kind, is_held)
     grid = center * np.linspace(0.15, 1.75, states // copies)
     history = [[runner.run("wide", each, grid, copies, few) for each in pair]]
 
@@ -198,8 +199,15 @@ def scan_transition(
         ])  # fmt: skip
         return history[-1]
 
-    search = {"crossover": _find_crossover, "Kosterlitz-Thouless": _find_unbinding}
-    found = search.get(kind, _find_order)(window, _locate(history[0][1], kind), width)
+    center = searches.locate(history[0][1], kind, is_held)
+    if kind == "crossover":
+        found = searches.find_crossover(window, center, width)
+    elif kind == "Kosterlitz-Thouless":
+        found = searches.find_unbinding(window, center, width)
+    else:
+        found = searches.find_ordering(window, center, width, 1 if directions == 3 else ATTEMPTS)
+        if not is_held:
+            found = found._replace(reason=_WEAK.get(found.kind, found.reason))
     return _summarize(found, history, repeats)
 
 
@@ -238,125 +246,9 @@ def _double(crystal: Crystal, size: Sequence[int]) -> tuple[int, int, int]:
     return i, j, k
 
 
-def _explain_disorder(crystal: Crystal) -> str | None:
-    """Why a crystal orders at no temperature above zero, if that is so."""
-    if sum(crystal.dimensions) < 2:
-        shape = "chains" if any(crystal.dimensions) else "clusters"
-        return (
-            f"the couplings join the spins only into {shape}, which have no order at any "
-            "temperature above zero; add the couplings between them"
-        )
-    if sum(crystal.dimensions) == 2 and len(free_axes(crystal)) == 3:
-        return (
-            "isotropic spins of a layer have no magnetic order at any temperature above zero "
-            "(Mermin and Wagner); give an easy axis (`--axis`) or dipoles (`--dipoles`)"
-        )
-    return None
-
-
-def _expect(crystal: Crystal, supercell: Supercell) -> _Kind:
-    """The kind of transition as far as symmetry tells it."""
-    if supercell.is_polarized:
-        return "crossover"
-    if sum(crystal.dimensions) == 2 and len(axes := free_axes(crystal)):
-        modes = np.asarray(supercell.tables.modes)
-        if np.sum((modes @ axes[0]) ** 2) < np.sum(modes**2) / 2:
-            return "Kosterlitz-Thouless"
-    return "continuous"
-
-
-def _bound(crystal: Crystal) -> float:
-    """A temperature above any transition, K: the mean field of spins that have only one axis."""
-    pairs = sum(abs(float(bond.exchange)) for bond in crystal.biquadratic) / len(crystal.positions)
-    further = (pairs + np.linalg.norm(zeeman(crystal), axis=1).max()) / BOLTZMANN
-    return (1 if crystal.ising else 3) * mean_field(crystal) + float(further)
-
-
-def _locate(run: Run, kind: _Kind) -> float:
-    """About where a block orders, K."""
-    found = average(run)
-    if kind == "crossover":
-        return float(run.temperatures[np.argmax(found["susceptibility"][0])])
-    # The cumulant of a plane is still 0.65 where vortices unbind.
-    level = 0.63 if kind == "Kosterlitz-Thouless" else ORDERED
-    rising = np.maximum.accumulate(found["binder"][0, ::-1])
-    return float(np.interp(level, rising, run.temperatures[::-1]))
-
-
-def _find_order(window: _Window, center: float, width: float) -> _Finding:
-    """A crossing of cumulants or, where order sets in abruptly, two phases."""
-    start, found = None, None
-    for _ in range(ATTEMPTS):
-        runs = window(center, width, start)
-        temperatures = runs[1].temperatures
-        cumulants, errors, _ = np.stack([average(run)["binder"] for run in runs], 1)
-        is_ordered, dips = cumulants[1] > ORDERED, (cumulants + 2 * errors)[1].min() < _DIP
-        crossing = fit_crossing(temperatures, cumulants, errors)
-        # Far above the transition both curves are noise around zero, and cross as well.
-        if crossing is not None and crossing.error < width * center and cumulants[1, 0] > _STEEP:
-            found = _Finding("continuous", crossing.temperature, crossing.error)
-        if dips or (is_ordered[0] and not is_ordered[-1]):
-            peak = find_peak(runs[1])
-            if start is not None and (phases := _find_phases(runs[1], peak, dips)):
-                return phases
-            if dips or peak.kurtosis < _TWO_PEAKS or -np.diff(cumulants[1]).min() > _STEEP:
-                if peak.is_inside or start is None:
-                    width = min(np.diff(temperatures)[0] / center, width / 2)
-                center = peak.temperature
-                start = splice(runs[1]) if start is None else start
-                continue
-        # Curves from ordered starts may cross where that phase gives way, above the transition.
-        if found is not None and (start is None or is_ordered[0] != is_ordered[-1]):
-            return found
-        is_cold = is_ordered[-1] or (is_ordered[0] and np.mean(cumulants[1] > cumulants[0]) > 0.5)
-        center *= (1 + width) ** (1.5 if is_cold else -1.5)
-    return found or _Finding("unknown", np.nan, np.nan)
-
-
-def _find_phases(run: Run, peak: Peak, dips: bool) -> _Finding | None:
-    """A transition of first order, if a run that began with both phases shows one."""
-    heat = np.median(average(run)["specific_heat"][0]) * len(run.spins)
-    apart = np.diff(run.temperatures)[0] / peak.temperature * np.sqrt(heat)
-    if apart > _OVERLAP or not peak.is_inside:
-        return None
-    if peak.kurtosis < _TWO_PEAKS:
-        reason = f"two phases coexist, with a latent heat of {peak.latent_heat:.2g} meV a spin"
-        return _Finding("first order", peak.temperature, peak.error, reason, peak.histogram)
-    return _Finding("first order", peak.temperature, peak.error) if dips else None
-
-
-def _find_unbinding(window: _Window, center: float, width: float) -> _Finding:
-    """Where m^2 of the larger block is 2^(-1/4) of that of the smaller one."""
-    for _ in range(ATTEMPTS):
-        runs = window(center, width)
-        temperatures = runs[1].temperatures
-        order, errors, _ = np.stack([average(run)["order"] for run in runs], 1)
-        excess = np.log2(runs[0].order.mean((1, 2)) / runs[1].order.mean((1, 2))) - 1 / 4
-        if excess[0] < 0 < excess[-1]:
-            near = np.argmax(excess > 0) - np.array([1, 0])
-            slope = np.diff(excess[near])[0] / np.diff(temperatures[near])[0]
-            error = 2 / np.log(2) * np.hypot(*(errors / order)[:, near]).mean() / slope
-            zero = np.interp(0, excess[near], temperatures[near])
-            return _Finding("Kosterlitz-Thouless", float(zero), float(error))
-        center *= (1 + width) ** (1.5 if excess[0] < 0 else -1.5)
-    return _Finding("unknown", np.nan, np.nan)
-
-
-def _find_crossover(window: _Window, center: float, width: float) -> _Finding:
-    """The peak of the susceptibility: the middle of the temperatures that noise may put on top."""
-    for _ in range(ATTEMPTS):
-        run = window(center, width)[1]
-        values, errors, _ = average(run)["susceptibility"]
-        draws = np.random.default_rng(0).normal(values, errors, (1000, len(values)))
-        peaks, step = run.temperatures[np.argmax(draws, 1)], np.diff(run.temperatures)[0]
-        if abs(peaks.mean() - center) < 0.75 * width * center:
-            error = np.sqrt(peaks.var() + step**2 / 12)
-            return _Finding("crossover", float(peaks.mean()), float(error))
-        center = float(peaks.mean())
-    return _Finding("unknown", np.nan, np.nan)
-
-
-def _summarize(found: _Finding, history: list[list[Run]], period: tuple[int, int, int]) -> Scan:
+def _summarize(
+    found: searches.Finding, history: list[list[Run]], period: tuple[int, int, int]
+) -> Scan:
     (temperatures, small), (_, large) = (join(runs) for runs in zip(*history, strict=True))
     values, errors = (
         {name: np.array([small[name][i], large[name][i]]) for name in small} for i in (0, 1)

@@ -1,3 +1,5 @@
+import dataclasses
+
 import jax
 import numpy as np
 import pytest
@@ -78,6 +80,35 @@ def test_an_easy_plane_has_the_temperature_of_kosterlitz_and_thouless(key):
     scan = scan_transition(with_shells("square", [Shell(1.0, axis=-1.0)]), key=key, **SMALL)
     assert scan.kind == "Kosterlitz-Thouless"
     assert scan.transition.temperature * BOLTZMANN == pytest.approx(0.70, rel=0.05)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("optimized_code")
+def test_a_layer_orders_by_an_axis_too_weak_to_hold_its_blocks(key):
+    """Above the random phase, 4 pi J / (3 ln(16 J / K)); below the 0.73 J of K = J / 10."""
+    scan = scan_transition(layer("square", 1.0, axis=0.004), key=key, replicas=2, num=5)
+    assert 4 * np.pi / (3 * np.log(4000)) < scan.transition.temperature * BOLTZMANN < 0.73
+    assert "too high" in scan.reason
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("optimized_code")
+@pytest.mark.filterwarnings("ignore:the order remembers")  # as so few measurements may
+def test_a_site_without_bonds_leaves_the_temperature_of_onsager(key):
+    crystal = dataclasses.replace(
+        layer("square", 1.0, ising=True),
+        positions=np.array([[0, 0, 0], [0.5, 0.5, 0]]),
+        anisotropy=np.zeros((2, 3, 3)),
+    )
+    found, exact = transition_temperature(crystal, key=key, **SMALL), 2.269185 / BOLTZMANN
+    assert abs(found.temperature - exact) < 3 * found.error + 0.02 * exact
+    assert found.error < 0.03 * exact
+
+
+def test_a_nearly_isotropic_layer_is_told_before_it_is_simulated(key, monkeypatch):
+    monkeypatch.delattr(_runs.Runner, "run")
+    with pytest.raises(UserWarning, match="cancels in its order"):
+        scan_transition(with_shells("square", [Shell(1.0, dmi=0.01)]), key=key)
 
 
 def in_field(exchange, field, **terms):

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from scipy.special import expit
 
-from gossamer.physics.spins.crystals._curves import average, find_peak
+from gossamer.physics.spins.crystals._analysis.curves import average, find_peak
 from gossamer.physics.spins.crystals._runs import Run
 from gossamer.physics.units import BOLTZMANN
 

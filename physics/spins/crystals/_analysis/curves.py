@@ -24,9 +24,9 @@ from scipy.integrate import cumulative_trapezoid
 from scipy.optimize import minimize
 from scipy.special import logsumexp, softmax
 
-from ...units import BOLTZMANN
-from ..observables.errors import estimate, jackknife
-from ._runs import Run
+from ....units import BOLTZMANN
+from ...observables.errors import estimate, jackknife
+from .._runs import Run
 
 QUANTITIES = ("order", "susceptibility", "specific_heat", "binder", "energy", "magnetization")
 MOST_ENERGIES = 4000  # of a temperature that are reweighted
