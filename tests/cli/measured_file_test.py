@@ -165,3 +165,8 @@ def test_rows_that_are_not_used_are_named(save):
     found = measured_file.read(save("WAVELENGTH NM.,Abs.,Flag\n700,1,ok\n710,2,ok\n720,nan,low\n"))
     np.testing.assert_array_equal(found.spectra[0].values, [2, 1])
     assert "left out for no value of 'Abs.': line 4" in found.notes
+
+
+def test_the_last_column_may_be_empty(save):
+    found = measured_file.read(save("state,energy (eV),sample\n1s,1.72,\n2s,1.85,\n"))
+    assert [line.photon_energy for line in found.lines] == pytest.approx([1720, 1850])
