@@ -182,7 +182,8 @@ class _Judge(NamedTuple):
         place = density(np.log(found / step), 0.0, spread) - np.log(abs(found))
         between = [x for x in states if states[name][1] < states[x][1] < states[self.state][1]]
         place += _SEEN + _SKIPPED * len(set(between) - set(named))
-        higher = [self.lines[at] for at in self.usable if self.lines[at].height > line.height]
+        usable = (self.lines[at] for at in self.usable)
+        higher = [each for each in usable if _prominence(each) > _prominence(line)]
         nearness = sum(np.exp(-(((line.energy - x.energy) / (5 * x.breadth)) ** 2)) for x in higher)
         return place - np.log1p(_SHOULDERS * nearness), near
 

@@ -20,6 +20,11 @@ def test_strength_outweighs_nearness_to_the_model():
     assert name([(1715, 2, 1), (1817, 2, 0.07), (1825, 2, 0.008)])[0]["2s"] == 1817
 
 
+def test_a_sharp_line_is_no_shoulder_of_a_broad_band():
+    rows = [(1650, 45, 5), (1716, 1.5, 1), (1817, 1.5, 0.08)]
+    assert name(rows) == [{"1s": 1716, "2s": 1817}]
+
+
 def test_lines_alike_are_rivals():
     namings = name([(1729, 2, 1), (1845, 2, 0.08), (1852, 2, 0.08)])
     assert {naming.get("2s") for naming in namings} == {1845, 1852}
