@@ -43,22 +43,26 @@ def test_words_are_spelled_as_listed():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("model", "name", "word"),
-    [
-        ("english", "confbridge-begin-glorious-c", "arrives"),
-        ("english-transducer", "confbridge-begin-glorious-c", "arrives"),
-        ("prompts", "conf-otherinparty", "participants"),
+    ("model", "name", "word", "boost"),
+    [  # No near ties, which processors round differently: these hold under a dither of 1e-5.
+        ("english", "confbridge-begin-glorious-c", "arrives", 2.0),
+        ("english-transducer", "confbridge-begin-glorious-a", "glorius", 1.0),  # spelled as a name
+        ("prompts", "conf-otherinparty", "participants", 1.0),
     ],
 )
 def test_each_kind_of_model_finds_a_listed_word_and_keeps_its_own(
-    model, name, word, prompt, tmp_path
+    model, name, word, boost, prompt, tmp_path
 ):
     (tmp_path / "text.txt").write_text("The weather is fine.\nIt rains.\n")
     plain, biased = (
         gossamer.speech.load(model, **options).transcribe(prompt(name), 8000).text.split()
         for options in (
             {},
-            {"words": [word.title(), "Kubernetes"], "domain": tmp_path / "text.txt"},
+            {
+                "words": [word.title(), "Kubernetes"],
+                "domain": tmp_path / "text.txt",
+                "boost": boost,
+            },
         )
     )
     assert word in set(biased) - set(plain)
