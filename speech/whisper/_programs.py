@@ -9,11 +9,11 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core import _compiled
 from ...core.quantization import deployed
 from ...core.quantization.native import calls
 from ..hub import whisper
 from ..hub.whisper import KeysValues
+from . import _compiled
 
 LONGEST = 1500  # encoder frames of 20 ms
 LENGTH = 448  # tokens of a text, with its prefix

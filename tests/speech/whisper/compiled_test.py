@@ -3,7 +3,7 @@ import numpy as np
 import pytest
 from jax.experimental.compilation_cache import compilation_cache
 
-from gossamer.core import _compiled
+from gossamer.speech.whisper import _compiled
 
 
 @pytest.fixture

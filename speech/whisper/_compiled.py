@@ -14,7 +14,7 @@ from typing import Any
 import jax
 from jax.experimental import serialize_executable
 
-from .files import whole_file
+from ...core.files import whole_file
 
 
 def load(
@@ -64,7 +64,7 @@ def load(
 @functools.cache
 def _describe_machine() -> str:
     """What a compiled program depends on beside its function."""
-    root = Path(__file__).parents[1]
+    root = Path(__file__).parents[2]
     folders = "core/layers", "core/quantization", "speech/hub", "speech/whisper"
     sources = sorted(path for folder in folders for path in (root / folder).rglob("*.py"))
     digest = hashlib.sha256(b"".join(map(Path.read_bytes, sources))).hexdigest()
