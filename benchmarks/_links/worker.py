@@ -17,7 +17,7 @@ import jax
 from ...core import processes
 from ...core.asynchrony.ray_runtime import Actors
 from ...core.training import host_memory
-from . import jax_learner, network, task, torch_learner
+from . import jax_learner, network, ray_node, task, torch_learner
 from .methods import METHODS
 
 FIRST = f"{network.address(0)}:7177"
@@ -53,7 +53,8 @@ def run(job: Job) -> Any:
 
         # One after another: Ray gives a node 30 s, too few for several that share a core.
         for index in range(job.number if engine == "ray" and job.links else 0):
-            lines = start(index, *_ray_node(index), stdout=subprocess.PIPE).stdout or ()
+            node = ray_node.__name__, network.address(index), FIRST
+            lines = start(index, *node, stdout=subprocess.PIPE).stdout or ()
             if not any(b"Ray runtime started" in line for line in lines):
                 raise ValueError("a node of Ray failed, see above.")
         workers = [
@@ -65,14 +66,6 @@ def run(job: Job) -> Any:
                 raise ValueError(f"a process of {job.method} failed, see above.")
             time.sleep(0.2)
         return json.loads(result.read_text(), parse_float=lambda x: round(float(x), 5))
-
-
-def _ray_node(index: int) -> list[str]:
-    role = f"--address={FIRST}" if index else "--head --port=7177 --include-dashboard=false"
-    return (
-        f"ray.scripts.scripts start {role} --node-ip-address={network.address(index)} --block "
-        f"--num-cpus=1 --object-store-memory={2**31} --disable-usage-stats"
-    ).split()
 
 
 def _learners(job: Job, seed: int) -> jax_learner.Learners | torch_learner.Learners:
@@ -121,6 +114,7 @@ def _time_actors(job: Job, hosts: list[str], note: Path) -> Iterator[dict[str, f
         before_gradient=lambda index, _: time.sleep(0 if index else float(note.read_text() or 0)),
         deadline_floor=600.0,  # By default it takes some exchanges to adapt to another link.
         patience=600.0,
+        environment={"HOME": str(Path.home())},  # which the nodes do not have
     )
     actors, state = jax_learner.open_runtime(
         kind, METHODS[job.method], job.table, job.number, 10 * job.steps, 0

@@ -23,8 +23,7 @@ import optax
 from matplotlib.figure import Figure
 
 from gossamer.core import learners
-from gossamer.core.asynchrony import schemes, simulation, stragglers, traces
-from gossamer.core.asynchrony.ray_actor import import_ray
+from gossamer.core.asynchrony import _ray_cluster, schemes, simulation, stragglers, traces
 from gossamer.core.asynchrony.ray_runtime import run_ray
 from gossamer.core.asynchrony.runtime import run_threads
 from gossamer.core.asynchrony.schemes import Pairwise, Ring, Synchronous
@@ -121,12 +120,8 @@ def real(run) -> dict[int, Curve]:
 
 def real_in_ray() -> dict[int, Curve]:
     """All runs in one cluster."""
-    ray = import_ray()
-    ray.init("local", num_cpus=N, include_dashboard=False, log_to_driver=False)
-    try:
+    with _ray_cluster.cluster(N):
         return real(functools.partial(run_ray, patience=600.0))
-    finally:
-        ray.shutdown()
 
 
 def curve(trace: Trace) -> Curve:

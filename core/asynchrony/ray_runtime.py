@@ -17,9 +17,7 @@ References:
 
 import contextlib
 import math
-import os
 import time
-import warnings
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -29,7 +27,7 @@ import numpy as np
 import optax
 
 from ..gossip.topology import Topology
-from . import runtime, simulation
+from . import _ray_cluster, runtime, simulation
 from .event_scan import AsyncState, Batches, Gradient
 from .exchange import Deadline, Log
 from .journal import Update
@@ -106,7 +104,7 @@ class Actors:
         self._resources = contextlib.ExitStack()
 
     def __enter__(self) -> "Actors":
-        self._resources.enter_context(_cluster(self._ray, len(self._lives)))
+        self._resources.enter_context(_ray_cluster.cluster(len(self._lives)))
         return self
 
     def __exit__(self, *exception) -> None:
@@ -258,8 +256,8 @@ def run_ray(
     """Trains learners in Ray actors until they have made `num_updates` updates; experimental.
 
     It joins the cluster of `RAY_ADDRESS`, or one that the program has joined already; without any
-    it starts one on this machine and shuts it down at the end.  gossamer must be importable on
-    every node.
+    it starts one on this machine, which contacts no other, and shuts it down at the end.  gossamer
+    must be importable on every node.
 
     Args:
         gradient: see `asynchrony.replay`; sent to the actors, like all functions here.
@@ -299,23 +297,3 @@ def run_ray(
         run.start(simulation.init_state(params, optimizer))
         run.advance(num_updates)
         return run.snapshot()
-
-
-@contextlib.contextmanager
-def _cluster(ray: Any, num_learners: int):
-    """The cluster of the program or of `RAY_ADDRESS`, or a temporary one."""
-    if ray.is_initialized():
-        yield
-        return
-    with warnings.catch_warnings():
-        # JAX warns of forks; Ray's are followed by an exec at once.
-        warnings.filterwarnings("ignore", message=r"os\.fork")
-        if os.environ.get("RAY_ADDRESS"):
-            ray.init(address="auto")
-        else:
-            # Without "local" Ray takes the address that any `ray start` left, living or not.
-            ray.init("local", num_cpus=num_learners, include_dashboard=False, log_to_driver=False)
-    try:
-        yield
-    finally:
-        ray.shutdown()

@@ -2,19 +2,15 @@
 
 import os
 import signal
-import subprocess
 import sys
-import tempfile
-from pathlib import Path
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
-import ray
 
-from gossamer.core.asynchrony import ray_runtime, simulation, traces
+from gossamer.core.asynchrony import _ray_cluster, ray_runtime, simulation, traces
 from gossamer.core.asynchrony.traces import NOBODY
 from gossamer.core.gossip import topology
 from gossamer.core.training.asynchronous import scale_by_progress
@@ -28,11 +24,8 @@ OPTIMIZER = optax.sgd(0.05, momentum=0.9)
 @pytest.fixture(scope="module")
 def cluster():
     """A small cluster for the tests of this module."""
-    os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
-    quiet = {"include_dashboard": False, "log_to_driver": False, "logging_level": "ERROR"}
-    ray.init("local", num_cpus=N, **quiet)
-    yield
-    ray.shutdown()
+    with _ray_cluster.cluster(N):
+        yield
 
 
 def make_gradient():
@@ -162,21 +155,6 @@ def test_a_run_is_watched_and_goes_on_from_a_snapshot(cluster):
         state=before._replace(snapshots=None),
     )
     assert_same(found, replayed)
-
-
-@pytest.mark.slow
-def test_a_temporary_cluster_ignores_the_address_that_a_killed_one_left():
-    program = """
-import ray
-from gossamer.core.asynchrony import ray_runtime
-with ray_runtime._cluster(ray, 3):
-    assert ray.cluster_resources()["CPU"] == 3
-"""
-    with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # the path of a socket must be short
-        (Path(folder) / "ray").mkdir()
-        (Path(folder) / "ray" / "ray_current_cluster").write_text("127.0.0.1:1")
-        variables = {"RAY_TMPDIR": folder, "RAY_ADDRESS": "", "RAY_USAGE_STATS_ENABLED": "0"}
-        subprocess.run([sys.executable, "-c", program], env=os.environ | variables, check=True)
 
 
 def test_bad_arguments_are_refused(monkeypatch):

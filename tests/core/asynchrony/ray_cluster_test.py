@@ -1,0 +1,117 @@
+"""A cluster that gossamer starts asks nobody outside it. No request can leave these tests."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+# It takes the place of `requests` in every process of Ray.
+REQUESTS = """
+import os, sys, types
+
+def note(line):
+    with open(os.environ["REQUESTS_LOG"], "a") as log:
+        print(line, file=log)
+
+class RequestException(Exception):
+    pass
+
+def request(method, url, **options):
+    if url:  # the real one refuses an empty address too
+        note(f"request {url}")
+    raise RequestException(url)
+
+def get(url, **options):
+    request("GET", url)
+
+exceptions = types.SimpleNamespace(ConnectionError=RequestException)
+note(f"imported by {os.path.basename(sys.argv[0])}")
+"""
+
+PROGRAM = """
+import json, os, pathlib, time
+import ray
+from ray._common.usage import usage_lib
+from ray._private import services
+from ray._private.accelerators import TPUAcceleratorManager
+from gossamer.core.asynchrony import _ray_cluster
+
+TPUAcceleratorManager.get_current_node_num_accelerators = staticmethod(lambda: 4)
+services.node_ip_address_from_perspective = None  # it would open a socket to a public address
+
+@ray.remote
+def look_around():
+    switch = ray._private.ray_constants.ENABLE_RAY_CLUSTER
+    return {"home": os.environ["HOME"], "detects_its_address": switch}
+
+variables = dict(os.environ)
+with _ray_cluster.cluster(3):
+    seen = ray.get(look_around.remote())
+    seen["cpus"] = ray.cluster_resources()["CPU"]
+    seen["addresses"] = [node["NodeManagerAddress"] for node in ray.nodes()]
+    # The head writes this line once it has decided whether to ask the clouds.
+    log = pathlib.Path(os.environ["RAY_TMPDIR"], "ray/session_latest/logs/dashboard.log")
+    while "Usage reporting is" not in log.read_text():
+        time.sleep(0.1)
+    seen["statistics"] = "Usage reporting is disabled" not in log.read_text()
+seen["changed"] = [name for name in variables if os.environ.get(name) != variables[name]]
+seen["requests"] = pathlib.Path(os.environ["REQUESTS_LOG"]).read_text().splitlines()
+print(json.dumps(seen))
+
+# What the head would have done in the user's home.
+usage_lib.get_cluster_config_to_report(os.path.expanduser("~/ray_bootstrap_config.yaml"))
+"""
+
+
+@pytest.mark.slow
+def test_a_temporary_cluster_keeps_to_itself(tmp_path):
+    home, log = tmp_path / "home", tmp_path / "requests.log"
+    home.mkdir()
+    (tmp_path / "requests.py").write_text(REQUESTS)
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # the path of a socket must be short
+        # The address that a killed `ray start` has left is not joined.
+        (Path(folder) / "ray").mkdir()
+        (Path(folder) / "ray" / "ray_current_cluster").write_text("127.0.0.1:1")
+        variables = {
+            "HOME": str(home),
+            "PYTHONPATH": os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")]),
+            "RAY_ADDRESS": "",
+            "RAY_TMPDIR": folder,
+            "REQUESTS_LOG": str(log),
+        }
+        command = [sys.executable, "-c", PROGRAM]
+        output = subprocess.check_output(command, env=os.environ | variables, timeout=300)
+    seen = json.loads(output.splitlines()[-1])
+
+    requests = seen.pop("requests")
+    assert "imported by dashboard.py" in requests
+    assert [line for line in requests if line.startswith("request")] == []
+    assert log.read_text().count("request http") == 3, "the stand-in sees what Ray would ask"
+    assert seen == {
+        "home": str(home),
+        "detects_its_address": False,
+        "cpus": 3,
+        "addresses": ["127.0.0.1"],
+        "statistics": False,
+        "changed": [],
+    }
+    assert list(home.iterdir()) == []
+
+
+@pytest.mark.checkout
+def test_nothing_else_starts_ray():
+    root = Path(__file__).parents[3]
+    folders = [path for path in root.iterdir() if path.is_dir() and path.name[0] != "."]
+    sources = [
+        path for folder in folders if folder.name != "build" for path in folder.rglob("*.py")
+    ]
+    sources.remove(Path(__file__))
+    texts = {path: path.read_text(encoding="utf-8") for path in sources}
+    starters = {path for path, text in texts.items() if re.search(r"ray\.(init\(|scripts)", text)}
+    assert {path.name for path in starters} == {"_ray_cluster.py", "ray_node.py"}
+    assert all("isolated(" in texts[path] for path in starters)
