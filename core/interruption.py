@@ -14,6 +14,8 @@ from collections.abc import Iterator
 
 from ._guards.texts import show
 
+_SIGPIPE = 13  # `signal` lacks it on Windows
+
 
 class Interruption:
     """Context in which SIGINT and SIGTERM are recorded instead of ending the process.
@@ -70,4 +72,4 @@ def closed_pipe() -> Iterator[None]:
         for stream in (sys.__stdout__, sys.__stderr__):
             if stream is not None:
                 os.dup2(nowhere, stream.fileno())
-        sys.exit(2 if is_full else 128 + signal.SIGPIPE)
+        sys.exit(2 if is_full else 128 + _SIGPIPE)

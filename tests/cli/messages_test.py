@@ -32,6 +32,25 @@ def test_errors_are_one_line(error, line, monkeypatch, capsys):
     assert capsys.readouterr().err == f"gossamer: {line}\n"
 
 
+@pytest.mark.parametrize(
+    ("module", "remedy"),
+    [
+        ("array_record", "no wheel for Windows or Python 3.15; with Python 3.11 to 3.14"),
+        ("flax", "`pip install .` in a checkout of gossamer installs all dependencies."),
+        ("fcntl", "this Python lacks"),
+    ],
+)
+def test_a_missing_package_is_named_with_the_remedy(module, remedy):
+    line = _messages.describe(ModuleNotFoundError(name=module))
+    assert f"needs {module}" in line
+    assert remedy in line
+
+
+@pytest.mark.parametrize("module", ["gossamer.nothing", "jax.nothing"])
+def test_a_module_that_an_installed_package_lacks_keeps_its_traceback(module):
+    assert _messages.describe(ModuleNotFoundError(name=module)) is None
+
+
 def test_a_home_that_is_read_only_names_the_cache(tmp_path, monkeypatch, capsys):
     def mkdir(path, *others, make=os.mkdir, **options):
         if str(path).startswith(str(tmp_path)):
