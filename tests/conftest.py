@@ -6,12 +6,13 @@ cache folder, also for the processes that tests start.  Traced programs are many
 which Python need not search for garbage as often as it does.
 """
 
+import contextlib
 import functools
 import gc
 import os
 import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -63,6 +64,30 @@ def free_address() -> Callable[[], str]:
             return f"127.0.0.1:{probe.getsockname()[1]}"
 
     return find
+
+
+@pytest.fixture(scope="session")
+def needs_hub() -> Callable[[], contextlib.AbstractContextManager[None]]:
+    """Gives a context for loading a model: its failure skips the test only if the hub is silent."""
+    import huggingface_hub
+
+    def hub_answers() -> bool:
+        try:
+            huggingface_hub.get_session().head(huggingface_hub.constants.ENDPOINT, timeout=30)
+        except Exception:  # versions of the library have different HTTP clients
+            return False
+        return True  # with any status: a mirror need not have a front page
+
+    @contextlib.contextmanager
+    def loading() -> Iterator[None]:
+        try:
+            yield
+        except ValueError as error:
+            if hub_answers():
+                raise
+            pytest.skip(f"the hub does not answer: {error}")
+
+    return loading
 
 
 @pytest.fixture

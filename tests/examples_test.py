@@ -39,12 +39,10 @@ def test_example_runs(path, tmp_path, request):
 
 
 @pytest.mark.usefixtures("optimized_code")
-def test_two_layers_of_smollm_come_out_near_their_floats(tmp_path, monkeypatch, capsys):
+def test_two_layers_of_smollm_come_out_near_their_floats(tmp_path, monkeypatch, capsys, needs_hub):
     example = runpy.run_path(str(SMOLLM))["main"].__globals__
-    try:
+    with needs_hub():
         params, tokenizer = example["load"]()
-    except ValueError as error:
-        pytest.skip(f"the hub cannot be reached: {error}")
     few = {name: x for name, x in params.items() if not re.search(r"layers\.([2-9]|\d\d)", name)}
     example["load"] = lambda: (few, tokenizer)
     text, output = tmp_path / "text", tmp_path / "small.safetensors"

@@ -57,12 +57,10 @@ def test_the_first_cell_installs_what_the_user_names(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_runs(path, tmp_path):
+def test_notebook_runs(path, tmp_path, needs_hub):
     if path.stem == "whisper":
-        try:
+        with needs_hub():
             hub.download("openai/whisper-tiny", "model.safetensors")
-        except ValueError as error:
-            pytest.skip(str(error))
     run = subprocess.run(
         [sys.executable, "-c", read_code(path)],
         cwd=tmp_path,

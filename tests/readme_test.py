@@ -25,12 +25,10 @@ def test_there_are_examples():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", EXAMPLES)
-def test_examples_run(page, monkeypatch, tmp_path):
+def test_examples_run(page, monkeypatch, tmp_path, needs_hub):
     for name in re.findall(r'"(openai/[\w.-]+)"', EXAMPLES[page]):
-        try:
+        with needs_hub():
             hub.download(name, "model.safetensors")
-        except ValueError as error:
-            pytest.skip(str(error))
     (tmp_path / "speech").symlink_to(ROOT / "speech")  # its recordings; runs stay apart
     monkeypatch.chdir(tmp_path)
     exec(compile(EXAMPLES[page], page, "exec"), {"__name__": "example"})

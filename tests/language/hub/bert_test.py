@@ -41,13 +41,9 @@ def test_logits_are_those_of_transformers_and_so_are_the_written_tensors(kind, t
 
 
 @pytest.mark.slow
-def test_a_classifier_of_the_hub():
-    try:
+def test_a_classifier_of_the_hub(needs_hub):
+    with needs_hub():
         model = bert.load("distilbert/distilbert-base-uncased-finetuned-sst-2-english")
-    except ValueError as error:
-        if "out of reach" not in str(error):
-            raise
-        pytest.skip(str(error))
     found = bert.logits(model, ["A dull film.", "Naïve, 日本 [SEP] but moving!"])
     np.testing.assert_allclose(found, [[4.775209, -3.842094], [-2.241424, 2.299492]], atol=ROUNDING)
 

@@ -48,11 +48,9 @@ def test_a_failed_download_is_told(monkeypatch):
 
 
 @pytest.mark.slow
-def test_embeddings_mean_something():
-    try:
+def test_embeddings_mean_something(needs_hub):
+    with needs_hub():
         encoder = minilm.load_minilm()
-    except ValueError as error:
-        pytest.skip(str(error))
     assert len(encoder.tokenizer.vocabulary) == 30522
     assert encoder.model.config == MINILM
     texts = ["A man is eating food.", "A man is eating a piece of bread.", "The sky is blue."]

@@ -62,12 +62,10 @@ def test_every_tensor_has_its_place(small):
 
 
 @pytest.mark.slow
-def test_released_weights_compute_what_they_do_in_onnx_runtime():
-    try:
+def test_released_weights_compute_what_they_do_in_onnx_runtime(needs_hub):
+    with needs_hub():
         weights = whisper.load_weights("whisper-tiny")
         path = hub.download("Xenova/whisper-tiny", "onnx/encoder_model.onnx")
-    except ValueError as error:
-        pytest.skip(str(error))
     sound = audio.read(corpus.prompt_rows()[0].path, 8000)
     sound = np.pad(sound, (0, 8000 * 30 + 120 - len(sound)))  # what the release reads at a time
     frames = whisper_mel.normalize(*whisper_mel.log_mel(sound, np.zeros_like(sound), 8000))
