@@ -1,6 +1,5 @@
 """What tests of speech share: noise, and a batch of sequences."""
 
-import json
 import math
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -10,12 +9,13 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
-import safetensors.numpy
-import tokenizers
 
 from gossamer.core import hub
-from gossamer.speech import audio
-from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech import audio, word_error_rate
+from gossamer.speech.corpora.corpus import PROMPTS, prompt_rows
+from gossamer.speech.text import normalize
+
+from .whisper import miniatures
 
 
 @pytest.fixture(scope="session")
@@ -49,10 +49,10 @@ def batch(key):
 
 
 @pytest.fixture(scope="session")
-def whisper_tiny(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def whisper_tiny(tmp_path_factory: pytest.TempPathFactory, needs_hub: Any) -> Iterator[str]:
     """Its name, once it is downloaded; the session has a cache of its own for it."""
     name = "openai/whisper-tiny"
-    try:
+    with needs_hub():
         for file in (
             "config.json",
             "generation_config.json",
@@ -60,8 +60,6 @@ def whisper_tiny(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             "model.safetensors",
         ):
             hub.download(name, file)
-    except ValueError as error:
-        pytest.skip(str(error))
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("whisper")
         patch.setattr("gossamer.speech.whisper._weights.cache_dir", lambda: folder)
@@ -71,36 +69,7 @@ def whisper_tiny(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.fixture(scope="session")
 def miniature(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a Whisper with random weights: one layer and head, a token for each byte."""
-    folder, random = tmp_path_factory.mktemp("miniature"), np.random.default_rng(0)
-    letters = sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet())
-    tokenizer = tokenizers.Tokenizer(
-        tokenizers.models.BPE({x: n for n, x in enumerate(letters)}, [])
-    )
-    tokenizer.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
-    tokenizer.decoder = tokenizers.decoders.ByteLevel()
-    special = "endoftext startoftranscript en de translate transcribe nospeech notimestamps"
-    tokenizer.add_special_tokens([f"<|{name}|>" for name in special.split()])
-    tokenizer.save(str(folder / "tokenizer.json"))
-    config = {"model_type": "whisper", "d_model": 64, "vocab_size": 264, "num_mel_bins": 80}
-    config |= {"encoder_attention_heads": 1, "decoder_attention_heads": 1, "decoder_layers": 1}
-    (folder / "config.json").write_text(json.dumps(config))
-    (folder / "generation_config.json").write_text('{"is_multilingual": true}')
-    shapes = {"encoder.conv1": (64, 80, 3), "encoder.conv2": (64, 64, 3)}
-    for part, kinds in {"encoder": ["self"], "decoder": ["self", "encoder"]}.items():
-        layer = f"{part}.layers.0"
-        shapes |= {f"{layer}.fc1": (256, 64), f"{layer}.fc2": (64, 256)}
-        shapes |= {f"{part}.layer_norm": (64,), f"{layer}.final_layer_norm": (64,)}
-        for kind in kinds:
-            shapes |= {f"{layer}.{kind}_attn.{x}_proj": (64, 64) for x in ("q", "k", "v", "out")}
-            shapes[f"{layer}.{kind}_attn_layer_norm"] = (64,)
-    tensors = {f"{name}.bias": np.zeros(x[0]) for name, x in shapes.items() if "k_proj" not in name}
-    shapes |= {"encoder.embed_positions": (1500, 64), "decoder.embed_positions": (448, 64)}
-    for name, shape in (shapes | {"decoder.embed_tokens": (264, 64)}).items():
-        drawn = random.normal(size=shape) / math.prod(shape[1:]) ** 0.5
-        tensors[f"{name}.weight"] = drawn if len(shape) > 1 else np.ones(shape)
-    tensors = {f"model.{name}": x.astype(np.float32) for name, x in tensors.items()}
-    safetensors.numpy.save_file(tensors, folder / "model.safetensors")
-    return folder
+    return miniatures.write(tmp_path_factory.mktemp("miniature"))
 
 
 @pytest.fixture(scope="session")
@@ -129,3 +98,21 @@ def no_speech() -> dict[str, np.ndarray]:
         "beep": tone(1000) * (np.abs(time - 3) < 0.25),
         "music": chords * np.exp(-6 * (time % 0.5)) / 2,
     }
+
+
+@pytest.fixture(scope="session")
+def count_word_errors() -> Callable[[Any], tuple[int, int]]:
+    """``recognizer -> (word errors, words)`` on 16 bundled test prompts of five words or more."""
+    rows = [row for row in prompt_rows() if row.split == "test" and len(row.text.split()) >= 5]
+    rows = rows[:16]
+
+    def count(recognizer: Any) -> tuple[int, int]:
+        texts = []
+        for row in rows:
+            samples = audio.read(row.path, 8000, start=row.start, end=row.end)
+            texts.append(normalize(recognizer.transcribe(samples, 8000).text))
+        references = [row.text for row in rows]
+        words = sum(len(reference.split()) for reference in references)
+        return round(word_error_rate(references, texts).rate * words), words
+
+    return count

@@ -1,5 +1,7 @@
 """whisper-tiny as users call it."""
 
+import contextlib
+import io
 import json
 import shutil
 import subprocess
@@ -14,7 +16,8 @@ from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub import whisper
 from gossamer.speech.text import normalize as plain
-from gossamer.speech.transcript import Word
+from gossamer.speech.transcriber._pipeline import Heard
+from gossamer.speech.transcript import Transcript, Word
 from gossamer.speech.whisper import _recognizer, _weights
 
 pytestmark = pytest.mark.slow
@@ -25,18 +28,30 @@ STARTS = [0.0, 0.32, 0.53, 0.71, 1.73, 2.16, 2.3, 2.39, 2.8]  # by pocketsphinx,
 
 
 @pytest.fixture(scope="module")
-def tiny(whisper_tiny):
-    return gossamer.speech.load(whisper_tiny, bits=32)
+def first_call(whisper_tiny):
+    """What the command prints when it quantizes the model, which all tests here then share."""
+    with (
+        contextlib.redirect_stdout(io.StringIO()) as results,
+        contextlib.redirect_stderr(io.StringIO()) as messages,
+    ):
+        assert main(["transcribe", "--pretrained", whisper_tiny, PATH]) == 0
+    return results.getvalue(), messages.getvalue()
 
 
-def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, monkeypatch, capsys):
-    monkeypatch.setattr(_weights, "_BATCHES", 6)
+@pytest.fixture(scope="module")
+def tiny(whisper_tiny, first_call):
+    return gossamer.speech.load(whisper_tiny)
+
+
+def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, first_call, monkeypatch, capsys):
+    first_text, first_messages = first_call
+    assert "quantizing to 4 bits" in first_messages
+    assert plain(first_text) == plain(TEXT)
     command = ["transcribe", "--pretrained", whisper_tiny, PATH]
-    for is_first in (True, False):
-        assert main(command) == 0
-        printed = capsys.readouterr()
-        assert gossamer.speech.word_error_rate([plain(TEXT)], [plain(printed.out)]).rate < 0.15
-        assert ("quantizing to 4 bits" in printed.err) == is_first
+    assert main(command) == 0
+    printed = capsys.readouterr()
+    assert printed.out == first_text
+    assert "quantizing to 4 bits" not in printed.err
     (path,) = _weights.cache_dir().glob("whisper/*/4-bits.safetensors")
     assert path.stat().st_size < 24e6
     small = gossamer.load_pretrained(path, print)
@@ -47,6 +62,11 @@ def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, monkeypatch, 
     assert main(command) == 0
     assert capsys.readouterr().out == printed.out
     assert gossamer.load_pretrained(path, print).report == small.report
+
+
+def test_float_weights_give_the_text_too(whisper_tiny, capsys):
+    assert main(["transcribe", "--pretrained", whisper_tiny, "--bits=32", PATH]) == 0
+    assert plain(capsys.readouterr().out) == plain(TEXT)
 
 
 def test_words_have_capitals_times_and_confidences(tiny):
@@ -85,27 +105,16 @@ def test_a_folder_goes_in_batches_with_the_same_results(
         return transcribe(self, pieces, nbest)
 
     monkeypatch.setattr(_recognizer.Whisper, "transcribe", count)
-    assert (
-        main(
-            [
-                "transcribe",
-                "--pretrained",
-                whisper_tiny,
-                "--bits=32",
-                "--format=jsonl",
-                str(tmp_path),
-            ]
-        )
-        == 2
-    )
+    assert main(["transcribe", "--pretrained", whisper_tiny, "--format=jsonl", str(tmp_path)]) == 2
     printed = capsys.readouterr()
     assert [json.loads(line)["text"] for line in printed.out.splitlines()] == expected
     assert "broken.wav" in printed.err
     assert sizes == [3, 2]
 
 
+@pytest.mark.usefixtures("first_call")
 def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, capsys):
-    command = ["transcribe", "--pretrained", whisper_tiny, "--bits=32", PATH]
+    command = ["transcribe", "--pretrained", whisper_tiny, PATH]
     assert main([*command, "--beam=4", "--nbest=3"]) == 0
     texts = [line.split("\t")[1] for line in capsys.readouterr().out.splitlines()]
     assert (plain(texts[0]), len({*texts})) == (plain(TEXT), 3)
@@ -115,13 +124,14 @@ def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, cap
 
 
 @pytest.mark.skipif(shutil.which("espeak-ng") is None, reason="espeak-ng is not installed")
+@pytest.mark.usefixtures("first_call")
 def test_another_language_is_kept_or_translated(whisper_tiny, tmp_path):
     text = "Buenos días. Mi casa es muy grande, y tengo un perro."
     subprocess.run(
         ["espeak-ng", "-v", "es", "-s", "140", "-w", tmp_path / "a.wav", text], check=True
     )
     spoken, english = (
-        gossamer.speech.load(whisper_tiny, bits=32, **options).transcribe(tmp_path / "a.wav")
+        gossamer.speech.load(whisper_tiny, **options).transcribe(tmp_path / "a.wav")
         for options in ({}, {"language": "es", "translate": True})
     )
     assert (spoken.language, english.language) == ("es", "es")
@@ -143,10 +153,34 @@ def test_alignment_and_evaluation_take_texts_as_written(
     assert ends[0] - 0.3 < words[2].start < ends[1] < words[2].end < ends[3] + 0.3
     rows = f"{PATH}\t{TEXT.upper()}\ttest\nprice.wav\tnot scored\ttrain\n"
     (tmp_path / "list.tsv").write_text(f"audio\ttext\tsplit\n{rows}")
-    assert (
-        main(["evaluate", whisper_tiny, "--bits=32", "--corpus", str(tmp_path / "list.tsv")]) == 0
-    )
+    assert main(["evaluate", whisper_tiny, "--corpus", str(tmp_path / "list.tsv")]) == 0
     assert "word error rate 0.0%" in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("first_call")
+def test_a_number_in_digits_is_scored_as_its_words(
+    whisper_tiny, prompt, tmp_path, capsys, monkeypatch
+):
+    """The transcript is fixed, since "$25" and "25 dollars" are about as likely to the model."""
+
+    def write_price(self, pieces, nbest):
+        text = "Thank you. $25. Thank you."
+        words = [Word(word, 0.0, 0.1, 1.0) for word in text.split()]
+        return [Heard([Transcript(text, [], 0.0)], words, "en") for _ in pieces]
+
+    monkeypatch.setattr(_recognizer.Whisper, "transcribe", write_price)
+    soundfile.write(tmp_path / "price.wav", prompt("auth-thankyou"), 8000)
+    for price, is_right in (("twenty five", True), ("twenty six", False)):
+        listing = tmp_path / f"{price}.tsv"
+        listing.write_text(f"audio\ttext\nprice.wav\tthank you {price} dollars thank you\n")
+        assert main(["evaluate", whisper_tiny, "--corpus", str(listing)]) == 0
+        assert ("word error rate 0.0%" in capsys.readouterr().out) == is_right
+
+
+def test_word_errors_of_four_bits(tiny, count_word_errors):
+    errors, words = count_word_errors(tiny)
+    assert words == 136
+    assert errors <= 6 + 5  # as measured, and room for weights that another processor rounds
 
 
 @pytest.mark.parametrize(
@@ -159,8 +193,9 @@ def test_alignment_and_evaluation_take_texts_as_written(
         (["--words", "absent.txt"], "absent.txt"),
     ],
 )
+@pytest.mark.usefixtures("first_call")
 def test_bad_options_get_one_line(whisper_tiny, options, message, capsys):
-    assert main(["transcribe", "--pretrained", whisper_tiny, "--bits=32", *options, PATH]) == 2
+    assert main(["transcribe", "--pretrained", whisper_tiny, *options, PATH]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert message in line
 
