@@ -78,14 +78,18 @@ def warn_of_numbers(corpus: str) -> None:
 
 
 def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
-    rows = []
+    rows, untranscribed = [], []
     for number, columns in manifest_file._open(path):
+        if manifest_file.lacks_text(columns):
+            untranscribed.append(number)
+            continue
         try:
             if isinstance(columns, ValueError):
                 raise columns
             rows.append((manifest_file._make_row(path, number, columns, "any"), columns))
         except ValueError as error:
             raise ValueError(f"{path}, line {number}: {error}") from None
+    manifest_file.tell_untranscribed(path, untranscribed)
     is_split = any(row.split for row, _ in rows)
     if not (chosen := [pair for pair in rows if not is_split or pair[0].split == "test"]):
         raise ValueError(f"{path} must have test recordings; name them in its column `split`.")

@@ -84,13 +84,18 @@ def main(words: list[str]) -> int:
 
 def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
     """From utterances to their n-best lists, and the corpus as a new run splits it."""
+    from ..core.files.table_rules import CURRENT_RULES
     from ..speech.decoding import recognizer
     from ..speech.jobs import transducer
     from ..speech.training import training_data
 
     model = arguments.join_partners(transducer.find_recognizer(name))
     data = dataclasses.replace(
-        model.config.data, corpus=arguments.corpus, letters=None, split_by="speakers"
+        model.config.data,
+        corpus=arguments.corpus,
+        letters=None,
+        split_by="speakers",
+        table_rules=CURRENT_RULES,
     )
     read = functools.partial(
         recognizer.transcribe_nbest,

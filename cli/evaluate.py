@@ -116,6 +116,7 @@ def main(words: list[str]) -> int:
         raise ValueError("`--tune` chooses the weights of language models; name one.")
     from ..speech.jobs import evaluation
     from ..speech.jobs import transducer as experiment
+    from ..speech.training import training_data
 
     model = experiment.find_recognizer(arguments.run, others=hybrid_folder.shipped())
     model = arguments.join_partners(model)
@@ -124,7 +125,7 @@ def main(words: list[str]) -> int:
     corpus = _load(arguments, config, folder)
     if arguments.corpus is not None:
         config = dataclasses.replace(
-            config, data=dataclasses.replace(config.data, corpus=arguments.corpus)
+            config, data=training_data.with_corpus(config.data, arguments.corpus)
         )
     if language_models is not None and arguments.tune:
         arguments = _tune(arguments, model, language_models, corpus)
@@ -195,7 +196,7 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
     config = SpeechConfig(data=search.model.data)
     corpus = _load(arguments, config, folder)
     if arguments.corpus is not None:
-        data = dataclasses.replace(config.data, corpus=arguments.corpus)
+        data = training_data.with_corpus(config.data, arguments.corpus)
         config = SpeechConfig(data=data)
     else:
         data_digest.tell(folder, training_data.digest(corpus))

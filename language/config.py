@@ -13,6 +13,7 @@ from typing import Annotated
 
 import tyro
 
+from ..core.files.table_rules import CURRENT_RULES, TableRules
 from ..core.learners_config import CompressionConfig, LearnersConfig
 
 
@@ -62,9 +63,8 @@ class Columns:
     texts have it among other numbers."""
     exact_labels: bool = False
     """Keep apart labels such as `1` and `1.0`, or `A` and `a`, and take -1 for a class."""
-
-
-_RELEASED_COLUMNS = Columns(pair="", exact_labels=True)  # of runs and models that name none
+    rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
+    """Edition of the rules for tables; a run keeps the one that it began with."""
 
 
 @dataclass(frozen=True)

@@ -1,32 +1,43 @@
-"""Parses tables as spreadsheets, pandas and people save them.
+"""Tables with named columns, as spreadsheets, pandas and people save them.
 
-The first line names the columns, in any case; the separator is whichever of tab, comma and
-semicolon yields the required names. Text is UTF-8, UTF-16 with a byte-order mark, or a code page
-that `code_pages` detects. Cells may be quoted, as by the module `csv`; a quote that does not close
-at the end of its cell is literal. An apostrophe that escapes a leading ``=``, ``+``, ``-`` or ``@``
-is dropped. Lines end in LF, CRLF or CR. JSON Lines, Parquet and xlsx are told by their content.
+The header is the first line that names the required columns, in any letter case; titles and
+comments may stand above it. The separator is whichever of tab, comma and semicolon yields those
+names. Cells may be quoted, as by the module `csv`; between tabs, a quote that does not close at the
+end of its cell is literal. An apostrophe that escapes a leading ``=``, ``+``, ``-`` or ``@`` is
+dropped. `table_source` has the formats, `text_file` the encodings.
+
+Texts may begin with ``#``, so below the header a line is a comment only if it cannot be a row.
+Every line that is left out is named on standard error.
 """
 
-import codecs
 import csv
-import gzip
+import dataclasses
 import io
+import itertools
 import os
-import pathlib
 import re
-import sys
-import zlib
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import unicodedata
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from .._guards import limits, texts
-from . import _typed_tables, code_pages
+from . import table_source
+from .table_rules import CURRENT_RULES, TableRules
+from .table_source import QUOTED as QUOTED
+from .table_source import Row
+from .text_file import MARKS as MARKS
+from .text_file import NAMED as NAMED
+from .text_file import name_lines, tell
+from .text_file import read_text as read_text
+from .text_file import refuse as refuse
 
 SEPARATORS = ("\t", ",", ";")
-NAMED = 5  # most bad lines that one message lists
-MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
-QUOTED = re.compile(r'"((?:[^"]++|"")*+)"')
-_JSON = re.compile(r'\s*(\[\s*)?\{\s*"')
+# Lines that are searched for the header. Exports have a few above it; further down, a line with
+# the names of columns is more likely a text.
+_HEADER_LINES = 50
+_COMMENT = re.compile(r"#+(\s|$)")  # unlike a hashtag or "#1"
+
+Names = Sequence[Collection[str]]  # for each required column the names that it may have, folded
 
 
 class Line(NamedTuple):
@@ -36,18 +47,38 @@ class Line(NamedTuple):
     cells: dict[str, str]  # by the lower-case name of the column; empty cells are left out
 
 
+@dataclasses.dataclass(frozen=True)
+class Table:
+    """The header of a table and the rows below it."""
+
+    header: list[str]  # as written
+    rows: list[Row]  # each as long as the header
+
+
+@dataclasses.dataclass(frozen=True)
+class _Candidate:
+    """A line near the top of a file, which may be its header."""
+
+    number: int
+    cells: list[str]
+    text: str = ""  # as written, in a file of text
+    separator: str = ""
+
+
 def read(
     path: str | os.PathLike[str],
     columns: Collection[str],
     *,
     aliases: Mapping[str, str] | None = None,
+    rules: TableRules = CURRENT_RULES,
 ) -> list[Line]:
     """Parses the non-blank lines of a table.
 
     Args:
         path: the file.
-        columns: names in lower case, all of which the first line must have.
+        columns: names in lower case, all of which the header must have.
         aliases: alternative column names, used where the usual one is absent.
+        rules: those of the release that began a run on the table.
 
     Raises:
         ValueError: if the file is no such table; the message names the cause, and the lines.
@@ -56,9 +87,13 @@ def read(
         >>> read("reviews.csv", ["text", "label"])[0].cells["label"]
         'positive'
     """
-    others = [name for name, usual in (aliases or {}).items() if usual in columns]
-    names, rows = _parse(path, [*columns, *others])
-    header = _header(names, aliases or {})
+    aliases = aliases or {}
+    required = [
+        {column, *(alias for alias, usual in aliases.items() if usual == column)}
+        for column in columns
+    ]
+    table = read_table(path, required, rules=rules)
+    header = _resolve_aliases(table.header, aliases)
     if missing := [name for name in columns if name not in header]:
         raise ValueError(
             f"{path}: the first line must name the columns {', '.join(columns)}, separated by "
@@ -66,154 +101,247 @@ def read(
         )
     return [
         Line(number, {name: cell for name, cell in zip(header, cells, strict=True) if cell})
-        for number, cells in rows
+        for number, cells in table.rows
     ]
 
 
-def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
-    """The text of a file; one ending in .gz is decompressed.
-
-    A detected code page is reported on standard error, with a sample word.
+def read_table(
+    path: str | os.PathLike[str],
+    required: Names,
+    *,
+    titles: bool = True,
+    rules: TableRules = CURRENT_RULES,
+) -> Table:
+    """Finds the header of a table, and reads the rows below it.
 
     Args:
         path: the file.
-        otherwise: the encoding to assume for non-Unicode files, if known.
+        required: for each column that the header must have, its possible names, as of `fold_name`.
+        titles: whether other lines may stand above the header.
+        rules: those of the release that began a run on the table.
+
+    Returns:
+        The table. If no line has all required names, the line that comes nearest and no rows, so
+        that the caller can say what is missing.
 
     Raises:
-        ValueError: naming the lines, if it is damaged, too large or in an unknown encoding.
+        ValueError: if the file is damaged or rows do not fit the header; it names the lines.
     """
-    return _as_text(path, _read_bytes(pathlib.Path(path)), otherwise)
+    searched = _HEADER_LINES if titles else 1
+
+    def rate_sheet(rows: list[Row]) -> int:
+        top_rows = rows[: searched if rules.prefers_shown_sheet else 1]
+        return max(_count_named(cells, required) for _, cells in top_rows)
+
+    source = table_source.open_source(path, rate_sheet, rules=rules)
+    if isinstance(source, table_source.Cells):
+        has_own_names = bool(source.rows) and source.rows[0][0] == 0
+        top = [_Candidate(*row) for row in source.rows[: 1 if has_own_names else searched]]
+    else:
+        top = list(itertools.islice(_split_top(path, source, required), searched))
+    header = _find_header(path, top, required)
+    if header is None:
+        return Table(_nearest_to_header(top, required), [])
+    if isinstance(source, table_source.Cells):
+        rows = [(number, cells) for number, cells in source.rows if number > header.number]
+    else:
+        rows = _read_rows(path, source.text, header, rules)
+    if rules.drops_repeated_headers:
+        rows = _without_repeated_headers(path, rows, header.cells)
+    return Table(header.cells, rows)
 
 
-def refuse(
-    path: str | os.PathLike[str], faults: Sequence[tuple[int, str]], remedy: str = ""
-) -> None:
-    """Raises one ValueError for all `faults` of a file, (line number, problem), if any."""
-    if not faults:
-        return
-    named = [f"line {number} {fault}" for number, fault in faults[:NAMED]]
-    if len(faults) > NAMED:
-        named.append(f"and {len(faults) - NAMED} more lines")
-    raise ValueError(f"{path}: {'; '.join([*named, *([remedy] if remedy else [])])}.")
+def fold_name(name: str) -> str:
+    """The name of a column as it is compared: in lower case, with its accents composed."""
+    return unicodedata.normalize("NFC", name.strip().lower())
 
 
-def _parse(path: str | os.PathLike[str], names: Collection[str]) -> _typed_tables.Table:
-    """A table that is expected to have some of these columns; its rows raise their faults last."""
-    content = _read_bytes(pathlib.Path(path))
-    if found := _typed_tables.parse_binary(path, content, names):
-        return found
-    text = _as_text(path, content, None)
-    if _JSON.match(text):
-        return _typed_tables.parse_json(path, text)
-    named = (pair for pair in enumerate(text.split("\n"), start=1) if pair[1].strip(" \t,;\r"))
-    start, first = next(named, (0, ""))
-    limits.check_cells(path, 1, 1 + max(map(first.count, SEPARATORS)))
-
-    def fit(mark: str) -> tuple[int, int]:
-        return len({*names} & {*_header(_cells(first, mark), {})}), first.count(mark)
-
-    separator = max(SEPARATORS, key=fit)
-    header = _cells(first, separator)
-
-    def rows() -> Iterator[tuple[int, list[str]]]:
-        faults = []
-        for number, cells in _records(path, text, separator, len(header)):
-            if not any(cells) or number == start:
-                continue
-            if any(cells[len(header) :]) or len(cells) < len(header):
-                faults.append((number, f"has {len(cells)} cells, the first line {len(header)}"))
-            else:
-                yield number, [texts.read_cell(cell) for cell in cells[: len(header)]]
-        refuse(path, faults)
-
-    return header, rows()
+def _resolve_aliases(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
+    names = [fold_name(cell) for cell in cells]
+    present = set(names)
+    return [name if aliases.get(name, name) in present else aliases[name] for name in names]
 
 
-def _as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
-    text = _decode(path, content, otherwise)
-    if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
-        text = re.sub(r"\r\n?", "\n", text)
-    start = 0
-    while len(text) - start > limits.CHARACTERS:
-        end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
-        if end < 0:
-            raise limits.long_line(path, text.count("\n", 0, start) + 1)
-        start = end + 1
-    return text
+def _count_named(cells: Iterable[str], required: Names) -> int:
+    """How many of the required columns some cells name."""
+    names = set(map(fold_name, cells))
+    return sum(not names.isdisjoint(alternatives) for alternatives in required)
 
 
-def _read_bytes(path: pathlib.Path) -> bytes:
-    if path.suffix != ".gz":
-        return path.read_bytes()
-    with path.open("rb") as packed, limits.unpack(packed, gzip.open) as file:
-        try:
-            return b"".join(iter(lambda: file.read(1 << 20), b""))
-        except (OSError, EOFError, zlib.error):
-            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
+def _count_filled(cells: Sequence[str]) -> int:
+    return sum(map(bool, cells))
 
 
-def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
-    encoding = next((name for mark, name in MARKS.items() if content.startswith(mark)), "utf-8")
-    try:
-        return content.decode(encoding)
-    except UnicodeDecodeError:
-        if encoding == "utf-16":
-            raise ValueError(f"{path}: is damaged or cut off; copy it again.") from None
-    if otherwise is not None:
-        return content.decode(otherwise)
-    if found := code_pages.decode(content):
-        text, page = found
-        word = next(word for word in re.findall(r"\S+", text, re.ASCII) if not word.isascii())
-        texts.show(
-            f"{path}: is not UTF-8; read as {page.replace('cp', 'Windows-')}, as in {word[:40]!r}.",
-            file=sys.stderr,
+def _is_prose(line: str, separator: str) -> bool:
+    """Whether all separators in a line are punctuation, which a space follows."""
+    return line.count(separator) == line.count(f"{separator} ")
+
+
+def _split_top(
+    path: str | os.PathLike[str], source: table_source.Delimited, required: Names
+) -> Iterator[_Candidate]:
+    """The non-blank lines, each split by the separator that gives most of the required names."""
+    separators = SEPARATORS if source.separator is None else (source.separator, *SEPARATORS)
+
+    def rate(candidate: _Candidate) -> tuple[int, bool, int]:
+        is_declared = candidate.separator == source.separator
+        return _count_named(candidate.cells, required), is_declared, len(candidate.cells)
+
+    is_first = True
+    for number, line in enumerate(io.StringIO(source.text), start=1):
+        if not line.strip(" \t,;\r\n"):
+            continue
+        line = line.rstrip("\r\n")
+        if is_first:
+            limits.check_cells(path, 1, 1 + max(map(line.count, separators)))
+        is_first = False
+        readings = [
+            _Candidate(number, table_source.split_line(written, separator), line, separator)
+            for written in (line, line.lstrip("# "))  # NumPy writes the header as a comment
+            for separator in separators
+            if written.count(separator) < limits.COLUMNS
+        ]
+        if readings:
+            yield max(readings, key=rate)
+
+
+def _find_header(
+    path: str | os.PathLike[str], top: Sequence[_Candidate], required: Names
+) -> _Candidate | None:
+    """The first line that has all required names; says what stands above it."""
+    complete = [line for line in top if _count_named(line.cells, required) == len(required)]
+    if not complete:
+        return None
+    header = complete[0]
+    if _COMMENT.match(header.text):  # it may only describe the columns, with the header below it
+        first_plain = next((line for line in top if not line.text.startswith("#")), None)
+        if first_plain in complete:
+            header = first_plain
+    above = top[: top.index(header)]
+    if rows_above := _find_rows_above(above, header):
+        if _count_filled(header.cells) == 1:  # a list of texts, one of which is a column's name
+            return None
+        faults = [(line.number, "looks like a row") for line in rows_above]
+        remedy = f"move the header, line {header.number}, to the top, or leave a blank line above it"
+        refuse(path, faults, remedy)
+    if above:
+        numbers = name_lines([line.number for line in above])
+        tell(path, f"left out above the header: {numbers}.")
+    return header
+
+
+def _find_rows_above(above: Sequence[_Candidate], header: _Candidate) -> list[_Candidate]:
+    """Lines that adjoin the header from above and fill all its columns, as after sorting."""
+    rows = []
+    for distance, line in enumerate(reversed(above), start=1):
+        if line.number != header.number - distance:  # a blank line sets titles apart
+            break
+        cells = table_source.split_line(line.text, header.separator) if line.text else line.cells
+        is_sentence = (
+            len(cells) > 1
+            and bool(line.text)
+            and _is_prose(line.text, header.separator)
+            and not _is_prose(header.text, header.separator)
         )
-        return text
-    lines = enumerate(content.split(b"\n"), start=1)
-    foreign = [(number, "is not UTF-8") for number, line in lines if _is_foreign(line)]
-    refuse(path, foreign, "save the file in that encoding (in spreadsheets `CSV UTF-8`)")
-    raise AssertionError("a file that is not UTF-8 has such a line")
+        is_title = is_sentence or _COMMENT.match(cells[0])
+        if not is_title and _count_filled(cells) >= _count_filled(header.cells):
+            rows.append(line)
+    return rows[::-1]
 
 
-def _is_foreign(line: bytes) -> bool:
-    try:
-        line.decode()
-    except UnicodeDecodeError:
-        return True
-    return False
+def _nearest_to_header(top: Sequence[_Candidate], required: Names) -> list[str]:
+    """The cells of the first line with most required names; without any, of the first table row."""
+
+    def rate(line: _Candidate) -> tuple[int, bool]:
+        return _count_named(line.cells, required), _count_filled(line.cells) > 1
+
+    incomplete = (line for line in top if _count_named(line.cells, required) < len(required))
+    return max(incomplete, key=rate, default=_Candidate(0, [])).cells
 
 
-def _header(cells: Sequence[str], aliases: Mapping[str, str]) -> list[str]:
-    names = [cell.strip().lower() for cell in cells]
-    known = set(names)
-    return [name if aliases.get(name, name) in known else aliases[name] for name in names]
+def _read_rows(
+    path: str | os.PathLike[str], text: str, header: _Candidate, rules: TableRules
+) -> list[Row]:
+    """The rows below the header of a file of text, without comments."""
+    width = len(header.cells)
+    body = "".join(text.split("\n", header.number)[header.number :])
+    rows, comments, doubtful, faults = [], [], [], []
+    for number, cells in _split_body(path, body, header, rules):
+        # A space follows the commas of a sentence, but seldom those between cells.
+        is_sentence = len(cells) != width and all(cell[:1] in ("", " ") for cell in cells[1:])
+        cells = [cell.strip() for cell in cells]
+        if not any(cells):
+            continue
+        if len(cells) >= width and not any(cells[width:]):
+            if rules.drops_apostrophes:
+                cells = [texts.read_cell(cell) for cell in cells]
+            rows.append((number, cells[:width]))
+            if _COMMENT.match(cells[0]) and any(cells[1:]):
+                doubtful.append(number)
+        elif _COMMENT.match(cells[0]) and is_sentence:
+            comments.append(number)
+        else:
+            faults.append((number, f"has {len(cells)} cells, the first line {width}"))
+    refuse(path, faults)
+    if comments:
+        tell(path, f"left out as comments: {name_lines(comments)}.")
+    if doubtful:
+        tell(
+            path, f"read as rows, not as comments, since they fill columns: {name_lines(doubtful)}."
+        )
+    return rows
 
 
-def _records(
-    path: str | os.PathLike[str], text: str, separator: str, width: int
-) -> Iterator[tuple[int, list[str]]]:
+def _split_body(
+    path: str | os.PathLike[str], body: str, header: _Candidate, rules: TableRules
+) -> Iterable[Row]:
     """Cells by line; a record whose quotes hold line breaks has the number of its first line."""
-    if separator == "\t":
-        lines = [_cells(line, separator) for line in text.split("\n")]
-        if all(len(cells) == width for cells in lines if any(cells)):
-            yield from enumerate(lines, start=1)
-            return
+    first, width = header.number + 1, len(header.cells)
+    if header.separator == "\t" and not rules.reads_quotes:
+        # Release 0.1.0 also took lines of any length.
+        split = (line.split("\t") for line in body.split("\n"))
+        return enumerate(((cells + [""] * width)[:width] for cells in split), start=first)
+    if header.separator == "\t":  # whose texts seldom have their quotes escaped
+        lines = [table_source.split_at_every(line, "\t") for line in body.split("\n")]
+        others = [cells for cells in lines if len(cells) != width and any(cells)]
+        # With quotes about, what looks like a comment may be a line of a quoted text.
+        has_open_quotes = any(cell.startswith('"') for cells in lines for cell in cells)
+        are_comments = all(len(cells) == 1 and _COMMENT.match(cells[0]) for cells in others)
+        if not others or (are_comments and not has_open_quotes):
+            return enumerate(lines, start=first)
+    return _split_quoted(path, body, header.separator, first)
+
+
+def _split_quoted(
+    path: str | os.PathLike[str], body: str, separator: str, first: int
+) -> Iterator[Row]:
+    """The records of CSV that begins in line `first` of its file."""
     csv.field_size_limit(max(csv.field_size_limit(), limits.CHARACTERS))  # of all readers
-    table, start = csv.reader(io.StringIO(text, newline=""), delimiter=separator, strict=True), 1
+    records = csv.reader(io.StringIO(body, newline=""), delimiter=separator, strict=True)
+    number = first
     try:
-        for cells in table:
-            yield start, [cell.strip() for cell in cells]
-            start = table.line_num + 1
+        for cells in records:
+            yield number, cells
+            number = first + records.line_num
     except csv.Error as error:
         if "field limit" in str(error):
-            raise limits.long_line(path, start) from None
+            raise limits.long_line(path, number) from None
         raise ValueError(
-            f"{path}, line {start}: has a quotation mark within a cell; write it twice there, and "
+            f"{path}, line {number}: has a quotation mark within a cell; write it twice there, and "
             "put the cell in quotes."
         ) from None
 
 
-def _cells(line: str, separator: str) -> list[str]:
-    """The cells of a line, without the quotes around a whole cell."""
-    cells = [cell.strip() for cell in line.split(separator)]
-    return [m[1].replace('""', '"') if (m := QUOTED.fullmatch(cell)) else cell for cell in cells]
+def _without_repeated_headers(
+    path: str | os.PathLike[str], rows: list[Row], header: list[str]
+) -> list[Row]:
+    """Leaves out the headers of further files that were joined to the first."""
+    if _count_filled(header) == 1:  # a single cell may well be a text
+        return rows
+
+    def is_header(cells: list[str]) -> bool:
+        return cells[1:] == header[1:] and cells[0].lstrip("\ufeff") == header[0]
+
+    if repeated := [number for number, cells in rows if is_header(cells)]:
+        tell(path, f"left out for repeating the header: {name_lines(repeated)}.")
+    return [(number, cells) for number, cells in rows if not is_header(cells)]

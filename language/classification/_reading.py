@@ -1,15 +1,16 @@
 """How a run reads its texts: columns and tokenizer, and what it tells of them before training."""
 
 import collections
+import dataclasses
 import functools
 from collections.abc import Iterable, Iterator
 
 import numpy as np
 
-from ...core.runs import run_folder
-from ..config import _RELEASED_COLUMNS, Columns, LanguageRun
+from ...core.runs import data_digest, run_folder
+from ..config import Columns, LanguageRun
 from ..hub import minilm
-from ..texts import data, tokens
+from ..texts import _stored_columns, data, tokens
 
 LENGTHS = (48, 64, 96, 128, 192, 256)  # of texts, to choose from
 WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
@@ -17,8 +18,13 @@ _NAMED = 30  # most classes that are listed
 
 
 def columns(config: LanguageRun) -> Columns:
-    """Those that the run began with."""
-    return _RELEASED_COLUMNS if _is_of_release(config) else config.columns
+    """The columns of a run's table, with the rules by which it was read when the run began."""
+    if not (config.folder / "config.json").exists():
+        return config.columns
+    if _is_of_release(config):
+        return _stored_columns.of_early_release((config.folder / data_digest.FILE).exists())
+    begun = _stored_columns.restore(run_folder.read_config(config.folder)["columns"])
+    return dataclasses.replace(config.columns, rules=begun.rules)
 
 
 def make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:

@@ -20,8 +20,9 @@ from ...core.attribution.blocks import Blocks
 from ...core.files import whole_file
 from ...core.quantization.files import packed_file, packing
 from ...core.trees import named_leaves, nest
-from ..config import _RELEASED_COLUMNS, Columns, EncoderConfig
+from ..config import Columns, EncoderConfig
 from ..networks import Classifier
+from ..texts import _stored_columns
 from ..texts.tokens import TEXTS, Tokenizer
 from .losses import Predict
 
@@ -74,7 +75,9 @@ def save(
     path: str | os.PathLike, trained: TrainedClassifier, columns: Columns | None = None
 ) -> None:
     """Writes one file, atomically, in float32; `columns` are those of its training table."""
-    columns = columns or (Columns() if trained.tokenizer.all_scripts else _RELEASED_COLUMNS)
+    if columns is None and not trained.tokenizer.all_scripts:  # loaded from a file of 0.1 or 0.2
+        columns = _stored_columns.of_early_release(has_digest=bool(trained.texts))
+    columns = columns or Columns()
     trees = {"params": trained.params}
     trees |= {f"variant_{number}": tree for number, tree in enumerate(trained.variants)}
     header = {
@@ -126,9 +129,9 @@ def load_columns(path: str | os.PathLike[str]) -> Columns:
     """How the training table of a stored classifier was read, for `data.load_corpus`."""
     path, header, _ = _read(path)
     if "columns" not in header:
-        return _RELEASED_COLUMNS
+        return _stored_columns.of_early_release(has_digest=bool(header.get("texts")))
     with packing.refuse_damage(path, "classifier"):
-        return cattrs.structure(json.loads(header["columns"]), Columns)
+        return _stored_columns.restore(json.loads(header["columns"]))
 
 
 def _read(path: str | os.PathLike[str]) -> tuple[Path, Any, Any]:

@@ -110,7 +110,8 @@ def train(config: LanguageRun) -> Result:
 
 def _fine_tune(config: LanguageRun) -> Result:
     """`train` of an encoder of the hub; explanations of it need no variants."""
-    corpus = data.load_corpus(config.corpus, columns=config.columns)
+    columns = _reading.columns(config)
+    corpus = data.load_corpus(config.corpus, columns=columns)
     start = _fine_tuning.initial_classifier(config, corpus)
     config = dataclasses.replace(config, max_length=start.tokenizer.max_length)
     if config.peak_learning_rate == LanguageRun.peak_learning_rate:  # it would undo pretraining
@@ -131,7 +132,7 @@ def _fine_tune(config: LanguageRun) -> Result:
     validate = functools.partial(accuracy, texts=corpus.dev or corpus.train)
     found = runner.train(_task(config, loss, start.params, examples, validate), config, folder)
     trained, name = start._replace(params=found.model.params), _find(config.corpus)
-    runner.write_once(lambda: _fine_tuning.save(folder, trained, name, corpus, config.columns))
+    runner.write_once(lambda: _fine_tuning.save(folder, trained, name, corpus, columns))
     tested = corpus.test or corpus.dev
     result = Result(**accuracy(found.model, tested), majority=_majority(tested))
     runner.write_result(folder / "result.json", result._asdict(), found.seconds)

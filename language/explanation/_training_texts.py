@@ -2,6 +2,7 @@
 
 import json
 import os
+import unicodedata
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import cattrs
 
 from ..classification._fine_tuning import RECORD
 from ..config import Columns
-from ..texts import _labels, data
+from ..texts import _labels, _stored_columns, data
 from ..texts.data import Text
 
 
@@ -42,7 +43,7 @@ def recall(model: str) -> tuple[str, list[Text]]:
     try:
         record = json.loads(path.read_text(encoding="utf-8"))
         corpus, digest = str(record["corpus"]), str(record["texts"])
-        columns = cattrs.structure(record["columns"], Columns)
+        columns = _stored_columns.restore(record["columns"])
     except (ValueError, KeyError, TypeError, cattrs.BaseValidationError):
         raise ValueError(f"{path}: is damaged; give the training texts by `--corpus`.") from None
     train = data.load_corpus(corpus, columns=columns).train
@@ -53,7 +54,11 @@ def recall(model: str) -> tuple[str, list[Text]]:
 def _match(corpus: str, labels: set[str], classes: Sequence[str]) -> dict[str, int]:
     """Labels are the names of the classes, in any letter case, or else their numbers from 0."""
     numbers = [str(number) for number in range(len(classes))]
-    for spell, names in (str, classes), (_labels._plain, classes), (_labels._plain, numbers):
+
+    def loosely(name: str) -> str:
+        return _labels._plain(unicodedata.normalize("NFC", name))
+
+    for spell, names in (str, classes), (loosely, classes), (loosely, numbers):
         places = {spell(name): number for number, name in enumerate(names)}
         if set(map(spell, labels)) <= set(places):
             return {label: places[spell(label)] for label in labels}

@@ -1,12 +1,12 @@
 """Finds the columns of a table of texts: by the names that a user gives, else by the usual ones."""
 
 import os
-import sys
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from ...core._guards.texts import show
-from ...core.files import table_file
+from ...core.files import table_file, text_file
+from ...core.files.table_file import fold_name
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from . import corpora, records
 
 SEPARATOR = " [SEP] "  # between the texts of a pair
@@ -39,10 +39,15 @@ class Table(NamedTuple):
     numbers: list[int]  # of the rows in the file, from 1
     rows: list[list[str]]
     places: dict[str, int]  # of columns, by their role
+    rules: TableRules = CURRENT_RULES
 
     def column(self, role: str) -> list[str]:
         """The cells of a role, empty if no column has it."""
-        return [row[self.places[role]] if role in self.places else "" for row in self.rows]
+        if role not in self.places:
+            return [""] * len(self.rows)
+        cells = [row[self.places[role]] for row in self.rows]
+        # A split of #N/A is refused; taken for empty, it could put a test text into training.
+        return cells if role == "split" else [self.rules.clean(cell) for cell in cells]
 
     def texts(self) -> list[str]:
         """The text of each row; those of a pair are joined."""
@@ -61,15 +66,33 @@ class Table(NamedTuple):
         table_file.refuse(self.path, faults)
         return [x or corpora.assign_split(y) for x, y in zip(named, self.column(role), strict=True)]
 
-    def require(self, *roles: str) -> None:
-        """Refuses rows with an empty cell."""
-        empty = ([role for role in roles if not row[self.places[role]]] for row in self.rows)
-        rows = zip(self.numbers, empty, strict=True)
-        table_file.refuse(self.path, [(n, f"has no {' and no '.join(x)}") for n, x in rows if x])
+    def find_complete(self, *roles: str) -> list[bool]:
+        """Which rows have a cell for each role; refuses a table in which none has."""
+        lacking = [
+            [role for role, cell in zip(roles, cells, strict=True) if not cell]
+            for cells in zip(*map(self.column, roles), strict=True)
+        ]
+        faults = [
+            (number, f"has no {' and no '.join(empty)}")
+            for number, empty in zip(self.numbers, lacking, strict=True)
+            if empty
+        ]
+        if len(faults) == len(self.rows):
+            table_file.refuse(self.path, faults)
+        if faults:
+            self.tell_left_out(f"a {' or '.join(roles)}", [number for number, _ in faults])
+        return [not empty for empty in lacking]
+
+    def tell_left_out(self, lacking: str, numbers: Sequence[int]) -> None:
+        """Counts the rows, given by their line numbers, that are left out for lack of something."""
+        self.tell(
+            f"rows without {lacking} are left out: {len(numbers):,}, the first in line "
+            f"{numbers[0]}."
+        )
 
     def tell(self, remark: str) -> None:
         """Says how the table was understood."""
-        show(f"{self.path}: {remark}", file=sys.stderr)
+        text_file.tell(self.path, remark)
 
     def tell_columns(self) -> None:
         """Names the columns that are used under another name, and those that are not used."""
@@ -88,6 +111,7 @@ def open_table(
     roles: Sequence[str],
     names: Mapping[str, str | None],
     option: str = "",
+    rules: TableRules = CURRENT_RULES,
 ) -> Table:
     """Reads a table that has a column for each role, and perhaps for "split" and "pair".
 
@@ -96,27 +120,50 @@ def open_table(
         roles: such as "text" and "label".
         names: of columns by role; None for a usual name, "" for no column.
         option: by which users name a column, with ``{}`` for the role.
+        rules: those of the release that began a run on the table.
     """
-    wanted = {role: usual_names(role) for role in (*roles, "split")}
-    wanted |= {role: (name.strip().lower(),) for role, name in names.items() if name is not None}
-    header, rows = table_file._parse(path, {name for each in wanted.values() for name in each})
-    lower, places = [name.strip().lower() for name in header], {}
+    required = [_possible_names(role, names) for role in roles]
+    cells = table_file.read_table(path, required, rules=rules)
+    return assign_roles(path, cells, roles, names, option, rules)
+
+
+def assign_roles(
+    path: str | os.PathLike[str],
+    cells: table_file.Table,
+    roles: Sequence[str],
+    names: Mapping[str, str | None],
+    option: str = "",
+    rules: TableRules = CURRENT_RULES,
+) -> Table:
+    """Finds the column of each role among `cells`; `open_table` describes the other arguments."""
+    header = [fold_name(name) for name in cells.header]
+    places: dict[str, int] = {}
     for role in (*roles, "split", "pair"):
-        partner = _PAIRS.get(lower[places["text"]]) if "text" in places else None
-        taken = {(name or "").lower() for other, name in names.items() if other != role}
-        found = [x for x in wanted.get(role, [partner]) if x and x in lower and x not in taken]
-        if found and lower.count(found[0]) > 1:
-            raise ValueError(f"{path}: has several columns {found[0]!r}; rename all but one.")
-        if found:
-            places[role] = lower.index(found[0])
+        possible = _possible_names(role, names)
+        if role == "pair" and names.get(role) is None:
+            partner = _PAIRS.get(header[places["text"]]) if "text" in places else None
+            possible = (partner or "",)
+        taken = {fold_name(name or "") for other, name in names.items() if other != role}
+        present = [name for name in possible if name and name in header and name not in taken]
+        if present and header.count(present[0]) > 1:
+            raise ValueError(f"{path}: has several columns {present[0]!r}; rename all but one.")
+        if present:
+            places[role] = header.index(present[0])
         elif role in roles or names.get(role):
             remedy = f"; name its column by `{option.format(role)}`" if option else ""
             raise ValueError(
                 f"{path}: the first line must name the columns {', '.join(roles)}, but "
-                f"{names.get(role) or role} is not among {header!s:.200}{remedy}."
+                f"{names.get(role) or role} is not among {cells.header!s:.200}{remedy}."
             )
-    rows = list(rows)
-    return Table(os.fspath(path), header, [n for n, _ in rows], [x for _, x in rows], places)
+    numbers = [number for number, _ in cells.rows]
+    rows = [row for _, row in cells.rows]
+    return Table(os.fspath(path), cells.header, numbers, rows, places, rules)
+
+
+def _possible_names(role: str, names: Mapping[str, str | None]) -> tuple[str, ...]:
+    """The name that a user gave the column of a role, else the usual ones."""
+    given = names.get(role)
+    return usual_names(role) if given is None else (fold_name(given),)
 
 
 def usual_names(role: str) -> tuple[str, ...]:

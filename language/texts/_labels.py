@@ -9,19 +9,21 @@ from ._columns import Table, open_table
 
 
 def open_labeled(path: str | os.PathLike[str], columns: Columns) -> tuple[Table, list[str]]:
-    """A table of texts, and the class of each row; "" where it has none."""
+    """A table of texts, and the class of each row; "" where it has none, or no text."""
     names = {role: getattr(columns, role) for role in ("text", "pair", "label", "split")}
-    table = open_table(path, ("text", "label"), names, "--columns.{}")
+    table = open_table(path, ("text", "label"), names, "--columns.{}", columns.rules)
     table.tell_columns()
-    table.require("text")
-    labels = table.column("label")
+    has_text = table.find_complete("text")
+    written = zip(table.column("label"), has_text, strict=True)
+    labels = [label if is_used else "" for label, is_used in written]
     if not columns.exact_labels:
         labels = _without_minus_one(table, _merge_spellings(table, labels), columns.no_label)
     if columns.no_label is not None:
-        labels = ["" if _plain(x) == _plain(columns.no_label) else x for x in labels]
-    if number := labels.count(""):
-        first = table.numbers[labels.index("")]
-        table.tell(f"rows without a label are left out: {number:,}, the first in line {first}.")
+        no_label = _plain(columns.rules.clean(columns.no_label))
+        labels = ["" if _plain(label) == no_label else label for label in labels]
+    rows = zip(table.numbers, has_text, labels, strict=True)
+    if unlabeled := [number for number, is_used, label in rows if is_used and not label]:
+        table.tell_left_out("a label", unlabeled)
     return table, labels
 
 

@@ -163,13 +163,20 @@ def read_texts(path: str | os.PathLike[str], columns: Columns | None = None) -> 
         ValueError: if it has none, or the table is unusable.
     """
     columns = columns or Columns()
-    known = {*_columns.usual_names("text"), (columns.text or "text").lower()}
-    header = {name.strip().lower() for name in table_file._parse(path, known)[0]}
-    is_plain = Path(path).suffix.lower() in ("", ".txt")  # whose first line may be "Question, ..."
-    if header & ({"text"} if is_plain else known) or Path(path).suffix.lower() in _TYPED:
+    suffix = Path(path).suffix.lower()
+    is_plain = suffix in ("", ".txt")  # whose first line may be "Question, ..."
+    known = {*_columns.usual_names("text"), table_file.fold_name(columns.text or "text")}
+    cells = table_file.read_table(path, [{"text"} if is_plain else known], titles=not is_plain)
+    header = set(map(table_file.fold_name, cells.header))
+    if header & ({"text"} if is_plain else known) or suffix in _TYPED:
+        # The columns of the training table count only where this one has them too.
         given = {"text": columns.text, "pair": columns.pair}
-        names = {role: x for role, x in given.items() if not x or x.lower() in header}
-        lines = _columns.open_table(path, ["text"], names).texts()
+        names = {
+            role: name
+            for role, name in given.items()
+            if not name or table_file.fold_name(name) in header
+        }
+        lines = _columns.assign_roles(path, cells, ["text"], names).texts()
     else:
         lines = table_file.read_text(path).splitlines()
     texts = [line.strip() for line in lines if line.strip()]

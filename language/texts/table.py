@@ -1,9 +1,11 @@
 """Tables of texts: with labels, or with their translations."""
 
+import itertools
 import os
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ._columns import open_table
 
 
@@ -21,21 +23,24 @@ def read(
     *,
     names: Mapping[str, str | None] | None = None,
     option: str = "",
+    rules: TableRules = CURRENT_RULES,
 ) -> list[Line]:
     """Reads a table, see `core.files.table_file`.
 
     Args:
         path: the file.
-        columns: those that every line must fill; without a column ``split`` the first one's text
-            decides which split a line belongs to.
+        columns: those to read; a line that lacks one is left out with a note. Without a column
+            ``split``, the first one's text decides which split a line belongs to.
         names: what the table calls some of the columns, if not as usual.
         option: by which users give those names, for messages, with ``{}`` for the column.
+        rules: those of the release that began a run on the table.
 
     Raises:
-        ValueError: if the file is no such table or lines lack a cell, naming them.
+        ValueError: if the file is no such table or all lines lack a cell.
     """
-    found = open_table(path, columns, names or {}, option)
-    found.tell_columns()
-    found.require(*columns)
-    cells = zip(*map(found.column, columns), strict=True)
-    return list(map(Line, found.numbers, cells, found.splits(columns[0])))
+    table = open_table(path, columns, names or {}, option, rules)
+    table.tell_columns()
+    is_complete = table.find_complete(*columns)
+    cells = zip(*map(table.column, columns), strict=True)
+    lines = map(Line, table.numbers, cells, table.splits(columns[0]))
+    return list(itertools.compress(lines, is_complete))

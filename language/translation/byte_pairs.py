@@ -12,6 +12,7 @@ References:
 import itertools
 import json
 import re
+import unicodedata
 from collections.abc import Iterable, Sequence
 
 import numpy as np
@@ -50,6 +51,9 @@ class BytePairs:
 
     def encode(self, text: str) -> list[int]:
         """Token ids of a text, followed by `END`; an unseen character is `UNKNOWN`."""
+        if not text.isascii() and not set(text).issubset(self.characters):
+            # Tables are read with composed accents, so the vocabulary may lack combining ones.
+            text = unicodedata.normalize("NFC", text)
         return [*self._model.encode(WORDS.findall(text), is_pretokenized=True).ids, END]
 
     def decode(self, ids: Iterable[int]) -> str:

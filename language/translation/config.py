@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.learners_config import CompressionConfig, LearnersConfig
 
 
@@ -66,6 +67,8 @@ class DataConfig:
     """Column of a table's texts, such as `en` or `translation.en`; by default `source` or `src`."""
     target_column: str | None = None
     """Column of their translations; by default `target`, `tgt` or `trg`."""
+    table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
+    """Edition of the rules for tables; a run keeps the one that it began with."""
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,8 @@ import jax.numpy as jnp
 from ...core import processes
 from ...core._guards.texts import show
 from ...core.files import whole_file
-from ...core.runs import data_digest
+from ...core.files.table_rules import TableRules
+from ...core.runs import data_digest, run_folder
 from ...core.training import loop, runner
 from ...core.training.runner import Task
 from . import batches, byte_pairs, recipe, translator
@@ -58,7 +59,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
     config.check()
     config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
-    text = _load(config.data)
+    text = _load(config.data, Path(folder))
     folder = runner.open_run(config, folder, digest(text))
     tokenizer = find_vocabulary(config, text, folder)
     model = Transformer(config.network.sizes, len(tokenizer))
@@ -159,7 +160,7 @@ def score_run(
     model = translator.load(folder / PACKED)
     if text is None:
         described = json.loads((folder / "config.json").read_text(encoding="utf-8"))
-        text = _load(DataConfig(**described["data"]))
+        text = _load(DataConfig(**described["data"]), folder)
         data_digest.tell(folder, digest(text))
     pairs = [
         pair for pair in text.test if len(model.tokenizer.encode(pair.source)) <= model.max_length
@@ -185,7 +186,23 @@ def score_run(
     return Score(tokens, greedy, searched)
 
 
-def _load(data: DataConfig) -> ParallelText:
+def _load(data: DataConfig, folder: Path) -> ParallelText:
+    """The pairs of a run, read by the rules that it began with."""
+    is_begun = (folder / "config.json").exists()
     return load_parallel(
-        data.name, data.targets, source_column=data.source_column, target_column=data.target_column
+        data.name,
+        data.targets,
+        source_column=data.source_column,
+        target_column=data.target_column,
+        rules=_stored_rules(folder) if is_begun else data.table_rules,
     )
+
+
+def _stored_rules(folder: Path) -> TableRules:
+    """The rules that a run names; a release that stored none is told by what it did store."""
+    stored = run_folder.read_config(folder)["data"]
+    if "table_rules" in stored:
+        return TableRules(stored["table_rules"])
+    if "source_column" in stored:
+        return TableRules.V0_3
+    return TableRules.V0_2 if (folder / data_digest.FILE).exists() else TableRules.V0_1

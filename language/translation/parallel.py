@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, overload
 
 from ...core.files import whole_file
 from ...core.files.data_folder import default_data_dir
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ..texts import corpora, data, records, table
 from . import grammar
 
@@ -85,6 +86,7 @@ def load_parallel(
     *,
     source_column: str | None = None,
     target_column: str | None = None,
+    rules: TableRules = CURRENT_RULES,
 ) -> ParallelText:
     """A parallel text by its name, or from files.
 
@@ -98,6 +100,7 @@ def load_parallel(
         data_dir: folder of prepared data, by default in the cache.
         source_column: what a table calls its texts, if not as usual.
         target_column: and their translations.
+        rules: those of the release that began a run on the table.
 
     Returns:
         The text; no source text of a table or of lines stands in two splits.
@@ -116,7 +119,7 @@ def load_parallel(
         rows, label = readers[name](), name
     elif Path(name).is_file():
         names = {"source": source_column, "target": target_column}
-        rows = read_table(name, names) if targets is None else read_lines(name, targets)
+        rows = read_table(name, names, rules) if targets is None else read_lines(name, targets)
         label = "pairs"
     else:
         raise ValueError(
@@ -141,14 +144,18 @@ def make_sentences(number: int = SENTENCES, *, seed: int = 0) -> list[_Row]:
 
 
 def read_table(
-    path: str | os.PathLike[str], names: Mapping[str, str | None] | None = None
+    path: str | os.PathLike[str],
+    names: Mapping[str, str | None] | None = None,
+    rules: TableRules = CURRENT_RULES,
 ) -> list[_Row]:
     """Rows of a table, see `load_parallel`; `names` are those of "source" and "target" in it.
 
     Raises:
-        ValueError: if a column is missing or a text empty, naming the line.
+        ValueError: if a column is missing, or no line has both texts.
     """
-    lines = table.read(path, ("source", "target"), names=names, option="--data.{}-column")
+    lines = table.read(
+        path, ("source", "target"), names=names, option="--data.{}-column", rules=rules
+    )
     return _once([_Row(source, target, split) for _, (source, target), split in lines])
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 import tyro
 
 from ...core._guards import limits
+from ...core.files.table_rules import TableRules
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from .language_model import LanguageModelConfig
 from .transducer import PRESETS, TransducerConfig
@@ -47,6 +48,9 @@ class DataConfig:
     speakers are named), or identical texts. The default is `speakers` for new runs."""
     letters: str | None = None
     """Output characters; by default those of the initial model, or else of the corpus."""
+    table_rules: tyro.conf.Suppress[TableRules | None] = None
+    """Edition of the rules by which the list is read, set when a run begins. Runs and recognizers
+    up to release 0.3.0 have None, which stands for the rules of that release."""
 
     def __post_init__(self):
         low, high = limits.MODEL_RATES

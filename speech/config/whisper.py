@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from .run import (
     AugmentationConfig,
     CompressionConfig,
@@ -33,6 +34,8 @@ class WhisperData:
     join_probability: float = 0.03
     """Probability that a recording begins a longer one of several, which keeps Whisper from
     learning that speech ends soon."""
+    table_rules: tyro.conf.Suppress[TableRules] = CURRENT_RULES
+    """Edition of the rules by which the list is read; a run keeps the one that it began with."""
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,7 @@ import numpy as np
 
 from ...core.files import whole_file
 from ...core.files.data_folder import default_data_dir
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ..text import Vocabulary
 from . import ldc, manifest_file, records
 
@@ -187,6 +188,7 @@ def manifest(
     split_by: manifest_file.SplitBy = "texts",
     on_error: Literal["raise", "skip"] = "raise",
     data_dir: str | os.PathLike[str] | None = None,
+    rules: TableRules = CURRENT_RULES,
 ) -> Corpus:
     """The user's own recordings.
 
@@ -210,6 +212,7 @@ def manifest(
         on_error: ``"raise"`` rejects a manifest with an unusable line; ``"skip"`` drops such lines
             and warns with their count.
         data_dir: folder of prepared data; see the module docstring for the default.
+        rules: those of the release that began a run on the manifest.
 
     Returns:
         The corpus, named after the file.
@@ -230,6 +233,7 @@ def manifest(
         skipped=skipped if on_error == "skip" else None,
         split_by=split_by,
         unsplit=unsplit,
+        rules=rules,
     )
     reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error)
     name = pathlib.Path(path).stem

@@ -13,12 +13,11 @@ import json
 import os
 import pathlib
 import re
-import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from ...core._guards.texts import show
-from ...core.files import table_file
+from ...core.files import table_file, table_source, text_file
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 
 Columns = dict[str, Any]  # by name, without empty ones
 Lines = Iterable[tuple[int, Columns | ValueError]]  # by number in the file, from 1
@@ -49,10 +48,21 @@ ALIASES = {
 }
 JSON = (".jsonl", ".json", ".jsonl.gz")
 _TIMES = ("start", "end", "duration")
+# Columns of words. Not so paths, whose accents must be in the form that they have on the disk.
+_WORDS = ("text", "speaker")
+# 01:02:03.5 or 02:03.5; with a comma in subtitles, and with days from a workbook.
+_CLOCK_TIME = re.compile(
+    r"(?:(?P<days>\d{1,3}) days?, )?(?:(?P<hours>\d{1,3}):(?=[0-5]?\d:))?(?P<minutes>\d{1,4}):"
+    r"(?P<seconds>[0-5]\d)(?:[.,](?P<fraction>\d{1,9}))?"
+)
 
 
-def open_list(path: pathlib.Path) -> Lines:
+def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     """Parses a manifest of any known format: a file or, for Kaldi and LibriSpeech, a folder.
+
+    Args:
+        path: the manifest.
+        rules: those of the release that began a run on it.
 
     Returns:
         The columns of each line, or its error.
@@ -61,26 +71,28 @@ def open_list(path: pathlib.Path) -> Lines:
         ValueError: if the format is unknown; the message names the cause.
     """
     if path.is_dir():
-        return _open_folder(path)
+        return _open_folder(path, rules)
     if path.name.endswith(JSON):
         lines = _json_lines(path)
     elif _is_ljspeech(path):
         return _ljspeech(path)
     else:
-        lines = table_file.read(path, ["text"], aliases=ALIASES)
+        lines = table_file.read(path, ["text"], aliases=ALIASES, rules=rules)
         if lines and not {"audio", "name"} & set().union(*(cells for _, cells in lines)):
             raise ValueError(f"{path}: the first line must name a column `audio`.")
-        _set_points([cells for _, cells in lines])
+    lines = [(number, _clean(columns, rules)) for number, columns in lines]
+    if not path.name.endswith(JSON):
+        _set_points([columns for _, columns in lines if isinstance(columns, dict)])
     return _tell_unused(path, [(number, _with_end(columns)) for number, columns in lines])
 
 
-def _open_folder(path: pathlib.Path) -> Lines:
+def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
     if (path / "wav.scp").is_file():
         return _kaldi(path)
     if found := sorted(path.rglob("*.trans.txt")):
         return _librispeech(path, found)
     if (path / "metadata.csv").is_file():
-        return open_list(path / "metadata.csv")
+        return open_list(path / "metadata.csv", rules)
     raise ValueError(
         f"{path}: a folder of recordings must hold Kaldi's `wav.scp` and `text`, LibriSpeech's "
         "`*.trans.txt` or a `metadata.csv`; or give a list of audio files and texts."
@@ -166,9 +178,33 @@ def _locate(audio: str, *folders: pathlib.Path) -> str:
     return audio if found == os.path.join(folders[0], audio) else os.path.abspath(found)
 
 
+def _clean(columns: Columns | ValueError, rules: TableRules) -> Columns | ValueError:
+    """The columns of a line with composed accents, no ``#N/A`` for words, and times in seconds."""
+    if isinstance(columns, ValueError):
+        return columns
+    cleaned = {}
+    for name, value in columns.items():
+        if isinstance(value, str) and value and name in _WORDS:
+            value = rules.clean(value) or None
+        elif isinstance(value, str) and name in _TIMES and rules.reads_clock_times:
+            clock_time = _CLOCK_TIME.fullmatch(value)
+            value = _to_seconds(clock_time) if clock_time else value
+        if value is not None:
+            cleaned[name] = value
+    return cleaned
+
+
+def _to_seconds(clock_time: re.Match[str]) -> float:
+    parts = clock_time.groupdict(default="0")
+    hours = 24 * int(parts["days"]) + int(parts["hours"])
+    whole_seconds = 3600 * hours + 60 * int(parts["minutes"]) + int(parts["seconds"])
+    # Parsed as one number, it is rounded just as the same time written in seconds.
+    return float(f"{whole_seconds}.{parts['fraction']}")
+
+
 def _set_points(lines: list[Columns]) -> None:
     """Converts decimal commas in times to points, unless some time already has a point."""
-    times = [(line, name) for line in lines for name in _TIMES if name in line]
+    times = [(line, name) for line in lines for name in _TIMES if isinstance(line.get(name), str)]
     if not any("." in line[name] for line, name in times):
         for line, name in times:
             line[name] = line[name].replace(",", ".")
@@ -192,7 +228,7 @@ def _tell_unused(path: pathlib.Path, lines: list[tuple[int, Columns | ValueError
     """Reports unused columns, since one might hold segment boundaries."""
     names = dict.fromkeys(name for _, line in lines if isinstance(line, dict) for name in line)
     if unused := [name for name in names if name not in COLUMNS and name]:
-        show(f"{path}: not used: {', '.join(unused):.200}.", file=sys.stderr)
+        text_file.tell(path, f"not used: {', '.join(unused):.200}.")
     return lines
 
 
@@ -200,6 +236,8 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
     """Whether a file has LJSpeech's three columns, ``name|text|normalized text``."""
     with path.open("rb") as file:
         first = file.readline(1 << 16)
+    if table_source.is_binary(first):
+        return False
     return first.count(b"|") == 2 and not first.lower().startswith(b"audio")
 
 

@@ -1,8 +1,9 @@
 """Manifests: lists of recordings with transcripts.
 
 Columns: ``audio`` (or ``name``, from which a suffix makes the path), ``text``, and optionally
-``name``, ``split``, ``start`` and ``end`` in seconds, and ``channel``, from 0; `list_formats` loads
-those of other toolkits.  Every line is checked before any recording is opened.
+``name``, ``split``, ``start`` and ``end`` in seconds or as ``00:01:02.5``, and ``channel``, from 0;
+`list_formats` loads those of other toolkits.  Every line is checked before any recording is opened.
+Lines without a text are left out with a note.
 
 Lines without a split are divided by speakers where there are three or more, else by files, else one
 by one: a fifth is held out for dev and test, and the largest group goes to train. Runs of release
@@ -17,7 +18,8 @@ import re
 from collections.abc import Sequence
 from typing import Any, Literal
 
-from ...core.files.table_file import NAMED
+from ...core.files.table_rules import CURRENT_RULES, TableRules
+from ...core.files.text_file import NAMED, name_lines, tell
 from ..text import Vocabulary, normalize, remove_marks
 from .list_formats import Columns, Lines, open_list
 from .records import SPLITS, Row
@@ -41,6 +43,7 @@ def read(
     unsplit: list[str] | None = None,
     speakers: dict[str, str] | None = None,
     written: dict[str, Columns] | None = None,
+    rules: TableRules = CURRENT_RULES,
 ) -> list[Row]:
     """Loads a manifest.
 
@@ -55,6 +58,7 @@ def read(
         unsplit: collects the names of the lines without a ``split``.
         speakers: collects the manifest's speakers, by utterance name.
         written: collects the columns as the manifest has them, by utterance name.
+        rules: those of the release that began a run on the manifest.
 
     Returns:
         One row per usable line. A repeated name gets its start time, line number or both appended.
@@ -67,7 +71,10 @@ def read(
     groups: dict[int, tuple[str, str, str]] = {}  # speaker, file and name of rows without a split
     names: set[str] = set()
     faults: list[str] = []
-    for number, columns in _open(path):
+    untranscribed: list[int] = []
+    for number, columns in _open(path, rules):
+        if lacks_text(columns):
+            untranscribed.append(number)
         try:
             if isinstance(columns, ValueError):
                 raise columns
@@ -95,14 +102,16 @@ def read(
             audio = columns["audio"]
             groups[len(rows)] = (str(columns.get("speaker") or audio), audio, row.name)
         rows.append(row)
+    if not rows and not faults:
+        raise ManifestError(f"{path}: holds no usable line; add an audio path and a text.")
     if skipped is not None:
         skipped += [f"{path}, {fault}" for fault in faults]
-    elif faults:
-        more = f"; and {len(faults) - NAMED} more lines." if len(faults) > NAMED else "."
-        named = "; ".join(fault.removesuffix(".") for fault in faults[:NAMED])
-        raise ManifestError(f"{path}, {named}{more}")
-    if not rows:
-        raise ManifestError(f"{path}: holds no usable line; add an audio path and a text.")
+        if not rows:
+            raise ManifestError(f"{_join_faults(path, faults)} The list holds no usable line.")
+    elif not rows or len(faults) > len(untranscribed):
+        raise ManifestError(_join_faults(path, faults))
+    else:
+        tell_untranscribed(path, untranscribed)
     if split_by == "texts":
         splits = [_choose_split(rows[index].text, split_seed) for index in groups]
     else:
@@ -114,7 +123,24 @@ def read(
     return rows
 
 
-def _open(path: pathlib.Path) -> Lines:
+def lacks_text(columns: Columns | ValueError) -> bool:
+    """Whether a line of `list_formats.open_list` has no text, or an empty one."""
+    return isinstance(columns, dict) and columns.get("text", "") == ""
+
+
+def tell_untranscribed(path: str | os.PathLike[str], numbers: Sequence[int]) -> None:
+    """Names the lines that are left out for lack of a text, if any."""
+    if numbers:
+        tell(path, f"left out for no text: {name_lines(numbers)}.")
+
+
+def _join_faults(path: pathlib.Path, faults: Sequence[str]) -> str:
+    more = f"; and {len(faults) - NAMED} more lines." if len(faults) > NAMED else "."
+    named = "; ".join(fault.removesuffix(".") for fault in faults[:NAMED])
+    return f"{path}, {named}{more}"
+
+
+def _open(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     """The lines of a manifest of any format."""
     if not path.exists():
         raise ManifestError(
@@ -122,7 +148,7 @@ def _open(path: pathlib.Path) -> Lines:
             "`--corpus`, or make it with `gossamer corpus` (see docs/data.md)."
         )
     try:
-        return open_list(path)
+        return open_list(path, rules)
     except ValueError as error:
         raise ManifestError(str(error)) from None
 
@@ -161,7 +187,10 @@ def _parse_seconds(columns: Columns, column: str) -> float | None:
     except (TypeError, ValueError, OverflowError):
         seconds = -1.0
     if not 0 <= seconds < float("inf"):
-        raise ValueError(f"`{column}` must be a number of seconds >= 0, got {value!r:.80}.")
+        raise ValueError(
+            f"`{column}` must be a number of seconds >= 0, or a time as 00:01:02.5, got "
+            f"{value!r:.80}."
+        )
     return seconds
 
 

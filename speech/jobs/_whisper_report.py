@@ -47,7 +47,7 @@ def read_held_out(folder: Path) -> tuple[_data.Written, str, list[str]]:
     """A run's corpus, the split to score (test, or else dev), and the language of its rows."""
     config = cattrs.structure(run_folder.read_config(folder), WhisperRun)
     tokens = Tokens(open_checkpoint(folder))
-    written = _data.load(config.data, tokens)
+    written = _data.load(_data.as_begun(config.data, folder), tokens)
     split = "test" if len(written.corpus.test) else "dev"
     named = (written.languages[row.name] for row in written.rows[split])
     return written, split, [language or tokens.language or "" for language in named]

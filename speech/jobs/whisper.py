@@ -47,7 +47,7 @@ def train(config: WhisperRun) -> Path:
     runner.check_run(config, folder)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
     tokens = Tokens(checkpoint)
-    written = _data.load(config.data, tokens)
+    written = _data.load(_data.as_begun(config.data, folder), tokens)
     lists = _read_alternatives(config, written)
     languages = _settle_languages(config, written)
     runner.open_run(config, folder, _digest(config, checkpoint, written, languages, lists))

@@ -13,6 +13,7 @@ from typing import Any
 
 import cattrs
 
+from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.runs import data_digest, run_folder
 from ..config.run import DataConfig, SpeechConfig
 from ..corpora import alternatives, corpus, manifest_file
@@ -42,6 +43,7 @@ def load_corpus(config: SpeechConfig) -> Corpus:
         language=config.data.language,
         vocabulary=vocabulary,
         split_by=config.data.split_by or "texts",
+        rules=config.data.table_rules or TableRules.V0_3,
         on_error=config.data.on_error,
     )
 
@@ -61,7 +63,7 @@ def load_other(config: SpeechConfig, name: str, folder: str | Path | None = None
     Raises:
         ValueError: if the manifest cannot be read.
     """
-    data = dataclasses.replace(config.data, corpus=name, letters=None)
+    data = dataclasses.replace(with_corpus(config.data, name), letters=None)
     found = load_corpus(dataclasses.replace(config, data=data))
     if found.has_splits or is_same_list(config.data.corpus, name):
         return found
@@ -85,6 +87,7 @@ def load_rows(config: SpeechConfig) -> list[Row]:
         split_seed=0,
         skipped=[] if config.data.on_error == "skip" else None,
         split_by=config.data.split_by or "texts",
+        rules=config.data.table_rules or TableRules.V0_3,
     )
 
 
@@ -107,7 +110,14 @@ def as_begun(data: DataConfig, folder: str | Path, source: DataConfig | None = N
             data = dataclasses.replace(data, buckets=kept.buckets)
         data = dataclasses.replace(data, letters=data.letters or kept.letters)
     split_by = data.split_by or ("speakers" if kept is None else kept.split_by)
-    return dataclasses.replace(data, split_by=split_by)
+    rules = data.table_rules or (CURRENT_RULES if kept is None else kept.table_rules)
+    return dataclasses.replace(data, split_by=split_by, table_rules=rules)
+
+
+def with_corpus(data: DataConfig, name: str) -> DataConfig:
+    """The data options of a run for any corpus; only its own is read by the rules it began with."""
+    rules = data.table_rules if is_same_list(data.corpus, name) else CURRENT_RULES
+    return dataclasses.replace(data, corpus=name, table_rules=rules)
 
 
 def is_same_list(one: str, other: str) -> bool:

@@ -13,6 +13,8 @@ from typing import NamedTuple
 import numpy as np
 
 from ....core.files.data_folder import default_data_dir
+from ....core.files.table_rules import TableRules
+from ....core.runs import run_folder
 from ...config.whisper import WhisperData
 from ...corpora import corpus, manifest_file, records
 from ...corpora.corpus import Corpus
@@ -35,6 +37,15 @@ class Written(NamedTuple):
     corpus: Corpus
     rows: dict[str, list[records.Row]]  # of each split, as its utterances are ordered
     languages: dict[str, str | None]  # by the name of a row; None where nothing says it
+
+
+def as_begun(data: WhisperData, folder: Path) -> WhisperData:
+    """The data options with the rules by which the run in a folder, if any, first read its list."""
+    if not (folder / "config.json").exists():
+        return data
+    stored = run_folder.read_config(folder)["data"]
+    rules = TableRules(stored.get("table_rules", TableRules.V0_3))  # that release stored none
+    return dataclasses.replace(data, table_rules=rules)
 
 
 def load(data: WhisperData, tokens: Tokens) -> Written:
@@ -99,6 +110,7 @@ def _read_list(
         skipped=skipped if data.on_error == "skip" else None,
         split_by="speakers",
         written=columns,
+        rules=data.table_rules,
     ):
         text = " ".join(remove_marks(columns[row.name]["text"]).split())
         try:

@@ -1,0 +1,61 @@
+"""The rules by which a table is read, where releases differ.
+
+A run must find in its table the very data that it began with, so it keeps the rules of the release
+that began it. Only what changes the reading of a table that an earlier release accepted needs a
+rule here. A form that was refused, such as a title row, is simply read by all.
+"""
+
+import enum
+import unicodedata
+
+# What a spreadsheet shows, and exports, for a formula that failed: in English, then as the German,
+# French, Spanish, Italian and Dutch Excel write the two most common ones, #N/A and #VALUE!.
+ERROR_CELLS = frozenset(
+    (
+        *("#N/A", "#VALUE!", "#REF!", "#DIV/0!", "#NAME?", "#NUM!", "#NULL!", "#SPILL!", "#CALC!"),
+        *("#NV", "#N/D", "#N/B", "#WERT!", "#VALEUR!", "#¡VALOR!", "#VALORE!", "#WAARDE!"),
+    )
+)
+
+
+class TableRules(enum.IntEnum):
+    """An edition of the rules, named by the release that brought it; runs store its number."""
+
+    V0_1 = 1
+    V0_2 = 2
+    V0_3 = 3
+    V0_4 = 4
+
+    @property
+    def reads_quotes(self) -> bool:
+        """Whether quotes may enclose a cell between tabs; otherwise they are part of its text."""
+        return self >= TableRules.V0_2
+
+    @property
+    def drops_apostrophes(self) -> bool:
+        """Whether the apostrophe that keeps a cell such as ``'=1`` from being a formula goes."""
+        return self >= TableRules.V0_3
+
+    @property
+    def prefers_shown_sheet(self) -> bool:
+        """Whether hidden sheets are passed over, and the active sheet comes before the first."""
+        return self >= TableRules.V0_4
+
+    @property
+    def drops_repeated_headers(self) -> bool:
+        """Whether a row that repeats the header, as in joined files, is left out."""
+        return self >= TableRules.V0_4
+
+    @property
+    def reads_clock_times(self) -> bool:
+        """Whether ``00:01:02.5`` is a time; otherwise its row is unusable, and may be skipped."""
+        return self >= TableRules.V0_4
+
+    def clean(self, cell: str) -> str:
+        """A cell that holds a text or a name, with its accents composed; empty for ``#N/A``."""
+        if self < TableRules.V0_4:
+            return cell
+        return "" if cell in ERROR_CELLS else unicodedata.normalize("NFC", cell)
+
+
+CURRENT_RULES = TableRules.V0_4
