@@ -13,9 +13,9 @@ from ..core._guards.texts import show
 from .quantities import Energy, Length, read_number
 
 if TYPE_CHECKING:
+    from ..physics.excitons.files.measured_file import Measured
     from ..physics.excitons.materials import Material
     from ..physics.excitons.measured.study import Setup, Stack
-    from .measured_file import Measured
 
 DESCRIPTION = """Fit the parameters of an exciton to a file of measured lines or spectra.
 
@@ -42,7 +42,7 @@ class Arguments:
     """What to fit."""
 
     file: Annotated[Path, tyro.conf.Positional]
-    """Measured lines or spectra, as text."""
+    """Measured lines or spectra, as text or xlsx."""
     material: str | None = None
     """Initial parameter set, see `gossamer exciton --list`; by default WSe2/hBN."""
     free: tuple[Parameter, ...] = ()
@@ -152,18 +152,17 @@ def _find_start(arguments: Arguments) -> "Material":
 
 
 def _read(arguments: Arguments) -> "Measured":
-    from . import _reference, measured_file
+    from ..physics.excitons.files.spectra_file import read_spectra
     from .exciton import parse_fields
 
-    options = {
-        "unit": arguments.unit,
-        "decimal": {"point": ".", "comma": ",", None: None}[arguments.decimal],
-        "fields": None if arguments.field is None else parse_fields(arguments.field).tolist(),
-        "column": arguments.column,
-    }
-    if arguments.reference is None:
-        return measured_file.read(arguments.file, **options)
-    return _reference.read_contrast(arguments.file, arguments.reference, **options)
+    return read_spectra(
+        arguments.file,
+        unit=arguments.unit,
+        decimal={"point": ".", "comma": ",", None: None}[arguments.decimal],
+        fields=None if arguments.field is None else parse_fields(arguments.field).tolist(),
+        column=arguments.column,
+        reference=arguments.reference,
+    )
 
 
 def _set_up(arguments: Arguments, start: "Material") -> "Setup":
@@ -204,7 +203,7 @@ def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
 
 def _read_energy(option: str, text: str) -> float:
     """A photon energy in meV from text in meV, eV or nm."""
-    from .measured_file import PLANCK, PLAUSIBLE
+    from ..physics.excitons.files.measured_file import PLANCK, PLAUSIBLE
 
     try:
         plain = text.lower().replace("ev", "eV")

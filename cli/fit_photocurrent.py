@@ -32,7 +32,7 @@ class Arguments:
     """What to fit."""
 
     file: Annotated[Path, tyro.conf.Positional, tyro.conf.arg(metavar="MAP")]
-    """The measured map, as text."""
+    """The measured map, as text or xlsx."""
     material: str = "WSe2/hBN"
     """Parameter set, see `gossamer exciton --list`."""
     band_gap: Energy | None = None
@@ -83,24 +83,24 @@ def main(words: list[str]) -> int:
 
     from ..core.files import text_table
     from ..physics.excitons.calibration import fit_photocurrent
+    from ..physics.excitons.files import map_file, map_report
     from ..physics.excitons.line_shapes import Spot
-    from . import _map_file, _map_report
 
     material = _choose(arguments)
-    *measured, notes = _map_file.read(
+    measured = map_file.read_map(
         arguments.file,
-        float(material.band_gap),
+        near=float(material.band_gap),
         unit=arguments.unit,
         column=arguments.column,
         bias=None if arguments.bias is None else _parse_biases(arguments.bias),
     )
-    energy, bias, current = measured
+    energy, bias, current = measured.photon_energy, measured.bias, measured.current
     show(
         f"{len(bias)} biases from {bias[0]:.4g} to {bias[-1]:.4g} V, {len(energy)} photon energies "
         f"from {energy[0]:.1f} to {energy[-1]:.1f} meV",
         file=sys.stderr,
     )
-    for note in notes:
+    for note in measured.notes:
         show(f"note: {note}", file=sys.stderr)
     with warnings.catch_warnings(record=True) as caught, Console(stderr=True).status("Fitting ..."):
         warnings.simplefilter("always", UserWarning)
@@ -115,10 +115,10 @@ def main(words: list[str]) -> int:
             spot=None if width is None else Spot(width, math.inf if radius is None else radius),
         )
     folder.mkdir(parents=True, exist_ok=True)
-    figure = _map_report.write(found, folder, arguments.vector)
+    figure = map_report.write(found, folder, arguments.vector)
     for warning in caught:
         show(f"note: {warning.message}", file=sys.stderr)
-    show(text_table.align(_map_report.tabulate(found), right=(1, 2)))
+    show(text_table.align(map_report.tabulate(found), right=(1, 2)))
     show(
         f"The field per volt is for {material.name} with a reduced mass of "
         f"{float(material.reduced_mass):g}; a mass 10% larger makes it 5% larger."

@@ -4,15 +4,7 @@ from typing import Annotated, Any
 
 from tyro.constructors import PrimitiveConstructorSpec
 
-UNITS = {  # of the option, and of what may be given instead
-    "meV": {"meV": 1.0, "eV": 1e3, "ueV": 1e-3},
-    "nm": {"nm": 1.0, "um": 1e3, "A": 0.1, "Angstrom": 0.1, "pm": 1e-3},
-    "V/um": {"V/um": 1.0, "MV/m": 1.0, "mV/nm": 1.0, "kV/cm": 0.1, "MV/cm": 100.0, "V/nm": 1e3,
-             "V/m": 1e-6},
-    "T": {"T": 1.0, "mT": 1e-3, "kOe": 0.1, "Oe": 1e-4},
-    "K": {"K": 1.0},
-    "ps": {"ps": 1.0, "fs": 1e-3, "ns": 1e3},
-}  # fmt: skip
+from ..physics.units import UNITS as UNITS
 
 
 def split_unit(text: str, unit: str) -> tuple[str, str]:

@@ -25,6 +25,7 @@ PACKAGES = [
 # Modules that kept their names, by their old and their new folder.
 # fmt: off
 KEPT = {
+    ("cli", "physics.excitons.files"): ("measured_file",),
     ("core", "benchmarks.analysis"): ("accelerator", "hlo", "overlap", "traffic"),
     ("core", "core.asynchrony"): ("event_scan", "journal", "ray_runtime", "schemes", "stragglers",
         "traces"),

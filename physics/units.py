@@ -12,11 +12,13 @@ An electric field of 1 V/um moves an elementary charge by 1 meV per nm: `F` in V
 meV/nm are the same number.
 """
 
-from typing import NamedTuple, Protocol
+from __future__ import annotations
 
-import jax
-import jax.numpy as jnp
-from jax.typing import ArrayLike
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+if TYPE_CHECKING:  # commands parse their options by `UNITS` before JAX is loaded
+    import jax
+    from jax.typing import ArrayLike
 
 HARTREE = 27211.386245988  # meV, CODATA 2018
 BOHR = 0.0529177210903  # nm
@@ -26,6 +28,17 @@ BOHR_MAGNETON = 0.057883818060  # meV / T
 GYROMAGNETIC = 0.1760859630  # of the electron, rad / (ps T)
 DIPOLE = 5.36815112e-5  # mu0 mu_B^2 / 4 pi, meV nm^3
 COULOMB = HARTREE * BOHR  # e^2 / (4 pi eps0), meV nm
+PLANCK = 1239841.984  # h c, meV nm
+
+UNITS = {  # factors to each of our units from those that files and options may have
+    "meV": {"meV": 1.0, "eV": 1e3, "ueV": 1e-3},
+    "nm": {"nm": 1.0, "um": 1e3, "A": 0.1, "Angstrom": 0.1, "pm": 1e-3},
+    "V/um": {"V/um": 1.0, "MV/m": 1.0, "mV/nm": 1.0, "kV/cm": 0.1, "MV/cm": 100.0, "V/nm": 1e3,
+             "V/m": 1e-6},
+    "T": {"T": 1.0, "mT": 1e-3, "kOe": 0.1, "Oe": 1e-4},
+    "K": {"K": 1.0},
+    "ps": {"ps": 1.0, "fs": 1e-3, "ns": 1e3},
+}  # fmt: skip
 
 
 class _Material(Protocol):
@@ -60,6 +73,8 @@ def scales(material: _Material) -> Scales:
     Returns:
         A `Scales`, differentiable in the parameters.
     """
+    import jax.numpy as jnp
+
     mass, dielectric = jnp.asarray(material.reduced_mass), jnp.asarray(material.dielectric)
     return Scales(
         energy=HARTREE * mass / dielectric**2,
@@ -70,4 +85,6 @@ def scales(material: _Material) -> Scales:
 
 def hbar_squared_over_mass(material: _Material) -> jax.Array:
     """hbar^2 / mu in meV nm^2."""
+    import jax.numpy as jnp
+
     return COULOMB * BOHR / jnp.asarray(material.reduced_mass)

@@ -23,11 +23,11 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.cli import measured_file
 from gossamer.core.runs import run_folder
 from gossamer.language.classification import classifier
 from gossamer.language.texts import data as texts
 from gossamer.language.translation import parallel, translator
+from gossamer.physics.excitons.files import measured_file
 from gossamer.physics.spins import crystals
 from gossamer.speech import audio
 from gossamer.speech.audio import sphere

@@ -1,5 +1,9 @@
 from .calibration import PhotocurrentFit as PhotocurrentFit
 from .calibration import fit_photocurrent as fit_photocurrent
+from .files.map_file import PhotocurrentMap as PhotocurrentMap
+from .files.map_file import read_map as read_map
+from .files.measured_file import Measured as Measured
+from .files.spectra_file import read_spectra as read_spectra
 from .fitting import Line as Line
 from .fitting import fit_material as fit_material
 from .keldysh import keldysh_potential as keldysh_potential

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.cli import exciton, measured_file, spins
+from gossamer.cli import exciton, spins
 from gossamer.core._guards import limits
 from gossamer.core.files import table_file
+from gossamer.physics.excitons.files import measured_file
 from gossamer.physics.spins import crystals
 from gossamer.speech import audio
 from gossamer.speech.config.run import DataConfig

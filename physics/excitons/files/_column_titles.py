@@ -2,7 +2,7 @@
 
 import re
 
-from .quantities import UNITS
+from ...units import UNITS
 
 NAMES = {  # of columns, without their unit
     "error": r"(.* )?(errors?|uncertainty|sigma|std|standard deviation)( .*)?|d ?e|±.*",
@@ -12,6 +12,10 @@ NAMES = {  # of columns, without their unit
     "computed": r"computed",  # in tables of fitted lines
     "shape": r"(half |line ?)?width|[fh]whm|height|amplitude|area|(oscillator )?strength",
 }
+_AXIS = re.compile(
+    r"energ|wave ?length|bias|volt|(?<![a-z])(m?e?V|nm|[uv]_?(sd|ds))\b", re.IGNORECASE
+)
+_LONGEST_AXIS_TITLE = 300  # characters: a longer cell is prose
 
 
 def split_title(title: str) -> tuple[str, tuple[str, float] | None]:
@@ -31,6 +35,19 @@ def kind_of(title: str) -> str | None:
     """Which of `NAMES` a column has."""
     name = re.sub(r"[\s_/,-]+", " ", split_title(title)[0]).strip().lower()
     return next((kind for kind, names in NAMES.items() if re.fullmatch(names, name)), None)
+
+
+def is_unit(title: str) -> bool:
+    """Whether a title is nothing but a unit of energy, length or field, such as ``[eV]``."""
+    name, unit = split_title(title)
+    return unit is not None and not name
+
+
+def names_axis(title: str) -> bool:
+    """Whether a title speaks of photon energy, wavelength or bias, by a name or by its unit."""
+    if len(title) > _LONGEST_AXIS_TITLE:
+        return False
+    return kind_of(title) in ("energy", "wavelength") or bool(_AXIS.search(title))
 
 
 def field_of(title: str) -> tuple[str, float]:

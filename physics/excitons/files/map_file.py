@@ -5,23 +5,22 @@ Which axis holds the energies, and in what unit, is read from the labels; where 
 is the one reading that comes near the lines expected.  Ambiguous files are refused.
 """
 
-import csv
+import dataclasses
 import itertools
 import math
+import os
 import re
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 
-from ..core._guards import limits
-from ..core.files import table_file
-from .measured_file import COMMENTS, PLANCK
+from ...units import PLANCK
+from ._cells import to_number
+from ._number_table import NumberTable, find_marks, find_table
+from .measured_file import PLAUSIBLE
 
 _NUMBER = r"[+-]?(?:\d+[.,]?\d*|[.,]\d+)(?:e[+-]?\d+)?"
-_PLAIN = re.compile(_NUMBER, re.IGNORECASE)
-_MISSING = frozenset(("", "nan", "-nan", "-", "--", "n/a", "na", "#n/a", "inf", "+inf", "-inf"))
 _TICK = re.compile(  # of an axis: 0.5, 0.5 V, Vsd=0.5, I (500 mV)
     rf"(?P<name>.*?[=:]\s*|.*?(?=[\d.,e+-]+ ?(?:m?e?V|nm)[)\]]?$))?(?P<number>{_NUMBER})"
     r" ?(?P<unit>m?e?V|nm)?[)\]]?",
@@ -36,15 +35,22 @@ _CURRENT = re.compile(
 )
 _TO_MEV = {"ev": lambda x: 1000 * x, "mev": lambda x: x, "nm": lambda x: PLANCK / x}
 _NEAR = 300.0  # meV: how far from the lines expected an axis without a unit may end
+_WIDEST_RANGE = 4.0  # ratio of photon energies: two octaves, more than one sweep of a laser
+_NO_MAP = (
+    "has no map; it must be a matrix with biases and photon energies in its first row and column, "
+    "or have three columns such as `bias (V), energy (eV), photocurrent`."
+)
+_LEAST_MATRIX_WIDTH = 5  # the photon energies, and the four biases that a fit needs
 
 
-class Measured(NamedTuple):
-    """A map as `fit_photocurrent` takes it."""
+@dataclasses.dataclass(frozen=True)
+class PhotocurrentMap:
+    """A measured map, with the arrays that `fit_photocurrent` takes."""
 
-    photon_energy: np.ndarray  # [num], meV
-    bias: np.ndarray  # [num_bias], V
+    photon_energy: np.ndarray  # [num], meV, ascending
+    bias: np.ndarray  # [num_bias], V, ascending
     current: np.ndarray  # [num_bias, num], NaN where missing
-    notes: list[str]  # assumptions that were made
+    notes: list[str]  # what was assumed or left out
 
 
 class _Axis(NamedTuple):
@@ -61,126 +67,68 @@ class _Axis(NamedTuple):
 
 class _Table(NamedTuple):
     titles: list[list[str]]  # the lines of text above the numbers, in cells
+    header: list[str]  # the names of the columns; empty if no line has them
     values: np.ndarray  # [num_rows, width]
     lines: list[int]  # their numbers in the file
+    columns: list[int]  # index of each in the file, where columns of remarks count too
 
 
-def read(
-    path: Path,
-    expected: float,
+def read_map(
+    path: str | os.PathLike[str],
     *,
+    near: float | None = None,
     unit: str | None = None,
     column: str | None = None,
     bias: Sequence[float] | None = None,
-) -> Measured:
-    """Reads a map.
+) -> PhotocurrentMap:
+    """Reads a map of photocurrent, as ``gossamer fit-photocurrent`` does.
 
     Args:
-        path: the file.
-        expected: a photon energy near the lines, meV.
-        unit: of the energies or wavelengths, if the file does not name it.
-        column: name or number of the column with the current, of points in rows.
+        path: a file of text, xlsx, Parquet or JSON Lines. It holds a matrix with biases and photon
+            energies or wavelengths in its first row and column, or a point in each row.
+        near: a photon energy near the lines in meV, such as the band gap. It tells the axes and
+            their units where the labels do not.
+        unit: "meV", "eV" or "nm", if the file does not name that of the energies or wavelengths.
+        column: name or number, from 1, of the column with the current, of points in rows.
         bias: V, of the spectra of a matrix that has only photon energies in its first column.
 
+    Returns:
+        The map on its grid; points that were measured several times are averaged.
+
     Raises:
-        ValueError: if it is unreadable or ambiguous; the message names the remedy.
+        ValueError: if the file is damaged or ambiguous; the message names the line and the remedy.
     """
-    text = table_file.read_text(path, otherwise="latin-1")
-    limits.check_digits(path, text)
-    notes: list[str] = []
+    cells = find_table(path, states=False, when_empty=_NO_MAP)
+    # Where 1,850 could be either, it has a decimal comma: instruments do not group thousands.
+    decimal_mark = find_marks(cells)[-1]
+    notes = [*cells.notes]
+    names = cells.header or [""] * len(cells.rows[0])
+    has_named_axes = {"energy", "bias"} <= set(map(_kind, names))
+    is_points = bias is None and bool(column or len(names) <= 3 or has_named_axes)
     try:
-        table = _parse(text)
-        limits.check_cells("the table", *table.values.shape)
-        names = _names(table)
-        if bias is not None:
-            axes, current = _spectra(table, bias)
-        elif column or len(names) <= 3 or {"energy", "bias"} <= {*map(_kind, names)}:
+        table = _to_numbers(cells, decimal_mark, is_matrix=not is_points)
+        if is_points:
             axes, current = _points(table, names, column)
         else:
-            axes, current = _matrix(table)
-        energy, volts = _interpret(axes, expected, unit, notes)
-        return Measured(*_arrange(energy, volts, current, notes), notes)
-    except (ValueError, csv.Error) as error:
+            axes, current = _matrix(table) if bias is None else _spectra(table, bias)
+        energy, volts = _interpret(axes, near, unit, notes)
+        return PhotocurrentMap(*_arrange(energy, volts, current, notes), notes)
+    except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
 
 
-def _parse(text: str) -> _Table:
-    """Splits by the first separator that leaves rows of three numbers or more."""
-    if "\0" in text:
-        raise ValueError("is no text; export the map as text, such as CSV.")
-    lines = re.split(r"\r\n?|\n", text.replace("\u2212", "-"))
-    lines = {at: line for at, line in enumerate(lines, 1) if line.strip("\t,; ")}
-    sample = [*lines.values()][len(lines) // 2 :][:5]
-    separator = next((x for x in "\t;, " if any(_is_data(_split(y, x)) for y in sample)), None)
-    if separator is None:
-        raise ValueError(
-            "has no map; it must be a matrix with biases and photon energies in its first row and "
-            "column, or have three columns such as `bias (V), energy (eV), photocurrent`."
-        )
-    rows = {at: _split(line, separator) for at, line in lines.items()}
-    data = [at for at, cells in rows.items() if _is_data(cells)]
-    for at in sorted(rows.keys() - data):
-        is_comment = lines[at].lstrip()[0] in COMMENTS
-        if data[0] < at and not is_comment and (at < data[-1] or _PLAIN.fullmatch(rows[at][0])):
-            raise ValueError(
-                f"line {at} is no row of numbers: {lines[at]!r:.40}; mend or remove it."
-            )
-    width = max(len(rows[at]) for at in data)
-    limits.check_cells("the table", len(data), width)
-    first = rows[data[0]]
-    if len(first) == width - 1 and first[0] and width > 4:  # an axis without a corner
-        first.insert(0, "")
-    if separator == " " and (short := [at for at in data if len(rows[at]) < width]):
-        raise ValueError(f"line {short[0]} has too few numbers; write nan for those missing.")
-    cells = [cell for at in data for cell in rows[at]]
-    if any("," in cell for cell in cells) and any("." in cell for cell in cells):
-        raise ValueError("has numbers with commas and with points; use one decimal mark only.")
-    values = np.array(
-        [[*map(_to_number, rows[at])] + [np.nan] * (width - len(rows[at])) for at in data]
-    )
-    while np.isnan(values[:, -1]).all():
-        values = values[:, :-1]
-    above = [line.lstrip(COMMENTS + " ") for at, line in lines.items() if at < data[0]]
-    return _Table([_split_title(line, separator, values.shape[1]) for line in above], values, data)
-
-
-def _split(line: str, separator: str) -> list[str]:
-    cells = line.split() if separator == " " else next(csv.reader([line], delimiter=separator))
-    cells = [cell.strip() for cell in cells]
-    while cells and not cells[-1]:
-        cells.pop()
-    return cells
-
-
-def _split_title(line: str, separator: str, width: int) -> list[str]:
-    """Names with spaces stay whole, where spaces separate the numbers."""
-    joined = re.sub(r" (?=[(\[]|(?:m?eV|mV|nm)\b)|(?<=\d) (?=V\b(?!\s*[(\[=]))", "", line)
-    spaced = [joined.split(), line.split(), re.split(r"\s{2,}|\t", line.strip())]
-    tried = [*spaced, _split(line, ",")] if separator == " " else [_split(line, separator), *spaced]
-    return next((cells for cells in tried if len(cells) == width), tried[0])
-
-
-def _is_data(cells: list[str]) -> bool:
-    return (
-        len(cells) > 1
-        and all(_PLAIN.fullmatch(cell) or cell.lower() in _MISSING for cell in cells)
-        and any(cell.lower() not in _MISSING for cell in cells)
-    )
-
-
-def _to_number(cell: str) -> float:
-    return np.nan if cell.lower() in _MISSING else float(cell.replace(",", "."))
-
-
-def _names(table: _Table) -> list[str]:
-    """Of the columns, with the line of units that may follow them; empty if there are none."""
-    width = table.values.shape[1]
-    full = [
-        (cells + [""] * width)[:width] for cells in table.titles[-2:] if 1 < len(cells) <= width
-    ]
-    if len(full) == 2 and not all(len(cell) < 7 for cell in full[1]):
-        del full[0]
-    return [" ".join(cells).strip() for cells in zip(*full, strict=True)] or [""] * width
+def _to_numbers(cells: NumberTable, decimal_mark: str, is_matrix: bool) -> _Table:
+    first, *others = cells.rows
+    lacks_corner = len(first) >= _LEAST_MATRIX_WIDTH and all(first[:-1]) and not first[-1]
+    if is_matrix and lacks_corner:  # the axis in the first row begins at the margin
+        first = ["nan", *first[:-1]]
+    rows = [first, *others]
+    if cells.is_spaced:
+        for number, row in zip(cells.numbers, rows, strict=True):
+            if not all(row):
+                raise ValueError(f"line {number} has too few numbers; write nan for those missing.")
+    values = np.array([[to_number(cell, decimal_mark) for cell in row] for row in rows])
+    return _Table(cells.titles, cells.header, values, cells.numbers, cells.columns)
 
 
 def _kind(label: str) -> str:
@@ -211,12 +159,16 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
         raise ValueError(f"has several columns of voltages that vary, {listed}; leave one of them.")
     others = [at for at in range(len(names)) if at not in energies + biases]
     if column is not None:
-        found = [at for at in others if column.lower() in (names[at].lower(), str(at + 1))]
+        found = [
+            at for at in others if column.lower() in (names[at].lower(), str(table.columns[at] + 1))
+        ]
     else:
         found = [at for at in others if kinds[at] == "current"]
         found = found or (others[-1:] if len(names) == 3 else others)
     if len(found) != 1:
-        listed = ", ".join(repr(names[at]) if names[at] else str(at + 1) for at in others[:8])
+        listed = ", ".join(
+            repr(names[at]) if names[at] else str(table.columns[at] + 1) for at in others[:8]
+        )
         raise ValueError(f"`--column` must name the column of the current, one of {listed}.")
     places = [*energies[:1], *biases, *(at for at in others if at not in found)][:2]
     _check_filled(table.values[:, places], table.lines)
@@ -256,7 +208,7 @@ def _spectra(table: _Table, bias: Sequence[float]) -> tuple[list[_Axis], np.ndar
 
 
 def _read_ticks(ticks: list[re.Match[str]]) -> _Axis:
-    values = np.array([_to_number(tick["number"]) for tick in ticks])
+    values = np.array([float(tick["number"].replace(",", ".")) for tick in ticks])
     units = [(tick["unit"] or "").lower() for tick in ticks]
     if {*units} <= {"v", "mv"}:
         return _Axis("bias (V)", values / [1000 if each == "mv" else 1 for each in units])
@@ -285,7 +237,7 @@ def _spread(
         _Axis("", np.repeat(down, len(across.values))),
         across._replace(values=np.tile(across.values, len(down))),
     ]
-    hints = [*labels, _names(table)[0]]
+    hints = [*labels, *table.header[:1]]
     return [axis._replace(hints=hints) for axis in axes], current.ravel()
 
 
@@ -295,7 +247,7 @@ def _check_filled(coordinates: np.ndarray, lines: list[int]) -> None:
 
 
 def _interpret(
-    axes: list[_Axis], expected: float, unit: str | None, notes: list[str]
+    axes: list[_Axis], near: float | None, unit: str | None, notes: list[str]
 ) -> tuple[np.ndarray, np.ndarray]:
     """Photon energies in meV and biases in V of all points."""
     if unit is not None and unit.lower() not in _TO_MEV:
@@ -311,15 +263,16 @@ def _interpret(
         named = unit.lower() if unit else energy.unit("energy")
         for each in [named] if named else _TO_MEV:
             mev = _TO_MEV[each](energy.values)
-            is_near = mev.min() - _NEAR < expected < mev.max() + _NEAR and mev.max() < 4 * mev.min()
-            if is_near or (named and _kind(energy.label) == "energy"):
+            if _is_plausible(mev, near) or (named and _kind(energy.label) == "energy"):
                 readings.append((mev, bias, "" if named else each))
     if len(readings) != 1:
         ranges = " and ".join(f"{x.values.min():g} to {x.values.max():g}" for x in axes)
+        place, remedy = "", "give a photon energy `near` the lines"
+        if near is not None:
+            place, remedy = f" near {near:.0f} meV", "check `--unit`, `--material` and `--band-gap`"
         raise ValueError(
             f"has axes from {ranges}, which may be read in {len(readings) or 'no'} ways as photon "
-            f"energies near {expected:.0f} meV; name them, as `energy (eV)` and `0.5 V`, or check "
-            "`--unit`, `--material` and `--band-gap`."
+            f"energies{place}; name them, as `energy (eV)` and `0.5 V`, or {remedy}."
         )
     ((mev, bias, guessed),) = readings
     if guessed:
@@ -327,6 +280,16 @@ def _interpret(
     if bias.unit("bias") not in ("v", "mv"):
         notes.append("the biases have no unit of V or mV: their numbers are taken for volts")
     return mev, bias.values / (1000 if bias.unit("bias") == "mv" else 1)
+
+
+def _is_plausible(energy: np.ndarray, near: float | None) -> bool:
+    """Whether values in meV can be the photon energies of a map that shows lines `near` one."""
+    lowest, highest = energy.min(), energy.max()
+    if highest >= _WIDEST_RANGE * lowest:
+        return False
+    if near is None:
+        return PLAUSIBLE[0] < lowest and highest < PLAUSIBLE[1]
+    return lowest - _NEAR < near < highest + _NEAR
 
 
 def _arrange(

@@ -5,7 +5,7 @@ import codecs
 import numpy as np
 import pytest
 
-from gossamer.cli import measured_file
+from gossamer.physics.excitons.files import measured_file
 from gossamer.physics.excitons.fitting import Line
 
 LINES = [Line("1s", 1728.5, 0.0, 0.5), Line("2s", 1852.25, 2.0, 0.75)]

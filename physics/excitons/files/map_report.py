@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from ..core.files import page, whole_file
-from ..physics.excitons.calibration import PhotocurrentFit
-from ..physics.excitons.stark import two_level
-from ..physics.panels import GRAY, INK, blend, tidy
+from ....core.files import page, whole_file
+from ...panels import GRAY, INK, blend, tidy
+from ..calibration import PhotocurrentFit
+from ..stark import two_level
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from gossamer.cli._map_file import read
+from gossamer.physics.excitons import read_map
 
 BIAS = np.array([-0.5, 0.0, 0.5, 1.0, 1.5])
 EV = np.array([1.80, 1.82, 1.84, 1.86, 1.88, 1.90])
@@ -23,7 +23,7 @@ def matrix(corner, across=BIAS, down=EV, values=CURRENT.T, separator=","):
 
 def load(tmp_path, text, encoding="utf-8", **options):
     (tmp_path / "map.txt").write_text(text, encoding=encoding, newline="")
-    return read(tmp_path / "map.txt", 1890.0, **options)
+    return read_map(tmp_path / "map.txt", near=1890.0, **options)
 
 
 SAVED = {
@@ -100,13 +100,13 @@ def test_options_say_what_the_file_does_not(tmp_path):
         ("", "has no map"),
         (lines(POINTS[:, 1:]), "has one spectrum only"),
         (lines(np.column_stack([EV, np.sort(CURRENT.T)])), "line 1 holds no biases .* `--bias"),
-        (matrix([""]).replace("1.84,", "1.84,overload"), "line 4 is no row of numbers"),
-        (matrix([""]).replace("1.9,", "1.9,~"), "line 7 is no row of numbers"),
+        (matrix([""]).replace("1.84,", "1.84,overload"), "line 4 has 'overload.* where a number"),
+        (matrix([""]).replace("1.9,", "1.9,~"), "line 7 has '~.* where a number"),
         (matrix([""]).replace("1.84,", ","), "line 4 lacks its bias or energy"),
         (matrix([0], separator=" ") + "1.92 1 2\n", "line 8 has too few numbers"),
         (matrix([""], BIAS / 10 + 1.8), "in 2 ways as photon energies"),
         (matrix([""], down=EV + 1), "in no ways as photon energies near 1890 meV"),
-        (matrix([""], separator=";").replace("1.8;", "1,8;"), "with commas and with points"),
+        (matrix([""], separator=";").replace("1.8;", "1,8;"), "points and decimal commas"),
         ("bias,energy,X,Y\n" + lines(POINTS[:, [0, 1, 2, 2]]), "`--column` must name .* 'X', 'Y'"),
         ("Vg,Vsd,E,I\n" + lines(POINTS[:, [0, 0, 1, 2]]), "several columns of voltages"),
         (lines(np.random.default_rng(0).random((200, 3)) * [-1, 0.1, 1] + [0, 1.8, 0]), "no grid"),

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from gossamer.cli._reference import read_contrast
+from gossamer.physics.excitons import read_spectra
 
 
 @pytest.fixture
@@ -13,8 +13,7 @@ def divide(tmp_path):
         if "\n" in reference:
             (tmp_path / "beside.csv").write_text(reference)
             reference = str(tmp_path / "beside.csv")
-        options = {"unit": None, "decimal": None, "fields": None, "column": column}
-        return read_contrast(tmp_path / "sample.csv", reference, **options)
+        return read_spectra(tmp_path / "sample.csv", reference=reference, column=column)
 
     return run
 

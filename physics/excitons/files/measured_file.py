@@ -1,7 +1,9 @@
 """Reads measured lines and spectra of excitons, as instruments, spreadsheets and people save them.
 
-The cells are separated by tabs, semicolons, commas or spaces; a decimal comma, comment lines and
-text below the numbers are understood.  The last line of text above the numbers names the columns
+The file is a workbook, or text whose cells are separated by tabs, semicolons, commas or spaces; a
+decimal comma, comment lines and text below the numbers are understood.
+
+The last line of text above the numbers names the columns
 and their units.  Columns of words and rows that are not used are named in notes; damaged rows and
 ambiguous files are rejected.
 """
@@ -12,18 +14,24 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..physics.excitons.fitting import Line
-from ..physics.excitons.measured.study import Spectrum
+from ....core.files.text_file import name_lines
+from ...units import PLANCK as PLANCK
+from ..fitting import Line
+from ..measured.study import Spectrum
+from ._cells import MISSING as MISSING
+from ._cells import NUMBER as NUMBER
+from ._cells import STATE, to_number
 from ._column_titles import NAMES as NAMES
 from ._column_titles import field_of, kind_of, split_title
-from ._measured_table import COMMENTS as COMMENTS
-from ._measured_table import MISSING as MISSING
-from ._measured_table import NUMBER as NUMBER
-from ._measured_table import SEPARATORS as SEPARATORS
-from ._measured_table import STATE, Table, find_marks, find_table, to_number
+from ._number_table import COMMENTS as COMMENTS
+from ._number_table import SEPARATORS as SEPARATORS
+from ._number_table import NumberTable, find_marks, find_table, refuse_failed
 
-PLANCK = 1239841.984  # meV nm
 PLAUSIBLE = (300.0, 10_000.0)  # photon energies, meV
+_NO_NUMBERS = (
+    "has no rows of numbers; it must have columns such as `state, energy (meV)` or "
+    "`energy (eV), absorption`."
+)
 
 
 class Measured(NamedTuple):
@@ -54,27 +62,31 @@ def read(
     Raises:
         ValueError: if it is unreadable or ambiguous; the message names the remedy.
     """
-    table = find_table(path)
+    table = find_table(path, states=True, when_empty=_NO_NUMBERS)
     marks = [decimal] if decimal else find_marks(table)
-    found, faults = [], []
+    readings, faults = [], []
     for mark in marks:
         try:
-            found.append(_interpret(table, mark, unit, fields, column))
+            readings.append(_interpret(table, mark, unit, fields, column))
         except ValueError as error:
             faults.append(error)
-    if len(found) > 1:
+    if len(readings) > 1:
         cell = next(cell for row in table.rows for cell in row if "," in cell)
         raise ValueError(
             f"{path}: {cell} may have a decimal comma or separate thousands; say which by "
             "`--decimal comma` or `--decimal point`."
         )
-    if not found:
+    if not readings:
         raise faults[0]
-    return found[0]
+    return readings[0]
 
 
 def _interpret(
-    table: Table, mark: str, unit: str | None, fields: Sequence[float] | None, column: str | None
+    table: NumberTable,
+    mark: str,
+    unit: str | None,
+    fields: Sequence[float] | None,
+    column: str | None,
 ) -> Measured:
     """Lines if there is a column of states, else spectra."""
     columns = list(zip(*table.rows, strict=True))
@@ -93,6 +105,7 @@ def _interpret(
     place = (photon or energies or [min(values)])[0]
     if len(photon or energies) > 1:
         raise ValueError(f"{table.path}: has several columns of energies; leave one of them.")
+    refuse_failed(table, place)
     title = table.header[place] if table.header else ""
     kind, factor = _energy_unit(table.path, title, unit, bool(states), notes)
     energy = PLANCK / (values[place] * factor) if kind == "nm" else values[place] * factor
@@ -152,13 +165,10 @@ def _lines(table, states, values, kinds, place, energy, factor, kind, notes) -> 
     return Measured(lines, [], notes)
 
 
-def _note_rows(table: Table, unused: np.ndarray, reason: str, notes: list[str]) -> None:
+def _note_rows(table: NumberTable, unused: np.ndarray, reason: str, notes: list[str]) -> None:
     """Says which rows are left out, if any."""
-    numbers = [str(table.numbers[at]) for at in np.flatnonzero(unused)]
-    if numbers:
-        more = f" and {len(numbers) - 8} more" * (len(numbers) > 8)
-        lines = "lines" if len(numbers) > 1 else "line"
-        notes.append(f"left out for {reason}: {lines} {', '.join(numbers[:8])}{more}")
+    if numbers := [table.numbers[row] for row in np.flatnonzero(unused)]:
+        notes.append(f"left out for {reason}: {name_lines(numbers)}")
 
 
 def _spectra(
@@ -211,7 +221,7 @@ def _unknown_unit(path, title: str, units: str) -> str:
     return f"{path}: {column} has no unit of {units}; name it in the header{remedy}."
 
 
-def _check_energies(table: Table, energy: np.ndarray, given: np.ndarray, title: str) -> None:
+def _check_energies(table: NumberTable, energy: np.ndarray, given: np.ndarray, title: str) -> None:
     low, high = PLAUSIBLE
     bad = np.flatnonzero(~np.isnan(energy) & ~((energy > low) & (energy < high)))
     if len(bad):

@@ -1,0 +1,93 @@
+"""Reads measured lines or spectra, and divides a reflection by that of the substrate beside it."""
+
+import functools
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+
+from . import measured_file
+from .measured_file import Measured
+
+
+def read_spectra(
+    path: str | os.PathLike[str],
+    *,
+    unit: str | None = None,
+    decimal: str | None = None,
+    fields: Sequence[float] | None = None,
+    column: str | None = None,
+    reference: str | os.PathLike[str] | None = None,
+) -> Measured:
+    """Reads measured spectra, or a table of lines, as ``gossamer fit-exciton`` does.
+
+    Args:
+        path: a file of text, xlsx, Parquet or JSON Lines. Spectra have a column of photon energies
+            or wavelengths and one of values for each field; lines have ``state`` and ``energy``.
+        unit: "meV", "eV" or "nm", if the header does not name that of the energies or wavelengths.
+        decimal: the decimal mark, "." or ",", where a number such as 1,234 leaves it open.
+        fields: of the spectra in V/um, if the header does not name them.
+        column: name of the column with the spectrum, to read only that one.
+        reference: the file, or the column of `path`, with the reflection R0 beside the monolayer.
+            The spectra are then reflections R, and the contrast (R - R0) / R0 is returned.
+
+    Returns:
+        Its `spectra` or its `lines`, with photon energies in meV and fields in V/um, and `notes`
+        of what was assumed or left out.
+
+    Raises:
+        ValueError: if a file is damaged or ambiguous; the message names the line and the remedy.
+    """
+    if decimal not in (None, ".", ","):
+        raise ValueError(f"`decimal` must be '.' or ',', got {decimal!r}.")
+    read = functools.partial(measured_file.read, unit=unit, decimal=decimal)
+    if reference is None:
+        return read(path, fields=fields, column=column)
+    reference = os.fspath(reference)
+    is_file = Path(reference).is_file()
+    if not is_file and column is None:
+        raise ValueError(
+            f"`--reference`: there is no file {reference}; if that is a column of {path}, name the "
+            "sample's column by `--column`."
+        )
+    sample = read(path, fields=fields, column=column)
+    if is_file:
+        beside = read(reference, fields=[0.0])
+    else:
+        beside = read(path, fields=[0.0], column=reference)
+    return _divide(sample, beside, path, reference)
+
+
+def _divide(
+    sample: Measured, beside: Measured, path: str | os.PathLike[str], reference: str
+) -> Measured:
+    """The contrast (R - R0) / R0 where R0 has light; `path` and `reference` name the two."""
+    if not (sample.spectra and beside.spectra):
+        raise ValueError("`--reference` divides a spectrum by another; leave it out for lines.")
+    _, known, level, _ = beside.spectra[0]
+    if len(level) < 2 or not np.ptp(level):
+        raise ValueError(
+            f"{reference}: is constant, and no reflection; if {path} holds the contrast already, "
+            "leave out `--reference`."
+        )
+    spectra, notes = [], [*sample.notes, *(f"{reference}: {note}" for note in beside.notes)]
+    for spectrum in sample.spectra:
+        divisor = np.interp(spectrum.photon_energy, known, level, left=0.0, right=0.0)
+        lit = divisor > 0
+        if not lit.any():
+            raise ValueError(
+                f"{reference}: has no light at the photon energies of {path}; give the reflection "
+                "of the substrate in the same range."
+            )
+        if not lit.all():
+            notes.append(f"left out for no light in the reference: {np.sum(~lit)} points")
+        contrast = spectrum.values[lit] / divisor[lit] - 1
+        spectra.append(
+            spectrum._replace(
+                photon_energy=spectrum.photon_energy[lit],
+                values=contrast,
+                name="Reflectance contrast",
+            )
+        )
+    return Measured([], spectra, [*dict.fromkeys(notes)])
