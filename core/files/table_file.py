@@ -138,7 +138,7 @@ def read_table(
         has_own_names = bool(source.rows) and source.rows[0][0] == 0
         top = [_Candidate(*row) for row in source.rows[: 1 if has_own_names else searched]]
     else:
-        top = list(itertools.islice(_split_top(path, source, required), searched))
+        top = list(itertools.islice(_split_top(path, source, required, rules), searched))
     header = _find_header(path, top, required)
     if header is None:
         return Table(_nearest_to_header(top, required), [])
@@ -178,7 +178,7 @@ def _is_prose(line: str, separator: str) -> bool:
 
 
 def _split_top(
-    path: str | os.PathLike[str], source: table_source.Delimited, required: Names
+    path: str | os.PathLike[str], source: table_source.Delimited, required: Names, rules: TableRules
 ) -> Iterator[_Candidate]:
     """The non-blank lines, each split by the separator that gives most of the required names."""
     separators = SEPARATORS if source.separator is None else (source.separator, *SEPARATORS)
@@ -195,14 +195,16 @@ def _split_top(
         if is_first:
             limits.check_cells(path, 1, 1 + max(map(line.count, separators)))
         is_first = False
+        uncommented = line.lstrip("# ")  # NumPy writes the header as a comment
+        spellings = (uncommented, line) if rules.uncomments_header else (line, uncommented)
         readings = [
             _Candidate(number, table_source.split_line(written, separator), line, separator)
-            for written in (line, line.lstrip("# "))  # NumPy writes the header as a comment
+            for written in spellings
             for separator in separators
             if written.count(separator) < limits.COLUMNS
         ]
         if readings:
-            yield max(readings, key=rate)
+            yield max(readings, key=rate)  # the first of equals
 
 
 def _find_header(
@@ -222,7 +224,7 @@ def _find_header(
         if _count_filled(header.cells) == 1:  # a list of texts, one of which is a column's name
             return None
         faults = [(line.number, "looks like a row") for line in rows_above]
-        remedy = f"move the header, line {header.number}, to the top, or leave a blank line above it"
+        remedy = f"move the header, line {header.number}, to the top, or put a blank line above it"
         refuse(path, faults, remedy)
     if above:
         numbers = name_lines([line.number for line in above])

@@ -42,6 +42,11 @@ class TableRules(enum.IntEnum):
         return self >= TableRules.V0_4
 
     @property
+    def uncomments_header(self) -> bool:
+        """Whether ``# split,text`` names the column "split"; otherwise it is "# split"."""
+        return self >= TableRules.V0_4
+
+    @property
     def drops_repeated_headers(self) -> bool:
         """Whether a row that repeats the header, as in joined files, is left out."""
         return self >= TableRules.V0_4

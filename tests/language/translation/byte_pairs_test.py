@@ -87,3 +87,9 @@ def test_bad_input_is_refused():
         byte_pairs.learn([], 6)
     with pytest.raises(ValueError, match="`characters` must be different single ones"):
         BytePairs("aa", [])
+
+
+def test_a_decomposed_accent_is_composed_unless_the_vocabulary_has_it():
+    composed, decomposed = byte_pairs.BytePairs("e\u00e9", []), byte_pairs.BytePairs("e\u0301", [])
+    assert composed.decode(composed.encode("e\u0301")) == "\u00e9"
+    assert decomposed.decode(decomposed.encode("e\u0301")) == "e\u0301"

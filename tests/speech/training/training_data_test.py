@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import soundfile
 
+from gossamer.core.files.table_rules import CURRENT_RULES
 from gossamer.core.runs import run_folder
 from gossamer.speech.config.run import DataConfig, LabelNoiseConfig, LearnersConfig, SpeechConfig
 from gossamer.speech.corpora import alternatives
@@ -82,7 +83,7 @@ def test_what_would_stop_a_run_is_refused_first(config):
 def test_a_run_keeps_what_it_decided_when_it_began(tmp_path):
     data = DataConfig(corpus="list.tsv")
     new = training_data.as_begun(data, tmp_path)
-    assert new == replace(data, split_by="speakers")
+    assert new == replace(data, split_by="speakers", table_rules=CURRENT_RULES)
     begun = replace(new, buckets=(*data.buckets, (16.0, 4)), letters="ab")
     (tmp_path / "config.json").write_text(json.dumps({"data": run_folder.as_json(begun)}))
     assert training_data.as_begun(data, tmp_path) == begun

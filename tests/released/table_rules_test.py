@@ -1,0 +1,116 @@
+"""A run reads its table as the release that began it did.
+
+The tests write what each release stored of a run's table. The expected rows are those that the
+release read.
+"""
+
+import json
+from pathlib import Path
+
+import pytest
+import safetensors
+import safetensors.numpy
+
+from gossamer.cli.main import main
+from gossamer.core.files.table_rules import CURRENT_RULES
+from gossamer.core.runs import data_digest, run_folder
+from gossamer.language.classification import _reading, classifier, training
+from gossamer.language.config import EncoderConfig, LanguageRun
+from gossamer.language.explanation import _training_texts
+from gossamer.language.texts import data
+from gossamer.language.translation import experiment
+from gossamer.language.translation.config import DataConfig as PairsConfig
+from gossamer.speech.config.run import DataConfig, SpeechConfig
+from gossamer.speech.config.whisper import WhisperData
+from gossamer.speech.training import training_data
+from gossamer.speech.training.whisper import _data as whisper_data
+
+WRITTEN = [('"fine"', "pos"), ("'@anna good", "nég"), ("dull", "ne\u0301g"), ("odd", "#N/A")]
+READ = {
+    "0.1.0": WRITTEN,
+    "0.2.0": [("fine", "pos"), *WRITTEN[1:]],
+    "0.3.0": [("fine", "pos"), ("@anna good", "nég"), *WRITTEN[2:]],
+    "today": [("fine", "pos"), ("@anna good", "nég"), ("dull", "nég")],
+}
+COLUMNS_OF_0_3 = dict.fromkeys(("text", "pair", "label", "split", "no_label"), None)
+COLUMNS_OF_0_3["exact_labels"] = False
+HEADER_OF_0_2 = "format", "config", "classes", "vocabulary", "max_length", "corpus", "texts"
+RUN = Path("run")
+
+
+@pytest.fixture(autouse=True)
+def table(tmp_path, monkeypatch):
+    """One table for classifiers and translators; `WRITTEN` are its training rows."""
+    monkeypatch.chdir(tmp_path)
+    rows = [(*row, "train") for row in WRITTEN] + [("so", "pos", "dev"), ("well", "pos", "test")]
+    lines = [f"{text}\t{label}\t{split}\t{text}\n" for text, label, split in rows]
+    Path("pairs.tsv").write_text("source\ttarget\tsplit\tid\n" + "".join(lines), encoding="utf-8")
+    Path("texts.tsv").write_text("text\tlabel\tsplit\tid\n" + "".join(lines), encoding="utf-8")
+
+
+def begin(release, stored):
+    RUN.mkdir()
+    (RUN / "config.json").write_text(json.dumps(stored))
+    if release != "0.1.0":
+        (RUN / data_digest.FILE).write_text("{}")
+
+
+@pytest.mark.parametrize("release", READ)
+def test_runs_of_classifiers(release):
+    stored = {"0.3.0": {"columns": COLUMNS_OF_0_3}, "today": run_folder.as_json(LanguageRun())}
+    begin(release, stored.get(release, {}))
+    rows = data.read_table("texts.tsv", _reading.columns(LanguageRun(run=RUN)))
+    assert [(row.text, row.label) for row in rows if row.split == "train"] == READ[release]
+
+
+@pytest.mark.parametrize("release", READ)
+def test_runs_of_translators(release):
+    stored = {"0.3.0": {"source_column": None}, "today": run_folder.as_json(PairsConfig())}
+    begin(release, {"data": stored.get(release, {})})
+    assert list(experiment._load(PairsConfig("pairs.tsv"), RUN).train) == READ[release]
+
+
+def test_the_training_texts_of_a_fine_tuned_model():
+    classes = sorted(label for _, label in READ["0.3.0"])
+    texts = [data.Text("", text, classes.index(label)) for text, label in READ["0.3.0"]]
+    record = {"corpus": "texts.tsv", "columns": COLUMNS_OF_0_3, "texts": data.digest(texts)}
+    Path(_training_texts.RECORD).write_text(json.dumps(record))
+    _, train = _training_texts.recall(".")
+    assert [text[1:] for text in train] == [text[1:] for text in texts]
+
+
+def test_runs_of_recognizers():
+    Path("list.tsv").write_text("audio\ttext\tstart\na\tyes\t0\nb\t#N/A\t0\nc\tno\t00:00:01\n")
+    options = DataConfig(corpus="list.tsv", on_error="skip")
+
+    def texts(settled):
+        return [row.text for row in training_data.load_rows(SpeechConfig(data=settled))]
+
+    assert texts(training_data.as_begun(options, RUN)) == ["yes", "no"]
+    stored = run_folder.as_json(options)
+    del stored["table_rules"]
+    begin("0.3.0", {"data": stored})
+    resumed = training_data.as_begun(options, RUN)
+    assert texts(resumed) == ["yes", "n a"]
+    assert training_data.with_corpus(resumed, "other.tsv").table_rules == CURRENT_RULES
+    assert whisper_data.as_begun(WhisperData(), RUN).table_rules.name == "V0_3"
+
+
+@pytest.mark.slow
+def test_a_classifier_of_0_2_0_with_an_apostrophe_resumes_and_is_explained():
+    sizes = EncoderConfig(layers=1, size=4, heads=1, hidden=4)
+    config = LanguageRun("texts.tsv", model=sizes, max_length=8, steps=2, variants=1, run=RUN)
+    classes = sorted(label for _, label in READ["0.2.0"])
+    splits = READ["0.2.0"], [("so", "pos")], [("well", "pos")]
+    texts = ([data.Text("", text, classes.index(label)) for text, label in rows] for rows in splits)
+    stored = run_folder.as_json(config) | {"run": None}
+    del stored["columns"]
+    digests = training._digest(data.Corpus("", tuple(classes), *texts))
+    run_folder.open_run(RUN, stored, seed=0, data=digests)
+    training.train(config)
+
+    with safetensors.safe_open(RUN / classifier.PACKED, "numpy") as file:
+        header = {key: file.metadata()[key] for key in HEADER_OF_0_2}
+    tensors = safetensors.numpy.load_file(RUN / classifier.PACKED)
+    safetensors.numpy.save_file(tensors, RUN / classifier.PACKED, header)
+    assert main(["explain", str(RUN), "good"]) == 0
