@@ -12,7 +12,8 @@ References:
         complex scaling", Physics Reports 302, 212, 1998.
 """
 
-from typing import NamedTuple
+import inspect
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -47,17 +48,24 @@ def eigensystem(matrix: jax.Array) -> tuple[jax.Array, jax.Array]:
     if not jnp.iscomplexobj(matrix):
         energies, vectors = jnp.linalg.eigh(matrix)
         return energies, vectors
-    if jax.__version_info__ < (0, 11):  # later, `compute_on` takes other arguments
-        on_host = compute_on("device_host")(jax.jit(_decompose))  # TPUs have no such operation
-        energies, vectors = jax.lax.platform_dependent(matrix, tpu=on_host, default=_decompose)
-    else:
-        energies, vectors = _decompose(matrix)
+    energies, vectors = jax.lax.platform_dependent(
+        matrix, tpu=_decompose_on_host, default=_decompose
+    )
     return energies, vectors / jnp.sqrt(jnp.sum(vectors**2, axis=0, keepdims=True))
 
 
 def _decompose(matrix: jax.Array) -> list[jax.Array]:
     # JAX's own derivative is the spare one: partial evaluation under `jit` drops the rule below.
     return jax.lax.linalg.eig(matrix, compute_left_eigenvectors=False, enable_eigvec_derivs=True)
+
+
+def _decompose_on_host(matrix: jax.Array) -> list[jax.Array]:
+    """Leaves the decomposition of a complex matrix to the host: TPUs have no such operation."""
+    options: dict[str, Any] = {"compute_type": "device_host"}
+    # Newer releases of jax must be told where the results go; 0.11.0 has no such argument yet.
+    if "out_memory_spaces" in inspect.signature(compute_on).parameters:
+        options["out_memory_spaces"] = jax.memory.Space.Device
+    return compute_on(**options)(jax.jit(_decompose))(matrix)
 
 
 @eigensystem.defjvp
