@@ -6,8 +6,10 @@ ARGS ?=
 BIN := .venv/bin
 SOURCES := pyproject.toml $(wildcard core/quantization/native/*.cpp core/quantization/native/*.h)
 INSTALL := $(BIN)/python tools/install.py
+VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'
+export UV_PYTHON_DOWNLOADS := never
 
-.PHONY: help demo test check accelerators docs wheel data clean
+.PHONY: help demo test check accelerators docs sdist wheel data clean
 
 help:
 	@echo "make demo    transcribe, quantize Whisper, adapt it to a voice, write $(RUN)/report.html"
@@ -40,17 +42,22 @@ docs: .venv/.docs
 	  -c docs -d build/doctrees . build/docs $(ARGS)
 	@echo "build/docs/index.html"
 
-# The wheel is built from the unpacked source archive, so neither can lack a file unnoticed.
-wheel: .venv/.test
+sdist: .venv/.test
 	@rm -rf dist
-	@$(BIN)/python -m build --quiet
+	@$(BIN)/python -m build --quiet --sdist
+
+# The wheel is built from the source archive, so neither can lack a file unnoticed.
+# On Linux Zig compiles its kernels, and keeps its C++ library for the next time.
+wheel: sdist
+	@ZIG_GLOBAL_CACHE_DIR="$(CURDIR)/.zig_cache" \
+	  $(BIN)/python -m build --quiet --wheel -C manylinux=true --outdir dist dist/*.tar.gz
 
 data: .venv/.test
 	@$(INSTALL) 'pocketsphinx>=5.1'
 	@$(BIN)/python tools/build_prompts.py
 
 clean:
-	rm -rf .venv .jax_cache build dist gossamer.egg-info docs/api
+	rm -rf .venv .jax_cache .zig_cache build dist gossamer.egg-info docs/api
 
 .venv/.python:
 	@command -v $(PYTHON) >/dev/null || { \
@@ -80,9 +87,16 @@ clean:
 	@touch $@ .venv/.demo
 
 # Apart from the environment, where JAX would look for a GPU at every start.
+# A plugin works with one release of jax only and may appear after it; until then, the folder also
+# gets the release of the newest plugin.
 .venv/.cuda: .venv/.demo
 	@rm -rf .venv/cuda
-	@version=$$($(BIN)/python -c 'import jaxlib.version as x; print(x.__version__)') && \
+	@jaxlib=$$($(VERSION_OF) jaxlib) && \
 	  $(INSTALL) --target .venv/cuda --no-deps nvidia-cuda-nvcc nvidia-nvvm \
-	    jax-cuda13-plugin==$$version jax-cuda13-pjrt==$$version
+	    "jax-cuda13-plugin<=$$jaxlib" "jax-cuda13-pjrt<=$$jaxlib" && \
+	  plugin=$$(PYTHONPATH=.venv/cuda $(VERSION_OF) jax-cuda13-plugin) && \
+	  if [ $$plugin != $$jaxlib ]; then \
+	    echo "jaxlib $$jaxlib has no CUDA plugin yet: programs are compiled by jax $$plugin."; \
+	    $(INSTALL) --target .venv/cuda --no-deps jax==$$plugin jaxlib==$$plugin; \
+	  fi
 	@touch $@

@@ -92,6 +92,12 @@ def test_every_data_pattern_matches_a_file(package, glob):
     assert next(folder(package).glob(glob), None) is not None
 
 
+def test_the_license_expression_is_that_of_the_code_and_of_all_notices():
+    expression = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["license"]
+    notices = re.findall(r"^SPDX: +(.*)", (ROOT / "NOTICE").read_text(encoding="utf-8"), re.M)
+    assert set(expression.split(" AND ")) == set(" AND ".join(notices).split(" AND "))
+
+
 def test_wheel_holds_every_file_and_no_other(tmp_path):
     source = tmp_path / "source"
     (source / "benchmarks").mkdir(parents=True)
@@ -101,17 +107,21 @@ def test_wheel_holds_every_file_and_no_other(tmp_path):
     for name in ["pyproject.toml", "py.typed", "LICENSE", "NOTICE"]:
         shutil.copy(ROOT / name, source)
     shutil.copytree(ROOT / "tools", source / "tools")
+    compiler = tmp_path / "compiler"  # which makes its last argument an empty file
+    compiler.write_text('#!/bin/sh\nfor last; do :; done\n: >"$last"')
+    compiler.chmod(0o755)
     options = ["--wheel", "--no-isolation", "--skip-dependency-check", "--outdir", tmp_path]
     subprocess.run(
         [sys.executable, "-m", "build", *options, source],
         check=True,
         capture_output=True,
-        env=os.environ | {"CXX": "false"},  # The machine code that is there will do.
+        env=os.environ | {"CXX": os.fspath(compiler)},
     )
     (wheel,) = tmp_path.glob("*.whl")
     names = zipfile.ZipFile(wheel).namelist()
-    stale = {"gossamer/core/quantization/native/_calls.so"}  # beside another jaxlib than the oldest
-    assert {x for x in names if x.startswith("gossamer/")} - stale == shipped_files() - stale
+    libraries = {f"gossamer/{path.relative_to(source)}" for path in source.glob("core/**/*.so")}
+    assert {"_calls", "_plain"} <= {Path(name).stem for name in libraries}
+    assert {name for name in names if name.startswith("gossamer/")} == shipped_files() | libraries
     others = {name.split("/", 1)[1] for name in names if not name.startswith("gossamer/")}
     assert {"licenses/LICENSE", "licenses/NOTICE", "entry_points.txt"} <= others
     assert not {name for name in names if not name.startswith(("gossamer/", "gossamer-"))}

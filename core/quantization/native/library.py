@@ -1,8 +1,8 @@
 """Native kernels for products with packed weights, without JAX.
 
-Weights stay packed, in four or eight bits, and are unpacked in registers. If there is a C++
-compiler at installation, `products.cpp` is built for several SIMD instruction sets, and the best
-that the processor supports is loaded. All give the same integers.
+Weights stay packed, in four or eight bits, and are unpacked in registers. The installation
+builds `products.cpp` for several SIMD instruction sets, if it finds or can fetch a compiler; the
+best that the processor supports is loaded. All give the same integers.
 """
 
 import ctypes
@@ -247,7 +247,7 @@ def _open(name: str) -> ctypes.CDLL | None:
 
 
 def _digest_sources() -> str:
-    """The digest that tools/build_backend.py compiles into each library."""
+    """The digest that tools/kernel_build.py compiles into each library."""
     files = (file for file in Path(__file__).parent.iterdir() if file.suffix in (".cpp", ".h"))
     return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(files))).hexdigest()
 

@@ -1,12 +1,8 @@
 """A library that is broken, stale or made for a newer jaxlib costs one warning, no more."""
 
-import os
-import re
-import runpy
 import shutil
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 import jaxlib
@@ -15,7 +11,7 @@ import pytest
 from gossamer.core.quantization.native import library
 from gossamer.speech.corpora.corpus import PROMPTS
 
-FOLDER, ROOT = Path(library.__file__).parent, Path(__file__).parents[4]
+FOLDER = Path(library.__file__).parent
 INCLUDE = Path(jaxlib.__file__).parent / "include"
 pytestmark = pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
 
@@ -80,34 +76,3 @@ def test_xla_stands_in_for_handlers_of_a_newer_jaxlib(copy, tmp_path):
     subprocess.run(["c++", *options, *stamp, tmp_path / "newer.cpp"], check=True)
     done = run(copy, MULTIPLY)
     assert (done.stdout, "jaxlib refuses it" in done.stderr) == ("16.0\n", True)
-
-
-@pytest.mark.checkout
-def test_the_build_takes_the_oldest_headers_and_replaces_what_is_stale(tmp_path, monkeypatch):
-    backend = runpy.run_path(str(ROOT / "tools/build_backend.py"))["digest"].__globals__
-    needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    (oldest,) = re.findall(r"\bjax>=([\d.]+)", " ".join(needed))
-    assert backend["HEADERS"][0].startswith(f"jaxlib=={oldest};")
-
-    compiler = tmp_path / "compiler"  # which writes its options, and notes its target
-    compiler.write_text('#!/bin/sh\nfor last; do :; done\necho "$@" >"$last"; echo "$last" >>log')
-    compiler.chmod(0o755)
-    header = tmp_path / "jaxlib/include/xla/ffi/api/c_api.h"
-    header.parent.mkdir(parents=True)
-    (tmp_path / "native").mkdir()
-    backend |= {"COMPILER": os.fspath(compiler), "FOLDER": Path("native"), "SETS": {}}
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(jaxlib.__spec__, "origin", os.fspath(tmp_path / "jaxlib/__init__.py"))
-
-    def build(changed=None):
-        Path("log").write_text("")
-        if changed is not None:
-            changed.write_text("changed")
-            os.utime(changed, (0, 0))  # as pip unpacks it
-        backend["compile_products"]()
-        return sorted(Path(line).name.split(".")[0] for line in Path("log").read_text().split())
-
-    assert build() == ["_calls", "_plain"]
-    assert build() == []
-    assert build(header) == ["_calls"]
-    assert build(Path("native/lstm.cpp")) == ["_calls", "_plain"]
