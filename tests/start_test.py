@@ -1,9 +1,9 @@
 """Help, configurations and subpackages start without JAX and what only some commands need."""
 
 import importlib
-import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -42,15 +42,21 @@ def test_each_name_that_a_package_offers_is_there(package):
         assert getattr(module, name).__name__.rpartition(".")[2] == name
 
 
-FEW_PACKAGES = """
-import importlib.machinery, importlib.metadata as installed, re, sys
+PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
+# Hides all packages but the required ones and their dependencies, and what Python lacks on Windows.
+ONLY_REQUIRED = """
+import importlib.machinery, importlib.metadata as installed, importlib.util, signal, subprocess, sys
+from packaging.requirements import Requirement
 
-def with_needs(name):
-    needs = [line for line in installed.requires(name) or () if ";" not in line]
-    names = (re.match(r"[\\w.-]+", line)[0] for line in needs)
-    return {installed.distribution(name).name}.union(*map(with_needs, names))
+def with_needs(lines):
+    names = set()
+    for requirement in map(Requirement, lines):
+        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
+            package = installed.distribution(requirement.name)
+            names |= {package.name} | with_needs(package.requires or ())
+    return names
 
-present = set().union(*map(with_needs, sys.argv[1:]), {"gossamer"})
+present = with_needs(sys.argv[1:]) | {"gossamer"}
 owners = installed.packages_distributions()
 absent = {top for top, names in owners.items() if not present & {*names}}
 find = importlib.machinery.PathFinder.find_spec
@@ -58,7 +64,17 @@ importlib.machinery.PathFinder.find_spec = lambda name, *rest: (
     None if name in absent else find(name, *rest)
 )
 assert not importlib.util.find_spec("flax")
-
+sys.modules |= dict.fromkeys(["fcntl", "resource"])
+del signal.SIGPIPE
+"""
+TRANSCRIBE = """
+import gossamer.speech.whisper._recognizer, huggingface_hub
+from gossamer.core.quantization import quantize_pretrained
+from gossamer.cli.main import main
+assert main(["transcribe", "--example"]) == 0
+assert main(["evaluate", "hybrid"]) == 2
+"""
+TRANSFORMS = """
 import jax, jax.numpy as jnp, optax
 from gossamer.core import gossip, learners
 from gossamer.core.gossip import bias_correction, local_sgd, push_sum, topology
@@ -76,10 +92,35 @@ print(round(float(network.apply(*load("network.safetensors", params), x).mean())
 """
 
 
+def requirements_of(group: str) -> list[str]:
+    """The requirements of a dependency group, with those of the groups that it includes."""
+    requirements = []
+    for entry in tomllib.loads(PYPROJECT.read_text())["dependency-groups"][group]:
+        is_group = isinstance(entry, dict)
+        requirements += requirements_of(entry["include-group"]) if is_group else [entry]
+    return requirements
+
+
+def run_with_group(group: str, code: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", ONLY_REQUIRED + code, *requirements_of(group)]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True)
+
+
 @pytest.mark.checkout
-def test_transforms_and_quantize_need_the_few_packages_of_the_manual(tmp_path):
-    manual = (Path(__file__).parents[1] / "BUILD.md").read_text(encoding="utf-8")
-    (packages,) = re.findall(r"pip install (jax optax .*)\n *pip install --no-deps", manual)
-    command = [sys.executable, "-c", FEW_PACKAGES, *packages.split()]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+def test_the_groups_repeat_dependencies_with_their_bounds_and_markers():
+    dependencies = tomllib.loads(PYPROJECT.read_text())["project"]["dependencies"]
+    assert set(requirements_of("transcribe")) < set(dependencies)
+
+
+@pytest.mark.checkout
+def test_transforms_and_quantize_need_their_group_alone(tmp_path):
+    done = run_with_group("transforms", TRANSFORMS, tmp_path)
     assert done.stdout == "16.0\n", done.stderr
+
+
+@pytest.mark.checkout
+def test_transcribing_needs_its_group_alone_and_other_commands_say_what_they_miss(tmp_path):
+    done = run_with_group("transcribe", TRANSCRIBE, tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert "please enter your password" in done.stdout
+    assert "gossamer: this command needs " in done.stderr
