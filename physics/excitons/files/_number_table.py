@@ -10,6 +10,7 @@ import dataclasses
 import itertools
 import os
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Callable, Sequence
 
@@ -40,6 +41,11 @@ _LONGEST_TITLE = 300  # characters: a longer cell is prose, and names no column
 _LONGEST_UNIT = 6  # characters, as in "counts"
 _STATE_WEIGHT = 10  # tables of lines are short, and a state is a surer sign of data than numbers
 _REMEDY = "remove or mend them"
+# The minus of typesetting, and the full-width characters that Chinese and Japanese keyboards give.
+_ASCII_FORMS = {ord("\N{MINUS SIGN}"): "-"} | {
+    ord(unicodedata.lookup(f"FULLWIDTH {unicodedata.name(plain)}")): plain
+    for plain in "0123456789+-.()[]"
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -136,7 +142,7 @@ def refuse_failed(table: NumberTable, column: int) -> None:
 def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
     def of_cells(rows: list[table_source.Row]) -> _Layout:
         lines = [
-            _make_line(number, "\t".join(cells), list(map(_plain_minus, cells)), states)
+            _make_line(number, "\t".join(cells), list(map(_to_ascii, cells)), states)
             for number, cells in rows
         ]
         return _find_layout("", lines)
@@ -149,7 +155,7 @@ def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
     if "\0" in source.text:
         raise ValueError(f"{path}: is no text in UTF-8; export the data as text, such as CSV.")
     limits.check_digits(path, source.text)
-    written = re.split(r"\r\n?|\n", _plain_minus(source.text))
+    written = re.split(r"\r\n?|\n", _to_ascii(source.text))
     texts = [(number, text.strip(" ")) for number, text in enumerate(written, start=1)]
 
     def split_by(name: str, split: Callable[[str], list[str]]) -> _Layout:
@@ -162,8 +168,9 @@ def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
     return max(layouts, key=lambda layout: len(layout.rows))
 
 
-def _plain_minus(text: str) -> str:
-    return text.replace("\u2212", "-")
+def _to_ascii(text: str) -> str:
+    """A text with the ASCII forms of digits, signs and brackets."""
+    return text.translate(_ASCII_FORMS)
 
 
 def _unquote(cells: list[str]) -> list[str]:

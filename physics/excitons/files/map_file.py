@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ....core.files.table_file import fold_name
 from ...units import PLANCK
 from ._cells import to_number
 from ._number_table import NumberTable, find_marks, find_table
@@ -114,7 +115,9 @@ def read_map(
         energy, volts = _interpret(axes, near, unit, notes)
         return PhotocurrentMap(*_arrange(energy, volts, current, notes), notes)
     except ValueError as error:
-        raise ValueError(f"{path}: {error}") from None
+        # What was left out may be the cause, such as biases that have a unit in each cell.
+        left_out = "".join(f" Note: {note}." for note in cells.notes)
+        raise ValueError(f"{path}: {error}{left_out}") from None
 
 
 def _to_numbers(cells: NumberTable, decimal_mark: str, is_matrix: bool) -> _Table:
@@ -159,8 +162,9 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
         raise ValueError(f"has several columns of voltages that vary, {listed}; leave one of them.")
     others = [at for at in range(len(names)) if at not in energies + biases]
     if column is not None:
+        wanted = fold_name(column)
         found = [
-            at for at in others if column.lower() in (names[at].lower(), str(table.columns[at] + 1))
+            at for at in others if wanted in (fold_name(names[at]), str(table.columns[at] + 1))
         ]
     else:
         found = [at for at in others if kinds[at] == "current"]

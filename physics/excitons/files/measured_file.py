@@ -1,19 +1,19 @@
 """Reads measured lines and spectra of excitons, as instruments, spreadsheets and people save them.
 
 The file is a workbook, or text whose cells are separated by tabs, semicolons, commas or spaces; a
-decimal comma, comment lines and text below the numbers are understood.
-
-The last line of text above the numbers names the columns
-and their units.  Columns of words and rows that are not used are named in notes; damaged rows and
-ambiguous files are rejected.
+decimal comma, comment lines and text below the numbers are understood. The last line of text above
+the numbers names the columns and their units. Columns of words and rows that are not used are named
+in notes; damaged rows and ambiguous files are rejected.
 """
 
+import dataclasses
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 
+from ....core.files.table_file import fold_name
 from ....core.files.text_file import name_lines
 from ...units import PLANCK as PLANCK
 from ..fitting import Line
@@ -28,6 +28,7 @@ from ._number_table import SEPARATORS as SEPARATORS
 from ._number_table import NumberTable, find_marks, find_table, refuse_failed
 
 PLAUSIBLE = (300.0, 10_000.0)  # photon energies, meV
+_LARGEST_ERROR = 100.0  # meV: near the distance from 1s to 2s, so a larger one has a wrong unit
 _NO_NUMBERS = (
     "has no rows of numbers; it must have columns such as `state, energy (meV)` or "
     "`energy (eV), absorption`."
@@ -40,6 +41,20 @@ class Measured(NamedTuple):
     lines: list[Line]
     spectra: list[Spectrum]
     notes: list[str]  # assumptions that were made
+
+
+@dataclasses.dataclass(frozen=True)
+class _Columns:
+    """The numbers of a table as one decimal mark gives them; keys are indices of its columns."""
+
+    table: NumberTable
+    decimal_mark: str
+    values: dict[int, np.ndarray]  # [rows] as written, NaN for gaps; not the column of states
+    kinds: dict[int, str | None]  # what the titles name, as keys of `NAMES`
+    axis: int  # the column of the energies or wavelengths
+    is_wavelength: bool
+    axis_factor: float  # from the unit of that column to meV, or to nm
+    energy: np.ndarray  # [rows], meV
 
 
 def read(
@@ -89,80 +104,114 @@ def _interpret(
     column: str | None,
 ) -> Measured:
     """Lines if there is a column of states, else spectra."""
-    columns = list(zip(*table.rows, strict=True))
-    states = [at for at, cells in enumerate(columns) if any(map(STATE.fullmatch, cells))]
-    if len(states) > 1:
+    cells = list(zip(*table.rows, strict=True))
+    of_states = [index for index, each in enumerate(cells) if any(map(STATE.fullmatch, each))]
+    if len(of_states) > 1:
         raise ValueError(f"{table.path}: has several columns of states; leave one of them.")
     values = {
-        at: np.array([to_number(cell, mark) for cell in cells])
-        for at, cells in enumerate(columns)
-        if at not in states
+        index: np.array([to_number(cell, mark) for cell in each])
+        for index, each in enumerate(cells)
+        if index not in of_states
     }
+    kinds = {index: kind_of(table.header[index]) if table.header else None for index in values}
+    axis = _find_axis(table, kinds)
+    refuse_failed(table, axis)
+
     notes = [*table.notes]
-    kinds = {at: kind_of(table.header[at]) if table.header else None for at in values}
-    energies = [at for at, kind in kinds.items() if kind in ("energy", "wavelength")]
-    photon = [at for at in energies if "photon" in table.header[at].lower()]
-    place = (photon or energies or [min(values)])[0]
-    if len(photon or energies) > 1:
+    title = table.header[axis] if table.header else ""
+    base_unit, factor = _energy_unit(table.path, title, unit, bool(of_states), notes)
+    is_wavelength = base_unit == "nm"
+    energy = PLANCK / (values[axis] * factor) if is_wavelength else values[axis] * factor
+    _check_energies(table, energy, values[axis], title)
+
+    columns = _Columns(table, mark, values, kinds, axis, is_wavelength, factor, energy)
+    if of_states:
+        return Measured(_lines(columns, cells[of_states[0]], notes), [], notes)
+    return Measured([], _spectra(columns, fields, column, notes), notes)
+
+
+def _find_axis(table: NumberTable, kinds: dict[int, str | None]) -> int:
+    """The column that is named as energies or wavelengths, else the first one of numbers."""
+    energies = [index for index, kind in kinds.items() if kind in ("energy", "wavelength")]
+    of_photons = [index for index in energies if "photon" in table.header[index].lower()]
+    candidates = of_photons or energies or [min(kinds)]
+    if len(candidates) > 1:
         raise ValueError(f"{table.path}: has several columns of energies; leave one of them.")
-    refuse_failed(table, place)
-    title = table.header[place] if table.header else ""
-    kind, factor = _energy_unit(table.path, title, unit, bool(states), notes)
-    energy = PLANCK / (values[place] * factor) if kind == "nm" else values[place] * factor
-    _check_energies(table, energy, values[place], title)
-    if states:
-        return _lines(table, columns[states[0]], values, kinds, place, energy, factor, kind, notes)
-    spectra = _spectra(table, values, kinds, place, energy, mark, fields, column, notes)
-    return Measured([], [*spectra], notes)
+    return candidates[0]
 
 
-def _lines(table, states, values, kinds, place, energy, factor, kind, notes) -> Measured:
-    field, error = np.zeros(len(energy)), np.ones(len(energy))
+def _lines(columns: _Columns, states: Sequence[str], notes: list[str]) -> list[Line]:
+    """A line for each row that has a state of the series and an energy; adds to `notes`."""
+    table, energy = columns.table, columns.energy
     is_named = np.array([bool(STATE.fullmatch(state)) for state in states])
-    used = is_named & np.isfinite(energy)
-    if not used.any():
+    is_used = is_named & np.isfinite(energy)
+    if not is_used.any():
         raise ValueError(f"{table.path}: has no row with both a state and an energy.")
     _note_rows(table, ~is_named, "no state of the series", notes)
-    _note_rows(table, is_named & ~used, "no energy", notes)
-    for at, what in kinds.items():
-        if at == place or what in ("computed", "shape"):
+    _note_rows(table, is_named & ~is_used, "no energy", notes)
+
+    field, error = np.zeros(len(energy)), np.ones(len(energy))
+    kinds = list(columns.kinds.values())
+    for index, kind in columns.kinds.items():
+        if index == columns.axis or kind in ("computed", "shape"):
             continue
-        title = table.header[at] if table.header else f"number {at + 1}"
-        found = split_title(title)[1]
-        if what and [*kinds.values()].count(what) > 1:
-            raise ValueError(f"{table.path}: has several columns of {what}s; leave one of them.")
-        if what == "field":
-            if np.isnan(values[at][used]).any():
-                line = table.numbers[int(np.argmax(np.isnan(values[at]) & used))]
-                raise ValueError(f"{table.path}, line {line}: has no field; write 0 if it was off.")
-            if found and found[0] != "V/um":
-                raise ValueError(_unknown_unit(table.path, title, "V/um"))
-            if not found:
-                notes.append(f"column {title!r} has no unit: read in V/um")
-            field = values[at] * (found[1] if found else 1.0)
-        elif what == "error":
-            scale = energy / values[place] if kind == "nm" else found[1] if found else factor
-            error = values[at] * scale  # of a wavelength, dE = E dlambda / lambda
-            if len(bad := np.flatnonzero(used & ~((error > 0) & (error < 100)))):
-                raise ValueError(
-                    f"{table.path}, line {table.numbers[bad[0]]}: errors must be above 0 and below "
-                    f"100 meV, got {error[bad[0]]:g} meV in column {title!r}; give each line one, "
-                    "and name their unit in the header."
-                )
+        if kind and kinds.count(kind) > 1:
+            raise ValueError(f"{table.path}: has several columns of {kind}s; leave one of them.")
+        if kind == "field":
+            field = _read_fields(columns, index, is_used, notes)
+        elif kind == "error":
+            error = _read_errors(columns, index, is_used)
         else:
+            title = table.header[index] if table.header else f"number {index + 1}"
             raise ValueError(
                 f"{table.path}: column {title!r} is not understood; name the columns state, "
                 "energy (meV), field (V/um) and error (meV), and remove others."
             )
-    if "error" not in kinds.values():
+    if "error" not in kinds:
         notes.append("no column of errors: 1 meV for each line")
-    columns = (each.tolist() for each in (energy, field, error))
-    lines = [
-        Line(state.lower(), *row)
-        for is_used, state, *row in zip(used, states, *columns, strict=True)
-        if is_used
+    return [
+        Line(states[row].lower(), float(energy[row]), float(field[row]), float(error[row]))
+        for row in np.flatnonzero(is_used).tolist()
     ]
-    return Measured(lines, [], notes)
+
+
+def _read_fields(
+    columns: _Columns, index: int, is_used: np.ndarray, notes: list[str]
+) -> np.ndarray:
+    """The fields `[rows]` of a column in V/um; each used row must have one."""
+    table, values = columns.table, columns.values[index]
+    if len(gaps := np.flatnonzero(np.isnan(values) & is_used)):
+        line = table.numbers[gaps[0]]
+        raise ValueError(f"{table.path}, line {line}: has no field; write 0 if it was off.")
+    title = table.header[index]
+    _, unit = split_title(title)
+    if unit is None:
+        notes.append(f"column {title!r} has no unit: read in V/um")
+        return values
+    base_unit, factor = unit
+    if base_unit != "V/um":
+        raise ValueError(_unknown_unit(table.path, title, "V/um"))
+    return values * factor
+
+
+def _read_errors(columns: _Columns, index: int, is_used: np.ndarray) -> np.ndarray:
+    """The errors `[rows]` of a column in meV; without a unit, they have that of the energies."""
+    table = columns.table
+    title = table.header[index]
+    _, unit = split_title(title)
+    if columns.is_wavelength:
+        factor = columns.energy / columns.values[columns.axis]  # dE = E dlambda / lambda
+    else:
+        factor = columns.axis_factor if unit is None else unit[1]
+    errors = columns.values[index] * factor
+    is_plausible = (errors > 0) & (errors < _LARGEST_ERROR)
+    if len(bad := np.flatnonzero(is_used & ~is_plausible)):
+        raise ValueError(
+            f"{table.path}, line {table.numbers[bad[0]]}: errors must be above 0 and below "
+            f"{_LARGEST_ERROR:g} meV, got {errors[bad[0]]:g} meV in column {title!r}; give each "
+            "line one, and name their unit in the header."
+        )
+    return errors
 
 
 def _note_rows(table: NumberTable, unused: np.ndarray, reason: str, notes: list[str]) -> None:
@@ -172,50 +221,60 @@ def _note_rows(table: NumberTable, unused: np.ndarray, reason: str, notes: list[
 
 
 def _spectra(
-    table, values, kinds, place, energy, mark, fields, column, notes
-) -> Iterator[Spectrum]:
-    """A spectrum for each column but that of energies, in ascending order of energy."""
-    headers = table.header or [f"column {at + 1}" for at in range(len(table.rows[0]))]
-    signals = [at for at in values if at != place]
+    columns: _Columns, fields: Sequence[float] | None, column: str | None, notes: list[str]
+) -> list[Spectrum]:
+    """A spectrum for each column but the axis, in ascending order of energy; adds to `notes`."""
+    table, energy = columns.table, columns.energy
+    titles = table.header or [f"column {index + 1}" for index in range(len(table.rows[0]))]
+    signals = [index for index in columns.values if index != columns.axis]
     if column is not None:
-        signals = [at for at in signals if headers[at].lower() == column.lower()]
+        signals = [index for index in signals if fold_name(titles[index]) == fold_name(column)]
         if not signals:
-            raise ValueError(f"{table.path}: `--column` must be one of {', '.join(headers)}.")
-    if any(kinds[at] == "field" for at in signals):
+            raise ValueError(f"{table.path}: `--column` must be one of {', '.join(titles)}.")
+    if any(columns.kinds[index] == "field" for index in signals):
         raise ValueError(f"{table.path}: give each field a column of its own, as `2 V/um`.")
-    named = [field_of(headers[at]) for at in signals]
-    given = [to_number(number, mark) * factor for number, factor in named if number]
-    if fields is not None:
-        given = [*fields]
-    if len(signals) == 1 and not given:
-        given = [0.0]
+
+    if fields is None:
+        named = (field_of(titles[index]) for index in signals)
+        mark = columns.decimal_mark
+        fields = [to_number(number, mark) * factor for number, factor in named if number]
+    if len(signals) == 1 and len(fields) == 0:
+        fields = [0.0]
         notes.append("the header names no field: taken as 0; `--field` names another")
-    if len(given) != len(signals):
-        names = ", ".join(repr(headers[at]) for at in signals[:4])
+    if len(fields) != len(signals):
+        names = ", ".join(repr(titles[index]) for index in signals[:4])
         raise ValueError(
             f"{table.path}: has {len(signals)} columns besides the energies ({names}) and "
-            f"{len(given)} fields; choose a column by `--column`, or give a field for each by "
+            f"{len(fields)} fields; choose a column by `--column`, or give a field for each by "
             "`--field 0:20:10`, or in the header as `10 kV/cm`."
         )
-    for at, field in zip(signals, given, strict=True):
-        valid = np.isfinite(energy) & np.isfinite(values[at])
-        _note_rows(table, ~valid, f"no value of {headers[at]!r}", notes)
-        order = np.argsort(energy[valid], kind="stable")
-        yield Spectrum(field, energy[valid][order], values[at][valid][order], headers[at])
+
+    spectra = []
+    for index, field in zip(signals, fields, strict=True):
+        values = columns.values[index]
+        is_valid = np.isfinite(energy) & np.isfinite(values)
+        _note_rows(table, ~is_valid, f"no value of {titles[index]!r}", notes)
+        order = np.argsort(energy[is_valid], kind="stable")
+        spectra.append(
+            Spectrum(field, energy[is_valid][order], values[is_valid][order], titles[index])
+        )
+    return spectra
 
 
-def _energy_unit(path, title: str, unit: str | None, lines: bool, notes) -> tuple[str, float]:
+def _energy_unit(
+    path: str | os.PathLike[str], title: str, unit: str | None, has_states: bool, notes: list[str]
+) -> tuple[str, float]:
     """The base unit of the energy column, meV or nm, and the conversion factor."""
-    found = split_title(unit or title)[1]
-    if found and found[0] != "V/um":
-        return found
-    if unit is None and lines and kind_of(title) == "energy":
+    _, named = split_title(unit or title)
+    if named and named[0] != "V/um":
+        return named
+    if unit is None and has_states and kind_of(title) == "energy":
         notes.append(f"column {title!r} has no unit: read in meV")
         return "meV", 1.0
     raise ValueError(_unknown_unit(path, title, "meV, eV or nm"))
 
 
-def _unknown_unit(path, title: str, units: str) -> str:
+def _unknown_unit(path: str | os.PathLike[str], title: str, units: str) -> str:
     column = f"column {title!r}" if title else "the first column"
     remedy = "" if units == "V/um" else ", or by `--unit`"
     return f"{path}: {column} has no unit of {units}; name it in the header{remedy}."
