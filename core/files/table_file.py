@@ -6,8 +6,8 @@ names. Cells may be quoted, as by the module `csv`; between tabs, a quote that d
 end of its cell is literal. An apostrophe that escapes a leading ``=``, ``+``, ``-`` or ``@`` is
 dropped. `table_source` has the formats, `text_file` the encodings.
 
-Texts may begin with ``#``, so below the header a line is a comment only if it cannot be a row.
-Every line that is left out is named on standard error.
+Texts may begin with ``#``, so below the header a comment begins with ``#`` and a space, and has no
+separators but the commas of a sentence. Every line that is left out is named on standard error.
 """
 
 import csv
@@ -70,6 +70,7 @@ def read(
     columns: Collection[str],
     *,
     aliases: Mapping[str, str] | None = None,
+    any_of: Collection[str] = (),
     rules: TableRules = CURRENT_RULES,
 ) -> list[Line]:
     """Parses the non-blank lines of a table.
@@ -78,6 +79,7 @@ def read(
         path: the file.
         columns: names in lower case, all of which the header must have.
         aliases: alternative column names, used where the usual one is absent.
+        any_of: further names, of which the header must have at least one.
         rules: those of the release that began a run on the table.
 
     Raises:
@@ -88,17 +90,23 @@ def read(
         'positive'
     """
     aliases = aliases or {}
+    choices = [[column] for column in columns]
+    if any_of:
+        choices.append(list(any_of))
     required = [
-        {column, *(alias for alias, usual in aliases.items() if usual == column)}
-        for column in columns
+        {*names, *(alias for alias, usual in aliases.items() if usual in names)}
+        for names in choices
     ]
     table = read_table(path, required, rules=rules)
     header = _resolve_aliases(table.header, aliases)
     if missing := [name for name in columns if name not in header]:
         raise ValueError(
-            f"{path}: the first line must name the columns {', '.join(columns)}, separated by "
+            f"{path}: the header must name the columns {', '.join(columns)}, separated by "
             f"tabs, commas or semicolons; {', '.join(missing)} is not among {header!s:.80}."
         )
+    if any_of and set(any_of).isdisjoint(header):
+        wanted = " or ".join(f"`{name}`" for name in any_of)
+        raise ValueError(f"{path}: the header must name a column {wanted}, got {header!s:.80}.")
     return [
         Line(number, {name: cell for name, cell in zip(header, cells, strict=True) if cell})
         for number, cells in table.rows
@@ -196,7 +204,7 @@ def _split_top(
             limits.check_cells(path, 1, 1 + max(map(line.count, separators)))
         is_first = False
         uncommented = line.lstrip("# ")  # NumPy writes the header as a comment
-        spellings = (uncommented, line) if rules.uncomments_header else (line, uncommented)
+        spellings = (uncommented, line) if rules.knows_comments else (line, uncommented)
         readings = [
             _Candidate(number, table_source.split_line(written, separator), line, separator)
             for written in spellings
@@ -268,22 +276,27 @@ def _read_rows(
     width = len(header.cells)
     body = "".join(text.split("\n", header.number)[header.number :])
     rows, comments, doubtful, faults = [], [], [], []
-    for number, cells in _split_body(path, body, header, rules):
-        # A space follows the commas of a sentence, but seldom those between cells.
-        is_sentence = len(cells) != width and all(cell[:1] in ("", " ") for cell in cells[1:])
-        cells = [cell.strip() for cell in cells]
+    # Where the header has a space after each separator, a row looks like a sentence too.
+    can_tell_sentences = rules.knows_comments and not _is_prose(header.text, header.separator)
+    for number, written in _split_body(path, body, header, rules):
+        cells = [cell.strip() for cell in written]
         if not any(cells):
             continue
-        if len(cells) >= width and not any(cells[width:]):
+        fits = len(cells) >= width and not any(cells[width:])
+        has_further_cells = any(cells[1:])
+        has_mark = bool(_COMMENT.match(cells[0]))
+        # A space follows the commas of a sentence, but seldom those between cells.
+        is_sentence = all(cell[:1] in ("", " ") for cell in written[1:])
+        if has_mark and is_sentence and (not fits or (can_tell_sentences and has_further_cells)):
+            comments.append(number)
+        elif fits:
             if rules.drops_apostrophes:
                 cells = [texts.read_cell(cell) for cell in cells]
             rows.append((number, cells[:width]))
-            if _COMMENT.match(cells[0]) and any(cells[1:]):
+            if has_mark and has_further_cells:
                 doubtful.append(number)
-        elif _COMMENT.match(cells[0]) and is_sentence:
-            comments.append(number)
         else:
-            faults.append((number, f"has {len(cells)} cells, the first line {width}"))
+            faults.append((number, f"has {len(cells)} cells, the header {width}"))
     refuse(path, faults)
     if comments:
         tell(path, f"left out as comments: {name_lines(comments)}.")
@@ -341,8 +354,11 @@ def _without_repeated_headers(
     if _count_filled(header) == 1:  # a single cell may well be a text
         return rows
 
+    def unmarked(first_cell: str) -> str:
+        return first_cell.lstrip("\ufeff# ")  # each file may have a byte-order mark
+
     def is_header(cells: list[str]) -> bool:
-        return cells[1:] == header[1:] and cells[0].lstrip("\ufeff") == header[0]
+        return cells[1:] == header[1:] and unmarked(cells[0]) == unmarked(header[0])
 
     if repeated := [number for number, cells in rows if is_header(cells)]:
         tell(path, f"left out for repeating the header: {name_lines(repeated)}.")

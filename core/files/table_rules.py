@@ -42,8 +42,11 @@ class TableRules(enum.IntEnum):
         return self >= TableRules.V0_4
 
     @property
-    def uncomments_header(self) -> bool:
-        """Whether ``# split,text`` names the column "split"; otherwise it is "# split"."""
+    def knows_comments(self) -> bool:
+        """Whether ``# `` marks a comment even in a line that has a cell for each column.
+
+        Then ``# split,text`` names the column "split", and ``# day two, late`` is no row.
+        """
         return self >= TableRules.V0_4
 
     @property

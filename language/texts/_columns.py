@@ -152,7 +152,7 @@ def assign_roles(
         elif role in roles or names.get(role):
             remedy = f"; name its column by `{option.format(role)}`" if option else ""
             raise ValueError(
-                f"{path}: the first line must name the columns {', '.join(roles)}, but "
+                f"{path}: the header must name the columns {', '.join(roles)}, but "
                 f"{names.get(role) or role} is not among {cells.header!s:.200}{remedy}."
             )
     numbers = [number for number, _ in cells.rows]

@@ -47,6 +47,7 @@ ALIASES = {
     "speaker_id": "speaker",
 }
 JSON = (".jsonl", ".json", ".jsonl.gz")
+_PEEKED_BYTES = 1 << 16  # hundreds of lines, which suffice to tell the format of a list
 _TIMES = ("start", "end", "duration")
 # Columns of words. Not so paths, whose accents must be in the form that they have on the disk.
 _WORDS = ("text", "speaker")
@@ -77,9 +78,9 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     elif _is_ljspeech(path):
         return _ljspeech(path)
     else:
-        lines = table_file.read(path, ["text"], aliases=ALIASES, rules=rules)
-        if lines and not {"audio", "name"} & set().union(*(cells for _, cells in lines)):
-            raise ValueError(f"{path}: the first line must name a column `audio`.")
+        lines = table_file.read(
+            path, ["text"], aliases=ALIASES, any_of=("audio", "name"), rules=rules
+        )
     lines = [(number, _clean(columns, rules)) for number, columns in lines]
     if not path.name.endswith(JSON):
         _set_points([columns for _, columns in lines if isinstance(columns, dict)])
@@ -235,10 +236,11 @@ def _tell_unused(path: pathlib.Path, lines: list[tuple[int, Columns | ValueError
 def _is_ljspeech(path: pathlib.Path) -> bool:
     """Whether a file has LJSpeech's three columns, ``name|text|normalized text``."""
     with path.open("rb") as file:
-        first = file.readline(1 << 16)
-    if table_source.is_binary(first):
+        first, further = file.readline(_PEEKED_BYTES), file.read(_PEEKED_BYTES)
+    if table_source.is_binary(first) or first.lower().startswith(b"audio"):
         return False
-    return first.count(b"|") == 2 and not first.lower().startswith(b"audio")
+    is_title = bool(further.strip()) and b"|" not in further  # as "Calls | March | final"
+    return first.count(b"|") == 2 and not is_title
 
 
 def _ljspeech(path: pathlib.Path) -> Lines:

@@ -7,12 +7,14 @@ release read.
 import json
 from pathlib import Path
 
+import openpyxl
 import pytest
 import safetensors
 import safetensors.numpy
 
 from gossamer.cli.main import main
-from gossamer.core.files.table_rules import CURRENT_RULES
+from gossamer.core.files import table_file
+from gossamer.core.files.table_rules import CURRENT_RULES, TableRules
 from gossamer.core.runs import data_digest, run_folder
 from gossamer.language.classification import _reading, classifier, training
 from gossamer.language.config import EncoderConfig, LanguageRun
@@ -53,6 +55,31 @@ def begin(release, stored):
     (RUN / "config.json").write_text(json.dumps(stored))
     if release != "0.1.0":
         (RUN / data_digest.FILE).write_text("{}")
+
+
+def cells_of(path, rules):
+    return [line.cells for line in table_file.read(path, ["text"], rules=rules)]
+
+
+def test_comments_and_repeated_headers_stay_rows_for_0_3_0():
+    Path("a.csv").write_text("# id,text\n1,good\n# day two, late\n# id,text\n")
+    assert cells_of("a.csv", TableRules.V0_3) == [
+        {"# id": "1", "text": "good"},
+        {"# id": "# day two", "text": "late"},
+        {"# id": "# id", "text": "text"},
+    ]
+    assert cells_of("a.csv", CURRENT_RULES) == [{"id": "1", "text": "good"}]
+
+
+def test_the_first_sheet_stays_that_of_0_3_0_though_hidden():
+    book = openpyxl.Workbook()
+    for title in ("hidden", "visible"):
+        sheet = book.create_sheet(title)
+        sheet.sheet_state = title
+        sheet["A1"], sheet["A2"] = "text", title
+    book.save("a.xlsx")
+    assert cells_of("a.xlsx", TableRules.V0_3) == [{"text": "hidden"}]
+    assert cells_of("a.xlsx", CURRENT_RULES) == [{"text": "visible"}]
 
 
 @pytest.mark.parametrize("release", READ)

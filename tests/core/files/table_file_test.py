@@ -50,11 +50,11 @@ def test_line_breaks_in_quotes_and_blank_lines(tmp_path):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"", "line must name the columns text, label.*; text, label is not among"),
+        (b"", "header must name the columns text, label.*; text, label is not among"),
         (b"words,label\na,b\n", r"text is not among \['words', 'label'\]"),
         (
             b"text,label\na,b\nc,d,e\nf\n",
-            "line 3 has 3 cells, the first line 2; line 4 has 1 cells",
+            "line 3 has 3 cells, the header 2; line 4 has 1 cells",
         ),
         (b"text,label\n" + b"a\n" * 9, "line 6 has 1 cells, .*; and 4 more lines"),
         (b'text,label\n"a" b,c\n', "line 2: has a quotation mark within a cell"),

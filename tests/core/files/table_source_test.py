@@ -1,8 +1,10 @@
 """Texts, recordings, spectra and maps: a table gives the same, however it was saved."""
 
 import datetime
+import re
 import tracemalloc
 import unicodedata
+import zipfile
 
 import openpyxl
 import pyarrow
@@ -89,9 +91,14 @@ WAYS = {
     "sep=|": lambda rows: "sep=|\r\n" + as_text(rows, "|"),
     "title": lambda rows: "Results of March\n\n" + as_text(rows),
     "title with a comma": lambda rows: 'Results, "final\n' + as_text(rows),
+    "title with bars": lambda rows: "Results | March | final\n" + as_text(rows),
+    "title like a column": lambda rows: "Transcript\n\n" + as_text(rows),
     "title in cells": lambda rows: "Exported;2026-03-01\n;\n" + as_text(rows, ";"),
     "comment": lambda rows: "# exported 2026-03-01\n" + as_text(rows),
     "comment below": lambda rows: as_text([*rows[:2], ["# second day"], *rows[2:]], "\t"),
+    "comment as wide as a row": lambda rows: as_text(
+        [*rows[:2], ["# second day", *[" and more"] * (len(rows[0]) - 1)], *rows[2:]]
+    ),
     "commented header": lambda rows: "# " + as_text(rows),
     "remarks": lambda rows: as_text(with_remarks(rows)),
     "error cells": lambda rows: as_text([*rows, ["#N/A"] * 2 + [""] * (len(rows[0]) - 2)]),
@@ -121,6 +128,16 @@ def test_texts_that_begin_with_a_hash_are_rows(tmp_path, capsys):
     told = capsys.readouterr().err
     assert "left out above the header: line 1." in told
     assert "left out as comments: line 6." in told
+
+
+def test_a_row_is_no_comment_where_spaces_follow_all_separators(tmp_path, capsys):
+    assert texts_of(save(tmp_path / "a.csv", as_text(TEXTS, ", "))) == TEXTS[1:]
+    assert "read as rows, not as comments" in capsys.readouterr().err
+
+
+def test_a_workbook_with_only_hidden_cells_is_refused(tmp_path):
+    with pytest.raises(ValueError, match="only hidden sheets hold anything"):
+        texts_of(save(tmp_path / "a.xlsx", {"old": TEXTS, "empty": []}))
 
 
 @pytest.mark.parametrize(
@@ -196,6 +213,26 @@ def test_a_damaged_first_row_of_a_map_is_no_header(tmp_path, rows):
         read_map(path)
 
 
+def test_full_width_digits_and_brackets(tmp_path):
+    full_width = {ord(plain): ord(plain) + 0xFEE0 for plain in "0123456789.()"}
+    typed = save(tmp_path / "typed.csv", as_text(SPECTRUM).translate(full_width))
+    assert spectrum_of(typed) == spectrum_of(save(tmp_path / "clean.csv", as_text(SPECTRUM)))
+
+
+def test_a_column_is_chosen_by_either_form_of_its_accents(tmp_path):
+    name, decomposed = "intensit\u00e9", "intensite\u0301"
+    path = save(tmp_path / "a.csv", as_text([("energy (eV)", decomposed), *SPECTRUM[1:]]))
+    assert read_spectra(path, column=name).spectra[0].values.tolist() == [0.1, 0.4, 0.2]
+    save(path, as_text([(*MAP[0][:2], decomposed), *POINTS]))
+    assert read_map(path, column=name).current[0].tolist() == [1.8, 1.85, 1.9]
+
+
+def test_a_map_that_fails_names_the_columns_that_it_left_out(tmp_path):
+    rows = [MAP[0], *((f"{bias} V", *others) for bias, *others in POINTS)]
+    with pytest.raises(ValueError, match=r"column 'bias \(V\)' holds words"):
+        read_map(save(tmp_path / "a.csv", as_text(rows)))
+
+
 def test_notes_name_what_measurements_lose(tmp_path):
     path = save(tmp_path / "a.csv", as_text(with_remarks(MAP)))
     assert read_map(path).notes == ["column 'remark' holds words and is not used"]
@@ -231,3 +268,28 @@ def test_parquet_is_measured_as_it_unpacks(tmp_path, monkeypatch, encoding):
         assert tracemalloc.get_traced_memory()[1] < 5e6  # refused before the cells are copied
     finally:
         tracemalloc.stop()
+
+
+def share_text(source, target, placeholder, text):
+    """Copies a workbook; cells with a placeholder refer to one copy of a text, as in Excel."""
+    standard = "application/vnd.openxmlformats-officedocument.spreadsheetml"
+    listed = (
+        f'<Override PartName="/xl/shared.xml" ContentType="{standard}.sharedStrings+xml"/></Types>'
+    )
+    inline = f't="inlineStr"><is><t>{placeholder}</t></is>'
+    schema = "http://schemas.openxmlformats.org/spreadsheetml/2006/main"
+    with zipfile.ZipFile(source) as old, zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as new:
+        for name in old.namelist():
+            part = re.sub("<Override[^>]*sharedStrings[^>]*>", "", old.read(name).decode())
+            new.writestr(name, part.replace(inline, 't="s"><v>0</v>').replace("</Types>", listed))
+        new.writestr("xl/shared.xml", f'<sst xmlns="{schema}"><si><t>{text}</t></si></sst>')
+
+
+def test_a_workbook_is_measured_with_each_use_of_a_shared_text(tmp_path, monkeypatch):
+    path = tmp_path / "shared.xlsx"
+    inline = save(tmp_path / "inline.xlsx", {"data": [["text"], *[["long"]] * COPIES]})
+    share_text(inline, path, "long", LONG_TEXT)
+    assert table_file.read(path, ["text"])[-1] == (COPIES + 1, {"text": LONG_TEXT.strip()})
+    monkeypatch.setattr(limits, "UNPACKED", (1_000_000, 100))
+    with pytest.raises(ValueError, match="unpacks to more than 100 times"):
+        table_file.read(path, ["text"])

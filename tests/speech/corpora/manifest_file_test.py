@@ -105,10 +105,10 @@ def test_decomposed_and_composed_texts_are_one(tmp_path):
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [
-        ("a.tsv", "", "the first line must name the columns text"),
+        ("a.tsv", "", "the header must name the columns text"),
         ("a.tsv", "audio\ttext\n", "holds no usable line"),
-        ("a.tsv", "x.wav\thello\n", "the first line must name the columns text"),
-        ("a.tsv", "audio\ttext\nx.wav hello\n", "line 2 has 1 cells, the first line 2"),
+        ("a.tsv", "x.wav\thello\n", "the header must name the columns text"),
+        ("a.tsv", "audio\ttext\nx.wav hello\n", "line 2 has 1 cells, the header 2"),
         ("a.tsv", "audio\ttext\nx.wav\t\n", "line 2: `text` must be text, got None; fill it in"),
         ("a.tsv", "audio\ttext\nx.wav\t...\n", r"line 2: `text` must hold words, got '\.\.\.'"),
         ("a.tsv", "audio\ttext\tsplit\nx\ta\teval\n", "line 2: `split` must be one of train, dev"),
@@ -123,7 +123,7 @@ def test_decomposed_and_composed_texts_are_one(tmp_path):
         ("a.jsonl", '{"audio": "x", "text": "a"}\n{"audio"\n', "line 2: must be one JSON object"),
         ("a.jsonl", "[1]\n", "line 1: must be a JSON object, got list"),
         ("a.jsonl", '{"audio": 3, "text": "a"}\n', "line 1: `audio` must be text, got 3"),
-        ("a.csv", "text,split\na,dev\n", "the first line must name a column `audio`"),
+        ("a.csv", "text,split\na,dev\n", "the header must name a column `audio`"),
     ],
 )
 def test_broken_lists_get_one_line_with_file_and_line(tmp_path, name, content, message):
