@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+import time
 
 import jax
 import jax.numpy as jnp
@@ -19,6 +20,7 @@ N = 3
 BATCHES = np.random.default_rng(0).standard_normal((N, 3, 4, 6)).astype(np.float32)
 START = {"w": np.random.default_rng(1).standard_normal((N, 6, 6)).astype(np.float32) / 6.0}
 OPTIMIZER = optax.sgd(0.05, momentum=0.9)
+PATIENCE = 300.0  # seconds, which only a test that fails waits out
 
 
 @pytest.fixture(scope="module")
@@ -41,34 +43,52 @@ def make_gradient():
     return gradient
 
 
+def make_waiter(folder):
+    """``wait_for(name)`` returns once `folder` has that file, by which processes keep an order."""
+
+    def wait_for(name):
+        end = time.monotonic() + PATIENCE
+        while not (folder / name).exists():
+            assert time.monotonic() < end, f"{name} never came"
+            time.sleep(0.05)
+
+    return wait_for
+
+
 def make_killer(folder):
-    """Learner 1 kills itself once, in its fourth gradient; the others go on until it is back."""
-    killed, returned = folder / "killed", folder / "returned"
+    """Learner 1 kills itself once, in its fourth gradient.
+
+    The others make five updates each after that, say so, and wait until it has made two more.
+    """
+    wait_for = make_waiter(folder)
 
     def before_gradient(learner, step):
-        import time
-
-        if learner == 1 and step == 3 and not killed.exists():
-            killed.touch()
+        if learner == 1 and step == 3 and not (folder / "killed").exists():
+            (folder / "killed").touch()
             os.kill(os.getpid(), signal.SIGKILL)
         if learner == 1 and step == 5:
-            returned.touch()
-        if learner != 1 and step >= 10 and not returned.exists():
-            time.sleep(0.2)
+            (folder / "returned").touch()
+        if learner != 1 and step == 3:
+            wait_for("killed")
+        if learner != 1 and step == 8:
+            (folder / f"went-on-{learner}").touch()
+            wait_for("returned")
 
     return before_gradient
 
 
+def replay(trace):
+    start, key = jax.tree.map(jnp.asarray, START), jax.random.key(0)
+    state, _ = simulation.replay(trace, make_gradient(), OPTIMIZER, start, key, batches=BATCHES)
+    return state
+
+
 def run(**options):
-    key = jax.random.key(0)
-    start = jax.tree.map(jnp.asarray, START)
-    graph = topology.ring(N)
-    gradient = make_gradient()
+    start, key, graph = jax.tree.map(jnp.asarray, START), jax.random.key(0), topology.ring(N)
     found = ray_runtime.run_ray(
-        gradient, OPTIMIZER, start, key, graph, batches=BATCHES, patience=300.0, **options
+        make_gradient(), OPTIMIZER, start, key, graph, batches=BATCHES, patience=PATIENCE, **options
     )
-    replayed, _ = simulation.replay(found.trace, gradient, OPTIMIZER, start, key, batches=BATCHES)
-    return found, replayed
+    return found, replay(found.trace)
 
 
 def assert_same(found, replayed):
@@ -83,7 +103,8 @@ def assert_same(found, replayed):
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_the_log_replays_to_the_same_weights(cluster):
-    found, replayed = run(num_updates=60)
+    # Learners wait for every answer, so that slow ones do not lower the number of exchanges.
+    found, replayed = run(num_updates=60, deadline_floor=PATIENCE)
     assert not found.failures
     assert 60 <= found.trace.applies.sum() < 60 + N
     assert (np.diff(found.trace.time) >= 0.0).all()
@@ -95,7 +116,23 @@ def test_the_log_replays_to_the_same_weights(cluster):
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_a_killed_learner_does_not_stop_the_others_and_returns(cluster, tmp_path):
-    found, replayed = run(num_updates=80, before_gradient=make_killer(tmp_path), max_restarts=1)
+    wait_for = make_waiter(tmp_path)
+    with ray_runtime.Actors(
+        make_gradient(),
+        OPTIMIZER,
+        jax.random.key(0),
+        topology.ring(N),
+        num_updates=80,
+        batches=BATCHES,
+        before_gradient=make_killer(tmp_path),
+        max_restarts=1,
+        patience=PATIENCE,
+    ) as runtime:
+        runtime.start(simulation.init_state(jax.tree.map(jnp.asarray, START), OPTIMIZER))
+        wait_for("went-on-0")
+        wait_for("went-on-2")
+        runtime.advance(80)  # Only here does the driver notice the death, and restart the learner.
+        found = runtime.snapshot()
     assert list(found.failures) == [1]
     assert type(found.failures[1][0]).__name__ == "ActorDiedError"
     (rejoin,) = np.flatnonzero(found.trace.pulls != NOBODY)
@@ -104,7 +141,7 @@ def test_a_killed_learner_does_not_stop_the_others_and_returns(cluster, tmp_path
     last_before = np.flatnonzero((found.trace.learner[:rejoin] == 1) & found.trace.applies[:rejoin])
     assert updates_of_others[last_before[-1] : rejoin].sum() >= 3
     assert traces.summarize(found.trace).updates[1] >= 5
-    assert_same(found, replayed)
+    assert_same(found, replay(found.trace))
 
 
 @pytest.mark.slow
@@ -123,8 +160,13 @@ def test_a_learner_that_stays_dead_ends_with_the_weights_of_a_living_one(cluster
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:os.fork")
-def test_a_run_is_watched_and_goes_on_from_a_snapshot(cluster):
+def test_a_run_is_watched_and_goes_on_from_a_snapshot(cluster, tmp_path):
     """With batches of two shapes by a function, and a rate that follows the progress."""
+    wait_for = make_waiter(tmp_path)
+
+    def leave_updates_for_later(learner, step):
+        if step == 10:
+            wait_for("snapshot")
 
     def batches(learner, step):
         return BATCHES[learner, step % 3][: 4 - 2 * (step % 2)]
@@ -136,12 +178,19 @@ def test_a_run_is_watched_and_goes_on_from_a_snapshot(cluster):
     optimizer = optax.chain(OPTIMIZER, scale_by_progress(lambda step: 1.0 / (1.0 + step), N))
     start = simulation.init_state(jax.tree.map(jnp.asarray, START), optimizer)
     state = start
+    options = {
+        "num_updates": 60,
+        "batches": batches,
+        "has_aux": True,
+        "before_gradient": leave_updates_for_later,
+        "patience": PATIENCE,
+    }
     for target in (15, 60):
-        options = {"num_updates": 60, "batches": batches, "has_aux": True, "patience": 300.0}
         with ray_runtime.Actors(with_loss, optimizer, key, graph, **options) as runtime:
             runtime.start(state)
             updates = runtime.advance(target)
             found = runtime.snapshot()
+        (tmp_path / "snapshot").touch()
         assert {dict(update.metrics)["rows"] for update in updates} == {2.0, 4.0}
         before, state = state, found.state
     assert 60 <= int(state.steps.sum()) < 60 + N

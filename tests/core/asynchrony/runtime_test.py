@@ -141,10 +141,18 @@ def test_an_update_that_is_not_finite_reaches_nobody():
         bad = jnp.where(jnp.max(batch) > 100.0, jnp.nan, 1.0)
         return jax.tree.map(lambda x: bad * x, reconstruct(params, batch, key))
 
+    has_begun = threading.Event()
+
+    def wait_for_the_spoilt_learner(learner, step):
+        if learner == 1:
+            has_begun.set()
+        assert has_begun.wait(timeout=60.0)
+
     batches = BATCHES.copy()
     batches[1] = 1000.0
+    options = {"batches": batches, "before_gradient": wait_for_the_spoilt_learner}
     found = run_threads(
-        spoilt, OPTIMIZER, starts(), jax.random.key(0), GRAPH, batches=batches, num_updates=60
+        spoilt, OPTIMIZER, starts(), jax.random.key(0), GRAPH, num_updates=60, **options
     )
     assert list(found.failures) == [1]
     assert "weights that are not finite" in str(found.failures[1][0])
@@ -186,18 +194,29 @@ def test_batches_by_a_function_come_in_several_shapes():
 
 def test_a_run_is_watched_and_goes_on_from_a_snapshot():
     """Snapshots and reports come while it runs, and the trace replays to the snapshot."""
+    has_snapshot = threading.Event()
+
+    def leave_updates_for_later(learner, step):
+        if step == 9:
+            assert has_snapshot.wait(timeout=60.0)
 
     def with_loss(params, batch, key):
         return reconstruct(params, batch, key), {"size": jnp.float32(batch.size)}
 
     start, key, replayed = starts(spread=0.1), jax.random.key(0), None
     state = simulation.init_state(start, OPTIMIZER)
+    options = {
+        "num_updates": 48,
+        "batches": BATCHES,
+        "has_aux": True,
+        "before_gradient": leave_updates_for_later,
+    }
     for target in (24, 48):
-        options = {"num_updates": 48, "batches": BATCHES, "has_aux": True}
         with Threads(with_loss, OPTIMIZER, key, GRAPH, **options) as runtime:
             runtime.start(state)
             updates = runtime.advance(target)
             found = runtime.snapshot()
+            has_snapshot.set()
         assert len(updates) >= 24 if target == 24 else int(found.state.steps.sum()) == 48
         assert {dict(update.metrics)["size"] for update in updates} == {24.0}
         replayed, _ = simulation.replay(
