@@ -47,15 +47,22 @@ class Arguments:
     """NIST's CTM, or a Praat TextGrid with words and phones."""
     phones: bool = False
     """Write phones instead of words in CTM."""
+    confidence: bool = True
+    """Write the confidence as the sixth column of CTM."""
+    spell_digits: bool = False
+    """Align each digit as an English word of its own: `25` as `two` and `five`."""
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(Arguments, prog="gossamer align", description=DESCRIPTION, args=words)
     from ..speech import api, audio
+    from ..speech.text import spell_digits
     from ..speech.transcriber.terminal import Progress
 
     text, name = _read(arguments.text), str(arguments.audio)
+    if arguments.spell_digits:
+        text = spell_digits(text)
     model, progress = api.load(str(arguments.run)), Progress(is_shown=True)
 
     def read() -> "Iterator[np.ndarray]":
@@ -89,10 +96,13 @@ def _format(arguments: Arguments, found: "Alignment") -> str:
             found.seconds,
         )
     name = one_word(arguments.audio.stem)
-    return "".join(
-        f"{name} 1 {one.start:.3f} {one.end - one.start:.3f} {one.text} {one.confidence:.3f}\n"
-        for one in (found.phones if arguments.phones else found.words)
-    )
+    lines = []
+    for unit in found.phones if arguments.phones else found.words:
+        line = f"{name} 1 {unit.start:.3f} {unit.end - unit.start:.3f} {unit.text}"
+        if arguments.confidence:
+            line += f" {unit.confidence:.3f}"
+        lines.append(f"{line}\n")
+    return "".join(lines)
 
 
 def _read(text: str) -> str:

@@ -217,13 +217,13 @@ def _choose_format(options: Options, *, is_named: bool) -> Callable[[Recording],
         return lambda recording: formats.listed(
             recording, times=options.times, nbest=options.nbest, is_named=is_named
         )
-    if options.format == "txt" and options.stream:
+    if options.format == "txt" and options.stream and not options.one_line:
         return lambda recording: _utterances(recording, is_named=is_named)
     if options.format == "txt":
         return lambda recording: formats.plain(recording, is_named=is_named)
     if options.format in formats.SUBTITLES:
         sizes = {"line_length": options.line_length, "lines": options.lines}
-        return functools.partial(formats.FORMATS[options.format], **sizes)
+        return functools.partial(formats.FORMATS[options.format], **sizes, wrap=options.wrap)
     return formats.FORMATS[options.format]
 
 

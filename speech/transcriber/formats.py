@@ -98,17 +98,28 @@ def listed(
         parts = []
 
 
-def srt(recording: Recording, *, line_length: int = 42, lines: int = 2) -> Iterator[str]:
-    """SubRip subtitles, each of at most so many lines of so many characters."""
-    cues = _subtitles(recording, "Channel {}:", line_length, lines)
+def srt(
+    recording: Recording, *, line_length: int = 42, lines: int = 2, wrap: bool = True
+) -> Iterator[str]:
+    """SubRip subtitles, of at most `lines` lines of `line_length` characters.
+
+    Without `wrap`, each subtitle is a whole segment on one line.
+    """
+    cues = _subtitles(recording, "Channel {}:", line_length, lines, wrap=wrap)
     for number, (segment, text) in enumerate(cues, start=1):
         times = f"{_clock(segment.start, ',')} --> {_clock(segment.end, ',')}"
         yield f"{number}\n{times}\n{text.replace('-->', '->')}\n\n"  # SubRip has no escapes
 
 
-def vtt(recording: Recording, *, line_length: int = 42, lines: int = 2) -> Iterator[str]:
-    """WebVTT subtitles, likewise, with a voice for each of several channels."""
-    for segment, text in _subtitles(recording, "", line_length, lines):
+def vtt(
+    recording: Recording, *, line_length: int = 42, lines: int = 2, wrap: bool = True
+) -> Iterator[str]:
+    """WebVTT subtitles, with a voice for each of several channels.
+
+    Each has at most `lines` lines of `line_length` characters; without `wrap`, it is a whole
+    segment on one line.
+    """
+    for segment, text in _subtitles(recording, "", line_length, lines, wrap=wrap):
         voice = f"<v Channel {segment.channel}>" if len(recording.channels) > 1 else ""
         times = f"{_clock(segment.start)} --> {_clock(segment.end)}"
         yield f"{times}\n{voice}{html.escape(text, quote=False)}\n\n"
@@ -175,7 +186,7 @@ def _collect(recording: Recording) -> tuple[list[Segment], str | None]:
 
 
 def _subtitles(
-    recording: Recording, label: str, line_length: int, lines: int
+    recording: Recording, label: str, line_length: int, lines: int, *, wrap: bool
 ) -> Iterator[tuple[Segment, str]]:
     """The cues of all channels with their lines; `label` names a channel, if there are several."""
 
@@ -188,7 +199,13 @@ def _subtitles(
                     text,
                 )
 
-    merged = heapq.merge(*map(cut, recording.channels), key=lambda cue: cue[0].start)
+    def keep_whole(parts: Iterator[Part]) -> Iterator[tuple[Segment, str]]:
+        for segment in _split(parts):
+            head = label.format(segment.channel) if len(recording.channels) > 1 else ""
+            yield segment, f"{head} {segment.text}" if head else segment.text
+
+    make_cues = cut if wrap else keep_whole
+    merged = heapq.merge(*map(make_cues, recording.channels), key=lambda cue: cue[0].start)
     return (cue for cue in merged if cue[0].words)
 
 

@@ -102,9 +102,13 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument("--line-length", type=int, help="most characters in a line of subtitles")
     parser.add_argument("--lines", type=int, help="most lines of a subtitle")
     parser.add_argument("--no-vad", dest="vad", action="store_false", help="transcribe pauses too")
+    parser.add_argument(
+        "--no-wrap", dest="wrap", action="store_false", help="each subtitle on one line"
+    )
     for name, help_text in (
         ("--times", "JSON with the start of each word"),
         ("--stream", "streaming recognition"),
+        ("--one-line", "all utterances of a stream on one line"),
         ("--raw", "standard input holds raw 16-bit samples"),
     ):
         parser.add_argument(name, action="store_true", help=help_text)

@@ -35,6 +35,11 @@ class Options:
     """Most characters in a line of subtitles."""
     lines: int = 2
     """Most lines of a subtitle."""
+    wrap: bool = True
+    """Fit subtitles to `--lines` and `--line-length`; else each is a segment of up to 80
+    characters, on one line."""
+    one_line: bool = False
+    """With `--stream` in `txt`: write all utterances of a recording on one line."""
 
     @property
     def is_listed(self) -> bool:
