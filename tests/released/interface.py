@@ -33,6 +33,7 @@ COMMANDS = [
     *("suspects", "fit-exciton", "transition", "corpus check"),
     *(f"train speech {preset}" for preset in ("english", "english-quantized", "speakers")),
     *(f"train hybrid {preset}" for preset in ("demo", "adapted", "whisper", "speakers")),
+    *("demo", "fit-photocurrent", "train whisper", "train hybrid gentle"),
 ]
 
 

@@ -20,7 +20,7 @@ BY_POSITION = (
     Parameter.VAR_POSITIONAL,
 )
 OPEN = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-RELEASES = ["0.1.0", "0.2.0"]
+RELEASES = ["0.1.0", "0.2.0", "0.3.0"]
 # Release 0.2.0 made these changes itself, and the changelog tells what to do about each.
 GROWN = {"Evidence": 4, "Explanation": 9, "PhoneGraph": 5, "RunSummary": 17, "Snapshot": 6}
 GROWN |= {"Study": 13, "TrainedClassifier": 7}
@@ -37,6 +37,7 @@ UPGRADES = {
         "transcribe_nbest: the default of max_seconds was 12.0",
     },
     "0.2.0": set(),
+    "0.3.0": set(),
 }
 
 
