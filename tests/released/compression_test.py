@@ -17,7 +17,7 @@ GRADIENTS |= {"c": DRAWN[:, 80:].reshape(4, 32, 32)}  # the only one that is not
 
 
 def begin(name):
-    """Three steps, and the first state; by the paths of modules that both releases have."""
+    """Three steps, and the first state; by the paths of modules that all releases have."""
     from gossamer.core import error_feedback, low_rank, sparsification
 
     compressor = sparsification.clt_k() if name == "scalecom" else low_rank.power_sgd()
@@ -33,11 +33,11 @@ def begin(name):
     return lambda carry: step(step(step(carry, GRADIENTS), GRADIENTS), GRADIENTS), first
 
 
-def write(release):
+def write(release, names=("scalecom", "power_sgd")):
     """What made the archive."""
     from gossamer.core import checkpoint
 
-    for name in ("scalecom", "power_sgd"):
+    for name in names:
         advance, first = begin(name)
         folder = Path(release, name).absolute()
         checkpoint.save(folder / "own", 3, advance(first))
@@ -46,13 +46,21 @@ def write(release):
         np.savez(folder / "six_steps.npz", **advance(advance(first))[0])
 
 
-@pytest.mark.parametrize("name", ["scalecom", "power_sgd"])
-@pytest.mark.parametrize(("release", "residuals"), [("0.1.0", 3), ("0.2.0", 1)])
-def test_states_open_whole(release, residuals, name, unpack):
+@pytest.mark.parametrize(
+    ("archive", "release", "name", "residuals"),
+    [
+        ("compression", "0.1.0", "scalecom", 3),
+        ("compression", "0.1.0", "power_sgd", 3),
+        ("compression", "0.2.0", "scalecom", 1),
+        ("compression", "0.2.0", "power_sgd", 1),
+        ("0.3.0", "0.3.0", "scalecom", 1),
+    ],
+)
+def test_states_open_whole(archive, release, name, residuals, unpack):
     from gossamer.core.gradient_compression.error_feedback import as_stored
     from gossamer.core.runs import checkpoint
 
-    unpack("compression", odd=False)  # orbax itself is called
+    unpack(archive, odd=False)  # orbax itself is called
     folder, (advance, first) = Path(release, name).absolute(), begin(name)
     with ocp.StandardCheckpointer() as reader:
         like = as_stored(first, reader.metadata(folder / "orbax").item_metadata.tree)

@@ -1,4 +1,4 @@
-"""Files of `quantize` in their first format give what they gave."""
+"""Files of `quantize` in both their formats give what they gave."""
 
 import jax
 import jax.numpy as jnp
@@ -17,6 +17,7 @@ SHAPES = {
     "grouped/kernel": (8, 3),
     "bias": (1, 1, 5),
 }
+LIKE = {name: jax.ShapeDtypeStruct(shape, jnp.float32) for name, shape in SHAPES.items()}
 WEIGHTS = (
     ("grouped/kernel", max_abs(4, groups(4))),
     ("table|.*(kernel|weight)", max_abs(4, CHANNEL)),
@@ -50,12 +51,16 @@ def write():
     np.save("outputs.npy", network.apply(packed, clips, TOKENS))
 
 
-def test_a_network_gives_its_outputs_also_when_saved_anew(unpack):
-    unpack("quantized_network")
-    like = {name: jax.ShapeDtypeStruct(shape, jnp.float32) for name, shape in SHAPES.items()}
-    save("anew.safetensors", *load("network.safetensors", like))
+@pytest.mark.parametrize("archive", ["quantized_network", "0.3.0"])
+def test_a_network_gives_its_outputs_also_when_saved_anew(archive, unpack):
+    unpack(archive)
+    save("anew.safetensors", *load("network.safetensors", LIKE))
     for path in ("network.safetensors", "anew.safetensors"):
-        found = jax.jit(quantize(function, POLICY).apply)(*load(path, like), TOKENS)
+        found = jax.jit(quantize(function, POLICY).apply)(*load(path, LIKE), TOKENS)
         np.testing.assert_allclose(found, np.load("outputs.npy"), rtol=1e-5, atol=1e-5)
+
+
+def test_the_first_format_needs_the_policy_of_its_activations(unpack):
+    unpack("quantized_network")
     with pytest.raises(ValueError, match="`policy` must be that of the clips"):
-        quantize(function, Policy(WEIGHTS)).apply(*load("network.safetensors", like), TOKENS)
+        quantize(function, Policy(WEIGHTS)).apply(*load("network.safetensors", LIKE), TOKENS)

@@ -1,0 +1,125 @@
+"""One file or folder of each format, as release 0.3.0 wrote it, gives what it gave."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from gossamer.cli.main import main
+from gossamer.core.runs import metrics
+from gossamer.speech.corpora import sentences
+from gossamer.speech.jobs import language_model
+
+from . import write_archive
+
+pytestmark = pytest.mark.filterwarnings("ignore:the run in .* continues under other versions")
+
+# Sums of float32 through a layer, on another processor.
+ROUNDING: dict[str, Any] = {"rtol": 1e-4, "atol": 1e-5}
+
+
+def read_json(path):
+    return json.loads(Path(path).read_bytes())
+
+
+@pytest.fixture
+def expected(unpack):
+    """What the release measured, in the unpacked archive."""
+    unpack("0.3.0")
+    return read_json("expected.json")
+
+
+@pytest.mark.parametrize("model", write_archive.RECOGNIZERS)
+def test_recognizers_read_the_same(model, expected):
+    today, released = write_archive.measure_recognizer(model), expected[model]
+    scores = [[line.pop("score") for line in lines] for lines in (today, released)]
+    assert today == released
+    # Printed with three digits; the kernels round what enters a layer of the trunk to 8 bits.
+    assert scores[0] == pytest.approx(scores[1], abs=0.05 if "trunk" in model else 1.5e-3)
+
+
+@pytest.mark.usefixtures("expected")
+def test_recordings_stay_prepared():
+    prepared = set(Path("cache").rglob("*"))
+    words = "--corpus recordings.tsv --beam 2 --number 2 --output lists.jsonl"
+    assert main(["alternatives", "runs/speech", *words.split()]) == 0
+    assert set(Path("cache").rglob("*")) == prepared
+
+
+def test_classifiers_of_texts_predict_the_same(expected):
+    np.testing.assert_allclose(
+        write_archive.measure_classifier(), expected["classifier"], **ROUNDING
+    )
+    np.testing.assert_allclose(write_archive.measure_bert(), expected["bert"], **ROUNDING)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:the model is sure of the labels of only")  # after two steps
+def test_an_index_is_used_as_it_is(unpack, capsys):
+    unpack("0.3.0", odd=False)
+    (released,) = Path("index").iterdir()
+    released = released.rename("released")
+    # The name of an index depends on where its model lies; a new one shows the name for this place.
+    write_archive.measure_influence()
+    (fresh,) = Path("index").iterdir()
+    assert "Making the index" in capsys.readouterr().err
+    fresh.rename("fresh")
+    released.rename(fresh)
+
+    influence = write_archive.measure_influence()
+    assert "Making the index" not in capsys.readouterr().err
+    before = np.array(read_json("expected.json")["influence"])
+    np.testing.assert_allclose(influence, before, atol=1e-3 * np.abs(before).max())
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("expected")
+@pytest.mark.parametrize("run", ["vision", "numbers"])
+def test_networks_score_the_same(run):
+    before = read_json(f"runs/{run}/result.json")["loss"]
+    assert main(["evaluate", f"runs/{run}"]) == 0
+    assert read_json(f"runs/{run}/result.json")["loss"] == pytest.approx(before, rel=1e-5)
+
+
+@pytest.mark.usefixtures("expected")
+def test_a_language_model_scores_the_same_also_from_its_checkpoint():
+    folders = [Path("runs/language-model"), Path("runs/language-model-stopped")]
+    first_step = metrics.read_log(folders[1])[0]
+    write_archive.train("language-model", str(folders[1]))
+    assert metrics.read_log(folders[1])[0] == first_step  # with its time, so it was not taken again
+    before = read_json(folders[0] / "result.json")["perplexity"]
+    for folder in folders:
+        model = language_model.load(folder)
+        labels = sentences.encode(sentences.read_sentences(["sentences.txt"]).dev, model.vocabulary)
+        perplexity = language_model.measure_perplexity(model, labels)
+        assert perplexity.label == pytest.approx(before, rel=1e-5)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("expected")
+@pytest.mark.filterwarnings("ignore::UserWarning")  # advice on so few measurements
+def test_a_transition_is_read_from_its_parts():
+    table = Path("runs/transition/curves.csv")
+    before = np.genfromtxt(table, delimiter=",", skip_header=1)
+    parts = {path: path.read_bytes() for path in Path("runs/transition/parts").iterdir()}
+    table.unlink()
+    write_archive.train("transition")
+    assert {path: path.read_bytes() for path in Path("runs/transition/parts").iterdir()} == parts
+    after = np.genfromtxt(table, delimiter=",", skip_header=1)
+    np.testing.assert_allclose(after, before, **ROUNDING)
+
+
+def test_the_merged_weights_of_whisper_give_the_same_logits(unpack):
+    unpack("whisper-0.3.0")
+    released = read_json("expected.json")["logits"]
+    np.testing.assert_allclose(write_archive.measure_whisper(), released, atol=1e-4)
+
+
+@pytest.mark.slow
+def test_whisper_transcribes_the_same_in_four_bits(unpack):
+    unpack("whisper-0.3.0")
+    released = read_json("expected.json")["result"]
+    # Activations are rounded to 8 bits, some of them otherwise on another processor.
+    assert write_archive.transcribe_by_whisper() == pytest.approx(released, abs=0.05)

@@ -1,0 +1,298 @@
+"""Writes `0.3.0.tar.xz` and `whisper-0.3.0.tar.xz`: a small file or folder of each stored format.
+
+Run it in an empty folder, with the release and the root of this checkout on the path:
+
+    PYTHONPATH=RELEASE:CHECKOUT python -m tests.released.write_archive
+
+The tests take their command lines from here, and call the same `measure_*` functions with today's
+code. So these use only what the release offers in public.
+"""
+
+import contextlib
+import dataclasses
+import io
+import json
+import lzma
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import jax
+import numpy as np
+import safetensors.numpy
+
+import gossamer
+from gossamer.cli.main import main
+from gossamer.language.classification import classifier
+from gossamer.language.hub import bert
+from gossamer.language.texts import data
+from gossamer.speech.config.hybrid import AcousticModelConfig
+from gossamer.speech.decoding import hybrid, recognizer
+from gossamer.speech.hub import whisper, whisper_files
+from gossamer.speech.networks import acoustic
+
+from ..language.hub import checkpoints
+from ..speech.whisper import miniatures
+from . import compression_test, quantized_network_test
+
+_RECORDINGS = (
+    "--data.corpus recordings.tsv --data.buckets 1.0 4 --data.speed 1 1 "
+    "--data.join-probability 0 --data.spliced 0"
+)
+_TRANSDUCER = (
+    "--model.encoder-layers 1 --model.encoder-size 1 --model.no-bidirectional "
+    "--model.predictor-size 4 --model.joiner-size 4 --model.embedding-size 2 --learners 1"
+)
+_TWO_STEPS = "--optimizer.steps 2 --log-every 1"
+COMMANDS = {
+    "speech": f"train speech single {_RECORDINGS} {_TRANSDUCER} --model.reduce-after {_TWO_STEPS}",
+    "trunk": (
+        f"train speech english {_RECORDINGS} {_TRANSDUCER} --optimizer.ctc-steps 0 {_TWO_STEPS}"
+    ),
+    "hybrid": (
+        f"train hybrid {_RECORDINGS} --lexicon graphemic --rounds 1 --pdfs 12 --model.layers 1 "
+        f"--model.size 1 --model.bottleneck 2 {_TWO_STEPS}"
+    ),
+    "language-model": (
+        "train language-model --text sentences.txt --model.size 4 --model.embedding-size 2 "
+        f"--batch-size 4 {_TWO_STEPS}"
+    ),
+    "vision": (
+        "train vision --model mobilenet --width 0.01 --data.batch-size 8 --learners 1 "
+        f"--engine vmap --statistics-images 8 {_TWO_STEPS}"
+    ),
+    "phrases": (
+        "train language --corpus phrases --model.size 4 --model.heads 1 --model.hidden 4 "
+        "--model.layers 1 --max-length 12 --steps 2 --variants 1 --variant-spacing 1 --log-every 1"
+    ),
+    "bert": "train language --corpus texts.tsv --encoder encoder --steps 2 --log-every 1",
+    "numbers": (
+        "train translation --data numbers.tsv --model tiny --data.vocabulary 60 "
+        "--data.max-length 16 --data.batch-tokens 64 --data.buckets 1 --learners 1 --beam 2 "
+        f"{_TWO_STEPS}"
+    ),
+    "transition": "transition square.mcin --ising --sites 16 --measurements 40 --replicas 2",
+    "whisper": (
+        "train whisper --from miniature --data.corpus spoken.tsv --data.language de --rank 4 "
+        "--data.windows 6 --data.batch-seconds 12 --optimizer.steps 150 --interpolation 1 "
+        "--optimizer.peak-learning-rate 1e-2 --validate-every 0 --log-every 1"
+    ),
+}
+"""What writes each run, by the name of its folder in `runs`."""
+RECOGNIZERS = {
+    "runs/speech": "--beam 2",
+    "runs/trunk": "--beam 2",
+    "runs/hybrid": "",
+    "exported/hybrid": "",
+    "exported/whisper": "",
+    "exported/speech": "--beam 2 --runtime onnx",
+}
+"""The options of `gossamer transcribe` for each model."""
+WHISPER_TEXTS = {"recordings/8.flac": "Acht.", "recordings/f.flac": "Öl?"}
+TEXTS = ["The soup was awful.", "The view was superb, and the car was red."]
+
+
+def train(run: str, folder: str | None = None) -> None:
+    """Runs one of `COMMANDS` to its end, by default in the folder of its name."""
+    assert main([*COMMANDS[run].split(), "--run", folder or f"runs/{run}"]) == 0
+
+
+def measure_recognizer(model: str) -> list[dict[str, Any]]:
+    """The two best transcripts of two recordings, with their times and scores."""
+    options = f"--times --nbest 2 {RECOGNIZERS[model]} --run {model}".split()
+    with contextlib.redirect_stdout(io.StringIO()) as printed:
+        assert main(["transcribe", *options, "recordings/8.flac", "recordings/at.flac"]) == 0
+    return [json.loads(line) for line in printed.getvalue().splitlines()]
+
+
+def measure_classifier() -> np.ndarray:
+    """What the small classifier predicts for `TEXTS`, ``[texts, classes]``."""
+    return np.asarray(classifier.predict(classifier.load("runs/phrases"), TEXTS))
+
+
+def measure_bert() -> np.ndarray:
+    """The logits of the fine-tuned encoder for `TEXTS`, ``[texts, classes]``."""
+    return np.asarray(bert.logits(bert.load("runs/bert"), TEXTS))
+
+
+def measure_influence() -> np.ndarray:
+    """The influence of each training text on `TEXTS`, by the index in the folder `index`."""
+    explainer = gossamer.language.Explainer("runs/bert", folder="index", sketch_size=2)
+    return np.asarray(explainer.influence(TEXTS, [0, 1]))
+
+
+def measure_whisper() -> np.ndarray:
+    """The logits of the fine-tuned Whisper's merged weights after a prefix, ``[tokens]``."""
+    params = whisper_files.open_checkpoint("runs/whisper").load_params()
+    features, prefix = np.ones((1, 100, 80), np.float32), np.array([[257, 259, 261, 263]])
+    return np.asarray(jax.jit(whisper.apply)(params, features, prefix))[0, -1]
+
+
+def transcribe_by_whisper() -> dict[str, Any]:
+    """What the fine-tuned Whisper gives in four bits for the recording that it knows best."""
+    result = gossamer.speech.load("runs/whisper", vad=False).transcribe("recordings/f.flac")
+    confidence = result.words[0].confidence
+    return {"text": result.text, "language": result.language, "confidence": confidence}
+
+
+def _interrupt(run: str, cue: str) -> None:
+    """Leaves `runs/RUN-stopped` as SIGTERM does, which is sent when the command prints `cue`."""
+    words = ["gossamer", *COMMANDS[run].split(), "--run", f"runs/{run}-stopped"]
+    # With its programs from a cache, the run would end before the signal comes.
+    uncached = os.environ | {"JAX_ENABLE_COMPILATION_CACHE": "false"}
+    with subprocess.Popen(words, stderr=subprocess.PIPE, text=True, env=uncached) as process:
+        assert process.stderr is not None
+        for line in process.stderr:
+            if cue in line:
+                process.terminate()
+                break
+        process.communicate()
+    assert process.returncode == 128 + signal.SIGTERM
+
+
+def _write_inputs() -> None:
+    """Recordings, lists and texts: those of the archive of 0.2.0, and some for newer commands."""
+    inputs = ("recordings", "numbers.tsv", "sentences.txt")
+    with tarfile.open(Path(__file__).with_name("0.2.0.tar.xz")) as archive:
+        members = [member for member in archive if member.name.startswith(inputs)]
+        archive.extractall(members=members, filter="data")
+
+    rows = [f"{phrase.text}\t{phrase.label}\n" for phrase in data.make_phrases(60)]
+    Path("texts.tsv").write_text("sentence\tlabel\n" + "".join(rows), encoding="utf-8")
+    checkpoints.write(Path("encoder"), "distilbert", layers=1)
+    _repeat_rows(Path("encoder/model.safetensors"), "position_embeddings")
+
+    neighbors = ("1,0", "-1,0", "0,1", "0,-1")
+    blocks = {
+        "Unit_Cell_Cart": ["3 0 0", "0 3 0", "0 0 20"],
+        "Atoms_Frac": ["Cr 0 0 0 1.0"],
+        "Jij_parameters": [f"f1=0,0,0:f2={cell},0:jij=0.004" for cell in neighbors],
+    }
+    text = "".join(
+        "\n".join([f"Begin {name}", *lines, f"End {name}\n"]) for name, lines in blocks.items()
+    )
+    Path("square.mcin").write_text(text, encoding="utf-8")
+
+
+def _repeat_rows(path: Path, name_part: str) -> None:
+    """Makes tables with `name_part` in their names repeat seven rows, so that they pack well."""
+    tensors = safetensors.numpy.load_file(path)
+    for name, table in tensors.items():
+        if name_part in name:
+            tensors[name] = np.resize(table[:7], table.shape)
+    safetensors.numpy.save_file(tensors, path, {"format": "pt"})
+
+
+def _round_weights(path: Path) -> None:
+    """Rounds all tensors of a file to multiples of 1/16, so that they pack well."""
+    tensors = safetensors.numpy.load_file(path)
+    with safetensors.safe_open(path, "numpy") as file:
+        header = file.metadata()
+    rounded = {name: np.round(tensor * 16) / 16 for name, tensor in tensors.items()}
+    safetensors.numpy.save_file(rounded, path, header)
+
+
+def _write_exports() -> None:
+    """Exports the hybrid, the transducer, and a hybrid with Whisper's encoder."""
+    assert main(["export", "runs/hybrid", "--output", "exported/hybrid"]) == 0
+
+    # The front end of an export grows with the square of the sample rate.
+    transducer = recognizer.load("runs/speech/recognizer.safetensors")
+    slow_data = dataclasses.replace(transducer.config.data, sample_rate=2000)
+    slow_config = dataclasses.replace(transducer.config, data=slow_data)
+    recognizer.save("speech-2000.safetensors", transducer._replace(config=slow_config))
+    assert main(["export", "speech-2000.safetensors", "--output", "exported/speech"]) == 0
+    shutil.rmtree("exported/speech/gossamer")  # the release's own code, which today's does not read
+
+    # Whisper's encoder has 8 million weights; seven values over and over pack to little.
+    config = AcousticModelConfig(encoder="whisper-tiny")
+    large = hybrid.read_run("runs/hybrid")._replace(config=config)
+    shapes = jax.eval_shape(large.model.init, jax.random.key(0), *acoustic.shapes(config))
+    values = np.array([0.03, -0.05, 0.02, 0.07, -0.04, -0.01, -0.02], np.float32)
+    params = jax.tree.map(lambda leaf: np.resize(values, leaf.shape), shapes["params"])
+    shutil.copytree("exported/hybrid", "exported/whisper")
+    hybrid.save("exported/whisper/hybrid.safetensors", large._replace(params={"params": params}))
+
+
+def _make_paths_relative() -> None:
+    """Takes the working folder out of the files that name it, so that they open anywhere."""
+    prefix = f"{Path.cwd()}{os.sep}"
+    for name in ("commit_success.txt", "training_texts.json"):
+        for path in Path().rglob(name):
+            text = path.read_text(encoding="utf-8")
+            path.write_text(text.replace(prefix, ""), encoding="utf-8")
+
+
+def _pack(name: str, paths: Sequence[str]) -> None:
+    """Packs files and folders, without what no command reads again and without their owner.
+
+    Times of modification stay, since those of recordings name their prepared data.
+    """
+
+    def select(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        path = Path(member.name)
+        is_for_people = path.suffix in (".html", ".png", ".svg") or "tfevents" in path.name
+        is_checkpoint = path.name in ("checkpoints", "best")
+        if is_for_people or (is_checkpoint and "-stopped" not in member.name):
+            return None
+        return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+    preset: Any = 9 | lzma.PRESET_EXTREME
+    with tarfile.open(f"{name}.tar.xz", "w:xz", preset=preset) as archive:
+        for path in paths:
+            archive.add(path, filter=select)
+
+
+def write_formats() -> None:
+    """Writes the archive of all formats but Whisper's runs."""
+    runs = [run for run in COMMANDS if run != "whisper"]
+    for run in runs:
+        train(run)
+    _interrupt("language-model", "compiling")
+    _write_exports()
+    compression_test.write("0.3.0", ["scalecom"])
+    quantized_network_test.write()
+
+    expected = {model: measure_recognizer(model) for model in RECOGNIZERS}
+    expected["classifier"] = measure_classifier().tolist()
+    expected["bert"] = measure_bert().tolist()
+    expected["influence"] = measure_influence().tolist()
+    Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
+
+    _make_paths_relative()
+    inputs = ["recordings", "recordings.tsv", "numbers.tsv", "sentences.txt", "texts.tsv"]
+    inputs.append("square.mcin")
+    prepared = [str(path) for path in Path("cache").glob("recordings-*")]
+    results = ["runs", "exported", "index", "0.3.0", "network.safetensors", "outputs.npy"]
+    _pack("0.3.0", [*inputs, *prepared, *results, "expected.json"])
+
+
+def write_whisper() -> None:
+    """Writes the archive of a run of Whisper, whose adapters train on two recordings."""
+    miniatures.write(Path("miniature"), hidden=32, is_coarse=True)
+    rows = [
+        f"{path}\t{text}\t{split}\n"
+        for split in ("train", "dev")
+        for path, text in WHISPER_TEXTS.items()
+    ]
+    Path("spoken.tsv").write_text("audio\ttext\tsplit\n" + "".join(rows), encoding="utf-8")
+    train("whisper")
+    _round_weights(Path("runs/whisper/model/model.safetensors"))
+    expected = {"logits": measure_whisper().tolist(), "result": transcribe_by_whisper()}
+    Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
+    _pack("whisper-0.3.0", [*WHISPER_TEXTS, "spoken.tsv", "runs/whisper", "expected.json"])
+
+
+if __name__ == "__main__":
+    if not gossamer.__version__.startswith("0.3.0"):
+        sys.exit(f"this is gossamer {gossamer.__version__}; put release 0.3.0 first on the path.")
+    os.environ["GOSSAMER_CACHE"] = "cache"
+    _write_inputs()
+    write_formats()
+    write_whisper()
