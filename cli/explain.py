@@ -106,7 +106,8 @@ def _is_packed(arguments: Arguments) -> bool:
             f"{run}: no such file; train it by `gossamer train language`, or give the training "
             "texts of a classifier of the hub by `--corpus`."
         )
-    if run.is_dir() and not any(run.glob("model*")) and arguments.corpus is None:
+    has_hub_model = any(run.glob("*model*"))  # a run's `model/`, or weights of transformers or PEFT
+    if run.is_dir() and not has_hub_model and arguments.corpus is None:
         return True
     return run.is_file() or (run / PACKED).exists()
 

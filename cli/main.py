@@ -26,6 +26,7 @@ COMMANDS = {
     "export": "export a recognizer to run without JAX",
     "corpus": "prepare speech corpora, licensed or synthetic",
     "alternatives": "decode n-best lists of a corpus",
+    "cache": "list or remove quantized models, programs and prepared data",
     "bench": "run benchmarks and the large-batch study",
     "exciton": "solve the exciton of a monolayer in an electric or magnetic field",
     "fit-exciton": "fit exciton parameters to measured lines or spectra",

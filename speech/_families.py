@@ -4,6 +4,7 @@ import dataclasses
 import functools
 import json
 import math
+import os
 import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from .decoding._biasing import Bias
 
 _BIASED_BEAM = 4  # of a model that would search greedily
+_HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER/NAME@REVISION
 
 
 class Family(NamedTuple):
@@ -35,14 +37,14 @@ class Family(NamedTuple):
 
 
 def is_whisper(model: str | Path) -> bool:
-    """Whether it is a folder of transformers or of a run, or looks like a name on the hub."""
-    if whisper_folder.is_run(model):
+    """Whether it is a folder of transformers, PEFT or a run, or looks like a name on the hub."""
+    if whisper_folder.is_run(model) or os.path.isfile(Path(model, "adapter_config.json")):
         return True
     try:
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):
-        is_name = isinstance(model, str) and re.fullmatch(r"(?!runs/)\w[\w.-]*/[\w.-]+", model)
-        return bool(is_name) and not Path(model).parent.exists()
+        name = isinstance(model, str) and _HUB_NAME.fullmatch(model)
+        return bool(name) and not Path(name["owner"]).exists()
 
 
 def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Family:

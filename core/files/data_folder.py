@@ -9,14 +9,10 @@ from typing import Any, TypeVar
 
 from absl import logging
 
-from . import whole_file
+from . import _cache, whole_file
+from ._cache import cache_dir
 
 Builder = TypeVar("Builder", bound=Any)  # a `tfds.core.DatasetBuilder`, which core does not import
-
-
-def cache_dir() -> pathlib.Path:
-    """``$GOSSAMER_CACHE``, else ``~/.cache/gossamer``: all that can be fetched or made again."""
-    return pathlib.Path(os.environ.get("GOSSAMER_CACHE") or "~/.cache/gossamer").expanduser()
 
 
 def default_data_dir() -> pathlib.Path:
@@ -41,18 +37,26 @@ def prepare(make: Callable[[], Builder]) -> Builder:
     """Makes the builder of a tensorflow-datasets data set, and prepares it unless that is done."""
     with quiet():
         builder = make()
+        if builder.is_prepared():
+            return builder
+        with _cache.one_at_a_time(pathlib.Path(builder.data_dir).parent, "prepares the same data"):
+            return _prepare_unless_done(make)
+
+
+def _prepare_unless_done(make: Callable[[], Builder]) -> Builder:
+    builder = make()  # anew, since a builder reads what is prepared only when it is made
+    try:
         if not builder.is_prepared():
-            try:
-                builder.download_and_prepare()
-            except OSError:
-                # Another process may have renamed its equal folder into place first.
-                builder = make()
-                if not builder.is_prepared():
-                    raise
-            except RuntimeError as error:
-                if system := whole_file._as_system_error(error, builder.data_dir):
-                    raise system from error
-                raise
+            builder.download_and_prepare()
+    except OSError:
+        # Where locks do not work, another process may have renamed its equal folder into place.
+        builder = make()
+        if not builder.is_prepared():
+            raise
+    except RuntimeError as error:
+        if system := whole_file._as_system_error(error, builder.data_dir):
+            raise system from error
+        raise
     return builder
 
 

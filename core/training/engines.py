@@ -20,7 +20,7 @@ from .._guards.texts import show
 from ..asynchrony import simulation
 from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.runtime import Runtime, Threads
-from ..files.data_folder import cache_dir
+from ..files import _cache
 from . import asynchronous, distribute, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
@@ -157,9 +157,11 @@ def _without_statistics(loss: Callable[..., Any]) -> Callable[..., Any]:
 
 def _actor_environment() -> dict[str, str]:
     """The environment that points actors to prepared data and the compilation cache."""
-    found = {"JAX_COMPILATION_CACHE_DIR": str(cache_dir() / "compiled")}
-    names = ("JAX_COMPILATION_CACHE_DIR", "GOSSAMER_CACHE", "TFDS_DATA_DIR")
-    return found | {name: os.environ[name] for name in names if name in os.environ}
+    names = "JAX_COMPILATION_CACHE_DIR", "GOSSAMER_CACHE", "XDG_CACHE_HOME", "TFDS_DATA_DIR"
+    variables = {name: os.environ[name] for name in names if name in os.environ}
+    if programs := _cache.open_program_folder(_cache.cache_dir() / "compiled", jax.__version__):
+        variables.setdefault("JAX_COMPILATION_CACHE_DIR", str(programs))
+    return variables
 
 
 def _key(config: RunConfig) -> jax.Array:

@@ -119,7 +119,7 @@ def _fine_tune(config: LanguageRun) -> Result:
     runner.check_run(config, config.folder)
     folder = runner.open_run(config, config.folder, _digest(corpus))
     if runner.is_new(folder):
-        run_folder._note_revisions(folder, {config.encoder: bert._open(config.encoder)[0].version})
+        run_folder._note_revisions(folder, bert._open(config.encoder)[0]._describe_revisions())
     for remark in _fine_tuning.describe(start, corpus):
         runner.console().out(visible(remark), highlight=False)
 

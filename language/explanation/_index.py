@@ -24,7 +24,7 @@ import safetensors
 import safetensors.numpy
 
 from ...core.attribution.blocks import fingerprint
-from ...core.files import whole_file
+from ...core.files import _cache, whole_file
 from ..hub.bert import PretrainedClassifier
 from . import _sketches
 
@@ -96,6 +96,19 @@ def open_index(
         report(0, "model or texts have changed")
         shutil.rmtree(outdated)
     folder.mkdir(parents=True, exist_ok=True)
+    with _cache.one_at_a_time(folder, "makes the same index"):
+        return _complete(folder, model, texts, labels, recipe, report)
+
+
+def _complete(
+    folder: Path,
+    model: PretrainedClassifier,
+    texts: Sequence[np.ndarray],
+    labels: Sequence[int],
+    recipe: Recipe,
+    report: Callable[[int, str], None],
+) -> Index:
+    """The index in a folder, after making the files that are missing or damaged."""
     parts = [folder / f"{start:09d}.npy" for start in range(0, len(texts), PART)]
     if not _is_whole(path := folder / "basis.safetensors", safetensors.numpy.load_file):
         report(0, "measuring the curvature")

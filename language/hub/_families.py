@@ -92,13 +92,15 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> _First
 def from_tensors(
     name: str, config: dict[str, Any], tensors: Mapping[str, np.ndarray], like: Any
 ) -> Any:
-    """Parameters in float32, with the shapes of `like`; its arrays stand in for missing tensors."""
+    """Parameters in float32 from tensors that have their `plain_name`.
+
+    They get the shapes of `like`, whose arrays stand in for missing tensors.
+    """
     family = FAMILIES[config["model_type"]]
-    tensors = {_plain(key, family): x for key, x in tensors.items()}
     found = {}
     for path, wanted in named_leaves(like):
         source = _tensor_name(path, family)
-        if (x := tensors.get(_plain(source, family))) is None:
+        if (x := tensors.get(plain_name(source, family))) is None:
             if isinstance(wanted, jax.ShapeDtypeStruct):
                 raise ValueError(f"{name}: has no tensor {source}; save the whole model anew.")
             found[path] = wanted
@@ -144,7 +146,8 @@ def _tensor_name(path: str, family: Family) -> str:
             return f"{family.pooler if owner == ['pooler'] else family.head}.{kind}"
 
 
-def _plain(name: str, family: Family) -> str:
-    """Encoders without a head have no prefix, and early checkpoints TensorFlow's names of norms."""
+def plain_name(name: str, family: Family) -> str:
+    """The one name of a tensor that checkpoints name in several ways."""
+    # Encoders without a head have no prefix, and early checkpoints TensorFlow's names of norms.
     name = name.removeprefix(f"{family.prefix}.")
     return name.replace("Norm.gamma", "Norm.weight").replace("Norm.beta", "Norm.bias")

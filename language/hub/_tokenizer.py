@@ -15,7 +15,7 @@ from tokenizers.implementations.bert_wordpiece import BertWordPieceTokenizer
 from tokenizers.implementations.byte_level_bpe import ByteLevelBPETokenizer
 from tokenizers.processors import RobertaProcessing
 
-from ...core._model_files import ModelFiles
+from ...core._models.model_files import ModelFiles
 from ..texts.tokens import _SURROGATE, _WITH_PIECES, Encoded
 
 _PAIR = re.compile(r" ?(\[SEP\]) ?")

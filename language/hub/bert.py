@@ -21,7 +21,8 @@ import jax.numpy as jnp
 import numpy as np
 import safetensors.numpy
 
-from ...core._model_files import WEIGHTS, ModelFiles
+from ...core._models import lora
+from ...core._models.model_files import WEIGHTS, ModelFiles, open_model
 from ..networks import _FirstTokenClassifier
 from . import _families, _packing
 from ._tokenizer import PretrainedTokenizer
@@ -46,13 +47,15 @@ def load(name: str | os.PathLike[str]) -> PretrainedClassifier:
     """Loads a classifier of texts or of pairs.
 
     Args:
-        name: on the hub; a folder with config.json, model.safetensors and the tokenizer's files; or
-            the run folder of a fine-tuning.
+        name: on the hub, as NAME or NAME@REVISION; a folder of `save_pretrained` with the
+            tokenizer's files; or the run folder of a fine-tuning. A LoRA adapter of PEFT is merged
+            into its base.
 
     Raises:
         ValueError: if there is none, it has another architecture, or it is no classifier of texts.
     """
     files, config = _open(name)
+    config = config | _describe_adapted_head(files, config)
     labels = config.get("id2label") or {"0": "LABEL_0", "1": "LABEL_1"}
     network = _families.build_network(files.name, config, len(labels))
     kind = (config.get("architectures") or ["ForSequenceClassification"])[0]
@@ -64,7 +67,9 @@ def load(name: str | os.PathLike[str]) -> PretrainedClassifier:
     if set(labels) != set(map(str, range(len(labels)))):
         raise ValueError(f"{name}: `id2label` of config.json must number the classes from 0.")
     classes = tuple(str(labels[str(number)]) for number in range(len(labels)))
-    params = _families.from_tensors(files.name, config, files._read_tensors(), _shapes(network))
+    params = _families.from_tensors(
+        files.name, config, _read_tensors(files, config), _shapes(network)
+    )
     is_exclusive = len(classes) > 1 and config.get("problem_type") in (None, _EXCLUSIVE)
     tokenizer = _tokenizer(files, network)
     return PretrainedClassifier(network, params, tokenizer, classes, files.name, is_exclusive)
@@ -98,7 +103,9 @@ def _with_new_head(name: str, classes: Sequence[str], key: jax.Array) -> Pretrai
     for layer, own in zip(("pooler", "head"), jax.random.split(key), strict=True):
         shape = like[layer]["kernel"].shape
         like[layer] = {"kernel": 0.02 * jax.random.normal(own, shape), "bias": jnp.zeros(shape[1])}
-    tensors = {k: x for k, x in files._read_tensors().items() if k.rpartition(".")[0] != head}
+    tensors = {
+        k: x for k, x in _read_tensors(files, config).items() if k.rpartition(".")[0] != head
+    }
     params = _families.from_tensors(name, config, tensors, like)
     return PretrainedClassifier(network, params, _tokenizer(files, network), tuple(classes), name)
 
@@ -129,14 +136,31 @@ def _write(folder: Path, model: PretrainedClassifier) -> None:
 
 
 def _open(name: str | os.PathLike[str]) -> tuple[ModelFiles, dict[str, Any]]:
-    files = ModelFiles._open(os.fspath(name))
+    files = open_model(os.fspath(name))
     if "encoder" in files.read_json("config.json") and Path(name, "seed").exists():  # of a run
         if not Path(name, _MODEL).is_dir():
             raise ValueError(f"{name}: the run has no finished model of an `--encoder` of the hub.")
-        files = ModelFiles._open(Path(name, _MODEL))
+        files = open_model(Path(name, _MODEL))
     if not (config := files.read_json("config.json")):
         raise files._lacks("config.json", "model")
     return files, config
+
+
+def _read_tensors(files: ModelFiles, config: dict[str, Any]) -> dict[str, np.ndarray]:
+    family = _families.FAMILIES[config["model_type"]]
+    return files._read_tensors(lambda name: _families.plain_name(name, family))
+
+
+def _describe_adapted_head(files: ModelFiles, config: dict[str, Any]) -> dict[str, Any]:
+    """The settings of a classifier's head that an adapter brings, and that its base lacks."""
+    family = _families.FAMILIES.get(str(config.get("model_type")))
+    head = files._read_adapter().get(f"{family.head}.weight") if family else None
+    if head is None or files.read_json(lora.CONFIG).get("task_type") not in (None, "SEQ_CLS"):
+        return {}
+    labels = config.get("id2label") or {}
+    if len(labels) != len(head):  # PEFT saves no names of classes
+        labels = {str(number): f"LABEL_{number}" for number in range(len(head))}
+    return {"architectures": None, "id2label": labels}
 
 
 def _shapes(network: _FirstTokenClassifier) -> Any:

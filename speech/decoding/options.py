@@ -180,7 +180,7 @@ class WhisperOptions:
     bits: Literal[4, 8, 32] = 4
     """Bits of Whisper's weights; it is quantized at the first use, and cached."""
     language: str | None = None
-    """Code of the spoken language, such as `de`; by default Whisper detects it."""
+    """The spoken language, such as `de`; by default the one that the model names, else detected."""
     translate: bool = False
     """Let Whisper translate into English."""
     full_windows: bool = False

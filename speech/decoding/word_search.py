@@ -10,6 +10,7 @@ from typing import Protocol
 
 import numpy as np
 
+from ...core.files import _cache
 from ...core.files.data_folder import cache_dir
 from ..audio import pauses
 from ..config.hybrid_folder import GRAPH, LEXICON, WORDS
@@ -120,12 +121,13 @@ def open_run(
     source = folder / WORDS if language_model is None else Path(language_model)
     kept = cache_dir() / "graphs" / f"{_identify(model, folder, source)}.safetensors"
     if not kept.exists():
-        graph = _build(model, folder, source)
-        try:
-            kept.parent.mkdir(parents=True, exist_ok=True)
-            decoding_graph.write(kept, graph)
-        except OSError:  # without a writable cache it is rebuilt each time
-            return WordSearch(model, graph)
+        with _cache.one_at_a_time(kept.parent, "builds a decoding graph"):
+            if not kept.exists():
+                graph = _build(model, folder, source)
+                try:
+                    decoding_graph.write(kept, graph)
+                except OSError:  # without a writable cache it is rebuilt each time
+                    return WordSearch(model, graph)
     try:
         return WordSearch(model, decoding_graph.read(kept))
     except ValueError as error:

@@ -11,7 +11,7 @@ import numpy as np
 import safetensors.numpy
 import tokenizers
 
-from ...core._model_files import WEIGHTS, ModelFiles
+from ...core._models.model_files import WEIGHTS, ModelFiles, open_model
 from ...core.files import whole_folder
 from ..config import whisper_folder
 from .whisper_constants import HEAD
@@ -26,17 +26,19 @@ _PROCESSOR = (  # of each line the first file that exists
 
 @dataclasses.dataclass(frozen=True)
 class Checkpoint(ModelFiles):
-    """The files of one model; those of the hub are downloaded at their first use."""
+    """The files of one Whisper model."""
 
+    version: str  # a digest of the contents of its weights
     packed: tuple[Path, ...] = ()  # the files with which a run was trained in 4 bits
 
     def load_params(self) -> dict[str, np.ndarray]:
         """The parameters of the functions of `whisper`."""
-        params = {name.removeprefix("model."): x for name, x in self._read_tensors().items()}
-        if "decoder.embed_tokens.weight" not in params or "encoder.conv1.weight" not in params:
+        output, embedding = "proj_out.weight", "decoder.embed_tokens.weight"
+        params = self._read_tensors(lambda name: name.removeprefix("model."), {output: embedding})
+        if embedding not in params or "encoder.conv1.weight" not in params:
             raise self._lacks("encoder and decoder", "model")
-        if np.array_equal(params.get("proj_out.weight", ()), params["decoder.embed_tokens.weight"]):
-            del params["proj_out.weight"]
+        if params[output] is params[embedding] or np.array_equal(params[output], params[embedding]):
+            del params[output]
         return params
 
     def load_tokenizer(self) -> tokenizers.Tokenizer:
@@ -58,21 +60,34 @@ class Checkpoint(ModelFiles):
         found = (next(filter(None, map(self.find, names)), None) for names in _PROCESSOR)
         return [path for path in found if path is not None]
 
-    def save(self, folder: Path, params: Mapping[str, Any], language: str | None) -> None:
+    def save(
+        self,
+        folder: Path,
+        params: Mapping[str, Any],
+        language: str | None,
+        *,
+        translate: bool = False,
+    ) -> None:
         """Atomically writes a folder for transformers: these settings, with other parameters.
 
         Args:
             folder: it is replaced.
             params: floats, as `load_params` names them.
             language: the code of the one to transcribe; None to detect it.
+            translate: whether its task is to translate into English.
         """
         config = self.read_json("config.json") | {"dtype": "float32", "torch_dtype": "float32"}
-        generation = self.read_json("generation_config.json")
+        # Where there is no such file, transformers takes these settings from config.json.
+        generation = self.read_json("generation_config.json") or {
+            name: x for name, x in config.items() if name.endswith(("_token_id", "suppress_tokens"))
+        }
         for settings in (config, generation):
             for name in ("forced_decoder_ids", "language", "task", "_from_model_config"):
                 settings.pop(name, None)
         if language is not None:
             generation |= {"language": language, "task": "transcribe"}
+        if translate:
+            generation["task"] = "translate"
         tensors = {
             name if name.startswith("proj_out") else f"model.{name}": np.ascontiguousarray(x)
             for name, x in params.items()
@@ -89,13 +104,15 @@ class Checkpoint(ModelFiles):
 def open_checkpoint(name: str | Path) -> Checkpoint:
     """Finds a Whisper model: a folder, a run, or a name on the hub such as ``openai/whisper-base``.
 
+    A name may end in ``@REVISION``. A LoRA adapter of PEFT is merged into its base.
+
     Raises:
         ValueError: if there is none, or it is another kind of model.
     """
     if whisper_folder.is_run(name):
         return _open_run(Path(name))
-    found = Checkpoint._open(name)
-    config = found.read_json("config.json")
+    files = open_model(name)
+    config = files.read_json("config.json")
     if config.get("model_type") != "whisper":
         raise ValueError(
             f"{name}: not a Whisper model in the format of transformers (its `model_type` is "
@@ -106,7 +123,7 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
         raise ValueError(
             f"{name}: only Whisper's own architecture runs: GELU, and heads of {HEAD}."
         )
-    return found
+    return Checkpoint(**vars(files), version=files._digest_weights())
 
 
 def _open_run(folder: Path) -> Checkpoint:

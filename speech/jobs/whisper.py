@@ -49,11 +49,11 @@ def train(config: WhisperRun) -> Path:
     tokens = Tokens(checkpoint)
     written = _data.load(_data.as_begun(config.data, folder), tokens)
     lists = _read_alternatives(config, written)
-    languages = _settle_languages(config, written)
+    languages = _settle_languages(config, written, tokens)
     runner.open_run(config, folder, _digest(config, checkpoint, written, languages, lists))
     if (folder / MODEL).exists():
         return folder
-    run_folder._note_revisions(folder, {config.start_from: checkpoint.version})
+    run_folder._note_revisions(folder, checkpoint._describe_revisions())
     checkpoint.find_processor()  # downloads them now, not after hours
     trainables = _open_trainables(config, checkpoint, tokens, folder)
     spelled, lists = _data.as_labels(written.corpus, lists, tokens)
@@ -62,7 +62,7 @@ def train(config: WhisperRun) -> Path:
         names = [row.name for row in written.rows[split]]
         return Examples(
             getattr(spelled, split),
-            [tuple(tokens.prefix(languages[name])) for name in names],
+            [tuple(tokens.prefix(languages[name], translate=tokens.translates)) for name in names],
             spelled.vocabulary,
             checkpoint.read_json("config.json")["num_mel_bins"],
             [lists.get(name, ()) for name in names if split == "train"],
@@ -78,7 +78,8 @@ def train(config: WhisperRun) -> Path:
     def save() -> None:
         if config.rank:
             _weights.write(folder / ADAPTERS, params)
-        checkpoint.save(folder / MODEL, trainables.merge(params), language)
+        merged = trainables.merge(params)
+        checkpoint.save(folder / MODEL, merged, language, translate=tokens.translates)
 
     runner.write_result(folder / "result.json", {"steps": task.num_steps}, trained.seconds)
     runner.write_once(save)
@@ -186,19 +187,24 @@ def _read_alternatives(config: WhisperRun, written: _data.Written) -> dict[str, 
     raise ValueError(f"{path} names no training recording; write it by `gossamer alternatives`.")
 
 
-def _settle_languages(config: WhisperRun, written: _data.Written) -> dict[str, str]:
-    """The language of each row; where none is named, that of most of some recordings."""
-    detected = ""
+def _settle_languages(config: WhisperRun, written: _data.Written, tokens: Tokens) -> dict[str, str]:
+    """The language of each row: its own, else the model's, else the one that is detected."""
+    default = ""
     if None in written.languages.values():
-        train = written.corpus.train
-        some = train[:: -(-len(train) // _DETECTED)]
-        heard = _whisper_report.transcribe(config.start_from, some, bits=4 if config.rank else 32)
-        found = collections.Counter(x.language for x in heard if x.language).most_common(1)
-        if not found or found[0][1] <= len(some) / 2:
-            raise ValueError("the recordings' language is unclear; name it by `--data.language`.")
-        detected = found[0][0]
-        runner.console().out(f"Detected the language {detected}; `--data.language` names another.")
-    return {name: language or detected for name, language in written.languages.items()}
+        default = tokens.language or _detect_language(config, written.corpus)
+        origin = "The model names" if tokens.language else "Detected"
+        runner.console().out(f"{origin} the language {default}; `--data.language` names another.")
+    return {name: language or default for name, language in written.languages.items()}
+
+
+def _detect_language(config: WhisperRun, corpus: Corpus) -> str:
+    """The language of most recordings of a sample."""
+    sample = corpus.train[:: -(-len(corpus.train) // _DETECTED)]
+    heard = _whisper_report.transcribe(config.start_from, sample, bits=4 if config.rank else 32)
+    votes = collections.Counter(each.language for each in heard if each.language).most_common(1)
+    if not votes or votes[0][1] <= len(sample) / 2:
+        raise ValueError("the recordings' language is unclear; name it by `--data.language`.")
+    return votes[0][0]
 
 
 def _digest(

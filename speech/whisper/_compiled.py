@@ -1,4 +1,9 @@
-"""Compiled programs in the cache folder: a later process neither traces nor compiles them."""
+"""Compiled programs in the cache folder: a later process neither traces nor compiles them.
+
+A file has three parts, each but the last ending in a line break: a SHA-256 of its key and of the
+rest; the structure of the outputs in JSON; and the program as JAX pickles it. Loading it runs code,
+so only a file that no other user can have written is loaded.
+"""
 
 import contextlib
 import functools
@@ -12,13 +17,18 @@ from pathlib import Path
 from typing import Any
 
 import jax
+import jaxlib.version
 from jax.experimental import serialize_executable
 
-from ...core.files import whole_file
+from ... import __version__
+from ...core.files import _cache, whole_file
+
+_SOURCES = "core", "speech/hub", "speech/whisper"  # all that tracing a program runs
+_FAILURES = OSError, ValueError, jax.errors.JaxRuntimeError
 
 
 def load(
-    folder: Path,
+    root: Path,
     name: str,
     function: Callable[..., Any],
     inputs: Sequence[Any],
@@ -30,49 +40,79 @@ def load(
     own persistent cache is on, that keeps new programs instead.
 
     Args:
-        folder: of the files.
+        root: has a folder of files for each user.
         name: tells this function from all others of the folder, with everything that it depends on
             but the shapes of its inputs and the source of gossamer.
         function: returns arrays in lists.
         inputs: arrays in lists, or their shapes.
         donate: positions of the inputs whose memory it may reuse.
     """
+
+    def compile_anew() -> jax.stages.Compiled:
+        return jax.jit(function, donate_argnums=donate).lower(*inputs).compile()
+
+    if (folder := _cache.open_program_folder(root, _digest_code())) is None:
+        return compile_anew()
     leaves, tree = jax.tree.flatten((tuple(inputs), {}))
-    key = f"{name} {[(x.shape, str(x.dtype)) for x in leaves]} {_describe_machine()}"
-    path = folder / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.program"
-    with contextlib.suppress(OSError, ValueError, jax.errors.JaxRuntimeError):
-        digest, _, content = path.read_bytes().partition(b"\n")
-        if digest.decode() == hashlib.sha256(content).hexdigest():
+    key = f"{name} {[(x.shape, str(x.dtype)) for x in leaves]} {_describe_machine()}".encode()
+    path = folder / f"{hashlib.sha256(key).hexdigest()[:32]}.program"
+    if program := _read(path, key, tree):
+        return program
+    # A program from JAX's cache loses its code if it is serialized again.
+    if jax.config.values["jax_compilation_cache_dir"]:
+        return compile_anew()
+    with _cache.one_at_a_time(folder):
+        if not (program := _read(path, key, tree)):
+            program = compile_anew()
+            _write(path, key, program)
+    return program
+
+
+def _read(path: Path, key: bytes, inputs: Any) -> jax.stages.Compiled | None:
+    """The program of a file, given the structure of its inputs; None unless it can be trusted."""
+    with contextlib.suppress(*_FAILURES), path.open("rb") as file:
+        if not _cache.is_private(os.fstat(file.fileno())):
+            return None
+        digest, _, content = file.read().partition(b"\n")
+        if digest == _sign(key, content):
             outline, _, program = content.partition(b"\n")
             outputs = jax.tree.structure(json.loads(outline))
             return serialize_executable.deserialize_and_load(
-                program, tree, outputs, execution_devices=jax.local_devices()[:1]
+                program, inputs, outputs, execution_devices=jax.local_devices()[:1]
             )
-    compiled = jax.jit(function, donate_argnums=donate).lower(*inputs).compile()
-    # A program from JAX's cache loses its code if it is serialized again.
-    if jax.config.values["jax_compilation_cache_dir"]:
-        return compiled
+    return None
+
+
+def _write(path: Path, key: bytes, compiled: jax.stages.Compiled) -> None:
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
-    with contextlib.suppress(OSError, ValueError, jax.errors.JaxRuntimeError):
+    with contextlib.suppress(*_FAILURES):
         program, _, outputs = serialize_executable.serialize(compiled)
-        content = json.dumps(outputs.unflatten([0] * outputs.num_leaves)).encode() + b"\n" + program
-        folder.mkdir(parents=True, exist_ok=True)
-        whole_file.write_bytes(path, hashlib.sha256(content).hexdigest().encode() + b"\n" + content)
-    return compiled
+        outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves))
+        content = outline.encode() + b"\n" + program
+        path.unlink(missing_ok=True)  # a link would be followed
+        whole_file.write_bytes(path, _sign(key, content) + b"\n" + content)
+        path.chmod(0o600)  # whatever the umask
+
+
+def _sign(key: bytes, content: bytes) -> bytes:
+    return hashlib.sha256(key + content).hexdigest().encode()
+
+
+@functools.cache
+def _digest_code() -> str:
+    """The version of all code in a program, and of its compiler."""
+    versions = __version__, jax.__version__, jaxlib.version.__version__
+    return hashlib.sha256(f"{versions} {_cache.digest_sources(_SOURCES)}".encode()).hexdigest()
 
 
 @functools.cache
 def _describe_machine() -> str:
-    """What a compiled program depends on beside its function."""
-    root = Path(__file__).parents[2]
-    folders = "core/layers", "core/quantization", "speech/hub", "speech/whisper"
-    sources = sorted(path for folder in folders for path in (root / folder).rglob("*.py"))
-    digest = hashlib.sha256(b"".join(map(Path.read_bytes, sources))).hexdigest()
+    """The processor, the device and the settings for which a program is compiled."""
     processor, device = Path("/proc/cpuinfo"), jax.local_devices()[0]
     flags = re.search(
         "(?m)^(flags|Features).*", processor.read_text() if processor.exists() else ""
     )
     names = "jax_enable_x64", "jax_default_matmul_precision", "jax_disable_most_optimizations"
     settings = [*map(jax.config.values.get, names), os.environ.get("XLA_FLAGS")]
-    versions = jax.__version__, device.client.platform_version, device.device_kind
-    return str((digest, flags[0] if flags else platform.node(), settings, versions))
+    back_end = device.client.platform_version, device.device_kind
+    return str((flags[0] if flags else platform.node(), settings, back_end))

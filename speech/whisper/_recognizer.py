@@ -54,17 +54,13 @@ class Whisper:
             raise ValueError(f"`bits` must be 4, 8 or 32, got {options.bits}.")
         checkpoint = open_checkpoint(name)
         self._options, self._tokens = options, Tokens(checkpoint)
-        known = [*self._tokens.languages] or ["en"]
-        if options.language not in (None, *known) or (options.translate and len(known) == 1):
+        if options.translate and not self._tokens.languages:
             raise ValueError(
-                f"{name} knows the language(s) {' '.join(sorted(known))}"
-                + (
-                    f", not {options.language!r}."
-                    if len(known) > 1
-                    else "; take a model without `.en`."
-                )
+                f"{name} knows English only; to translate, take a model without `.en`."
             )
-        self._language = options.language or (self._tokens.language if len(known) > 1 else "en")
+        self._translates = options.translate or self._tokens.translates
+        named = options.language
+        self._language = self._tokens.find_language(named) if named else self._tokens.language
         self.beam, self._bias = beam, bias
         bits, is_cpu = options.bits, jax.default_backend() == "cpu"
         if bits < 32 and is_cpu and not calls.register():  # XLA would unpack them for each token
@@ -136,7 +132,7 @@ class Whisper:
         languages = [
             self._choose_language(piece, row[0]) for piece, row in zip(pieces, first, strict=False)
         ]
-        prefixes = [tokens.prefix(x, translate=self._options.translate) for x in languages]
+        prefixes = [tokens.prefix(x, translate=self._translates) for x in languages]
         limits = [min(LENGTH - 8, 24 + 24 * len(piece.waveform) // RATE) for piece in pieces]
         attempts = []
         for row, found in enumerate(_search.search(decoder, tokens, prefixes, limits, self._bias)):

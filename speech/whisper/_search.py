@@ -98,13 +98,15 @@ def search(
         )
     live = [[Hypothesis(tuple(range(0, decoder.position * beam, beam)))] for _ in prefixes]
     finished: list[list[Hypothesis]] = [[] for _ in prefixes]
+    of_next_token = tokens.penalties(is_first=True)
     while any(live):
         first = decoder.position * beam
         rows = [
             [(x.tokens[-1] if x.tokens else prefixes[0][-1], x.slots) for x in each]
             for each in live
         ]
-        log_probs = decoder.step(rows, penalties)
+        log_probs = decoder.step(rows, of_next_token)
+        of_next_token = penalties
         for window, done in enumerate(finished):
             extended = [
                 longer

@@ -8,6 +8,7 @@ import numpy as np
 
 from ..hub.whisper_files import Checkpoint
 from ..transcript import _is_unspaced
+from . import _generation, _languages
 
 
 class Tokens:
@@ -30,17 +31,9 @@ class Tokens:
         is_multilingual = settings.get("is_multilingual", self.size > 51_864)
         between = range(self.start + 1, self._translate) if is_multilingual else ()
         self.languages = {str(self.tokenizer.id_to_token(x))[2:-2]: x for x in between}
-        # A model that was fine-tuned for one language names it, by its code or its token.
-        forced = (
-            [x for _, x in settings.get("forced_decoder_ids") or ()]
-            if "language" in settings
-            else []
-        )
-        code = str(settings.get("language")).strip("<|>")
-        self.language = next(
-            (k for k, x in self.languages.items() if k == code or x in forced), None
-        )
-        self._suppressed = [x for x in settings.get("suppress_tokens") or () if 0 <= x < self.end]
+        self._name = checkpoint.name
+        self._generation = _generation.read(checkpoint, self.languages, self._translate)
+        self.translates = self._generation.translates
         layers, heads = config["decoder_layers"], config["decoder_attention_heads"]
         upper = [(layer, head) for layer in range(layers // 2, layers) for head in range(heads)]
         named = (
@@ -48,16 +41,44 @@ class Tokens:
         )  # distilled models may name their teacher's
         self.alignment_heads = named if all(x < layers and y < heads for x, y in named) else upper
 
+    @property
+    def language(self) -> str | None:
+        """The code of the language that the checkpoint names; None if it is to be detected."""
+        if not self.languages:
+            return "en"
+        named = self._generation.language
+        if named is not None and named not in self.languages:
+            raise ValueError(
+                f"{self._name}: `language` of generation_config.json is {named!r:.40}, which this "
+                "model does not know; correct it there, or name the language by the option."
+            )
+        return named
+
+    def find_language(self, written: str) -> str:
+        """The code of a language such as ``pt-BR`` or ``Italian``; ValueError if unknown."""
+        known = [*self.languages] or ["en"]
+        if (code := _languages.find_code(written)) not in known:
+            remedy = "." if self.languages else "; take a model without `.en`."
+            raise ValueError(
+                f"{self._name} knows the language(s) {' '.join(sorted(known))}, not "
+                f"{written!r:.40}{remedy}"
+            )
+        return code
+
     def prefix(self, language: str, *, translate: bool = False) -> list[int]:
         """The tokens before a text without timestamps."""
         task = self._translate if translate else self._transcribe
         middle = [self.languages[language], task] if self.languages else []
         return [self.start, *middle, self._no_timestamps]
 
-    def penalties(self) -> np.ndarray:
-        """``[vocabulary]``, minus infinity for tokens that a transcript must not have."""
+    def penalties(self, *, is_first: bool = False) -> np.ndarray:
+        """``[vocabulary]``, minus infinity for tokens that a text must not have, or begin with."""
+        suppressed = self._generation.suppressed
+        if is_first:
+            suppressed = suppressed + self._generation.suppressed_first
         penalties = np.zeros(self.size, np.float32)
-        penalties[self._suppressed] = penalties[self.end + 1 :] = -np.inf
+        penalties[[token for token in suppressed if 0 <= token < self.size]] = -np.inf
+        penalties[self.end + 1 :] = -np.inf  # special tokens and timestamps
         return penalties
 
     def encode(self, text: str) -> list[int]:

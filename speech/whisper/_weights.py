@@ -1,6 +1,8 @@
 """Whisper's parameters in 4 or 8 bits: quantized at their first use, then read from the cache."""
 
 import contextlib
+import hashlib
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,9 +11,9 @@ from typing import Any
 import numpy as np
 
 from ...core._guards.texts import show
-from ...core.files import table_file
+from ...core.files import _cache, _cache_entries, table_file, whole_file
 from ...core.files.data_folder import cache_dir
-from ...core.quantization import load_pretrained
+from ...core.quantization import PretrainedNetwork, load_pretrained
 from ...core.quantization.files import _weight_file
 from .. import audio
 from ..features import whisper_mel
@@ -23,6 +25,8 @@ _PROMPTS = Path(__file__).parents[1] / "prompts"
 _BATCHES, _FRAMES, _TOKENS = 40, 1000, 160  # of calibration; frames and tokens of each batch
 _BYTES = 0.55  # for each weight in 4 bits; the most sensitive matrices fill that up with 8
 _POSITIONS = r".*embed_positions.*"
+# The code that decides how weights are rounded: its digest is the version of the quantizer.
+_QUANTIZER = "core/quantization/pretrained", "speech/whisper/_weights.py"
 
 
 def cache_folder() -> Path:
@@ -37,12 +41,39 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
     if bits == 4 and checkpoint.packed:
         return {name: x for path in checkpoint.packed for name, x in read(path).items()}
     name = f"{bits}-bits-lean.safetensors" if lean else f"{bits}-bits.safetensors"
-    path = cache_folder() / checkpoint.version / name
-    with contextlib.suppress(ValueError):  # missing or damaged
-        return load_pretrained(path, whisper.apply).params
+    key = f"{checkpoint.version} {_cache.digest_sources(_QUANTIZER)}"
+    folder = cache_folder() / hashlib.sha256(key.encode()).hexdigest()[:32]
+    if (params := _read_cached(folder / name)) is not None:
+        return params
+
+    bound = _cache_entries.read_bound()
+    _cache.check_writable(folder)
+    with _cache.one_at_a_time(folder, f"quantizes {checkpoint.name}"):
+        if (params := _read_cached(folder / name)) is not None:
+            return params
+        whole_file.write_text(folder / _cache_entries.ORIGIN, checkpoint.name)
+        small = _quantize(checkpoint, tokens, bits, lean=lean)
+        small.save(folder / name)
+    _cache_entries.keep_within(cache_dir(), bound, folder)
+    return small.params
+
+
+def _read_cached(path: Path) -> Any:
+    """The parameters in a file of the cache; None if it is missing or damaged."""
+    try:
+        params = load_pretrained(path, whisper.apply).params
+    except ValueError:
+        return None
+    with contextlib.suppress(OSError):  # a read-only cache
+        os.utime(path.parent)  # the bound on the cache spares what was used lately
+    return params
+
+
+def _quantize(
+    checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool
+) -> PretrainedNetwork:
     from ...core.quantization import quantize_pretrained
 
-    path.parent.mkdir(parents=True, exist_ok=True)
     params = load(checkpoint, tokens, 32)
     params |= {
         name: x.astype(np.float16) for name, x in params.items() if "embed_positions" in name
@@ -53,9 +84,7 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
     batches = _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1])
     size = sum(x.nbytes if x.dtype == np.float16 else _BYTES * x.size for x in params.values())
     options = {"keep": _POSITIONS, "max_bytes": int(size + 1e6) if bits == 4 and not lean else None}
-    small = quantize_pretrained(whisper.apply_packed, params, batches, weight_bits=bits, **options)
-    small.save(path)
-    return small.params
+    return quantize_pretrained(whisper.apply_packed, params, batches, weight_bits=bits, **options)
 
 
 def read(path: Path) -> dict[str, Any]:

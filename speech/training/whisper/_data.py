@@ -5,7 +5,6 @@ spelled as a character here, and the vocabulary is that of the tokens that the c
 """
 
 import dataclasses
-import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -133,13 +132,10 @@ def _read_list(
 
 
 def _find_language(written: object, tokens: Tokens, source: str) -> str | None:
-    """Whisper's code of one such as ``de`` or ``pt-BR``; None if it is open."""
-    known = [*tokens.languages] or ["en"]
+    """Whisper's code of a language that a list or an option names; None if it is open."""
     if written in (None, ""):
         return None if tokens.languages else "en"
-    if (code := re.split("[-_]", str(written).strip().lower())[0]) not in known:
-        raise ValueError(
-            f"{source}: this model knows the language(s) {' '.join(sorted(known))}, not "
-            f"{written!r:.40}."
-        )
-    return code
+    try:
+        return tokens.find_language(str(written))
+    except ValueError as error:
+        raise ValueError(f"{source}: {error}") from None

@@ -1,7 +1,6 @@
 """Whisper's functions and files; the oracle is transformers' own export of whisper-tiny to ONNX."""
 
 import json
-import shutil
 
 import jax
 import ml_dtypes
@@ -64,7 +63,7 @@ def test_features_are_those_of_a_padded_recording(samples, filters):
 def folder(whisper_tiny, tmp_path):
     """As a fine-tuning may leave it: shards of bfloat16, and the older files of the tokenizer."""
     checkpoint = whisper_files.open_checkpoint(whisper_tiny)
-    shutil.copy(checkpoint.find("config.json"), tmp_path)
+    config = checkpoint.read_json("config.json") | {"forced_decoder_ids": None}
     tokenizer = checkpoint.read_json("tokenizer.json")
     added = {token["content"]: token["id"] for token in tokenizer["added_tokens"]}
     tensors = {
@@ -74,7 +73,7 @@ def folder(whisper_tiny, tmp_path):
     places = {name: f"model-{len(name) % 2}.safetensors" for name in tensors}
     for shard in {*places.values()}:
         save_file({k: x for k, x in tensors.items() if places[k] == shard}, tmp_path / shard)
-    files = {"vocab": tokenizer["model"]["vocab"], "added_tokens": added}
+    files = {"config": config, "vocab": tokenizer["model"]["vocab"], "added_tokens": added}
     for name, content in (files | {"model.safetensors.index": {"weight_map": places}}).items():
         (tmp_path / f"{name}.json").write_text(json.dumps(content))
     return tmp_path

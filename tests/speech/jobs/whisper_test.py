@@ -57,6 +57,25 @@ def test_all_weights_learn_texts_as_written_and_every_command_opens_the_run(trai
     assert train(words + " --seed 1") == 2
 
 
+def test_rows_without_a_language_get_the_one_that_the_model_names(
+    train, miniature, tmp_path, monkeypatch, capsys
+):
+    tuned = shutil.copytree(miniature, tmp_path / "tuned")
+    (tuned / "generation_config.json").write_text('{"is_multilingual": true, "language": "german"}')
+    listing = tmp_path / "list.tsv"
+    listing.write_text(listing.read_text().replace("\tlanguage", "").replace("\tde-AT", ""))
+    prefixes = []
+
+    def stop_at_examples(_rows, of_rows, *_):
+        prefixes.extend(of_rows)
+        raise InterruptedError
+
+    monkeypatch.setattr("gossamer.speech.jobs.whisper.Examples", stop_at_examples)
+    train(f"--from {tuned} --rank 0 --run run")
+    assert "The model names the language de" in capsys.readouterr().err
+    assert set(prefixes) == {tuple(Tokens(open_checkpoint(miniature)).prefix("de"))}
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("words", ["", "--quantize int4_paper"])
 def test_adapters_train_on_four_bits_and_merge_for_transformers(train, words):
@@ -121,7 +140,7 @@ def test_other_learners_train_both_factors(train, words):
         ("--data.windows 40", "", "between 1 and 30 s"),
         ("--rank 0 --quantize int4_max", "", "leave out `--rank 0`"),
         ("--data.language Klingon", "", "knows the language(s) de en, not 'Klingon'"),
-        ("", "a.wav\tHi\ttrain\tfr", "line 6: this model knows the language(s) de en"),
+        ("", "a.wav\tHi\ttrain\tfr", "knows the language(s) de en, not 'fr'"),
         ("", f"a.wav\t{'a' * 500}\ttrain\tde", "line 6: `text` has 501 tokens"),
         ("", "a.wav\tHi\ttrain\tde", "line 6: a.wav"),
     ],

@@ -1,3 +1,5 @@
+import os
+
 import jax
 import numpy as np
 import pytest
@@ -45,7 +47,7 @@ def test_a_program_is_traced_once_for_its_name_and_shapes(load):
 def test_a_damaged_file_is_made_anew(load, tmp_path, damage):
     x = np.ones(3, np.float32)
     load(x)
-    (path,) = tmp_path.iterdir()
+    (path,) = tmp_path.glob("*/*.program")
     path.write_bytes(damage(path.read_bytes()))
     assert [load(x), load(x)] == [True, False]
 
@@ -53,3 +55,32 @@ def test_a_damaged_file_is_made_anew(load, tmp_path, damage):
 def test_it_runs_where_nothing_can_be_kept(load, tmp_path):
     (tmp_path / "file").touch()
     assert load(np.ones(3, np.float32), folder=tmp_path / "file/programs")
+
+
+@pytest.mark.parametrize("pattern", ["*", "*/*.program"])
+def test_a_program_that_others_can_write_is_not_loaded(load, tmp_path, pattern):
+    x = np.ones(3, np.float32)
+    load(x)
+    (path,) = tmp_path.glob(pattern)
+    path.chmod(0o777)
+    assert [load(x), load(x)] == [True, False]
+
+
+def test_a_program_of_another_user_is_not_loaded_and_stays(load, tmp_path, monkeypatch):
+    x = np.ones(3, np.float32)
+    load(x)
+    (folder,) = tmp_path.iterdir()
+    another = os.geteuid() + 1
+    planted = folder.rename(tmp_path / f"{another}-{folder.name.partition('-')[2]}")
+    monkeypatch.setattr(os, "geteuid", lambda: another)
+    assert load(x)
+    assert planted.exists()
+
+
+def test_programs_of_another_version_go(load, tmp_path, monkeypatch):
+    x = np.ones(3, np.float32)
+    load(x)
+    (former,) = tmp_path.iterdir()
+    monkeypatch.setattr(_compiled, "_digest_code", lambda: "0" * 64)
+    assert load(x)
+    assert not former.exists()

@@ -186,7 +186,7 @@ def test_word_errors_of_four_bits(tiny, count_word_errors):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--language", "german"], "de el en"),
+        (["--language", "Klingon"], "de el en"),
         (["--graph.beam", "9"], "has no `--graph.beam`"),
         (["--beam", "0"], "at least 1"),
         (["--runtime", "jax", "--boost", "0", "--words", __file__], "`boost` must be positive"),

@@ -10,7 +10,7 @@ import scipy.special
 from gossamer.speech.whisper import _search, _timing
 
 END = 3
-TOKENS = SimpleNamespace(end=END, penalties=lambda: None)
+TOKENS = SimpleNamespace(end=END, penalties=lambda is_first=False: None)
 
 
 class Table:

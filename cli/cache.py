@@ -1,0 +1,70 @@
+"""``gossamer cache``: list and remove what gossamer has cached."""
+
+import dataclasses
+import datetime
+import sys
+
+import tyro
+
+from ..core._guards.texts import show
+from ..core.files import _cache, _cache_entries
+from ..core.files._cache_entries import Entry
+
+DESCRIPTION = """List the cache, or remove entries. What is removed is made again when it is needed.
+Models that were downloaded are in the cache of the Hugging Face hub; see `hf cache --help`.
+
+examples:
+  gossamer cache
+  gossamer cache --remove openai/whisper-base graphs
+  gossamer cache --clear"""
+
+
+@dataclasses.dataclass(frozen=True)
+class _Arguments:
+    remove: tuple[str, ...] = ()
+    """Entries to remove, by their names in the list; a quantized model also by its own name."""
+    clear: bool = False
+    """Remove all entries."""
+
+
+def main(words: list[str]) -> int:
+    """Runs the command; see the module."""
+    arguments = tyro.cli(_Arguments, prog="gossamer cache", description=DESCRIPTION, args=words)
+    entries = _cache_entries.list_entries(_cache.cache_dir())
+    if arguments.remove:
+        return _remove(_choose(entries, arguments.remove))
+    if arguments.clear:
+        return _remove(entries)
+    width = max((len(entry.name) for entry in entries), default=0)
+    for entry in entries:
+        day = datetime.date.fromtimestamp(entry.time)
+        contents = f"{entry.kind}: {entry.origin}" if entry.origin else entry.kind
+        show(f"{entry.name:<{width}}  {_format_size(entry.size):>11}  {day}  {contents}")
+    show(f"{_format_size(sum(entry.size for entry in entries))} in {_cache.cache_dir()}")
+    return 0
+
+
+def _choose(entries: list[Entry], names: tuple[str, ...]) -> list[Entry]:
+    """The entries with some names; nothing is removed if one of them is mistyped."""
+    chosen = []
+    for name in names:
+        matches = [entry for entry in entries if name and name in (entry.name, entry.origin)]
+        if not matches:
+            raise ValueError(f"the cache has no entry {name!r}; `gossamer cache` lists them.")
+        chosen += matches
+    return list(dict.fromkeys(chosen))
+
+
+def _remove(entries: list[Entry]) -> int:
+    busy = [entry for entry in entries if _cache.is_busy(entry.path)]
+    idle = [entry for entry in entries if entry not in busy]
+    for entry in idle:
+        _cache.remove(entry.path)
+    show(f"Removed {_format_size(sum(entry.size for entry in idle))}.")
+    for entry in busy:
+        show(f"{entry.name} stays: another process is making it.", file=sys.stderr)
+    return 1 if busy else 0
+
+
+def _format_size(size: int) -> str:
+    return f"{size / 1e6:,.1f} MB"

@@ -1,0 +1,1 @@
+"""Models as transformers and PEFT save them, on the Hugging Face hub or in a folder."""

@@ -1,0 +1,47 @@
+import pytest
+
+from gossamer.cli.main import main
+from gossamer.core.files import _cache
+
+MODEL = "whisper/" + 32 * "a"
+
+
+@pytest.fixture
+def cache(tmp_path, monkeypatch):
+    """A quantized model, graphs, prepared data, and a file that is the user's own."""
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
+    files = {
+        f"{MODEL}/4-bits.safetensors": bytes(2_000_000),
+        f"{MODEL}/origin.txt": b"openai/whisper-base",
+        "graphs/words.npz": bytes(500_000),
+        "prompts/1.0.0/dataset_info.json": b"{}",
+        "thesis/chapter.tex": b"Keep this.",
+    }
+    for name, content in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(content)
+    return tmp_path
+
+
+def test_entries_are_listed_with_their_sizes(cache, capsys):
+    assert main(["cache"]) == 0
+    *lines, total = capsys.readouterr().out.splitlines()
+    sizes = {line.split()[0]: line.split()[1] for line in lines}
+    assert sizes == {MODEL: "2.0", "graphs": "0.5", "prompts": "0.0"}
+    assert any(line.endswith("quantized model: openai/whisper-base") for line in lines)
+    assert total == f"2.5 MB in {cache}"
+
+
+def test_entries_are_removed_by_name_and_none_if_one_is_mistyped(cache, capsys):
+    assert main(["cache", "--remove", "graphs", "thesis"]) == 2
+    assert "no entry 'thesis'" in capsys.readouterr().err
+    assert (cache / "graphs").exists()
+    assert main(["cache", "--remove", "openai/whisper-base"]) == 0
+    assert [(cache / name).exists() for name in (MODEL, "graphs")] == [False, True]
+
+
+def test_clearing_spares_other_files_and_what_is_being_made(cache, capsys):
+    with _cache.one_at_a_time(cache / MODEL):
+        assert main(["cache", "--clear"]) == 1
+    assert "another process is making it" in capsys.readouterr().err
+    assert sorted(path.name for path in cache.iterdir()) == ["thesis", "whisper"]

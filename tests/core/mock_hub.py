@@ -1,0 +1,52 @@
+"""A stand-in for the Hugging Face hub on this machine, with the hub's status codes and headers."""
+
+import hashlib
+import http.server
+
+
+class MockHub(http.server.ThreadingHTTPServer):
+    """Serves what `publish` was given; a repository named ``*/gated`` wants a login."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.repositories = {}  # the commit and the files of each revision
+        self.requests = []
+        self.is_mirror = False  # which answers with a status alone where a file is missing
+
+    def publish(self, repository, commit, files, *, tag=None):
+        """Adds a commit with the bytes of some files, and moves the branch main to it."""
+        revisions = self.repositories.setdefault(repository, {})
+        revisions |= dict.fromkeys(("main", commit, tag), (commit, files))
+
+
+class _Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.server.requests.append(self.path)
+        repository, _, rest = self.path[1:].partition("/resolve/")
+        revision, _, name = rest.partition("/")
+        if repository.endswith("/gated"):
+            return self.answer(401, {"X-Error-Code": "GatedRepo"})
+        if repository not in self.server.repositories:
+            return self.answer(404, {"X-Error-Code": "RepoNotFound"})
+        if revision not in self.server.repositories[repository]:
+            return self.answer(404, {"X-Error-Code": "RevisionNotFound"})
+        commit, files = self.server.repositories[repository][revision]
+        if name not in files:
+            headers = {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": commit}
+            return self.answer(404, {} if self.server.is_mirror else headers)
+        etag = hashlib.sha256(files[name]).hexdigest()
+        return self.answer(200, {"X-Repo-Commit": commit, "ETag": f'"{etag}"'}, files[name])
+
+    def do_HEAD(self):
+        self.do_GET()
+
+    def answer(self, status, headers, content=b""):
+        self.send_response(status)
+        for name, value in (headers | {"Content-Length": str(len(content))}).items():
+            self.send_header(name, value)
+        self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(content)
+
+    def log_message(self, *_):
+        pass
