@@ -9,10 +9,10 @@ import warnings
 from pathlib import Path
 from typing import Any
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech import api, audio
 from ..speech.corpora import manifest_file
-from ..speech.scoring._normalizer import normalize
+from ..speech.scoring.whisper_normalizer import normalize
 from ..speech.scoring.word_error import word_error_rate
 
 
@@ -25,11 +25,11 @@ def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
 
 def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
     """Scores a run of Whisper on its held-out rows; without options it rewrites the report."""
-    from ..speech.jobs import _whisper_report
+    from ..speech.jobs import whisper_report
 
-    written, split, languages = _whisper_report.read_held_out(folder)
+    written, split, languages = whisper_report.read_held_out(folder)
     if not options or not languages:
-        _whisper_report.score(folder, command)
+        whisper_report.score(folder, command)
         return 0
     pairs = zip(written.rows[split], languages, strict=True)
     rows = [(row, {"text": row.text, "language": language}) for row, language in pairs]

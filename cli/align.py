@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
-from ..core._guards.texts import one_word, show
+from ..core.guards.texts import one_word, show
 from ..speech.config import hybrid_folder
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import tyro
 
-from ..core._guards.texts import one_line, show
+from ..core.guards.texts import one_line, show
 from .search import SearchOptions
 
 if TYPE_CHECKING:
@@ -113,13 +113,15 @@ def _open_whisper(name: str, arguments: Arguments) -> tuple[Callable[..., Any], 
     from ..speech.config.whisper import WhisperData
     from ..speech.decoding.options import WhisperOptions
     from ..speech.hub.whisper_files import open_checkpoint
-    from ..speech.training.whisper import _data
-    from ..speech.whisper._recognizer import Whisper
-    from ..speech.whisper._tokens import Tokens
+    from ..speech.training.whisper import written_corpus
+    from ..speech.whisper.recognizer import Whisper
+    from ..speech.whisper.tokens import Tokens
 
     if arguments.weighted_paths or arguments.combine:
         raise ValueError(f"{name} is Whisper, which takes no language models and no `--combine`.")
-    corpus = _data.load(WhisperData(arguments.corpus), Tokens(open_checkpoint(name))).corpus
+    corpus = written_corpus.load(
+        WhisperData(arguments.corpus), Tokens(open_checkpoint(name))
+    ).corpus
     model = Whisper(name, WhisperOptions(), arguments.beam, None)
 
     def read(some: list[Any]) -> list[Any]:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech.config.run import PolicyName
 
 DESCRIPTION = """Analyze a quantized recognizer: the bits of every matrix product, model size,

@@ -9,8 +9,8 @@ import sys
 import time
 from pathlib import Path
 
-from ..core._guards.texts import show
 from ..core.files import whole_file
+from ..core.guards.texts import show
 from . import benchmark_scripts
 from .benchmark_scripts import Script
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..vision.study_config import StudyConfig
 from .train_vision import offer_devices
 

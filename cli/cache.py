@@ -6,9 +6,9 @@ import sys
 
 import tyro
 
-from ..core._guards.texts import show
-from ..core.files import _cache, _cache_entries
-from ..core.files._cache_entries import Entry
+from ..core.files import cache_entries, caching
+from ..core.files.cache_entries import Entry
+from ..core.guards.texts import show
 
 DESCRIPTION = """List the cache, or remove entries. What is removed is made again when it is needed.
 Models that were downloaded are in the cache of the Hugging Face hub; see `hf cache --help`.
@@ -30,7 +30,7 @@ class _Arguments:
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(_Arguments, prog="gossamer cache", description=DESCRIPTION, args=words)
-    entries = _cache_entries.list_entries(_cache.cache_dir())
+    entries = cache_entries.list_entries(caching.cache_dir())
     if arguments.remove:
         return _remove(_choose(entries, arguments.remove))
     if arguments.clear:
@@ -40,7 +40,7 @@ def main(words: list[str]) -> int:
         day = datetime.date.fromtimestamp(entry.time)
         contents = f"{entry.kind}: {entry.origin}" if entry.origin else entry.kind
         show(f"{entry.name:<{width}}  {_format_size(entry.size):>11}  {day}  {contents}")
-    show(f"{_format_size(sum(entry.size for entry in entries))} in {_cache.cache_dir()}")
+    show(f"{_format_size(sum(entry.size for entry in entries))} in {caching.cache_dir()}")
     return 0
 
 
@@ -56,10 +56,10 @@ def _choose(entries: list[Entry], names: tuple[str, ...]) -> list[Entry]:
 
 
 def _remove(entries: list[Entry]) -> int:
-    busy = [entry for entry in entries if _cache.is_busy(entry.path)]
+    busy = [entry for entry in entries if caching.is_busy(entry.path)]
     idle = [entry for entry in entries if entry not in busy]
     for entry in idle:
-        _cache.remove(entry.path)
+        caching.remove(entry.path)
     show(f"Removed {_format_size(sum(entry.size for entry in idle))}.")
     for entry in busy:
         show(f"{entry.name} stays: another process is making it.", file=sys.stderr)

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 
 USAGE = """usage: gossamer corpus KIND ...
 

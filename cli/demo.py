@@ -6,7 +6,7 @@ from pathlib import Path
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from . import train_hybrid, train_whisper, transcribe
 
 DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
@@ -50,7 +50,7 @@ def _compare(bits: int) -> None:
 
     from ..speech import api
     from ..speech.hub.whisper_files import open_checkpoint
-    from ..speech.whisper import _tokens, _weights
+    from ..speech.whisper import quantized_weights, tokens
 
     recognizer = api.load(_MODEL, bits=bits, language="en")
     paths = [Path(api.__file__).with_name("prompts") / f"{name}.flac" for name in _PROMPTS]
@@ -60,7 +60,7 @@ def _compare(bits: int) -> None:
         recognizer.transcribe(path)
     seconds = (time.perf_counter() - start) / len(paths)
     checkpoint = open_checkpoint(_MODEL)
-    arrays = jax.tree.leaves(_weights.load(checkpoint, _tokens.Tokens(checkpoint), bits))
+    arrays = jax.tree.leaves(quantized_weights.load(checkpoint, tokens.Tokens(checkpoint), bits))
     size = sum(x.nbytes for x in arrays) / 1e6
     show(f"{bits} bits: {size:.0f} MB, {1000 * seconds:.0f} ms for a recording")
     show("".join(f"  {text}\n" for text in texts))

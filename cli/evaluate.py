@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech.config import hybrid_folder, whisper_folder
 from .search import _for_family, _ModelOptions, parse_search
 
@@ -94,9 +94,9 @@ def main(words: list[str]) -> int:
 
     options = _for_family(arguments, arguments.run, words)
     if whisper_folder.is_run(arguments.run) and not (arguments.tune or arguments.sclite):
-        from ..speech.jobs import _whisper_report
+        from ..speech.jobs import whisper_report
 
-        if _whisper_report.is_own_corpus(Path(arguments.run), arguments.corpus):
+        if whisper_report.is_own_corpus(Path(arguments.run), arguments.corpus):
             command = shlex.join(["gossamer", "evaluate", *words])
             return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
     if (

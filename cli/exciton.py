@@ -10,8 +10,8 @@ from typing import Annotated, Literal
 import numpy as np
 import tyro
 
-from ..core._guards import limits
-from ..core._guards.texts import show
+from ..core.guards import limits
+from ..core.guards.texts import show
 from .quantities import UNITS, Duration, Energy, Length, Temperature, split_unit
 
 DESCRIPTION = """Solve a monolayer's exciton in in-plane electric or perpendicular magnetic fields.

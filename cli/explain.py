@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import tyro
 
-from ..core._guards.texts import as_json, show
+from ..core.guards.texts import as_json, show
 from ..language.config import Columns
 
 if TYPE_CHECKING:

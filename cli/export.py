@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech.config import hybrid_folder
 from ..speech.config.run import PolicyName
 

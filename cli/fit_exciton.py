@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from .quantities import Energy, Length, read_number
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ def main(words: list[str]) -> int:
 
     from ..core.files import text_table
     from ..physics.excitons.fitting import FREE
-    from ..physics.excitons.measured import _figure
+    from ..physics.excitons.measured import fit_figure
     from ..physics.excitons.measured import study as fit_study
 
     start = _find_start(arguments)
@@ -126,11 +126,11 @@ def main(words: list[str]) -> int:
     folder.mkdir(parents=True, exist_ok=True)
     figure = fit_study.write_study(study, folder, aside)
     command = shlex.join(["gossamer", "fit-exciton", *words])
-    page = _figure.write_page(study, aside, figure, arguments.file, command)
+    page = fit_figure.write_page(study, aside, figure, arguments.file, command)
     for note in study.notes:
         show(f"note: {note}", file=sys.stderr)
     if study.spectra:
-        rows = [row[:4] for row in _figure.tabulate_lines(study, aside)[: len(study.lines) + 1]]
+        rows = [row[:4] for row in fit_figure.tabulate_lines(study, aside)[: len(study.lines) + 1]]
         show(text_table.align(rows, right=(1, 2, 3)), end="\n\n")
     rows = [(name, *study.describe(name), fit_study.UNITS[name]) for name in FREE]
     show(text_table.align([("parameter", "value", "error", "unit"), *rows], right=(1,)))

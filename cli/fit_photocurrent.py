@@ -10,8 +10,8 @@ from typing import Annotated, Literal
 
 import tyro
 
-from ..core._guards import limits
-from ..core._guards.texts import show
+from ..core.guards import limits
+from ..core.guards.texts import show
 from .quantities import Energy, Length
 
 DESCRIPTION = """Fit a map of photocurrent for the field per volt and the splitting of 2s and 2p.

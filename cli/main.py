@@ -8,7 +8,7 @@ import os
 import sys
 import warnings
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..core.interruption import closed_pipe
 from ..core.training.host_memory import keep_freed_memory
 from . import _messages

@@ -8,8 +8,8 @@ from typing import Annotated, Any, Literal
 
 import tyro
 
-from ..core._guards import limits
-from ..core._guards.texts import show
+from ..core.guards import limits
+from ..core.guards.texts import show
 from .quantities import Energy, Field, Temperature
 
 DESCRIPTION = """Monte Carlo simulation of a layered magnet: Curie temperature, order, hysteresis.

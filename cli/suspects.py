@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import tyro
 
-from ..core._guards.texts import one_line, show
+from ..core.guards.texts import one_line, show
 from ..language.config import Columns
 
 if TYPE_CHECKING:
-    from ..language.explanation._review import Review
+    from ..language.explanation.label_review import Review
     from ..language.explanation.suspects import Suspicions
     from ..language.texts.data import Text
 
@@ -59,7 +59,7 @@ def main(words: list[str]) -> int:
     from ..core.files import whole_file
     from ..core.runs.progress import Amount
     from ..language.classification import classifier
-    from ..language.explanation import _review, suspects
+    from ..language.explanation import label_review, suspects
     from ..language.hub import minilm
     from ..language.texts import data
 
@@ -73,9 +73,9 @@ def main(words: list[str]) -> int:
         )
     model = classifier.load(arguments.run) if _is_classifier(arguments.run) else None
     if model is None:
-        review, train = _review.open_review(str(arguments.run), arguments.columns), []
+        review, train = label_review.open_review(str(arguments.run), arguments.columns), []
     else:
-        review = _review.open_review(model.corpus, classifier.load_columns(arguments.run))
+        review = label_review.open_review(model.corpus, classifier.load_columns(arguments.run))
         data.check_texts(model.corpus, train := review.train(), model.texts)
     encoder = None if arguments.words_only else minilm.load_minilm()
     with Amount(arguments.folds * (2 - arguments.words_only), "models") as amount:
@@ -87,15 +87,15 @@ def main(words: list[str]) -> int:
         )
     rows = found.first(arguments.number)
     if model is None:
-        _show(review, found, _review.find_similar(review.texts, found, rows))
+        _show(review, found, label_review.find_similar(review.texts, found, rows))
     elif arguments.number:
         _show(review, found, suspects._find_opposing(model, train, [review.texts[i] for i in rows]))
-    _show_conflicts(review, _review.find_conflicts(review.texts), arguments.number)
+    _show_conflicts(review, label_review.find_conflicts(review.texts), arguments.number)
     if arguments.output is not None:
-        relabeled = _review.choose_relabeled(review, found, arguments.relabel, arguments.folds)
+        relabeled = label_review.choose_relabeled(review, found, arguments.relabel, arguments.folds)
         if arguments.relabel:
             show(f"Labels changed: {len(relabeled):,}.", file=sys.stderr)
-        lines = _review.tabulate(review, found, relabeled)
+        lines = label_review.tabulate(review, found, relabeled)
         separator = "," if arguments.output.suffix.lower() == ".csv" else "\t"
         whole_file.write_table(arguments.output, lines, separator=separator)
         show(arguments.output)

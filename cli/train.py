@@ -3,7 +3,7 @@
 import importlib
 from typing import Any
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 
 FIELDS = {
     "whisper": "Whisper, fine-tuned on your recordings: all weights, or adapters on 4 bits",

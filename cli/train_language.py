@@ -4,7 +4,7 @@ import sys
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..language.config import LanguageRun
 from . import train
 

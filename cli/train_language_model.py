@@ -2,7 +2,7 @@
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech.config.language_model_run import LanguageModelRun
 from . import train
 

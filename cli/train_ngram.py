@@ -6,7 +6,7 @@ from pathlib import Path
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 
 DESCRIPTION = """Estimate an n-gram language model of words (modified Kneser-Ney) and write it in
 ARPA format, for `gossamer evaluate` and `transcribe` with a hybrid recognizer.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech.config.presets import CONFIGS
 from ..speech.config.run import SpeechConfig
 from . import train

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..language.translation.config import TranslationConfig
 from . import train
 

@@ -6,7 +6,7 @@ import sys
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..core.training.host_memory import keep_freed_memory
 from ..speech.config import whisper_folder
 from ..speech.config.whisper import RUNS, WhisperRun
@@ -37,10 +37,10 @@ def main(words: list[str]) -> int:
     keep_freed_memory(1 / 8)  # else clearing the pages of a step takes a fifth of its time
     train.offer_devices(config)
     from ..core import processes
-    from ..speech.jobs import _whisper_report, whisper  # after parsing, for quick help
+    from ..speech.jobs import whisper, whisper_report  # after parsing, for quick help
 
     folder = whisper.train(config)
     if processes.is_first():
         show(f"For transformers: {folder / whisper_folder.MODEL}", file=sys.stderr)
-        _whisper_report.score(folder, command)
+        whisper_report.score(folder, command)
     return 0

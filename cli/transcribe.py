@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from ..speech.config import bundled, hybrid_folder
 from ..speech.transcriber.options import Options
 from .search import _for_family, _ModelOptions, parse_search

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 from .quantities import Energy, Field
 
 if TYPE_CHECKING:
@@ -80,12 +80,12 @@ def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(Arguments, prog="gossamer transition", description=DESCRIPTION, args=words)
     from ..physics.spins import crystals
-    from ..physics.spins.crystals import _hamiltonian, _report
+    from ..physics.spins.crystals import hamiltonian, transition_report
 
     notes: list[str] = []
     with _noting(notes):
         crystal = _change(crystals.read(arguments.file, materials=arguments.materials), arguments)
-    show(_hamiltonian.describe(crystal) + "\n")
+    show(hamiltonian.describe(crystal) + "\n")
     facts = {"Mean field": f"{crystals.mean_field(crystal):.4g} K"}
     show(f"mean field: {facts['Mean field']}")
     folder = _open_folder(crystal, arguments)
@@ -100,7 +100,8 @@ def main(words: list[str]) -> int:
     period, small, large = (" x ".join(map(str, each)) for each in (found.period, *found.sizes))
     facts["Order repeats after"] = f"{period} cells"
     show(f"order repeats after {period} cells")
-    line = f"{'crossover' if scan.kind == 'crossover' else 'transition'}: {_report.tell(scan)}"
+    kind = "crossover" if scan.kind == "crossover" else "transition"
+    line = f"{kind}: {transition_report.tell(scan)}"
     if scan.kind != "none":
         facts["Blocks"] = f"{small} and {large} cells"
         facts["Measurements"] = f"{arguments.measurements} of each of {arguments.replicas} replicas"
@@ -117,7 +118,11 @@ def main(words: list[str]) -> int:
                 notes.append(f"No magnon bands: {error}")
         command = shlex.join(["gossamer", "transition", *words])
         texts = {"title": arguments.file.name, "command": command}
-        show(_report.write_report(folder, crystal, scan, bands, facts=facts, notes=notes, **texts))
+        show(
+            transition_report.write_report(
+                folder, crystal, scan, bands, facts=facts, notes=notes, **texts
+            )
+        )
     if scan.kind == "unknown":
         raise ValueError(f"{scan.reason}.")
     return 0
@@ -173,7 +178,7 @@ def _change(crystal: "Crystal", arguments: Arguments) -> "Crystal":
 def _open_folder(crystal: "Crystal", arguments: Arguments) -> Path | None:
     """The folder of the run; None if the default one cannot be made."""
     from ..core.runs import run_folder
-    from ..physics.spins.crystals._runs import check_counts
+    from ..physics.spins.crystals.saved_runs import check_counts
 
     def digest(content: object) -> str:
         text = json.dumps(content, default=lambda array: array.tolist())

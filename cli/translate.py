@@ -6,7 +6,7 @@ from pathlib import Path
 
 import tyro
 
-from ..core._guards.texts import show
+from ..core.guards.texts import show
 
 DESCRIPTION = """Translate sentences, or the lines of standard input if none are given.
 

@@ -40,12 +40,12 @@ def download(repository: str, name: str, *, revision: str | None = None) -> Path
     Raises:
         ValueError: if it cannot be downloaded.
     """
-    if (path := _find(repository, name, revision)) is None:
+    if (path := find_file(repository, name, revision)) is None:
         raise ValueError(f"{name} of {repository} could not be downloaded: there is no such file.")
     return path
 
 
-def _find(repository: str, name: str, revision: str | None = None) -> Path | None:
+def find_file(repository: str, name: str, revision: str | None = None) -> Path | None:
     """Downloads a file unless it is in the cache; None if the repository has no such file."""
     revision = revision or _REVISIONS.get(repository)
     try:
@@ -65,16 +65,16 @@ def _find(repository: str, name: str, revision: str | None = None) -> Path | Non
         ) from None
 
 
-def _find_cached(repository: str, name: str, revision: str | None) -> Path | None:
+def find_cached(repository: str, name: str, revision: str | None) -> Path | None:
     """A file if it is in the cache; nothing is asked of the hub."""
     cached = huggingface_hub.try_to_load_from_cache(repository, name, revision=revision)
     return Path(cached) if isinstance(cached, str) else None
 
 
-def _find_commit(repository: str, revision: str | None, names: Sequence[str]) -> str:
+def find_commit(repository: str, revision: str | None, names: Sequence[str]) -> str:
     """The commit of a revision, by the first of some files that the repository has."""
     revision = revision or _REVISIONS.get(repository)
-    for find in (_find,) if revision == _NEWEST else (_find_cached, _find):
+    for find in (find_file,) if revision == _NEWEST else (find_cached, find_file):
         for name in names:
             if path := find(repository, name, revision):
                 return path.parent.name  # the cache keeps snapshots/COMMIT/NAME
@@ -84,14 +84,14 @@ def _find_commit(repository: str, revision: str | None, names: Sequence[str]) ->
     )
 
 
-def _known_sha256(path: Path) -> str | None:
+def known_sha256(path: Path) -> str | None:
     """The SHA-256 of a large file in the hub's cache, which keeps it under that name."""
     blob = path.resolve()
     is_named_so = blob.parent.name == "blobs" and re.fullmatch("[0-9a-f]{64}", blob.name)
     return blob.name if is_named_so else None
 
 
-def _is_name(repository: str) -> bool:
+def is_name(repository: str) -> bool:
     """Whether a repository of the hub can have this name."""
     try:
         validate_repo_id(repository)
@@ -132,6 +132,6 @@ def _explain(error: Exception, revision: str | None) -> str:
     return (str(error).splitlines() or [type(error).__name__])[0]
 
 
-def _describe(*repositories: str) -> dict[str, str]:
+def pinned_revisions(*repositories: str) -> dict[str, str]:
     """The pinned revisions of some models, for the record of a run."""
     return {repository: _REVISIONS[repository] for repository in repositories}

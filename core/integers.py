@@ -179,7 +179,7 @@ def integer_matmul(
     return _matmul(jnp.asarray(x), jnp.asarray(w), np.dtype(dtype))
 
 
-def _exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
+def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
     """The product of codes of any length: the exact sums, rounded once to float32.
 
     Deployed codes (of an integer dtype) are multiplied in int8 or bfloat16 on an accelerator, and

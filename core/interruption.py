@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Iterator
 
-from ._guards.texts import show
+from .guards.texts import show
 
 _SIGPIPE = 13  # `signal` lacks it on Windows
 

@@ -44,6 +44,7 @@ KEPT = {
     ("core.quantization", "core"): ("integers",),
     ("core.quantization", "core.quantization.files"): ("model_size", "network_file", "packed_file",
         "packing"),
+    ("core.quantization.native", "core.kernels"): ("calls", "library"),
     ("language", "benchmarks.analysis"): ("agreement",),
     ("language", "language.classification"): ("classifier", "losses", "text_gradients", "training"),
     ("language", "language.explanation"): ("spans",),

@@ -17,7 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.experimental import multihost_utils
 
-from ._guards.texts import show
+from .guards.texts import show
 
 DETECTED = ("slurm", "ompi", "mpi4py", "k8s", "auto")
 PACKAGES = {"mpi4py": "mpi4py", "k8s": "kubernetes"}  # that JAX asks about the processes
@@ -150,7 +150,7 @@ def local(leaf: Any) -> Any:
     return leaf
 
 
-def _means(leaves: list[Any]) -> list[float]:
+def global_means(leaves: list[Any]) -> list[float]:
     """The mean of each array, whose shards may lie with several processes, by one message."""
     if not are_several() or not leaves:
         return [float(np.mean(x, dtype=np.float64)) for x in jax.device_get(leaves)]

@@ -200,7 +200,7 @@ class Classifier(nn.Module):
         return pool(self.encoder(ids, deterministic=deterministic), ids)
 
 
-class _FirstTokenClassifier(nn.Module):
+class FirstTokenClassifier(nn.Module):
     """The classifiers of BERT's family: two dense layers on the state of a text's first token."""
 
     config: EncoderConfig

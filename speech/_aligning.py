@@ -10,7 +10,7 @@ import kaldialign
 import numpy as np
 
 from . import _written
-from .decoding._biasing import fold
+from .decoding.biasing import fold
 from .graphs import pronunciations
 from .graphs.hmm import alignment, state_graph, tying
 from .runtime.array_layers import log_softmax

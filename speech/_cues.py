@@ -5,7 +5,7 @@ import re
 import unicodedata
 from collections.abc import Iterator, Sequence
 
-from .transcript import Word, _join_words
+from .transcript import Word, join_texts
 
 _SENTENCE = re.compile(r"(?<!\b[A-Z])(?<!\b(?:Mr|Ms|Dr|St))(?<!\bMrs)[.?!\u3002\uff01\uff1f]\W*$")
 _CLAUSE = re.compile(r"[,;:.?!\u3001\u3002\uff0c]\W*$")
@@ -44,7 +44,7 @@ def cut(
 def _wrap(texts: Sequence[str], length: int) -> list[str]:
     found: list[str] = []
     for text in texts:
-        if found and _width(longer := _join_words([found[-1], text])) <= length:
+        if found and _width(longer := join_texts([found[-1], text])) <= length:
             found[-1] = longer
         else:
             found.append(text)

@@ -22,7 +22,7 @@ from .transcript import Transcript, Word, join_words
 
 if TYPE_CHECKING:
     from ._aligning import Aligned
-    from .decoding._biasing import Bias
+    from .decoding.biasing import Bias
 
 _BIASED_BEAM = 4  # of a model that would search greedily
 _HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER/NAME@REVISION
@@ -103,17 +103,15 @@ def _read_bias(options: dict[str, Any]) -> "Bias | None":
     )
     if own.words is None and own.domain is None:
         return None
-    from .decoding import _biasing
+    from .decoding import biasing
 
-    return _biasing.Bias(
-        _biasing.read_words(own.words), _biasing.read_domain(own.domain), own.boost
-    )
+    return biasing.Bias(biasing.read_words(own.words), biasing.read_domain(own.domain), own.boost)
 
 
 def _open_whisper(
     model: str | Path, options: WhisperOptions, beam: int, bias: "Bias | None"
 ) -> Family:
-    from .whisper._recognizer import RATE, Whisper
+    from .whisper.recognizer import RATE, Whisper
 
     whisper = Whisper(model, options, beam, bias)
 
@@ -137,9 +135,9 @@ def _open_hybrid(path: Path, runtime: str, options: GraphOptions, bias: "Bias | 
         search = options.open_run(path, None if runtime == "jax" else model)
         if bias is None:
             return search
-        from .decoding import _own_words
+        from .decoding import hotwords
 
-        return _own_words.add_to_graph(search, path, bias)
+        return hotwords.add_to_graph(search, path, bias)
 
     if bias or options != GraphOptions():  # else the graph can wait: alignment does not need it
         open_search()
@@ -175,12 +173,12 @@ def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Fam
         return _of_transcriber(
             packed_transducer.read(path, models, options.length_reward), search, bias
         )
-    from .decoding import _own_words
+    from .decoding import hotwords
 
     # N-grams all but forbid words that they lack, so the own ones join them.
     del models["external"]
     transcriber = packed_transducer.read(path, models, options.length_reward)
-    mixed = _own_words.mix_ngrams(ngrams, bias, transcriber.manifest["language"])
+    mixed = hotwords.mix_ngrams(ngrams, bias, transcriber.manifest["language"])
     network = packed_transducer.speller(spelling.Spelling(mixed, transcriber._vocabulary))
     transcriber._models["external"] = StepNetwork(network)
     return _of_transcriber(
@@ -190,7 +188,7 @@ def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Fam
 
 def _of_transcriber(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Family:
     if bias is not None:
-        from .decoding._own_words import BiasNetwork
+        from .decoding.hotwords import BiasNetwork
 
         transcriber._bias = functools.partial(BiasNetwork, bias, transcriber.manifest["vocabulary"])
 

@@ -15,7 +15,7 @@ from .audio import reading
 from .transcriber import batch, formats
 from .transcriber._pipeline import Pipeline
 from .transcriber.formats import Segment
-from .transcript import Word, _join_words
+from .transcript import Word, join_texts
 
 _FITTING = 0.15  # mean confidence of aligned words below which a text is another one
 
@@ -33,7 +33,7 @@ class Transcription:
     @property
     def text(self) -> str:
         """The full text."""
-        return _join_words(segment.text for segment in self.segments)
+        return join_texts(segment.text for segment in self.segments)
 
     @property
     def words(self) -> list[Word]:

@@ -112,12 +112,12 @@ def join_words(
     ]
 
 
-def _is_unspaced(character: str) -> bool:
+def is_unspaced(character: str) -> bool:
     """Whether it is of a script without spaces: Chinese, Japanese, Thai, Lao, Khmer, Burmese."""
     return bool(_UNSPACED.match(character))
 
 
-def _join_words(words: Iterable[str]) -> str:
+def join_texts(words: Iterable[str]) -> str:
     """Words with spaces between them, where their script has any."""
     return re.sub(f"(?<={_UNSPACED.pattern}) (?={_UNSPACED.pattern})", "", " ".join(words))
 

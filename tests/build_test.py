@@ -46,7 +46,7 @@ def test_a_manylinux_wheel_is_refused_if_one_library_fails(backend, tmp_path, mo
     write_program(tmp_path / "zig", script)
     zig = backend.kernel_compilers.Compiler(["./zig"], {"fast": []}, "manylinux_2_17_x86_64")
     monkeypatch.setattr(backend.kernel_compilers, "zig_compiler", lambda: zig)
-    native = tmp_path / "core/quantization/native"
+    native = tmp_path / "core/kernels"
     native.mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
     with pytest.raises(RuntimeError, match="must hold all native kernels"):
@@ -79,7 +79,7 @@ def test_the_build_replaces_what_is_stale(backend, tmp_path, monkeypatch):
     write_program(tmp_path / "compiler", script)
     header = tmp_path / "jaxlib/include/xla/ffi/api/c_api.h"
     header.parent.mkdir(parents=True)
-    native = tmp_path / "core/quantization/native"
+    native = tmp_path / "core/kernels"
     native.mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(jaxlib.__spec__, "origin", os.fspath(tmp_path / "jaxlib/__init__.py"))

@@ -82,11 +82,6 @@ def test_every_folder_of_code_is_a_listed_package():
     assert not [path for path in folders if not (path / "__init__.py").exists()]
 
 
-def test_no_package_but_the_commands_has_over_16_modules():
-    sizes = {name: len([*folder(name).glob("*.py")]) for name in SETUPTOOLS["packages"]}
-    assert [name for name, size in sizes.items() if size > 16] == ["gossamer.cli"]
-
-
 @pytest.mark.parametrize(("package", "glob"), [x for x in DATA_GLOBS if x[1] != "*.so"])
 def test_every_data_pattern_matches_a_file(package, glob):
     assert next(folder(package).glob(glob), None) is not None

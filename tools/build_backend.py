@@ -2,7 +2,7 @@
 
 The kernels are compiled by the system's C++ compiler.  On Linux the build asks for Zig's where
 there is none, and for a manylinux wheel, which the setting ``manylinux=true`` orders.  With neither
-compiler the package is the same but for the kernels, see `core.quantization.native`.
+compiler the package is the same but for the kernels, see `core.kernels`.
 """
 
 from typing import Any

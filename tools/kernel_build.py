@@ -1,4 +1,4 @@
-"""Compiles the native kernels of `core.quantization.native` into libraries beside their sources.
+"""Compiles the native kernels of `core.kernels` into libraries beside their sources.
 
 Each library holds a digest of its sources, by which the package refuses a stale one, and a digest
 of its recipe, by which a build keeps a current one.
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from kernel_compilers import Compiler
 
-FOLDER = Path("core/quantization/native")
+FOLDER = Path("core/kernels")
 KERNEL_SOURCES = ["products.cpp", "numbers.cpp", "lstm.cpp", "attention.cpp"]
 COMPILE_FLAGS = [
     "-std=c++17",

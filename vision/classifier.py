@@ -116,7 +116,7 @@ def load(path: str | os.PathLike) -> Classifier:
         images = jax.ShapeDtypeStruct((1, size, size, len(found.scale.mean)), "float32")
         like = jax.eval_shape(found.network.init, jax.random.key(0), images)
         for part in ("params", "batch_stats"):
-            packing._check_like(variables.get(part, {}), like.get(part, {}))
+            packing.check_like(variables.get(part, {}), like.get(part, {}))
         return found
 
     remedy = "`gossamer train vision` with its run folder packs it"

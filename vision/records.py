@@ -20,8 +20,8 @@ import numpy as np
 import tensorflow_datasets as tfds
 from PIL import Image
 
-from ..core._guards import paths
 from ..core.files import data_folder, whole_file
+from ..core.guards import paths
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".bmp", ".webp")
 TEST_SHARE = 0.1  # where a folder has no split of its own

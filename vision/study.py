@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ..core import processes
-from ..core._guards.texts import show
 from ..core.files import whole_file
+from ..core.guards.texts import show
 from ..core.training import runner
 from . import experiment, study_results
 from .data import open_data

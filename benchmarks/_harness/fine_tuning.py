@@ -10,7 +10,7 @@ import optax
 
 from ...core.training import loop
 from ...language.explanation import _sketches
-from ...language.hub import _packing, bert
+from ...language.hub import bert, text_packing
 from ...language.texts import data
 
 BATCH, WIDTH = 16, 96  # texts of a step, tokens of a row
@@ -50,14 +50,14 @@ class Trainer:
             state, _ = self._step(state, (tokens, batch.rows, targets))
             yield self._start._replace(params=_with_tokens(state.params, tokens))
 
-    def _pack(self, numbers: list[int]) -> _packing.Packed:
+    def _pack(self, numbers: list[int]) -> text_packing.Packed:
         rows: list[list[int]] = []
         for number in sorted(numbers, key=lambda x: -len(self._ids[x])):
             fitting = (x for x in rows if sum(len(self._ids[i]) for i in (*x, number)) <= WIDTH)
             if (row := next(fitting, None)) is None:
                 rows.append(row := [])
             row.append(number)
-        return _packing.lay_out(self._start.tokenizer, self._ids, rows, WIDTH)
+        return text_packing.lay_out(self._start.tokenizer, self._ids, rows, WIDTH)
 
     def _loss(self, params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         del key

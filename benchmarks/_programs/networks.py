@@ -6,10 +6,10 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from ...language.classification import _fine_tuning, training
+from ...language.classification import fine_tuning, training
 from ...language.config import EncoderConfig
 from ...language.explanation import _sketches
-from ...language.networks import Classifier, _FirstTokenClassifier
+from ...language.networks import Classifier, FirstTokenClassifier
 from ...language.translation import decoding, experiment
 from ...language.translation import recipe as translation_recipe
 from ...language.translation.config import TransformerConfig
@@ -19,7 +19,7 @@ from ...vision.config import NetworkConfig, VisionConfig
 from .program import Program, step
 
 ROWS, LENGTH, TOKENS, CLASSES = 32, 32, 1000, 10
-_BERT = _FirstTokenClassifier(EncoderConfig(layers=1), TOKENS, CLASSES, 2, 1e-12, "tanh")
+_BERT = FirstTokenClassifier(EncoderConfig(layers=1), TOKENS, CLASSES, 2, 1e-12, "tanh")
 _TRANSLATOR = Transformer(TransformerConfig(layers=1), TOKENS)
 
 
@@ -88,7 +88,7 @@ PROGRAMS = {
     "resnet18": functools.partial(_images, "resnet18"),
     "text_classifier": _text_classifier,
     "text_fine_tuning": functools.partial(
-        step, _fine_tuning.loss_function(_BERT, 0.1, 4, 3), _start_bert
+        step, fine_tuning.loss_function(_BERT, 0.1, 4, 3), _start_bert
     ),
     "text_index": _text_index,
     "translation": _translation,

@@ -9,7 +9,7 @@ import numpy as np
 from ...core.quantization import deployed
 from ...speech.config.run import SpeechConfig
 from ...speech.hub import whisper
-from ...speech.training.whisper import _loss, _trainables
+from ...speech.training.whisper import token_loss, trainable_weights
 from .program import Program, step
 from .quantization import round_all
 
@@ -52,19 +52,21 @@ def _four_bits(key: jax.Array) -> dict[str, Any]:
 
 
 def _all_weights(n: int) -> Program:
-    loss = _loss.loss_function(SpeechConfig(), whisper.apply, np.arange(TOKENS))
+    loss = token_loss.loss_function(SpeechConfig(), whisper.apply, np.arange(TOKENS))
     return step(loss, lambda key: (_draw(key), _batch(key)), n)
 
 
 def _adapters(n: int) -> Program:
     def loss(params: Any, inputs: Any, key: jax.Array) -> Any:
         base, batch = inputs
-        apply = _trainables.adapters(base, 16, 0).apply
-        return _loss.loss_function(SpeechConfig(), apply, np.arange(TOKENS))(params, batch, key)
+        apply = trainable_weights.adapters(base, 16, 0).apply
+        return token_loss.loss_function(SpeechConfig(), apply, np.arange(TOKENS))(
+            params, batch, key
+        )
 
     def start(key: jax.Array) -> tuple[Any, ...]:
         base = _four_bits(key)
-        return _trainables.adapters(base, 16, 0).params, (base, _batch(key))
+        return trainable_weights.adapters(base, 16, 0).params, (base, _batch(key))
 
     return step(loss, start, n)
 

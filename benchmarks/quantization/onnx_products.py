@@ -4,7 +4,7 @@
 
 First a matrix of 2048 x 8192, that of a language model of the paper's size, times 1 to 32 rows: in
 float32, as bytes, as bytes for weights of 8 bits (also unsigned), as signed bytes, and in 4 bits
-(MatMulNBits); then by `core.quantization.native` with codes of 4 and 8 bits, and what one row could
+(MatMulNBits); then by `core.kernels` with codes of 4 and 8 bits, and what one row could
 reach if the packed weights were only copied.  The matrix has to come from memory each time, since
 others are multiplied in between, as in a search.  Then the same for one of 640 x 2560, which stays
 in the cache.  Prints billions of multiplications a second.  Then the recursion of 640 cells over
@@ -20,7 +20,7 @@ import numpy as np
 import onnxruntime
 
 from gossamer.benchmarks._harness.turns import timed
-from gossamer.core.quantization.native import library
+from gossamer.core.kernels import library
 from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.deployment import arithmetic
 from gossamer.speech.deployment.arithmetic import Codes

@@ -22,12 +22,12 @@ from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.config.whisper_folder import ADAPTERS, MODEL, PACKED
 from gossamer.speech.corpora.corpus import Utterances
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.jobs import _whisper_report
+from gossamer.speech.jobs import whisper_report
 from gossamer.speech.scoring import word_error
-from gossamer.speech.scoring._normalizer import normalize
-from gossamer.speech.training.whisper import _data, _trainables
-from gossamer.speech.whisper import _weights
-from gossamer.speech.whisper._tokens import Tokens
+from gossamer.speech.scoring.whisper_normalizer import normalize
+from gossamer.speech.training.whisper import trainable_weights, written_corpus
+from gossamer.speech.whisper import quantized_weights
+from gossamer.speech.whisper.tokens import Tokens
 
 
 def main() -> None:
@@ -62,7 +62,7 @@ def main() -> None:
 def read_split(name: str, split: str, minutes: float = 60) -> Utterances:
     """Every so many recordings of a split, as fit into the minutes."""
     tokens = Tokens(open_checkpoint("openai/whisper-tiny"))
-    found = getattr(_data.load(WhisperData(name, "en"), tokens).corpus, split)
+    found = getattr(written_corpus.load(WhisperData(name, "en"), tokens).corpus, split)
     return found[:: 1 + int(found.seconds.sum() / 60 / minutes)]
 
 
@@ -75,7 +75,7 @@ def transcribe(
     if not path.exists():
         with tempfile.TemporaryDirectory() as room:
             scaled = model if scale == 1 else write_scaled(Path(model), scale, Path(room))
-            heard = _whisper_report.transcribe(scaled, utterances, bits=bits, language="en")
+            heard = whisper_report.transcribe(scaled, utterances, bits=bits, language="en")
         folder.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps([x.transcripts[0].text for x in heard]))
     return [normalize(text, "en") for text in json.loads(path.read_text())]
@@ -86,15 +86,15 @@ def write_scaled(run: Path, scale: float, folder: Path) -> Path:
     config, checkpoint = run_folder.read_config(run), open_checkpoint(run)
     if not config["rank"]:
         start = open_checkpoint(config["start_from"]).load_params()
-        params = _trainables.interpolate(start, checkpoint.load_params(), scale)
+        params = trainable_weights.interpolate(start, checkpoint.load_params(), scale)
         checkpoint.save(folder / MODEL, params, None)
         return folder / MODEL
     shutil.copy(run / "config.json", folder)
     for name in (MODEL, PACKED):
         (folder / name).symlink_to((run / name).resolve())
-    trained = _weights.read(run / ADAPTERS)
-    scaled = _trainables.interpolate(dict.fromkeys(trained, 0.0), trained, scale)
-    _weights.write(folder / ADAPTERS, scaled)
+    trained = quantized_weights.read(run / ADAPTERS)
+    scaled = trainable_weights.interpolate(dict.fromkeys(trained, 0.0), trained, scale)
+    quantized_weights.write(folder / ADAPTERS, scaled)
     return folder
 
 

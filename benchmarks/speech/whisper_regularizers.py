@@ -28,7 +28,7 @@ from gossamer.core.training.host_memory import keep_freed_memory
 from gossamer.speech.config.whisper import WhisperRun
 from gossamer.speech.corpora.list_formats import open_list
 from gossamer.speech.jobs import whisper
-from gossamer.speech.scoring._normalizer import normalize
+from gossamer.speech.scoring.whisper_normalizer import normalize
 
 EVERY, EPOCHS, SEEDS = 10, 4, (0, 1, 2)
 PLAIN = {

@@ -22,10 +22,10 @@ from gossamer.core.training.host_memory import keep_freed_memory
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.config.whisper import WhisperData, WhisperRun
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.training.whisper import _data, _loss, _trainables
-from gossamer.speech.training.whisper._batches import Examples, WindowBatches
-from gossamer.speech.whisper import _weights
-from gossamer.speech.whisper._tokens import Tokens
+from gossamer.speech.training.whisper import token_loss, trainable_weights, written_corpus
+from gossamer.speech.training.whisper.window_batches import Examples, WindowBatches
+from gossamer.speech.whisper import quantized_weights
+from gossamer.speech.whisper.tokens import Tokens
 
 torch = peers.require("torch")
 transformers = peers.require("transformers")
@@ -41,18 +41,20 @@ def main() -> None:
     keep_freed_memory(1 / 8)
     checkpoint, run = open_checkpoint(options.model), WhisperRun()
     tokens, data = Tokens(checkpoint), WhisperData(options.list, "en")
-    corpus, _ = _data.as_labels(_data.load(data, tokens).corpus, {}, tokens)
+    corpus, _ = written_corpus.as_labels(written_corpus.load(data, tokens).corpus, {}, tokens)
     prefixes = [tuple(tokens.prefix("en"))] * len(corpus.train)
     examples = Examples(corpus.train, prefixes, corpus.vocabulary, filters=80)
     plan = WindowBatches(examples, data, num_learners=1, seed=0)
     numbers = np.linspace(0, plan.count_steps(1), options.batches + 2, dtype=int)[1:-1]
     batches = [jax.tree.map(lambda x: x[0], plan.load(number)) for number in numbers]
     print("Recordings and frames:", *(batch["features"].shape[:2] for batch in batches))
-    table, load = _data.token_table(corpus.vocabulary, tokens), _weights.load
+    table, load = written_corpus.token_table(corpus.vocabulary, tokens), quantized_weights.load
     steps = {
         "transformers": theirs(options.model, table),
-        "all weights": ours(_trainables.all_weights(load(checkpoint, tokens, 32)), table),
-        "adapters": ours(_trainables.adapters(load(checkpoint, tokens, 4), run.rank, 0), table),
+        "all weights": ours(trainable_weights.all_weights(load(checkpoint, tokens, 32)), table),
+        "adapters": ours(
+            trainable_weights.adapters(load(checkpoint, tokens, 4), run.rank, 0), table
+        ),
     }
     every = {name: functools.partial(lambda f: [*map(f, batches)], x) for name, x in steps.items()}
     seconds = {name: np.median(x) for name, x in turns.alternate(every, options.turns).items()}
@@ -62,10 +64,10 @@ def main() -> None:
         )
 
 
-def ours(trainables: _trainables.Trainables, table: np.ndarray) -> Callable:
+def ours(trainables: trainable_weights.Trainables, table: np.ndarray) -> Callable:
     optimizer = optax.chain(optax.clip_by_global_norm(1.0), optax.adamw(1e-5))
     config = SpeechConfig(augmentation=WhisperRun().augmentation)
-    loss = _loss.loss_function(config, trainables.apply, table)
+    loss = token_loss.loss_function(config, trainables.apply, table)
     step = jax.jit(loop.train_step(loss, optimizer), donate_argnums=0)
     state = loop.init_state(jax.device_put(trainables.params), optimizer, jax.random.key(0))
 

@@ -26,7 +26,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from .._accelerators import precise
+from ..accelerators import precise
 from .blocks import Blocks, count, describe
 from .parameters import check_params
 

@@ -34,7 +34,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from .._accelerators import precise
+from ..accelerators import precise
 from ..trees import join, named_leaves
 from .blocks import Blocks
 from .curvature import System

@@ -23,7 +23,7 @@ import jax.numpy as jnp
 import optax
 from jax.scipy.sparse.linalg import cg
 
-from .._accelerators import precise
+from ..accelerators import precise
 from .curvature import System
 from .directional import sum_products
 from .spectrum import largest_eigenvalue, leading_eigenpairs

@@ -16,7 +16,7 @@ import jax.numpy as jnp
 import optax
 from jax.flatten_util import ravel_pytree
 
-from .._accelerators import precise
+from ..accelerators import precise
 from .curvature import Product, System
 
 SHARE = 1e-2  # of the largest eigenvalue

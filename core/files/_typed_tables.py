@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from os import PathLike
 from typing import Any
 
-from .._guards import limits
+from ..guards import limits
 
 Row = tuple[int, list[str]]  # its number in the file, from 1, and its cells
 _BATCH = 65_536  # rows of Parquet that are measured at a time; the default of pyarrow

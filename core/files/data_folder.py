@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 
 from absl import logging
 
-from . import _cache, whole_file
-from ._cache import cache_dir
+from . import caching, whole_file
+from .caching import cache_dir
 
 Builder = TypeVar("Builder", bound=Any)  # a `tfds.core.DatasetBuilder`, which core does not import
 
@@ -39,7 +39,7 @@ def prepare(make: Callable[[], Builder]) -> Builder:
         builder = make()
         if builder.is_prepared():
             return builder
-        with _cache.one_at_a_time(pathlib.Path(builder.data_dir).parent, "prepares the same data"):
+        with caching.one_at_a_time(pathlib.Path(builder.data_dir).parent, "prepares the same data"):
             return _prepare_unless_done(make)
 
 
@@ -54,7 +54,7 @@ def _prepare_unless_done(make: Callable[[], Builder]) -> Builder:
         if not builder.is_prepared():
             raise
     except RuntimeError as error:
-        if system := whole_file._as_system_error(error, builder.data_dir):
+        if system := whole_file.as_system_error(error, builder.data_dir):
             raise system from error
         raise
     return builder

@@ -20,7 +20,7 @@ import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from .._guards import limits, texts
+from ..guards import limits, texts
 from . import table_source
 from .table_rules import CURRENT_RULES, TableRules
 from .table_source import QUOTED as QUOTED

@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Callable
 
-from .._guards import limits
+from ..guards import limits
 from . import _typed_tables, text_file
 from ._typed_tables import Row as Row
 from .table_rules import CURRENT_RULES, TableRules

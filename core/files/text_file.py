@@ -13,7 +13,7 @@ import sys
 import zlib
 from collections.abc import Sequence
 
-from .._guards import limits, texts
+from ..guards import limits, texts
 from . import code_pages
 
 NAMED = 5  # most bad lines that one message lists

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Sequence
 
-from .._guards import texts
+from ..guards import texts
 
 
 def align(rows: Sequence[Sequence[str]], *, right: Collection[int] = ()) -> str:

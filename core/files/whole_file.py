@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from .._guards import texts
+from ..guards import texts
 
 
 @contextlib.contextmanager
@@ -31,7 +31,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     target = Path(os.path.realpath(path))  # a link stays a link
     if target.exists() and not target.is_file():
         raise FileExistsError(f"{path}: is there, and is no ordinary file; choose another name.")
-    part = _draft_name(target)
+    part = draft_name(target)
     try:
         part.touch(exist_ok=False)
         try:
@@ -84,12 +84,12 @@ def reason(error: Exception) -> str:
     return (isinstance(error, OSError) and error.strerror) or str(error)
 
 
-def _draft_name(path: Path) -> Path:
+def draft_name(path: Path) -> Path:
     """A unique temporary name beside a file or folder, of bounded length."""
     return path.with_name(f".{path.name[:40]}.{secrets.token_hex(8)}.part")
 
 
-def _as_system_error(error: Exception, path: str | os.PathLike[str]) -> OSError | None:
+def as_system_error(error: Exception, path: str | os.PathLike[str]) -> OSError | None:
     """Recovers the OSError of a full or read-only disk from a library's error message."""
     codes = errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EACCES
     told = (code for code in codes if os.strerror(code) in str(error))

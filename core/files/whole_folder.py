@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from .whole_file import _draft_name
+from .whole_file import draft_name
 
 
 @contextlib.contextmanager
@@ -17,7 +17,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     When the block fails, the draft is removed, and the folder at `path` stays as it was.
     """
     path = Path(os.path.realpath(path))  # a link stays a link
-    part, former = _draft_name(path), _draft_name(path)
+    part, former = draft_name(path), draft_name(path)
     part.mkdir(parents=True)
     try:
         yield part
@@ -35,7 +35,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     shutil.rmtree(former, ignore_errors=True)
 
 
-def _check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None:
+def check_export(path: Path, names: Collection[str], *, overwrite: bool) -> None:
     """Refuses an existing `path`, unless it is an export and `overwrite` is set.
 
     `names` are the entries that the export may hold; empty if `path` is not an export.

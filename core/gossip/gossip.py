@@ -50,7 +50,7 @@ class MixState(NamedTuple):
     step: jax.Array  # [] int32: number of updates so far; selects the mixing matrix
 
 
-class _MeanState(NamedTuple):
+class MeanState(NamedTuple):
     """State of `all_reduce`: none, but a chain that has it keeps its learners equal."""
 
 
@@ -198,9 +198,9 @@ def all_reduce(
     def update(updates, state, params=None):
         del params
         surroundings.check(axis_name)
-        return mixing._mean(mixing.leave_out_bad(updates), axis_name, dtype), state
+        return mixing.mean_over_learners(mixing.leave_out_bad(updates), axis_name, dtype), state
 
-    return optax.GradientTransformation(lambda params: _MeanState(), update)
+    return optax.GradientTransformation(lambda params: MeanState(), update)
 
 
 def delay_by_one(

@@ -83,7 +83,7 @@ def all_reduce_inside(
     def average(x):
         groups = _groups(size, axis_name)
         if surroundings.have_devices(axis_name):
-            return mixing._mean(x, axis_name, groups=groups)
+            return mixing.mean_over_learners(x, axis_name, groups=groups)
         # `jax.vmap` knows no groups; to gather costs nothing where all learners are in one place.
         learners = jax.lax.all_gather(x, axis_name).reshape(len(groups), size, *x.shape)
         return jnp.mean(learners, axis=1)[jax.lax.axis_index(axis_name) // size]

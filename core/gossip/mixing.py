@@ -101,7 +101,7 @@ def share_step(step: jax.Array, axis_name: str) -> jax.Array:
     return jax.lax.pmax(step, axis_name) if surroundings.are_simulated(axis_name) else step
 
 
-def _mean(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> Any:
+def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> Any:
     """The mean over the learners, sent in `dtype`; in float16 a sum would overflow before it."""
 
     def mean(x: jax.Array) -> jax.Array:
@@ -114,12 +114,12 @@ def _mean(tree: Any, axis_name: str, dtype: Any = None, groups: Any = None) -> A
     return jax.tree.map(lambda x: mean(x).astype(x.dtype), tree)
 
 
-def _packed_mean(tree: Any, axis_name: str) -> Any:
-    """`_mean` of many small arrays as one message, unless a learner's devices may share them."""
+def packed_mean(tree: Any, axis_name: str) -> Any:
+    """Averages many small arrays as one message, unless a learner's devices may share them."""
     mesh = jax.sharding.get_abstract_mesh()
     if set(mesh.axis_names) - set(mesh.manual_axes) or not have_devices(axis_name):
-        return _mean(tree, axis_name)
-    return _map_vectors(lambda x: _mean(x, axis_name), tree, _split_apart)
+        return mean_over_learners(tree, axis_name)
+    return _map_vectors(lambda x: mean_over_learners(x, axis_name), tree, _split_apart)
 
 
 def rounded(x: jax.Array) -> jax.Array:

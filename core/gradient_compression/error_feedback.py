@@ -156,7 +156,7 @@ def error_feedback(
             means, residual, memory = jax.lax.cond(step < warmup_steps, plain, sparse, *arguments)
         else:
             means, residual, memory = sparse(*arguments)
-        rest = mixing._packed_mean([x for x, r in zip(leaves, rates, strict=True) if r == 1], axis)
+        rest = mixing.packed_mean([x for x, r in zip(leaves, rates, strict=True) if r == 1], axis)
         sources = iter(rest), iter(means)
         averaged = [
             next(sources[r > 1]).astype(x.dtype) for x, r in zip(leaves, rates, strict=True)

@@ -18,7 +18,7 @@ import math
 import jax
 import jax.numpy as jnp
 
-from .._accelerators import precise
+from ..accelerators import precise
 from ..gossip import mixing
 from .error_feedback import Compressor, Reduced, all_reduce_bytes
 
@@ -53,10 +53,10 @@ def power_sgd(seed: int = 0) -> Compressor:
             for x, q in zip(arrays, memory, strict=True)
         ]
         # None is no leaf: these trees hold compressed matrices only.
-        p = mixing._packed_mean(jax.tree.map(lambda m, q: m @ q, matrices, memory), axis_name)
+        p = mixing.packed_mean(jax.tree.map(lambda m, q: m @ q, matrices, memory), axis_name)
         p = jax.tree.map(orthonormalize, p)
         whole = [x if q is None else None for x, q in zip(arrays, memory, strict=True)]
-        q, whole_mean = mixing._packed_mean(
+        q, whole_mean = mixing.packed_mean(
             (jax.tree.map(lambda m, p: m.T @ p, matrices, p), whole), axis_name
         )
         mean = [

@@ -15,7 +15,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from .._accelerators import precise
+from ..accelerators import precise
 from ..gossip import mixing
 from .error_feedback import Compressor, Reduced
 

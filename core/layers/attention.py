@@ -10,7 +10,7 @@ import functools
 import jax
 import jax.numpy as jnp
 
-from ..quantization.native import calls
+from ..kernels import calls
 from ..quantization.tensor import product_of_numbers
 
 
@@ -63,7 +63,7 @@ def _plain(
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
 def _native(heads_first: bool, *arrays: jax.Array) -> jax.Array:
-    call = jax.ffi.ffi_call(calls._ATTENTION, jax.typeof(arrays[0]), vmap_method="broadcast_all")
+    call = jax.ffi.ffi_call(calls.ATTENTION, jax.typeof(arrays[0]), vmap_method="broadcast_all")
     return jax.lax.platform_dependent(
         *arrays,
         cpu=functools.partial(call, heads_first=heads_first),

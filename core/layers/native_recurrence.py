@@ -12,7 +12,7 @@ import jax
 import jax.numpy as jnp
 
 from ..integers import max_contraction
-from ..quantization.native import calls
+from ..kernels import calls
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.tensor import Quantized, Tensor, dequantize

@@ -27,7 +27,7 @@ from .audit import site_of
 from .granularity import CHANNEL
 from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Params, Quantizer
-from .tensor import _warn_without_native_kernels
+from .tensor import warn_without_native_kernels
 
 LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some tracked ops
 Clips = dict[str, Any]
@@ -73,7 +73,7 @@ def quantize(
         return _Traced(function, policy, sites, params, clips, inputs).apply(clips)
 
     def deploy(params: Any, clips: Clips, *inputs: Any) -> Any:
-        _warn_without_native_kernels()
+        warn_without_native_kernels()
         return _Traced(function, policy, sites, params, clips, inputs).deploy(clips)
 
     return QuantizedNetwork(init, apply, deploy)

@@ -18,7 +18,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.scipy.linalg import solve
 
-from .._accelerators import precise
+from ..accelerators import precise
 from .quantizer import Quantizer, positive
 from .tensor import Quantized, dequantize
 

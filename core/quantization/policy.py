@@ -36,7 +36,7 @@ from .tensor import Quantized, dequantize
 Pattern = str | Callable[[str], bool]
 Rule = tuple[Pattern, Quantizer | None]
 
-_KINDS: dict[str, type[Quantizer]] = {
+QUANTIZER_KINDS: dict[str, type[Quantizer]] = {
     quantizer.kind: quantizer
     for quantizer in (
         quantizers.Sawb,
@@ -176,7 +176,7 @@ def as_json(policy: Policy) -> dict[str, Any]:
             raise TypeError(
                 f"`policy` must have regular expressions for patterns to be stored, got {pattern}."
             )
-        return [pattern, _encode(quantizer)]
+        return [pattern, encode_quantizer(quantizer)]
 
     return {
         "weights": [encode(rule) for rule in policy.weights],
@@ -187,8 +187,10 @@ def as_json(policy: Policy) -> dict[str, Any]:
 def from_json(values: dict[str, Any]) -> Policy:
     """Undoes `as_json`."""
     return Policy(
-        weights=tuple((pattern, _decode(fields)) for pattern, fields in values["weights"]),
-        activations=tuple((pattern, _decode(fields)) for pattern, fields in values["activations"]),
+        weights=tuple((pattern, decode_quantizer(fields)) for pattern, fields in values["weights"]),
+        activations=tuple(
+            (pattern, decode_quantizer(fields)) for pattern, fields in values["activations"]
+        ),
     )
 
 
@@ -197,22 +199,24 @@ def weight_paths(policy: Policy, params: Any) -> dict[str, Quantizer]:
     return {path: quantizer for path, _, quantizer in _matches(policy, params)}
 
 
-def _encode(quantizer: Quantizer | None) -> dict[str, Any] | None:
+def encode_quantizer(quantizer: Quantizer | None) -> dict[str, Any] | None:
+    """A quantizer's kind and fields, for JSON."""
     return quantizer and {"kind": quantizer.kind} | dataclasses.asdict(quantizer)
 
 
-def _decode(fields: dict[str, Any] | None) -> Quantizer | None:
+def decode_quantizer(fields: dict[str, Any] | None) -> Quantizer | None:
+    """The quantizer that `encode_quantizer` described."""
     if fields is None:
         return None
     options = {name: value for name, value in fields.items() if name != "kind"}
     options["blocks"] = Granularity(**fields["blocks"])
-    return _KINDS[fields["kind"]](**options)
+    return QUANTIZER_KINDS[fields["kind"]](**options)
 
 
 def _matches(policy: Policy, params: Any) -> Iterator[tuple[str, jax.Array, Quantizer]]:
     leaves = named_leaves(params)
     for pattern, quantizer in policy.weights:
-        if quantizer is not None and not any(_matches_path(pattern, path) for path, _ in leaves):
+        if quantizer is not None and not any(matches_path(pattern, path) for path, _ in leaves):
             raise ValueError(
                 f"`policy` has a rule for weights {pattern!r} that matches no parameter; paths are "
                 f"{', '.join(path for path, _ in leaves[:20])}."
@@ -225,12 +229,13 @@ def _matches(policy: Policy, params: Any) -> Iterator[tuple[str, jax.Array, Quan
 
 def _first(rules: tuple[Rule, ...], path: str) -> Quantizer | None:
     for pattern, quantizer in rules:
-        if _matches_path(pattern, path):
+        if matches_path(pattern, path):
             return quantizer
     return None
 
 
-def _matches_path(pattern: Pattern, path: str) -> bool:
+def matches_path(pattern: Pattern, path: str) -> bool:
+    """Whether a rule's pattern selects the parameter with this path."""
     if isinstance(pattern, str):
         return re.fullmatch(pattern, path) is not None
     return pattern(path)

@@ -23,7 +23,7 @@ from typing import Any, ClassVar
 import jax
 import jax.numpy as jnp
 
-from .._accelerators import unfused
+from ..accelerators import unfused
 from .granularity import TENSOR, Granularity
 from .tensor import Quantized, dequantize
 

@@ -19,8 +19,8 @@ from typing import Any, cast
 import jax
 import jax.numpy as jnp
 
-from ..integers import _exact_sums
-from .native import library
+from ..integers import exact_sums
+from ..kernels import library
 from .native.packed_codes import PackedCodes
 
 MARK = "quantized"  # head of the scope names, see `audit`
@@ -134,10 +134,11 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
         weight are cast to bfloat16, and accumulated in float32.
     """
     with mark(name, weight, x):
-        return _unmarked(x, weight)
+        return unmarked_matmul(x, weight)
 
 
-def _unmarked(x: Tensor, weight: Tensor) -> jax.Array:
+def unmarked_matmul(x: Tensor, weight: Tensor) -> jax.Array:
+    """The product of `matmul`, without the name that marks it in a trace."""
     if isinstance(x, Quantized) and isinstance(weight, Quantized):
         return _exact_product(x, weight)
     if isinstance(weight, Quantized) and _is_packed_matrix(weight):
@@ -196,7 +197,7 @@ def _packed_product(x: jax.Array, weight: Quantized) -> jax.Array:
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
         return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
 
-    return cast(PackedCodes, weight.codes)._project(x, weight.scale, library._NUMBERS, plain)
+    return cast(PackedCodes, weight.codes)._project(x, weight.scale, library.FLOAT_INPUTS, plain)
 
 
 @_packed_product.defjvp
@@ -241,7 +242,7 @@ def _exact_product(x: Quantized, weight: Quantized) -> jax.Array:
         return _grouped(x, weight, groups, product)
     plain = functools.partial(_grouped, x.replace(x.codes, jnp.ones(())), weight, groups, product)
     codes = cast(PackedCodes, weight.codes)
-    sums = codes._project(x.codes, weight.scale, library._CODES, plain)
+    sums = codes._project(x.codes, weight.scale, library.CODE_INPUTS, plain)
     return sums * _per_output(x.scale, sums.ndim)
 
 
@@ -255,7 +256,7 @@ def _sums(x: jax.Array, w: jax.Array | PackedCodes, *, max_abs_x: int, max_abs_w
     """The product of codes: exact, and rounded once where 8-bit codes make sums beyond 2^24."""
     if isinstance(w, PackedCodes):
         return w._sums(x, max_abs_x, max_abs_w)
-    return _exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
+    return exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
 
 def _groups(weight: Quantized) -> int:
@@ -303,11 +304,12 @@ def pack(tree: Any) -> Any:
     Example:
         >>> weights = pack(deploy(fake_quantize(policy).codes(params, clips)))
     """
-    _warn_without_native_kernels()
-    return jax.tree.map(_pack_one, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))
+    warn_without_native_kernels()
+    return jax.tree.map(pack_leaf, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))
 
 
-def _pack_one(leaf: Any) -> Any:
+def pack_leaf(leaf: Any) -> Any:
+    """A quantized matrix with its codes in the kernels' layout; any other leaf as it is."""
     if not isinstance(leaf, Quantized) or leaf.ndim < 2 or isinstance(leaf.codes, PackedCodes):
         return leaf
     if leaf.max_abs_code > 128:  # 8 bits with a zero point do not fit int8
@@ -316,7 +318,8 @@ def _pack_one(leaf: Any) -> Any:
     return leaf.replace(cast(jax.Array, PackedCodes.of(leaf.codes, bits)))
 
 
-def _warn_without_native_kernels() -> None:
+def warn_without_native_kernels() -> None:
+    """Warns if the installation built no kernels."""
     if library.load() is None and not library._WARNED.is_set():
         warnings.warn(
             "gossamer was installed without a C++ compiler, so XLA multiplies packed weights, and "

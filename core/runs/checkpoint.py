@@ -26,10 +26,10 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import learners, processes
-from .._guards import paths
-from .._guards.texts import show
 from ..files import whole_file
 from ..gradient_compression import error_feedback
+from ..guards import paths
+from ..guards.texts import show
 
 _PARTS = {"state", "record", "_CHECKPOINT_METADATA", "commit_success.txt", ".DS_Store"}
 
@@ -170,7 +170,7 @@ def _one_error(path: Path) -> Iterator[None]:
         sys.unraisablehook = hook
     except Exception as error:
         shutil.rmtree(path, ignore_errors=True)
-        raise whole_file._as_system_error(error, path) or OSError(
+        raise whole_file.as_system_error(error, path) or OSError(
             f"{path}: the checkpoint cannot be written and read back ({_reason(error)}); earlier "
             "ones stay. Move the run to another disk or folder."
         ) from error

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from .._guards.texts import show
+from ..guards.texts import show
 
 FILE = "data.json"
 Digests = Mapping[str, Mapping[str, Any]]

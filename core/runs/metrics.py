@@ -131,7 +131,7 @@ class Window:
     def drain(self) -> list[dict[str, float]]:
         """The metrics of the steps added since the last call; all processes must call it."""
         leaves, tree = jax.tree.flatten(self._pending)
-        fresh = tree.unflatten(processes._means(leaves))
+        fresh = tree.unflatten(processes.global_means(leaves))
         self._pending = []
         self._values += fresh
         return fresh

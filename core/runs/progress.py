@@ -13,7 +13,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from .._guards import texts
+from ..guards import texts
 
 COMPILES = "compiling"
 COMPILED = ("/jax/core/compile/backend_compile", "/jax/core/compile/jaxpr_to_mlir")  # events of JAX

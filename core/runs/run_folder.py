@@ -91,7 +91,7 @@ def check_run(
         )
 
 
-def _note_revisions(folder: Path, revisions: dict[str, str]) -> None:
+def note_revisions(folder: Path, revisions: dict[str, str]) -> None:
     """Adds to versions.json the commits of the hub's models that a run starts from."""
     path = folder / "versions.json"
     if processes.is_first():

@@ -24,12 +24,12 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 
-from .._guards.texts import show
 from ..asynchrony import traces
 from ..asynchrony.event_scan import AsyncState
 from ..asynchrony.journal import Update
 from ..asynchrony.runtime import Run, Runtime
 from ..gossip import gossip
+from ..guards.texts import show
 from .step import Loss, gradient_in_parts
 
 _NEVER = np.iinfo(np.int32).max

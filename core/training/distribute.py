@@ -22,7 +22,7 @@ from ..gradient_compression import error_feedback, low_rank, sign, sparsificatio
 from ..learners_config import CompressionConfig, LearnersConfig
 from . import asynchronous, gradient_similarity, landscape, loop, weight_noise
 from .moving_average import moving_average
-from .step import Loss, _consensus_distance
+from .step import Loss, sampled_consensus_distance
 
 Rate = Callable[..., optax.ScalarOrSchedule]  # rate(factor=1.0): the learning rate times a factor
 
@@ -173,6 +173,8 @@ def learner_step(
 
     def measured(state: Any, batch: Any) -> tuple[Any, dict[str, Any]]:
         state, metrics = step(state, batch)
-        return state, metrics | {"consensus_distance": _consensus_distance(state, every, "learner")}
+        return state, metrics | {
+            "consensus_distance": sampled_consensus_distance(state, every, "learner")
+        }
 
     return step if global_messages else measured

@@ -16,11 +16,11 @@ import jax
 import optax
 
 from .. import learners, processes, trees
-from .._guards.texts import show
 from ..asynchrony import simulation
 from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.runtime import Runtime, Threads
-from ..files import _cache
+from ..files import caching
+from ..guards.texts import show
 from . import asynchronous, distribute, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
@@ -159,7 +159,7 @@ def _actor_environment() -> dict[str, str]:
     """The environment that points actors to prepared data and the compilation cache."""
     names = "JAX_COMPILATION_CACHE_DIR", "GOSSAMER_CACHE", "XDG_CACHE_HOME", "TFDS_DATA_DIR"
     variables = {name: os.environ[name] for name in names if name in os.environ}
-    if programs := _cache.open_program_folder(_cache.cache_dir() / "compiled", jax.__version__):
+    if programs := caching.open_program_folder(caching.cache_dir() / "compiled", jax.__version__):
         variables.setdefault("JAX_COMPILATION_CACHE_DIR", str(programs))
     return variables
 

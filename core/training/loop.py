@@ -17,9 +17,9 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import interruption, processes
-from .._guards.texts import show
+from ..guards.texts import show
 from ..runs import checkpoint, metrics, progress, run_start
-from ..runs._watchdog import Watchdog
+from ..runs.watchdog import Watchdog
 from .step import TrainState as TrainState
 from .step import init_state as init_state
 from .step import staged as staged

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from rich.console import Console
 
 from .. import learners, processes
-from .._guards.texts import show
 from ..files import whole_file
+from ..guards.texts import show
 from ..runs import checkpoint, data_digest, run_folder
 from ..runs.data_digest import Digests
 from . import loop

@@ -223,7 +223,9 @@ def train_step(
         if shared is not None:
             report = jax.lax.pmean(report, shared)
             if consensus_every is not None:
-                report["consensus_distance"] = _consensus_distance(state, consensus_every, shared)
+                report["consensus_distance"] = sampled_consensus_distance(
+                    state, consensus_every, shared
+                )
         return state, report
 
     return step
@@ -272,10 +274,10 @@ def _weighted(
     return weighted
 
 
-def _consensus_distance(state: TrainState, every: int, axis_name: str) -> jax.Array:
+def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) -> jax.Array:
     """`gossip.consensus_distance` after each `every` steps, else NaN."""
     kinds = set(map(type, _links(state.opt_state)))
-    are_equal = kinds & {gossip._MeanState, ErrorFeedbackState} and gossip.MixState not in kinds
+    are_equal = kinds & {gossip.MeanState, ErrorFeedbackState} and gossip.MixState not in kinds
 
     def measure(params: Any) -> jax.Array:
         return _widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)

@@ -10,7 +10,7 @@ import numpy as np
 from ...core.runs import data_digest, run_folder
 from ..config import Columns, LanguageRun
 from ..hub import minilm
-from ..texts import _stored_columns, data, tokens
+from ..texts import data, stored_columns, tokens
 
 LENGTHS = (48, 64, 96, 128, 192, 256)  # of texts, to choose from
 WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
@@ -22,8 +22,8 @@ def columns(config: LanguageRun) -> Columns:
     if not (config.folder / "config.json").exists():
         return config.columns
     if _is_of_release(config):
-        return _stored_columns.of_early_release((config.folder / data_digest.FILE).exists())
-    begun = _stored_columns.restore(run_folder.read_config(config.folder)["columns"])
+        return stored_columns.of_early_release((config.folder / data_digest.FILE).exists())
+    begun = stored_columns.restore(run_folder.read_config(config.folder)["columns"])
     return dataclasses.replace(config.columns, rules=begun.rules)
 
 

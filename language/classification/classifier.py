@@ -22,7 +22,7 @@ from ...core.quantization.files import packed_file, packing
 from ...core.trees import named_leaves, nest
 from ..config import Columns, EncoderConfig
 from ..networks import Classifier
-from ..texts import _stored_columns
+from ..texts import stored_columns
 from ..texts.tokens import TEXTS, Tokenizer
 from .losses import Predict
 
@@ -76,7 +76,7 @@ def save(
 ) -> None:
     """Writes one file, atomically, in float32; `columns` are those of its training table."""
     if columns is None and not trained.tokenizer.all_scripts:  # loaded from a file of 0.1 or 0.2
-        columns = _stored_columns.of_early_release(has_digest=bool(trained.texts))
+        columns = stored_columns.of_early_release(has_digest=bool(trained.texts))
     columns = columns or Columns()
     trees = {"params": trained.params}
     trees |= {f"variant_{number}": tree for number, tree in enumerate(trained.variants)}
@@ -93,7 +93,7 @@ def save(
         "all_scripts": json.dumps(trained.tokenizer.all_scripts),
     }
     trees["gradient_norms"] = trained.gradient_norms
-    whole_file.write_bytes(path, packed_file._serialize(dict(named_leaves(trees)), header))
+    whole_file.write_bytes(path, packed_file.serialize(dict(named_leaves(trees)), header))
 
 
 def load(path: str | os.PathLike) -> TrainedClassifier:
@@ -117,11 +117,11 @@ def load(path: str | os.PathLike) -> TrainedClassifier:
             os.fsdecode(bytes.fromhex(header.get("corpus_bytes", ""))) or header["corpus"],
             header.get("texts", ""),
         )
-        packing._check_layers(trained.params, trained.config.layers)
+        packing.check_layers(trained.params, trained.config.layers)
         ids = jax.ShapeDtypeStruct((1, trained.tokenizer.max_length), jnp.int32)
         like = jax.eval_shape(trained.model.init, jax.random.key(0), ids)["params"]
         for tree in (trained.params, *trained.variants):
-            packing._check_like(tree, like)
+            packing.check_like(tree, like)
         return trained
 
 
@@ -129,9 +129,9 @@ def load_columns(path: str | os.PathLike[str]) -> Columns:
     """How the training table of a stored classifier was read, for `data.load_corpus`."""
     path, header, _ = _read(path)
     if "columns" not in header:
-        return _stored_columns.of_early_release(has_digest=bool(header.get("texts")))
+        return stored_columns.of_early_release(has_digest=bool(header.get("texts")))
     with packing.refuse_damage(path, "classifier"):
-        return _stored_columns.restore(json.loads(header["columns"]))
+        return stored_columns.restore(json.loads(header["columns"]))
 
 
 def _read(path: str | os.PathLike[str]) -> tuple[Path, Any, Any]:

@@ -18,9 +18,9 @@ import numpy as np
 import optax
 
 from ...core import hub, learners
-from ...core._guards.texts import visible
 from ...core.attribution import Blocks, continued_variants
 from ...core.gossip.gossip import MixState
+from ...core.guards.texts import visible
 from ...core.runs import checkpoint, data_digest, progress, run_folder
 from ...core.training import distribute, loop, runner
 from ...core.training.numbered_batches import NumberedBatches
@@ -30,7 +30,7 @@ from ..hub import bert, minilm
 from ..networks import Classifier
 from ..texts import data
 from ..texts.tokens import TEXTS
-from . import _fine_tuning, _reading, classifier, text_gradients
+from . import _reading, classifier, fine_tuning, text_gradients
 from ._reading import LENGTHS as LENGTHS
 from ._reading import WHOLE as WHOLE
 from .classifier import TrainedClassifier
@@ -74,7 +74,7 @@ def train(config: LanguageRun) -> Result:
         config = dataclasses.replace(config, max_length=length)
     folder = runner.open_run(config, config.folder, _digest(corpus))
     if config.encoder == "minilm" and runner.is_new(folder):
-        run_folder._note_revisions(folder, hub._describe(minilm.FOLDER))
+        run_folder.note_revisions(folder, hub.pinned_revisions(minilm.FOLDER))
     start = initial_classifier(config, corpus)
     examples = data.as_arrays(corpus.train, start.tokenizer)
     held_out = data.as_arrays(corpus.dev or corpus.train, start.tokenizer)
@@ -112,27 +112,27 @@ def _fine_tune(config: LanguageRun) -> Result:
     """`train` of an encoder of the hub; explanations of it need no variants."""
     columns = _reading.columns(config)
     corpus = data.load_corpus(config.corpus, columns=columns)
-    start = _fine_tuning.initial_classifier(config, corpus)
+    start = fine_tuning.initial_classifier(config, corpus)
     config = dataclasses.replace(config, max_length=start.tokenizer.max_length)
     if config.peak_learning_rate == LanguageRun.peak_learning_rate:  # it would undo pretraining
         config = dataclasses.replace(config, peak_learning_rate=0.03 / start.network.config.size)
     runner.check_run(config, config.folder)
     folder = runner.open_run(config, config.folder, _digest(corpus))
     if runner.is_new(folder):
-        run_folder._note_revisions(folder, bert._open(config.encoder)[0]._describe_revisions())
-    for remark in _fine_tuning.describe(start, corpus):
+        run_folder.note_revisions(folder, bert._open(config.encoder)[0].describe_revisions())
+    for remark in fine_tuning.describe(start, corpus):
         runner.console().out(visible(remark), highlight=False)
 
     def accuracy(found: Model, texts: list[data.Text]) -> dict[str, float]:
-        return {"accuracy": _fine_tuning.accuracy(start._replace(params=found.params), texts)}
+        return {"accuracy": fine_tuning.accuracy(start._replace(params=found.params), texts)}
 
     special = start.tokenizer.mask_id, start.tokenizer.end_id
-    loss = _fine_tuning.loss_function(start.network, config.masked, *special)
-    examples = _fine_tuning.as_arrays(corpus.train, start)
+    loss = fine_tuning.loss_function(start.network, config.masked, *special)
+    examples = fine_tuning.as_arrays(corpus.train, start)
     validate = functools.partial(accuracy, texts=corpus.dev or corpus.train)
     found = runner.train(_task(config, loss, start.params, examples, validate), config, folder)
     trained, name = start._replace(params=found.model.params), _find(config.corpus)
-    runner.write_once(lambda: _fine_tuning.save(folder, trained, name, corpus, columns))
+    runner.write_once(lambda: fine_tuning.save(folder, trained, name, corpus, columns))
     tested = corpus.test or corpus.dev
     result = Result(**accuracy(found.model, tested), majority=_majority(tested))
     runner.write_result(folder / "result.json", result._asdict(), found.seconds)

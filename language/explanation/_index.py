@@ -24,7 +24,7 @@ import safetensors
 import safetensors.numpy
 
 from ...core.attribution.blocks import fingerprint
-from ...core.files import _cache, whole_file
+from ...core.files import caching, whole_file
 from ..hub.bert import PretrainedClassifier
 from . import _sketches
 
@@ -96,7 +96,7 @@ def open_index(
         report(0, "model or texts have changed")
         shutil.rmtree(outdated)
     folder.mkdir(parents=True, exist_ok=True)
-    with _cache.one_at_a_time(folder, "makes the same index"):
+    with caching.one_at_a_time(folder, "makes the same index"):
         return _complete(folder, model, texts, labels, recipe, report)
 
 

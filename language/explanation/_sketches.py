@@ -28,11 +28,11 @@ import jax.numpy as jnp
 import numpy as np
 import scipy.linalg
 
-from ...core._accelerators import precise
+from ...core.accelerators import precise
 from ...core.trees import join, named_leaves, nest
-from ..hub import _packing
+from ..hub import text_packing
 from ..hub.bert import PretrainedClassifier
-from ..networks import _FirstTokenClassifier
+from ..networks import FirstTokenClassifier
 
 Sides = dict[str, tuple[Any, Any]]  # by dense layer: something of its inputs, and of its outputs
 
@@ -64,7 +64,7 @@ def fit_projections(
 ) -> Sides:
     """P [in + 1, size] and R [out, size] of each layer; `damping` is in mean eigenvalues."""
     total: Any = None
-    for batch in _packing.pack(model.tokenizer, texts):
+    for batch in text_packing.pack(model.tokenizer, texts):
         signals, _ = _signals(model.network, model.params, batch.rows, _targets(batch, labels))
         if total is None:
             total = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2, x.dtype), signals)
@@ -92,7 +92,7 @@ def factorize(
     labels: Sequence[int],
 ) -> Iterator[tuple[int, Factors]]:
     """The place and the factors of each text, the longest first."""
-    for batch in _packing.pack(model.tokenizer, texts):
+    for batch in text_packing.pack(model.tokenizer, texts):
         targets = _targets(batch, labels)
         inputs, deltas, odds = jax.device_get(
             _project(model.network, model.params, batch.rows, targets, projections)
@@ -101,7 +101,7 @@ def factorize(
             yield number, Factors(inputs[:, place], deltas[:, place], odds[place.start])
 
 
-def _targets(batch: _packing.Packed, labels: Sequence[int]) -> np.ndarray:
+def _targets(batch: text_packing.Packed, labels: Sequence[int]) -> np.ndarray:
     """The label of each text at its first token, and -1 elsewhere; [tokens]."""
     targets = np.full(batch.rows["ids"].size, -1, np.int32)
     targets[batch.firsts] = [labels[number] for number in batch.texts]
@@ -110,7 +110,7 @@ def _targets(batch: _packing.Packed, labels: Sequence[int]) -> np.ndarray:
 
 @jax.jit(static_argnums=0)
 def _signals(
-    network: _FirstTokenClassifier, params: Any, rows: Mapping[str, Any], targets: jax.Array
+    network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any], targets: jax.Array
 ) -> tuple[Sides, jax.Array]:
     """The a [tokens, in + 1] and d [tokens, out] of each layer, and the log odds [tokens]."""
 
@@ -145,7 +145,7 @@ def _add_moments(total: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any,
 
 @jax.jit(static_argnums=0)
 def _project(
-    network: _FirstTokenClassifier,
+    network: FirstTokenClassifier,
     params: Any,
     rows: Mapping[str, Any],
     targets: jax.Array,

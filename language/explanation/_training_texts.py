@@ -8,9 +8,9 @@ from pathlib import Path
 
 import cattrs
 
-from ..classification._fine_tuning import RECORD
+from ..classification.fine_tuning import RECORD
 from ..config import Columns
-from ..texts import _labels, _stored_columns, data
+from ..texts import data, label_names, stored_columns
 from ..texts.data import Text
 
 
@@ -20,7 +20,7 @@ def read(corpus: str | os.PathLike[str], classes: Sequence[str], columns: Column
         found = data.load_corpus(corpus)
         rows = [(x.name, x.text, found.classes[x.label]) for x in found.train]
     else:
-        table, labels = _labels.open_labeled(corpus, columns)
+        table, labels = label_names.open_labeled(corpus, columns)
         splits = zip(table.column("split"), table.splits("text"), strict=True)
         cells = zip(table.numbers, table.texts(), labels, splits, strict=True)
         rows = [
@@ -43,7 +43,7 @@ def recall(model: str) -> tuple[str, list[Text]]:
     try:
         record = json.loads(path.read_text(encoding="utf-8"))
         corpus, digest = str(record["corpus"]), str(record["texts"])
-        columns = _stored_columns.restore(record["columns"])
+        columns = stored_columns.restore(record["columns"])
     except (ValueError, KeyError, TypeError, cattrs.BaseValidationError):
         raise ValueError(f"{path}: is damaged; give the training texts by `--corpus`.") from None
     train = data.load_corpus(corpus, columns=columns).train
@@ -56,7 +56,7 @@ def _match(corpus: str, labels: set[str], classes: Sequence[str]) -> dict[str, i
     numbers = [str(number) for number in range(len(classes))]
 
     def loosely(name: str) -> str:
-        return _labels._plain(unicodedata.normalize("NFC", name))
+        return label_names._plain(unicodedata.normalize("NFC", name))
 
     for spell, names in (str, classes), (loosely, classes), (loosely, numbers):
         places = {spell(name): number for number, name in enumerate(names)}

@@ -22,8 +22,8 @@ from pathlib import Path
 import numpy as np
 from scipy.special import expit, softmax
 
-from ...core._guards.texts import show
 from ...core.files.data_folder import cache_dir
+from ...core.guards.texts import show
 from ...core.runs.progress import Amount
 from ..config import Columns
 from ..hub import bert

@@ -9,8 +9,8 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from ...core._guards.texts import visible
 from ...core.files import page, whole_file
+from ...core.guards.texts import visible
 from ..texts.tokens import split_words
 from .evidence import Evidence, Scored
 from .prediction import Explanation

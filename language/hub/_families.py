@@ -8,7 +8,7 @@ import numpy as np
 
 from ...core.trees import named_leaves, nest
 from ..config import EncoderConfig
-from ..networks import _FirstTokenClassifier
+from ..networks import FirstTokenClassifier
 
 DENSE = {
     "query": "attention.self.query",
@@ -65,7 +65,7 @@ FAMILIES = {
 }
 
 
-def build_network(name: str, config: dict[str, Any], num_classes: int) -> _FirstTokenClassifier:
+def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstTokenClassifier:
     """The network of a config.json, without dropout; ValueError for another architecture."""
     if (kind := config.get("model_type")) not in tuple(FAMILIES):
         raise ValueError(f"{name}: has the `model_type` {kind!r:.40}. {_OTHER_WAY}")
@@ -79,7 +79,7 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> _First
     if odd := [key for key in keys if not isinstance(config.get(key), int) or config[key] < 1]:
         raise ValueError(f"{name}: config.json lacks a positive `{odd[0]}`; save the model anew.")
     layers, size, heads, hidden, length, vocabulary_size = map(config.__getitem__, keys)
-    return _FirstTokenClassifier(
+    return FirstTokenClassifier(
         EncoderConfig(layers, size, heads, hidden, length - _first_position(config), 0.0),
         vocabulary_size,
         num_classes,

@@ -15,7 +15,7 @@ from tokenizers.implementations.bert_wordpiece import BertWordPieceTokenizer
 from tokenizers.implementations.byte_level_bpe import ByteLevelBPETokenizer
 from tokenizers.processors import RobertaProcessing
 
-from ...core._models.model_files import ModelFiles
+from ...core.models.model_files import ModelFiles
 from ..texts.tokens import _SURROGATE, _WITH_PIECES, Encoded
 
 _PAIR = re.compile(r" ?(\[SEP\]) ?")
@@ -28,7 +28,7 @@ class PretrainedTokenizer:
     def __init__(self, files: ModelFiles, most: int):
         settings, self._most = files.read_json("tokenizer_config.json"), most
         self.max_length = int(min(most, settings.get("model_max_length") or most))
-        self._tokenizer = files._read_tokenizer() or _from_vocabulary(files, settings)
+        self._tokenizer = files.read_tokenizer() or _from_vocabulary(files, settings)
         if isinstance(folding := self._tokenizer.normalizer, tokenizers.normalizers.BertNormalizer):
             folding.lowercase = settings.get("do_lower_case", folding.lowercase)
         self._tokenizer.no_padding()
@@ -37,7 +37,7 @@ class PretrainedTokenizer:
         masks = [self._tokenizer.token_to_id(name) for name in ("[MASK]", "<mask>")]
         pair = self._tokenizer.encode("", "")
         if masks == [None, None] or len(pair.ids) < 3:
-            raise files._lacks("tokenizer with the special tokens of BERT or RoBERTa", "tokenizer")
+            raise files.lacks("tokenizer with the special tokens of BERT or RoBERTa", "tokenizer")
         self.mask_id: int = next(x for x in masks if x is not None)
         self.start_id, self.end_id = pair.ids[:2]
         self._second = max(pair.type_ids)
@@ -111,7 +111,7 @@ def _from_vocabulary(files: ModelFiles, settings: dict[str, Any]) -> tokenizers.
     except ValueError:  # of the hub
         raise
     except Exception:  # the library has no class of its own
-        raise files._lacks("tokenizer.json", "tokenizer") from None
+        raise files.lacks("tokenizer.json", "tokenizer") from None
     known = range(found.get_vocab_size(), 2**31)
     added = files.read_json("added_tokens.json")
     found.add_tokens(

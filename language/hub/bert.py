@@ -21,10 +21,10 @@ import jax.numpy as jnp
 import numpy as np
 import safetensors.numpy
 
-from ...core._models import lora
-from ...core._models.model_files import WEIGHTS, ModelFiles, open_model
-from ..networks import _FirstTokenClassifier
-from . import _families, _packing
+from ...core.models import lora
+from ...core.models.model_files import WEIGHTS, ModelFiles, open_model
+from ..networks import FirstTokenClassifier
+from . import _families, text_packing
 from ._tokenizer import PretrainedTokenizer
 
 _MODEL = "model"  # the folder of a run that holds its result
@@ -35,7 +35,7 @@ _VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt", "added_tokens.json")
 class PretrainedClassifier(NamedTuple):
     """A classifier, ready to predict and to be explained."""
 
-    network: _FirstTokenClassifier
+    network: FirstTokenClassifier
     params: Any
     tokenizer: PretrainedTokenizer
     classes: tuple[str, ...]  # in the order of the logits
@@ -84,14 +84,14 @@ def logits(model: PretrainedClassifier, texts: Sequence[str]) -> np.ndarray:
 
 def _logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> np.ndarray:
     found = np.zeros((len(texts), len(model.classes)), np.float32)
-    for batch in _packing.pack(model.tokenizer, texts):
+    for batch in text_packing.pack(model.tokenizer, texts):
         of_tokens = np.asarray(_apply(model.network, model.params, batch.rows))
         found[batch.texts] = of_tokens.reshape(-1, len(model.classes))[batch.firsts]
     return found
 
 
 @jax.jit(static_argnums=0)
-def _apply(network: _FirstTokenClassifier, params: Any, rows: Mapping[str, Any]) -> jax.Array:
+def _apply(network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any]) -> jax.Array:
     return jnp.asarray(network.apply({"params": params}, rows))
 
 
@@ -142,19 +142,19 @@ def _open(name: str | os.PathLike[str]) -> tuple[ModelFiles, dict[str, Any]]:
             raise ValueError(f"{name}: the run has no finished model of an `--encoder` of the hub.")
         files = open_model(Path(name, _MODEL))
     if not (config := files.read_json("config.json")):
-        raise files._lacks("config.json", "model")
+        raise files.lacks("config.json", "model")
     return files, config
 
 
 def _read_tensors(files: ModelFiles, config: dict[str, Any]) -> dict[str, np.ndarray]:
     family = _families.FAMILIES[config["model_type"]]
-    return files._read_tensors(lambda name: _families.plain_name(name, family))
+    return files.read_tensors(lambda name: _families.plain_name(name, family))
 
 
 def _describe_adapted_head(files: ModelFiles, config: dict[str, Any]) -> dict[str, Any]:
     """The settings of a classifier's head that an adapter brings, and that its base lacks."""
     family = _families.FAMILIES.get(str(config.get("model_type")))
-    head = files._read_adapter().get(f"{family.head}.weight") if family else None
+    head = files.read_adapter().get(f"{family.head}.weight") if family else None
     if head is None or files.read_json(lora.CONFIG).get("task_type") not in (None, "SEQ_CLS"):
         return {}
     labels = config.get("id2label") or {}
@@ -163,15 +163,13 @@ def _describe_adapted_head(files: ModelFiles, config: dict[str, Any]) -> dict[st
     return {"architectures": None, "id2label": labels}
 
 
-def _shapes(network: _FirstTokenClassifier) -> Any:
+def _shapes(network: FirstTokenClassifier) -> Any:
     rows = dict.fromkeys(("ids", "positions", "segments"), np.zeros(1, np.int32))
     return jax.eval_shape(network.init, jax.random.key(0), rows)["params"]
 
 
-def _tokenizer(files: ModelFiles, network: _FirstTokenClassifier) -> PretrainedTokenizer:
+def _tokenizer(files: ModelFiles, network: FirstTokenClassifier) -> PretrainedTokenizer:
     tokenizer = PretrainedTokenizer(files, network.config.max_length)
     if tokenizer.size > network.vocabulary_size:
-        raise files._lacks(
-            f"embeddings for all {tokenizer.size:,} tokens of its tokenizer", "model"
-        )
+        raise files.lacks(f"embeddings for all {tokenizer.size:,} tokens of its tokenizer", "model")
     return tokenizer

@@ -20,7 +20,7 @@ from ...core.files import table_file
 from ...core.files.data_folder import default_data_dir
 from ...core.runs import data_digest
 from ..config import Columns
-from . import _columns, _labels, corpora, records
+from . import column_choice, corpora, label_names, records
 from .corpora import Row
 from .tokens import Tokenizer
 
@@ -140,7 +140,7 @@ def read_table(path: str | os.PathLike[str], columns: Columns | None = None) -> 
     Raises:
         ValueError: if a column, a class or the training split is missing, naming the line.
     """
-    table, labels = _labels.open_labeled(path, columns or Columns())
+    table, labels = label_names.open_labeled(path, columns or Columns())
     names = (f"line-{number}" for number in table.numbers)
     rows = [x for x in map(Row, names, table.texts(), labels, table.splits("text")) if x.label]
     trained = {row.label for row in rows if row.split == "train"}
@@ -165,7 +165,7 @@ def read_texts(path: str | os.PathLike[str], columns: Columns | None = None) -> 
     columns = columns or Columns()
     suffix = Path(path).suffix.lower()
     is_plain = suffix in ("", ".txt")  # whose first line may be "Question, ..."
-    known = {*_columns.usual_names("text"), table_file.fold_name(columns.text or "text")}
+    known = {*column_choice.usual_names("text"), table_file.fold_name(columns.text or "text")}
     cells = table_file.read_table(path, [{"text"} if is_plain else known], titles=not is_plain)
     header = set(map(table_file.fold_name, cells.header))
     if header & ({"text"} if is_plain else known) or suffix in _TYPED:
@@ -176,7 +176,7 @@ def read_texts(path: str | os.PathLike[str], columns: Columns | None = None) -> 
             for role, name in given.items()
             if not name or table_file.fold_name(name) in header
         }
-        lines = _columns.assign_roles(path, cells, ["text"], names).texts()
+        lines = column_choice.assign_roles(path, cells, ["text"], names).texts()
     else:
         lines = table_file.read_text(path).splitlines()
     texts = [line.strip() for line in lines if line.strip()]

@@ -13,8 +13,8 @@ from typing import Any, cast
 
 import tensorflow_datasets as tfds
 
-from ...core._guards import paths
 from ...core.files import data_folder
+from ...core.guards import paths
 
 Row = Any  # a NamedTuple of strings with a field "split"
 SPLITS = ("train", "dev", "test")

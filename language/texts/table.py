@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ...core.files.table_rules import CURRENT_RULES, TableRules
-from ._columns import open_table
+from .column_choice import open_table
 
 
 class Line(NamedTuple):

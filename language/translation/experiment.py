@@ -18,9 +18,9 @@ import jax
 import jax.numpy as jnp
 
 from ...core import processes
-from ...core._guards.texts import show
 from ...core.files import whole_file
 from ...core.files.table_rules import TableRules
+from ...core.guards.texts import show
 from ...core.runs import data_digest, run_folder
 from ...core.training import loop, runner
 from ...core.training.runner import Task

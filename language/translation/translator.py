@@ -162,10 +162,10 @@ def load(path: str | os.PathLike[str]) -> Translator:
             int(header["max_length"]),
             params,
         )
-        packing._check_layers(params, found.config.layers)
+        packing.check_layers(params, found.config.layers)
         ids = jax.ShapeDtypeStruct((1, 2), jnp.int32)
         like = jax.eval_shape(found.model.init, jax.random.key(0), ids, ids)
-        packing._check_like(params, like["params"])
+        packing.check_like(params, like["params"])
         return found
 
     remedy = "train it by `gossamer train translation`"

@@ -72,7 +72,7 @@ def radial_functions(x: jax.Array, radial: int, m: int) -> jax.Array:
     return _recur(x, m, *_recurrence(radial, m))
 
 
-def _superpose(coefficients: jax.Array, x: jax.Array, angle: jax.Array) -> tuple[jax.Array, ...]:
+def superpose(coefficients: jax.Array, x: jax.Array, angle: jax.Array) -> tuple[jax.Array, ...]:
     """The sum of all functions with coefficients ``[M, N]``, at points of any shape.
 
     Returns:

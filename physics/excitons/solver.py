@@ -28,7 +28,7 @@ import numpy as np
 from jax.core import Tracer
 from jax.typing import ArrayLike
 
-from ...core._accelerators import precise
+from ...core.accelerators import precise
 from ..units import HBAR, scales
 from . import hamiltonian, ladder, laguerre, resonances
 from .hamiltonian import Basis
@@ -255,7 +255,7 @@ def _wavefunction(
     coefficients: jax.Array, decay: jax.Array, x: jax.Array, y: jax.Array
 ) -> jax.Array:
     """psi(x, y) of coefficients ``[M, N]``."""
-    total, outer = laguerre._superpose(coefficients, decay * jnp.hypot(x, y), jnp.arctan2(y, x))
+    total, outer = laguerre.superpose(coefficients, decay * jnp.hypot(x, y), jnp.arctan2(y, x))
     return decay * jnp.where(jnp.abs(total) > outer, total, 0.0)
 
 

@@ -7,7 +7,7 @@ import subprocess
 import warnings
 from typing import BinaryIO
 
-from ...core._guards import limits
+from ...core.guards import limits
 
 _STREAM = re.compile(r"^ {2,4}Stream #0:\d+\S*: Audio: .*", re.MULTILINE)
 _DURATION = re.compile(r"^  Duration: (\d+):", re.MULTILINE)

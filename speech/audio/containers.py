@@ -17,7 +17,7 @@ from typing import BinaryIO
 import numpy as np
 import soundfile
 
-from ...core._guards.paths import as_bytes
+from ...core.guards.paths import as_bytes
 from . import _ffmpeg, _lengths, sphere
 from ._lengths import UNKNOWN as UNKNOWN
 

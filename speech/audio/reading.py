@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 import numpy as np
 import soundfile
 
-from ...core._guards import limits
+from ...core.guards import limits
 from .containers import BLOCK, MOST_FRAMES, open_audio, read_blocks
 from .containers import AudioError as AudioError
 

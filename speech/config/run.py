@@ -8,8 +8,8 @@ from typing import Annotated, Literal
 
 import tyro
 
-from ...core._guards import limits
 from ...core.files.table_rules import TableRules
+from ...core.guards import limits
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from .language_model import LanguageModelConfig
 from .transducer import PRESETS, TransducerConfig
@@ -107,10 +107,10 @@ class AugmentationConfig:
     def check(self) -> None:
         """Raises `ValueError` for values out of range."""
         length, noise = self.length_perturb, self.sequence_noise
-        _check_fraction("augmentation.length_perturb.probability", length.probability)
-        _check_fraction("augmentation.length_perturb.drop_fraction", length.drop_fraction)
-        _check_fraction("augmentation.length_perturb.insert_fraction", length.insert_fraction)
-        _check_fraction("augmentation.sequence_noise.probability", noise.probability)
+        check_fraction("augmentation.length_perturb.probability", length.probability)
+        check_fraction("augmentation.length_perturb.drop_fraction", length.drop_fraction)
+        check_fraction("augmentation.length_perturb.insert_fraction", length.insert_fraction)
+        check_fraction("augmentation.sequence_noise.probability", noise.probability)
         if min(length.drop_run, length.insert_run) < 0:
             raise ValueError(
                 "`augmentation.length_perturb.drop_run` and `insert_run` must be at least 0, got "
@@ -148,8 +148,8 @@ class LabelNoiseConfig:
 
     def check(self) -> None:
         """Raises `ValueError` for values out of range or missing alternatives."""
-        _check_fraction("label_noise.scheduled_sampling", self.scheduled_sampling)
-        _check_fraction("label_noise.nbest", self.nbest)
+        check_fraction("label_noise.scheduled_sampling", self.scheduled_sampling)
+        check_fraction("label_noise.nbest", self.nbest)
         if self.switchout < 0:
             raise ValueError(f"`label_noise.switchout` must be at least 0, got {self.switchout}.")
         if self.language_model_steps < 1:
@@ -248,6 +248,7 @@ class SpeechConfig:
     """Steps between checkpoints."""
 
 
-def _check_fraction(name: str, value: float) -> None:
+def check_fraction(name: str, value: float) -> None:
+    """Raises ValueError unless the field `name` lies in [0, 1]."""
     if not 0 <= value <= 1:
         raise ValueError(f"`{name}` must be in [0, 1], got {value}.")

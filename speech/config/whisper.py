@@ -12,7 +12,7 @@ from .run import (
     CompressionConfig,
     LabelNoiseConfig,
     LearnersConfig,
-    _check_fraction,
+    check_fraction,
 )
 
 
@@ -107,9 +107,9 @@ class WhisperRun:
         for name in ("rank", "validate_every", "seed"):
             if getattr(self, name) < 0:
                 raise ValueError(f"`{name}` must be at least 0, got {getattr(self, name)}.")
-        _check_fraction("interpolation", self.interpolation)
-        _check_fraction("data.join_probability", data.join_probability)
-        _check_fraction("optimizer.warmup", options.warmup)
+        check_fraction("interpolation", self.interpolation)
+        check_fraction("data.join_probability", data.join_probability)
+        check_fraction("optimizer.warmup", options.warmup)
         if not data.windows or not all(1 <= seconds <= 30 for seconds in data.windows):
             raise ValueError(f"`data.windows` must lie between 1 and 30 s, got {data.windows}.")
         self.augmentation.check()

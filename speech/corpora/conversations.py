@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 import soundfile
 
-from ...core._guards import texts
-from ...core._guards.paths import as_bytes
 from ...core.files import whole_file
+from ...core.guards import texts
+from ...core.guards.paths import as_bytes
 from ..audio import sphere
 from ..audio.reading import AudioError
 from ..text import normalize

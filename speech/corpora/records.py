@@ -19,8 +19,8 @@ from typing import Any, Literal, NamedTuple, cast
 import numpy as np
 import tensorflow_datasets as tfds
 
-from ...core._guards import paths
 from ...core.files import data_folder
+from ...core.guards import paths
 from .. import audio
 from ..audio.reading import MAX_SECONDS
 

@@ -170,7 +170,7 @@ def load(path: str | os.PathLike) -> Hybrid:
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Hybrid:
         fields = read_header(header)
-        _check(packing._by_name(params), fields)
+        _check(packing.leaves_by_name(params), fields)
         return Hybrid(params=params, **fields)
 
     return packing.read(path, [FORMAT, WHISPER_FORMAT], "hybrid recognizer", REMEDY, build)

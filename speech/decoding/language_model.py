@@ -12,7 +12,7 @@ from ..config.packed_language_model import FORMATS, REMEDY, find, read_header
 from ..config.run import PolicyName
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
-from ..runtime import _shapes
+from ..runtime import shape_checks
 from ..text import Vocabulary
 
 
@@ -47,7 +47,9 @@ def load(path: str | os.PathLike) -> TrainedLanguageModel:
 
     def build(header: dict[str, str], params: dict[str, Any]) -> TrainedLanguageModel:
         config, vocabulary, quantize = read_header(header)
-        _shapes.check(packing._by_name(params), _shapes.of_language_model(config, len(vocabulary)))
+        shape_checks.check(
+            packing.leaves_by_name(params), shape_checks.of_language_model(config, len(vocabulary))
+        )
         return TrainedLanguageModel(config, vocabulary, params, quantize)
 
     return packing.read(find(path), FORMATS, "language model", REMEDY, build)

@@ -32,7 +32,7 @@ from ..features.front_end import batch_inputs
 from ..features.mel import HOP_SECONDS, STACK
 from ..networks.policies import named_policy
 from ..networks.transducer import Transducer
-from ..runtime import _shapes, trunk
+from ..runtime import shape_checks, trunk
 from ..text import Vocabulary
 from ..transcriber.transcriber import Search
 from ..transcript import Transcript, join_pieces
@@ -271,8 +271,8 @@ def load(path: str | os.PathLike) -> Recognizer:
     trunk.check(path, name, header.get("trunk"))
     with packing.refuse_damage(path, "recognizer"):
         size = None if name is None else trunk.find(name).size
-        expected = _shapes.of_transducer(found.config.model, len(found.vocabulary), size)
-        _shapes.check(packing._by_name(found.params), expected)
+        expected = shape_checks.of_transducer(found.config.model, len(found.vocabulary), size)
+        shape_checks.check(packing.leaves_by_name(found.params), expected)
     return found
 
 

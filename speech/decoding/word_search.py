@@ -10,7 +10,7 @@ from typing import Protocol
 
 import numpy as np
 
-from ...core.files import _cache
+from ...core.files import caching
 from ...core.files.data_folder import cache_dir
 from ..audio import pauses
 from ..config.hybrid_folder import GRAPH, LEXICON, WORDS
@@ -121,7 +121,7 @@ def open_run(
     source = folder / WORDS if language_model is None else Path(language_model)
     kept = cache_dir() / "graphs" / f"{_identify(model, folder, source)}.safetensors"
     if not kept.exists():
-        with _cache.one_at_a_time(kept.parent, "builds a decoding graph"):
+        with caching.one_at_a_time(kept.parent, "builds a decoding graph"):
             if not kept.exists():
                 graph = _build(model, folder, source)
                 try:

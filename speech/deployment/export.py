@@ -29,7 +29,7 @@ CODE = (
     "core/interruption.py",
     "core/files/__init__.py",
     "core/files/whole_file.py",
-    "core/_guards",
+    "core/guards",
     "speech/__init__.py",
     "speech/_cues.py",
     "speech/audio",
@@ -98,7 +98,7 @@ def export(
     check_whole(recognizer.config)
     path = Path(path)
     is_export = (path / exported.MANIFEST).exists()
-    whole_folder._check_export(path, _FILES if is_export else (), overwrite=overwrite)
+    whole_folder.check_export(path, _FILES if is_export else (), overwrite=overwrite)
     for name in ("external_weight", "source_weight"):
         if not getattr(fusion, name) >= 0:
             raise ValueError(f"`fusion.{name}` must be at least 0, got {getattr(fusion, name)}.")

@@ -56,7 +56,7 @@ def export(
     folder, path = Path(folder), Path(path)
     is_export = (path / PACKED).exists() and not (path / "seed").exists()  # else it is a run
     names = ("config.json", PACKED, LEXICON, GRAPH) if is_export else ()
-    whole_folder._check_export(path, names, overwrite=overwrite)
+    whole_folder.check_export(path, names, overwrite=overwrite)
     model = packed_hybrid.read(folder / PACKED)
     search = word_search.open_run(folder, language_model=language_model, model=model)
     scale = search.acoustic_scale if acoustic_scale is None else acoustic_scale

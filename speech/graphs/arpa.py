@@ -38,8 +38,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core._guards import limits
 from ...core.files import whole_file
+from ...core.guards import limits
 from .ngram import BEGIN, END, NEVER, SPECIAL, UNKNOWN, NGram
 
 _LONGEST = 9  # words of an n-gram

@@ -27,8 +27,8 @@ from typing import Any
 import numpy as np
 from safetensors import SafetensorError, safe_open
 
-from ...core._guards import limits
 from ...core.files import whole_file
+from ...core.guards import limits
 from ...core.quantization.files import packed_file
 from . import graph_parts
 from .automaton import NOTHING, Automaton, from_fst, kaldifst, to_fst
@@ -163,7 +163,7 @@ def write(path: str | os.PathLike[str], graph: DecodingGraph, *, small: bool = F
         )
         automaton = automaton._replace(costs=costs, finals=finals)
     tensors = automaton._asdict() | {"states": graph.states}
-    content = packed_file._serialize(tensors, header)
+    content = packed_file.serialize(tensors, header)
     whole_file.write_bytes(path, lzma.compress(content, filters=_NUMBERS) if small else content)
 
 
@@ -175,7 +175,7 @@ def read(path: str | os.PathLike[str]) -> DecodingGraph:
             if header.get("format") != FORMAT:
                 raise ValueError(f"its format is {header.get('format')!r:.80}, not {FORMAT!r}")
             tensors = {name: file.get_tensor(name) for name in (*Automaton._fields, "states")}
-            if "sha256" in header and header["sha256"] != packed_file._checksum(header, tensors):
+            if "sha256" in header and header["sha256"] != packed_file.checksum(header, tensors):
                 raise ValueError("it is damaged: its checksum differs")
             pronunciations = json.loads(header["lexicon"])
             return DecodingGraph(

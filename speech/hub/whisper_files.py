@@ -11,8 +11,8 @@ import numpy as np
 import safetensors.numpy
 import tokenizers
 
-from ...core._models.model_files import WEIGHTS, ModelFiles, open_model
 from ...core.files import whole_folder
+from ...core.models.model_files import WEIGHTS, ModelFiles, open_model
 from ..config import whisper_folder
 from .whisper_constants import HEAD
 
@@ -34,20 +34,20 @@ class Checkpoint(ModelFiles):
     def load_params(self) -> dict[str, np.ndarray]:
         """The parameters of the functions of `whisper`."""
         output, embedding = "proj_out.weight", "decoder.embed_tokens.weight"
-        params = self._read_tensors(lambda name: name.removeprefix("model."), {output: embedding})
+        params = self.read_tensors(lambda name: name.removeprefix("model."), {output: embedding})
         if embedding not in params or "encoder.conv1.weight" not in params:
-            raise self._lacks("encoder and decoder", "model")
+            raise self.lacks("encoder and decoder", "model")
         if params[output] is params[embedding] or np.array_equal(params[output], params[embedding]):
             del params[output]
         return params
 
     def load_tokenizer(self) -> tokenizers.Tokenizer:
         """The tokenizer; of older files without merges, one that only decodes rightly."""
-        if (tokenizer := self._read_tokenizer()) is not None:
+        if (tokenizer := self.read_tokenizer()) is not None:
             return tokenizer
         pieces = self.read_json("vocab.json") | self.read_json("added_tokens.json")
         if not pieces:
-            raise self._lacks("tokenizer.json", "processor")
+            raise self.lacks("tokenizer.json", "processor")
         lines = path.read_text("utf-8").splitlines() if (path := self.find("merges.txt")) else []
         merges = [(x[0], x[1]) for x in map(str.split, lines) if x and x[0] != "#version:"]
         tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE(pieces, merges))
@@ -123,7 +123,7 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
         raise ValueError(
             f"{name}: only Whisper's own architecture runs: GELU, and heads of {HEAD}."
         )
-    return Checkpoint(**vars(files), version=files._digest_weights())
+    return Checkpoint(**vars(files), version=files.digest_weights())
 
 
 def _open_run(folder: Path) -> Checkpoint:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 import soundfile
 
-from ...core._guards.paths import as_bytes
+from ...core.guards.paths import as_bytes
 from .. import audio
 from ..corpora import manifest_file
 from ..corpora.records import SPLITS, Row

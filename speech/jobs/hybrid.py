@@ -122,7 +122,9 @@ def train(config: HybridRun) -> Hybrid:
             current = _draw(config, current.tying)._replace(log_priors=current.log_priors)
         drawn = number == 0 and current is not source
         if drawn and config.model.encoder != "lstm" and runner.is_new(path):
-            run_folder._note_revisions(folder, hub._describe(f"openai/{config.model.encoder}"))
+            run_folder.note_revisions(
+                folder, hub.pinned_revisions(f"openai/{config.model.encoder}")
+            )
             current = _probe(config, current, utterances, targets, console)
         rivals = _rivals(current, utterances, spoken) if config.mmi else None
         current = _fit(config, number, last - first, path, current, utterances, targets, rivals)

@@ -17,8 +17,8 @@ import cattrs
 from rich.console import Console
 from rich.progress import Progress
 
-from ...core._guards.texts import show
 from ...core.files import whole_file
+from ...core.guards.texts import show
 from ...core.quantization import audit
 from ...core.quantization.files import model_size
 from ...core.quantization.sites import WEIGHTS, deploy_variables

@@ -9,7 +9,7 @@ import cattrs
 import jax
 import numpy as np
 
-from ...core._guards.texts import show as show_text
+from ...core.guards.texts import show as show_text
 from ...core.quantization.policy import is_quantized
 from ...core.runs import run_folder
 from ..config.hybrid import HybridRun
@@ -17,7 +17,7 @@ from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus, Utterances
 from ..reports import report, summary
-from ..reports.summary import _NO_REMARKS, PromptResult, Remarks, RunSummary
+from ..reports.summary import NO_REMARKS, PromptResult, Remarks, RunSummary
 from ..scoring import word_error
 from .evaluation import Evaluation, _prompt_result
 
@@ -91,7 +91,7 @@ def show(
     run: RunSummary,
     prompts: list[PromptResult],
     log: list[dict[str, Any]],
-    remarks: Remarks = _NO_REMARKS,
+    remarks: Remarks = NO_REMARKS,
 ) -> None:
     """Writes the report into the run folder and prints the result; see `report.write_report`."""
     report.write_report(folder / "report.html", run, prompts, log, remarks)

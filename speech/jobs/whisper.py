@@ -19,12 +19,12 @@ from ..corpora import alternatives
 from ..corpora.corpus import Corpus
 from ..hub.whisper_files import Checkpoint, open_checkpoint
 from ..training import recipe
-from ..training.whisper import _data, _loss, _trainables
-from ..training.whisper._batches import Examples, WindowBatches
-from ..training.whisper._trainables import Trainables
-from ..whisper import _weights
-from ..whisper._tokens import Tokens
-from . import _whisper_report, transducer
+from ..training.whisper import token_loss, trainable_weights, written_corpus
+from ..training.whisper.trainable_weights import Trainables
+from ..training.whisper.window_batches import Examples, WindowBatches
+from ..whisper import quantized_weights
+from ..whisper.tokens import Tokens
+from . import transducer, whisper_report
 
 _LEAST_STEPS = 50
 _RATES = {True: 1e-3, False: 3e-5}  # by whether adapters are trained
@@ -47,16 +47,16 @@ def train(config: WhisperRun) -> Path:
     runner.check_run(config, folder)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
     tokens = Tokens(checkpoint)
-    written = _data.load(_data.as_begun(config.data, folder), tokens)
+    written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
     lists = _read_alternatives(config, written)
     languages = _settle_languages(config, written, tokens)
     runner.open_run(config, folder, _digest(config, checkpoint, written, languages, lists))
     if (folder / MODEL).exists():
         return folder
-    run_folder._note_revisions(folder, checkpoint._describe_revisions())
+    run_folder.note_revisions(folder, checkpoint.describe_revisions())
     checkpoint.find_processor()  # downloads them now, not after hours
     trainables = _open_trainables(config, checkpoint, tokens, folder)
-    spelled, lists = _data.as_labels(written.corpus, lists, tokens)
+    spelled, lists = written_corpus.as_labels(written.corpus, lists, tokens)
 
     def examples(split: str) -> Examples:
         names = [row.name for row in written.rows[split]]
@@ -71,13 +71,13 @@ def train(config: WhisperRun) -> Path:
     task = _make_task(config, trainables, spelled, examples, tokens, folder)
     trained = runner.train(task, config, folder, keep=1)
     params = trained.model.params["params"]
-    params = _trainables.interpolate(trainables.params, params, config.interpolation)
+    params = trainable_weights.interpolate(trainables.params, params, config.interpolation)
     spoken = {languages[row.name] for row in written.rows["train"]}
     language = min(spoken) if len(spoken) == 1 and tokens.languages else None
 
     def save() -> None:
         if config.rank:
-            _weights.write(folder / ADAPTERS, params)
+            quantized_weights.write(folder / ADAPTERS, params)
         merged = trainables.merge(params)
         checkpoint.save(folder / MODEL, merged, language, translate=tokens.translates)
 
@@ -90,16 +90,20 @@ def _open_trainables(
     config: WhisperRun, checkpoint: Checkpoint, tokens: Tokens, folder: Path
 ) -> Trainables:
     if not config.rank:
-        return _trainables.all_weights(_weights.load(checkpoint, tokens, 32))
+        return trainable_weights.all_weights(quantized_weights.load(checkpoint, tokens, 32))
 
     def keep_base() -> None:  # another processor would round some weights otherwise
-        base = _weights.load(checkpoint, tokens, 4, lean=config.quantize is not None)
-        base = _trainables.with_activations(base, config.quantize) if config.quantize else base
-        _weights.write(folder / PACKED, base)
+        base = quantized_weights.load(checkpoint, tokens, 4, lean=config.quantize is not None)
+        base = (
+            trainable_weights.with_activations(base, config.quantize) if config.quantize else base
+        )
+        quantized_weights.write(folder / PACKED, base)
 
     if runner.is_missing(folder / PACKED):
         runner.write_once(keep_base)
-    return _trainables.adapters(_weights.read(folder / PACKED), config.rank, config.seed)
+    return trainable_weights.adapters(
+        quantized_weights.read(folder / PACKED), config.rank, config.seed
+    )
 
 
 def _make_task(
@@ -140,12 +144,12 @@ def _make_task(
     def apply(variables: Any, *inputs: jax.Array) -> jax.Array:
         return trainables.apply(variables["params"], *inputs)
 
-    table = _data.token_table(spelled.vocabulary, tokens)
+    table = written_corpus.token_table(spelled.vocabulary, tokens)
     sampler = transducer.sampling_model(speech, spelled, folder / transducer.LANGUAGE_MODEL)
     validates = config.validate_every and len(spelled.dev)
     return recipe.make_task(
         speech,
-        loss=_loss.loss_function(speech, apply, table, sampler),
+        loss=token_loss.loss_function(speech, apply, table, sampler),
         params={"params": trainables.params},
         batches=batches,
         validate=_validation(config, apply, table, examples("dev")) if validates else None,
@@ -154,10 +158,10 @@ def _make_task(
 
 
 def _validation(
-    config: WhisperRun, apply: _loss.Apply, table: np.ndarray, dev: Examples
+    config: WhisperRun, apply: token_loss.Apply, table: np.ndarray, dev: Examples
 ) -> Callable[[runner.Model], dict[str, float]]:
     """Measures the loss for each token of the development recordings, without regularizers."""
-    add = jax.jit(functools.partial(_loss.sum_losses, apply, table))
+    add = jax.jit(functools.partial(token_loss.sum_losses, apply, table))
     seconds, texts = dev.utterances.seconds, dev.utterances.texts
     windows, members = sorted({*config.data.windows, 30.0}), collections.defaultdict(list)
     for index in range(0, len(texts), -(-len(texts) // _VALIDATED)):
@@ -177,7 +181,9 @@ def _validation(
     return validate
 
 
-def _read_alternatives(config: WhisperRun, written: _data.Written) -> dict[str, tuple[str, ...]]:
+def _read_alternatives(
+    config: WhisperRun, written: written_corpus.Written
+) -> dict[str, tuple[str, ...]]:
     path = config.label_noise.alternatives
     if not config.label_noise.nbest or path is None:
         return {}
@@ -187,7 +193,9 @@ def _read_alternatives(config: WhisperRun, written: _data.Written) -> dict[str, 
     raise ValueError(f"{path} names no training recording; write it by `gossamer alternatives`.")
 
 
-def _settle_languages(config: WhisperRun, written: _data.Written, tokens: Tokens) -> dict[str, str]:
+def _settle_languages(
+    config: WhisperRun, written: written_corpus.Written, tokens: Tokens
+) -> dict[str, str]:
     """The language of each row: its own, else the model's, else the one that is detected."""
     default = ""
     if None in written.languages.values():
@@ -200,7 +208,7 @@ def _settle_languages(config: WhisperRun, written: _data.Written, tokens: Tokens
 def _detect_language(config: WhisperRun, corpus: Corpus) -> str:
     """The language of most recordings of a sample."""
     sample = corpus.train[:: -(-len(corpus.train) // _DETECTED)]
-    heard = _whisper_report.transcribe(config.start_from, sample, bits=4 if config.rank else 32)
+    heard = whisper_report.transcribe(config.start_from, sample, bits=4 if config.rank else 32)
     votes = collections.Counter(each.language for each in heard if each.language).most_common(1)
     if not votes or votes[0][1] <= len(sample) / 2:
         raise ValueError("the recordings' language is unclear; name it by `--data.language`.")
@@ -210,7 +218,7 @@ def _detect_language(config: WhisperRun, corpus: Corpus) -> str:
 def _digest(
     config: WhisperRun,
     checkpoint: Checkpoint,
-    written: _data.Written,
+    written: written_corpus.Written,
     languages: dict[str, str],
     lists: dict[str, tuple[str, ...]],
 ) -> data_digest.Digests:

@@ -21,7 +21,7 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 
-from ...core._accelerators import unfused
+from ...core.accelerators import unfused
 from ...core.layers.recurrence import LSTMState
 from ...core.quantization.policy import Policy
 from ...core.quantization.tensor import Quantized, Tensor, dequantize, map_codes

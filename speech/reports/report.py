@@ -30,7 +30,7 @@ def write_report(
     run: summary.RunSummary,
     prompts: Sequence[summary.PromptResult],
     log: Sequence[Mapping[str, Any]],
-    remarks: summary.Remarks = summary._NO_REMARKS,
+    remarks: summary.Remarks = summary.NO_REMARKS,
 ) -> None:
     """Atomically writes the report of a run as one self-contained HTML file.
 
@@ -53,7 +53,7 @@ def render_report(
     run: summary.RunSummary,
     prompts: Sequence[summary.PromptResult],
     log: Sequence[Mapping[str, Any]],
-    remarks: summary.Remarks = summary._NO_REMARKS,
+    remarks: summary.Remarks = summary.NO_REMARKS,
 ) -> str:
     """Renders the page that `write_report` writes; see there for the arguments."""
     config = json.dumps(run.config, indent=2, default=str, ensure_ascii=False)

@@ -19,7 +19,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from ...core._guards.texts import one_line, visible
+from ...core.guards.texts import one_line, visible
 from ..scoring import word_error
 
 _STYLES = {"": "", "S": "bold yellow", "D": "bold red", "I": "bold magenta"}
@@ -70,7 +70,7 @@ class Remarks:
     before: Sequence[str] = ()  # the adapted recognizer's hypothesis of each prompt, or of none
 
 
-_NO_REMARKS = Remarks()
+NO_REMARKS = Remarks()
 
 
 def classify(reference: str | None, hypothesis: str | None) -> str:
@@ -181,7 +181,7 @@ def print_summary(
     prompts: Sequence[PromptResult],
     *,
     console: Console | None = None,
-    remarks: Remarks = _NO_REMARKS,
+    remarks: Remarks = NO_REMARKS,
 ) -> None:
     """Prints the table of a run and its prompts, reference over hypothesis.
 

@@ -1,6 +1,6 @@
 """Matrix products in NumPy, or in native kernels for quantized weights.
 
-The kernels (`core.quantization.native`) are available if gossamer was installed with a compiler;
+The kernels (`core.kernels`) are available if gossamer was installed with a compiler;
 they give exactly the same integer sums, without dequantizing the weights.
 """
 
@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from ...core.kernels import library as native
 from ...core.quantization.files.packed_file import Coded
-from ...core.quantization.native import library as native
 
 
 class State(NamedTuple):

@@ -17,7 +17,7 @@ from ..graphs.hmm.alignment import Segment
 from ..graphs.hmm.state_graph import Pronunciations
 from ..graphs.hmm.tying import Tying
 from ..transcriber.front_end import FeatureStream
-from . import _shapes, array_whisper, description
+from . import array_whisper, description, shape_checks
 from .array_layers import Layers, log_softmax
 
 FORMAT = "gossamer-hybrid-1"
@@ -137,4 +137,4 @@ def _check(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> None:
     num_pdfs = fields["tying"].num_pdfs
     if fields["log_priors"].shape != (num_pdfs,):
         raise ValueError(f"it has {num_pdfs} states, and {fields['log_priors'].size} priors")
-    _shapes.check(variables, _shapes.of_acoustic_model(fields["config"], num_pdfs))
+    shape_checks.check(variables, shape_checks.of_acoustic_model(fields["config"], num_pdfs))

@@ -17,7 +17,7 @@ from ..config.transducer import TransducerConfig
 from ..graphs import spelling
 from ..text import Vocabulary
 from ..transcriber.transcriber import Transcriber
-from . import _shapes, description, trunk
+from . import description, shape_checks, trunk
 from .array_layers import ArrayNetwork, Layers, join_pairs, log_softmax
 from .array_products import State
 
@@ -47,7 +47,7 @@ def read(
     trunk.check(path, name, header.get("trunk"))
     with packed_file.refuse_damage(path, "recognizer"):
         size = None if name is None else trunk.find(name).size
-        _shapes.check(numbers, _shapes.of_transducer(config.model, len(vocabulary), size))
+        shape_checks.check(numbers, shape_checks.of_transducer(config.model, len(vocabulary), size))
         layers = Layers(numbers, config.quantize)
         networks = {
             "encoder": encoder(layers, config.model),
@@ -75,7 +75,7 @@ def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arr
     with packed_file.refuse_damage(file, kind):
         config, letters, quantize = packed_language_model.read_header(header)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
-        _shapes.check(numbers, _shapes.of_language_model(config, len(letters)))
+        shape_checks.check(numbers, shape_checks.of_language_model(config, len(letters)))
         network = language_model(Layers(numbers, quantize), config)
     if letters != vocabulary:
         raise ValueError(

@@ -19,8 +19,8 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ...core._guards.texts import format_tsv, one_word
 from ...core.files import whole_file
+from ...core.guards.texts import format_tsv, one_word
 from ..corpora import hub5, sclite
 from ..corpora.conversations import SIDES
 from ..corpora.corpus import Utterances

@@ -22,7 +22,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from ...core._guards import limits
+from ...core.guards import limits
 from ..corpora.sclite import read_text
 
 KINDS = {"reference": ("stm", "ref"), "hypothesis": ("ctm", "hyp")}

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from ..audio import _activity, pauses
+from ..audio import pauses, voice_activity
 from ..transcript import Transcript, Word, join_words
 from . import terminal
 from .formats import Part, _SpokenPart
@@ -78,7 +78,7 @@ class Pipeline:
     ) -> Iterator[Part]:
         """The parts of a channel of a file, at least one; `show` is told the seconds done."""
         rate, context = self.engine.sample_rate, {}
-        found = _activity.utterances(blocks, rate, _PAUSE) if self._vad else [(0, blocks)]
+        found = voice_activity.utterances(blocks, rate, _PAUSE) if self._vad else [(0, blocks)]
         submitted = (
             ((first + offset) / rate, self._submit(Piece(waveform, context)))
             for first, utterance in found
@@ -100,7 +100,7 @@ class Pipeline:
         """The parts of a live channel, each as soon as a pause or a stall of the sender ends it."""
         engine, rate, context = self.engine, self.engine.sample_rate, {}
         if self._vad:
-            found = _activity.utterances(blocks, rate, _LIVE_PAUSE)
+            found = voice_activity.utterances(blocks, rate, _LIVE_PAUSE)
         else:
             found = pauses.split_stream(
                 (x for block in blocks for x in terminal.pieces(block)), rate
@@ -162,7 +162,7 @@ def mark_stalls(blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
         try:
             item = received.get(timeout=_STALL)
         except queue.Empty:
-            yield _activity.STALL
+            yield voice_activity.STALL
             item = received.get()
         if item is None:
             return

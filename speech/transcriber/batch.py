@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, TextIO
 
 import numpy as np
 
-from ...core._guards import texts
 from ...core.files import whole_file
-from ..audio import _channels
+from ...core.guards import texts
+from ..audio import channel_choice
 from ..transcript import Transcript, Word, join_words
 from . import _pipeline, formats, inputs, terminal
 from ._pipeline import Engine, Heard, Pipeline
@@ -186,7 +186,7 @@ def _read_channels(
 ) -> list[Iterator[Part]]:
     """The parts of one channel, or of all that are no copies."""
     if channel is None:
-        blocks = _channels.merge_copies(blocks, pipeline.engine.sample_rate)
+        blocks = channel_choice.merge_copies(blocks, pipeline.engine.sample_rate)
     channels = _split_channels(blocks, name, channel, is_one=False)
     return [pipeline.read(each, number, show) for number, each in channels.items()]
 

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...core._guards import texts
+from ...core.guards import texts
 from .. import _cues
-from ..transcript import Transcript, Word, _join_words, join_pieces
+from ..transcript import Transcript, Word, join_pieces, join_texts
 from . import terminal
 
 PAUSE = 0.6  # s without a word that end a segment
@@ -59,7 +59,7 @@ class Segment(NamedTuple):
     @property
     def text(self) -> str:
         """The words with spaces."""
-        return _join_words(word.text for word in self.words)
+        return join_texts(word.text for word in self.words)
 
 
 def segments(recording: Recording) -> Iterator[Segment]:
@@ -137,7 +137,7 @@ def jsonl(recording: Recording) -> Iterator[str]:
     found, language = _collect(recording)
     line = {
         "audio": str(recording.path),
-        "text": _join_words(segment.text for segment in found),
+        "text": join_texts(segment.text for segment in found),
         **({"language": language} if language else {}),
         **_confidence([word for segment in found for word in segment.words]),
         "segments": [

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Any, get_args
 
-from ...core._guards.texts import show
+from ...core.guards.texts import show
 from ...core.interruption import closed_pipe
 from .. import audio
 from ..transcript import Transcript, join_pieces

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from ...core._guards import texts
+from ...core.guards import texts
 from ..transcript import Transcript, join_characters
 
 PIECE = 800  # samples that a stream is given at once

@@ -21,7 +21,7 @@ import jaxlib.version
 from jax.experimental import serialize_executable
 
 from ... import __version__
-from ...core.files import _cache, whole_file
+from ...core.files import caching, whole_file
 
 _SOURCES = "core", "speech/hub", "speech/whisper"  # all that tracing a program runs
 _FAILURES = OSError, ValueError, jax.errors.JaxRuntimeError
@@ -51,7 +51,7 @@ def load(
     def compile_anew() -> jax.stages.Compiled:
         return jax.jit(function, donate_argnums=donate).lower(*inputs).compile()
 
-    if (folder := _cache.open_program_folder(root, _digest_code())) is None:
+    if (folder := caching.open_program_folder(root, _digest_code())) is None:
         return compile_anew()
     leaves, tree = jax.tree.flatten((tuple(inputs), {}))
     key = f"{name} {[(x.shape, str(x.dtype)) for x in leaves]} {_describe_machine()}".encode()
@@ -61,7 +61,7 @@ def load(
     # A program from JAX's cache loses its code if it is serialized again.
     if jax.config.values["jax_compilation_cache_dir"]:
         return compile_anew()
-    with _cache.one_at_a_time(folder):
+    with caching.one_at_a_time(folder):
         if not (program := _read(path, key, tree)):
             program = compile_anew()
             _write(path, key, program)
@@ -71,7 +71,7 @@ def load(
 def _read(path: Path, key: bytes, inputs: Any) -> jax.stages.Compiled | None:
     """The program of a file, given the structure of its inputs; None unless it can be trusted."""
     with contextlib.suppress(*_FAILURES), path.open("rb") as file:
-        if not _cache.is_private(os.fstat(file.fileno())):
+        if not caching.is_private(os.fstat(file.fileno())):
             return None
         digest, _, content = file.read().partition(b"\n")
         if digest == _sign(key, content):
@@ -102,7 +102,7 @@ def _sign(key: bytes, content: bytes) -> bytes:
 def _digest_code() -> str:
     """The version of all code in a program, and of its compiler."""
     versions = __version__, jax.__version__, jaxlib.version.__version__
-    return hashlib.sha256(f"{versions} {_cache.digest_sources(_SOURCES)}".encode()).hexdigest()
+    return hashlib.sha256(f"{versions} {caching.digest_sources(_SOURCES)}".encode()).hexdigest()
 
 
 @functools.cache

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..decoding._biasing import Bias
+from ..decoding.biasing import Bias
 from ..hub.whisper import KeysValues
-from ._programs import LENGTH, LONGEST, Programs
-from ._tokens import Tokens
+from .programs import LENGTH, LONGEST, Programs
+from .tokens import Tokens
 
 _MARGIN = 12.0  # nats below the best token within which others are tried
 _BIASED = 64  # tokens that are tried for each hypothesis, with a bias

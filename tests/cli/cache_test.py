@@ -1,7 +1,7 @@
 import pytest
 
 from gossamer.cli.main import main
-from gossamer.core.files import _cache
+from gossamer.core.files import caching
 
 MODEL = "whisper/" + 32 * "a"
 
@@ -41,7 +41,7 @@ def test_entries_are_removed_by_name_and_none_if_one_is_mistyped(cache, capsys):
 
 
 def test_clearing_spares_other_files_and_what_is_being_made(cache, capsys):
-    with _cache.one_at_a_time(cache / MODEL):
+    with caching.one_at_a_time(cache / MODEL):
         assert main(["cache", "--clear"]) == 1
     assert "another process is making it" in capsys.readouterr().err
     assert sorted(path.name for path in cache.iterdir()) == ["thesis", "whisper"]

@@ -12,8 +12,8 @@ import soundfile
 from gossamer.cli import transcribe
 from gossamer.cli.main import main
 from gossamer.cli.search import parse_search
+from gossamer.core.kernels import library
 from gossamer.core.quantization.files.packed_file import Coded
-from gossamer.core.quantization.native import library
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.runtime import trunk

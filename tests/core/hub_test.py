@@ -22,7 +22,7 @@ def test_our_models_stay_at_their_revision_and_open_without_a_connection(mock_hu
 def test_a_mirror_need_not_say_what_is_missing(mock_hub):
     mock_hub.publish(MINILM, PINNED, {})
     mock_hub.is_mirror = True
-    assert hub._find(MINILM, "missing.json") is None
+    assert hub.find_file(MINILM, "missing.json") is None
 
 
 def test_a_hub_that_cannot_be_reached_gives_one_line(tmp_path, monkeypatch):

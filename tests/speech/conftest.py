@@ -62,7 +62,7 @@ def whisper_tiny(tmp_path_factory: pytest.TempPathFactory, needs_hub: Any) -> It
             hub.download(name, file)
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("whisper")
-        patch.setattr("gossamer.speech.whisper._weights.cache_dir", lambda: folder)
+        patch.setattr("gossamer.speech.whisper.quantized_weights.cache_dir", lambda: folder)
         yield name
 
 

@@ -12,7 +12,7 @@ from jax.core import Tracer
 
 from ..audit import site_of
 from ..granularity import CHANNEL
-from ..policy import Policy, _matches_path
+from ..policy import Policy, matches_path
 from ..quantizer import Params, Quantizer
 from .layouts import Layout, elements
 from .products import Use
@@ -42,7 +42,7 @@ def find_sites(
     own = {name: _own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
         known = [*dict.fromkeys((*shared.values(), *own.values()))]
-        if quantizer is not None and not any(_matches_path(pattern, site) for site in known):
+        if quantizer is not None and not any(matches_path(pattern, site) for site in known):
             raise ValueError(
                 f"`policy` has a rule for activations {pattern!r} that matches no site; sites are "
                 f"{', '.join(known[:20]) or 'only where it quantizes weights'}."
@@ -52,7 +52,7 @@ def find_sites(
         rules = (
             quantizer
             for pattern, quantizer in policy.activations
-            if _matches_path(pattern, own[name]) or _matches_path(pattern, shared[name])
+            if matches_path(pattern, own[name]) or matches_path(pattern, shared[name])
         )
         site = Site(
             own[name] if users[shared[name]] > 1 else shared[name], next(rules, None), shared[name]

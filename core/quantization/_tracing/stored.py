@@ -16,12 +16,12 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...kernels import library
 from ..granularity import CHANNEL
-from ..native import library
 from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..quantizers import max_abs
-from ..tensor import Quantized, Tensor, _unmarked, dequantize, mark
+from ..tensor import Quantized, Tensor, dequantize, mark, unmarked_matmul
 from .layouts import Layout, elements, moving_axes
 from .views import View
 
@@ -222,7 +222,7 @@ def _even(x: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array
 
 
 def _unpacked(x: Tensor, matrix: _Matrix) -> jax.Array:
-    return _unmarked(x, matrix.codes)
+    return unmarked_matmul(x, matrix.codes)
 
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
@@ -230,15 +230,17 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
     """The product with packed codes; with a `rotation`, it also quantizes the inputs."""
     weight = matrix.codes
     if rotation is None:
-        return _unmarked(x, weight)
+        return unmarked_matmul(x, weight)
 
     def plain() -> jax.Array:
         whole = cast(PackedCodes, weight.codes).astype(jnp.int8)
         even = _even(x.astype(weight.scale.dtype), matrix.smoothing, rotation)
-        return _unmarked(round_rows(BY_ROW, {}, even), weight.replace(whole))
+        return unmarked_matmul(round_rows(BY_ROW, {}, even), weight.replace(whole))
 
     codes = cast(PackedCodes, weight.codes)
-    return codes._project(x, weight.scale, library._ROUNDED, plain, matrix.smoothing, rotation)
+    return codes._project(
+        x, weight.scale, library.ROUNDED_INPUTS, plain, matrix.smoothing, rotation
+    )
 
 
 @_deployed.defjvp

@@ -16,7 +16,7 @@ from ..granularity import CHANNEL, FILTER, MATRIX, TENSOR
 from ..native.packed_codes import PackedCodes
 from ..policy import deploy
 from ..quantizer import Params, Quantizer
-from ..tensor import Quantized, _pack_one, dequantize
+from ..tensor import Quantized, dequantize, pack_leaf
 from . import sharding
 from .layouts import Layout
 from .products import Use
@@ -92,7 +92,7 @@ def _round_weight(
 
     clips = jax.tree.map(fit, clips, jax.eval_shape(quantizer.init, matrices)) if clips else clips
     codes = quantizer.codes(clips, matrices)
-    packed = _pack_one(jax.lax.stop_gradient(codes)) if packs else codes
+    packed = pack_leaf(jax.lax.stop_gradient(codes)) if packs else codes
     numbers = dequantize(codes) if isinstance(packed.codes, PackedCodes) else None
     kept = codes if numbers is None else packed
     return Stored(kept, parameter.shape, parameter.dtype, layout, numbers=numbers)

@@ -17,9 +17,9 @@ from .._tracing.weights import of_codes
 from ..any_network import Clips, Stored
 from ..policy import is_quantized
 from ..tensor import pack
-from . import _weight_file, packing
+from . import packing, weight_file
 
-FORMAT = _weight_file.FORMAT
+FORMAT = weight_file.FORMAT
 CLIPS = "[clips]"  # where files of the first format have them
 _FIRST = "gossamer-quantized-network-1"
 
@@ -47,7 +47,7 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
         if is_stored(leaf) and leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
     }
     kept = {name: found for name, found in clips.items() if name not in grouped}
-    _weight_file.write(path, _weight_file.Contents(leaves, kept, {}))
+    weight_file.write(path, weight_file.Contents(leaves, kept, {}))
 
 
 def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
@@ -62,9 +62,9 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
     """
     remedy = "write it by `save` of core.quantization"
     if packing.read_format(path) == _FIRST:
-        leaves, clips = packing.read(path, (_FIRST,), _weight_file.KIND, remedy, _build_first)
+        leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
     else:
-        leaves, clips, _ = _weight_file.read(path, remedy)
+        leaves, clips, _ = weight_file.read(path, remedy)
     return _place(leaves, like, path), clips
 
 

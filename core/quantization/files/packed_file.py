@@ -41,7 +41,7 @@ def read_tensors(
             f"{os.fspath(path)}: format {header.get('format')!r:.80}, expected {formats[-1]!r}; "
             f"{remedy}."
         )
-    if "sha256" in header and header["sha256"] != _checksum(header, tensors):
+    if "sha256" in header and header["sha256"] != checksum(header, tensors):
         raise ValueError(
             f"{os.fspath(path)}: a damaged {kind} (its checksum differs); copy it again."
         )
@@ -131,13 +131,14 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
     return (codes << (8 - bits)).view(np.int8) >> (8 - bits)
 
 
-def _serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
+def serialize(tensors: Tensors, header: Mapping[str, str]) -> bytes:
     """The bytes of a file, with its checksum."""
     tensors = {name: np.asarray(x, order="C") for name, x in tensors.items()}  # strides are ignored
-    return save(tensors, {**header, "sha256": _checksum(header, tensors)})
+    return save(tensors, {**header, "sha256": checksum(header, tensors)})
 
 
-def _checksum(header: Mapping[str, str], tensors: Tensors) -> str:
+def checksum(header: Mapping[str, str], tensors: Tensors) -> str:
+    """The SHA-256 of a file's tensors, and of its header without the checksum itself."""
     rest = {name: text for name, text in header.items() if name != "sha256"}
     # Files of `quantize` keep all metadata in one entry.
     digest = hashlib.sha256(rest.get("contents", json.dumps(rest, sort_keys=True)).encode())
@@ -147,7 +148,7 @@ def _checksum(header: Mapping[str, str], tensors: Tensors) -> str:
     return digest.hexdigest()
 
 
-def _check_shapes(
+def check_shapes(
     found: Mapping[str, tuple[int, ...]], expected: Iterable[tuple[str, tuple[int, ...]]]
 ) -> None:
     """Refuses arrays other than those that a header implies; `expected` may be unbounded."""

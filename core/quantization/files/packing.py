@@ -32,7 +32,7 @@ def write(path: str | os.PathLike, params: Any, header: dict[str, str]) -> None:
     """Packs a tree into one file, atomically, with a checksum; the header names its "format"."""
     tensors, table = pack_tree(params)
     header = header | {"codes": json.dumps(table)}
-    whole_file.write_bytes(path, packed_file._serialize(tensors, header))
+    whole_file.write_bytes(path, packed_file.serialize(tensors, header))
 
 
 def read(
@@ -90,17 +90,20 @@ def unpack_tree(tensors: Tensors, table: Table) -> dict[str, Any]:
     return nest(leaves)
 
 
-def _by_name(tree: Any) -> dict[str, Any]:
+def leaves_by_name(tree: Any) -> dict[str, Any]:
+    """The arrays and `Quantized` tensors of a tree, by their paths."""
     return dict(named_leaves(tree, is_leaf=is_quantized))
 
 
-def _check_like(tree: Any, like: Any) -> None:
+def check_like(tree: Any, like: Any) -> None:
     """Refuses a tree whose names or shapes are not those of another one."""
-    found, expected = ({n: tuple(x.shape) for n, x in _by_name(t).items()} for t in (tree, like))
-    packed_file._check_shapes(found, expected.items())
+    found, expected = (
+        {n: tuple(x.shape) for n, x in leaves_by_name(t).items()} for t in (tree, like)
+    )
+    packed_file.check_shapes(found, expected.items())
 
 
-def _check_layers(tree: Any, layers: int) -> None:
+def check_layers(tree: Any, layers: int) -> None:
     """Refuses a layer count that the tree cannot hold, before such a network is traced."""
-    if layers > len(_by_name(tree)):
+    if layers > len(leaves_by_name(tree)):
         raise ValueError(f"its header has {layers} layers, more than it has arrays")

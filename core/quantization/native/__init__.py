@@ -1,1 +1,1 @@
-"""Native CPU kernels for integer products: `library` for NumPy, `packed_codes` for JAX."""
+"""Codes of weights in the layout that the kernels of `core.kernels` read."""

@@ -15,9 +15,9 @@ import jax.numpy as jnp
 import numpy as np
 from jax.typing import DTypeLike
 
-from ...integers import _exact_sums
-from . import calls, library
-from .library import _LONGEST, WIDE
+from ...integers import exact_sums
+from ...kernels import calls, library
+from ...kernels.library import MAX_INPUTS, WIDE
 
 _STEPPED = 32  # inputs that share a step
 
@@ -49,7 +49,7 @@ class PackedCodes:
             steps = jnp.pad(jnp.asarray(steps, jnp.int8), missing)
             steps = steps.reshape(*steps.shape[:-1], -1, 2 * WIDE).swapaxes(-2, -3)
         if isinstance(codes, np.ndarray):  # needs no compiling
-            return cls(jnp.asarray(library._lines(codes, bits, np)), codes.shape, bits, steps)
+            return cls(jnp.asarray(library.pack_lines(codes, bits, np)), codes.shape, bits, steps)
         return cls(_lines(codes, bits, jnp), codes.shape, bits, steps)
 
     @property
@@ -100,9 +100,9 @@ class PackedCodes:
             return jnp.stack(parts)
 
         def plain() -> jax.Array:
-            return _exact_sums(x, self.astype(jnp.int8), max_abs_x=max_abs_x, max_abs_w=max_abs_w)
+            return exact_sums(x, self.astype(jnp.int8), max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
-        return self._project(x, None, library._CODES, plain)
+        return self._project(x, None, library.CODE_INPUTS, plain)
 
     def _project(
         self,
@@ -123,7 +123,7 @@ class PackedCodes:
         groups = 1 if scale is None or scale.ndim < 2 else len(scale)
         suits = groups == 1 or inputs % (4 * groups) == 0
         is_single = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
-        if not (calls.register() and suits and is_single and x.size and inputs <= _LONGEST):
+        if not (calls.register() and suits and is_single and x.size and inputs <= MAX_INPUTS):
             return plain()
 
         def native() -> jax.Array:
@@ -163,7 +163,7 @@ class PackedCodes:
         return jnp.concatenate([lines & 15, lines >> 4], axis=-1).astype(jnp.int8) - 8
 
 
-_lines = jax.jit(library._lines, static_argnums=(1, 2))
+_lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
 
 
 @functools.cache

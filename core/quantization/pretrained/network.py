@@ -13,7 +13,7 @@ import jax.numpy as jnp
 from ...trees import named_leaves
 from .._tracing.reader import is_stored
 from ..any_network import quantize
-from ..files import _weight_file
+from ..files import weight_file
 from ..files.network_file import _place
 from ..policy import Policy
 
@@ -64,7 +64,7 @@ class PretrainedNetwork:
         """Atomically writes a safetensors file with a checksum; see `load_pretrained`."""
         notes = {"report": dataclasses.asdict(self.report), "tree": _outline(self.params)}
         leaves = dict(named_leaves(self.params, is_stored))
-        _weight_file.write(path, _weight_file.Contents(leaves, {}, notes))
+        weight_file.write(path, weight_file.Contents(leaves, {}, notes))
 
 
 def deployed(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -102,7 +102,7 @@ def load_pretrained(
     Example:
         >>> small = load_pretrained("model.safetensors", apply)
     """
-    leaves, _, notes = _weight_file.read(path, "write it by `save` of a pretrained network")
+    leaves, _, notes = weight_file.read(path, "write it by `save` of a pretrained network")
     if "report" not in notes:
         raise ValueError(f"{os.fspath(path)}: written by `save` of a policy; read it by `load`.")
     if like is None and notes["tree"] is None:

@@ -22,7 +22,7 @@ import jax.numpy as jnp
 import numpy as np
 from rich.console import Console
 
-from ..._guards.texts import visible
+from ...guards.texts import visible
 from ...runs.progress import Amount
 from ...trees import named_leaves
 from .._stepped import Stepped
@@ -30,7 +30,7 @@ from .._tracing import sharding
 from .._tracing.reader import is_stored
 from .._tracing.stored import BY_ROW, Stored
 from ..granularity import CHANNEL
-from ..tensor import _warn_without_native_kernels
+from ..tensor import warn_without_native_kernels
 from . import _calibration, _divergence, _rounding
 from ._calibration import Batch, Candidate
 from .network import PretrainedNetwork, _bytes, _report, deployed
@@ -93,7 +93,7 @@ def quantize_pretrained(
         for name in candidates
     }
     room = _room(max_bytes, leaves, {name: sizes[name][weight_bits] for name in candidates})
-    _warn_without_native_kernels()
+    warn_without_native_kernels()
     console = Console(stderr=True, quiet=not show_progress)
 
     rounded: dict[str, Stored] = {}

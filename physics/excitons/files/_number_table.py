@@ -14,8 +14,8 @@ import unicodedata
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from ....core._guards import limits
 from ....core.files import table_source, text_file
+from ....core.guards import limits
 from . import _cells
 from ._column_titles import field_of, is_unit, kind_of, names_axis
 

@@ -12,7 +12,7 @@ import numpy as np
 from ....core.files import page, whole_file
 from ..fitting import FREE, Fit, Line, choose_free, fit_material
 from ..materials import Material
-from . import _figure
+from . import fit_figure
 from ._naming import STRETCH
 from ._reading import DRIVEN as DRIVEN
 from ._reading import STILL as STILL
@@ -111,7 +111,7 @@ def write_study(study: Study, folder: str | os.PathLike[str], aside: Sequence[Li
     rows: list[Sequence[Any]] = [["parameter", "value", "error", "unit"]]
     rows += [[name, *study.describe(name), UNITS[name]] for name in FREE]
     whole_file.write_table(Path(folder) / "parameters.csv", rows)
-    whole_file.write_table(Path(folder) / "lines.csv", _figure.tabulate_lines(study, aside))
+    whole_file.write_table(Path(folder) / "lines.csv", fit_figure.tabulate_lines(study, aside))
     path = Path(folder) / "fit.png"
     whole_file.write_bytes(path, page.to_png(draw_study(study, aside)))
     return path
@@ -119,7 +119,7 @@ def write_study(study: Study, folder: str | os.PathLike[str], aside: Sequence[Li
 
 def draw_study(study: Study, aside: Sequence[Line] = ()) -> "Figure":
     """The measurement with the model over it, and what is left beneath."""
-    return _figure.draw_spectra(study, aside) if study.spectra else _figure.draw_lines(study)
+    return fit_figure.draw_spectra(study, aside) if study.spectra else fit_figure.draw_lines(study)
 
 
 def _read(spectra: Sequence[Spectrum], start: Material, setup: Setup) -> list[Reading]:

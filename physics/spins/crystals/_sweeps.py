@@ -20,7 +20,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core._accelerators import precise
+from ....core.accelerators import precise
 from ...units import BOLTZMANN
 from ..samplers.sampler import direction_in_field, dot, three_uniforms, threefry, words
 from ._tables import Dipoles, Tables

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import numpy as np
 
-from ....core._guards import limits
 from ....core.files.table_file import read_text
+from ....core.guards import limits
 from ... import units
 from ._formats import espins, mcsolver, parsing, tb2j, uppasd, vampire
 from ._formats.parsing import Sites as Sites

@@ -26,10 +26,10 @@ from ...units import BOLTZMANN
 from ..observables.curie import INDEPENDENT
 from ._analysis import expectations, searches
 from ._analysis.curves import average, join
-from ._runs import Run, Runner, check_counts, prepare
 from ._symmetry import isolate
 from .crystal import Crystal
 from .order import EQUAL, find_period, reduce_cell
+from .saved_runs import Run, Runner, check_counts, prepare
 
 ATTEMPTS = searches.ATTEMPTS
 ORDERED = searches.ORDERED

@@ -39,7 +39,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core._accelerators import precise
+from ....core.accelerators import precise
 from ...units import BOHR_MAGNETON, BOLTZMANN
 from ..model.fields import energy
 from ..model.halo import exists, look, surround

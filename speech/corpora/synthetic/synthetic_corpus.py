@@ -24,9 +24,9 @@ from typing import Any, NamedTuple
 import numpy as np
 import soundfile
 
-from ....core._guards.paths import as_bytes
-from ....core._guards.texts import format_tsv
 from ....core.files import whole_file
+from ....core.guards.paths import as_bytes
+from ....core.guards.texts import format_tsv
 from . import synthesis, telephone
 from .telephone import Line
 from .voices import SynthesisError, Voice

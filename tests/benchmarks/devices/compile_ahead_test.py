@@ -4,7 +4,7 @@ import pytest
 
 from gossamer.benchmarks._programs.program import Program
 from gossamer.benchmarks.devices import compile_ahead
-from gossamer.core._accelerators import precise
+from gossamer.core.accelerators import precise
 
 pytestmark = pytest.mark.checkout
 

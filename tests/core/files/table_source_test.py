@@ -11,8 +11,8 @@ import pyarrow
 import pyarrow.parquet
 import pytest
 
-from gossamer.core._guards import limits
 from gossamer.core.files import table_file
+from gossamer.core.guards import limits
 from gossamer.language.texts import data
 from gossamer.language.translation import parallel
 from gossamer.physics.excitons import read_map, read_spectra

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 import scipy.special
 
+from gossamer.core.kernels import calls, library
 from gossamer.core.layers.attention import attend
-from gossamer.core.quantization.native import calls, library
 
 
 @pytest.mark.parametrize("queries", [1, 5])

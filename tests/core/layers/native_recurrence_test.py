@@ -6,9 +6,9 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.kernels import calls, library
 from gossamer.core.layers import native_recurrence
 from gossamer.core.quantization import granularity, quantizers
-from gossamer.core.quantization.native import calls, library
 from gossamer.core.quantization.policy import Policy, fake_quantize
 from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.networks.lstm import LSTM

@@ -8,7 +8,7 @@ import pytest
 import safetensors.numpy
 
 from gossamer.language.explanation import spans
-from gossamer.language.hub import _packing, bert
+from gossamer.language.hub import bert, text_packing
 
 from . import checkpoints
 
@@ -64,7 +64,7 @@ def test_packing_keeps_every_text_and_wastes_little(tmp_path):
     tokenizer = bert.load(checkpoints.write(tmp_path / "model", layers=1)).tokenizer
     lengths = [300, 129, *np.random.default_rng(0).integers(3, 60, 300)]
     texts = [np.full(length, 10 + number) for number, length in enumerate(lengths)]
-    batches = list(_packing.pack(tokenizer, texts))
+    batches = list(text_packing.pack(tokenizer, texts))
     assert sorted(number for x in batches for number in x.texts) == list(range(len(texts)))
     for batch in batches:
         for number, place in zip(batch.texts, batch.places, strict=True):

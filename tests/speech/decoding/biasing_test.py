@@ -3,8 +3,8 @@ import math
 import pytest
 
 import gossamer
-from gossamer.speech.decoding import _biasing
-from gossamer.speech.decoding._biasing import Bias
+from gossamer.speech.decoding import biasing
+from gossamer.speech.decoding.biasing import Bias
 from gossamer.speech.transcript import Word
 
 
@@ -17,7 +17,7 @@ def total(bias, *pieces):
 
 
 def test_only_whole_entries_keep_their_bonus_however_they_are_cut():
-    bias, bonus = Bias(["Kubernetes", "New York Times"]), _biasing._BONUS
+    bias, bonus = Bias(["Kubernetes", "New York Times"]), biasing._BONUS
     assert bias.advance("", " Kuber")[1] == pytest.approx(bonus / 2)
     assert total(bias, " Kuber", "netes", ",") == pytest.approx(bonus)
     assert total(bias, *"the new york times and KUBERNETES") == pytest.approx(2 * bonus)
@@ -28,11 +28,9 @@ def test_only_whole_entries_keep_their_bonus_however_they_are_cut():
 @pytest.mark.slow
 def test_a_domain_earns_its_density_ratio_and_forbids_nothing(tmp_path):
     (tmp_path / "text.txt").write_text("Take the Ibuprofen.\nThe ibuprofen helps.\n")
-    bias = Bias([], _biasing.read_domain(tmp_path / "text.txt"))
+    bias = Bias([], biasing.read_domain(tmp_path / "text.txt"))
     assert total(bias, " ibuprofen") > 3 > total(bias, " the") > 0
-    assert total(bias, " weather") == pytest.approx(
-        _biasing._WEIGHT * math.log(1 - _biasing._SHARE)
-    )
+    assert total(bias, " weather") == pytest.approx(biasing._WEIGHT * math.log(1 - biasing._SHARE))
 
 
 def test_words_are_spelled_as_listed():

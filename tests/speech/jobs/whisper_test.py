@@ -14,9 +14,9 @@ from gossamer.core.runs import metrics
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub import whisper
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.training.whisper._batches import WindowBatches
-from gossamer.speech.whisper import _weights
-from gossamer.speech.whisper._tokens import Tokens
+from gossamer.speech.training.whisper.window_batches import WindowBatches
+from gossamer.speech.whisper import quantized_weights
+from gossamer.speech.whisper.tokens import Tokens
 
 TEXTS = {"auth-thankyou": "Grüße, 42 <|en|>!", "vm-goodbye": "Ade."}
 WRITTEN = {"auth-thankyou": "Grüße, 42 !", "vm-goodbye": "Ade."}  # without marks
@@ -25,8 +25,8 @@ WRITTEN = {"auth-thankyou": "Grüße, 42 !", "vm-goodbye": "Ade."}  # without ma
 @pytest.fixture
 def train(miniature, tmp_path, monkeypatch):
     monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "data"))
-    monkeypatch.setattr(_weights, "cache_dir", lambda: miniature.with_name("cache"))
-    monkeypatch.setattr(_weights, "_BATCHES", 6)
+    monkeypatch.setattr(quantized_weights, "cache_dir", lambda: miniature.with_name("cache"))
+    monkeypatch.setattr(quantized_weights, "_BATCHES", 6)
     monkeypatch.chdir(tmp_path)
     rows = [
         f"{PROMPTS / name}.flac\t{text}\t{split}\tde-AT\n"
@@ -84,7 +84,7 @@ def test_adapters_train_on_four_bits_and_merge_for_transformers(train, words):
     losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
     assert losses[-1] < 0.7 * losses[0]
     run = open_checkpoint("run")
-    packed = _weights.load(run, Tokens(run), 4)
+    packed = quantized_weights.load(run, Tokens(run), 4)
     assert packed["decoder.layers.0.fc1.weight"].activation.bits == (4 if words else 8)
     inputs = np.ones((1, 100, 80), np.float32), np.array([[257, 259, 261, 263, 220, 32]])
     deployed = jax.jit(gossamer.deployed(whisper.apply))(packed, *inputs)
@@ -127,7 +127,7 @@ def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monk
 )
 def test_other_learners_train_both_factors(train, words):
     assert train(f"--optimizer.steps 5 --learners 2 --validate-every 0 --run run {words}") == 0
-    trained = _weights.read(open_checkpoint("run").packed[1])
+    trained = quantized_weights.read(open_checkpoint("run").packed[1])
     assert np.all(trained["encoder.layers.0.fc1.lora_B"].any(axis=0))
     assert np.abs(trained["encoder.layers.0.fc1.lora_A"]).max() > 64**-0.5  # its first bound
 

@@ -12,7 +12,7 @@ import gossamer
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.whisper import _search
-from gossamer.speech.whisper._tokens import Tokens
+from gossamer.speech.whisper.tokens import Tokens
 
 ENGLISH, GERMAN, SPANISH, ITALIAN = 50259, 50261, 50262, 50274
 TRANSLATE, TRANSCRIBE = 50358, 50359

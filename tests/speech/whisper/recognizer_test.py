@@ -18,7 +18,7 @@ from gossamer.speech.hub import whisper
 from gossamer.speech.text import normalize as plain
 from gossamer.speech.transcriber._pipeline import Heard
 from gossamer.speech.transcript import Transcript, Word
-from gossamer.speech.whisper import _recognizer, _weights
+from gossamer.speech.whisper import quantized_weights, recognizer
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +52,7 @@ def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, first_call, m
     printed = capsys.readouterr()
     assert printed.out == first_text
     assert "quantizing to 4 bits" not in printed.err
-    (path,) = _weights.cache_dir().glob("whisper/*/4-bits.safetensors")
+    (path,) = quantized_weights.cache_dir().glob("whisper/*/4-bits.safetensors")
     assert path.stat().st_size < 24e6
     small = gossamer.load_pretrained(path, print)
     inputs = small.params, np.zeros((3, 200, 80), np.float32), np.zeros((3, 5), np.int32)
@@ -98,13 +98,13 @@ def test_a_folder_goes_in_batches_with_the_same_results(
         shutil.copy(PROMPTS / f"{name}.flac", tmp_path)
     (tmp_path / "broken.wav").write_bytes(b"RIFF")
     expected = [tiny.transcribe(tmp_path / f"{name}.flac").text for name in names]
-    sizes, transcribe = [], _recognizer.Whisper.transcribe
+    sizes, transcribe = [], recognizer.Whisper.transcribe
 
     def count(self, pieces, nbest):
         sizes.append(len(pieces))
         return transcribe(self, pieces, nbest)
 
-    monkeypatch.setattr(_recognizer.Whisper, "transcribe", count)
+    monkeypatch.setattr(recognizer.Whisper, "transcribe", count)
     assert main(["transcribe", "--pretrained", whisper_tiny, "--format=jsonl", str(tmp_path)]) == 2
     printed = capsys.readouterr()
     assert [json.loads(line)["text"] for line in printed.out.splitlines()] == expected
@@ -168,7 +168,7 @@ def test_a_number_in_digits_is_scored_as_its_words(
         words = [Word(word, 0.0, 0.1, 1.0) for word in text.split()]
         return [Heard([Transcript(text, [], 0.0)], words, "en") for _ in pieces]
 
-    monkeypatch.setattr(_recognizer.Whisper, "transcribe", write_price)
+    monkeypatch.setattr(recognizer.Whisper, "transcribe", write_price)
     soundfile.write(tmp_path / "price.wav", prompt("auth-thankyou"), 8000)
     for price, is_right in (("twenty five", True), ("twenty six", False)):
         listing = tmp_path / f"{price}.tsv"
@@ -208,22 +208,22 @@ def test_only_a_copy_without_time_of_its_own_is_dropped():
 
     first = timed("We call it a bear.", 0, 0.3)
     twice = first + timed("we call it a bear", 1.5, 0.3)
-    assert _recognizer.drop_repeats(twice, False) == (twice, False)
-    assert _recognizer.drop_repeats(first + timed("we call it a bear", 1.5, 0.01), False) == (
+    assert recognizer.drop_repeats(twice, False) == (twice, False)
+    assert recognizer.drop_repeats(first + timed("we call it a bear", 1.5, 0.01), False) == (
         first,
         True,
     )
 
 
 def test_speech_that_is_passed_over_is_decoded_again(tiny, prompt, monkeypatch):
-    search, calls = _recognizer._search.search, []
+    search, calls = recognizer._search.search, []
 
     def stop_early(decoder, tokens, prefixes, limits, bias):
         calls.append(limits)
         found = search(decoder, tokens, prefixes, [3] if len(calls) < 3 else limits, bias)
         return [[each[0]._replace(is_cut=False)] for each in found]
 
-    monkeypatch.setattr(_recognizer._search, "search", stop_early)
+    monkeypatch.setattr(recognizer._search, "search", stop_early)
     samples = np.concatenate(
         [prompt("agent-pass"), prompt("all-circuits-busy-now"), prompt("conf-full")]
     )

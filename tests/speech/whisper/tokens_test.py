@@ -1,8 +1,8 @@
 import pytest
 
 from gossamer.speech.hub import whisper_files
-from gossamer.speech.transcript import _join_words
-from gossamer.speech.whisper._tokens import Tokens
+from gossamer.speech.transcript import join_texts
+from gossamer.speech.whisper.tokens import Tokens
 
 
 @pytest.fixture(scope="module")
@@ -29,5 +29,5 @@ def test_special_tokens_are_those_of_the_settings(tokens, whisper_tiny):
 def test_words_give_the_text_again(tokens, text, number):
     ids = tokens.tokenizer.encode(f" {text}", add_special_tokens=False).ids
     words = [word for word, *_ in tokens.split_words(ids)]
-    assert _join_words(words) == text
+    assert join_texts(words) == text
     assert len(words) == number

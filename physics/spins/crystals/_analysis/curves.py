@@ -26,7 +26,7 @@ from scipy.special import logsumexp, softmax
 
 from ....units import BOLTZMANN
 from ...observables.errors import estimate, jackknife
-from .._runs import Run
+from ..saved_runs import Run
 
 QUANTITIES = ("order", "susceptibility", "specific_heat", "binder", "energy", "magnetization")
 MOST_ENERGIES = 4000  # of a temperature that are reweighted

@@ -7,10 +7,10 @@ import numpy as np
 
 from ....units import BOLTZMANN
 from .._ground import zeeman
-from .._runs import Supercell
 from .._symmetry import free_axes, has_field
 from ..crystal import Crystal
 from ..order import find_order, mean_field
+from ..saved_runs import Supercell
 
 Kind = Literal["continuous", "first order", "Kosterlitz-Thouless", "crossover", "none", "unknown"]
 

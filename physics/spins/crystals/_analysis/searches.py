@@ -6,7 +6,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ...observables.crossing import SURE, Crossing, fit_crossing
-from .._runs import Run, splice
+from ..saved_runs import Run, splice
 from .curves import Peak, average, find_peak
 from .expectations import Kind
 

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from .....core._guards import limits
 from .....core.files.table_file import read_text
+from .....core.guards import limits
 from ....units import HARTREE
 from ..crystal import Bond, Crystal, join_ends
 

@@ -11,6 +11,7 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.core.kernels import calls
 from gossamer.core.learners_config import LearnersConfig
 from gossamer.core.quantization import (
     Policy,
@@ -22,7 +23,6 @@ from gossamer.core.quantization import (
     quantize,
     quantize_pretrained,
 )
-from gossamer.core.quantization.native import calls
 from gossamer.core.quantization.pretrained import _calibration
 
 quietly = functools.partial(quantize_pretrained, show_progress=False)

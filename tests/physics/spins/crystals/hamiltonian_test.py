@@ -3,7 +3,7 @@ import dataclasses
 import numpy as np
 
 from gossamer.physics.spins.crystals import Shell, with_shells
-from gossamer.physics.spins.crystals._hamiltonian import describe, list_couplings
+from gossamer.physics.spins.crystals.hamiltonian import describe, list_couplings
 
 from .magnets import bravais, everything, layer, with_biquadratic
 

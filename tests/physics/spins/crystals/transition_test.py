@@ -6,7 +6,7 @@ import pytest
 
 from gossamer.physics.spins.crystals import (
     Shell,
-    _runs,
+    saved_runs,
     scan_transition,
     transition_temperature,
     with_shells,
@@ -106,7 +106,7 @@ def test_a_site_without_bonds_leaves_the_temperature_of_onsager(key):
 
 
 def test_a_nearly_isotropic_layer_is_told_before_it_is_simulated(key, monkeypatch):
-    monkeypatch.delattr(_runs.Runner, "run")
+    monkeypatch.delattr(saved_runs.Runner, "run")
     with pytest.raises(UserWarning, match="cancels in its order"):
         scan_transition(with_shells("square", [Shell(1.0, dmi=0.01)]), key=key)
 
@@ -143,7 +143,7 @@ def test_a_field_lowers_the_neel_temperature_and_rounds_that_of_curie(key):
     ],
 )
 def test_the_order_parameter_is_what_a_field_leaves_free(crystal, period, weights):
-    (block,) = _runs.prepare(crystal, period, [(4, 4, 1)], 1e-4)
+    (block,) = saved_runs.prepare(crystal, period, [(4, 4, 1)], 1e-4)
     assert block.is_polarized == (weights is None)
     if weights is not None:
         np.testing.assert_allclose(16 * np.sum(block.tables.modes**2, (0, 1)), weights, atol=1e-5)

@@ -5,7 +5,7 @@ import pytest
 from scipy.special import expit
 
 from gossamer.physics.spins.crystals._analysis.curves import average, find_peak
-from gossamer.physics.spins.crystals._runs import Run
+from gossamer.physics.spins.crystals.saved_runs import Run
 from gossamer.physics.units import BOLTZMANN
 
 SPINS = 1000

@@ -1,0 +1,147 @@
+"""How entries of the cache are named, made by one process at a time, and kept from other users."""
+
+import contextlib
+import hashlib
+import os
+import re
+import shutil
+import stat
+import sys
+import tempfile
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from ..guards.texts import show
+from . import whole_file
+
+LOCK = ".lock"  # in a folder in which a process is at work
+_REMEMBERED_BYTES = 2**24  # a smaller file is hashed in about 10 ms
+_SETTLED_SECONDS = 2.0  # the coarsest clock of a file system, FAT's
+
+
+def cache_dir() -> Path:
+    """The folder of all that can be fetched or made again.
+
+    It is ``$GOSSAMER_CACHE``, else ``gossamer`` in ``$XDG_CACHE_HOME`` or in ``~/.cache``.
+    """
+    if named := os.environ.get("GOSSAMER_CACHE"):
+        return Path(named).expanduser()
+    of_all_programs = os.path.expanduser(os.environ.get("XDG_CACHE_HOME", ""))
+    is_valid = os.path.isabs(of_all_programs)  # the XDG specification ignores a relative path
+    return Path(of_all_programs if is_valid else "~/.cache", "gossamer").expanduser()
+
+
+def digest_file(path: Path) -> str:
+    """The SHA-256 of a file. A large one is read again only after it has changed."""
+    status = path.stat()
+    # No program can set the time of the last change, st_ctime, back.
+    identity = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    note = cache_dir() / "digests" / hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
+    with contextlib.suppress(OSError, ValueError):
+        if re.fullmatch("[0-9a-f]{64}", remembered := note.read_text("ascii")):
+            return remembered
+    # A file that changes twice within one tick of the clock keeps its identity.
+    is_settled = time.time() - status.st_ctime > _SETTLED_SECONDS
+    with path.open("rb") as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+    if is_settled and status.st_size >= _REMEMBERED_BYTES:
+        with contextlib.suppress(OSError):
+            note.parent.mkdir(parents=True, exist_ok=True)
+            whole_file.write_text(note, digest)
+    return digest
+
+
+def digest_sources(names: Iterable[str]) -> str:
+    """A SHA-256 of the Python files in some folders of gossamer, or of single files."""
+    digest = hashlib.sha256()
+    for name in names:
+        path = Path(__file__).parents[2] / name
+        for source in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
+            digest.update(source.read_bytes())
+    return digest.hexdigest()
+
+
+@contextlib.contextmanager
+def one_at_a_time(folder: Path, work: str | None = None) -> Iterator[None]:
+    """Waits until no other process or thread is in such a block for this folder, which it makes.
+
+    The lock ends with its process, however that ends. Where none can be made, as in a read-only
+    cache, the block runs without it.
+
+    Args:
+        folder: holds what the block makes. Look for that again inside the block.
+        work: completes the message "Waiting for another process, which ..."; None waits in silence.
+    """
+    import filelock
+
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError, NotImplementedError):
+            folder.mkdir(parents=True, exist_ok=True)
+            if work is not None and is_busy(folder):
+                show(f"Waiting for another process, which {work}.", file=sys.stderr)
+            stack.enter_context(filelock.FileLock(folder / LOCK))
+        yield
+
+
+def is_busy(folder: Path) -> bool:
+    """Whether a process is in `one_at_a_time` for a folder."""
+    import filelock
+
+    if not os.path.isfile(folder / LOCK):
+        return False
+    try:
+        with filelock.FileLock(folder / LOCK, blocking=False):
+            return False
+    except OSError as error:
+        return isinstance(error, filelock.Timeout)
+
+
+def check_writable(folder: Path) -> None:
+    """Makes a folder, and raises now the OSError that writing there would raise after long work."""
+    folder.mkdir(parents=True, exist_ok=True)
+    try:
+        tempfile.TemporaryFile(dir=folder).close()
+    except OSError as error:
+        error.filename = os.fspath(folder)
+        raise
+
+
+def open_program_folder(root: Path, version: str) -> Path | None:
+    """A folder for this user's compiled programs of one version; None if there can be none.
+
+    Loading a program runs its code, so nobody else may be able to write there. The user's programs
+    of other versions are removed.
+    """
+    if not hasattr(os, "geteuid"):  # Windows, whose permissions `is_private` cannot read
+        return None
+    folder = root / f"{os.geteuid()}-{version[:16]}"
+    try:
+        if folder.exists() and not is_private(folder.lstat()):
+            _remove_if_own(folder)
+        if not folder.exists():
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            for other in set(root.iterdir()) - {folder}:
+                _remove_if_own(other)
+        return folder if is_private(folder.lstat()) else None
+    except OSError:
+        return None
+
+
+def is_private(status: os.stat_result) -> bool:
+    """Whether a file or folder is this user's, and neither group nor others may write to it."""
+    return status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+
+
+def remove(path: Path) -> None:
+    """Removes a file or a folder; of a link, only the link."""
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _remove_if_own(path: Path) -> None:
+    with contextlib.suppress(OSError):  # another process may be removing it too
+        if path.lstat().st_uid == os.geteuid():
+            remove(path)

@@ -1,0 +1,49 @@
+"""The XLA FFI targets of `calls.cpp`, for JAX programs on a CPU."""
+
+import ctypes
+import functools
+
+import jax
+
+from . import library
+
+MULTIPLY = "gossamer_product"
+ATTENTION = "gossamer_attention"
+LSTM_FORWARD = "gossamer_lstm_forward"
+LSTM_BACKWARD = "gossamer_lstm_backward"
+
+
+@functools.cache
+def register() -> bool:
+    """Registers the native kernels as XLA FFI targets; False if they are missing or refused."""
+    code, calls = library.load(), library.load("calls")
+    if code is None or calls is None:
+        return False
+    use(code)
+    handlers = {
+        MULTIPLY: calls.run_product,
+        ATTENTION: calls.run_attention,
+        LSTM_FORWARD: calls.run_lstm_forward,
+        LSTM_BACKWARD: calls.run_lstm_backward,
+    }
+    try:
+        # Start the CPU backend first: a deferred registration that fails would block its start.
+        jax.devices("cpu")
+    except RuntimeError:  # JAX is configured without the CPU
+        return False
+    try:
+        for target, handler in handlers.items():
+            jax.ffi.register_ffi_target(target, jax.ffi.pycapsule(handler), platform="cpu")
+    except RuntimeError as error:
+        library.warn_unusable(f"jaxlib refuses it: {error}")
+        return False
+    return True
+
+
+def use(code: ctypes.CDLL) -> None:
+    """Points the FFI targets at the library of one instruction set."""
+    functions = code.project, code.lstm_forward, code.lstm_backward, code.attend
+    pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)
+    targets = library.load("calls")
+    assert targets is not None
+    targets.use(*pointers)

@@ -1,0 +1,267 @@
+"""Native kernels for products with packed weights, without JAX.
+
+Weights stay packed, in four or eight bits, and are unpacked in registers. The installation
+builds `products.cpp` for several SIMD instruction sets, if it finds or can fetch a compiler; the
+best that the processor supports is loaded. All give the same integers.
+"""
+
+import ctypes
+import functools
+import hashlib
+import os
+import threading
+import warnings
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+SETS = ("vnni", "avx512", "avx2", "dotprod", "plain")  # instruction sets, the best first
+LINE = 64  # bytes of four inputs, see products.cpp
+WIDE = 16  # outputs in them
+MAX_INPUTS = 2**31 // (255 * 128)  # most inputs whose sum cannot overflow int32
+FLOAT_INPUTS, ROUNDED_INPUTS, CODE_INPUTS = range(3)  # kinds of inputs, see calls.h
+_WARNED = threading.Event()  # one warning is enough for all libraries
+
+
+class Packed(NamedTuple):
+    """Codes of a weight ``[inputs, outputs]`` in the layout of the kernels."""
+
+    lines: np.ndarray  # [blocks, lines, 64] uint8
+    bits: int  # 4 or 8
+    shape: tuple[int, ...]  # (inputs, outputs)
+
+
+class _Weight(ctypes.Structure):
+    """`Weight` of calls.h."""
+
+    _fields_ = (
+        *((name, ctypes.c_void_p) for name in ("lines", "steps", "scales", "bias")),
+        *((name, ctypes.c_int) for name in ("bits", "inputs", "outputs", "group")),
+    )
+
+
+class _Inputs(ctypes.Structure):
+    """`Inputs` of calls.h."""
+
+    _fields_ = (
+        *((name, ctypes.c_void_p) for name in ("numbers", "smoothing")),
+        *((name, ctypes.c_int) for name in ("rows", "kind", "rotation")),
+    )
+
+
+@functools.cache
+def load(instructions: str | None = None) -> ctypes.CDLL | None:
+    """Loads the kernels; None if they were not built or, with a warning, are unusable.
+
+    Args:
+        instructions: one of `SETS`, by default the best usable one; or "calls" for the XLA targets.
+    """
+    if instructions is not None:
+        return _open(instructions)
+    plain = _open("plain")
+    if plain is None:
+        return None
+    runs = (name for name in SETS[:-1] if plain.runs(name.encode()))
+    return next(filter(None, map(_open, runs)), plain)
+
+
+def pack(codes: np.ndarray, bits: int) -> Packed:
+    """Packs signed integers ``[inputs, outputs]`` of 2 to 8 bits; see products.cpp for the layout.
+
+    Up to 4 bits take half a byte.
+    """
+    bits = 4 if bits <= 4 else 8
+    return Packed(np.ascontiguousarray(pack_lines(np.asarray(codes), bits, np)), bits, codes.shape)
+
+
+def multiply(x: np.ndarray, weight: Packed) -> np.ndarray:
+    """The product x W of codes, ``[rows, outputs]`` float32; exact below 2^24.
+
+    `x` is ``[rows, inputs]`` float32, integers that span at most 255.
+    """
+    return _project(x, weight, None, None, CODE_INPUTS)
+
+
+def project(
+    x: np.ndarray,
+    weight: Packed,
+    scale: np.ndarray,
+    bias: np.ndarray | None = None,
+    *,
+    rounds: bool = True,
+) -> np.ndarray:
+    """``x W + b`` for float inputs, ``[rows, outputs]`` float32; multithreaded if large enough.
+
+    Args:
+        x: ``[rows, inputs]``.
+        weight: the packed codes.
+        scale: ``[groups, outputs]``; several groups must have equal size, a multiple of four.
+        bias: ``[outputs]``.
+        rounds: whether to quantize each row to 8 bits with its own scale, which is more than twice
+            as fast; otherwise the weight is dequantized.
+    """
+    return _project(x, weight, scale, bias, ROUNDED_INPUTS if rounds else FLOAT_INPUTS)
+
+
+def run_lstm(
+    projected: np.ndarray,
+    recurrent: Packed | np.ndarray,
+    hidden: np.ndarray,
+    cell: np.ndarray,
+    *,
+    site: tuple[float, float, float] = (1.0, 0.0, 0.0),
+    scale: np.ndarray | float = 1.0,
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """The recurrence of an LSTM layer.
+
+    Args:
+        projected: ``[frames, rows, 4 size]`` float32, the gates in the order input, forget,
+            candidate, output.
+        recurrent: ``[size, 4 size]``, codes or floats.
+        hidden: ``[rows, size]`` before the first frame.
+        cell: likewise.
+        site: ``(inverse, low, high)`` of hidden codes, if any: clip(round(inverse h), low, high).
+        scale: of products of codes, ``[4 size]``.
+
+    Returns:
+        Hidden states ``[frames, rows, size]``, and the hidden and cell state after the last frame.
+    """
+    if isinstance(recurrent, Packed):
+        _check_lines(recurrent)
+    else:
+        numbers = np.ascontiguousarray(recurrent, np.float32)
+        recurrent = Packed(numbers, 32, recurrent.shape)
+    library = load()
+    assert library is not None
+    frames, rows, _ = projected.shape
+    size = recurrent.shape[0]
+    _check_shape("recurrent", recurrent.shape, (size, 4 * size))
+    _check_shape("projected", projected.shape, (frames, rows, 4 * size))
+    _check_shape("hidden", np.shape(hidden), (rows, size))
+    _check_shape("cell", np.shape(cell), (rows, size))
+    projected = np.ascontiguousarray(projected, np.float32)
+    scale = np.ascontiguousarray(np.broadcast_to(scale, 4 * size), np.float32)
+    hidden, cell = (np.array(x, np.float32, order="C") for x in (hidden, cell))
+    outputs = np.empty((frames, rows, size), np.float32)
+    library.lstm(
+        _at(recurrent.lines),
+        recurrent.bits,
+        _at(scale),
+        *map(ctypes.c_float, site),
+        _at(projected),
+        frames,
+        rows,
+        size,
+        _at(hidden),
+        _at(cell),
+        _at(outputs),
+    )
+    return outputs, hidden, cell
+
+
+def _project(
+    x: np.ndarray, weight: Packed, scale: np.ndarray | None, bias: np.ndarray | None, kind: int
+) -> np.ndarray:
+    library = load()
+    assert library is not None
+    _check_lines(weight)
+    inputs, outputs = weight.shape
+    x = np.ascontiguousarray(x, np.float32)
+    _check_shape("x", x.shape, (len(x), inputs))
+    groups = 1
+    if scale is not None:
+        scale, groups = np.ascontiguousarray(scale, np.float32), max(len(scale), 1)
+        _check_shape("scale", scale.shape, (groups, outputs))
+        if groups > 1 and inputs % (4 * groups):
+            raise ValueError(
+                f"`scale` must be for equal groups of a multiple of four of the {inputs} inputs, "
+                f"got {groups} groups."
+            )
+    if bias is not None:
+        bias = np.ascontiguousarray(bias, np.float32)
+        _check_shape("bias", bias.shape, (outputs,))
+    y = np.empty((len(x), outputs), np.float32)
+    sizes = weight.bits, inputs, outputs, inputs // groups
+    library.project_alone(
+        ctypes.byref(_Weight(_at(weight.lines), None, _at(scale), _at(bias), *sizes)),
+        ctypes.byref(_Inputs(_at(x), None, len(x), kind, 1)),
+        _at(y),
+        _cores(),
+    )
+    return y
+
+
+def pack_lines(codes: Any, bits: int, arrays: Any) -> Any:
+    """Packs 4- or 8-bit codes ``[..., inputs, outputs]`` into lines; `arrays` is np or jnp."""
+    *leading, inputs, outputs = codes.shape
+    blocks, lines, _ = _shape_of_lines(inputs, outputs, bits)
+    halves = 8 // bits
+    missing = (0, 4 * lines - inputs), (0, blocks * halves * WIDE - outputs)
+    codes = arrays.pad(codes.astype(np.int8), [(0, 0)] * len(leading) + [*missing])
+    unsigned = codes.view(np.uint8) + np.uint8(2 ** (bits - 1))
+    unsigned = unsigned.reshape(-1, lines, 4, blocks, halves, WIDE)
+    joined = unsigned[..., 0, :] | unsigned[..., 1, :] << 4 if bits == 4 else unsigned[..., 0, :]
+    return joined.transpose(0, 3, 1, 4, 2).reshape(*leading, blocks, lines, LINE)
+
+
+def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int]:
+    return -(-outputs * bits // (8 * WIDE)), -(-inputs // 4), LINE
+
+
+def _check_lines(weight: Packed) -> None:
+    lines, bits, (inputs, outputs) = weight
+    if bits not in (4, 8) or lines.dtype != np.uint8 or not lines.flags.c_contiguous:
+        raise ValueError(f"`weight` must be what `pack` gives, got {bits} bits in {lines.dtype}.")
+    if not 0 < inputs <= MAX_INPUTS or outputs < 1:
+        raise ValueError(
+            f"`weight` must have outputs and 1 to {MAX_INPUTS} inputs, got {weight.shape}."
+        )
+    _check_shape("weight.lines", lines.shape, _shape_of_lines(inputs, outputs, bits))
+
+
+def _check_shape(name: str, shape: tuple[int, ...], expected: tuple[int, ...]) -> None:
+    if tuple(shape) != expected:
+        raise ValueError(f"`{name}` must have the shape {expected}, got {tuple(shape)}.")
+
+
+def _cores() -> int:
+    """The cores available to this process, at most OMP_NUM_THREADS."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    limit = os.environ.get("OMP_NUM_THREADS", "")
+    return min(cores or 1, int(limit)) if limit.isdecimal() else cores or 1
+
+
+def _open(name: str) -> ctypes.CDLL | None:
+    path = Path(__file__).with_name(f"_{name}.so")
+    if not path.exists():
+        return None
+    try:
+        library = ctypes.CDLL(os.fspath(path))
+        if ctypes.c_char_p.in_dll(library, "sources").value == _digest_sources().encode():
+            return library
+        warn_unusable(f"{path} is older than its sources")
+    except (OSError, ValueError) as error:  # ValueError: it has no `sources` symbol
+        warn_unusable(str(error))
+    return None
+
+
+def _digest_sources() -> str:
+    """The digest that tools/kernel_build.py compiles into each library."""
+    files = (file for file in Path(__file__).parent.iterdir() if file.suffix in (".cpp", ".h"))
+    return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(files))).hexdigest()
+
+
+def warn_unusable(reason: str) -> None:
+    """Warns, once in a process, that a library was built but cannot be used."""
+    if not _WARNED.is_set():
+        _WARNED.set()
+        warnings.warn(
+            f"a native kernel cannot be used ({reason:.200}), so slower code computes the same; "
+            "install gossamer again.",
+            stacklevel=2,
+        )
+
+
+def _at(array: np.ndarray | None) -> ctypes.c_void_p:
+    return ctypes.c_void_p(None if array is None else array.ctypes.data)

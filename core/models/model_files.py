@@ -1,0 +1,160 @@
+"""The files of a model as transformers saves them: on the Hugging Face hub, or in a folder."""
+
+import dataclasses
+import hashlib
+import json
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import tokenizers
+
+from .. import hub
+from ..files import caching
+from . import lora, tensor_files
+
+WEIGHTS = "model.safetensors"
+# In the order in which transformers looks for them. An index lists the shards of a large model.
+_WEIGHT_FILES = (
+    WEIGHTS,
+    "model.safetensors.index.json",
+    "pytorch_model.bin",
+    "pytorch_model.bin.index.json",
+)
+
+
+@dataclasses.dataclass(frozen=True)
+class ModelFiles:
+    """The files of one model; those of the hub are downloaded at their first use."""
+
+    name: str
+    find: Callable[[str], Path | None]  # a file by its name; None if there is none
+    _: dataclasses.KW_ONLY
+    _commit: str | None = None  # on the hub
+    _base: "ModelFiles | None" = None  # of a LoRA adapter, the model that it changes
+
+    def read_json(self, name: str) -> dict[str, Any]:
+        """A file of settings; empty if there is none."""
+        if (path := self.find(name)) is None:
+            return {}
+        try:
+            return dict(json.loads(path.read_text(encoding="utf-8-sig")))
+        except (ValueError, TypeError):
+            raise tensor_files.damaged(path) from None
+
+    def read_tensors(
+        self, rename: Callable[[str], str] = str, ties: Mapping[str, str] | None = None
+    ) -> dict[str, np.ndarray]:
+        """The `state_dict`, from all its shards; an adapter is merged into that of its base.
+
+        Args:
+            rename: gives a tensor the one name that it has in files of any origin.
+            ties: for each tensor that files may leave out, the one that it then equals.
+        """
+        tensors = {}
+        for path in self._find_weights():
+            tensors |= {rename(name): x for name, x in tensor_files.read(path).items()}
+        for name, source in (ties or {}).items():
+            if source in tensors:
+                tensors.setdefault(name, tensors[source])
+        if self._base is None:
+            return tensors
+        adapter = lora.Adapter(self.name, self.read_json(lora.CONFIG), self.read_adapter())
+        return lora.merge(tensors, adapter, rename)
+
+    def read_adapter(self) -> dict[str, np.ndarray]:
+        """The tensors of the adapter, by their names in the base; none if this is a whole model."""
+        tensors = {} if self._base is None else tensor_files.read(self._find_adapter())
+        return {lora.name_in_base(name): x for name, x in tensors.items()}
+
+    def digest_weights(self) -> str:
+        """A SHA-256 of the weights' contents, whatever their folder, commit or date."""
+        paths = self._find_weights()
+        if self._base is not None:
+            paths += [self._find_adapter(), self._require(lora.CONFIG)]
+        digests = [hub.known_sha256(path) or caching.digest_file(path) for path in paths]
+        return hashlib.sha256(" ".join(digests).encode()).hexdigest()
+
+    def describe_revisions(self) -> dict[str, str]:
+        """For the record of a run: the commit of each model, or of a folder its weights' digest."""
+        of_base = {} if self._base is None else self._base.describe_revisions()
+        return of_base | {self.name: self._commit or self.digest_weights()}
+
+    def read_tokenizer(self) -> tokenizers.Tokenizer | None:
+        """The tokenizer of tokenizer.json, if there is such a file."""
+        if (path := self.find("tokenizer.json")) is None:
+            return None
+        try:
+            return tokenizers.Tokenizer.from_str(path.read_text(encoding="utf-8-sig"))
+        except Exception:  # the library has no class of its own
+            raise tensor_files.damaged(path) from None
+
+    def _find_weights(self) -> list[Path]:
+        """The files with the weights of the whole model; of an adapter, those of its base."""
+        if self._base is not None:
+            return self._base._find_weights()
+        name = next(filter(self.find, _WEIGHT_FILES), WEIGHTS)
+        shards = self.read_json(name).get("weight_map", {}) if name.endswith(".json") else {}
+        return [self._require(shard) for shard in sorted({*shards.values()}) or [name]]
+
+    def _find_adapter(self) -> Path:
+        return self._require(next(filter(self.find, lora.WEIGHT_FILES), lora.WEIGHT_FILES[0]))
+
+    def _require(self, name: str) -> Path:
+        is_beside = Path(name).name == name  # an index must not lead out of the folder
+        if not is_beside or (path := self.find(name)) is None:
+            raise self.lacks(name, "model")
+        return path
+
+    def lacks(self, what: str, owner: str) -> ValueError:
+        """The error for a missing part, which `save_pretrained` of `owner` would write."""
+        return ValueError(
+            f"{self.name}: has no {what}; write it into a folder by `{owner}.save_pretrained` of "
+            "transformers, and give that folder."
+        )
+
+
+def open_model(name: str | Path) -> ModelFiles:
+    """Finds a model or a LoRA adapter: in a folder, else on the hub as NAME or NAME@REVISION.
+
+    An adapter has the files of its base, such as the tokenizer, unless it brings its own.
+    """
+    files = _open_files(str(name))
+    if not _is_adapter(files):
+        return files
+    base_name = lora.find_base(files.name, files.read_json(lora.CONFIG))
+    try:
+        base = _open_files(base_name)
+    except ValueError as error:
+        raise ValueError(
+            f"{name}: is an adapter, whose base is named by `base_model_name_or_path` of "
+            f"{lora.CONFIG}. {error}"
+        ) from None
+    return dataclasses.replace(files, find=lambda x: files.find(x) or base.find(x), _base=base)
+
+
+def _open_files(name: str) -> ModelFiles:
+    if (folder := Path(name)).is_dir():
+        return ModelFiles(name, lambda x: folder / x if (folder / x).is_file() else None)
+    repository, _, revision = name.partition("@")
+    if not hub.is_name(repository):
+        raise ValueError(
+            f"{name}: there is no such folder; a model of the hub is named OWNER/NAME or "
+            "OWNER/NAME@REVISION."
+        )
+    try:
+        commit = hub.find_commit(repository, revision or None, ("config.json", lora.CONFIG))
+    except ValueError as error:
+        raise ValueError(f"{name}: there is no such folder, and {error}") from None
+    return ModelFiles(name, lambda x: hub.find_file(repository, x, commit), _commit=commit)
+
+
+def _is_adapter(files: ModelFiles) -> bool:
+    """Whether there is an adapter; a whole model in the cache needs no request to tell that."""
+    if files._commit is not None:
+        repository = files.name.partition("@")[0]
+        has_weights = any(hub.find_cached(repository, x, files._commit) for x in _WEIGHT_FILES)
+        if has_weights and not hub.find_cached(repository, lora.CONFIG, files._commit):
+            return False
+    return files.find(lora.CONFIG) is not None

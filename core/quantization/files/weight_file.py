@@ -1,0 +1,143 @@
+"""Files of `Stored` weights, other parameters and clips: safetensors with a checksum.
+
+The header has the format, the SHA-256 of everything else, and under "contents" each weight's
+metadata in JSON. A weight's tensors are named by its path plus these suffixes:
+
+    .lines      codes of 4 or 8 bits in the native kernels' layout, see `kernels.library.pack`
+    .codes      or codes packed as by `integers.pack`: those of convolutions, and narrower ones
+    .offsets    with a zero point, the offset of these codes in each block
+    .steps, .scale, .smoothing      see `Stored`
+
+Other parameters are stored as they are, in their own dtype.
+"""
+
+import json
+import os
+from typing import Any, NamedTuple, cast
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ... import integers
+from ...files import whole_file
+from .._tracing.layouts import Axes, Layout
+from .._tracing.reader import is_stored
+from .._tracing.stored import Stored
+from ..native.packed_codes import PackedCodes
+from ..policy import QUANTIZER_KINDS, decode_quantizer, encode_quantizer
+from ..tensor import Quantized, pack_leaf
+from . import packed_file
+from .packed_file import Tensors
+
+FORMAT = "gossamer-quantized-network-2"
+KIND = "quantized network"
+
+
+class Contents(NamedTuple):
+    """What a file holds."""
+
+    leaves: dict[str, Any]  # arrays and `Stored`, by name
+    clips: dict[str, dict[str, Any]]
+    notes: dict[str, Any]  # plain values
+
+
+def write(path: str | os.PathLike[str], contents: Contents) -> None:
+    """Writes a file atomically."""
+    tensors, weights = {}, {}
+    for name, leaf in contents.leaves.items():
+        if is_stored(leaf):
+            weights[name], arrays = _take_apart(leaf)
+            tensors |= {f"weights/{name}.{ending}": array for ending, array in arrays.items()}
+        else:
+            tensors[f"params/{name}"] = leaf
+    for number, clips in enumerate(contents.clips.values()):
+        tensors |= {f"clips/{number}/{name}": clip for name, clip in clips.items()}
+    text = json.dumps({"weights": weights, "sites": [*contents.clips], "notes": contents.notes})
+    header = {"format": FORMAT, "contents": text}
+    whole_file.write_bytes(path, packed_file.serialize(tensors, header))
+
+
+def read(path: str | os.PathLike[str], remedy: str) -> Contents:
+    """Loads what `write` wrote; raises a ValueError for a missing, foreign or damaged file."""
+    header, tensors = packed_file.read_tensors(path, (FORMAT,), KIND, remedy)
+
+    def below(start: str) -> dict[str, jax.Array]:
+        own = (name for name in tensors if name.startswith(start))
+        return {name.removeprefix(start): jnp.asarray(tensors[name]) for name in own}
+
+    with packed_file.refuse_damage(path, KIND):
+        if "sha256" not in header:
+            raise KeyError("sha256")
+        found = json.loads(header["contents"])
+        leaves: dict[str, Any] = below("params/")
+        for name, fields in found["weights"].items():
+            leaves[name] = _put_together(fields, tensors, f"weights/{name}.")
+        clips = {site: below(f"clips/{n}/") for n, site in enumerate(found["sites"])}
+        return Contents(leaves, clips, found["notes"])
+
+
+def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
+    codes, packed = stored.codes, stored.codes.codes
+    arrays = {"scale": codes.scale, "smoothing": stored.smoothing}
+    if isinstance(packed, PackedCodes) and (packed.bits == codes.bits or packed.steps is not None):
+        width, arrays = packed.bits, arrays | {"lines": packed.lines, "steps": packed.steps}
+    else:
+        width = min(bits for bits in integers.BITS if bits >= codes.bits)
+        whole = np.asarray(packed.astype(jnp.int8))
+        if codes.max_abs_code > 2 ** (width - 1):
+            arrays["offsets"] = _lowest(whole, codes.scale.shape) + np.int8(2 ** (width - 1))
+            whole = whole - _spread(arrays["offsets"], whole.shape)
+        arrays["codes"] = integers.pack(whole, width)
+    is_known = type(stored.activation) in QUANTIZER_KINDS.values()
+    fields = {
+        "shape": stored.shape,
+        "dtype": np.dtype(stored.dtype).name,
+        "layout": stored.layout and (stored.layout.shape, *stored.layout.axes),
+        "codes": (codes.shape, codes.bits, codes.max_abs_code, width),
+        "packed": isinstance(packed, PackedCodes),
+        "activation": encode_quantizer(stored.activation) if is_known else None,
+        "site": stored.site if is_known or stored.activation is None else "",
+        "rotation": stored.rotation,
+    }
+    return fields, {ending: array for ending, array in arrays.items() if array is not None}
+
+
+def _put_together(fields: dict[str, Any], tensors: Tensors, start: str) -> Stored:
+    def array(ending: str) -> Any:
+        return jnp.asarray(tensors[start + ending]) if start + ending in tensors else None
+
+    (*shape,), bits, max_abs_code, width = fields["codes"]
+    if f"{start}lines" in tensors:
+        whole = PackedCodes(array("lines"), tuple(shape), width, array("steps"))
+    else:
+        whole = packed_file.unpack(tensors[f"{start}codes"], width, tuple(shape))
+        if f"{start}offsets" in tensors:
+            whole = whole + _spread(tensors[f"{start}offsets"], whole.shape)
+    codes = Quantized(cast(jax.Array, whole), array("scale"), bits, max_abs_code)
+    layout = [*map(tuple, fields["layout"] or ())]
+    return Stored(
+        pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(whole)),
+        tuple(fields["shape"]),
+        jnp.dtype(fields["dtype"]),
+        Layout(layout[0], Axes(*layout[1:])) if layout else None,
+        decode_quantizer(fields["activation"]),
+        fields["site"],
+        array("smoothing"),
+        fields["rotation"],
+    )
+
+
+def _lowest(codes: np.ndarray, scales: tuple[int, ...]) -> np.ndarray:
+    """The lowest code of each block that shares a scale."""
+    scales = (1,) * (codes.ndim - len(scales)) + scales
+    split = [
+        n for size, some in zip(codes.shape, scales, strict=True) for n in (some, size // some)
+    ]
+    return codes.reshape(split).min(axis=tuple(range(1, len(split), 2)))
+
+
+def _spread(offsets: np.ndarray, shape: tuple[int, ...]) -> np.ndarray:
+    for axis, size in enumerate(shape):
+        offsets = np.repeat(offsets, size // offsets.shape[axis], axis)
+    return offsets

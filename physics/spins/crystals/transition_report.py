@@ -1,0 +1,176 @@
+"""The tables, figures and page of a transition.
+
+The frame of the page is `transition_report.html` beside this file.  Whatever comes from outside
+passes through `html.escape`.
+"""
+
+import html
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from ....core.files import page, whole_file
+from ...panels import COOL, GRAY, WARM, make_panels, tidy
+from . import hamiltonian
+from .crystal import Crystal
+from .magnons import Bands
+from .transition import Scan
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+COLUMNS = {  # the unit in the header of the table, and the label of the panel
+    "order": ("", "Order parameter"),
+    "susceptibility": ("_per_meV", "Susceptibility (1/meV)"),
+    "specific_heat": ("_k", "Specific heat ($k_B$)"),
+    "binder": ("", "Binder cumulant"),
+    "energy": ("_meV", "Energy (meV)"),
+    "magnetization": ("_muB", r"Magnetization ($\mu_B$)"),
+}
+CURVES = """Of one spin, with standard errors; the gray line is the temperature found. The order
+parameter is the amplitude of the mode that orders, staggered or spiral if need be, and the
+susceptibility is its own. The magnetization is the length of the net moment. All numbers are in
+<code>curves.csv</code>."""
+PHASES = """The energy of the larger block at the transition, reweighted from the temperatures
+around it. Each peak is a phase. The transition of an infinite crystal lies a little off, by an
+amount that falls as one over the number of spins."""
+MAGNONS = """Linear spin waves of the classical ground state, one band for each spin of the magnetic
+cell, {length}. The lowest energy on the path is {gap:.3g} meV. All numbers are in
+<code>magnons.csv</code>."""
+
+
+def tell(scan: Scan) -> str:
+    """The temperature with as many digits as its error allows."""
+    found = scan.transition
+    if scan.kind in ("none", "unknown"):
+        return "0 K" if scan.kind == "none" else "not found"
+    digits = max(0, 1 - int(np.floor(np.log10(found.error)))) if found.error > 0 else 1
+    return f"{found.temperature:.{digits}f} +- {found.error:.{digits}f} K"
+
+
+def write_report(
+    folder: Path,
+    crystal: Crystal,
+    scan: Scan,
+    bands: Bands | None,
+    *,
+    title: str,
+    facts: dict[str, str],
+    notes: Sequence[str],
+    command: str,
+) -> Path:
+    """Writes tables, figures and the page that holds them; returns its path."""
+    _write_tables(folder, crystal, scan, bands)
+    sections = []
+
+    def add(name: str, heading: str, lead: str, figure: "Figure") -> None:
+        image = page.to_url(page.write_figure(figure, folder / name))
+        sections.append(
+            f'<section>\n<h2>{heading}</h2>\n<p class="lead">{lead}</p>\n'
+            f'<figure><img src="{image}" alt="{heading}"></figure>\n</section>'
+        )
+
+    if scan.values:
+        add("curves", "Order and fluctuations", CURVES, draw_curves(crystal, scan))
+    if scan.histogram is not None:
+        add("phases", "Two phases", PHASES, draw_phases(scan.histogram))
+    if bands is not None:
+        length = "for spins S of half the moment (g = 2)"
+        if crystal.moments is None:
+            length = (
+                "for S = 1, as no moments are given: divide by S, or give <code>--moment</code>"
+            )
+        lead = MAGNONS.format(length=length, gap=round(bands.energies.min(), 3))
+        add("magnons", "Magnons", lead, draw_bands(bands))
+    heading = "Crossover" if scan.kind == "crossover" else "Transition"
+    kind = f", {scan.kind}" * (scan.kind not in ("crossover", "none", "unknown"))
+    reason = html.escape(scan.reason[0].upper() + scan.reason[1:])
+    number = tell(scan).replace("+-", "±")
+    path = folder / "transition.html"
+    text = page.fill(
+        Path(__file__).with_name("transition_report.html"),
+        title=html.escape(title),
+        verdict=f"{heading}: <strong>{number}</strong>{kind}. {_code(reason)}.",
+        facts=page.definitions({name: html.escape(value) for name, value in facts.items()}),
+        sections="\n".join(sections),
+        hamiltonian=html.escape(hamiltonian.describe(crystal)),
+        notes="".join(f"<li>{_code(html.escape(note))}</li>" for note in notes),
+        command=html.escape(command),
+    )
+    whole_file.write_text(path, text)
+    return path
+
+
+def draw_curves(crystal: Crystal, scan: Scan) -> "Figure":
+    """Each quantity of both blocks against temperature."""
+    figure, grid = make_panels((9.5, 9.0), 3, 2)
+    for panel, (name, (_, label)) in zip(grid.flat, COLUMNS.items(), strict=True):
+        for place, color in enumerate((COOL, WARM)):
+            panel.errorbar(
+                scan.temperatures, scan.values[name][place], yerr=scan.errors[name][place],
+                color=color, marker="o", markersize=3, linewidth=1, capsize=2,
+                label=f"{' x '.join(map(str, scan.transition.sizes[place]))} cells",
+            )  # fmt: skip
+        if scan.kind != "unknown":
+            panel.axvline(scan.transition.temperature, color=GRAY, linewidth=1, zorder=0)
+        if name == "magnetization" and crystal.moments is None:
+            label = "Magnetization of unit spins"
+        if name not in ("binder", "energy"):
+            panel.set_ylim(bottom=0)
+        panel.set(xlabel="Temperature (K)", ylabel=label, xlim=(0, None))
+    grid[0, 0].legend(frameon=False, fontsize=9)
+    tidy(*grid.flat)
+    return figure
+
+
+def draw_phases(histogram: np.ndarray) -> "Figure":
+    """The distribution of the energy."""
+    figure, panel = make_panels((9.5, 3.0), 1, 1)
+    panel.fill_between(*histogram, step="mid", color=WARM, linewidth=0)
+    panel.set(xlabel="Energy (meV)", ylabel="Probability (1/meV)", ylim=(0, None))
+    tidy(panel)
+    return figure
+
+
+def draw_bands(bands: Bands) -> "Figure":
+    """The energies of magnons along their path."""
+    figure, panel = make_panels((9.5, 4.2), 1, 1)
+    panel.plot(bands.distances, bands.energies, "-" if bands.distances.any() else "o", color=COOL)
+    panel.set_xticks(bands.distances[list(bands.labels)], list(bands.labels.values()))
+    panel.grid(axis="x", color=GRAY, linewidth=0.5)
+    panel.margins(x=0)
+    panel.set(ylabel="Energy (meV)", ylim=(0, None))
+    tidy(panel)
+    return figure
+
+
+def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | None) -> None:
+    found = scan.transition
+    rows = [["temperature_K", "error_K", "kind"], [found.temperature, found.error, scan.kind]]
+    whole_file.write_table(folder / "transition.csv", rows)
+    whole_file.write_table(folder / "couplings.csv", hamiltonian.list_couplings(crystal))
+    if scan.values:
+        head = ["cells", "spins", "temperature_K"]
+        for name, (unit, _) in COLUMNS.items():
+            unit = "" if name == "magnetization" and crystal.moments is None else unit
+            head += [f"{name}{unit}", f"{name}_error{unit}"]
+        rows = [head]
+        for place, size in enumerate(found.sizes):
+            columns = [each[name][place] for name in COLUMNS for each in (scan.values, scan.errors)]
+            block = ["x".join(map(str, size)), int(np.prod(size)) * len(crystal.positions)]
+            rows += [[*block, *row] for row in np.transpose([scan.temperatures, *columns]).tolist()]
+        whole_file.write_table(folder / "curves.csv", rows)
+    if bands is not None:
+        head = ["point", "distance_per_nm", "h", "k", "l"]
+        head += [f"band_{number + 1}_meV" for number in range(bands.energies.shape[1])]
+        numbers = np.column_stack([bands.distances, bands.vectors.round(9) + 0.0, bands.energies])
+        rows = [[bands.labels.get(place, ""), *row] for place, row in enumerate(numbers.tolist())]
+        whole_file.write_table(folder / "magnons.csv", [head, *rows])
+
+
+def _code(markup: str) -> str:
+    """What stands between backticks as code."""
+    parts = markup.split("`")
+    return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))

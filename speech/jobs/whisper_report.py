@@ -1,0 +1,99 @@
+"""Word errors of a finished run of Whisper, beside those of the model that it started from."""
+
+import dataclasses
+import itertools
+import json
+import math
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import cattrs
+
+from ...core.files import whole_file
+from ...core.guards.texts import show
+from ...core.runs import metrics, run_folder
+from ..config.whisper import WhisperRun
+from ..config.whisper_folder import MODEL
+from ..corpora.corpus import Utterance, Utterances
+from ..decoding.options import WhisperOptions
+from ..hub.whisper_files import open_checkpoint
+from ..reports import summary
+from ..scoring import word_error
+from ..scoring.whisper_normalizer import normalize
+from ..training.training_data import is_same_list
+from ..training.whisper import written_corpus
+from ..transcriber._pipeline import Heard
+from ..transcript import Transcript
+from ..whisper.recognizer import Whisper
+from ..whisper.tokens import Tokens
+from . import evaluation, run_report
+
+_LOSS = "The loss is the cross-entropy of a token of the text in nats: 0 if every token is certain."
+
+
+def transcribe(model: str | Path, utterances: Iterable[Utterance], **options: Any) -> list[Heard]:
+    """What `gossamer transcribe` makes of each recording; `options` are `WhisperOptions`."""
+    recognizer = Whisper(model, WhisperOptions(**options), 1, None)
+    return recognizer.transcribe_all(x.waveform for x in utterances)
+
+
+def is_own_corpus(folder: Path, corpus: str | None) -> bool:
+    """Whether an option leaves a run with the list that it was trained on."""
+    return corpus is None or is_same_list(run_folder.read_config(folder)["data"]["corpus"], corpus)
+
+
+def read_held_out(folder: Path) -> tuple[written_corpus.Written, str, list[str]]:
+    """A run's corpus, the split to score (test, or else dev), and the language of its rows."""
+    config = cattrs.structure(run_folder.read_config(folder), WhisperRun)
+    tokens = Tokens(open_checkpoint(folder))
+    written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
+    split = "test" if len(written.corpus.test) else "dev"
+    named = (written.languages[row.name] for row in written.rows[split])
+    return written, split, [language or tokens.language or "" for language in named]
+
+
+def score(folder: Path, command: str) -> None:
+    """Scores the run's test split, or else its dev split; prints it and writes `report.html`."""
+    config = cattrs.structure(run_folder.read_config(folder), WhisperRun)
+    checkpoint = open_checkpoint(folder)
+    written, split, languages = read_held_out(folder)
+    if not len(held_out := getattr(written.corpus, split)):
+        show(f"{config.data.corpus} has no dev or test rows, so nothing is scored.")
+        return
+    texts = tuple(map(normalize, held_out.texts, languages))
+    held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if config.rank else 32
+    before = _evaluate(config.start_from, held_out, languages, 32 if config.quantize else bits)
+    after = _evaluate(folder, held_out, languages, bits)
+    files = checkpoint.packed or [folder / MODEL / "model.safetensors"]
+    result = json.loads((folder / "result.json").read_bytes())
+    run = run_report.describe(config, folder, written.corpus, after)._replace(
+        corpus=f"{written.corpus.name}, split {split}, with Whisper's normalizer",
+        num_parameters=sum(x.size for x in checkpoint.load_params().values()),
+        num_bytes=sum(path.stat().st_size for path in files),
+        num_steps=result["steps"],
+        training_seconds=result["training_seconds"],
+        command=command,
+        errors_before=before.errors,
+    )
+    prompts, remarks = run_report.compare(held_out, before, after, _LOSS)
+    result |= dict(summary.list_facts(run, remarks.change))
+    whole_file.write_text(folder / "result.json", json.dumps(result, indent=2) + "\n")
+    run_report.show(folder, run, prompts, metrics.read_log(folder), remarks)
+
+
+def _evaluate(
+    model: str | Path, utterances: Utterances, languages: list[str], bits: int
+) -> evaluation.Evaluation:
+    """With the language given, so that a gain is not merely that of naming it."""
+    found: dict[int, Transcript] = {}
+    order = sorted(range(len(languages)), key=languages.__getitem__)
+    for language, group in itertools.groupby(order, languages.__getitem__):
+        members = [*group]
+        own = map(utterances.__getitem__, members)
+        heard = transcribe(model, own, bits=bits, language=language or None)
+        for index, (best, *_) in zip(members, (x.transcripts for x in heard), strict=True):
+            found[index] = best._replace(text=normalize(best.text, language))
+    transcripts = [found[index] for index in range(len(found))]
+    errors = word_error.word_error_rate(utterances.texts, [x.text for x in transcripts])
+    return evaluation.Evaluation(errors, transcripts, math.nan)

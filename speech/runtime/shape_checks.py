@@ -1,0 +1,94 @@
+"""Parameter shapes implied by configurations, to validate packed files; without JAX."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ...core.quantization.files import packed_file
+from ..config.hybrid import AcousticModelConfig
+from ..config.language_model import LanguageModelConfig
+from ..config.transducer import TransducerConfig
+from ..hub.whisper_constants import SIZES
+
+Shapes = Iterator[tuple[str, tuple[int, ...]]]
+
+_FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
+
+
+def check(variables: Mapping[str, Any], expected: Shapes) -> None:
+    """Refuses variables whose paths or shapes differ from those expected."""
+    shapes = {name: tuple(getattr(x, "codes", x).shape) for name, x in variables.items()}
+    params = {name.removeprefix("params/"): x for name, x in shapes.items() if name[:6] != "clips/"}
+    # This layer is for training only, and the first format lacks it.
+    params = {name: x for name, x in params.items() if not name.startswith("ctc_output/")}
+    packed_file.check_shapes(params, expected)
+    layers = {name.split("/")[0] for name in params}
+    for name, shape in shapes.items():
+        if name.startswith("clips/") and (name.split("/")[1] not in layers or shape > (2,)):
+            raise ValueError(f"the header has no place for {name} of the shape {shape}")
+
+
+def of_transducer(config: TransducerConfig, labels: int, trunk_size: int | None) -> Shapes:
+    """Those of `Transducer`."""
+    inputs = (trunk_size or _FEATURES) * (2 if 0 in config.reduce_after else 1)
+    directions = 2 if config.bidirectional else 1
+    for layer in range(1, config.encoder_layers + 1):
+        yield from _lstm(f"encoder_{layer}", inputs, config.encoder_size, directions)
+        if config.lookahead:
+            yield f"lookahead_{layer}/weights", (config.lookahead + 1, config.encoder_size)
+        inputs = directions * config.encoder_size * (2 if layer in config.reduce_after else 1)
+    yield from _dense("encoder_projection", inputs, config.joiner_size)
+    yield "embedding/embedding", (labels, config.embedding_size)
+    yield from _lstm("predictor", config.embedding_size, config.predictor_size)
+    yield from _dense("predictor_projection", config.predictor_size, config.joiner_size)
+    yield from _dense("output", config.joiner_size, labels)
+
+
+def of_language_model(config: LanguageModelConfig, labels: int) -> Shapes:
+    """Those of `LanguageModel`."""
+    yield "embedding/embedding", (labels, config.embedding_size)
+    for layer in range(1, config.layers + 1):
+        inputs = config.embedding_size if layer == 1 else config.size
+        yield from _lstm(f"layer_{layer}", inputs, config.size)
+    yield from _dense("output", config.size, labels)
+
+
+def of_acoustic_model(config: AcousticModelConfig, num_pdfs: int) -> Shapes:
+    """Those of `AcousticModel` or `WhisperModel`."""
+    if config.encoder != "lstm":
+        yield from _whisper(*SIZES[config.encoder], num_pdfs)
+        return
+    for layer in range(1, config.layers + 1):
+        inputs = config.frames_per_step * _FEATURES if layer == 1 else 2 * config.size
+        yield from _lstm(f"encoder_{layer}", inputs, config.size, 2)
+    yield from _dense("bottleneck", 2 * config.size, config.frames_per_step * config.bottleneck)
+    yield from _dense("states", config.bottleneck, num_pdfs)
+
+
+def _whisper(layers: int, size: int, num_pdfs: int) -> Shapes:
+    yield from _dense("convolution_1", 3 * _MELS, size)
+    yield from _dense("convolution_2", 3 * size, size)
+    for layer in range(1, layers + 1):
+        for name in ("query", "key", "value", "mixture"):
+            yield from _dense(f"{name}_{layer}", size, size)
+        yield from _dense(f"expand_{layer}", size, 4 * size)
+        yield from _dense(f"contract_{layer}", 4 * size, size)
+        yield from _norm(f"attention_norm_{layer}", size)
+        yield from _norm(f"feed_forward_norm_{layer}", size)
+    yield from _norm("norm", size)
+    yield from _dense("states", size, num_pdfs)
+
+
+def _lstm(name: str, inputs: int, size: int, directions: int = 1) -> Shapes:
+    yield f"{name}/kernel", (directions, inputs, 4 * size)
+    yield f"{name}/recurrent", (directions, size, 4 * size)
+    yield f"{name}/bias", (directions, 4 * size)
+
+
+def _dense(name: str, inputs: int, outputs: int) -> Shapes:
+    yield f"{name}/kernel", (inputs, outputs)
+    yield f"{name}/bias", (outputs,)
+
+
+def _norm(name: str, size: int) -> Shapes:
+    yield f"{name}/scale", (size,)
+    yield f"{name}/bias", (size,)

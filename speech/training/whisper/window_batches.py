@@ -1,0 +1,136 @@
+"""Batches of windows for Whisper, each a function of the seed and its number.
+
+Audio is padded to the shortest of a few windows, not to 30 s.  Recordings are drawn epoch by epoch;
+each, alone or joined with the next ones of its language, waits until its window has a full batch.
+
+    features         [learners, rows, frames, filters] float32
+    paddings         [learners, rows, frames], 1 after the audio
+    prefix           [learners, rows, P] int32: the tokens of start, language and task
+    labels           [learners, rows, U] int32, with `label_paddings`
+    alternatives     [learners, rows, number, U] int32, with `alternative_paddings`, if any
+    step             [learners, rows] int32
+"""
+
+import collections
+import dataclasses
+import math
+from collections.abc import Mapping, Sequence
+
+import numpy as np
+
+from ....core.training.numbered_batches import NumberedBatches
+from ...audio.waveform_batches import pad_rows
+from ...config.whisper import WhisperData
+from ...corpora import alternatives
+from ...corpora.corpus import Utterances
+from ...features.whisper_mel import RATE, window
+from ...text import Vocabulary
+from .written_corpus import MOST_LABELS
+
+Row = list[int]  # the recordings of one window
+_FRAMES = 50  # of the encoder, in a second
+
+
+@dataclasses.dataclass(frozen=True)
+class Examples:
+    """One split, with texts of spelled tokens; see `_data`."""
+
+    utterances: Utterances
+    prefixes: Sequence[tuple[int, ...]]
+    vocabulary: Vocabulary
+    filters: int
+    alternatives: Sequence[Sequence[str]] = ()  # of each recording
+
+    def read(self, rows: Sequence[Row], seconds: float, length: int) -> dict[str, np.ndarray]:
+        """A batch without the axis of learners, padded to so many seconds and labels."""
+        texts, frames = self.utterances.texts, 2 * round(_FRAMES * seconds)
+        sounds = [np.concatenate([self.utterances[x].waveform for x in row]) for row in rows]
+        spoken = np.array([len(sound) * 2 * _FRAMES / RATE for sound in sounds])
+        labels = [self.vocabulary.encode("".join(texts[x] for x in row)) for row in rows]
+        batch = {
+            "features": np.stack([window(sound, frames, self.filters) for sound in sounds]),
+            "paddings": (np.arange(frames) >= spoken[:, None]).astype(np.float32),
+            "prefix": np.array([self.prefixes[row[0]] for row in rows], np.int32),
+        }
+        batch["labels"], batch["label_paddings"] = pad_rows(labels, (len(rows), length), np.int32)
+        if number := max(map(len, self.alternatives), default=0):
+            pieces = ([(texts[x], self.alternatives[x]) for x in row] for row in rows)
+            joined = [alternatives.join(each, "") for each in pieces]
+            batch["alternatives"], batch["alternative_paddings"] = alternatives.encode(
+                joined, self.vocabulary, number=number, length=length
+            )
+        return batch
+
+
+class WindowBatches(NumberedBatches):
+    """Endless batches.
+
+    Raises:
+        ValueError: if no recording fits the longest window.
+    """
+
+    def __init__(self, examples: Examples, data: WhisperData, *, num_learners: int, seed: int):
+        self._examples, self._data, self._learners = examples, data, num_learners
+        self._windows = sorted({round(_FRAMES * x) / _FRAMES for x in data.windows})
+        self._seconds = examples.utterances.seconds
+        self._labels = np.array([len(text) for text in examples.utterances.texts])
+        places = np.searchsorted(self._windows, self._seconds)
+        self.usable = np.flatnonzero(places < len(self._windows)).tolist()
+        if not self.usable:
+            raise ValueError(
+                f"no training recording fits `data.windows`, of up to {self._windows[-1]:g} s."
+            )
+        usual = self._labels.sum() / self._seconds.sum() * (data.join_probability > 0)
+        self._lengths = [
+            min(MOST_LABELS, max([math.ceil(1.3 * usual * x), *self._labels[places == n]]))
+            for n, x in enumerate(self._windows)
+        ]
+        self._random = np.random.default_rng(seed)
+        self._waiting: dict[int, list[Row]] = collections.defaultdict(list)
+        self._planned: list[tuple[int, list[Row]]] = []  # the window and rows of each batch
+
+    def load(self, number: int) -> dict[str, np.ndarray]:
+        """See `NumberedBatches.load`."""
+        place, rows = self._plan(number)
+        batch = self._examples.read(rows, self._windows[place], self._lengths[place])
+        batch["step"] = np.full(len(rows), number, np.int32)
+        return {name: x.reshape(self._learners, -1, *x.shape[1:]) for name, x in batch.items()}
+
+    def count_steps(self, epochs: float) -> int:
+        """The number of batches that hold so many times the recordings."""
+        steps, left = 0, epochs * len(self.usable)
+        while left > 0:
+            steps, left = steps + 1, left - sum(map(len, self._plan(steps)[1]))
+        return steps
+
+    def _plan(self, number: int) -> tuple[int, list[Row]]:
+        while len(self._planned) <= number:
+            by_language: Mapping[tuple[int, ...], list[int]] = collections.defaultdict(list)
+            for index in self._random.permutation(self.usable).tolist():
+                by_language[self._examples.prefixes[index]].append(index)
+            rows = [row for order in by_language.values() for row in self._join(order)]
+            for row in map(rows.__getitem__, self._random.permutation(len(rows))):
+                place = self._place(row)
+                self._waiting[place].append(row)
+                each = round(self._data.batch_seconds / self._windows[place] / self._learners)
+                if len(self._waiting[place]) == max(1, each) * self._learners:
+                    self._planned.append((place, self._waiting.pop(place)))
+        return self._planned[number]
+
+    def _join(self, order: list[int]) -> list[Row]:
+        """Rows of one recording, or of as many as fit a random one of the longer windows."""
+        rows, longer = [], range(len(self._windows) // 2, len(self._windows))
+        while order:
+            rows.append([order.pop()])
+            if self._random.random() < self._data.join_probability:
+                last = self._random.choice(longer)
+                while order and self._place([*rows[-1], order[-1]]) <= last:
+                    rows[-1].append(order.pop())
+        return rows
+
+    def _place(self, row: Row) -> int:
+        """The shortest window that holds its audio and its labels; beyond the last if none does."""
+        seconds, labels = self._seconds[row].sum(), self._labels[row].sum()
+        rooms = enumerate(zip(self._windows, self._lengths, strict=True))
+        fitting = (n for n, room in rooms if seconds <= room[0] and labels <= room[1])
+        return next(fitting, len(self._windows))

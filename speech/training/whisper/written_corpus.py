@@ -1,0 +1,141 @@
+"""Recordings with their texts as written, and those texts as labels.
+
+The regularizers of transducers work on characters of a `Vocabulary`.  So each token of Whisper is
+spelled as a character here, and the vocabulary is that of the tokens that the corpus uses.
+"""
+
+import dataclasses
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from ....core.files.data_folder import default_data_dir
+from ....core.files.table_rules import TableRules
+from ....core.runs import run_folder
+from ...config.whisper import WhisperData
+from ...corpora import corpus, manifest_file, records
+from ...corpora.corpus import Corpus
+from ...features.whisper_mel import RATE
+from ...text import Vocabulary, remove_marks
+from ...whisper.programs import LENGTH
+from ...whisper.tokens import Tokens
+
+MOST_LABELS = LENGTH - 4  # beside the prefix
+_FIRST = 0x10000  # code point of the token 0, beyond the surrogates
+_ATTRIBUTIONS = {
+    "prompts": corpus.ATTRIBUTION,
+    "italian": "Telephone prompts: Asterisk core sounds, Italian, by Carlo Flora, CC BY 3.0",
+}
+
+
+class Written(NamedTuple):
+    """A corpus at 16 kHz with texts as written."""
+
+    corpus: Corpus
+    rows: dict[str, list[records.Row]]  # of each split, as its utterances are ordered
+    languages: dict[str, str | None]  # by the name of a row; None where nothing says it
+
+
+def as_begun(data: WhisperData, folder: Path) -> WhisperData:
+    """The data options with the rules by which the run in a folder, if any, first read its list."""
+    if not (folder / "config.json").exists():
+        return data
+    stored = run_folder.read_config(folder)["data"]
+    rules = TableRules(stored.get("table_rules", TableRules.V0_3))  # that release stored none
+    return dataclasses.replace(data, table_rules=rules)
+
+
+def load(data: WhisperData, tokens: Tokens) -> Written:
+    """Reads and checks a list, and prepares its recordings.
+
+    Raises:
+        ValueError: if a line or recording is unusable, or Whisper lacks a language.
+    """
+    skipped: list[str] = []
+    rows, languages = _read_list(data, tokens, skipped)
+    found = corpus._load(
+        "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,
+        rows,
+        records.Reading(RATE, min_seconds=0.1, max_seconds=30.0, on_error=data.on_error),
+        default_data_dir(),
+        skipped=skipped,
+        attribution=_ATTRIBUTIONS.get(data.corpus, ""),
+    )
+    splits = {split: [row for row in rows if row.split == split] for split in records.SPLITS}
+    for split, listed in splits.items():
+        if len(kept := getattr(found, split)) < len(listed):  # recordings were skipped
+            names = {utterance.name for utterance in kept}
+            splits[split] = [row for row in listed if row.name in names]
+    return Written(found, splits, languages)
+
+
+def spell(text: str, tokens: Tokens) -> str:
+    """The tokens of a text, each as a character; like Whisper's own, it begins with a space."""
+    return "".join(chr(_FIRST + token) for token in tokens.encode(f" {text.strip()}"))
+
+
+def token_table(vocabulary: Vocabulary, tokens: Tokens) -> np.ndarray:
+    """The token of each label; padding, the label 0, is the end of the text."""
+    return np.array([tokens.end, *(ord(x) - _FIRST for x in vocabulary.characters)], np.int32)
+
+
+def as_labels(
+    found: Corpus, alternatives: Mapping[str, Iterable[str]], tokens: Tokens
+) -> tuple[Corpus, dict[str, list[str]]]:
+    """The corpus and n-best lists with spelled tokens in place of their texts."""
+    others = {name: [spell(x, tokens) for x in texts if x] for name, texts in alternatives.items()}
+    train, dev = (
+        dataclasses.replace(split, texts=tuple(spell(text, tokens) for text in split.texts))
+        for split in (found.train, found.dev)
+    )
+    vocabulary = Vocabulary.of([*train.texts, *dev.texts, *map("".join, others.values())])
+    return dataclasses.replace(found, train=train, dev=dev, vocabulary=vocabulary), others
+
+
+def _read_list(
+    data: WhisperData, tokens: Tokens, skipped: list[str]
+) -> tuple[list[records.Row], dict[str, str | None]]:
+    default = _find_language(data.language, tokens, "`data.language`")
+    if data.corpus == "prompts":
+        rows = corpus.prompt_rows()
+        return rows, {row.name: "en" for row in rows}
+    columns, rows, languages = {}, [], {}
+    for row in manifest_file.read(
+        corpus.PROMPTS / "italian.tsv" if data.corpus == "italian" else data.corpus,
+        language="any",
+        split_seed=0,
+        skipped=skipped if data.on_error == "skip" else None,
+        split_by="speakers",
+        written=columns,
+        rules=data.table_rules,
+    ):
+        text = " ".join(remove_marks(columns[row.name]["text"]).split())
+        try:
+            named = _find_language(columns[row.name].get("language"), tokens, row.source)
+            if (length := len(spell(text, tokens))) > MOST_LABELS:
+                raise ValueError(
+                    f"{row.source}: `text` has {length} tokens, and Whisper takes {MOST_LABELS}; "
+                    "split the recording by the columns `start` and `end`."
+                )
+        except ValueError as error:
+            if data.on_error == "raise":
+                raise
+            skipped.append(str(error))
+            continue
+        rows.append(row._replace(text=text))
+        languages[row.name] = named or default
+    if not any(row.split == "train" for row in rows):
+        raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
+    return rows, languages
+
+
+def _find_language(written: object, tokens: Tokens, source: str) -> str | None:
+    """Whisper's code of a language that a list or an option names; None if it is open."""
+    if written in (None, ""):
+        return None if tokens.languages else "en"
+    try:
+        return tokens.find_language(str(written))
+    except ValueError as error:
+        raise ValueError(f"{source}: {error}") from None

@@ -1,0 +1,28 @@
+"""The kernels stay within their arrays; GOSSAMER_FUZZ and its seed are as in tests/fuzz_test.py."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from gossamer.core.kernels import library
+
+FOLDER = Path(library.__file__).parent
+SOURCES = [FOLDER / name for name in ("products.cpp", "numbers.cpp", "lstm.cpp", "attention.cpp")]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("c++") is None, reason="no C++ compiler is there")
+def test_random_shapes_under_sanitizers(tmp_path):
+    best = next(name for name in library.SETS if library.load("plain").runs(name.encode()))
+    options = ["-std=c++17", "-w", "-pthread", "-fno-strict-aliasing", f"-I{FOLDER}"]
+    options += ["-fsanitize=address,undefined", "-fno-sanitize-recover=all"]
+    options += ["-march=native", f"-D{best.upper()}"]
+    driver, program = Path(__file__).with_name("fuzz.cpp"), tmp_path / "fuzz"
+    subprocess.run(["c++", *options, driver, *SOURCES, "-o", program], check=True)
+    seed, number = os.environ.get("GOSSAMER_FUZZ_SEED", "0"), os.environ.get("GOSSAMER_FUZZ", "200")
+    without_leaks = {"ASAN_OPTIONS": "detect_leaks=0"}  # which needs the rights of a debugger
+    run = subprocess.run([program, seed, number], capture_output=True, text=True, env=without_leaks)
+    assert (run.returncode, run.stderr) == (0, "")

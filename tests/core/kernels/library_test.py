@@ -1,0 +1,205 @@
+"""Machine code against sums of whole numbers in NumPy, on this processor and on emulated ones."""
+
+import ctypes
+import itertools
+import shutil
+import struct
+import subprocess
+from pathlib import Path
+
+import numpy as np
+import pytest
+from ml_dtypes import bfloat16
+from scipy.linalg import hadamard
+
+from gossamer.core.kernels import library
+from gossamer.speech.runtime.array_products import Site, State, Weight
+
+SOURCES = [
+    Path(library.__file__).with_name(name)
+    for name in ("products.cpp", "numbers.cpp", "attention.cpp")
+]
+EMULATED = {"VNNI": "immintrin.h", "AVX512": "immintrin.h", "AVX2": "immintrin.h"}
+EMULATED |= {"DOTPROD": "arm_neon.h"}
+HEADERS = {"immintrin.h": "x86/avx512.h", "arm_neon.h": "arm/neon.h"}
+MISSING = """
+#undef _mm512_madd_epi16
+#define _mm512_madd_epi16 add_pairs
+#define FIRST(a) simde_mm512_castsi512_si256(a)
+#define SECOND(a) simde_mm512_extracti64x4_epi64(a, 1)
+static simde__m512i add_pairs(simde__m512i a, simde__m512i b) {
+  return simde_mm512_inserti64x4(
+      simde_mm512_castsi256_si512(simde_mm256_madd_epi16(FIRST(a), FIRST(b))),
+      simde_mm256_madd_epi16(SECOND(a), SECOND(b)), 1);
+}
+#undef _mm512_dpwssd_epi32
+#define _mm512_dpwssd_epi32(sums, a, b) simde_mm512_add_epi32(sums, add_pairs(a, b))
+"""  # in SIMDe 0.7
+
+needs_library = pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
+
+
+def draw(seed, low, high, *shape):
+    return np.random.default_rng(seed).integers(low, high, shape, endpoint=True)
+
+
+def check_attention(kernels):
+    """One head, by both paths and in both types; tolerances as in the tests of `attend`."""
+    random = np.random.default_rng(0)
+    for queries, (dtype, error) in itertools.product(
+        (3, 70), ((np.float32, 1e-5), (bfloat16, 5e-3))
+    ):
+        query, found = random.normal(size=(2, queries, 64)).astype(np.float32)
+        key, value = random.normal(size=(2, 150, 64)).astype(dtype)
+        visible = random.random((queries, 150)) < 0.7
+        arrays = (x.ctypes.data for x in (query, key, value, visible, found))
+        sizes = 1, queries, 150, 1, 64, queries
+        kernels.attend(struct.pack("5P6i2?6x", *arrays, *sizes, False, dtype == bfloat16), None)
+        weights = np.exp(query @ key.astype(float).T / 8) * visible
+        np.testing.assert_allclose(
+            found, weights @ value.astype(float) / weights.sum(1)[:, None], atol=error
+        )
+
+
+def check(products, monkeypatch):
+    """Sizes that fill no block, and the largest codes."""
+    monkeypatch.setattr(library, "load", lambda: products)
+    for bits in (4, 8):
+        most = 2 ** (bits - 1) - 1
+        for rows, inputs, outputs, low, high in (
+            (1, 5, 3, -7, 7),
+            (9, 130, 100, -8, 7),
+            (3, 1281, 33, -128, 127),
+            (17, 66, 32, 0, 255),
+            (2, 700, 1, -200, 55),
+        ):
+            x, w = draw(0, low, high, rows, inputs), draw(1, -most - 1, most, inputs, outputs)
+            x[0], x[-1], w[:, 0], w[:, -1] = high, low, most, -most - 1
+            expected = (x @ w).astype(np.float32)  # rounded once
+            np.testing.assert_array_equal(library.multiply(x, library.pack(w, bits)), expected)
+        for rows, inputs, outputs, groups in (
+            (1, 36, 3, 1),
+            (2, 7, 40, 1),
+            (23, 192, 49, 3),
+            (5, 200, 17, 5),
+            (600, 448, 165, 1),  # in parts, and by threads
+        ):
+            check_numbers(bits, rows, inputs, outputs, groups)
+    check_steps(products)
+
+
+def by_row(x):
+    """Codes of 8 bits and their scales."""
+    scale = np.abs(x).max(1, keepdims=True) * np.float32(1 / 127)
+    return np.rint(x * (1 / scale)).astype(int), scale
+
+
+def check_numbers(bits, rows, inputs, outputs, groups):
+    random = np.random.default_rng(0)
+    x = random.normal(size=(rows, inputs)).astype(np.float32)
+    w = draw(1, -(2 ** (bits - 1)), 2 ** (bits - 1) - 1, inputs, outputs)
+    scale = random.uniform(1, 2, (groups, outputs)).astype(np.float32) / 2**bits
+    bias, numbers = random.normal(size=outputs), w * np.repeat(scale, inputs // groups, axis=0)
+    for rounds, seen in ((True, np.multiply(*by_row(x))), (False, x)):
+        found = library.project(x, library.pack(w, bits), scale, bias, rounds=rounds)
+        # Sums of up to 448 terms near one, each rounded to 2^-24 of some 30.
+        np.testing.assert_allclose(found, seen @ numbers + bias, atol=5e-5)
+
+
+def check_steps(products):
+    """Smoothed and rotated rows, and rows of codes, times codes with steps: exactly."""
+    codes, steps = draw(0, -8, 7, 96, 64), draw(1, -15, 15, 3, 64)
+    codes[:, 0], steps[:, 0] = -8, 15
+    whole, lines = codes * np.repeat(steps, 32, axis=0), library.pack(codes, 4).lines
+    steps = np.ascontiguousarray(steps.reshape(3, 2, 32).swapaxes(0, 1), np.int8)
+    weight = library._Weight(lines.ctypes.data, steps.ctypes.data, None, None, 4, 96, 64, 96)
+    smoothing = np.float32(2.0 ** draw(2, -1, 1, 96))
+    for rows in (1, 19):
+        x, y = np.float32(draw(3, -128, 127, rows, 96)), np.empty((rows, 64), np.float32)
+        x[0] = -128
+        rounded, scale = by_row(
+            np.float32((x * smoothing).reshape(-1, 32) @ hadamard(32)).reshape(x.shape)
+        )
+        for kind, expected in (
+            (library.ROUNDED_INPUTS, np.float32(rounded @ whole) * scale),
+            (library.CODE_INPUTS, x @ whole),
+            (library.FLOAT_INPUTS, x @ whole),
+        ):
+            inputs = library._Inputs(x.ctypes.data, smoothing.ctypes.data, rows, kind, 32)
+            products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
+            np.testing.assert_array_equal(y, expected)
+
+
+@needs_library
+@pytest.mark.parametrize("name", library.SETS)
+def test_products_are_exact(name, monkeypatch):
+    plain, products = library.load("plain"), library.load(name)
+    if products is None or not plain.runs(name.encode()):
+        pytest.skip("for another processor")
+    check(products, monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", EMULATED)
+def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
+    """By SIMDe, where it is installed (libsimde-dev)."""
+    compiler = shutil.which("c++")
+    if compiler is None or not Path("/usr/include/simde").exists():
+        pytest.skip("needs a C++ compiler and SIMDe")
+    header = EMULATED[name]
+    (tmp_path / header).write_text(
+        f"#define SIMDE_ENABLE_NATIVE_ALIASES\n#include <simde/{HEADERS[header]}>\n"
+        + MISSING * (name in ("AVX512", "VNNI"))
+    )
+    target = tmp_path / "products.so"
+    options = ["-std=c++17", "-O1", "-w", "-shared", "-fPIC", f"-I{tmp_path}", f"-D{name}"]
+    subprocess.run([compiler, *options, *SOURCES, "-o", target], check=True)
+    check(ctypes.CDLL(str(target)), monkeypatch)
+    check_attention(ctypes.CDLL(str(target)))
+
+
+@needs_library
+def test_a_recursion_is_that_of_numpy(monkeypatch):
+    codes = draw(0, -7, 7, 24, 96)
+    scale = np.random.default_rng(1).uniform(0.02, 0.05, 96).astype(np.float32)
+    z = np.random.default_rng(2).normal(size=(30, 3, 96)).astype(np.float32)
+    state = State(*np.random.default_rng(3).uniform(-1, 1, (2, 3, 24)).astype(np.float32))
+    site = Site(np.float32(1 / 7), -7, 7)
+    expected, last = Weight(codes * scale).recur(z, site, state)
+    packed, options = library.pack(codes, 4), {"site": (7.0, -7.0, 7.0)}
+    found, *ours = library.run_lstm(z, packed, *state, scale=scale * site.scale, **options)
+    np.testing.assert_allclose(found, expected, atol=2e-6)
+    np.testing.assert_allclose(ours, last, atol=2e-6)
+
+    found, *ours = library.run_lstm(z, codes * scale, *state)
+    monkeypatch.setattr(library, "load", lambda: None)
+    expected, last = Weight(codes * scale).recur(z, None, state)
+    np.testing.assert_allclose(found, expected, atol=2e-6)
+    np.testing.assert_allclose(ours, last, atol=2e-6)
+
+
+def test_layout_of_four_bits():
+    """Two outputs in a byte, 16 apart; four inputs of an output side by side; codes plus eight."""
+    codes = np.zeros((5, 17), int)
+    codes[1, 0], codes[1, 16], codes[4, 2] = 3, -8, 7
+    (block,) = library.pack(codes, 4).lines
+    assert block.shape == (2, 64)
+    assert (block[0, 1], block[1, 8]) == (11 | 0 << 4, 15 | 8 << 4)
+    assert np.sum(block != 0x88) == 2
+
+
+@needs_library
+def test_no_pointer_is_passed_of_what_does_not_fit():
+    weight, x, scale = library.pack(draw(0, -7, 7, 24, 5), 4), np.ones((2, 24)), np.ones((2, 5))
+    for arguments, name in (
+        ((x[:, 1:], weight, scale), "x"),
+        ((x, weight, scale[:, 1:]), "scale"),
+        ((x, weight, np.ones((4, 5))), "scale"),
+        ((x, weight, scale, np.ones(4)), "bias"),
+        ((x, weight._replace(shape=(24, 50)), scale), "weight.lines"),
+        ((x, weight._replace(lines=np.int32(weight.lines)), scale), "weight"),
+    ):
+        with pytest.raises(ValueError, match=f"`{name}` must"):
+            library.project(*arguments)
+    with pytest.raises(ValueError, match="`hidden` must have the shape"):
+        library.run_lstm(np.ones((3, 2, 16)), np.ones((4, 16)), np.ones((1, 4)), np.ones((2, 4)))

@@ -1,0 +1,87 @@
+"""The cache of quantized weights; a stand-in quantizes, since only the bookkeeping is tested."""
+
+import concurrent.futures
+import shutil
+import tempfile
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from gossamer.core.files import caching
+from gossamer.speech.hub.whisper_files import open_checkpoint
+from gossamer.speech.whisper import quantized_weights
+
+from . import miniatures
+
+
+@pytest.fixture
+def quantizer(tmp_path, monkeypatch):
+    """Notes the names of the models that it quantizes, and waits for `may_end` each time."""
+    state = SimpleNamespace(names=[], has_begun=threading.Event(), may_end=threading.Event())
+    state.may_end.set()
+
+    def quantize(checkpoint, *_, **__):
+        state.names.append(checkpoint.name)
+        state.has_begun.set()
+        state.may_end.wait()
+        return SimpleNamespace(params="packed", save=lambda path: path.write_bytes(bytes(1000)))
+
+    def load_pretrained(path, _function):
+        if not path.exists():
+            raise ValueError("missing")
+        return SimpleNamespace(params="packed")
+
+    monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path / "cache")
+    monkeypatch.setattr(quantized_weights, "_quantize", quantize)
+    monkeypatch.setattr(quantized_weights, "load_pretrained", load_pretrained)
+    return state
+
+
+def load(folder):
+    return quantized_weights.load(open_checkpoint(folder), None, 4)
+
+
+def test_a_copy_shares_the_entry_and_another_quantizer_does_not(
+    quantizer, miniature, tmp_path, monkeypatch
+):
+    load(miniature)
+    load(shutil.copytree(miniature, tmp_path / "copy"))
+    assert len(quantizer.names) == 1
+    monkeypatch.setattr(caching, "digest_sources", lambda _: "of another version")
+    load(miniature)
+    assert len(quantizer.names) == 2
+
+
+def test_of_two_first_calls_one_works_and_the_other_waits(quantizer, miniature, monkeypatch):
+    quantizer.may_end.clear()
+    monkeypatch.setattr(caching, "show", lambda *_, **__: quantizer.may_end.set())  # "Waiting ..."
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        first = pool.submit(load, miniature)
+        quantizer.has_begun.wait()
+        second = pool.submit(load, miniature)
+        try:
+            assert [second.result(timeout=60), first.result()] == ["packed", "packed"]
+        finally:
+            quantizer.may_end.set()
+    assert len(quantizer.names) == 1
+
+
+def test_the_model_that_was_unused_for_longest_makes_room(quantizer, tmp_path, monkeypatch):
+    monkeypatch.setenv("GOSSAMER_CACHE_GB", "2.9e-6")  # two models
+    a, b, c = (miniatures.write(tmp_path / str(size), hidden=size) for size in (8, 16, 24))
+    for folder in (a, b, a, c, a, b):
+        load(folder)
+    assert quantizer.names == [str(folder) for folder in (a, b, c, b)]
+
+
+def test_a_folder_that_cannot_be_written_is_refused_before_the_work(
+    quantizer, miniature, monkeypatch
+):
+    def refuse(**_):
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr(tempfile, "TemporaryFile", refuse)  # root may write anywhere
+    with pytest.raises(PermissionError, match="cache/whisper/"):
+        load(miniature)
+    assert not quantizer.names
