@@ -1,9 +1,5 @@
-"""Explanations as highlighted terminal output and as an HTML page.
+"""Explanations as highlighted terminal output and as an HTML page."""
 
-The template is `explanation.html` beside this file.  All external text passes `html.escape`.
-"""
-
-import html
 import itertools
 import os
 from collections.abc import Sequence
@@ -17,6 +13,10 @@ from .prediction import Explanation
 
 CONTEXT = 3  # further spans of a training text to show
 UNREAD = "Words that are struck out exceed the maximum input length: the model does not see them."
+_SCORE = (
+    "The score of a training text is how much more the test span, with all other words hidden, "
+    "speaks for the class after a small step of training on the text, "
+)
 _BY_VARIANTS = (
     "over the length of that step (averaged over parameters near the final ones). The span that is "
     "marked in it is the one that speaks most for the text's own class and that the model ties "
@@ -25,6 +25,10 @@ _BY_VARIANTS = (
 _BY_INDEX = (
     "over the length of that step; both are measured under the curvature of the training loss, "
     "from sketches of gradients. The span that is marked in it has the largest part of that score."
+)
+_FIRST_ORDER = (
+    "Scores are first-order estimates for one training step, not the effect of retraining without "
+    "a text: `docs/experiments/language.md` measures how far the two agree."
 )
 
 
@@ -58,11 +62,10 @@ def show(explanation: Explanation, console) -> None:
         console.print(Text(f"\n{title}", style="bold"))
         if not evidence:
             console.print("  none")
-        for each in evidence:
-            head = f"  {each.score:+9.3g}  {classes[each.text.label]:<12} "
-            console.print(Text(head) + line(each.text.text, each.span, each.read, style))
-    evidence = explanation.supporting + explanation.opposing
-    if any(each.read is not None for each in (explanation, *evidence)):
+        for item in evidence:
+            head = f"  {item.score:+9.3g}  {classes[item.text.label]:<12} "
+            console.print(Text(head) + line(item.text.text, item.span, item.read, style))
+    if _has_unread_words(explanation):
         console.print(f"\n{UNREAD}")
 
 
@@ -82,83 +85,115 @@ def write_page(
 def render_page(
     explanation: Explanation, *, command: str, corpus: str, indexed: bool = False
 ) -> str:
-    """The page as text, with the command that made it; `indexed` if an `Explainer` did."""
-    evidence = explanation.supporting + explanation.opposing
-    strongest = max([abs(each.score) for each in evidence], default=1.0)
+    """The page of an explanation as text.
+
+    Args:
+        explanation: what the page shows.
+        command: the command line that made it, for the footer.
+        corpus: the name of the training texts.
+        indexed: whether the scores come from the index of an `Explainer`; the page says how they
+            were computed.
+    """
+    text, span, probabilities = explanation.text, explanation.span, explanation.probabilities
     label = explanation.classes[explanation.label]
-    words = explanation.text[explanation.span.start : explanation.span.end]
-    best = int(explanation.probabilities.argmax())
-    return page.fill(
-        Path(__file__).with_name("explanation.html"),
-        label=html.escape(label),
-        text=_mark(explanation.text, explanation.span, explanation.read, "test"),
-        verdict=(
-            f"The model says <strong>{html.escape(explanation.classes[best])}</strong> with "
-            f"{100 * explanation.probabilities[best]:.1f}%. What speaks for "
-            f"<strong>{html.escape(label)}</strong> most is "
-            f"<q>{html.escape(words)}</q>: without it the logit changes by "
-            f"{_signed(-explanation.span.score)}."
+    best = int(probabilities.argmax())
+    verdict = page.markup(
+        "The model says <strong>{}</strong> with {}. What speaks for <strong>{}</strong> most is "
+        "<q>{}</q>: without it the logit changes by {}.",
+        explanation.classes[best],
+        f"{100 * probabilities[best]:.1f}%",
+        label,
+        text[span.start : span.end],
+        _signed(-span.score),
+    )
+    likeliest = {
+        explanation.classes[number]: f"{100 * probabilities[number]:.1f}%"
+        for number in probabilities.argsort()[::-1][:6]
+    }
+    supporting = page.section(
+        "Supporting",
+        page.lead(f"Training on these texts makes the marked words speak for {label}."),
+        _cards(explanation.supporting, explanation, "for"),
+    )
+    opposing = page.section(
+        "Opposing",
+        page.lead("Training on these texts works against it."),
+        _cards(explanation.opposing, explanation, "against"),
+    )
+    importances = [
+        (text[words.start : words.end], _signed(words.score))
+        for words in explanation.importances[:8]
+    ]
+    notes = [
+        _SCORE + (_BY_INDEX if indexed else _BY_VARIANTS),
+        page.markup(
+            "All {:,} training texts of <q>{}</q> were scored; the spans of the strongest were "
+            "then examined. Bars compare the scores of texts on this page.",
+            len(explanation.scores),
+            corpus,
         ),
-        probabilities=_probabilities(explanation),
-        importances=_importances(explanation),
-        supporting=_cards(explanation.supporting, explanation, strongest, "for"),
-        opposing=_cards(explanation.opposing, explanation, strongest, "against"),
-        unread=f"<li>{UNREAD}</li>"
-        if any(each.read is not None for each in (explanation, *evidence))
-        else "",
-        method=_BY_INDEX if indexed else _BY_VARIANTS,
-        total=f"{len(explanation.scores):,}",
-        corpus=html.escape(corpus),
-        command=html.escape(command),
+    ]
+    if _has_unread_words(explanation):
+        notes.append(UNREAD)
+    return page.render(
+        page.markup('<div class="sides">{}{}</div>', supporting, opposing),
+        page.section(
+            "The words of the text",
+            page.lead(
+                f"What the logit of {label} loses when a span is hidden, largest changes first."
+            ),
+            page.table(["span", "importance"], importances),
+        ),
+        page.section("How to read this", page.bullets([*notes, page.with_code(_FIRST_ORDER)])),
+        title=f"Why {label}",
+        topic=f"why {label}?",
+        heading=_mark(text, span, explanation.read, "test"),
+        verdict=verdict,
+        overview=page.facts(likeliest),
+        footer=page.command_line(command),
+        style=Path(__file__).with_name("page.css"),
     )
 
 
-def _probabilities(explanation: Explanation) -> str:
-    order = explanation.probabilities.argsort()[::-1]
-    return page.definitions(
-        {
-            html.escape(
-                explanation.classes[number]
-            ): f"{100 * explanation.probabilities[number]:.1f}%"
-            for number in order[:6]
-        }
-    )
+def _has_unread_words(explanation: Explanation) -> bool:
+    """Whether the explained text, or a training text shown with it, was truncated."""
+    shown = (explanation, *explanation.supporting, *explanation.opposing)
+    return any(item.read is not None for item in shown)
 
 
-def _importances(explanation: Explanation) -> str:
-    rows = []
-    for each in explanation.importances[:8]:
-        words = html.escape(explanation.text[each.start : each.end])
-        rows.append(f"<tr><td>{words}</td><td>{_signed(each.score)}</td></tr>")
-    return "".join(rows)
-
-
-def _cards(
-    evidence: Sequence[Evidence], explanation: Explanation, strongest: float, side: str
-) -> str:
+def _cards(evidence: Sequence[Evidence], explanation: Explanation, side: str) -> page.Content:
+    """A card for each training text; `side`, "for" or "against", is its CSS class."""
     if not evidence:
-        return '<p class="lead">None.</p>'
+        return page.lead("None.")
+    strongest = max(abs(item.score) for item in explanation.supporting + explanation.opposing)
     cards, words = [], split_words(explanation.text)
-    for each in evidence:
-        share = round(100 * abs(each.score) / strongest)
-        same = " &middot; word for word the same" if split_words(each.text.text) == words else ""
-        others = ", ".join(
-            f"<q>{html.escape(each.text.text[span.start : span.end])}</q> {_signed(span.score)}"
-            for span in _apart(each)
+    for item in evidence:
+        text = item.text.text
+        remarks = [_signed(item.score)]
+        if split_words(text) == words:
+            remarks.append(" · word for word the same")
+        remarks.append(f" · marked span {_signed(item.span.score)}")
+        for rank, span in enumerate(_further_spans(item)):
+            remarks.append(", " if rank else " · also ")
+            remarks.append(
+                page.markup("<q>{}</q> {}", text[span.start : span.end], _signed(span.score))
+            )
+        card = page.markup(
+            '<article class="{}"><p class="text">{}</p>'
+            '<div class="bar"><span style="width:{}%"></span></div>'
+            '<p class="why"><span class="label">{}</span> {}</p></article>',
+            side,
+            _mark(text, item.span, item.read, side),
+            round(100 * abs(item.score) / strongest),
+            explanation.classes[item.text.label],
+            remarks,
         )
-        cards.append(
-            f'<article class="{side}"><p class="text">'
-            f"{_mark(each.text.text, each.span, each.read, side)}</p>"
-            f'<div class="bar"><span style="width:{share}%"></span></div><p class="why">'
-            f'<span class="label">{html.escape(explanation.classes[each.text.label])}</span> '
-            f"{_signed(each.score)}{same} &middot; marked span {_signed(each.span.score)}"
-            f"{' &middot; also ' + others if others else ''}</p></article>"
-        )
-    return "".join(cards)
+        cards.append(card)
+    return cards
 
 
-def _apart(evidence: Evidence) -> list[Scored]:
-    """The next spans of a training text that matter and overlap none before them."""
+def _further_spans(evidence: Evidence) -> list[Scored]:
+    """Up to `CONTEXT` more spans of a training text that have a score and do not overlap."""
     kept = [evidence.span]
     for span in evidence.spans:
         if span.score and all(span.end <= other.start or span.start >= other.end for other in kept):
@@ -168,17 +203,15 @@ def _apart(evidence: Evidence) -> list[Scored]:
     return kept[1:]
 
 
-def _mark(text: str, span: Scored, read: int | None, side: str) -> str:
+def _mark(text: str, span: Scored, read: int | None, side: str) -> page.Markup:
     """A text with its span marked, and its truncated end struck out."""
     read = len(text) if read is None else read
     ends = (0, span.start, span.end, read, len(text))
-    before, inside, after, rest = (
-        html.escape(text[start:end]) for start, end in itertools.pairwise(ends)
-    )
-    unread = f"<s>{rest}</s>" if rest else ""
-    return f'{before}<mark class="{side}">{inside}</mark>{after}{unread}'
+    before, inside, after, rest = (text[start:end] for start, end in itertools.pairwise(ends))
+    unread = page.markup("<s>{}</s>", rest) if rest else ""
+    return page.markup('{}<mark class="{}">{}</mark>{}{}', before, side, inside, after, unread)
 
 
 def _signed(value: float) -> str:
-    """A signed number, as text for HTML."""
-    return f"{value:+.3g}".replace("-", "&minus;")
+    """A number to three digits, with a plus or a typographic minus."""
+    return f"{value:+.3g}".replace("-", "\N{MINUS SIGN}")

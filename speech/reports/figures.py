@@ -182,15 +182,15 @@ def draw_diagnostics(log: Sequence[Mapping[str, Any]]) -> str:
     """Draws the diagnostics in the lines of `metrics.jsonl` as `<svg>`; "" if there are none."""
 
     def plot(series, panel) -> None:
-        for color, (label, found) in zip((_FIRST, _SECOND), series.items(), strict=False):
-            panel.plot(*found, color=color, linewidth=1.4, label=label)
+        for color, (label, points) in zip((_FIRST, _SECOND), series.items(), strict=False):
+            panel.plot(*points, color=color, linewidth=1.4, label=label)
         if len(series) > 1:
             panel.legend(loc="upper right")
 
     panels = []
     for title, names in _DIAGNOSTICS:
         series = {label: read_series(log, name) for name, label in names.items()}
-        series = {label: found for label, found in series.items() if len(found[0])}
+        series = {label: points for label, points in series.items() if len(points[0])}
         if series:
             panels.append(_Panel(title, 1.3, partial(plot, series)))
     return _draw("diagnostics", "Diagnostics of the learners over training steps", panels)

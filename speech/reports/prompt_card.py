@@ -7,7 +7,6 @@ that none overlap. Beneath, reference and hypothesis are aligned word by word; e
 color, a symbol, strike-through or underline, and text for screen readers.
 """
 
-import html
 import io
 import math
 from collections.abc import Sequence
@@ -40,19 +39,26 @@ def render_prompt(prompt: summary.PromptResult, before: str | None = None) -> st
     errors, words = summary.count_errors(columns)
     rate = f", word error rate {summary.format_percent(errors / words)}" if words else ""
     seconds = len(prompt.log_mel) / _FRAMES_PER_SECOND
-    name = html.escape(prompt.name)
     if before is None:
         texts = _render_alignment(columns, "recognized")
     else:
         earlier = word_error.align(prompt.reference, before)
-        texts = _render_alignment(earlier, "before") + _render_alignment(columns, "after")
-    return (
-        f'<article class="card prompt" data-seconds="{seconds:.2f}"><div class="prompt-head">'
-        f"<h3>{name}</h3><p><strong>{summary.describe_errors(columns)}</strong>{rate}</p></div>"
-        f"{_render_spectrogram(prompt, seconds)}"
-        f'<audio controls preload="metadata" aria-label="Recording {name}" '
-        f'src="{page.to_url(_encode_wav(prompt), "audio/wav")}"></audio>'
-        f"{texts}</article>"
+        texts = [_render_alignment(earlier, "before"), _render_alignment(columns, "after")]
+    head = page.markup(
+        '<div class="prompt-head"><h3>{}</h3><p><strong>{}</strong>{}</p></div>',
+        prompt.name,
+        summary.describe_errors(columns),
+        rate,
+    )
+    player = page.markup(
+        '<audio controls preload="metadata" aria-label="Recording {}" src="{}"></audio>',
+        prompt.name,
+        page.to_url(_encode_wav(prompt), "audio/wav"),
+    )
+    return page.markup(
+        '<article class="card prompt" data-seconds="{:.2f}">{}</article>',
+        seconds,
+        [head, _render_spectrogram(prompt, seconds), player, texts],
     )
 
 
@@ -82,7 +88,8 @@ def place_words(
     return placed
 
 
-def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> str:
+def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> page.Markup:
+    """The spectrogram, with the words above it and the characters and a time axis beneath."""
     light, dark = (
         page.to_url(figures.draw_spectrogram(prompt.log_mel, dark=dark)) for dark in (False, True)
     )
@@ -95,7 +102,7 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> str:
 
     names = "".join(
         f'<span style="left:min({percent(time)},calc(100% - {len(word) + 1}ch));'
-        f'bottom:{lane * _LANE_PIXELS}px">{html.escape(word)}</span>'
+        f'bottom:{lane * _LANE_PIXELS}px">{page.escape(word)}</span>'
         for word, time, lane in words
     )
     stems = "".join(
@@ -104,17 +111,17 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> str:
     )
     lines = "".join(f'<i style="left:{percent(time)}"></i>' for _, time, _ in words)
     ticks = "".join(
-        f'<i style="left:{percent(time)}" title="{html.escape(label)} at {time:.2f} s"></i>'
+        f'<i style="left:{percent(time)}" title="{page.escape(label)} at {time:.2f} s"></i>'
         for label, time in prompt.labels
     )
     spacing = next(step for step in (0.5, 1.0, 2.0, 5.0, 10.0, math.inf) if seconds / step <= 20)
     marks = np.arange(0.0, seconds - 0.1, spacing) if math.isfinite(spacing) else [0.0]
     axis = "".join(f'<span style="left:{percent(mark)}">{mark:g} s</span>' for mark in marks)
-    told = ", ".join(f"{word} at {time:.2f} seconds" for word, time, _ in words) or "none"
-    label = html.escape(
-        f"Log-mel spectrogram of {prompt.name}, {seconds:.1f} seconds. Emitted words: {told}."
+    spoken = ", ".join(f"{word} at {time:.2f} seconds" for word, time, _ in words) or "none"
+    label = page.escape(
+        f"Log-mel spectrogram of {prompt.name}, {seconds:.1f} seconds. Emitted words: {spoken}."
     )
-    return (
+    return page.Markup(
         f'<div class="track" tabindex="0" role="group" aria-label="Spectrogram">'
         f'<div class="canvas" role="img" aria-label="{label}" style="min-width:{width:.0f}px">'
         f'<div class="words" style="height:{num_lanes * _LANE_PIXELS}px">{names}{stems}</div>'
@@ -126,29 +133,34 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> str:
     )
 
 
-def _render_alignment(columns: Sequence[word_error.Column], title: str) -> str:
+def _render_alignment(columns: Sequence[word_error.Column], title: str) -> page.Markup:
+    """Reference over hypothesis, word by word; `title` names the row of the hypothesis."""
     items = []
     for reference, hypothesis in columns:
         kind = summary.classify(reference, hypothesis)
         above = _render_word("ref", reference, kind if kind == "D" else "")
         below = _render_word("hyp", hypothesis, kind)
-        items.append(f"<li>{above}{below}</li>")
-    return (
-        f'<ol class="alignment"><li class="row-names"><span>reference</span><span>{title}</span>'
-        f"</li>{''.join(items)}</ol>"
+        items.append(page.markup("<li>{}{}</li>", above, below))
+    return page.markup(
+        '<ol class="alignment"><li class="row-names"><span>reference</span><span>{}</span></li>{}'
+        "</ol>",
+        title,
+        items,
     )
 
 
-def _render_word(row: str, word: str | None, kind: str) -> str:
+def _render_word(row: str, word: str | None, kind: str) -> page.Markup:
     """A word with the mark of its kind of error, if any, or the gap in place of one."""
     if word is None:
-        return '<span class="gap"><span class="unseen">nothing</span></span>'
+        return page.Markup('<span class="gap"><span class="unseen">nothing</span></span>')
     if not kind:
-        return f'<span class="{row}">{html.escape(word)}</span>'
-    style, sign, spoken = ERROR_MARKS[kind]
-    return (
-        f'<span class="{row} mark {style}"><b aria-hidden="true">{sign}</b>'
-        f'<span class="unseen">{spoken}: </span>{html.escape(word)}</span>'
+        return page.markup('<span class="{}">{}</span>', row, word)
+    return page.markup(
+        '<span class="{} mark {}"><b aria-hidden="true">{}</b><span class="unseen">{}: </span>{}'
+        "</span>",
+        row,
+        *ERROR_MARKS[kind],
+        word,
     )
 
 

@@ -1,15 +1,13 @@
 """The HTML report of a training run.
 
 Style, script, figures and audio are embedded, so the file can be mailed or kept with a paper. The
-page adapts to light or dark mode and to the screen width. The functions here fill the template
-`report.html`. All external text (transcripts, names, configuration) passes through `html.escape`.
+page adapts to light or dark mode and to the screen width.
 """
 
-import html
 import itertools
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +21,23 @@ RATES = {
     "learning_rate": "The learning rate.",
     "effective_learning_rate": "The effective one is how far the mean moves along the gradient.",
 }
+_RUN_AGAIN = """The command writes a run folder with this page, the metrics and the checkpoints. The
+guide is in the folder docs of the repository."""
+# While a recording plays, a line moves over its spectrogram, which scrolls along.
+_MOVE_PLAYHEADS = """
+for (const card of document.querySelectorAll(".prompt")) {
+  const audio = card.querySelector("audio"), head = card.querySelector(".playhead");
+  const track = card.querySelector(".track"), canvas = card.querySelector(".canvas");
+  const draw = () => {
+    const part = audio.currentTime / Number(card.dataset.seconds);
+    head.style.left = 100 * part + "%";
+    track.scrollLeft = part * canvas.offsetWidth - track.clientWidth / 2;
+    head.style.opacity = audio.currentTime > 0 && !audio.ended ? 1 : 0;
+    if (!audio.paused) requestAnimationFrame(draw);
+  };
+  for (const event of ["play", "seeked", "ended"]) audio.addEventListener(event, draw);
+}
+"""
 
 
 def write_report(
@@ -41,7 +56,7 @@ def write_report(
         log: Lines of `metrics.jsonl`: mappings with `step` and any of `loss`, `validation/loss`,
             `validation/wer`, `consensus_distance`, `learning_rate`, `effective_learning_rate` and
             diagnostics of the learners; other keys are ignored.
-        remarks: On the run and its prompts.
+        remarks: What the loss means, and what an adaptation changed.
     """
     text = render_report(run, prompts, log, remarks)
     path = Path(path)
@@ -56,29 +71,32 @@ def render_report(
     remarks: summary.Remarks = summary.NO_REMARKS,
 ) -> str:
     """Renders the page that `write_report` writes; see there for the arguments."""
-    config = json.dumps(run.config, indent=2, default=str, ensure_ascii=False)
-    return page.fill(
-        Path(__file__).with_name("report.html"),
-        title=html.escape(run.title),
-        verdict=html.escape(summary.state_verdict(run, remarks.change)),
-        interval=_render_interval(run),
-        tiles=_render_tiles(run),
-        corpus=html.escape(run.corpus),
-        rows=_render_rows(summary.list_facts(run, remarks.change)),
-        curves=_render_curves(log, remarks.loss),
-        prompts=_render_prompts(prompts, remarks.before),
-        command=html.escape(run.command),
-        config=html.escape(config),
-        versions=_render_rows(list(run.versions.items())),
-        attribution=f"<p>{html.escape(run.attribution)}</p>\n" if run.attribution else "",
+    return page.render(
+        page.section(
+            "Result",
+            page.lead(f"Corpus: {run.corpus}. Intervals are 95% bootstrap intervals over prompts."),
+            _render_columns("Result, model and run", summary.list_facts(run, remarks.change)),
+        ),
+        _render_curves(log, remarks.loss),
+        _render_prompts(prompts, remarks.before),
+        _render_recipe(run),
+        title=run.title,
+        topic="speech",
+        heading=run.title,
+        verdict=summary.state_verdict(run, remarks.change),
+        overview=[_render_interval(run), _render_tiles(run)],
+        footer=page.markup("<p>{}</p>", run.attribution) if run.attribution else "",
+        style=Path(__file__).with_name("report.css"),
+        script=_MOVE_PLAYHEADS,
     )
 
 
-def _render_interval(run: summary.RunSummary) -> str:
+def _render_interval(run: summary.RunSummary) -> page.Markup:
+    """A bar from 0 to 100% (or more) on which the word error rate and its interval are marked."""
     errors = run.errors
     scale = max(1.0, errors.high)
     low, rate, high = (100.0 * value / scale for value in (errors.low, errors.rate, errors.high))
-    return (
+    return page.Markup(
         '<figure class="interval"><div class="rail" aria-hidden="true">'
         f'<span class="range" style="left:{low:.2f}%;width:{high - low:.2f}%"></span>'
         f'<span class="rate" style="left:{rate:.2f}%"></span></div>'
@@ -87,7 +105,8 @@ def _render_interval(run: summary.RunSummary) -> str:
     )
 
 
-def _render_tiles(run: summary.RunSummary) -> str:
+def _render_tiles(run: summary.RunSummary) -> page.Markup:
+    """Error rates, size and speed in large figures, each with a note beneath."""
     errors = run.errors
     interval = f"{summary.format_percent(errors.low)} to {summary.format_percent(errors.high)}"
     bits = 8.0 * run.num_bytes / max(run.num_parameters, 1)
@@ -110,25 +129,31 @@ def _render_tiles(run: summary.RunSummary) -> str:
     if (before := run.errors_before) is not None:
         interval = f"{summary.format_percent(before.low)} to {summary.format_percent(before.high)}"
         tiles.insert(0, ("Before adaptation", summary.format_percent(before.rate), interval))
-    cells = "".join(
-        f"<div><dt>{label}</dt><dd>{value}<small>{note}</small></dd></div>"
-        for label, value, note in tiles
+    return page.facts(
+        {label: page.markup("{}<small>{}</small>", value, note) for label, value, note in tiles}
     )
-    return f'<dl class="tiles">{cells}</dl>'
 
 
-def _render_rows(facts: Sequence[tuple[str, str]]) -> str:
-    return "\n".join(
-        f'<tr><th scope="row">{html.escape(label)}</th><td>{html.escape(str(value))}</td></tr>'
+def _render_columns(caption: str, facts: Iterable[tuple[str, object]]) -> page.Markup:
+    """Labels and values in columns side by side; only screen readers show the `caption`."""
+    rows = [
+        page.markup('<tr><th scope="row">{}</th><td>{}</td></tr>\n', label, str(value))
         for label, value in facts
+    ]
+    return page.markup(
+        '<div class="columns"><table><caption class="unseen">{}</caption><tbody>\n{}</tbody>'
+        "</table></div>",
+        caption,
+        rows,
     )
 
 
 def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
+    """The section with the curves of `log`, or "" if it has none; `loss` says what the loss is."""
     captions = (
         (
             figures.draw_loss(log),
-            html.escape(loss or "The training loss includes its auxiliary parts.")
+            (loss or "The training loss includes its auxiliary parts.")
             + " It is drawn as logged, faint, and as its running mean."
             + (VALIDATED if any("validation/wer" in line for line in log) else ""),
         ),
@@ -141,34 +166,56 @@ def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
             "Training diagnostics, explained in docs/landscape.md and docs/compression.md.",
         ),
     )
-    cards = "".join(
-        f'<figure class="card">{figure}<figcaption>{caption}</figcaption></figure>'
-        for figure, caption in captions
-        if figure
-    )
+    cards = [
+        page.markup(
+            '<figure class="card">{}<figcaption>{}</figcaption></figure>', page.Markup(svg), caption
+        )
+        for svg, caption in captions
+        if svg
+    ]
     if not cards:
         return ""
-    return (
-        '<section aria-labelledby="training"><h2 id="training">Training</h2>'
-        '<p class="lead">From the metrics logged during training.</p>'
-        f'<div class="figures">{cards}</div></section>'
+    return page.section(
+        "Training",
+        page.lead("From the metrics logged during training."),
+        page.markup('<div class="figures">{}</div>', cards),
     )
 
 
 def _render_prompts(prompts: Sequence[summary.PromptResult], before: Sequence[str]) -> str:
+    """The section that plays the prompts, or ""; `before` are their hypotheses before adapting."""
     if not prompts:
         return ""
-    which = ", first those whose transcript changed" if before else ""
+    order = ", first those whose transcript changed" if before else ""
     cards = itertools.starmap(prompt_card.render_prompt, itertools.zip_longest(prompts, before))
-    legend = "".join(
-        f'<li><span class="mark {style}"><b>{sign}</b>{name}</span></li>'
-        for style, sign, name in prompt_card.ERROR_MARKS.values()
+    legend = [
+        page.markup('<li><span class="mark {}"><b>{}</b>{}</span></li>', *mark)
+        for mark in prompt_card.ERROR_MARKS.values()
+    ]
+    return page.section(
+        "Listen and compare",
+        page.lead(
+            f"Held-out recordings, drawn at random{order}. Each vertical line is a word, each tick "
+            "a character, at the moment the recognizer emitted it; mel bands rise from low to high "
+            "pitch."
+        ),
+        page.markup('<ul class="legend" aria-label="Marks of errors">{}</ul>', legend),
+        page.markup('<div class="prompts">{}</div>', cards),
     )
-    return (
-        '<section aria-labelledby="prompts"><h2 id="prompts">Listen and compare</h2>'
-        f'<p class="lead">Held-out recordings, drawn at random{which}. Each vertical line is a '
-        "word, each tick a character, at the moment the recognizer emitted it; mel bands rise from "
-        "low to high pitch.</p>"
-        f'<ul class="legend" aria-label="Marks of errors">{legend}</ul>'
-        f'<div class="prompts">{"".join(cards)}</div></section>'
+
+
+def _render_recipe(run: summary.RunSummary) -> page.Markup:
+    """The section with the command, configuration and versions that repeat the run."""
+    return page.section(
+        "Run it again",
+        page.lead(_RUN_AGAIN),
+        page.markup(
+            '<pre class="command" tabindex="0" aria-label="Command line"><code>{}</code></pre>\n'
+            "<details><summary>Configuration</summary>\n"
+            '<pre tabindex="0" aria-label="Configuration"><code>{}</code></pre></details>\n'
+            "<details><summary>Versions</summary>\n{}</details>",
+            run.command,
+            json.dumps(run.config, indent=2, default=str, ensure_ascii=False),
+            _render_columns("Versions", run.versions.items()),
+        ),
     )

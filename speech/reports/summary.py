@@ -91,8 +91,8 @@ def count_errors(columns: Sequence[word_error.Column]) -> tuple[int, int]:
 def describe_errors(columns: Sequence[word_error.Column]) -> str:
     """Describes an alignment's error count and word count."""
     errors, words = count_errors(columns)
-    found = {0: "no error", 1: "1 error"}.get(errors, f"{errors} errors")
-    return f"{found} in {words} {'word' if words == 1 else 'words'}"
+    count = {0: "no error", 1: "1 error"}.get(errors, f"{errors} errors")
+    return f"{count} in {words} {'word' if words == 1 else 'words'}"
 
 
 def format_percent(rate: float) -> str:
@@ -138,7 +138,7 @@ def _judge(difference: word_error.Difference) -> str:
 
 
 def _format_change(difference: word_error.Difference) -> str:
-    change, low, high = (f"{100 * x:+.1f}" for x in difference)
+    change, low, high = (f"{100 * rate:+.1f}" for rate in difference)
     return f"{change} points ({low} to {high})"
 
 
@@ -189,7 +189,7 @@ def print_summary(
         summary: The run.
         prompts: Any number of prompts with their hypotheses.
         console: Where to print; None prints to the standard output.
-        remarks: On the run and its prompts.
+        remarks: What the loss means, and what an adaptation changed.
     """
     console = console or Console()
     table = Table(title=Text(visible(summary.title)), show_header=False, title_justify="left")

@@ -57,8 +57,9 @@ def draw(fit: PhotocurrentFit) -> "Figure":
 
     figure = Figure(figsize=(10.5, 8.2), layout="constrained")
     panels = figure.subplot_mosaic("abc\nddd")
-    left = fit.current - fit.fitted
-    noise = np.maximum(np.nanstd(left, axis=1, keepdims=True), np.finfo(float).tiny)
+    residual = fit.current - fit.fitted
+    noise = np.maximum(np.nanstd(residual, axis=1, keepdims=True), np.finfo(float).tiny)
+    # Each spectrum is scaled to its own height, but no less than five times its noise.
     base = fit.fitted[:, :1]
     height = np.maximum(np.ptp(fit.fitted, axis=1, keepdims=True), 5 * noise)
     height = np.copysign(height, fit.fitted.mean(axis=1, keepdims=True) - base)
@@ -67,7 +68,13 @@ def draw(fit: PhotocurrentFit) -> "Figure":
     _draw_map(panels["a"], fit, measured, "Measured, each spectrum to its height", **bright)
     _draw_map(panels["b"], fit, fitted, "Fitted", **bright)
     image = _draw_map(
-        panels["c"], fit, left / noise, "Residual over its scatter", cmap="RdBu_r", vmin=-4, vmax=4
+        panels["c"],
+        fit,
+        residual / noise,
+        "Residual over its scatter",
+        cmap="RdBu_r",
+        vmin=-4,
+        vmax=4,
     )
     figure.colorbar(image, ax=panels["c"], pad=0.02, aspect=28)
     panels["a"].set_ylabel("Photon energy (eV)")
@@ -81,12 +88,14 @@ def draw(fit: PhotocurrentFit) -> "Figure":
 
 
 def _value(fit: PhotocurrentFit, name: str) -> float:
+    """A parameter of the fit or of its material."""
     return float(getattr(fit if name in fit._fields else fit.material, name))
 
 
 def _draw_map(
     panel: Any, fit: PhotocurrentFit, values: np.ndarray, title: str, **colors: Any
 ) -> Any:
+    """Draws `values` over bias and photon energy, with the field above; returns the mesh."""
     image = panel.pcolormesh(
         fit.bias, fit.photon_energy / 1000, values.T, shading="nearest", rasterized=True, **colors
     )
@@ -94,8 +103,8 @@ def _draw_map(
     functions = (lambda bias: slope * (bias - zero), lambda field: field / slope + zero)
     above = panel.secondary_xaxis("top", functions=functions)
     above.set_xlabel("Field (V/\u03bcm)", fontsize=9)
-    for each in (panel, above):
-        each.tick_params(labelsize=9)
+    for axes in (panel, above):
+        axes.tick_params(labelsize=9)
     panel.set_title(title, color=INK, fontsize=10)
     panel.set_xlabel("Bias (V)")
     return image

@@ -1,9 +1,5 @@
-"""The figure and the HTML page of an exciton in a magnetic field.
+"""The figure and the HTML page of an exciton in a magnetic field."""
 
-The frame of the page is `magnetic_report.html` beside this file.
-"""
-
-import html
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,6 +15,16 @@ from .study import Study
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
+_LEVELS = """The field is perpendicular to the layer. Weakly bound states shift with B² first and
+follow the Landau levels of free pairs in high fields."""
+_FAN = "Fan of levels of both polarizations, and radii, against magnetic field"
+_STATES = """Energies from the band gap in meV, root mean square radii in nm, strengths over that of
+1s without a field. The coefficient holds in weak fields. All fields are in `levels.csv`."""
+_MODEL = """One conduction and one valence band of effective mass, Rytova-Keldysh attraction. All
+states have the same g factor."""
+_SIGMA_PLUS = page.Markup("&sigma;<sup>+</sup>")
+_SIGMA_MINUS = page.Markup("&sigma;<sup>&minus;</sup>")
+
 
 def write_report(
     study: Study, folder: str | os.PathLike[str], command: str, vector: str | None = None
@@ -33,20 +39,20 @@ def write_report(
 def draw_fan(study: Study) -> "Figure":
     """Levels of both polarizations over the field, and radii.
 
-    States without a moment stand on the left with the Landau levels of free pairs, 1s below; those
-    that turn on the right.
+    On the left are the s states, with the Landau levels of free pairs, and 1s below them. On the
+    right are the states with angular momentum, and below them the radii of all.
     """
     figure, grid = make_panels((9.5, 6.8), 2, 2, height_ratios=(2.4, 1), sharex=True)
     fields, axes = study.axes.field(study.fields), study.axes
     marker = "o" if len(fields) == 1 else ""  # a line needs two
-    quantum = 2 * BOHR_MAGNETON * study.fields / float(study.material.reduced_mass)
+    cyclotron_energy = 2 * BOHR_MAGNETON * study.fields / float(study.material.reduced_mass)
     excited = [name for name in study.levels if name.endswith("s") and name != "1s"]
-    turning = [name for name in study.levels if name[-1] in "+-"]
+    rotating = [name for name in study.levels if name[-1] in "+-"]
     for number in range(len(excited) + 1):
         label = "Landau levels of free pairs" if number == 0 else None
-        landau = axes.energy((number + 0.5) * quantum)
+        landau = axes.energy((number + 0.5) * cyclotron_energy)
         grid[0, 0].plot(fields, landau, ":", color=GRAY, linewidth=1, marker=marker, label=label)
-    for panel, names in ((grid[0, 0], excited), (grid[0, 1], turning), (grid[1, 0], ["1s"])):
+    for panel, names in ((grid[0, 0], excited), (grid[0, 1], rotating), (grid[1, 0], ["1s"])):
         for name in names:
             level = study.levels[name]
             for color, energy, label in (
@@ -98,47 +104,55 @@ def render_page(study: Study, image: bytes, command: str) -> str:
         "g factor": f"{study.options['g_factor']:g}",
         "2p+ above 2p- without a field": f"{study.options['p_splitting']:g} meV",
     }
-    return page.fill(
-        Path(__file__).with_name("magnetic_report.html"),
-        title=html.escape(study.material.name or "Exciton"),
-        verdict=_tell(study),
-        material=page.definitions(rows),
-        fan=page.to_url(image),
-        last=f"{study.axes.field(study.fields[-1]):g} {study.axes.field_unit}",
-        levels=_table(study),
-        notes="".join(f"<li>{html.escape(note)}</li>" for note in study.notes),
-        command=html.escape(command),
+    name = study.material.name or "Exciton"
+    strongest = f"{study.axes.field(study.fields[-1]):g} {study.axes.field_unit}"
+    return page.render(
+        page.section("Levels", page.lead(_LEVELS), page.image(image, _FAN)),
+        page.section("States", page.lead(page.with_code(_STATES)), _table(study, strongest)),
+        page.section("Notes", page.bullets([*study.notes, _MODEL])),
+        title=f"{name} in a magnetic field",
+        topic="exciton in a magnetic field",
+        heading=name,
+        verdict=_verdict(study, strongest),
+        overview=page.facts(rows),
+        footer=page.command_line(command),
     )
 
 
-def _tell(study: Study) -> str:
+def _verdict(study: Study, strongest: str) -> page.Markup:
+    """The radius, shift and Zeeman splitting of 1s; `strongest` is the last field with its unit."""
     ground, free = study.levels["1s"], study.field_free["1s"]
-    last = f"{study.axes.field(study.fields[-1]):g} {study.axes.field_unit}"
-    shift = float(ground.energy[-1] - free.energy)
-    apart = float(ground.sigma_plus[-1] - ground.sigma_minus[-1])
-    return (
-        f"1s has a radius of <strong>{float(free.radius):.2f} nm</strong> and shifts by "
-        f"<strong>{study.coefficient('1s'):.3g} &mu;eV/T&sup2;</strong>, "
-        f"{shift:.2f} meV at {last}, where its line of &sigma;<sup>+</sup> is {apart:+.2f} meV "
-        f"from that of &sigma;<sup>&minus;</sup>."
+    return page.markup(
+        "1s has a radius of <strong>{:.2f} nm</strong> and shifts by <strong>{:.3g} &mu;eV/T&sup2;"
+        "</strong>, {:.2f} meV at {}, where its line of {} is {:+.2f} meV from that of {}.",
+        float(free.radius),
+        float(study.coefficient("1s")),
+        float(ground.energy[-1] - free.energy),
+        strongest,
+        _SIGMA_PLUS,
+        float(ground.sigma_plus[-1] - ground.sigma_minus[-1]),
+        _SIGMA_MINUS,
     )
 
 
-def _table(study: Study) -> str:
-    """Each state without a field and at the largest one."""
-    lines = []
+def _table(study: Study, strongest: str) -> page.Markup:
+    """Each state without a field and at the last one, which `strongest` gives with its unit."""
+    rows = []
     for name, level in study.levels.items():
         free = study.field_free[name]
-        numbers = [
-            f"{float(free.energy):.2f}",
-            f"{float(free.radius):.2f}",
+        row = [
+            name,
+            f"{free.energy:.2f}",
+            f"{free.radius:.2f}",
             f"{study.coefficient(name):.3g}",
-            f"{float(level.energy[-1] - free.energy):+.2f}",
-            f"{float(level.sigma_plus[-1]):.2f}",
-            f"{float(level.sigma_minus[-1]):.2f}",
-            f"{float(level.radius[-1]):.2f}",
-            f"{float(level.oscillator_strength[-1]):.3f}",
+            f"{level.energy[-1] - free.energy:+.2f}",
+            f"{level.sigma_plus[-1]:.2f}",
+            f"{level.sigma_minus[-1]:.2f}",
+            f"{level.radius[-1]:.2f}",
+            f"{level.oscillator_strength[-1]:.3f}",
         ]
-        cells = "".join(f"<td>{number}</td>" for number in numbers)
-        lines.append(f"<tr><th scope='row'>{name}</th>{cells}</tr>")
-    return "\n".join(lines)
+        rows.append(row)
+    without_field = ["energy", "radius", "\u03bceV/T²"]
+    in_field = ["shift", _SIGMA_PLUS, _SIGMA_MINUS, "radius", "strength"]
+    groups = {"without a field": len(without_field), f"at {strongest}": len(in_field)}
+    return page.table(["", *without_field, *in_field], rows, groups)

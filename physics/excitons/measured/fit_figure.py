@@ -1,6 +1,5 @@
 """What is shown of a fit: its figure, the table of its lines, and the page that holds both."""
 
-import html
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -23,11 +22,19 @@ _PARAMETERS = {
     "reduced_mass": ("Reduced mass", " electron masses"),
     "p_shift": ("Shift of p states", " meV"),
 }
+_NOTES = "What was assumed, and what is in doubt. Errors take the kept parameters as exact."
+_FIGURE = """The material is fitted to the lines marked in orange. In a spectrum, lines named in
+black are set aside, and those with a question mark have no name."""
+_LINES = "As in `lines.csv`, which can be edited and fitted again."
 
 
 def tabulate_lines(study: Study, aside: Sequence[Line]) -> list[list[str]]:
     """All lines under a header; those that the material was not fitted to have no state."""
-    peaks = {(each.field, x.energy): x for each, found in study.spectra for x in found.peaks}
+    peaks = {
+        (spectrum.field, peak.energy): peak
+        for spectrum, peak_fit in study.spectra
+        for peak in peak_fit.peaks
+    }
     remarks = {(line.field, line.photon_energy): line.state for line in aside}
     rows = [["state", "energy (meV)", "error (meV)", "field (V/um)", "computed (meV)"]]
     rows[0] += ["half width (meV)", "remark"] * bool(peaks)
@@ -55,25 +62,33 @@ def write_page(
     values = {}
     for name, (title, unit) in _PARAMETERS.items():
         value, error = study.describe(name)
-        is_fitted = value and name in study.fit.errors
-        values[title] = (
-            f"{value} &plusmn; {error}{unit}" if is_fitted else f"{value}{unit}, {error}"
-        )
-        values[title] = values[title] if value else error
+        if not value:
+            values[title] = error  # which says in words why there is no value
+        elif name in study.fit.errors:
+            values[title] = f"{value} ± {error}{unit}"
+        else:
+            values[title] = f"{value}{unit}, {error}"
     header, *rows = tabulate_lines(study, aside)
     states = ", ".join(dict.fromkeys(line.state for line in study.lines))
-    text = page.fill(
-        Path(__file__).with_name("fit_report.html"),
-        title=html.escape(Path(source).name),
-        material=html.escape(study.start.name or "the initial material"),
-        gap=values["Band gap"],
-        states=html.escape(states),
-        parameters=page.definitions(values),
-        notes="".join(f"<li>{html.escape(note)}</li>" for note in study.notes) or "<li>None.</li>",
-        figure=page.to_url(figure.read_bytes()),
-        header="".join(f"<th>{cell}</th>" for cell in header),
-        lines="\n".join(f"<tr><td>{'</td><td>'.join(map(html.escape, x))}</td></tr>" for x in rows),
-        command=html.escape(command),
+    verdict = page.markup(
+        "From {}, starting at {}: a band gap of <strong>{}</strong>.",
+        states,
+        study.start.name or "the initial material",
+        values["Band gap"],
+    )
+    description = "The measurement with the fit over it, and their difference"
+    text = page.render(
+        page.section("Notes", page.lead(_NOTES), page.bullets(study.notes or ["None."])),
+        page.section(
+            "Measurement and fit", page.lead(_FIGURE), page.image(figure.read_bytes(), description)
+        ),
+        page.section("Lines", page.lead(page.with_code(_LINES)), page.table(header, rows)),
+        title=f"Fit of {Path(source).name}",
+        topic="exciton fitted to a measurement",
+        heading=Path(source).name,
+        verdict=verdict,
+        overview=page.facts(values),
+        footer=page.command_line(command),
     )
     whole_file.write_text(figure.with_suffix(".html"), text)
     return figure.with_suffix(".html")
@@ -111,20 +126,22 @@ def draw_spectra(study: Study, aside: Sequence[Line]) -> "Figure":
 def _draw_window(
     study: Study, aside: Sequence[Line], window: tuple[float, float], top: Any, bottom: Any
 ) -> None:
+    """Draws spectra and fits between two energies on `top`, and their residuals on `bottom`."""
     shift = 0.0
-    for number, (spectrum, found) in enumerate(study.spectra):
+    for number, (spectrum, peak_fit) in enumerate(study.spectra):
         inside = (window[0] < spectrum.photon_energy) & (spectrum.photon_energy < window[1])
         if not inside.any():
             continue
         energy, values = spectrum.photon_energy[inside], spectrum.values[inside]
-        computed, hidden = found.computed[inside], "_" * bool(number)
+        computed = peak_fit.computed[inside]
+        hidden = "_" if number else ""  # the legend leaves out labels with an underscore in front
         top.plot(energy, values + shift, ".", color=GRAY, markersize=3, label=f"{hidden}measured")
         top.plot(energy, computed + shift, color=COOL, label=f"{hidden}fitted")
         bottom.plot(energy, values - computed, color=COOL, linewidth=0.8)
         if len(study.spectra) > 1:
             top.annotate(f"{spectrum.field:g} V/$\\mu$m", (energy[0], computed[0] + shift))
         names = {line.photon_energy: line for line in (*study.lines, *aside)}
-        for peak in found.peaks:
+        for peak in peak_fit.peaks:
             if energy[0] <= peak.energy <= energy[-1]:
                 line = names.get(peak.energy)
                 color = GRAY if line is None else WARM if line in study.lines else INK
@@ -146,11 +163,11 @@ def draw_lines(study: Study) -> "Figure":
     fields = {line.field for line in lines}
     states = [*dict.fromkeys(line.state for line in lines)]
     for state in states:
-        chosen = [at for at, line in enumerate(lines) if line.state == state]
-        chosen.sort(key=lambda at: lines[at].field)
-        place = [lines[at].field if len(fields) > 1 else states.index(state) for at in chosen]
-        energy = np.array([lines[at].photon_energy for at in chosen])
-        error = [lines[at].error for at in chosen]
+        chosen = [i for i, line in enumerate(lines) if line.state == state]
+        chosen.sort(key=lambda i: lines[i].field)
+        place = [lines[i].field if len(fields) > 1 else states.index(state) for i in chosen]
+        energy = np.array([lines[i].photon_energy for i in chosen])
+        error = [lines[i].error for i in chosen]
         top.errorbar(place, energy, error, fmt="o", color=INK, markersize=4)
         top.plot(place, energy + residuals[chosen], "_-", color=WARM, markersize=16)
         top.annotate(state, (place[-1], energy[-1]), (12, 0), textcoords="offset points")

@@ -1,10 +1,5 @@
-"""The tables, figures and page of a transition.
+"""The tables, figures and page of a transition."""
 
-The frame of the page is `transition_report.html` beside this file.  Whatever comes from outside
-passes through `html.escape`.
-"""
-
-import html
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -39,15 +34,18 @@ amount that falls as one over the number of spins."""
 MAGNONS = """Linear spin waves of the classical ground state, one band for each spin of the magnetic
 cell, {length}. The lowest energy on the path is {gap:.3g} meV. All numbers are in
 <code>magnons.csv</code>."""
+_HAMILTONIAN = "As it was simulated. Each pair with its whole matrix is in `couplings.csv`."
+_MODEL = """Classical spins in periodic blocks. Errors are statistical; larger blocks (`--sites`)
+may still move the temperature."""
 
 
 def tell(scan: Scan) -> str:
     """The temperature with as many digits as its error allows."""
-    found = scan.transition
+    transition = scan.transition
     if scan.kind in ("none", "unknown"):
         return "0 K" if scan.kind == "none" else "not found"
-    digits = max(0, 1 - int(np.floor(np.log10(found.error)))) if found.error > 0 else 1
-    return f"{found.temperature:.{digits}f} +- {found.error:.{digits}f} K"
+    digits = max(0, 1 - int(np.floor(np.log10(transition.error)))) if transition.error > 0 else 1
+    return f"{transition.temperature:.{digits}f} +- {transition.error:.{digits}f} K"
 
 
 def write_report(
@@ -66,10 +64,9 @@ def write_report(
     sections = []
 
     def add(name: str, heading: str, lead: str, figure: "Figure") -> None:
-        image = page.to_url(page.write_figure(figure, folder / name))
+        png = page.write_figure(figure, folder / name)
         sections.append(
-            f'<section>\n<h2>{heading}</h2>\n<p class="lead">{lead}</p>\n'
-            f'<figure><img src="{image}" alt="{heading}"></figure>\n</section>'
+            page.section(heading, page.lead(page.Markup(lead)), page.image(png, heading))
         )
 
     if scan.values:
@@ -85,20 +82,25 @@ def write_report(
         lead = MAGNONS.format(length=length, gap=round(bands.energies.min(), 3))
         add("magnons", "Magnons", lead, draw_bands(bands))
     heading = "Crossover" if scan.kind == "crossover" else "Transition"
-    kind = f", {scan.kind}" * (scan.kind not in ("crossover", "none", "unknown"))
-    reason = html.escape(scan.reason[0].upper() + scan.reason[1:])
-    number = tell(scan).replace("+-", "±")
-    path = folder / "transition.html"
-    text = page.fill(
-        Path(__file__).with_name("transition_report.html"),
-        title=html.escape(title),
-        verdict=f"{heading}: <strong>{number}</strong>{kind}. {_code(reason)}.",
-        facts=page.definitions({name: html.escape(value) for name, value in facts.items()}),
-        sections="\n".join(sections),
-        hamiltonian=html.escape(hamiltonian.describe(crystal)),
-        notes="".join(f"<li>{_code(html.escape(note))}</li>" for note in notes),
-        command=html.escape(command),
+    kind = "" if scan.kind in ("crossover", "none", "unknown") else f", {scan.kind}"
+    reason = page.with_code(scan.reason[0].upper() + scan.reason[1:])
+    temperature = tell(scan).replace("+-", "±")
+    text = page.render(
+        sections,
+        page.section(
+            "Hamiltonian",
+            page.lead(page.with_code(_HAMILTONIAN)),
+            page.markup("<pre>{}</pre>", hamiltonian.describe(crystal)),
+        ),
+        page.section("Notes", page.bullets(map(page.with_code, [*notes, _MODEL]))),
+        title=f"{title}, transition",
+        topic="ordering temperature",
+        heading=title,
+        verdict=page.markup("{}: <strong>{}</strong>{}. {}.", heading, temperature, kind, reason),
+        overview=page.facts(facts),
+        footer=page.command_line(command),
     )
+    path = folder / "transition.html"
     whole_file.write_text(path, text)
     return path
 
@@ -147,8 +149,11 @@ def draw_bands(bands: Bands) -> "Figure":
 
 
 def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | None) -> None:
-    found = scan.transition
-    rows = [["temperature_K", "error_K", "kind"], [found.temperature, found.error, scan.kind]]
+    transition = scan.transition
+    rows = [
+        ["temperature_K", "error_K", "kind"],
+        [transition.temperature, transition.error, scan.kind],
+    ]
     whole_file.write_table(folder / "transition.csv", rows)
     whole_file.write_table(folder / "couplings.csv", hamiltonian.list_couplings(crystal))
     if scan.values:
@@ -157,8 +162,10 @@ def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | Non
             unit = "" if name == "magnetization" and crystal.moments is None else unit
             head += [f"{name}{unit}", f"{name}_error{unit}"]
         rows = [head]
-        for place, size in enumerate(found.sizes):
-            columns = [each[name][place] for name in COLUMNS for each in (scan.values, scan.errors)]
+        for place, size in enumerate(transition.sizes):
+            columns = [
+                curves[name][place] for name in COLUMNS for curves in (scan.values, scan.errors)
+            ]
             block = ["x".join(map(str, size)), int(np.prod(size)) * len(crystal.positions)]
             rows += [[*block, *row] for row in np.transpose([scan.temperatures, *columns]).tolist()]
         whole_file.write_table(folder / "curves.csv", rows)
@@ -168,9 +175,3 @@ def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | Non
         numbers = np.column_stack([bands.distances, bands.vectors.round(9) + 0.0, bands.energies])
         rows = [[bands.labels.get(place, ""), *row] for place, row in enumerate(numbers.tolist())]
         whole_file.write_table(folder / "magnons.csv", [head, *rows])
-
-
-def _code(markup: str) -> str:
-    """What stands between backticks as code."""
-    parts = markup.split("`")
-    return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))

@@ -30,3 +30,41 @@ def test_a_figure_within_the_page():
 
 def test_definitions():
     assert page.definitions({"a": "1"}) == "<div><dt>a</dt><dd>1</dd></div>"
+
+
+TEXT = "<x a='{0}'>&\"$title"
+ESCAPED = "&lt;x a=&#x27;{0}&#x27;&gt;&amp;&quot;$title"
+
+
+@pytest.mark.parametrize(
+    ("part", "times"),
+    [
+        (page.markup("<b>{}</b>{}", TEXT, [TEXT, [TEXT]]), 3),
+        (page.section(TEXT, TEXT), 3),  # the heading is also the label
+        (page.lead(TEXT), 1),
+        (page.bullets([TEXT]), 1),
+        (page.facts({TEXT: TEXT}), 2),
+        (page.table([TEXT, TEXT], [[TEXT, TEXT]], {TEXT: 1}), 5),
+        (page.image(b"", TEXT), 1),
+        (page.command_line(TEXT), 1),
+        (page.with_code(f"{TEXT} `{TEXT}`"), 2),
+    ],
+)
+def test_each_part_escapes_text_once(part, times):
+    nested = page.section("Outer", part)
+    assert nested.count(ESCAPED) == times
+    assert "<x" not in nested
+
+
+def test_markup_that_is_joined_with_text_is_text_again():
+    assert page.escape(page.Markup("<b>") + "<i>") == "&lt;b&gt;&lt;i&gt;"
+
+
+def test_a_page_escapes_its_fields_and_allows_only_its_own_script():
+    fields = dict.fromkeys(("title", "topic", "heading", "verdict", "overview", "footer"), TEXT)
+    text = page.render(TEXT, **fields, style=None)
+    assert text.count(ESCAPED) == 7
+    assert "script" not in text
+    text = page.render(**fields, style=None, script="1 < 2")
+    assert "script-src" in text
+    assert "<script>1 < 2</script>" in text

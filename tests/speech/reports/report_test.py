@@ -199,11 +199,13 @@ def test_words_in_a_lane_do_not_overlap():
 
 
 def read_palettes():
-    style = Path(report.__file__).with_name("report.html").read_text(encoding="utf-8")
-    light, dark = (
+    style = report.render_report(make_run(), [], [])
+    blocks = [
         dict(re.findall(r"--([a-z-]+): (#[0-9a-f]{6})", block))
         for block in re.findall(r":root \{(.*?)\}", style, re.DOTALL)
-    )
+    ]
+    shared_light, shared_dark, light, dark = blocks
+    light, dark = shared_light | light, shared_dark | dark
     return {"light": light, "dark": light | dark}
 
 
