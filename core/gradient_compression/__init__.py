@@ -1,7 +1,7 @@
 """Compressed gradients with error feedback: sparse, of low rank, or signs alone.
 
-`scalecom`, `power_sgd` and `error_feedback.error_feedback` come first in an optax chain,
-`compressed_gossip.compressed_mix`, which sends weights, is the last.
+`scalecom` and `error_feedback.error_feedback` come first in an optax chain; the latter takes a
+compressor, such as `power_sgd`. `compressed_gossip.compressed_mix` sends weights, and comes last.
 """
 
 import lazy_loader

@@ -26,16 +26,30 @@ _TINY = 1e-20
 
 
 def power_sgd(seed: int = 0) -> Compressor:
-    """A compressor that keeps the largest rank that reaches the rate, at least 1.
+    """PowerSGD as a compressor for `error_feedback.error_feedback`, which takes the rate.
 
-    An array is the matrix [all other axes, last axis].  Vectors, and matrices for which rank 1 is
-    no smaller than all of them, are sent whole.
+    Unlike `scalecom` it is no optax transform. An array is read as the matrix [all other axes, last
+    axis], and sent at the largest rank that reaches the rate, at least 1. Vectors are sent whole,
+    and so are matrices that are no larger than their factors of rank 1.
+
+    Args:
+        seed: of the random factors Q from which the power iteration starts.
 
     Returns:
-        A compressor; its memory is the list of Q, at first by `seed`, None for arrays sent whole.
+        A compressor. Its memory is the list of the factors Q, with None for arrays sent whole.
+
+    Example:
+        >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
+        >>> optimizer = optax.chain(error_feedback(power_sgd(), 100), optax.sgd(0.1))
     """
 
-    def init(arrays, rates):
+    def init(arrays, rates=None):
+        if rates is None:  # optax calls `init(params)`
+            raise TypeError(
+                "`power_sgd` is a compressor, not an optax transform, and its argument is a seed. "
+                "For a rate of 100, chain `error_feedback(power_sgd(), 100)`, from "
+                "gossamer.core.gradient_compression.error_feedback."
+            )
         key = jax.random.key(seed)
         ranks = [choose_rank(x.shape, rate) for x, rate in zip(arrays, rates, strict=True)]
 

@@ -3,6 +3,7 @@
 import jax
 import jax.numpy as jnp
 import numpy as np
+import optax
 import pytest
 
 from gossamer.core import learners
@@ -108,3 +109,9 @@ def test_devices_send_three_arrays_and_only_their_mean_gradient_matters():
     alone = learners.parallelize(compress, 1)([x.mean(0, keepdims=True) for x in gradients])
     for found, expected in zip(spread(gradients), alone, strict=True):
         np.testing.assert_allclose(np.asarray(found)[:1], expected, atol=1e-6)
+
+
+def test_a_compressor_in_a_chain_names_the_transform_to_use():
+    optimizer = optax.chain(power_sgd(100), optax.sgd(0.1))  # pyright: ignore[reportArgumentType]
+    with pytest.raises(TypeError, match=r"is a seed.*error_feedback\(power_sgd\(\), 100\)"):
+        optimizer.init({"kernel": jnp.zeros((100, 100))})
