@@ -1,7 +1,7 @@
 """gossamer: light models and light training in JAX.
 
-Four-bit networks, gossip averaging and sparse gradients; and in `speech`, `vision`, `language` and
-`physics` the fields that use them.  Each name is imported at its first use.
+`core` has four-bit networks, gossip averaging and compressed gradients; `speech`, `vision`,
+`language` and `physics` are the fields that use them. Each name is imported at its first use.
 """
 
 import sys as _sys

@@ -157,6 +157,12 @@ def learner_sharding(
         devices: JAX devices of the learners, in their order; the default is the first n of
             ``jax.devices()``.
         mesh: see `parallelize`.
+
+    Example:
+        >>> number = jax.device_count()
+        >>> batch = jax.device_put(np.zeros((number, 32, 3)), learner_sharding(number))
+        >>> batch.addressable_shards[0].data.shape  # what one device holds
+        (1, 32, 3)
     """
     if mesh is None and devices is None and not jax.sharding.get_mesh().empty:
         mesh = jax.sharding.get_mesh()
@@ -181,6 +187,10 @@ def replicate(tree: Any, num_learners: int) -> Any:
 
     Returns:
         The pytree with a leading axis [num_learners, ...] on every leaf.
+
+    Example:
+        >>> replicate({"bias": jnp.zeros(3)}, 8)["bias"].shape
+        (8, 3)
     """
 
     def copy(x):
@@ -211,6 +221,10 @@ def average(params: Any) -> Any:
     Returns:
         The pytree without the leading axis; sums run in float32 or better, dtypes are kept.  With
         several processes all of them must call this, and each receives all of it.
+
+    Example:
+        >>> average({"bias": jnp.array([[1.0, 2.0], [3.0, 6.0]])})["bias"].tolist()
+        [2.0, 4.0]
     """
 
     def mean(x):

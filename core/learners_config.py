@@ -27,7 +27,12 @@ Scheme = Literal["none", "scalecom", "local_top_k", "gtop_k", "random_k", "power
 
 @dataclass(frozen=True)
 class LearnersConfig:
-    """Data-parallel learners: their number, algorithm and engine."""
+    """Data-parallel learners: their number, algorithm and engine.
+
+    Example:
+        >>> LearnersConfig(number=8, topology="exponential").build().num_learners
+        8
+    """
 
     number: Annotated[int, tyro.conf.arg(aliases=["--learners"])] = 4
     """Data-parallel learners; each sees its own part of every batch."""
@@ -119,7 +124,12 @@ class LearnersConfig:
 
 @dataclass(frozen=True)
 class CompressionConfig:
-    """What synchronous learners send of their gradients (`core.gradient_compression`)."""
+    """What synchronous learners send of their gradients (`core.gradient_compression`).
+
+    Example:
+        >>> compression = CompressionConfig(scheme="power_sgd", rate=100)
+        >>> compression.check(LearnersConfig(algorithm="ssgd"))
+    """
 
     scheme: Scheme = "none"
     """`scalecom`, `local_top_k`, `gtop_k` and `random_k` send one element of `rate`, `power_sgd`

@@ -1,4 +1,12 @@
+from . import ray_runtime as ray_runtime
+from . import runtime as runtime
+from . import schemes as schemes
+from . import stragglers as stragglers
+from . import traces as traces
 from .simulation import Scheme as Scheme
-from .simulation import init_state as init_state
 from .simulation import replay as replay
 from .simulation import simulate as simulate
+
+# isort: split
+# Kept for programs of earlier releases, outside the reference.
+from .simulation import init_state as init_state

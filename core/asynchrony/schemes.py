@@ -46,9 +46,17 @@ class Setting(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Pairwise:
-    """AD-PSGD: a random neighbor, an average of two, then the gradient of the weights read before.
+    """AD-PSGD, a scheme for `simulate` in which no learner waits for another.
 
-    The exchange overlaps the gradient: an update takes the longer of the two.
+    A learner that has its gradient averages its weights with those of a random neighbor, then
+    applies the gradient. The exchange overlaps the gradient: an update takes the longer of the two.
+
+    Example:
+        >>> from gossamer.core.asynchrony import simulate, stragglers, traces
+        >>> paces = stragglers.straggler(4, 10.0)  # one of four learners is ten times slower
+        >>> trace = simulate(Pairwise(topology.ring(4)), paces, horizon=20.0)
+        >>> traces.summarize(trace).updates.tolist()
+        [2, 20, 20, 20]
     """
 
     topology: Topology  # whose edges are the pairs; `ring` for neighbors, `complete` for anybody
@@ -81,6 +89,13 @@ class Ring:
 
     A round takes the time of two messages, one for each neighbor, and replaces the weights of every
     living learner at its end.
+
+    Example:
+        >>> from gossamer.core.asynchrony import simulate, stragglers, traces
+        >>> paces = stragglers.straggler(4, 10.0)  # one of four learners is ten times slower
+        >>> trace = simulate(Ring(), paces, horizon=20.0, link=stragglers.Link(latency=0.5))
+        >>> traces.summarize(trace).updates.tolist()
+        [2, 20, 20, 20]
     """
 
     randomized: bool = False
@@ -134,6 +149,13 @@ class Synchronous:
 
     Synchronous SGD is ``Synchronous(complete(n), "atc")``: exact for optimizers linear in the
     gradient, since weights are averaged, not gradients.
+
+    Example:
+        >>> from gossamer.core.asynchrony import simulate, stragglers, traces
+        >>> paces = stragglers.straggler(4, 10.0)  # one of four learners is ten times slower
+        >>> trace = simulate(Synchronous(topology.ring(4)), paces, horizon=20.0)
+        >>> traces.summarize(trace).updates.tolist()
+        [2, 2, 2, 2]
     """
 
     topology: Topology  # who averages with whom

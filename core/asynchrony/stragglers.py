@@ -76,7 +76,12 @@ class Pace:
 
 @dataclasses.dataclass(frozen=True)
 class Link:
-    """What a message between two learners costs; all links are alike and carry both directions."""
+    """What a message between two learners costs; all links are alike and carry both directions.
+
+    Example:
+        >>> Link(latency=0.5, bandwidth=1e6).duration(2e6)  # seconds for 2 MB at 1 MB/s
+        2.5
+    """
 
     latency: float = 0.0  # time of an empty message, >= 0
     bandwidth: float = math.inf  # bytes per unit of time, > 0; infinite by default
@@ -93,7 +98,11 @@ class Link:
 
 
 def equal(num_learners: int, *, mean: float = 1.0, variation: float = 0.0) -> tuple[Pace, ...]:
-    """One `Pace` for each learner, all of equal speed with independent jitter."""
+    """One `Pace` for each learner, all of equal speed with independent jitter.
+
+    Example:
+        >>> paces = equal(8, mean=0.2, variation=0.1)  # 0.2 s for a gradient, give or take a tenth
+    """
     return (Pace(mean, variation),) * num_learners
 
 

@@ -173,6 +173,13 @@ def progress(trace: Trace, start: int = 0) -> np.ndarray:
     Returns:
         [num_events] int64: gradients of all learners applied up to the last read of the event's
         learner, that event included; a round counts as those of n learners.
+
+    Example:
+        >>> from gossamer import topology
+        >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> trace = simulate(schemes.Pairwise(topology.ring(2)), stragglers.equal(2), horizon=2.0)
+        >>> progress(trace).tolist()
+        [0, 0, 1, 2]
     """
     total = start
     seen = np.full(trace.num_learners, start, np.int64)
@@ -190,7 +197,7 @@ def progress(trace: Trace, start: int = 0) -> np.ndarray:
 
 
 def summarize(trace: Trace) -> Summary:
-    """Throughput, and staleness by learner.
+    """The throughput of a trace, and each learner's updates and their staleness.
 
     Example:
         >>> summarize(simulate(Pairwise(complete(4)), equal(4), horizon=100.0)).throughput
@@ -213,7 +220,14 @@ def summarize(trace: Trace) -> Summary:
 
 
 def save(path: str | Path, trace: Trace) -> None:
-    """Atomically writes a trace as compressed npz of plain arrays."""
+    """Atomically writes a trace as compressed npz of plain arrays.
+
+    Example:
+        >>> from gossamer import topology
+        >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> trace = simulate(schemes.Pairwise(topology.ring(2)), stragglers.equal(2), horizon=2.0)
+        >>> save("trace.npz", trace)
+    """
     if Path(path).suffix != ".npz":
         raise ValueError(f'`path` must end in ".npz", got {path}.')
     with whole_file.draft(path) as part, part.open("wb") as file:
@@ -221,7 +235,16 @@ def save(path: str | Path, trace: Trace) -> None:
 
 
 def load(path: str | Path) -> Trace:
-    """Reads a trace that `save` wrote."""
+    """Reads a trace that `save` wrote, or one from the folder traces/ of an asynchronous run.
+
+    Example:
+        >>> from gossamer import topology
+        >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> trace = simulate(schemes.Pairwise(topology.ring(2)), stragglers.equal(2), horizon=2.0)
+        >>> save("trace.npz", trace)
+        >>> load("trace.npz").time.tolist()
+        [1.0, 1.0, 2.0, 2.0]
+    """
     with np.load(path) as arrays:
         columns = dict(arrays)
     num_learners = int(columns.pop("num_learners"))

@@ -249,7 +249,17 @@ def delay_by_one(
 
 
 def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Params:
-    """The weights where an optimizer expects the gradient: x(k-1) in form B of `delay_by_one`."""
+    """The weights at which an optimizer expects the gradient to be taken.
+
+    They are `params`, except in form B of `delay_by_one`, which keeps the weights of the previous
+    step in `opt_state`.
+
+    Example:
+        >>> optimizer = delay_by_one(optax.sgd(0.1), 8, form="B")
+        >>> state = optimizer.init(jnp.zeros(2))
+        >>> gradient_params(state, jnp.ones(2)).tolist()  # the weights of the step before
+        [0.0, 0.0]
+    """
     return next((state.previous for state in find(opt_state, DelayState)), params)
 
 
@@ -274,6 +284,11 @@ def consensus_distance(params: optax.Params, axis_name: str = "learner") -> jax.
 
     Returns:
         [] float32 (float64 for float64 parameters), the same on every learner.
+
+    Example:
+        >>> weights = jnp.array([[1.0], [3.0]])  # of two learners, each at 1 from their mean
+        >>> jax.vmap(consensus_distance, axis_name="learner")(weights).tolist()
+        [1.0, 1.0]
     """
 
     def squared_distance(x):

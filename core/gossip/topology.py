@@ -56,7 +56,7 @@ def from_matrix(matrix: np.ndarray) -> Topology:
     """
     matrix = np.asarray(matrix, np.float64)
     matrices = matrix if matrix.ndim == 3 else matrix[None]
-    mixings = tuple(tuple(Exchange(*term) for term in decompose(one)) for one in matrices)
+    mixings = tuple(tuple(Exchange(*term) for term in terms) for terms in map(decompose, matrices))
     return Topology(matrices.shape[-1], mixings)
 
 
@@ -88,10 +88,13 @@ def torus(rows: int, columns: int) -> Topology:
     Args:
         rows: length of one side, at least 1.
         columns: length of the other side, at least 1; as square as possible mixes fastest.
+
+    Example:
+        >>> round(torus(2, 4).spectral_gap(), 3)
+        0.5
     """
-    grid = np.arange(check_positive(rows, "rows") * check_positive(columns, "columns")).reshape(
-        rows, columns
-    )
+    num_learners = check_positive(rows, "rows") * check_positive(columns, "columns")
+    grid = np.arange(num_learners).reshape(rows, columns)
     steps = ((0, 0), (1, 0), (-1, 0), (0, 1), (0, -1))
     return _static(np.roll(grid, step, axis=(0, 1)).ravel() for step in steps)
 
@@ -100,6 +103,10 @@ def hypercube(num_learners: int) -> Topology:
     """The hypercube: learners whose numbers differ in one of m binary digits, weights 1/(m + 1).
 
     The eigenvalues are 1 - 2 d / (m + 1), each of them (m choose d) times, d = 0 ... m.
+
+    Example:
+        >>> hypercube(8).matrix()[0].nonzero()[0].tolist()  # learner 0 and its neighbors
+        [0, 1, 2, 4]
     """
     num_learners = check_positive(num_learners, "num_learners")
     if num_learners & (num_learners - 1):
@@ -112,7 +119,12 @@ def hypercube(num_learners: int) -> Topology:
 
 
 def complete(num_learners: int) -> Topology:
-    """The complete graph: each step replaces all weights by their exact mean, W = 11^T/n."""
+    """The complete graph: each step replaces all weights by their exact mean, W = 11^T/n.
+
+    Example:
+        >>> complete(2).matrix().tolist()
+        [[0.5, 0.5], [0.5, 0.5]]
+    """
     learners = np.arange(check_positive(num_learners, "num_learners"))
     return _static(np.roll(learners, -shift) for shift in range(num_learners))
 
@@ -122,6 +134,10 @@ def star(num_learners: int) -> Topology:
 
     W = I - L/n with the Laplacian L of the star: the eigenvalues are 1, 1 - 1/n (n - 2 times) and
     0.  The center exchanges with one learner after the other, so a step takes n - 1 messages.
+
+    Example:
+        >>> star(4).matrix()[1].tolist()  # the weights of learner 1
+        [0.25, 0.75, 0.0, 0.0]
     """
     swaps = np.tile(np.arange(check_positive(num_learners, "num_learners")), (num_learners, 1))
     leaves = np.arange(num_learners)
@@ -133,6 +149,10 @@ def exponential(num_learners: int) -> Topology:
     """The static exponential graph: itself and the learners 1, 2, 4, ... further, equal weights.
 
     In general its matrix is not symmetric.  The spectral gap is 2/(m + 1) for n = 2^m.
+
+    Example:
+        >>> exponential(8).matrix()[1].nonzero()[0].tolist()  # learner 1 and its sources
+        [1, 2, 3, 5]
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
     return _static(np.roll(learners, -hop) for hop in (0, *_hops(num_learners)))
@@ -146,6 +166,11 @@ def one_peer_exponential(num_learners: int) -> Topology:
 
     Returns:
         A topology of period max(1, ceil(log2 n)).
+
+    Example:
+        >>> graph = one_peer_exponential(8)
+        >>> graph.period, graph.spectral_gap()  # the exact mean after three steps
+        (3, 1.0)
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
     hops = _hops(num_learners) or [0]
@@ -167,10 +192,8 @@ def base_graph(num_learners: int, num_peers: int = 1) -> Topology:
         >>> [base_graph(n).period for n in (4, 5, 6, 7, 8)]
         [2, 5, 4, 5, 3]
     """
-    num_learners, num_peers = (
-        check_positive(num_learners, "num_learners"),
-        check_positive(num_peers, "num_peers"),
-    )
+    num_learners = check_positive(num_learners, "num_learners")
+    num_peers = check_positive(num_peers, "num_peers")
     return from_matrix(build_matrices(num_learners, num_peers))
 
 
@@ -185,6 +208,10 @@ def random_ring(num_learners: int, seed: int, period: int = 16) -> Topology:
         num_learners: number of learners n >= 1.
         seed: seed of the permutations; all processes of one training must use the same.
         period: number of rings in the bank; compile time grows with it.
+
+    Example:
+        >>> random_ring(32, seed=0).spectral_gap() > 10 * ring(32).spectral_gap()
+        True
     """
     generator = np.random.default_rng(seed)
     mixings = []
@@ -206,6 +233,10 @@ def random_matching(num_learners: int, seed: int, period: int = 16) -> Topology:
         num_learners: number of learners n >= 1.
         seed: seed of the matchings; all processes of one training must use the same.
         period: number of matchings in the bank; compile time grows with it.
+
+    Example:
+        >>> sorted(random_matching(4, seed=0).matrix()[0].tolist())  # itself and one peer
+        [0.0, 0.0, 0.5, 0.5]
     """
     generator = np.random.default_rng(seed)
     learners = np.arange(check_positive(num_learners, "num_learners"))

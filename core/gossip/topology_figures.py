@@ -24,6 +24,10 @@ def draw(topology: Topology, max_steps: int = 4) -> "Figure":
     An edge is as wide as its weight; it bears an arrowhead, from sender to receiver, where the
     other direction has not the same weight.  In the matrix, row i holds the weights of what learner
     i receives.
+
+    Example:
+        >>> from gossamer import topology
+        >>> figure = draw(topology.ring(4))  # of matplotlib; `figure.savefig` writes it
     """
     from matplotlib.figure import Figure
 

@@ -3,10 +3,13 @@ from . import error_feedback as error_feedback
 from . import sparsification as sparsification
 from .low_rank import power_sgd as power_sgd
 from .sign import sign_compressor as sign_compressor
-from .sign import signs as signs
 from .sparsification import clt_k as clt_k
 from .sparsification import global_top_k as global_top_k
 from .sparsification import gtop_k as gtop_k
 from .sparsification import local_top_k as local_top_k
 from .sparsification import random_k as random_k
 from .sparsification import scalecom as scalecom
+
+# isort: split
+# Kept for programs of earlier releases, outside the reference.
+from .sign import signs as signs

@@ -47,7 +47,13 @@ class CompressedState(NamedTuple):
 
 
 def few_bits(bits: int = 8) -> Code:
-    """Each array as integers of 2, 3, 4 or 8 bits, scaled by its largest magnitude."""
+    """A code for `compressed_mix`: integers of 2, 3, 4 or 8 bits, with one scale for each array.
+
+    Example:
+        >>> packed, unit = few_bits(4).encode(jnp.arange(8.0))
+        >>> packed.nbytes, float(unit)
+        (4, 1.0)
+    """
     if bits not in integers.BITS:
         raise ValueError(f"`bits` must be one of {integers.BITS}, got {bits}.")
     most = 2 ** (bits - 1) - 1
@@ -65,7 +71,13 @@ def few_bits(bits: int = 8) -> Code:
 
 
 def largest(rate: float, selection: Selection = CHUNKWISE) -> Code:
-    """The largest of every `rate` elements of an array, and where they are."""
+    """A code for `compressed_mix`: the largest of every `rate` elements, with their positions.
+
+    Example:
+        >>> code, change = largest(4), jnp.array([1.0, -5.0, 3.0, 2.0])
+        >>> code.decode(code.encode(change), change).tolist()
+        [0.0, -5.0, 0.0, 0.0]
+    """
 
     def encode(x):
         names = selection.choose(x, rate)

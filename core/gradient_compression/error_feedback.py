@@ -12,7 +12,7 @@ Momentum, Adam and clipping come after it and see the mean.  A gradient that is 
 counts as zero, so that it enters no residual.
 
 How c_i is chosen and summed is the compressor's matter: see `sparsification` for the indices of
-ScaleCom and its relatives, `low_rank` and `one_bit` for others.  Residuals take the memory of the
+ScaleCom and its relatives, `low_rank` and `sign` for others.  Residuals take the memory of the
 gradients, in float32 or better; they are state, hence part of every checkpoint.
 
 References:
@@ -237,12 +237,20 @@ def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
 def traffic(
     compressor: Compressor, rate: Rate, params: Any, num_learners: int, *, dense: Any = None
 ) -> float:
-    """Bytes that a learner sends in a compressed step, by the ring algorithms of `traffic`.
+    """Bytes that one learner sends in a compressed step, with all-reduces around a ring.
 
-    Other arguments are those of `error_feedback`.
+    Args:
+        compressor: what is sent, such as `sparsification.clt_k`.
+        rate: elements for each element sent, as for `error_feedback`.
+        params: the parameters of one learner, or their shapes.
+        num_learners: number of learners n.
+        dense: which arrays are sent whole, in their own dtype; by default the small ones.
 
-    Returns:
-        Bytes; dense arrays are summed in their own dtype.
+    Example:
+        >>> from gossamer import power_sgd
+        >>> params = {"kernel": jnp.zeros((1000, 1000))}  # 4 MB
+        >>> traffic(power_sgd(), 100, params, num_learners=2)
+        40000.0
     """
     leaves = jax.tree.leaves(params)
     rates = resolve_rates(params, rate, dense)

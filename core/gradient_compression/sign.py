@@ -21,7 +21,14 @@ from .error_feedback import Compressor, Reduced
 
 
 def sign_compressor() -> Compressor:
-    """The compressor of the module; whatever the rate, an element takes one bit."""
+    """A compressor that sends the sign of each element, and the mean magnitude of each array.
+
+    An element takes one bit at any rate above 1.
+
+    Example:
+        >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
+        >>> optimizer = optax.chain(error_feedback(sign_compressor(), 32), optax.sgd(0.1))
+    """
 
     def reduce(arrays, rates, memory, step, axis_name):
         del rates, step

@@ -96,6 +96,10 @@ def layer_rates(operations: Any) -> Any:
     Args:
         operations: tree of numbers, one for each array: operations of a learner's minibatch in the
             layer, for each element of its gradient.
+
+    Example:
+        >>> layer_rates({"convolution": 1024, "dense": 32})
+        {'convolution': 25.0, 'dense': 400.0}
     """
 
     def rate(ratio):
@@ -105,11 +109,20 @@ def layer_rates(operations: Any) -> Any:
 
 
 def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
-    """Cyclic local top-k: the leader's indices for all, see `scalecom`.
+    """Cyclic local top-k, the compressor of ScaleCom: all learners send what the leader chose.
+
+    It is an argument of `error_feedback.error_feedback`; `scalecom` combines the two.
 
     Args:
-        selection: the largest element of each chunk of `rate` elements, whose index takes one byte
-            up to a rate of 256 and two beyond, or the largest of all, by a sort.
+        selection: `selection.CHUNKWISE` takes the largest element of each chunk of `rate` elements,
+            whose index needs one byte up to a rate of 256 and two beyond. `selection.SORTED` takes
+            the largest elements of the whole array.
+
+    Example:
+        >>> from gossamer.core.gradient_compression.error_feedback import traffic
+        >>> params = {"kernel": jnp.zeros((100, 100))}
+        >>> [traffic(clt_k(), 100, params, learners) for learners in (2, 16)]  # bytes a step
+        [500.0, 937.5]
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
@@ -128,7 +141,16 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
 
 
 def local_top_k(selection: Selection = SORTED) -> Compressor:
-    """Top-k of each learner, gathered by all: what is sent grows with the number of learners."""
+    """A compressor by which each learner sends its own largest elements to all others.
+
+    What is sent grows with the number of learners. Give it to `error_feedback.error_feedback`.
+
+    Example:
+        >>> from gossamer.core.gradient_compression.error_feedback import traffic
+        >>> params = {"kernel": jnp.zeros((100, 100))}
+        >>> [traffic(local_top_k(), 100, params, learners) for learners in (2, 16)]  # bytes a step
+        [800.0, 12000.0]
+    """
 
     def reduce(arrays, rates, memory, step, axis_name):
         del step
@@ -153,7 +175,14 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
 
 
 def global_top_k(selection: Selection = SORTED) -> Compressor:
-    """Top-k of the mean over the learners: an oracle, since the dense mean must be known."""
+    """A compressor that keeps the largest elements of the mean over the learners.
+
+    It saves no bytes, since the dense mean must be known: it is the oracle against which other
+    choices of elements are measured.
+
+    Example:
+        >>> optimizer = optax.chain(error_feedback(global_top_k(), 100), optax.sgd(0.1))
+    """
 
     def reduce(arrays, rates, memory, step, axis_name):
         del step
@@ -177,6 +206,12 @@ def gtop_k() -> Compressor:
 
     Returns:
         A compressor, for a power of two of learners.
+
+    Example:
+        >>> from gossamer.core.gradient_compression.error_feedback import traffic
+        >>> params = {"kernel": jnp.zeros((100, 100))}
+        >>> [traffic(gtop_k(), 100, params, learners) for learners in (2, 16)]  # bytes a step
+        [800.0, 3200.0]
     """
 
     def reduce(arrays, rates, memory, step, axis_name):
@@ -217,7 +252,13 @@ def gtop_k() -> Compressor:
 
 
 def random_k(seed: int = 0) -> Compressor:
-    """A random element of each chunk of `rate`, by a common seed: indices are not sent."""
+    """A compressor that sends one random element of each chunk of `rate` elements.
+
+    All learners draw from the same `seed`, so that no indices are sent.
+
+    Example:
+        >>> optimizer = optax.chain(error_feedback(random_k(seed=1), 100), optax.sgd(0.1))
+    """
 
     def reduce(arrays, rates, memory, step, axis_name):
         keys = jax.random.split(jax.random.fold_in(jax.random.key(seed), step), len(arrays))

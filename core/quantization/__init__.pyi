@@ -1,4 +1,6 @@
 from . import audit as audit
+from . import bit_allocation as bit_allocation
+from . import gptq as gptq
 from .any_network import QuantizedNetwork as QuantizedNetwork
 from .any_network import quantize as quantize
 from .files.network_file import load as load
@@ -10,16 +12,10 @@ from .granularity import TENSOR as TENSOR
 from .granularity import gates as gates
 from .granularity import groups as groups
 from .policy import FakeQuantization as FakeQuantization
-from .policy import Pattern as Pattern
 from .policy import Policy as Policy
-from .policy import Rule as Rule
-from .policy import as_json as as_json
 from .policy import clip_labels as clip_labels
 from .policy import deploy as deploy
-from .policy import dequantize_tree as dequantize_tree
 from .policy import fake_quantize as fake_quantize
-from .policy import from_json as from_json
-from .policy import is_quantized as is_quantized
 from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
 from .pretrained.network import PretrainedNetwork as PretrainedNetwork
@@ -37,3 +33,12 @@ from .quantizers import sawb_plus as sawb_plus
 from .sites import deploy_variables as deploy_variables
 from .tensor import matmul as matmul
 from .tensor import pack as pack
+
+# isort: split
+# Kept for programs of earlier releases, outside the reference.
+from .policy import Pattern as Pattern
+from .policy import Rule as Rule
+from .policy import as_json as as_json
+from .policy import dequantize_tree as dequantize_tree
+from .policy import from_json as from_json
+from .policy import is_quantized as is_quantized

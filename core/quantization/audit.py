@@ -99,8 +99,8 @@ def audit(
 
     Example:
         >>> codes = fake_quantize(policy).codes(params, clips)
-        >>> found = audit(model.apply, {"params": codes}, x, policy=policy, params=params)
-        >>> print(table(found))
+        >>> report = audit(model.apply, {"params": codes}, x, policy=policy, params=params)
+        >>> print(table(report))
     """
     params = jax.tree.map(lambda x: x.codes if is_quantized(x) else x, params, is_leaf=is_quantized)
     quantizers = weight_paths(policy, params)
@@ -123,7 +123,17 @@ def float_share(audit: Audit) -> float:
 
 
 def table(audit: Audit) -> str:
-    """An audit as aligned text, with totals in the last line."""
+    """The result of `audit` as aligned text: a line for each product, then the totals.
+
+    The columns w and x are the bits of weight and activation; MACs are multiply-accumulates.
+
+    Example:
+        >>> layer = Product("dense/kernel", "product", ((1, 8), (8, 2)), 4, 8, 1, 16, False)
+        >>> print(table(Audit((layer,))))
+        name          operands         runs  MACs  w  x  quantizer
+        dense/kernel  (1, 8) x (8, 2)     1    16  4  8
+        total                                  16        0.0% in float
+    """
     macs = sum(product.macs for product in audit.products)
     share = f"{100 * float_share(audit):.1f}% in float"
     rows = [("name", "operands", "runs", "MACs", "w", "x", "quantizer")]

@@ -70,8 +70,8 @@ def sensitivity(
         One record for each tensor, in the order of `quantizers`.
 
     Example:
-        >>> found = sensitivity(loss, params, weight_paths(policy, params))
-        >>> worst = max(found, key=lambda tensor: tensor.loss_change).path
+        >>> effects = sensitivity(loss, params, weight_paths(policy, params))
+        >>> worst = max(effects, key=lambda tensor: tensor.loss_change).path
     """
     if mode not in get_args(Mode):
         raise ValueError(f"`mode` must be one of {get_args(Mode)}, got {mode!r}.")

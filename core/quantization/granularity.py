@@ -98,17 +98,28 @@ class Granularity:
 
 Blocks = Granularity  # its name in release 0.1.0
 
-TENSOR = Granularity()
-MATRIX = Granularity("matrix")
-CHANNEL = Granularity("channel")
-FILTER = Granularity("filter")
+TENSOR = Granularity()  # One scale for the whole tensor.
+MATRIX = Granularity("matrix")  # One scale for each matrix of a stack [..., in, out].
+CHANNEL = Granularity("channel")  # One scale for each output of a weight [..., in, out].
+FILTER = Granularity("filter")  # One scale for each output of a kernel [height, width, in, out].
 
 
 def gates(number: int = 4) -> Granularity:
-    """One scale for each gate of a recurrent cell's stacked weights."""
+    """One scale for each gate of a recurrent cell's stacked weights.
+
+    Example:
+        >>> from gossamer.core.quantization import sawb_plus
+        >>> quantizer = sawb_plus(4, gates(4))  # for the kernel [in, 4 * hidden] of an LSTM
+    """
     return Granularity("gate", number)
 
 
 def groups(size: int) -> Granularity:
-    """One scale for each run of `size` inputs of each output."""
+    """One scale for each run of `size` inputs of each output.
+
+    Example:
+        >>> from gossamer.core.quantization import max_abs
+        >>> max_abs(4, groups(32)).codes({}, jnp.ones((64, 10))).scale.shape
+        (2, 10)
+    """
     return Granularity("group", size)

@@ -78,14 +78,14 @@ class Policy:
 
 
 class FakeQuantization(NamedTuple):
-    """What `fake_quantize` returns."""
+    """The pure functions that `fake_quantize` returns, which quantize a tree of parameters."""
 
     init: Callable[[Any], dict[str, Any]]
     """``init(params) -> clips``: the parameters of the quantizers, by path; often empty."""
     apply: Callable[[Any, dict[str, Any]], Any]
     """``apply(params, clips) -> params`` with the values s q in place of configured tensors."""
     codes: Callable[[Any, dict[str, Any]], Any]
-    """The same with `Quantized` leaves, for layers that multiply in integers."""
+    """``codes(params, clips) -> params`` with `Quantized` leaves, for products in integers."""
 
 
 def fake_quantize(policy: Policy) -> FakeQuantization:
@@ -134,6 +134,13 @@ def deploy(tree: Any) -> Any:
 
     Compute `tree` by `FakeQuantization.codes` under jit, as in training: eagerly computed scales
     may differ in their last bits.
+
+    Example:
+        >>> from gossamer.core.quantization import max_abs
+        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
+        >>> params = {"kernel": jnp.ones((4, 2)), "bias": jnp.zeros(2)}
+        >>> deploy(jax.jit(fake_quantize(policy).codes)(params, {}))["kernel"].codes.dtype
+        dtype('int8')
     """
 
     def shrink(leaf):
@@ -195,7 +202,18 @@ def from_json(values: dict[str, Any]) -> Policy:
 
 
 def weight_paths(policy: Policy, params: Any) -> dict[str, Quantizer]:
-    """The configured parameters of a tree and their quantizers; each rule must match one."""
+    """The quantizer of each parameter that a policy quantizes, by the parameter's path.
+
+    Raises:
+        ValueError: if a rule that names a quantizer matches no parameter.
+
+    Example:
+        >>> from gossamer.core.quantization import max_abs
+        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
+        >>> params = {"kernel": jnp.ones((4, 2)), "bias": jnp.zeros(2)}
+        >>> list(weight_paths(policy, params))
+        ['kernel']
+    """
     return {path: quantizer for path, _, quantizer in _matches(policy, params)}
 
 

@@ -230,22 +230,48 @@ DYNAMIC = (Sawb, MaxAbs)  # their scale is recomputed for each tensor
 
 
 def sawb(bits: int = 4, blocks: Granularity = TENSOR) -> Sawb:
-    """Statistics-aware weight binning; gradients stop at the clip. 2 to 6 bits."""
+    """Statistics-aware weight binning (SAWB), a quantizer of weights in 2 to 6 bits.
+
+    Its clip follows from the mean magnitude and the mean square of each of the `blocks`. Weights
+    beyond the clip get no gradient.
+
+    Example:
+        >>> weights = jnp.array([-1.0, 0.1, 0.2, 0.9])
+        >>> sawb(2).codes({}, weights).codes.tolist()
+        [-1.0, 0.0, 0.0, 1.0]
+    """
     return Sawb(bits, blocks)
 
 
 def sawb_plus(bits: int = 4, blocks: Granularity = TENSOR) -> Sawb:
-    """SAWB with straight-through gradients, the choice for 4-bit LSTM weights."""
+    """`sawb` with gradients for clipped weights too: the choice for training weights in 4 bits.
+
+    Example:
+        >>> from gossamer.core.quantization import CHANNEL, Policy
+        >>> policy = Policy(weights=((".*/kernel", sawb_plus(4, CHANNEL)),))
+    """
     return Sawb(bits, blocks, straight_through=True)
 
 
 def max_abs(bits: int = 8, blocks: Granularity = TENSOR) -> MaxAbs:
-    """The clip is max |x|, recomputed for each tensor: safe at 8 bits, poor at 4."""
+    """A quantizer whose clip is the largest magnitude of each of the `blocks`, found at each call.
+
+    Nothing saturates. That is safe at 8 bits; at 4 bits it needs small blocks, such as `groups`.
+
+    Example:
+        >>> max_abs(4).codes({}, jnp.array([-0.7, 0.1, 0.3])).codes.tolist()
+        [-7.0, 1.0, 3.0]
+    """
     return MaxAbs(bits, blocks)
 
 
 def fixed(bits: int = 4, clip: float = 1.0) -> Fixed:
-    """A constant symmetric clip."""
+    """A quantizer of the constant range [-clip, clip], for bounded activations such as tanh's.
+
+    Example:
+        >>> fixed(4, clip=1.0).codes({}, jnp.array([0.3, 1.0, 5.0])).codes.tolist()
+        [2.0, 7.0, 7.0]
+    """
     return Fixed(bits, clip=clip)
 
 
@@ -255,12 +281,32 @@ def calibrated(
     *,
     method: Literal["max", "percentile", "mse"] = "percentile",
 ) -> Clipped:
-    """A clip that `init` takes from data and training leaves alone."""
+    """A quantizer whose clip is set once, from a sample of data, and stays fixed in training.
+
+    Args:
+        bits: width of the codes.
+        blocks: the parts of a tensor that have clips of their own.
+        method: the clip is the largest magnitude, its 99.9th percentile, or the one of least mean
+            squared error.
+
+    Example:
+        >>> calibrated(8, method="max").init(jnp.array([-3.0, 0.5, 2.0]))["clip"].item()
+        3.0
+    """
     return Clipped(bits, blocks, method=method, gradient="none")
 
 
 def pact(bits: int = 4, blocks: Granularity = TENSOR, *, clip: float | None = None) -> Clipped:
-    """A symmetric learned clip, moved by saturated values only."""
+    """Parameterized clipping (PACT): a quantizer of [-clip, clip] whose clip is learned.
+
+    The clip's gradient comes from saturated values alone. It starts at `clip`, or else from data.
+
+    Example:
+        >>> quantizer, activations = pact(4, clip=7.0), jnp.array([1.2, 20.0])
+        >>> clips = quantizer.init(activations)  # train them like any other parameters
+        >>> quantizer.codes(clips, activations).codes.tolist()
+        [1.0, 7.0]
+    """
     return Clipped(bits, blocks, clip, gradient="outside")
 
 
@@ -271,13 +317,19 @@ def pact_plus(
     symmetric: bool = False,
     clip: float | None = None,
 ) -> Clipped | AsymmetricClipped:
-    """Learned clips, moved by rounding errors too; asymmetric with zero aligned by default.
+    """A quantizer of activations with a learned lower and upper clip, and zero among its levels.
+
+    Unlike those of `pact`, the clips get gradients from rounding errors too.
 
     Args:
         bits: width of the codes.
-        blocks: parts with clips of their own.
+        blocks: the parts of a tensor that have clips of their own.
         symmetric: one clip a for [-a, a] instead of two.
         clip: the initial symmetric clip; from data by default.
+
+    Example:
+        >>> from gossamer import Policy
+        >>> policy = Policy(activations=((".*", pact_plus(4)),))
     """
     if symmetric:
         return Clipped(bits, blocks, clip)
@@ -287,5 +339,10 @@ def pact_plus(
 
 
 def lsq(bits: int = 4, blocks: Granularity = TENSOR) -> LearnedStepSize:
-    """Learned step size quantization over the full two's-complement range."""
+    """Learned step size quantization (LSQ): the scale is trained; 4-bit codes run from -8 to 7.
+
+    Example:
+        >>> list(lsq(4).init(jnp.array([-1.0, 0.5])))  # its trainable parameters
+        ['step_size']
+    """
     return LearnedStepSize(bits, blocks)

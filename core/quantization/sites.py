@@ -98,7 +98,19 @@ def quantize_variables(policy: Policy | None, variables: dict[str, Any]) -> dict
 
 
 def deploy_variables(policy: Policy | None, variables: dict[str, Any]) -> dict[str, Any]:
-    """A network's variables for inference: weights as int8 codes, and the sites' clips."""
+    """The variables of one of gossamer's networks for inference, with its weights as int8 codes.
+
+    Args:
+        policy: by which the network was trained; None returns the variables unchanged.
+        variables: "params" and "clips". Of the clips, only those of activations are returned.
+
+    Example:
+        >>> from gossamer.core.quantization import Policy, max_abs
+        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
+        >>> variables = {"params": {"kernel": jnp.ones((4, 2))}, "clips": {"weights": {}}}
+        >>> deploy_variables(policy, variables)["params"]["kernel"].codes.dtype
+        dtype('int8')
+    """
     if policy is None:
         return variables
     # Under jit, as in training: eagerly computed scales differ in their last bits.

@@ -132,6 +132,13 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
     Returns:
         [..., out] in float32 (or the dtype of two plain arrays). Float32 inputs of a bfloat16
         weight are cast to bfloat16, and accumulated in float32.
+
+    Example:
+        >>> from gossamer.core.quantization import fixed
+        >>> quantizer = fixed(4, clip=7.0)  # whose levels are the integers from -7 to 7
+        >>> x, weight = jnp.array([[1.2, 1.9]]), jnp.array([[3.0], [-1.0]])
+        >>> matmul(quantizer.codes({}, x), quantizer.codes({}, weight)).round(3).tolist()
+        [[1.0]]
     """
     with mark(name, weight, x):
         return unmarked_matmul(x, weight)

@@ -1,7 +1,14 @@
+from . import distribute as distribute
 from . import landscape as landscape
-from .loop import State as State
+from . import numbered_batches as numbered_batches
+from . import runner as runner
+from . import weight_noise as weight_noise
 from .loop import fit as fit
 from .loop import staged as staged
 from .step import TrainState as TrainState
 from .step import init_state as init_state
 from .step import train_step as train_step
+
+# isort: split
+# Kept for programs of earlier releases, outside the reference.
+from .loop import State as State

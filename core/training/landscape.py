@@ -182,6 +182,12 @@ def sharpness(gradient: Gradient, params: Any, *, axis_name: str = "learner") ->
 
     Returns:
         [] float32 or better, the same on every learner; NaN where a learner sits at the mean.
+
+    Example:
+        >>> gradient = jax.grad(lambda w: 1.5 * w @ w)  # a quadratic of curvature 3
+        >>> weights = jnp.array([[1.0], [3.0]])  # of two learners
+        >>> jax.vmap(lambda w: sharpness(gradient, w), axis_name="learner")(weights).tolist()
+        [3.0, 3.0]
     """
     center = _average(params, axis_name)
     direction = optax.tree.sub(params, center)

@@ -16,7 +16,16 @@ KEPT = 8  # batches that learners at different steps share
 
 
 class NumberedBatches(Iterator[Any]):
-    """An endless, resumable iterator over batches; subclasses implement `load`."""
+    """An endless, resumable iterator over batches; subclasses implement `load`.
+
+    Example:
+        >>> class Noise(NumberedBatches):
+        ...     def load(self, number):
+        ...         return np.random.default_rng(number).normal(size=(4, 32))
+        >>> batches = Noise()
+        >>> next(batches).shape, batches.get_state()
+        ((4, 32), {'position': 1})
+    """
 
     _position = 0
 

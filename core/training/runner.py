@@ -54,7 +54,21 @@ def as_begun(config: Any, folder: str | Path) -> Any:
 
 
 def check_run(config: RunConfig, folder: str | Path) -> None:
-    """Refuses invalid learners, compression or folder early; the caller checks its own options."""
+    """Raises a ValueError if the learners, the compression or the folder of a run are invalid.
+
+    It writes nothing, so that a command can call it before long work.
+
+    Example:
+        >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> @dataclasses.dataclass(frozen=True)
+        ... class Config:
+        ...     learners: LearnersConfig = LearnersConfig(number=2)
+        ...     compression: CompressionConfig = CompressionConfig()
+        ...     seed: int = 0
+        ...     log_every: int = 2
+        ...     checkpoint_every: int = 2
+        >>> check_run(Config(), "runs/mine")  # before the data are loaded
+    """
     config.learners.check()
     processes.check_learners(config.learners.number, config.learners.engine)
     config.compression.check(config.learners)
@@ -66,8 +80,26 @@ def check_run(config: RunConfig, folder: str | Path) -> None:
 def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
     """Makes the folder of a run, or opens it again to continue.
 
+    Args:
+        config: a frozen dataclass with the fields of the example; it is stored as config.json.
+        folder: where the run lives.
+        data: digests of the training data, by `core.runs.data_digest.digest`.
+
     Raises:
         ValueError: if the folder belongs to another run, or the data changed since it began.
+
+    Example:
+        >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> @dataclasses.dataclass(frozen=True)
+        ... class Config:
+        ...     learners: LearnersConfig = LearnersConfig(number=2)
+        ...     compression: CompressionConfig = CompressionConfig()
+        ...     seed: int = 0
+        ...     log_every: int = 2
+        ...     checkpoint_every: int = 2
+        >>> folder = open_run(Config(), "runs/mine", data_digest.digest({"texts": ["a", "b"]}))
+        >>> (folder / "config.json").exists()
+        True
     """
     opened = run_folder.open_run(
         folder, _described(config), seed=config.seed, data=data, free_fields=_free(config, folder)
@@ -90,7 +122,7 @@ def train(
     show_progress: bool = True,
     check_start: bool = False,
 ) -> Trained:
-    """Trains, or continues where an interrupted run stopped.
+    """Trains a `Task` by the learners of a configuration, or continues an interrupted run.
 
     Args:
         task: the loss, parameters, optimizer and data.
@@ -102,6 +134,26 @@ def train(
 
     Raises:
         FloatingPointError: if training diverged.
+
+    Example:
+        >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> @dataclasses.dataclass(frozen=True)
+        ... class Config:
+        ...     learners: LearnersConfig = LearnersConfig(number=2)
+        ...     compression: CompressionConfig = CompressionConfig()
+        ...     seed: int = 0
+        ...     log_every: int = 2
+        ...     checkpoint_every: int = 2
+        >>> task = Task(
+        ...     loss=lambda weight, batch, key: (jnp.mean((batch - weight) ** 2), {}),
+        ...     params=jnp.zeros(()),
+        ...     optimizer=optax.sgd(0.5),
+        ...     schedule=optax.constant_schedule(0.5),
+        ...     batches=iter(np.full((2, 2, 8), 3.0, np.float32)),  # [steps, learners, rows]
+        ...     num_steps=2,
+        ... )
+        >>> float(train(task, Config(), "runs/mine", show_progress=False).model.params)
+        3.0
     """
     folder, start = Path(folder), time.perf_counter()
     validate = task.validate

@@ -94,7 +94,7 @@ def init_state(
     num_learners: int | None = None,
     statistics: Any = (),
 ) -> TrainState:
-    """The state before the first step.
+    """The `TrainState` from which the step of `train_step` starts.
 
     Args:
         params: pytree of arrays, without a leading axis.
@@ -103,6 +103,11 @@ def init_state(
         num_learners: None for one learner; else all n start from the same parameters, each with
             its own key, and every leaf has a leading axis [num_learners, ...].
         statistics: pytree of initial statistics, without a leading axis, see `train_step`.
+
+    Example:
+        >>> state = init_state(jnp.zeros(3), optax.sgd(0.1), jax.random.key(0), num_learners=8)
+        >>> state.params.shape
+        (8, 3)
     """
     if not jnp.issubdtype(key.dtype, jax.dtypes.prng_key):
         raise TypeError(

@@ -19,7 +19,18 @@ class Model(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """The loss, parameters, optimizer and data of a training run."""
+    """The loss, parameters, optimizer and data of a training run, for `runner.train`.
+
+    Example:
+        >>> task = Task(
+        ...     loss=lambda weight, batch, key: (jnp.mean((batch - weight) ** 2), {}),
+        ...     params=jnp.zeros(()),
+        ...     optimizer=optax.sgd(0.1),
+        ...     schedule=optax.constant_schedule(0.1),
+        ...     batches=iter(np.ones((100, 4, 8))),  # [steps, learners, rows]
+        ...     num_steps=100,
+        ... )
+    """
 
     loss: Loss
     """``loss(params, batch, key) -> (scalar, {name: scalar})`` of one learner's batch."""

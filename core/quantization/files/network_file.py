@@ -59,6 +59,15 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
 
     Raises:
         ValueError: if the file is of another format or network, or damaged.
+
+    Example:
+        >>> from gossamer.core.quantization import Policy, max_abs, quantize
+        >>> params, x = {"kernel": jnp.ones((16, 4))}, jnp.ones((2, 16))
+        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
+        >>> network = quantize(lambda params, x: x @ params["kernel"], policy)
+        >>> clips = network.init(params, x)
+        >>> save("network.safetensors", network.deploy(params, clips, x), clips)
+        >>> packed, clips = load("network.safetensors", like=params)  # for `network.apply`
     """
     remedy = "write it by `save` of core.quantization"
     if packing.read_format(path) == _FIRST:
