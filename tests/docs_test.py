@@ -1,11 +1,10 @@
-"""The site: every page is reached, every link leads somewhere, every module is in the reference."""
+"""The site: every page is reached, every link leads somewhere, the reference is what stubs list."""
 
 import ast
 import contextlib
 import importlib
 import io
 import re
-import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -49,9 +48,9 @@ def api():
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(ROOT / "docs"))
         pages = importlib.import_module("api_pages.pages")
-        modules = pages.read_modules(ROOT)
-        top, *_ = modules.values()
-        yield SimpleNamespace(pages=pages, modules=modules, top=top)
+        names = importlib.import_module("api_pages.names")
+        offered = names.shortest_names(names.read_modules(ROOT))
+        yield SimpleNamespace(pages=pages, names=names, offered=offered, top=offered["gossamer"])
         for name in [name for name in sys.modules if name.startswith("api_pages")]:
             del sys.modules[name]
 
@@ -96,32 +95,41 @@ def test_tour_prints_what_it_says():
     assert printed.getvalue() == said
 
 
-def test_every_public_module_has_a_page(api):
-    tracked = subprocess.run(
-        ["git", "ls-files", "*.py"], cwd=ROOT, capture_output=True, text=True, check=True
-    ).stdout.split()
-    packages = {"core", "speech", "vision", "language", "physics", "cli"}
-    paths = {ROOT / name for name in tracked if name.split("/")[0] in packages}
-    wanted = {path for path in paths if not re.search("/_(?!_)", path.relative_to(ROOT).as_posix())}
-    assert set(api.modules) >= wanted
+def test_a_name_is_shown_once_in_its_shortest_form(api):
+    definitions = {member.path: name for name, member in api.offered.items()}
+    assert len(definitions) == len(api.offered)
+    assert definitions["gossamer.core.gossip.gossip.dpsgd"] == "gossamer.dpsgd"
+    assert definitions["gossamer.core.gossip.topology.ring"] == "gossamer.topology.ring"
+    page = api.pages.page("gossamer.core.gossip", api.offered)
+    assert ".. py:function:: mix(topology: Topology," in page
+    assert ".. py:function:: dpsgd" not in page
+    assert ":py:obj:`dpsgd <gossamer.dpsgd>`" in page
 
 
-def test_members_and_comments_are_read_from_the_source(api):
-    module = api.top["core.gossip.gossip"]
-    members = {member.name: member for member in api.pages.public(module)}
-    assert {"mix", "dpsgd", "MixState", "Order", "consensus_distance"} <= set(members)
-    assert not {"_remember", "mixing"} & set(members)
-    field, *_ = api.pages.public(members["MixState"])
-    assert api.pages.comment(field).startswith("[] int32: number of updates")
-    assert list(api.pages.fields(members["MixState"])) == ["step"]
-    page = api.pages.page(module)
-    assert "   .. py:attribute:: step\n      :type: jax.Array\n\n      [] int32: number of" in page
-    assert ".. py:function:: dpsgd(inner: optax.GradientTransformation, topology: Topology," in page
+def test_only_listed_names_are_shown(api):
+    offered = api.names.offered_by(api.top["core.gossip"])
+    assert "mix" in offered
+    assert "check_order" not in offered  # in no stub
+    assert "mix_by" not in offered  # below the line that sets released names apart
+
+
+def test_a_listed_module_offers_what_has_an_example_or_else_its_constants(api):
+    offered = api.names.offered_by(api.top["core.gradient_compression.error_feedback"])
+    assert set(offered) == {"error_feedback", "as_stored", "traffic"}
+    assert "gossamer.physics.units.BOLTZMANN" in api.offered
+    assert "gossamer.speech.audio.read" in api.offered  # imported there as `read as read`
+
+
+def test_fields_and_their_comments_are_read_from_the_source(api):
+    state = api.top["core.gossip.gossip.MixState"]
+    assert list(api.pages.fields(state)) == ["step"]
+    text = api.pages.describe(state)
+    assert "   .. py:attribute:: step\n      :type: jax.Array\n\n      [] int32: number of" in text
 
 
 def test_assignments_to_self_are_no_members(api):
-    found = api.pages.public(api.top["core.asynchrony.runtime.Threads"])
-    assert [member.name for member in found if member.is_attribute] == []
+    members = api.pages.public(api.top["core.asynchrony.runtime.Threads"])
+    assert [member.name for member in members if member.is_attribute] == []
 
 
 def test_fields_of_bases_come_first(api):
@@ -130,46 +138,33 @@ def test_fields_of_bases_come_first(api):
 
 
 @pytest.mark.parametrize(
-    ("module", "name", "owner", "meaning"),
+    ("scope", "name", "meaning"),
     [
-        ("core.gossip.gossip", "mixing.pull", None, "core.gossip.mixing.pull"),
-        ("core.gossip", "mix", None, "core.gossip.gossip.mix"),
-        ("core.gossip.gossip", "learners.average", None, "core.learners.average"),
-        (
-            "core.quantization.quantizer",
-            "init",
-            "Quantizer",
-            "core.quantization.quantizer.Quantizer.init",
-        ),
-        ("physics.spins", "SpinModel", None, "physics.spins.model.model.SpinModel"),
+        ("core.gossip.gossip", "learners.average", "gossamer.average"),
+        ("core.gossip.gossip.dpsgd", "mix", "gossamer.core.gossip.mix"),
+        ("core.gossip.mixing_matrix.Topology", "period", "gossamer.core.gossip.Topology.period"),
+        ("core.gossip.gossip", "mixing.pull", "mixing.pull"),  # which is not offered
+        ("core.gossip.gossip", "params", "params"),
     ],
 )
-def test_names_mean_what_they_do_where_they_stand(api, module, name, owner, meaning):
-    here = api.top[module]
-    assert api.pages.full_name(name, here, owner) == f"gossamer.{meaning}"
-    assert api.pages.full_name("params", here, owner) == "params"
+def test_names_mean_what_they_do_where_they_stand(api, scope, name, meaning):
+    assert api.names.public_name(name, api.top[scope], api.offered) == meaning
 
 
-def test_exports_of_a_module_are_found(api):
-    assert "SpinModel" in api.pages.exports(api.top["physics.spins"])
-    assert "CG" in api.pages.exports(api.top["core.attribution"])
-    assert api.pages.exports(api.top["core.gossip.gossip"]) == []
-
-
-def test_pages_are_written_once_and_removed_with_their_modules(api, tmp_path):
-    modules = [api.top, api.top["core"], api.top["core.learners"], api.top["physics.units"]]
+def test_each_stub_gets_a_page_which_is_written_once(api, tmp_path):
     gone = tmp_path / "core/gone.rst"
     gone.parent.mkdir()
     gone.touch()
-    api.pages.write(tmp_path, modules)
-    index = (tmp_path / "index.rst").read_text()
-    assert "   core <core/index>\n   language <language/index>\n" in index
-    assert index.index("`dpsgd <gossamer.core.gossip.gossip.dpsgd>`") < index.index("All modules")
-    assert "`load <gossamer.speech.api.load>`\n     - Loads a speech recognizer." in index
+    api.pages.write(tmp_path, api.offered, [api.top["core.learners"]])
     assert not gone.exists()
-    before = (tmp_path / "physics/units.rst").stat().st_mtime_ns
-    api.pages.write(tmp_path, modules)
-    assert (tmp_path / "physics/units.rst").stat().st_mtime_ns == before
+    stubs = [stub for top in api.names.PACKAGES for stub in (ROOT / top).rglob("__init__.pyi")]
+    packages = {".".join(("gossamer", *stub.parent.relative_to(ROOT).parts)) for stub in stubs}
+    assert {page.stem for page in tmp_path.glob("*.rst")} == {"index", "gossamer", *packages}
+    source = tmp_path / "source/gossamer.core.learners.rst"
+    assert ".. literalinclude:: /core/learners.py" in source.read_text()
+    written = source.stat().st_mtime_ns
+    api.pages.write(tmp_path, api.offered, [api.top["core.learners"]])
+    assert source.stat().st_mtime_ns == written
 
 
 def test_docstrings_become_markup(api):

@@ -1,9 +1,10 @@
-"""A Sphinx extension: a page for every module, and what else the site needs beyond its pages.
+"""A Sphinx extension: the pages of the reference, and what else the site needs beyond its pages.
 
-Names in backticks lead to what they mean where they stand, links of the pages to a module's source
-lead to its page, and formulas of the notebooks become MathML, which needs no network.
+Names in backticks lead to what they mean where they stand, links to a module's file lead to a page
+of the site, and formulas of the notebooks become MathML, which needs no network.
 """
 
+import re
 from pathlib import Path
 
 from docutils.nodes import SkipNode
@@ -11,18 +12,28 @@ from latex2mathml.converter import convert
 from sphinx import addnodes
 from sphinx.transforms.post_transforms import SphinxPostTransform
 
-from .pages import full_name, page_name, read_modules, write
+from .names import has_stub, public_name, read_modules, shortest_names
+from .pages import source_page, write
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "docs/api"  # git ignores it
 
 
 def write_pages(app) -> None:
-    """Reads the modules and writes their pages."""
+    """Writes the reference, and the source of the modules that it or a guide links to."""
     modules = read_modules(ROOT)
-    app.gossamer_pages = {path: page_name(module) for path, module in modules.items()}
-    app.gossamer_modules = {module.path: module for module in modules.values()}
-    write(FOLDER, list(modules.values()))
+    offered = shortest_names(modules)
+    linked = {member.filepath for member in offered.values()}
+    for guide in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]:
+        for link in re.findall(r"\]\(([^)\s]+\.py)\)", guide.read_text(encoding="utf-8")):
+            linked.add((guide.parent / link).resolve())
+    sources = {path: module for path, module in modules.items() if path in linked}
+    write(FOLDER, offered, sources.values())
+    app.gossamer_offered = offered
+    app.gossamer_pages = {
+        path: module.path if has_stub(module) else source_page(module)
+        for path, module in sources.items()
+    }
 
 
 class FullNames(SphinxPostTransform):
@@ -35,17 +46,27 @@ class FullNames(SphinxPostTransform):
 
     def run(self, **_) -> None:
         """See `SphinxPostTransform.run`."""
-        objects = self.env.get_domain("py").objects
+        offered = self.app.gossamer_offered
         for node in self.document.findall(addnodes.pending_xref):
-            here = self.app.gossamer_modules.get(node.get("py:module") or "")
-            if node.get("refdomain") == "py" and here:
-                node.attributes.pop("refspecific", None)
-                full = full_name(node["reftarget"], here, node.get("py:class"))
-                node["reftarget"] = full if full in objects else node["reftarget"]
+            if node.get("refdomain") == "py" and node.get("py:module"):
+                scope = offered[_described_around(node)]
+                node["reftarget"] = public_name(node["reftarget"], scope, offered)
+                # Without these, Sphinx accepts full names alone.
+                for hint in ("refspecific", "py:module", "py:class"):
+                    node.attributes.pop(hint, None)
+
+
+def _described_around(node) -> str:
+    """The full name of the outermost function, class or module in whose description a node is."""
+    module = name = node["py:module"]
+    while node := node.parent:
+        if isinstance(node, addnodes.desc):
+            name = f"{module}.{node[0]['fullname']}"
+    return name
 
 
 def link_sources(app, doctree) -> None:
-    """Turns downloads of a module's source into links to its page."""
+    """Turns downloads of a module's file into links to its package's page or to its source."""
     here = (Path(app.srcdir) / app.env.docname).parent
     for node in list(doctree.findall(addnodes.download_reference)):
         name = app.gossamer_pages.get((here / node["reftarget"]).resolve())
@@ -54,13 +75,6 @@ def link_sources(app, doctree) -> None:
             target |= {"reftarget": f"/docs/api/{name}"}
             target |= {"refdoc": app.env.docname, "refwarn": True}
             node.replace_self(addnodes.pending_xref("", *node.children, **target))
-
-
-def fold_navigation(app, page, template, context, doctree) -> None:
-    """Lists the modules of the package one is in, not all 300: most of the time went there."""
-    whole = context.get("toctree")
-    if whole:
-        context["toctree"] = lambda **options: whole(**(options | {"collapse": True}))
 
 
 def visit_math(translator, node) -> None:
@@ -79,7 +93,6 @@ def setup(app):
     """Called by Sphinx."""
     app.connect("builder-inited", write_pages)
     app.connect("doctree-read", link_sources)
-    app.connect("html-page-context", fold_navigation, priority=400)  # before the theme
     app.add_post_transform(FullNames)
     app.add_html_math_renderer("mathml", (visit_math, None), (visit_displayed_math, None))
     return {"parallel_read_safe": True, "parallel_write_safe": True}
