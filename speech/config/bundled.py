@@ -24,7 +24,7 @@ def shipped_file(name: str) -> Path:
 
 
 def _shipped_files() -> dict[str, Path]:
-    """Single files, and those in a folder with their language models."""
+    """The file of each bundled transducer by name; some lie in a folder with language models."""
     alone = {path.stem: path for path in _SHIPPED.glob("*.safetensors")}
     return alone | {path.parent.name: path for path in _SHIPPED.glob(f"*/{PACKED}")}
 
@@ -35,4 +35,8 @@ def shipped_search(name: str) -> dict[str, Any]:
     if name not in shipped() or not path.exists():
         return {}
     options = json.loads(path.read_text(encoding="utf-8"))
-    return {key: path.with_name(x) if isinstance(x, str) else x for key, x in options.items()}
+    # Strings name files, the language models, which lie beside the options.
+    return {
+        key: path.with_name(value) if isinstance(value, str) else value
+        for key, value in options.items()
+    }

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from .field_checks import check_ranges
 from .run import (
     AugmentationConfig,
     CompressionConfig,
@@ -41,9 +42,7 @@ class AcousticModelConfig:
     Face hub; of the other fields, Whisper uses only `dropout`."""
 
     def __post_init__(self):
-        for name in ("layers", "size", "bottleneck", "frames_per_step"):
-            if getattr(self, name) < 1:
-                raise ValueError(f"`{name}` must be positive, got {getattr(self, name)}.")
+        check_ranges(self, positive=("layers", "size", "bottleneck", "frames_per_step"))
 
 
 PRESETS = {
@@ -123,12 +122,11 @@ class HybridRun:
 
     def check(self) -> None:
         """Refuses options that are out of range or would misalign frames and targets."""
-        for name in ("states", "rounds", "flat_recordings"):
-            if getattr(self, name) < 1:
-                raise ValueError(f"`{name}` must be at least 1, got {getattr(self, name)}.")
-        for name in ("unroll", "pdfs", "realignments", "frozen_layers"):
-            if getattr(self, name) < 0:
-                raise ValueError(f"`{name}` must be at least 0, got {getattr(self, name)}.")
+        check_ranges(
+            self,
+            at_least_1=("states", "rounds", "flat_recordings"),
+            at_least_0=("unroll", "pdfs", "realignments", "frozen_layers"),
+        )
         if not 1 <= self.order <= 9:
             raise ValueError(f"`order` must lie in 1..9, got {self.order}.")
         if self.optimizer.steps <= self.realignments:
@@ -167,6 +165,7 @@ class HybridRun:
                 f"`realignments` must be 0 with `--quantize`, which starts from float weights, "
                 f"got {self.realignments}."
             )
+        # Augmentations that move frames away from their targets, with their values for off.
         moving = {
             "data.tempo": (self.data.tempo, (1.0, 1.0)),
             "data.join_probability": (self.data.join_probability, 0.0),
@@ -175,10 +174,10 @@ class HybridRun:
                 0.0,
             ),
         }
-        for name, (value, kept) in moving.items():
-            if value != kept:
+        for name, (value, off) in moving.items():
+            if value != off:
                 raise ValueError(
-                    f"`{name}` must be {kept} for a hybrid, whose frames have targets of their "
+                    f"`{name}` must be {off} for a hybrid, whose frames have targets of their "
                     f"own, got {value}; use `data.speed`, which moves both."
                 )
         self.learners.check()
@@ -223,7 +222,7 @@ RUNS = {
         optimizer=OptimizerConfig(steps=6000, peak_learning_rate=3e-3),
         pdfs=1200,
     ),
-    # The same with a pretrained encoder, whose hidden states degrade under dropout.
+    # Many speakers, with a pretrained encoder, whose hidden states degrade under dropout.
     "whisper": HybridRun(
         data=dataclasses.replace(
             _SPEAKERS,
@@ -238,9 +237,9 @@ RUNS = {
     ),
     # Adapts the bundled recognizer to a voice from a few minutes of recordings.
     "adapted": _ADAPTED,
-    # The same without forgetting other voices.
+    # Adapts it to a voice without forgetting other voices.
     "gentle": dataclasses.replace(_ADAPTED, frozen_layers=3, interpolation=0.3),
-    # The same in 4 bits, by four learners on a ring; short recordings alone, to compile once.
+    # Adapts it in 4 bits, by four learners on a ring; only short recordings, to compile once.
     "demo": dataclasses.replace(
         _ADAPTED,
         data=dataclasses.replace(_ADAPTED.data, buckets=((3.0, 8),), on_error="skip"),

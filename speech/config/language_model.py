@@ -7,6 +7,8 @@ References:
 
 from dataclasses import dataclass
 
+from .field_checks import check_ranges
+
 
 @dataclass(frozen=True)
 class LanguageModelConfig:
@@ -22,8 +24,7 @@ class LanguageModelConfig:
     """Dropout after each layer."""
 
     def __post_init__(self):
-        if self.layers < 1:
-            raise ValueError(f"`layers` must be at least 1, got {self.layers}.")
+        check_ranges(self, at_least_1=("layers",))
 
 
 # Sizes after arXiv:2206.07882, not verified against the paper.

@@ -11,6 +11,7 @@ import tyro
 from ...core.files.table_rules import TableRules
 from ...core.guards import limits
 from ...core.learners_config import CompressionConfig, LearnersConfig
+from .field_checks import check_ranges
 from .language_model import LanguageModelConfig
 from .transducer import PRESETS, TransducerConfig
 
@@ -106,20 +107,21 @@ class AugmentationConfig:
 
     def check(self) -> None:
         """Raises `ValueError` for values out of range."""
-        length, noise = self.length_perturb, self.sequence_noise
-        check_fraction("augmentation.length_perturb.probability", length.probability)
-        check_fraction("augmentation.length_perturb.drop_fraction", length.drop_fraction)
-        check_fraction("augmentation.length_perturb.insert_fraction", length.insert_fraction)
-        check_fraction("augmentation.sequence_noise.probability", noise.probability)
-        if min(length.drop_run, length.insert_run) < 0:
-            raise ValueError(
-                "`augmentation.length_perturb.drop_run` and `insert_run` must be at least 0, got "
-                f"{length.drop_run} and {length.insert_run}."
-            )
-        if noise.weight < 0:
-            raise ValueError(
-                f"`augmentation.sequence_noise.weight` must be at least 0, got {noise.weight}."
-            )
+        check_ranges(
+            self,
+            "augmentation.",
+            fractions=(
+                "length_perturb.probability",
+                "length_perturb.drop_fraction",
+                "length_perturb.insert_fraction",
+                "sequence_noise.probability",
+            ),
+            at_least_0=(
+                "length_perturb.drop_run",
+                "length_perturb.insert_run",
+                "sequence_noise.weight",
+            ),
+        )
 
 
 @dataclass(frozen=True)
@@ -148,15 +150,13 @@ class LabelNoiseConfig:
 
     def check(self) -> None:
         """Raises `ValueError` for values out of range or missing alternatives."""
-        check_fraction("label_noise.scheduled_sampling", self.scheduled_sampling)
-        check_fraction("label_noise.nbest", self.nbest)
-        if self.switchout < 0:
-            raise ValueError(f"`label_noise.switchout` must be at least 0, got {self.switchout}.")
-        if self.language_model_steps < 1:
-            raise ValueError(
-                "`label_noise.language_model_steps` must be at least 1, got "
-                f"{self.language_model_steps}."
-            )
+        check_ranges(
+            self,
+            "label_noise.",
+            fractions=("scheduled_sampling", "nbest"),
+            at_least_0=("switchout",),
+            at_least_1=("language_model_steps",),
+        )
         if self.nbest and self.alternatives is None:
             raise ValueError(
                 "`label_noise.nbest` needs alternatives; name their file with "
@@ -246,9 +246,3 @@ class SpeechConfig:
     """Steps between evaluations on the validation recordings."""
     checkpoint_every: int = 250
     """Steps between checkpoints."""
-
-
-def check_fraction(name: str, value: float) -> None:
-    """Raises ValueError unless the field `name` lies in [0, 1]."""
-    if not 0 <= value <= 1:
-        raise ValueError(f"`{name}` must be in [0, 1], got {value}.")

@@ -7,12 +7,12 @@ from typing import Annotated, Literal
 import tyro
 
 from ...core.files.table_rules import CURRENT_RULES, TableRules
+from .field_checks import check_ranges
 from .run import (
     AugmentationConfig,
     CompressionConfig,
     LabelNoiseConfig,
     LearnersConfig,
-    check_fraction,
 )
 
 
@@ -90,28 +90,24 @@ class WhisperRun:
 
     def check(self) -> None:
         """Refuses options that are out of range."""
-        data, options = self.data, self.optimizer
-        positive = {
-            "data.batch_seconds": data.batch_seconds,
-            "optimizer.epochs": options.epochs,
-            "optimizer.steps": options.steps,
-            "optimizer.peak_learning_rate": options.peak_learning_rate,
-            "optimizer.clip_norm": options.clip_norm,
-            "interpolation": self.interpolation,
-            "log_every": self.log_every,
-            "checkpoint_every": self.checkpoint_every,
-        }
-        for name, value in positive.items():
-            if value is not None and not 0 < value < float("inf"):
-                raise ValueError(f"`{name}` must be positive, got {value}.")
-        for name in ("rank", "validate_every", "seed"):
-            if getattr(self, name) < 0:
-                raise ValueError(f"`{name}` must be at least 0, got {getattr(self, name)}.")
-        check_fraction("interpolation", self.interpolation)
-        check_fraction("data.join_probability", data.join_probability)
-        check_fraction("optimizer.warmup", options.warmup)
-        if not data.windows or not all(1 <= seconds <= 30 for seconds in data.windows):
-            raise ValueError(f"`data.windows` must lie between 1 and 30 s, got {data.windows}.")
+        check_ranges(
+            self,
+            positive=(
+                "data.batch_seconds",
+                "optimizer.epochs",
+                "optimizer.steps",
+                "optimizer.peak_learning_rate",
+                "optimizer.clip_norm",
+                "interpolation",
+                "log_every",
+                "checkpoint_every",
+            ),
+            at_least_0=("rank", "validate_every", "seed"),
+            fractions=("interpolation", "data.join_probability", "optimizer.warmup"),
+        )
+        windows = self.data.windows
+        if not windows or not all(1 <= seconds <= 30 for seconds in windows):
+            raise ValueError(f"`data.windows` must lie between 1 and 30 s, got {windows}.")
         self.augmentation.check()
         self.label_noise.check()
 

@@ -12,7 +12,7 @@ PACKED, ADAPTERS, MODEL = "packed.safetensors", "adapters.safetensors", "model"
 
 
 def is_run(folder: str | Path) -> bool:
-    """Whether a folder holds such a run, finished or not."""
+    """Whether a folder holds a run that fine-tunes Whisper, finished or not."""
     try:
         return {"start_from", "rank"} <= json.loads(Path(folder, "config.json").read_bytes()).keys()
     except (OSError, ValueError, AttributeError):
