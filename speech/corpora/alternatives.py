@@ -29,7 +29,7 @@ def read(path: str | os.PathLike[str]) -> dict[str, tuple[str, ...]]:
     Raises:
         ValueError: if the file cannot be read or a line is malformed.
     """
-    found: dict[str, tuple[str, ...]] = {}
+    texts_by_name: dict[str, tuple[str, ...]] = {}
     try:
         lines = Path(path).read_text(encoding="utf-8").split("\n")
     except (OSError, UnicodeDecodeError) as error:
@@ -43,15 +43,17 @@ def read(path: str | os.PathLike[str]) -> dict[str, tuple[str, ...]]:
         try:
             entry = json.loads(line)
             name, texts = entry["name"], entry["alternatives"]
-            if not isinstance(texts, list) or not all(isinstance(x, str) for x in [name, *texts]):
+            if not isinstance(texts, list) or not all(
+                isinstance(text, str) for text in [name, *texts]
+            ):
                 raise TypeError("a name and a list of texts are needed")
         except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise ValueError(
                 f'{os.fspath(path)}, line {number}: must be {{"name": ..., "alternatives": '
                 f"[text, ...]}}, got {line[:80]!r} ({error!r})."
             ) from error
-        found[name] = (*found.get(name, ()), *texts)
-    return found
+        texts_by_name[name] = (*texts_by_name.get(name, ()), *texts)
+    return texts_by_name
 
 
 def write(path: str | os.PathLike[str], alternatives: Alternatives) -> None:

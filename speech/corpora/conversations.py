@@ -78,12 +78,14 @@ def find_files(folder: str | os.PathLike[str], suffixes: Sequence[str]) -> list[
     folder = pathlib.Path(folder)
     if not folder.is_dir():
         raise ValueError(f"{folder}: there is no such folder; correct the path.")
-    found = [
+    paths = [
         path for path in sorted(folder.rglob("*")) if path.name.lower().endswith(tuple(suffixes))
     ]
-    if not found:
-        raise ValueError(f"{folder}: holds no file {' or '.join(f'*{s}' for s in suffixes)}.")
-    return found
+    if not paths:
+        raise ValueError(
+            f"{folder}: holds no file {' or '.join(f'*{suffix}' for suffix in suffixes)}."
+        )
+    return paths
 
 
 def find_recordings(folder: str | os.PathLike[str]) -> dict[str, pathlib.Path]:
@@ -95,9 +97,9 @@ def find_recordings(folder: str | os.PathLike[str]) -> dict[str, pathlib.Path]:
     Raises:
         ValueError: if there is none.
     """
-    found = find_files(folder, AUDIO_SUFFIXES)
-    found.sort(key=lambda path: AUDIO_SUFFIXES.index(path.suffix.lower()))
-    return {path.stem.lower(): path.resolve() for path in found}
+    paths = find_files(folder, AUDIO_SUFFIXES)
+    paths.sort(key=lambda path: AUDIO_SUFFIXES.index(path.suffix.lower()))
+    return {path.stem.lower(): path.resolve() for path in paths}
 
 
 def gather(
@@ -152,7 +154,7 @@ def split_by_hash(conversation: str, *, share: float = 0.02, test: bool = True) 
     Args:
         conversation: its name.
         share: probability of dev, and of test.
-        test: whether there is a test split; those conversations are for training otherwise.
+        test: whether there is a test split; without one, its share goes to training.
     """
     digest = hashlib.sha256(conversation.encode()).digest()
     position = int.from_bytes(digest[:8], "big") / 2**64

@@ -72,7 +72,7 @@ class Utterances(Sequence[Utterance]):
         """Utterances that are in memory."""
         held = tuple(utterances)
         seconds = [len(utterance.waveform) / utterance.sample_rate for utterance in held]
-        return cls(held.__getitem__, np.array(seconds), tuple(u.text for u in held))
+        return cls(held.__getitem__, np.array(seconds), tuple(utterance.text for utterance in held))
 
     def __len__(self) -> int:
         """Number of utterances."""
@@ -163,7 +163,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
     """
     rows = prompt_rows()
     reading = records.Reading(PROMPTS_SAMPLE_RATE)
-    corpus = _load("telephone_prompts", rows, reading, data_dir, attribution=ATTRIBUTION)
+    corpus = load_rows("telephone_prompts", rows, reading, data_dir, attribution=ATTRIBUTION)
     train = [row for row in rows if row.split == "train"]
     return dataclasses.replace(corpus, train_words=_read_words(PROMPTS / "words.tsv", train))
 
@@ -212,7 +212,7 @@ def manifest(
         on_error: ``"raise"`` rejects a manifest with an unusable line; ``"skip"`` drops such lines
             and warns with their count.
         data_dir: folder of prepared data; see the module docstring for the default.
-        rules: those of the release that began a run on the manifest.
+        rules: the edition of the rules for reading tables; a run keeps the one it began with.
 
     Returns:
         The corpus, named after the file.
@@ -237,8 +237,8 @@ def manifest(
     )
     reading = records.Reading(sample_rate, channel, min_seconds, max_seconds, on_error)
     name = pathlib.Path(path).stem
-    found = _load(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)
-    return dataclasses.replace(found, has_splits=len(unsplit) < len(rows))
+    corpus = load_rows(name, rows, reading, data_dir, vocabulary=vocabulary, skipped=skipped)
+    return dataclasses.replace(corpus, has_splits=len(unsplit) < len(rows))
 
 
 def switchboard(
@@ -289,7 +289,7 @@ def _read_words(path: pathlib.Path, rows: Sequence[records.Row]) -> tuple[tuple[
     )
 
 
-def _load(
+def load_rows(
     name: str,
     rows: Sequence[records.Row],
     reading: records.Reading,
@@ -299,7 +299,11 @@ def _load(
     skipped: Sequence[str] = (),
     attribution: str = "",
 ) -> Corpus:
-    """Prepares the rows and opens them."""
+    """Prepares the recordings of manifest rows, unless they are prepared, and opens them.
+
+    `skipped` are the messages of lines that the caller left out; one warning counts them together
+    with the unusable recordings.
+    """
     builder = records.prepare(name, rows, reading, data_dir or default_data_dir())
     skipped = [*skipped, *builder.skipped]
     splits = {split: _open(builder, split, reading.sample_rate) for split in records.SPLITS}
@@ -325,8 +329,8 @@ def _open(builder: records.Recordings, split: str, sample_rate: int) -> Utteranc
     try:
         facts = json.loads(index.read_text(encoding="utf-8"))
     except (OSError, ValueError):
-        heard = map(reader, range(len(reader.source)))
-        pairs = [(len(utterance.waveform), utterance.text) for utterance in heard]
+        stored = map(reader, range(len(reader.source)))
+        pairs = [(len(utterance.waveform), utterance.text) for utterance in stored]
         facts = dict(zip(("samples", "texts"), zip(*pairs, strict=True), strict=True))
         with contextlib.suppress(OSError):  # a folder that others prepared
             whole_file.write_text(index, json.dumps(facts, ensure_ascii=False))

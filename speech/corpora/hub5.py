@@ -63,20 +63,20 @@ def respell(words: Sequence[str]) -> list[str]:
     """Converts the normalized words of one segment to the spelling of the references.
 
     Returns:
-        As many words: backchannels hyphenated, letters with a period. "a", "i" and "o" count as
-        letters only after another letter; "i" and "o" also before one.
+        One word for each: backchannels hyphenated, letters with a period. "a", "i" and "o" count
+        as letters only after another letter; "i" and "o" also before one.
 
     Example:
         >>> respell("uhhuh i saw a t v in the u s".split())
         ['uh-huh', 'i', 'saw', 'a', 't.', 'v.', 'in', 'the', 'u.', 's.']
     """
-    letters = [re.fullmatch("[a-z](?:'s)?", word) is not None for word in words]
+    is_letter = [re.fullmatch("[a-z](?:'s)?", word) is not None for word in words]
     result = []
     for index, word in enumerate(words):
-        inside = index > 0 and letters[index - 1] and "." in result[-1]
+        continues_acronym = index > 0 and is_letter[index - 1] and "." in result[-1]
         following = "".join(words[index + 1 : index + 2])
-        first = word in ("i", "o") and re.fullmatch("[b-hj-np-z]", following) is not None
-        if letters[index] and (inside or first or word not in _WORDS):
+        begins_acronym = word in ("i", "o") and re.fullmatch("[b-hj-np-z]", following) is not None
+        if is_letter[index] and (continues_acronym or begins_acronym or word not in _WORDS):
             word = f"{word[0]}.{word[1:]}"
         result.append(_HYPHENATED.get(word, word))
     return result

@@ -31,7 +31,7 @@ class Sources:
 
     Attributes:
         audio: Switchboard-1 (LDC97S62).
-        transcripts: those of Mississippi State University, with their dictionary.
+        transcripts: Switchboard-1's, by Mississippi State University, with their dictionary.
         hub5_audio: Hub5'00 (LDC2002S09).
         hub5_transcripts: its reference (LDC2002T43).
         fisher_audio: Fisher English (LDC2004S13, LDC2005S13).
@@ -70,20 +70,24 @@ def build(folder: str | os.PathLike[str], sources: Sources) -> Gathered:
     def choose_split(segment: conversations.Segment) -> str:
         return conversations.split_by_hash(segment.recording, test=not with_hub5)
 
-    spoken = (s for path in sources.transcripts for s in switchboard.read_transcripts(path))
-    gathered = conversations.gather(spoken, _find_recordings(sources.audio), choose_split)
-    others: Iterable[conversations.Segment] = (
+    segments = (
+        segment for path in sources.transcripts for segment in switchboard.read_transcripts(path)
+    )
+    gathered = conversations.gather(segments, _find_recordings(sources.audio), choose_split)
+    fisher_segments: Iterable[conversations.Segment] = (
         segment for path in sources.fisher_transcripts for segment in fisher.read_transcripts(path)
     )
     sentences = [row.segment.text for row in gathered.rows if row.split == "train"]
     if sources.fisher_audio:
-        found = conversations.gather(
-            others, _find_recordings(sources.fisher_audio), lambda _: "train"
+        from_fisher = conversations.gather(
+            fisher_segments, _find_recordings(sources.fisher_audio), lambda _: "train"
         )
-        gathered.extend(found)
-        sentences += [row.segment.text for row in found.rows]
+        gathered.extend(from_fisher)
+        sentences += [row.segment.text for row in from_fisher.rows]
     else:
-        sentences += [text for text in (normalize(segment.text) for segment in others) if text]
+        sentences += [
+            text for text in (normalize(segment.text) for segment in fisher_segments) if text
+        ]
     folder = pathlib.Path(folder)
     folder.mkdir(parents=True, exist_ok=True)
     if with_hub5:
@@ -100,6 +104,7 @@ def build(folder: str | os.PathLike[str], sources: Sources) -> Gathered:
 
 
 def _find_recordings(folders: Folders) -> dict[str, pathlib.Path]:
+    """The recordings below all `folders`, by name."""
     return {
         name: path
         for folder in folders

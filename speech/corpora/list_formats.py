@@ -49,7 +49,7 @@ ALIASES = {
 JSON = (".jsonl", ".json", ".jsonl.gz")
 _PEEKED_BYTES = 1 << 16  # hundreds of lines, which suffice to tell the format of a list
 _TIMES = ("start", "end", "duration")
-# Columns of words. Not so paths, whose accents must be in the form that they have on the disk.
+# Columns whose accents are composed. Paths must keep the form that they have on the disk.
 _WORDS = ("text", "speaker")
 # 01:02:03.5 or 02:03.5; with a comma in subtitles, and with days from a workbook.
 _CLOCK_TIME = re.compile(
@@ -63,7 +63,7 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
 
     Args:
         path: the manifest.
-        rules: those of the release that began a run on it.
+        rules: the edition of the rules for reading tables; a run keeps the one it began with.
 
     Returns:
         The columns of each line, or its error.
@@ -88,10 +88,11 @@ def open_list(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
 
 
 def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
+    """The lines of a folder in the format of Kaldi or LibriSpeech, or with a ``metadata.csv``."""
     if (path / "wav.scp").is_file():
         return _kaldi(path)
-    if found := sorted(path.rglob("*.trans.txt")):
-        return _librispeech(path, found)
+    if transcripts := sorted(path.rglob("*.trans.txt")):
+        return _librispeech(path, transcripts)
     if (path / "metadata.csv").is_file():
         return open_list(path / "metadata.csv", rules)
     raise ValueError(
@@ -101,6 +102,7 @@ def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
 
 
 def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]]:
+    """The columns of each line of a JSON Lines file under our names, or the line's error."""
     for number, line in enumerate(table_file.read_text(path).split("\n"), start=1):
         if not line.strip():
             continue
@@ -133,15 +135,18 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
 def _lhotse(folder: pathlib.Path, cut: Columns) -> Columns:
     """A cut as columns; the texts of several supervisions are concatenated."""
     try:
-        said = sorted(cut["supervisions"], key=lambda each: each.get("start", 0))
-        if {each["name"] for each in cut["recording"].get("transforms") or ()} & {"Speed", "Tempo"}:
+        supervisions = sorted(cut["supervisions"], key=lambda entry: entry.get("start", 0))
+        if {entry["name"] for entry in cut["recording"].get("transforms") or ()} & {
+            "Speed",
+            "Tempo",
+        }:
             raise ValueError("its times are those of another speed; take the cuts before that.")
         source, channel = _find_source(cut)
         start = cut.get("start", 0.0)
         return {
             "name": cut["id"],
             "audio": _locate(source, folder),
-            "text": " ".join(each.get("text") or "" for each in said),
+            "text": " ".join(entry.get("text") or "" for entry in supervisions),
             "start": start,
             "end": start + cut["duration"],
             "channel": channel,
@@ -156,15 +161,19 @@ def _find_source(cut: Columns) -> tuple[str, int | None]:
     sources = cut["recording"]["sources"]
     channels = _as_set(cut.get("channel", sources[0].get("channels", 0)))
     if len(channels) > 1:
-        channels = set().union(*(_as_set(each.get("channel", 0)) for each in cut["supervisions"]))
+        channels = set().union(
+            *(_as_set(supervision.get("channel", 0)) for supervision in cut["supervisions"])
+        )
     if len(channels) != 1:
         raise ValueError("must be a cut of one channel; split it by lhotse's `to_mono`.")
     (channel,) = channels
     for source in sources:
-        if channel in (own := source.get("channels", [channel])):
+        if channel in (source_channels := source.get("channels", [channel])):
             if (kind := source.get("type", "file")) != "file":
                 raise ValueError(f"its sound must be in a file, got {kind!r:.40}; save it as one.")
-            return source["source"], own.index(channel) if len(own) > 1 else None
+            return source["source"], source_channels.index(channel) if len(
+                source_channels
+            ) > 1 else None
     raise ValueError(f"no source has its channel {channel!r:.40}; export it again.")
 
 
@@ -174,9 +183,9 @@ def _as_set(channels: int | list[int]) -> set[int]:
 
 def _locate(audio: str, *folders: pathlib.Path) -> str:
     """Resolves a Kaldi or lhotse path: in the working directory as they do, then in `folders`."""
-    places = (os.path.join(folder, audio) for folder in ("", *folders))
-    found = next(filter(os.path.isfile, places), os.path.join(folders[0], audio))
-    return audio if found == os.path.join(folders[0], audio) else os.path.abspath(found)
+    candidates = (os.path.join(folder, audio) for folder in ("", *folders))
+    resolved = next(filter(os.path.isfile, candidates), os.path.join(folders[0], audio))
+    return audio if resolved == os.path.join(folders[0], audio) else os.path.abspath(resolved)
 
 
 def _clean(columns: Columns | ValueError, rules: TableRules) -> Columns | ValueError:
@@ -196,6 +205,7 @@ def _clean(columns: Columns | ValueError, rules: TableRules) -> Columns | ValueE
 
 
 def _to_seconds(clock_time: re.Match[str]) -> float:
+    """The seconds of a match of `_CLOCK_TIME`."""
     parts = clock_time.groupdict(default="0")
     hours = 24 * int(parts["days"]) + int(parts["hours"])
     whole_seconds = 3600 * hours + 60 * int(parts["minutes"]) + int(parts["seconds"])
@@ -244,6 +254,7 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
 
 
 def _ljspeech(path: pathlib.Path) -> Lines:
+    """The lines of LJSpeech's ``metadata.csv``, with the last column as the text."""
     folder = path.parent / ("wavs" if (path.parent / "wavs").is_dir() else ".")
     lines = table_file.read_text(path).replace("\r\n", "\n").split("\n")
     cells = [
@@ -259,6 +270,7 @@ def _ljspeech(path: pathlib.Path) -> Lines:
 
 
 def _kaldi(path: pathlib.Path) -> Lines:
+    """The lines of a Kaldi folder: ``wav.scp``, ``text``, perhaps ``segments`` and ``utt2spk``."""
     recordings = _read_pairs(path / "wav.scp")
     segments = _read_pairs(path / "segments") if (path / "segments").is_file() else {}
     speakers = _read_pairs(path / "utt2spk") if (path / "utt2spk").is_file() else {}
@@ -283,9 +295,10 @@ def _kaldi(path: pathlib.Path) -> Lines:
     return lines
 
 
-def _librispeech(path: pathlib.Path, found: Iterable[pathlib.Path]) -> Lines:
+def _librispeech(path: pathlib.Path, transcript_files: Iterable[pathlib.Path]) -> Lines:
+    """The lines of LibriSpeech's ``*.trans.txt``; the speaker is the first part of a name."""
     lines = []
-    for transcripts in found:
+    for transcripts in transcript_files:
         for name, text in _read_pairs(transcripts).items():
             audio = (transcripts.parent / f"{name}.flac").relative_to(path)
             speaker = re.split("[-_]", name)[0]

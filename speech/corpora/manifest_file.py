@@ -58,7 +58,7 @@ def read(
         unsplit: collects the names of the lines without a ``split``.
         speakers: collects the manifest's speakers, by utterance name.
         written: collects the columns as the manifest has them, by utterance name.
-        rules: those of the release that began a run on the manifest.
+        rules: the edition of the rules for reading tables; a run keeps the one it began with.
 
     Returns:
         One row per usable line. A repeated name gets its start time, line number or both appended.
@@ -135,6 +135,7 @@ def tell_untranscribed(path: str | os.PathLike[str], numbers: Sequence[int]) -> 
 
 
 def _join_faults(path: pathlib.Path, faults: Sequence[str]) -> str:
+    """One message of the first few faulty lines, which counts the others."""
     more = f"; and {len(faults) - NAMED} more lines." if len(faults) > NAMED else "."
     named = "; ".join(fault.removesuffix(".") for fault in faults[:NAMED])
     return f"{path}, {named}{more}"
@@ -154,15 +155,15 @@ def _open(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
 
 
 def _make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -> Row:
-    """Checks the columns of a line; its split may be empty."""
+    """The row of line `number` of a manifest, checked; its split is empty if it names none."""
     for column in ("audio", "text"):
         if not isinstance(columns.get(column), str):
-            found = columns.get(column)
-            raise ValueError(f"`{column}` must be text, got {found!r:.80}; fill it in.")
+            cell = columns.get(column)
+            raise ValueError(f"`{column}` must be text, got {cell!r:.80}; fill it in.")
     text = normalize(remove_marks(columns["text"]), language=language)
     if not text:
-        found = columns["text"]
-        raise ValueError(f"`text` must hold words, got {found!r:.80}; leave the line out.")
+        cell = columns["text"]
+        raise ValueError(f"`text` must hold words, got {cell!r:.80}; leave the line out.")
     split = columns.get("split") or ""
     if split and split not in SPLITS:
         raise ValueError(f"`split` must be one of {', '.join(SPLITS)}, got {split!r:.80}.")
@@ -179,6 +180,7 @@ def _make_row(path: pathlib.Path, number: int, columns: Columns, language: str) 
 
 
 def _parse_seconds(columns: Columns, column: str) -> float | None:
+    """The time in a column, None if it is empty; raises `ValueError` if it is no time."""
     value = columns.get(column)
     if value is None:
         return None
@@ -209,7 +211,11 @@ def _choose_split(text: str, seed: int) -> str:
 
 
 def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
-    """Splits of lines, each given by its groups, coarsest first; see the module docstring."""
+    """The split of each line: about a fifth is held out, in whole groups, smallest first.
+
+    A line is given by the names of its groups, coarsest first: speaker, file, utterance. The
+    coarsest kind with three or more groups decides. The largest group is always trained on.
+    """
     splits = ["train"] * len(lines)
     if len(lines) < 3:
         return splits
@@ -219,12 +225,15 @@ def _hold_out(lines: Sequence[tuple[str, ...]], seed: int) -> list[str]:
         range(len(lines)),
         key=lambda i: (sizes[names[i]], _hash(seed, names[i]), _hash(seed, lines[i][-1])),
     )
-    last = max(2, len(lines) // 5)
-    while names[order[last]] == names[order[last - 1]] and last < len(lines) - 1:
-        last += 1
-    last = min(last, len(lines) - sizes[names[order[-1]]])
-    for place, index in enumerate(order[:last]):
-        splits[index] = "test" if place < last // 2 else "dev"
+    num_held_out = max(2, len(lines) // 5)
+    while (
+        names[order[num_held_out]] == names[order[num_held_out - 1]]
+        and num_held_out < len(lines) - 1
+    ):
+        num_held_out += 1
+    num_held_out = min(num_held_out, len(lines) - sizes[names[order[-1]]])
+    for place, index in enumerate(order[:num_held_out]):
+        splits[index] = "test" if place < num_held_out // 2 else "dev"
     return splits
 
 

@@ -108,13 +108,13 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
                     raise
                 self.skipped.append(str(error))
                 continue
-            pulses = np.round(waveform * _FULL_SCALE).clip(-_FULL_SCALE, _FULL_SCALE - 1)
+            samples = np.round(waveform * _FULL_SCALE).clip(-_FULL_SCALE, _FULL_SCALE - 1)
             yield (
                 number,
                 {
                     "name": row.name.encode(errors="backslashreplace"),  # may be a file name
                     "text": row.text,
-                    "waveform": pulses.astype(np.int16),
+                    "waveform": samples.astype(np.int16),
                 },
             )
 

@@ -12,6 +12,7 @@ References:
     NIST, Scoring Toolkit (SCTK) 2.4, sclite: input file formats.
 """
 
+import operator
 import os
 import re
 from collections.abc import Iterable, Sequence
@@ -21,6 +22,7 @@ from ...core.files import table_file, whole_file
 
 IGNORED = "IGNORE_TIME_SEGMENT_IN_SCORING"  # in place of a text
 
+_IN_ORDER = operator.attrgetter("recording", "channel", "start")  # as sclite requires
 _SEGMENT = re.compile(r"(\S+)\s+(\S+)\s+(\S+)\s+(\S+)\s+(\S+)(?:\s+(<[^<>\s]*>))?(?:\s+(.*))?")
 _LABEL = re.compile(r';;\s*LABEL\s+"([^"]*)"\s+"([^"]*)"', re.IGNORECASE)
 
@@ -94,7 +96,7 @@ def read_stm(path: str | os.PathLike[str]) -> Reference:
 def write_stm(path: str | os.PathLike[str], reference: Reference) -> None:
     """Writes a reference, sorted as sclite requires."""
     lines = [f';; LABEL "{label}" "{title}" "{title}"' for label, title in reference.titles.items()]
-    for segment in sorted(reference.segments, key=lambda s: (s.recording, s.channel, s.start)):
+    for segment in sorted(reference.segments, key=_IN_ORDER):
         labels = f"<{','.join(segment.labels)}> " if segment.labels else ""
         head = f"{segment.recording} {segment.channel} {segment.speaker}"
         lines.append(f"{head} {segment.start:.3f} {segment.end:.3f} {labels}{segment.text}")
@@ -108,8 +110,11 @@ def write_ctm(path: str | os.PathLike[str], words: Iterable[TimedWord]) -> None:
 
 def format_ctm(words: Iterable[TimedWord]) -> list[str]:
     """The lines of a hypothesis, sorted as sclite requires."""
-    ordered = sorted(words, key=lambda word: (word.recording, word.channel, word.start))
-    return [f"{w.recording} {w.channel} {w.start:.3f} {w.duration:.3f} {w.text}" for w in ordered]
+    ordered = sorted(words, key=_IN_ORDER)
+    return [
+        f"{word.recording} {word.channel} {word.start:.3f} {word.duration:.3f} {word.text}"
+        for word in ordered
+    ]
 
 
 def place_words(words: Sequence[tuple[str, float, float]], segment: Segment) -> list[TimedWord]:
@@ -144,7 +149,7 @@ def place_words(words: Sequence[tuple[str, float, float]], segment: Segment) -> 
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
-    """The text of a file in UTF-8 or, as those of NIST, in Latin-1."""
+    """The text of a file in UTF-8, or else in Latin-1, in which NIST's files are written."""
     try:
         return table_file.read_text(path, otherwise="latin-1")
     except OSError as error:
@@ -154,7 +159,7 @@ def read_text(path: str | os.PathLike[str]) -> str:
 def _read_lines(path: str | os.PathLike[str]) -> list[tuple[int, str]]:
     """The non-empty lines, with their numbers."""
     lines = read_text(path).split("\n")
-    return [(n, line.strip()) for n, line in enumerate(lines, start=1) if line.strip()]
+    return [(number, line.strip()) for number, line in enumerate(lines, start=1) if line.strip()]
 
 
 def _write(path: str | os.PathLike[str], lines: Sequence[str]) -> None:

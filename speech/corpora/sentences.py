@@ -51,9 +51,9 @@ def read_sentences(sources: Sequence[str], *, language: str = "en") -> Sentences
             test |= {utterance.text for utterance in prompts.test}
             continue
         lines = (normalize(line, language=language) for line in _read_lines(source))
-        found = list(dict.fromkeys(line for line in lines if line))
-        dev += found[::HELD_OUT]
-        train += [line for i, line in enumerate(found) if i % HELD_OUT]
+        distinct = list(dict.fromkeys(line for line in lines if line))
+        dev += distinct[::HELD_OUT]
+        train += [line for i, line in enumerate(distinct) if i % HELD_OUT]
     held_out = dict.fromkeys(line for line in dev if line not in test)
     kept = dict.fromkeys(line for line in train if line not in test and line not in held_out)
     if not kept or not held_out:
@@ -111,8 +111,8 @@ class SentenceBatches(NumberedBatches):
         start, total = number * self._size, len(self._encoded)
         rows = []
         for index in range(start, start + self._size):
-            around, place = divmod(index, total)
-            order = np.random.default_rng([self._seed, around]).permutation(total)
+            epoch, place = divmod(index, total)
+            order = np.random.default_rng([self._seed, epoch]).permutation(total)
             rows.append(self._encoded[order[place]])
         batch = pad(rows)
         return {name: x.reshape(self._learners, -1, *x.shape[1:]) for name, x in batch.items()}

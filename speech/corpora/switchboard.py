@@ -92,6 +92,7 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
 
 
 def _parse(line: str, acronyms: Mapping[str, str]) -> Segment:
+    """The segment of a transcript's line; raises `ValueError` if it is malformed."""
     name, start, end, *words = line.split()
     match = _NAME.fullmatch(name)
     if match is None:
@@ -136,16 +137,16 @@ def find_acronyms(lines: Iterable[str]) -> dict[str, str]:
         >>> find_acronyms(["IBM ay b iy eh m", "NASA n ae s ax", "TVs t iy v iy z"])
         {'AT&T': 'a t and t', 'IBM': 'i b m', 'TVs': "t v's"}
     """
-    found = {"AT&T": "a t and t"}
+    acronyms = {"AT&T": "a t and t"}
     for line in lines:
         word, _, phones = line.strip().partition(" ")
         for written, spelled, sound in _ENDINGS:
             letters = word.removesuffix(written).lower()
             if len(letters) < 2 or not word.endswith(written) or set(letters) - set(_LETTERS):
                 continue
-            if " ".join(phones.split()) == " ".join(_LETTERS[x] for x in letters) + sound:
-                found[word] = " ".join(letters) + spelled
-    return found
+            if " ".join(phones.split()) == " ".join(_LETTERS[letter] for letter in letters) + sound:
+                acronyms[word] = " ".join(letters) + spelled
+    return acronyms
 
 
 def _clean_word(word: str) -> str:
@@ -153,7 +154,7 @@ def _clean_word(word: str) -> str:
     word = re.sub(r"_\d", "", word)
     word = re.sub(r"^(-?)\[laughter-(.+)\](-?)$", r"\1\2\3", word, flags=re.IGNORECASE)
     word = re.sub(r"^\[(.+)/[^/]+\](-?)$", r"\1\2", word)  # said / meant
-    word = re.sub(r"(?<=-)/.*\]$", "", word)  # the same where the first bracket was forgotten
+    word = re.sub(r"(?<=-)/.*\]$", "", word)  # said / meant, without the opening bracket
     word = re.sub(r"^\{(.+)\}$", r"\1", word)
     if re.fullmatch(r"\[[^\[\]]*\]|<[^<>]*>", word):
         return ""

@@ -45,6 +45,8 @@ class Fusion(NamedTuple):
 
 
 class _Sequences(NamedTuple):
+    """Label sequences with their scores, a fixed number of slots for each utterance."""
+
     scores: jax.Array  # [batch, places] float32, -inf in empty slots
     num_labels: jax.Array  # [batch, places] int32
     labels: jax.Array  # [batch, places, max_labels] int32
@@ -52,6 +54,8 @@ class _Sequences(NamedTuple):
 
 
 class _Memory(NamedTuple):
+    """What the networks keep for each hypothesis of the beam."""
+
     predicted: jax.Array  # [batch * beam, P], the predictor's vector of the labels
     increments: jax.Array  # [batch * beam, vocabulary] or 0, what fusion adds to the next label
     predictor: Any  # state, leaves [batch * beam, ...]
@@ -59,6 +63,8 @@ class _Memory(NamedTuple):
 
 
 class _Search(NamedTuple):
+    """The state of the search between two iterations."""
+
     step: jax.Array  # [] int32, the alignment length
     beam: _Sequences  # places: beam
     starts: jax.Array  # [batch, beam, beam] bool, whether sequence [b, k] starts with [b, j]
@@ -67,6 +73,8 @@ class _Search(NamedTuple):
 
 
 class _Merge(NamedTuple):
+    """The result of joining the two paths that can reach each hypothesis of the beam."""
+
     scores: jax.Array  # [batch, beam], of staying with the same labels
     parents: jax.Array  # [batch, beam] int32, the hypothesis one label short; `beam` if none
     is_later: jax.Array  # [batch, beam] bool, whether the label path outscores the blank path
@@ -97,7 +105,7 @@ def beam_search(
         initial_state: the predictor's state before the start symbol, a pytree with leaves
             ``[batch, ...]``.
         beam: hypotheses kept at each alignment length.
-        nbest: sequences returned; None returns as many as ``beam``.
+        nbest: sequences returned; None returns ``beam`` of them.
         fusion: language model scores to add; none by default.
         blank_id: index of the blank.
         max_symbols_per_frame: labels after which a blank is forced, counted on the likelier path
@@ -107,14 +115,14 @@ def beam_search(
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
-        plus what fusion added.  Frames are those of the likelier path where alignments merged.
+        plus what fusion added.  Where alignments merged, the likelier one gives the frames.
         An utterance without frames has the empty sequence, with score 0.
 
     Example:
         >>> def predictor_step(tokens, state):
         ...     return jax.nn.one_hot(tokens, 3), state
         >>> encoded = jnp.array([[[0.0, 9.0, 0.0], [9.0, 0.0, 0.0], [0.0, 0.0, 9.0]]])
-        >>> found = beam_search(
+        >>> nbest = beam_search(
         ...     encoded,
         ...     jnp.zeros((1, 3)),
         ...     predictor_step=predictor_step,
@@ -123,7 +131,7 @@ def beam_search(
         ...     beam=4,
         ...     nbest=1,
         ... )
-        >>> found.labels.tolist(), found.frames[0, 0].tolist()
+        >>> nbest.labels.tolist(), nbest.frames[0, 0].tolist()
         ([[[1, 2, 0]]], [0, 2, 0])
     """
     check(
@@ -137,17 +145,19 @@ def beam_search(
     batch, num_frames, _ = encoded.shape
     nbest = beam if nbest is None else nbest
     lengths = jnp.sum(encoded_paddings == 0, axis=1)[:, None]  # [batch, 1]
-    bound = lengths if max_labels is None else max_labels
+    label_limit = lengths if max_labels is None else max_labels
     rows = jnp.arange(batch)[:, None]
     places = jnp.arange(beam)[None]
 
     def empty(places: int, is_started: jax.Array) -> _Sequences:
+        """Slots for sequences; where `is_started`, the first holds the empty one with score 0."""
         first = (jnp.arange(places) == 0)[None] & is_started
         labels = jnp.zeros((batch, places, max_labels or num_frames), jnp.int32)
         num_labels = jnp.zeros((batch, places), jnp.int32)
         return _Sequences(jnp.where(first, 0.0, -jnp.inf), num_labels, labels, labels)
 
     def advance(tokens: jax.Array, predictor_state: Any, fusion_state: Any) -> _Memory:
+        """Feeds one token to the predictor and to the language models of each hypothesis."""
         predicted, predictor_state = predictor_step(tokens, predictor_state)
         increments = jnp.zeros(())
         if fusion is not None:
@@ -162,7 +172,7 @@ def beam_search(
         order = jnp.argsort(~is_longer, stable=True)
         order = jnp.pad(order, (0, 2 * size - len(tokens)))
 
-        def some(carry: tuple[jax.Array, _Memory]) -> tuple[jax.Array, _Memory]:
+        def advance_half(carry: tuple[jax.Array, _Memory]) -> tuple[jax.Array, _Memory]:
             first, memory = carry
             index = jax.lax.dynamic_slice_in_dim(order, first, size)
             part = jax.tree.map(lambda leaf: leaf[index] if leaf.ndim else leaf, memory)
@@ -175,7 +185,7 @@ def beam_search(
 
         number = jnp.sum(is_longer)
         _, memory = jax.lax.while_loop(
-            lambda carry: carry[0] < number, some, (jnp.zeros_like(number), memory)
+            lambda carry: carry[0] < number, advance_half, (jnp.zeros_like(number), memory)
         )
         return memory
 
@@ -186,7 +196,7 @@ def beam_search(
         current = encoded[rows, jnp.minimum(frame, num_frames - 1)].reshape(batch * beam, -1)
         logits = joiner(current, memory.predicted).astype(jnp.float32)
         gains = (jax.nn.log_softmax(logits) + memory.increments).reshape(batch, beam, -1)
-        is_allowed = (sequences.num_labels < bound)[:, :, None]
+        is_allowed = (sequences.num_labels < label_limit)[:, :, None]
         if max_symbols_per_frame is not None:
             emitted = _at(sequences.frames, sequences.num_labels - max_symbols_per_frame)
             is_full = (sequences.num_labels >= max_symbols_per_frame) & (emitted == frame)
@@ -196,6 +206,7 @@ def beam_search(
         return jnp.where(is_allowed, sequences.scores[:, :, None] + gains, -jnp.inf)
 
     def step(search: _Search) -> _Search:
+        """Extends every hypothesis by one symbol, merges equal ones, and keeps the best."""
         old = search.beam
         frame = search.step - old.num_labels
         scores = score(search)
@@ -274,7 +285,7 @@ def check(encoded: jax.Array, encoded_paddings: jax.Array, **bounds: int | None)
 
 
 def _best(complete: _Sequences, candidates: _Sequences) -> _Sequences:
-    """The best of both, as many as ``complete`` has slots."""
+    """The highest-scoring sequences of `complete` and `candidates`, in the slots of `complete`."""
     places = complete.scores.shape[1]
     both = jax.tree.map(lambda *pair: jnp.concatenate(pair, axis=1), complete, candidates)
     _, index = jax.lax.top_k(both.scores, places)
@@ -283,7 +294,7 @@ def _best(complete: _Sequences, candidates: _Sequences) -> _Sequences:
 
 
 def _merge(search: _Search, scores: jax.Array, blank_id: int) -> _Merge:
-    """Adds to the blank of ``y v`` the label v of ``y``, where the beam holds both."""
+    """Sums the two paths to a hypothesis ``y v``: its own blank, and the label v after ``y``."""
     sequences = search.beam
     num_labels, is_alive = sequences.num_labels, sequences.scores > -jnp.inf
     is_parent = search.starts & (num_labels[:, :, None] == num_labels[:, None, :] + 1)
@@ -325,7 +336,10 @@ def _starts(
 
 
 def select_rows(condition: jax.Array, chosen: Any, otherwise: Any) -> Any:
-    """Rows of `chosen` where `condition` [batch] holds, else of `otherwise`; its scalars always."""
+    """Takes the rows of the pytree `chosen` where `condition` ``[batch]`` holds, else `otherwise`.
+
+    Scalar leaves have no rows, and always come from `chosen`.
+    """
 
     def select(new: jax.Array, old: jax.Array) -> jax.Array:
         if not new.ndim:

@@ -32,22 +32,28 @@ def keep_spoken(
     """Drops words whose frames are more probably silence than their phones.
 
     Silence has by far the largest prior.  Where nobody speaks and the network is unsure, a rare
-    state thus has a larger likelihood, and the search stretches a word over all of it.  Arguments
-    are those of `confidences`; phones and score stay those of the path.
+    state thus has a larger likelihood, and the search stretches a word over all of it.  The phones
+    and the score of the path stay as they are.
+
+    Args:
+        graph: the decoding graph.
+        found: the decoded words.
+        log_likelihoods: ``[frames, pdfs]`` that were decoded.
+        log_priors: ``[pdfs]``, added to recover posteriors.
     """
-    own, silent = _mean_logs(graph, found, log_likelihoods + log_priors)
-    return found._replace(words=tuple(itertools.compress(found.words, own >= silent)))
+    spoken, silent = _mean_logs(graph, found, log_likelihoods + log_priors)
+    return found._replace(words=tuple(itertools.compress(found.words, spoken >= silent)))
 
 
-def _mean_logs(graph: DecodingGraph, found: Decoded, logits: np.ndarray) -> np.ndarray:
+def _mean_logs(graph: DecodingGraph, decoded: Decoded, logits: np.ndarray) -> np.ndarray:
     """``[2, words]``: mean log probabilities of a word's phones, and of silence in their place."""
     probs = np.exp(log_softmax(logits))
     owners = np.full(graph.num_pdfs, -1)  # the phone of each pdf that the graph has
     owners[graph.states[:, 2]] = graph.states[:, 0]
-    own = np.ones(len(probs))
-    for phone in found.phones:
+    spoken = np.ones(len(probs))
+    for phone in decoded.phones:
         frames = slice(phone.start, phone.end)
-        own[frames] = probs[frames, owners == graph.phones.index(phone.text)].sum(axis=1)
+        spoken[frames] = probs[frames, owners == graph.phones.index(phone.text)].sum(axis=1)
     silent = probs[:, owners == graph.phones.index(SILENCE)].sum(axis=1)
-    logs = np.log(np.maximum([own, silent], _LEAST))
-    return np.array([[row[word.start : word.end].mean() for word in found.words] for row in logs])
+    logs = np.log(np.maximum([spoken, silent], _LEAST))
+    return np.array([[row[word.start : word.end].mean() for word in decoded.words] for row in logs])

@@ -63,11 +63,11 @@ def combine(networks: Sequence[Network], weights: Sequence[float] | None = None)
     ]
 
     def predictor_step(tokens: jax.Array, states: Any) -> tuple[jax.Array, Any]:
-        found = [
+        outputs = [
             network.predictor_step(tokens, state)
             for network, state in zip(networks, states, strict=True)
         ]
-        vectors, states = zip(*found, strict=True)
+        vectors, states = zip(*outputs, strict=True)
         return jnp.concatenate(vectors, axis=-1), states
 
     def joiner(encoded: jax.Array, predicted: jax.Array) -> jax.Array:

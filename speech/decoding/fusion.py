@@ -50,7 +50,7 @@ class WordModel(NamedTuple):
     letters: spelling.Spelling
 
     def bind(self, params: None) -> "WordModel":
-        """Itself, as it has no parameters."""
+        """Returns the model unchanged: unlike a network, it has no parameters to bind."""
         return self
 
     def step(self, tokens: jax.Array, state: jax.Array) -> tuple[jax.Array, jax.Array]:
@@ -120,7 +120,7 @@ class FusedModels:
     length_reward: Weight = 0.0
 
     def fusion(self) -> Fusion:
-        """What `beam_search` takes as `fusion`."""
+        """Binds the parameters and weights into the `fusion` argument of `beam_search`."""
         bound: list[Any] = [
             model.bind(params) for model, params in zip(self.models, self.params, strict=True)
         ]
@@ -159,17 +159,17 @@ def tune(error: Callable[..., float], **grid: Sequence[float]) -> Tuned:
 
 
 def _fuse(terms: Sequence[tuple[LabelModel, Weight]], length_reward: Weight) -> Fusion:
-    """Weighted log probabilities of several models, and the reward."""
+    """A fusion that adds to each label the models' weighted log probabilities and the reward."""
 
     def initial_state(batch: int) -> tuple:
         return tuple(lm.initial_state(batch) for lm, _ in terms)
 
     def step(tokens: jax.Array, states: tuple) -> tuple[jax.Array, tuple]:
-        increments, new = jnp.asarray(length_reward, jnp.float32), []
+        increments, next_states = jnp.asarray(length_reward, jnp.float32), []
         for (lm, weight), state in zip(terms, states, strict=True):
             logits, state = lm.step(tokens, state)
             increments += weight * jax.nn.log_softmax(logits.astype(jnp.float32))
-            new.append(state)
-        return increments, tuple(new)
+            next_states.append(state)
+        return increments, tuple(next_states)
 
     return Fusion(initial_state, step)

@@ -37,6 +37,8 @@ class Hypotheses(NamedTuple):
 
 
 class _Search(NamedTuple):
+    """The state of the greedy search between two iterations."""
+
     frame: jax.Array  # [batch] int32, the next frame to look at
     symbols: jax.Array  # [batch] int32, labels emitted at that frame so far
     num_labels: jax.Array  # [batch] int32, labels emitted in total
@@ -154,23 +156,23 @@ def greedy_decode_part(
         inside = (search.frame[:, None] + offsets < lengths[:, None]) & is_active(search)[:, None]
         is_label = inside & ~exhausted & (best != blank_id)
 
-        found = jnp.any(is_label, axis=1)
-        first = jnp.where(found, jnp.argmax(is_label, axis=1), lookahead)
+        has_label = jnp.any(is_label, axis=1)
+        first = jnp.where(has_label, jnp.argmax(is_label, axis=1), lookahead)
         skipped = inside & (offsets < first[:, None])
         scores = search.scores + jnp.sum(log_probs[:, :, blank_id], axis=1, where=skipped)
         frame = search.frame + jnp.sum(skipped, axis=1)
 
         column = jnp.minimum(first, lookahead - 1)
         label = best[rows, column]
-        scores = jnp.where(found, scores + log_probs[rows, column, label], scores)
-        slot = jnp.where(found, search.num_labels, room)  # out of bounds: dropped
+        scores = jnp.where(has_label, scores + log_probs[rows, column, label], scores)
+        slot = jnp.where(has_label, search.num_labels, room)  # out of bounds: dropped
         predicted, state = select_rows(
-            found, predictor_step(label, search.state), (search.predicted, search.state)
+            has_label, predictor_step(label, search.state), (search.predicted, search.state)
         )
         return _Search(
             frame=frame,
-            symbols=jnp.where(first == 0, search.symbols, 0) + found,
-            num_labels=search.num_labels + found,
+            symbols=jnp.where(first == 0, search.symbols, 0) + has_label,
+            num_labels=search.num_labels + has_label,
             predicted=predicted,
             state=state,
             labels=search.labels.at[rows, slot].set(label, mode="drop"),
@@ -195,8 +197,8 @@ def greedy_decode_part(
         ),
     )
     padded = jnp.arange(room)[None] >= search.num_labels[:, None]
-    found = Hypotheses(search.labels, padded.astype(jnp.float32), search.frames, search.scores)
-    return found, (search.predicted, search.state)
+    hypotheses = Hypotheses(search.labels, padded.astype(jnp.float32), search.frames, search.scores)
+    return hypotheses, (search.predicted, search.state)
 
 
 def _log_probs(joiner: Joiner, window: jax.Array, predicted: jax.Array) -> jax.Array:

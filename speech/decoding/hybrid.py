@@ -34,7 +34,7 @@ from ..runtime.packed_hybrid import (
     FRAME_SECONDS,
     REMEDY,
     WHISPER_FORMAT,
-    _check,
+    check_variables,
     read_header,
 )
 
@@ -55,7 +55,7 @@ class Hybrid(NamedTuple):
         return acoustic.network(self.config, self.tying.num_pdfs, self.quantize)
 
     def log_likelihoods(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """See the function of that name."""
+        """Log likelihoods of the tied states, ``[frames, pdfs]`` for each recording."""
         return log_likelihoods(self, waveforms)
 
 
@@ -72,23 +72,25 @@ def log_likelihoods(
     Returns:
         ``[frames, pdfs]`` float32 of each recording.
     """
-    found: list[np.ndarray] = [np.zeros((0, hybrid.tying.num_pdfs), np.float32)] * len(waveforms)
+    likelihoods: list[np.ndarray] = [np.zeros((0, hybrid.tying.num_pdfs), np.float32)] * len(
+        waveforms
+    )
     for members in waveform_batches.group(waveforms, hybrid.data.sample_rate):
         log_posteriors, lengths = _run(hybrid, [waveforms[index] for index in members])
         for index, frames, length in zip(members, log_posteriors, lengths, strict=False):
-            found[index] = frames[:length] - prior_scale * hybrid.log_priors
-    return found
+            likelihoods[index] = frames[:length] - prior_scale * hybrid.log_priors
+    return likelihoods
 
 
 def read_features(data: DataConfig, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
     """Features for flat-start alignment, ``[frames, 240]`` per recording."""
-    found: list[np.ndarray] = [np.zeros((0, 0), np.float32)] * len(waveforms)
+    features: list[np.ndarray] = [np.zeros((0, 0), np.float32)] * len(waveforms)
     for members in waveform_batches.group(waveforms, data.sample_rate):
         batch = waveform_batches.stack([waveforms[index] for index in members], data.sample_rate)
         inputs, paddings = jax.device_get(_features(data, *batch))
         for index, frames, padded in zip(members, inputs, paddings, strict=False):
-            found[index] = frames[padded == 0]
-    return found
+            features[index] = frames[padded == 0]
+    return features
 
 
 def align(
@@ -137,7 +139,7 @@ def align_graphs(
         graphs: of each, see `state_graph`.
         advance: progress callback, given the number of newly aligned recordings.
     """
-    found: list[Alignment | None] = [None] * len(waveforms)
+    alignments: list[Alignment | None] = [None] * len(waveforms)
     for members in waveform_batches.group(waveforms, hybrid.data.sample_rate):
         log_posteriors, lengths = _run(hybrid, [waveforms[index] for index in members])
         frames = log_posteriors.shape[1]
@@ -147,9 +149,9 @@ def align_graphs(
         chosen += chosen[:1] * (len(scores) - len(chosen))  # rows that only fill the batch
         paths = alignment.align(scores, paddings, chosen)
         for index, path in zip(members, paths, strict=False):
-            found[index] = path
+            alignments[index] = path
         advance(len(members))
-    return found
+    return alignments
 
 
 def save(path: str | os.PathLike, hybrid: Hybrid) -> None:
@@ -160,7 +162,7 @@ def save(path: str | os.PathLike, hybrid: Hybrid) -> None:
         "data": json.dumps(cattrs.unstructure(hybrid.data)),
         "quantize": json.dumps(hybrid.quantize),
         "tying": json.dumps(hybrid.tying.to_json()),
-        "log_priors": json.dumps([round(float(x), 6) for x in hybrid.log_priors]),
+        "log_priors": json.dumps([round(float(prior), 6) for prior in hybrid.log_priors]),
     }
     packing.write(path, hybrid.params, header)
 
@@ -170,7 +172,7 @@ def load(path: str | os.PathLike) -> Hybrid:
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Hybrid:
         fields = read_header(header)
-        _check(packing.leaves_by_name(params), fields)
+        check_variables(packing.leaves_by_name(params), fields)
         return Hybrid(params=params, **fields)
 
     return packing.read(path, [FORMAT, WHISPER_FORMAT], "hybrid recognizer", REMEDY, build)
@@ -200,6 +202,7 @@ _features = jax.jit(recognizer_inputs, static_argnums=0)
 def _posteriors(
     model: Network, data: DataConfig, params: Any, waveform: jax.Array, paddings: jax.Array
 ) -> tuple[jax.Array, jax.Array]:
+    """Log posteriors ``[batch, frames, pdfs]`` of padded waveforms, and the frames of each."""
     apply: Callable[..., Any] = model.apply
     front_end = acoustic.front_end(model.config)
     inputs, paddings = recognizer_inputs(data, waveform, paddings, front_end)

@@ -54,8 +54,8 @@ def quantize_parts(transducer: Transducer, waveform: np.ndarray, policy: Policy)
         >>> small = quantize_parts(transducer, waveform, policy)
     """
     params = dict(transducer.params)
-    features, encoded, found = _search(transducer, waveform)
-    labels = jnp.asarray([[transducer.blank, *found]])
+    features, encoded, decoded = _search(transducer, waveform)
+    labels = jnp.asarray([[transducer.blank, *decoded]])
     predicted, _ = jax.jit(transducer.predict)(params["predictor"], labels)
     inputs = {
         "encoder": (features,),
@@ -78,8 +78,8 @@ def _for_part(policy: Policy, part: Params, whole: Params) -> Policy:
     """Without the rules for activations that are meant for other parts alone."""
 
     def reaches(rule: Rule, params: Params) -> bool:
-        one = Policy(activations=(rule,))
-        return any(one.activation(site_of(name)) for name, _ in named_leaves(params))
+        single_rule = Policy(activations=(rule,))
+        return any(single_rule.activation(site_of(name)) for name, _ in named_leaves(params))
 
     rules = (
         rule
@@ -123,7 +123,7 @@ def _decode(
         return predicted[:, 0], after
 
     encoded = encode(params["encoder"], features)
-    found, _ = greedy_decode_part(
+    hypotheses, _ = greedy_decode_part(
         encoded,
         jnp.zeros(encoded.shape[:2]),
         step(jnp.full(len(encoded), blank)),
@@ -132,4 +132,4 @@ def _decode(
         blank_id=blank,
         max_symbols_per_frame=max_symbols,
     )
-    return encoded, found.labels
+    return encoded, hypotheses.labels

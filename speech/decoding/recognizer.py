@@ -76,17 +76,20 @@ def combine(recognizers: Sequence[Recognizer]) -> Recognizer:
     """
     first, *others = recognizers
     for other in others:
-        for what, own, found in (
+        for what, expected, actual in (
             ("letters", first.vocabulary.characters, other.vocabulary.characters),
             ("sample rate", first.config.data.sample_rate, other.config.data.sample_rate),
             ("`model.reduction`", first.config.model.reduction, other.config.model.reduction),
         ):
-            if own != found:
+            if expected != actual:
                 raise ValueError(
-                    f"recognizers of an ensemble must have the same {what}, got {own} and {found}."
+                    f"recognizers of an ensemble must have the same {what}, got {expected} and "
+                    f"{actual}."
                 )
-    team = [each for one in recognizers for each in (one, *one.partners)]
-    alone = [each._replace(partners=()) for each in team]
+    members = [
+        member for recognizer in recognizers for member in (recognizer, *recognizer.partners)
+    ]
+    alone = [member._replace(partners=()) for member in members]
     return alone[0]._replace(partners=tuple(alone[1:]))
 
 
@@ -146,7 +149,9 @@ def transcribe_nbest(
     language_models: FusedModels | None = None,
     cached: bool = False,
 ) -> list[list[Transcript]]:
-    """As `transcribe`, but returns n-best lists; those of a recording's pieces are combined.
+    """Transcribes recordings into n-best lists; the lists of a recording's pieces are combined.
+
+    `nbest` is the most transcripts of a recording; `transcribe` explains the other arguments.
 
     Returns:
         For each recording 1 to ``nbest`` transcripts with distinct texts, the best first.
@@ -160,20 +165,22 @@ def transcribe_nbest(
         raise ValueError("`beam` must be above 1 with `language_models`, for instance 8.")
     sample_rate = recognizer.config.data.sample_rate
     max_seconds = recognizer.config.model.longest_seconds if max_seconds is None else max_seconds
-    cuts = [pauses.cut(each, sample_rate, max_seconds=max_seconds) for each in waveforms]
+    cuts = [pauses.cut(recording, sample_rate, max_seconds=max_seconds) for recording in waveforms]
     pieces = [
         waveform[start:end]
         for waveform, cut in zip(waveforms, cuts, strict=True)
         for start, end in itertools.pairwise(cut)
     ]
     starts = [start for cut in cuts for start in cut[:-1]]
-    heard: list[list[Transcript]] = [[] for _ in pieces]
+    transcripts: list[list[Transcript]] = [[] for _ in pieces]
     for members in waveform_batches.group(pieces, sample_rate):
         batch = [pieces[index] for index in members]
-        found = _read(recognizer, batch, beam, nbest, language_models, cached)
+        sequences = _read(recognizer, batch, beam, nbest, language_models, cached)
         for row, index in enumerate(members):
-            heard[index] = _transcripts(recognizer, found, row, starts[index] / sample_rate)
-    parts = iter(heard)
+            transcripts[index] = _transcripts(
+                recognizer, sequences, row, starts[index] / sample_rate
+            )
+    parts = iter(transcripts)
     return [join_pieces(list(itertools.islice(parts, len(cut) - 1)), nbest) for cut in cuts]
 
 
@@ -215,10 +222,10 @@ def _decode_together(
     language_models: FusedModels | None,
     batches: tuple[dict[str, Any], ...],
 ) -> NBest:
-    """`decode` with one or more transducers, each given the batch in its own input form."""
+    """Searches with one transducer or an ensemble, each given the batch in its own input form."""
     networks = [
-        _hear(model, data, own, batch)
-        for (model, data), own, batch in zip(parts, params, batches, strict=True)
+        _encode(model, data, variables, batch)
+        for (model, data), variables, batch in zip(parts, params, batches, strict=True)
     ]
     network = ensemble.combine(networks) if len(networks) > 1 else networks[0]
     if beam > 1:
@@ -228,7 +235,8 @@ def _decode_together(
     return NBest(**{name: leaf[:, None] for name, leaf in hypotheses._asdict().items()})
 
 
-def _hear(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any]) -> Network:
+def _encode(model: Transducer, data: DataConfig, params: Any, batch: dict[str, Any]) -> Network:
+    """Runs the encoder on a batch, and binds the predictor and joiner for the search."""
     apply: Callable[..., Any] = model.apply
     inputs, input_paddings = batch_inputs(data, batch)
     return Network(
@@ -266,14 +274,16 @@ def load(path: str | os.PathLike) -> Recognizer:
     def build(header: dict[str, str], params: dict[str, Any]) -> tuple[Recognizer, dict[str, str]]:
         return Recognizer(*read_header(header), params), header
 
-    found, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
-    name = found.config.model.trunk
+    recognizer, header = packing.read(path, FORMATS, "recognizer", REMEDY, build)
+    name = recognizer.config.model.trunk
     trunk.check(path, name, header.get("trunk"))
     with packing.refuse_damage(path, "recognizer"):
         size = None if name is None else trunk.find(name).size
-        expected = shape_checks.of_transducer(found.config.model, len(found.vocabulary), size)
-        shape_checks.check(packing.leaves_by_name(found.params), expected)
-    return found
+        expected = shape_checks.of_transducer(
+            recognizer.config.model, len(recognizer.vocabulary), size
+        )
+        shape_checks.check(packing.leaves_by_name(recognizer.params), expected)
+    return recognizer
 
 
 def pretrained(name: str = "prompts") -> Recognizer:
@@ -297,34 +307,39 @@ def _read(
     language_models: FusedModels | None,
     cached: bool,
 ) -> NBest:
-    team = (recognizer, *recognizer.partners)
-    parts = tuple((each.model, each.config.data) for each in team)
-    params = tuple(each.params for each in team)
-    batches = tuple(_stack(each.config, waveforms, cached) for each in team)
+    """The n best label sequences of a batch of recordings, as NumPy arrays."""
+    members = (recognizer, *recognizer.partners)
+    parts = tuple((member.model, member.config.data) for member in members)
+    params = tuple(member.params for member in members)
+    batches = tuple(_stack(member.config, waveforms, cached) for member in members)
     return jax.device_get(_decode_together(parts, beam, nbest, params, language_models, batches))
 
 
 def _stack(config: SpeechConfig, waveforms: list[np.ndarray], cached: bool) -> dict[str, Any]:
-    """A batch of recordings, see `batch_inputs`."""
+    """A padded batch of recordings: their samples, or their frames from the frozen encoder."""
     samples, paddings = waveform_batches.stack(waveforms, config.data.sample_rate)
     if config.model.trunk is None:
         return {"waveform": samples, "waveform_paddings": paddings}
-    found = trunk.find(config.model.trunk)
-    rows = [found.recall(each) if cached else found.encode(each) for each in waveforms]
-    shape = len(samples), trunk.num_frames(samples.shape[1] / found.sample_rate)
+    encoder = trunk.find(config.model.trunk)
+    rows = [
+        encoder.recall(waveform) if cached else encoder.encode(waveform) for waveform in waveforms
+    ]
+    shape = len(samples), trunk.num_frames(samples.shape[1] / encoder.sample_rate)
     frames, paddings = waveform_batches.pad_rows(rows, shape, np.float16)
     return {"frames": frames, "frame_paddings": paddings}
 
 
-def _transcripts(recognizer: Recognizer, found: NBest, row: int, offset: float) -> list[Transcript]:
+def _transcripts(
+    recognizer: Recognizer, sequences: NBest, row: int, offset: float
+) -> list[Transcript]:
     """The transcripts of one piece of a recording, which starts after ``offset`` seconds."""
     seconds_per_frame = HOP_SECONDS * STACK * recognizer.config.model.reduction
     transcripts = []
-    for labels, paddings, frames, score in zip(*(leaf[row] for leaf in found), strict=True):
+    for labels, paddings, frames, score in zip(*(leaf[row] for leaf in sequences), strict=True):
         length = int(np.sum(1 - paddings))
         if transcripts and not np.isfinite(score):
             break  # there are no more sequences
         times = offset + seconds_per_frame * frames[:length]
-        heard = recognizer.vocabulary.spell(labels[:length], times)
-        transcripts.append(Transcript(*heard, float(score)))
+        spelled = recognizer.vocabulary.spell(labels[:length], times)
+        transcripts.append(Transcript(*spelled, float(score)))
     return transcripts

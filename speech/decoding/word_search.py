@@ -35,7 +35,7 @@ class AcousticModel(Protocol):
 
     @property
     def tying(self) -> Tying:
-        """Its tied states."""
+        """The map from HMM states in context to tied states."""
         ...
 
     @property
@@ -44,7 +44,7 @@ class AcousticModel(Protocol):
         ...
 
     def log_likelihoods(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """See `hybrid.log_likelihoods`."""
+        """Log likelihoods of the tied states, ``[frames, pdfs]`` for each recording."""
         ...
 
 
@@ -82,8 +82,10 @@ class WordSearch:
             if getattr(self, name) <= 0:
                 raise ValueError(f"`{name}` must be positive, got {getattr(self, name)}.")
         if self.rescorer is not None:
-            own, others = self.graph.words, self.rescorer.words[len(SPECIAL) :]
-            if 2 * (shared := len(set(own).intersection(others))) <= min(len(own), len(others)):
+            graph_words, rescorer_words = self.graph.words, self.rescorer.words[len(SPECIAL) :]
+            if 2 * (shared := len(set(graph_words).intersection(rescorer_words))) <= min(
+                len(graph_words), len(rescorer_words)
+            ):
                 raise ValueError(
                     f"`rescorer` (`--graph.rescore`) must spell words as the graph does, but has "
                     f"only {shared} of them; take the n-grams of normalized text in lower case, "
@@ -103,7 +105,7 @@ def open_run(
 
     Args:
         folder: of the run.
-        language_model: ARPA file; None stands for that of the run's own training transcripts.
+        language_model: ARPA file; None takes the n-grams of the run's training transcripts.
         model: the run's acoustic model; by default loaded to run in JAX.
 
     Raises:
@@ -175,31 +177,35 @@ def transcribe(search: WordSearch, waveforms: Sequence[np.ndarray]) -> list[Tran
         than `LONGEST_SECONDS` are cut at their pauses.
     """
     sample_rate = search.model.data.sample_rate
-    cuts = [pauses.cut(each, sample_rate, max_seconds=LONGEST_SECONDS) for each in waveforms]
+    cuts = [
+        pauses.cut(recording, sample_rate, max_seconds=LONGEST_SECONDS) for recording in waveforms
+    ]
     pieces = [
         (start / sample_rate, waveform[start:end])
         for waveform, cut in zip(waveforms, cuts, strict=True)
         for start, end in itertools.pairwise(cut)
     ]
-    heard: list[list[Transcript]] = []
+    nbest_lists: list[list[Transcript]] = []
     for first in range(0, len(pieces), TOGETHER):
         starts, sounds = zip(*pieces[first : first + TOGETHER], strict=True)
-        found = decode(search, search.model.log_likelihoods(sounds))
-        heard += [[one.after(start)] for start, one in zip(starts, found, strict=True)]
-    parts = iter(heard)
+        transcripts = decode(search, search.model.log_likelihoods(sounds))
+        nbest_lists += [
+            [transcript.after(start)] for start, transcript in zip(starts, transcripts, strict=True)
+        ]
+    parts = iter(nbest_lists)
     return [join_pieces(list(itertools.islice(parts, len(cut) - 1)), 1)[0] for cut in cuts]
 
 
 def transcribe_words(search: WordSearch, waveform: np.ndarray) -> tuple[Transcript, list[Word]]:
     """Transcribes a recording, with word times and confidences."""
     (scores,) = search.model.log_likelihoods([waveform])
-    found = find(search, scores)
-    sure = confidences(search.graph, found, scores, search.model.log_priors)
+    decoded = find(search, scores)
+    word_confidences = confidences(search.graph, decoded, scores, search.model.log_priors)
     words = [
         Word(word.text, word.start * FRAME_SECONDS, word.end * FRAME_SECONDS, confidence)
-        for word, confidence in zip(found.words, sure, strict=True)
+        for word, confidence in zip(decoded.words, word_confidences, strict=True)
     ]
-    return _transcript(found), words
+    return _transcript(decoded), words
 
 
 def transcribe_nbest(
@@ -212,16 +218,18 @@ def transcribe_nbest(
 
 
 def _find_nbest(search: WordSearch, scores: np.ndarray, nbest: int) -> list[Transcript]:
+    """The likeliest distinct texts of log likelihoods ``[frames, pdfs]``, best first."""
     if not len(scores):
         return [Transcript("", [], 0.0)]
     texts: dict[str, Transcript] = {}
     for path in _best_paths(search, scores, nbest):
-        found = keep_spoken(search.graph, path, scores, search.model.log_priors)
-        texts.setdefault(found.text, _transcript(found))
+        decoded = keep_spoken(search.graph, path, scores, search.model.log_priors)
+        texts.setdefault(decoded.text, _transcript(decoded))
     return list(texts.values())
 
 
 def _best_paths(search: WordSearch, scores: np.ndarray, number: int) -> list[Decoded]:
+    """The `number` best paths with distinct words, reranked by the rescorer if there is one."""
     return graph_decoding.decode_nbest(
         search.graph,
         scores,
@@ -233,7 +241,7 @@ def _best_paths(search: WordSearch, scores: np.ndarray, number: int) -> list[Dec
 
 
 def decode(search: WordSearch, log_likelihoods: Sequence[np.ndarray]) -> list[Transcript]:
-    """As `transcribe`, from precomputed likelihoods ``[frames, pdfs]``."""
+    """The best transcript of each recording, from its log likelihoods ``[frames, pdfs]``."""
     return [_transcript(find(search, scores)) for scores in log_likelihoods]
 
 
@@ -242,12 +250,12 @@ def find(search: WordSearch, scores: np.ndarray) -> Decoded:
     if not len(scores):  # too short for a frame
         return Decoded((), (), 0.0, complete=True)
     if search.rescorer is None:
-        found = graph_decoding.decode(
+        decoded = graph_decoding.decode(
             search.graph, scores, acoustic_scale=search.acoustic_scale, beam=search.beam
         )
     else:
-        (found,) = _best_paths(search, scores, 1)
-    return keep_spoken(search.graph, found, scores, search.model.log_priors)
+        (decoded,) = _best_paths(search, scores, 1)
+    return keep_spoken(search.graph, decoded, scores, search.model.log_priors)
 
 
 def tune(
@@ -269,13 +277,14 @@ def tune(
     """
     scores = search.model.log_likelihoods(waveforms)
     tried = [dataclasses.replace(search, acoustic_scale=scale) for scale in scales]
-    errors = [error(decode(one, scores)) for one in tried]
+    errors = [error(decode(candidate, scores)) for candidate in tried]
     return tried[int(np.argmin(errors))], errors
 
 
-def _transcript(found: Decoded) -> Transcript:
+def _transcript(decoded: Decoded) -> Transcript:
+    """Decoded words as a transcript, in which each letter has the start time of its word."""
     labels: list[tuple[str, float]] = []
-    for word in found.words:
+    for word in decoded.words:
         start = word.start * FRAME_SECONDS
         labels += [(letter, start) for letter in (" " if labels else "") + word.text]
-    return Transcript(found.text, labels, found.score)
+    return Transcript(decoded.text, labels, decoded.score)

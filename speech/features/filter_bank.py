@@ -43,7 +43,7 @@ def build(
     low_frequency: float = 20.0,
     high_frequency: float | None = None,
 ) -> tuple[np.ndarray, np.ndarray]:
-    """The matrices ``A`` and ``M``, see the module.
+    """The matrices from a frame's samples to its spectrum, and from its power to mel energies.
 
     Args:
         sample_rate: samples per second.
@@ -91,4 +91,5 @@ def _mel_filters(
 
 
 def _mel(frequency: float | np.ndarray) -> np.ndarray:
+    """Hz on the mel scale, by the formula of HTK and Kaldi."""
     return 1127 * np.log1p(np.asarray(frequency) / 700)

@@ -119,14 +119,17 @@ def _counts(fraction: float, num_frames: int) -> np.ndarray:
 
 
 def _cover(starts: jax.Array, run: int) -> jax.Array:
-    """Frames within ``run`` frames of a start, it included."""
+    """Marks the frames in the runs of ``run`` frames that begin at `starts` ``[batch, frames]``."""
     passed = jnp.cumsum(starts, axis=1)
     before = jnp.pad(passed, ((0, 0), (run, 0)))[:, : starts.shape[1]]
     return passed > before
 
 
 def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Array, jax.Array]:
-    """Each frame once, zeros behind it as often as it is repeated, then padding."""
+    """Lays out `size` frames and their paddings: frame t takes ``repeats[t]`` places.
+
+    The first of these places holds the frame and the others zeros; with no place it is dropped.
+    """
     ends = jnp.cumsum(repeats, axis=1)
     places = jnp.arange(size)
     sources = jax.vmap(partial(jnp.searchsorted, v=places, side="right"))(ends)
@@ -139,6 +142,7 @@ def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Arr
 
 
 def _check(fraction: float, run: int, name: str) -> None:
+    """Refuses a fraction or a run out of range; `name` is "drop" or "insert"."""
     if not 0 <= fraction <= 1:
         raise ValueError(f"`{name}_fraction` must be in [0, 1], got {fraction}.")
     if run < 0:

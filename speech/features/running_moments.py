@@ -2,7 +2,7 @@
 
 With a prior of n_0 pseudo-frames of mean m_0 and variance v_0,
 
-    mean_t = (n_0 m_0 + sum_{s <= t} x_s) / (n_0 + t),      the variance likewise,
+    mean_t = (n_0 m_0 + sum_{s <= t} x_s) / (n_0 + t),      and the same sum of squares,
 
 so early frames are normalized by statistics of telephone speech and later ones by the recording's
 own.  Sums are of x - m_0, to avoid losing precision over an hour of speech.

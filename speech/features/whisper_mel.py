@@ -37,24 +37,24 @@ def log_mel(waveform: Any, paddings: Any, sample_rate: int) -> tuple[Any, Any]:
     Returns:
         ``[..., frames, 80]``, zero at padded frames, and the paddings of frames.
     """
-    numbers = waveform.__array_namespace__()
+    xp = waveform.__array_namespace__()  # numpy or jax.numpy
     window, hop = frame_size(sample_rate)
     analysis, filters = _constants(sample_rate, window)
     starts = hop * np.arange(1 + (waveform.shape[-1] - window) // hop)
     spectrum = waveform[..., starts[:, None] + np.arange(window)] @ analysis
     power = spectrum[..., : len(filters)] ** 2 + spectrum[..., len(filters) :] ** 2
-    energies = numbers.log(numbers.maximum(power @ filters, np.float32(POWER_FLOOR)))
+    energies = xp.log(xp.maximum(power @ filters, np.float32(POWER_FLOOR)))
     paddings = paddings[..., starts + window - 1]
-    return numbers.where(paddings[..., None] == 0, energies, np.float32(0)), paddings
+    return xp.where(paddings[..., None] == 0, energies, np.float32(0)), paddings
 
 
 def normalize(energies: Any, paddings: Any) -> Any:
     """Normalizes `log_mel` energies ``[..., frames, 80]`` as Whisper does; padded frames are 0."""
-    numbers = energies.__array_namespace__()
+    xp = energies.__array_namespace__()  # numpy or jax.numpy
     valid, low = paddings[..., None] == 0, np.float32(math.log(POWER_FLOOR))
-    powers = numbers.where(valid, energies, low) * np.float32(1 / math.log(10))
-    loudest = numbers.max(powers, axis=(-2, -1), keepdims=True)
-    return numbers.where(valid, numbers.maximum(powers, loudest - RANGE) / 4 + 1, np.float32(0))
+    powers = xp.where(valid, energies, low) * np.float32(1 / math.log(10))
+    loudest = xp.max(powers, axis=(-2, -1), keepdims=True)
+    return xp.where(valid, xp.maximum(powers, loudest - RANGE) / 4 + 1, np.float32(0))
 
 
 def window(waveform: np.ndarray, frames: int, filters: int = FILTERS) -> np.ndarray:
@@ -85,18 +85,18 @@ def window(waveform: np.ndarray, frames: int, filters: int = FILTERS) -> np.ndar
 
 @lru_cache
 def _constants(
-    sample_rate: int, window: int, number: int = FILTERS
+    sample_rate: int, window: int, num_filters: int = FILTERS
 ) -> tuple[np.ndarray, np.ndarray]:
-    """From the samples of a frame to its spectrum, ``[window, 2 * bins]``, and on to filters."""
+    """The matrices from samples to spectrum ``[window, 2 * bins]`` and from power to filters."""
     frequencies = np.fft.rfftfreq(window, 1 / sample_rate)
-    heard = frequencies <= RATE / 2
+    in_band = frequencies <= RATE / 2
     hann = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(window) / window)
-    spectrum = RATE / sample_rate * np.fft.rfft(np.diag(hann), axis=1)[:, heard]
-    edges = _hertz(np.linspace(0, _mel(RATE / 2), number + 2))
-    low, middle, high = (edges[k : k + number] for k in range(3))
-    heard_frequencies = frequencies[heard, None]
-    rising = (heard_frequencies - low) / (middle - low)
-    falling = (high - heard_frequencies) / (high - middle)
+    spectrum = RATE / sample_rate * np.fft.rfft(np.diag(hann), axis=1)[:, in_band]
+    edges = _hertz(np.linspace(0, _mel(RATE / 2), num_filters + 2))
+    low, middle, high = (edges[k : k + num_filters] for k in range(3))
+    bins = frequencies[in_band, None]
+    rising = (bins - low) / (middle - low)
+    falling = (high - bins) / (high - middle)
     filters = np.maximum(0, np.minimum(rising, falling)) * 2 / (high - low)
     analysis = np.concatenate([spectrum.real, spectrum.imag], axis=1)
     return analysis.astype(np.float32), filters.astype(np.float32)

@@ -79,21 +79,23 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
     """
     lines = _Lines(path)
     sizes = _read_sizes(lines)
-    found = collections.defaultdict(itertools.count().__next__)  # words by their place in the file
-    unigrams = _read_section(lines, 1, sizes[0], len(sizes), found)
-    if missing := {BEGIN, END} - found.keys():
+    file_ids = collections.defaultdict(
+        itertools.count().__next__
+    )  # words by their place in the file
+    unigrams = _read_section(lines, 1, sizes[0], len(sizes), file_ids)
+    if missing := {BEGIN, END} - file_ids.keys():
         raise ValueError(f"{lines.path}: must hold the word {' and '.join(sorted(missing))}.")
-    if _CAPITAL in found and UNKNOWN in found:  # the later one wins
-        former = min(found[_CAPITAL], found[UNKNOWN])
+    if _CAPITAL in file_ids and UNKNOWN in file_ids:  # the later one wins
+        former = min(file_ids[_CAPITAL], file_ids[UNKNOWN])
         kept = unigrams.words[:, 0] != former
         unigrams = _Section(*(column[kept] for column in unigrams))
-    elif _CAPITAL not in found and UNKNOWN not in found:
-        impossible = _Section(np.array([[found[UNKNOWN]]]), *np.array([[NEVER], [0.0], [0]]))
+    elif _CAPITAL not in file_ids and UNKNOWN not in file_ids:
+        impossible = _Section(np.array([[file_ids[UNKNOWN]]]), *np.array([[NEVER], [0.0], [0]]))
         unigrams = _Section(*map(np.concatenate, zip(unigrams, impossible, strict=True)))
-    words = (*SPECIAL, *sorted(found.keys() - {*SPECIAL, _CAPITAL}))
+    words = (*SPECIAL, *sorted(file_ids.keys() - {*SPECIAL, _CAPITAL}))
     ids = {word: number for number, word in enumerate(words)}
     ids[_CAPITAL] = ids[UNKNOWN]
-    numbers = np.array([ids[word] for word in found])
+    numbers = np.array([ids[word] for word in file_ids])
     none, zeros = np.zeros(1, np.int64), np.zeros(1)
     model = NGram(words, none, none, none, zeros, zeros, (0, 1))
     model = _extend(model, unigrams._replace(words=numbers[unigrams.words]), lines)
@@ -150,16 +152,16 @@ class _Lines:
 
     def take(self, number: int) -> tuple[list[int], list[str]]:
         """The line numbers and texts of the next `number` lines."""
-        found = list(itertools.islice(self._lines, number))
-        if len(found) < number:
+        taken = list(itertools.islice(self._lines, number))
+        if len(taken) < number:
             raise ValueError(
                 f"{self.path}: must be a model from `\\data\\` to `\\end\\`, but ends early."
             )
-        self.number = found[-1][0]
-        return [place for place, _ in found], [line for _, line in found]
+        self.number = taken[-1][0]
+        return [place for place, _ in taken], [line for _, line in taken]
 
     def find(self, number: int) -> str:
-        """A line that was read before."""
+        """The text of line `number`, for which the file is read again."""
         return next(line for place, line in self._read() if place == number)
 
     def next(self) -> str:
@@ -228,7 +230,10 @@ def _read_section(
             valid = False
         if not valid:
             raise _find_fault(lines, places, texts, length, size, order)
-        words = [np.fromiter(map(ids.__getitem__, x), np.int64) for x in columns[1 : 1 + length]]
+        words = [
+            np.fromiter(map(ids.__getitem__, column), np.int64)
+            for column in columns[1 : 1 + length]
+        ]
         backoffs = values[1] if length < order else np.zeros(len(rows))
         parts.append(_Section(np.stack(words, axis=1), values[0], backoffs, np.array(places)))
     return _Section(*map(np.concatenate, zip(*parts, strict=True)))
@@ -255,7 +260,7 @@ def _find_fault(
 
 
 def _extend(model: NGram, section: _Section, lines: _Lines) -> NGram:
-    """A model with longer n-grams."""
+    """Adds a section's n-grams to a model of the next lower order; refuses orphans and repeats."""
     parents, last_words = np.zeros(len(section.words), np.int64), section.words[:, -1]
     known = section.words.min(axis=1, initial=0) >= 0
     for words in section.words.T[:-1]:

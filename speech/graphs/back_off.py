@@ -37,12 +37,12 @@ def _balance(model: NGram, parents: np.ndarray, probs: np.ndarray, lower: np.nda
     """Back-off weights [nodes] with which probabilities sum to one after new, longer n-grams.
 
     Args:
-        model: without these.
+        model: the model without the new n-grams.
         parents: [n-grams] nodes.
-        probs: [n-grams] of the last words.
-        lower: [n-grams] the same under the lower-order model.
+        probs: [n-grams] probabilities of their last words.
+        lower: [n-grams] probabilities of these words under the lower-order model.
     """
     nodes = model.offsets[-1]
     left, free = (1 - np.bincount(parents, x, minlength=nodes) for x in (probs, lower))
-    found = np.log(np.maximum(left, _LEAST)) - np.log(np.maximum(free, _LEAST))
-    return np.where(np.bincount(parents, minlength=nodes) > 0, found, model.log_backoffs)
+    log_backoffs = np.log(np.maximum(left, _LEAST)) - np.log(np.maximum(free, _LEAST))
+    return np.where(np.bincount(parents, minlength=nodes) > 0, log_backoffs, model.log_backoffs)

@@ -102,10 +102,10 @@ def decode_nbest(
     """Finds the likeliest texts, best first, each with its likeliest path.
 
     `rescorer`, if any, reranks the `n` texts in place of the graph's language model.
-    Other arguments are those of `decode`.
+    `decode` explains the other arguments.
 
     Returns:
-        1 to `n` texts, those with a path within `lattice_beam` of the best.
+        1 to `n` texts, each with a path within `lattice_beam` of the best.
     """
     if n < 1:
         raise ValueError(f"`n` must be at least 1, got {n}.")
@@ -129,9 +129,9 @@ def _rescore(
     texts = [" ".join(graph.words[output - 1] for output in path.outputs) for path in paths]
     rescored = []
     for path, log_probs in zip(paths, model.score(texts), strict=True):
-        heard = costs[np.arange(len(path.inputs)), np.array(path.inputs, int) - 1]
-        halves = math.log(2) * (len(heard) + len(log_probs))
-        rescored.append(path._replace(cost=float(heard.sum() - log_probs.sum() + halves)))
+        acoustic = costs[np.arange(len(path.inputs)), np.array(path.inputs, int) - 1]
+        halves = math.log(2) * (len(acoustic) + len(log_probs))
+        rescored.append(path._replace(cost=float(acoustic.sum() - log_probs.sum() + halves)))
     return sorted(rescored, key=lambda path: path.cost)
 
 
@@ -179,7 +179,10 @@ def _match(
         cut = number == len(words) and not complete
         ends: dict[int, tuple[int, int]] = {}
         for done in reached[-1]:
-            begin = next((x for x in range(done, len(phones)) if phones[x] != SILENCE), len(phones))
+            begin = next(
+                (index for index in range(done, len(phones)) if phones[index] != SILENCE),
+                len(phones),
+            )
             for said in lexicon[word]:
                 heard = tuple(phones[begin : begin + len(said)])
                 if heard == said or (cut and heard == said[: len(heard)]):
@@ -190,9 +193,9 @@ def _match(
                 "again."
             )
         reached.append(ends)
-    found, end = [], max(reached[-1])
+    spans, end = [], max(reached[-1])
     for ends in reached[:0:-1]:
         done, begin = ends[end]
-        found.append((begin, end))
+        spans.append((begin, end))
         end = done
-    return found[::-1]
+    return spans[::-1]

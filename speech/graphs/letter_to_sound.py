@@ -52,13 +52,13 @@ class LetterToSound:
         Raises:
             ValueError: if it has letters that the dictionary lacks, or only silent ones.
         """
-        if strange := sorted(set(word) - self.readings.keys()):
+        if unknown := sorted(set(word) - self.readings.keys()):
             raise ValueError(
                 f"`word` must be written with the letters of the dictionary, got "
-                f"{', '.join(strange)} in {word!r}; add its pronunciation to the dictionary."
+                f"{', '.join(unknown)} in {word!r}; add its pronunciation to the dictionary."
             )
         contexts, log_probs = np.array([self.model.start]), np.zeros(1)
-        heard: list[Pronunciation] = [()]
+        hypotheses: list[Pronunciation] = [()]
         for letter in word:
             ids, phones = self.readings[letter]
             step, contexts = self.model.advance(
@@ -66,13 +66,13 @@ class LetterToSound:
             )
             log_probs = np.repeat(log_probs, len(ids)) + step
             best = np.argsort(-log_probs, kind="stable")[:_BEAM]
-            heard = [heard[i // len(ids)] + phones[i % len(ids)] for i in best]
+            hypotheses = [hypotheses[i // len(ids)] + phones[i % len(ids)] for i in best]
             contexts, log_probs = contexts[best], log_probs[best]
         ends = np.full(len(contexts), self.model.ids[ngram.END])
         log_probs = log_probs + self.model.advance(contexts, ends)[0]
         for i in np.argsort(-log_probs, kind="stable"):
-            if heard[i]:
-                return heard[i]
+            if hypotheses[i]:
+                return hypotheses[i]
         raise ValueError(f"`word` must have a letter that is pronounced, got {word!r}.")
 
 
@@ -121,9 +121,9 @@ def learn(lexicon: Lexicon) -> LetterToSound:
     model = ngram.train(texts, order=_ORDER)
     readings = {}
     for letter, group in itertools.groupby(seen, key=operator.itemgetter(0)):
-        found = list(group)
-        ids = np.array([model.ids[numbers[reading]] for reading in found])
-        readings[letter] = ids, tuple(phones for _, phones in found)
+        graphones = list(group)
+        ids = np.array([model.ids[numbers[reading]] for reading in graphones])
+        readings[letter] = ids, tuple(phones for _, phones in graphones)
     return LetterToSound(model, readings)
 
 
@@ -146,11 +146,11 @@ def _align(pairs: Sequence[tuple[str, Pronunciation]]) -> list[list[tuple[str, P
     probs[:, 1 + len(phones) :] = 0.1  # two phones for a letter are rare
     start = probs
     sample = list(_group(pairs[:: -(-len(pairs) // _SAMPLE)], letters, phones))
-    for around in range(_ROUNDS + 1):
+    for iteration in range(_ROUNDS + 1):
         probs[:, -1] = 0.0
         probs = probs / probs.sum(axis=1, keepdims=True)
         probs[:, :-1] += _RAREST
-        if around < _ROUNDS:
+        if iteration < _ROUNDS:
             counts = np.reshape(sum(_count(group, probs.ravel()) for group in sample), probs.shape)
             seen = counts[:, :-1].any(axis=1, keepdims=True)  # the sample may lack a letter
             probs = np.where(seen, counts, start)
@@ -184,12 +184,14 @@ def _group(
         for row, place in enumerate(places):
             said[row, 1 : 1 + ends[row]] = [phone_ids[phone] for phone in pairs[place][1]]
         before = _shift(said, 1, -1)
-        one = np.where(said < 0, readings, 1 + said)
-        two = 1 + len(phones) * (1 + before) + said
-        two[(said < 0) | (before < 0)] = readings
-        spelled = np.array([[letter_ids[x] for x in pairs[place][0]] for place in places])
+        one_phone = np.where(said < 0, readings, 1 + said)
+        two_phones = 1 + len(phones) * (1 + before) + said
+        two_phones[(said < 0) | (before < 0)] = readings
+        spelled = np.array([[letter_ids[letter] for letter in pairs[place][0]] for place in places])
         rows = (readings + 1) * spelled.T[:, None, :, None]
-        yield _Group(places, rows + np.stack([np.zeros_like(one), one, two]), ends)
+        yield _Group(
+            places, rows + np.stack([np.zeros_like(one_phone), one_phone, two_phones]), ends
+        )
 
 
 def _count(group: _Group, probs: np.ndarray) -> np.ndarray:

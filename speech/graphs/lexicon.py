@@ -65,7 +65,12 @@ class Lexicon:
     @functools.cached_property
     def phones(self) -> tuple[str, ...]:
         """All phones, sorted, silence among them."""
-        spoken = (phone for v in self.pronunciations.values() for phones in v for phone in phones)
+        spoken = (
+            phone
+            for variants in self.pronunciations.values()
+            for phones in variants
+            for phone in phones
+        )
         return tuple(sorted({SILENCE, *spoken}))
 
     def __len__(self) -> int:
@@ -140,9 +145,9 @@ def read(path: str | os.PathLike[str], *, language: str | None = "en") -> Lexico
     rows = [row for row in _read_rows(path, language) if not _is_noise(row[1])]
     columns = min((_count(_NUMBER, fields[1:-1]) for _, fields in rows), default=0)
     columns = 0 if language is None else columns
-    found = {phone for _, fields in rows for phone in fields[1:]}
-    keeps = language is None or any(map(_TONE.fullmatch, found))
-    plain = {phone: phone if keeps else _STRESSED.sub(r"\1", phone) for phone in found}
+    all_phones = {phone for _, fields in rows for phone in fields[1:]}
+    keeps_digits = language is None or any(map(_TONE.fullmatch, all_phones))
+    plain = {phone: phone if keeps_digits else _STRESSED.sub(r"\1", phone) for phone in all_phones}
     spelled: dict[str, dict[Pronunciation, float]] = {}
     abbreviated: dict[str, dict[Pronunciation, float]] = {}
     for number, (entry, *fields) in rows:
@@ -228,6 +233,7 @@ def graphemic(words: Iterable[str]) -> Lexicon:
 
 
 def _graphemes(word: str) -> Pronunciation:
+    """The letters of a word, each with its combining marks; apostrophes are left out."""
     graphemes: list[str] = []
     for letter in word.replace("'", ""):
         if graphemes and unicodedata.category(letter)[0] == "M":

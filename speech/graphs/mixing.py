@@ -64,7 +64,7 @@ def mix(models: Sequence[NGram], weights: Sequence[float] | np.ndarray) -> NGram
     parts = [_Part(model, words) for model in models]
     log_probs = _mean([part.predict(numbers[:, None]) for part in parts], weights)
     log_probs[0] = NEVER * np.log(10)
-    found = NGram(
+    mixture = NGram(
         words,
         np.zeros(len(words) + 1, np.int64),
         np.concatenate([[0], numbers]),
@@ -77,10 +77,10 @@ def mix(models: Sequence[NGram], weights: Sequence[float] | np.ndarray) -> NGram
         listed = np.unique(np.concatenate([part.list(length) for part in parts]), axis=0)
         parents = np.zeros(len(listed), np.int64)
         for column in listed.T[:-1]:
-            parents = found.find(parents, column)
+            parents = mixture.find(parents, column)
         log_probs = _mean([part.predict(listed) for part in parts], weights)
-        found = back_off.extend(found, parents, listed[:, -1], log_probs)
-    return found
+        mixture = back_off.extend(mixture, parents, listed[:, -1], log_probs)
+    return mixture
 
 
 class _Part:
@@ -89,9 +89,10 @@ class _Part:
     def __init__(self, model: NGram, words: tuple[str, ...]) -> None:
         self.model = model
         mixed = {word: number for number, word in enumerate(words)}
+        # `numbers` maps the model's word ids to the mixture's, and `model_ids` maps them back.
         self.numbers = np.array([mixed[word] for word in model.words])
-        self.own = np.full(len(words), model.ids[UNKNOWN])
-        self.own[self.numbers] = np.arange(len(model.words))
+        self.model_ids = np.full(len(words), model.ids[UNKNOWN])
+        self.model_ids[self.numbers] = np.arange(len(model.words))
 
     def list(self, length: int) -> np.ndarray:
         """[n-grams, length] word ids of all n-grams of a length."""
@@ -109,9 +110,9 @@ class _Part:
         """[n-grams] natural logarithms of p(last word | those before it)."""
         contexts, last_words = np.zeros(len(listed), np.int64), listed[:, -1]
         for column in listed.T[:-1]:
-            _, contexts = self.model.advance(contexts, self.own[column])
-        log_probs, _ = self.model.advance(contexts, self.own[last_words])
-        known = self.numbers[self.own[last_words]] == last_words
+            _, contexts = self.model.advance(contexts, self.model_ids[column])
+        log_probs, _ = self.model.advance(contexts, self.model_ids[last_words])
+        known = self.numbers[self.model_ids[last_words]] == last_words
         return np.where(known, log_probs, -np.inf)
 
 

@@ -109,8 +109,8 @@ class NGram:
         """[n] nodes of contexts with words after them, 0 where there is none."""
         wanted = contexts * len(self.words) + words
         places = np.searchsorted(self.keys, wanted)
-        found = self.keys[np.minimum(places, len(self.keys) - 1)] == wanted
-        return np.where(found, places + 1, 0)
+        is_listed = self.keys[np.minimum(places, len(self.keys) - 1)] == wanted
+        return np.where(is_listed, places + 1, 0)
 
     def locate(self, contexts: np.ndarray, words: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Backs off from contexts until words are known after them.
@@ -192,7 +192,9 @@ def train(
     unknown = ids[UNKNOWN]
     stream = ([ids[BEGIN], *(ids.get(word, unknown) for word in text), ids[END]] for text in texts)
     tokens = np.fromiter(itertools.chain.from_iterable(stream), np.int64)
-    ends = np.repeat(np.cumsum([len(text) + 2 for text in texts]), [len(t) + 2 for t in texts])
+    ends = np.repeat(
+        np.cumsum([len(text) + 2 for text in texts]), [len(text) + 2 for text in texts]
+    )
     return _smooth(words, _count(tokens, ends - np.arange(len(tokens)), len(words), order))
 
 
@@ -239,7 +241,7 @@ def _count(tokens: np.ndarray, remaining: np.ndarray, num_words: int, order: int
 
 
 def _smooth(words: tuple[str, ...], levels: Sequence[_Level]) -> NGram:
-    """Probabilities from counts."""
+    """The interpolated Kneser-Ney model of the counts of each order, by the module's formula."""
     offsets = tuple(itertools.accumulate((len(level.counts) for level in levels), initial=1))
     nodes = offsets[-1]
     probs, gammas = np.zeros(nodes), np.ones(nodes)
@@ -264,5 +266,5 @@ def _discounts(counts: np.ndarray) -> tuple[float, float, float]:
     if not n1 or not n2 or not n3:
         return _DISCOUNTS
     y = n1 / (n1 + 2 * n2)
-    found = 1 - 2 * y * n2 / n1, 2 - 3 * y * n3 / n2, 3 - 4 * y * n4 / n3
-    return found if min(found) > 0 else _DISCOUNTS
+    discounts = 1 - 2 * y * n2 / n1, 2 - 3 * y * n3 / n2, 3 - 4 * y * n4 / n3
+    return discounts if min(discounts) > 0 else _DISCOUNTS

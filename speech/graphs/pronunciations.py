@@ -40,14 +40,18 @@ def load(
     if name == "graphemic":
         return lexicon.graphemic(words)
     whole = lexicon.cmu() if name == "cmu" else lexicon.read(name, language=language)
-    found = letter_to_sound.cover(whole, words).of(words)
-    if phones is None or set(found.phones) <= set(phones):
-        return found
-    others = _find_substitutes(whole, phones)
+    covered = letter_to_sound.cover(whole, words).of(words)
+    if phones is None or set(covered.phones) <= set(phones):
+        return covered
+    substitutes = _find_substitutes(whole, phones)
     return Lexicon(
         {
-            word: tuple(dict.fromkeys(tuple(others.get(x, x) for x in said) for said in variants))
-            for word, variants in found.pronunciations.items()
+            word: tuple(
+                dict.fromkeys(
+                    tuple(substitutes.get(phone, phone) for phone in said) for said in variants
+                )
+            )
+            for word, variants in covered.pronunciations.items()
         }
     )
 
@@ -57,11 +61,11 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
 
     Args:
         folder: of the run.
-        name: see `HybridRun.lexicon`; None stands for that of the run.
+        name: see `HybridRun.lexicon`; None takes the run's own lexicon.
         words: to look up.
 
     Returns:
-        Pronunciations in the phones of the run, but for those without a substitute.
+        Pronunciations in the run's phones; a phone that it lacks stays if nothing can replace it.
 
     Raises:
         ValueError: if the lexicon cannot be read, or words have no pronunciation.
@@ -86,9 +90,11 @@ def _find_substitutes(whole: Lexicon, phones: Collection[str]) -> dict[str, str]
     for variants in whole.pronunciations.values():
         for pair in itertools.permutations(variants, 2):
             if len(pair[0]) == len(pair[1]):
-                different = [(x, y) for x, y in zip(*pair, strict=True) if x != y]
+                different = [
+                    (first, second) for first, second in zip(*pair, strict=True) if first != second
+                ]
                 if len(different) == 1 and different[0][0] not in phones:
                     seen[different[0][0]][different[0][1]] += different[0][1] in phones
     return {
-        phone: found.most_common(1)[0][0] for phone, found in seen.items() if any(found.values())
+        phone: counts.most_common(1)[0][0] for phone, counts in seen.items() if any(counts.values())
     }

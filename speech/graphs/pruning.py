@@ -65,11 +65,11 @@ def relative_entropies(model: NGram) -> np.ndarray:
     log_backoffs = model.log_backoffs[parents]
     left = free * np.exp(log_backoffs)  # 1 - sum_v p(v | h), without its rounding
     changed = np.log(left + p) - np.log(free + q)
-    found = np.full(len(probs), np.inf)
-    found[longer] = arrivals[parents] * (
+    entropies = np.full(len(probs), np.inf)
+    entropies[longer] = arrivals[parents] * (
         p * (np.log(p) - np.log(q) - changed) + left * (log_backoffs - changed)
     )
-    return found
+    return entropies
 
 
 def select(model: NGram, kept: np.ndarray) -> NGram:
@@ -81,7 +81,7 @@ def select(model: NGram, kept: np.ndarray) -> NGram:
     """
     size = model.offsets[2]
     numbers = np.cumsum(np.where(np.arange(len(kept)) < size, True, kept)) - 1
-    found = NGram(
+    pruned = NGram(
         model.words,
         model.parents[:size],
         model.last_words[:size],
@@ -93,8 +93,8 @@ def select(model: NGram, kept: np.ndarray) -> NGram:
     for begin, end in zip(model.offsets[2:], model.offsets[3:], strict=False):
         chosen = begin + np.flatnonzero(kept[begin:end])
         parents, last_words = numbers[model.parents[chosen]], model.last_words[chosen]
-        found = back_off.extend(found, parents, last_words, model.log_probs[chosen])
-    return found
+        pruned = back_off.extend(pruned, parents, last_words, model.log_probs[chosen])
+    return pruned
 
 
 def _lower_probs(model: NGram) -> np.ndarray:
@@ -102,9 +102,9 @@ def _lower_probs(model: NGram) -> np.ndarray:
     longer = slice(model.offsets[2], None)
     contexts = model.suffixes[model.parents[longer]]
     nodes, costs = model.locate(contexts, model.last_words[longer])
-    found = np.zeros(model.offsets[-1])
-    found[longer] = np.exp(model.log_probs[nodes] + costs)
-    return found
+    probs = np.zeros(model.offsets[-1])
+    probs[longer] = np.exp(model.log_probs[nodes] + costs)
+    return probs
 
 
 def _arrivals(model: NGram, lower: np.ndarray) -> np.ndarray:
@@ -125,11 +125,11 @@ def _arrivals(model: NGram, lower: np.ndarray) -> np.ndarray:
         for level in reversed(levels[:-1]):
             passed = arrivals[level] * backoffs[level]
             arrivals += np.bincount(model.suffixes[level], passed, minlength=nodes)
-        said = arrivals[model.parents] * probs
-        said[0] = 0.0
-        found = (arrivals * backoffs)[model.parents] * lower
-        said -= np.bincount(model.suffixes, found, minlength=nodes)
-        before, state = state, np.bincount(following, said, minlength=nodes)
+        emitted = arrivals[model.parents] * probs
+        emitted[0] = 0.0
+        counted_twice = (arrivals * backoffs)[model.parents] * lower
+        emitted -= np.bincount(model.suffixes, counted_twice, minlength=nodes)
+        before, state = state, np.bincount(following, emitted, minlength=nodes)
         state = np.maximum(state, 0)
         state /= state.sum()
         if np.abs(state - before).sum() < _SETTLED:

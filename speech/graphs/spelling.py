@@ -4,7 +4,7 @@ After the words h and the first letters s of another, a letter c has the probabi
 
     P(c | h, s) = M(h, s c) / M(h, s),    M(h, s) = sum of p(w | h) over words w that begin with s,
 
-and the space has that of the word s itself, so that a word's letters multiply to its probability.
+and the space gets the mass of the word s itself, so that a word's letters multiply to p(w | h).
 Words with a common prefix are contiguous, as are the n-grams after one history: M is a difference
 of two cumulative sums per order, whatever the size of the vocabulary.
 

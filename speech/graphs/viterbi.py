@@ -19,10 +19,10 @@ class _Arcs(NamedTuple):
     """Some arcs of an automaton."""
 
     numbers: np.ndarray  # [arcs] among all
-    starts: np.ndarray  # [states + 1], where those of each state begin in `numbers`
+    starts: np.ndarray  # [states + 1], where the arcs of each state begin in `numbers`
 
     def leaving(self, states: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """See `automaton.leaving`."""
+        """The arcs that leave `states`, and for each the index of its source in `states`."""
         arcs, places = leaving(self.starts, states)
         return self.numbers[arcs], places
 
@@ -52,7 +52,9 @@ def search_lattice(
     max_active: int = 7000,
     lattice_beam: float = 8.0,
 ) -> tuple[Automaton, bool]:
-    """Finds all paths that cost up to `lattice_beam` more than the best; else as `search`.
+    """Finds all paths that cost up to `lattice_beam` more than the best.
+
+    `costs` is ``[frames, inputs]``; `beam` and `max_active` prune each frame, as in `search`.
 
     Returns:
         The lattice, an acyclic automaton with the paths' labels, and whether they end in a final
@@ -60,15 +62,15 @@ def search_lattice(
     """
     run, history = _Run(automaton), _History(len(automaton.finals))
     history.add(run, None)
-    heard = True
+    reached_end = True
     for frame in costs:
         tried = run.hear(frame, beam, max_active)
         if tried is None:
-            heard = False
+            reached_end = False
             break
         history.add(run, tried)
     ends = automaton.finals[run.live]
-    final = heard and bool(np.isfinite(ends).any())
+    final = reached_end and bool(np.isfinite(ends).any())
     return history.prune(automaton, ends if final else np.zeros(len(ends)), lattice_beam), final
 
 

@@ -66,15 +66,15 @@ def load(tensors: Mapping[str, np.ndarray], symbols: Sequence[str]) -> Transduce
     affine = functools.partial(torch_layers.dense, tensor)
 
     def layer(name: str) -> Params:
-        found: Params = {
+        parts: Params = {
             **torch_layers.lstm(tensor, f"{name}.lstm"),
             "expand": affine(f"{name}.feed_forward.0"),
             "contract": affine(f"{name}.feed_forward.4"),
             "floor": np.exp(tensor(f"{name}.norm_final.eps")),
         }
         if f"{name}.lstm.weight_hr_l0" in tensors:
-            found["project"] = {"kernel": tensor(f"{name}.lstm.weight_hr_l0").T}
-        return found
+            parts["project"] = {"kernel": tensor(f"{name}.lstm.weight_hr_l0").T}
+        return parts
 
     embed = "encoder.encoder_embed"
     convolutions = {

@@ -35,7 +35,9 @@ def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
     """Builds a transducer from the checkpoint's arrays; raises `ValueError` if one is missing."""
     named = {name.replace("joint_net", "joint.net"): x for name, x in tensors.items()}
     numbers = [re.findall(r"^(.*\D)(\d+)(?:\.weight)?$", name) for name in named]
-    last = {found[0][0]: int(found[0][1]) for found in numbers if found}  # of layers by their name
+    last = {
+        matches[0][0]: int(matches[0][1]) for matches in numbers if matches
+    }  # of layers by their name
     tensor = functools.partial(find, named, program="MLPerf's transducer")
     affine = functools.partial(torch_layers.dense, tensor)
 

@@ -30,7 +30,7 @@ KeysValues = list[list[jax.Array]]
 
 
 class Decoded(NamedTuple):
-    """What the decoder gives for some tokens."""
+    """The decoder's output for some tokens, and its cache with these tokens added."""
 
     logits: jax.Array  # [batch, tokens, vocabulary], of the next token
     cache: KeysValues
@@ -52,7 +52,10 @@ def apply(params: Params, features: jax.Array, tokens: jax.Array) -> jax.Array:
 def apply_packed(
     params: Params, features: jax.Array, tokens: jax.Array, positions: jax.Array
 ) -> jax.Array:
-    """`apply` for several texts in a row of `tokens`, each of which starts at the position 0."""
+    """Logits of the next tokens, for rows of `tokens` that hold several texts one after another.
+
+    `positions` ``[batch, length]`` starts at 0 for each text; a token sees only its own text.
+    """
     index = jnp.arange(tokens.shape[1])
     back = (index[:, None] - index[None])[None]
     visible = (back >= 0) & (back <= positions[:, :, None])
@@ -93,7 +96,7 @@ def encode(params: Params, features: jax.Array, dtype: DTypeLike = jnp.float32) 
 
 
 def remember(params: Params, encoded: jax.Array, dtype: DTypeLike = jnp.float32) -> KeysValues:
-    """What cross-attention takes of the encoder's output."""
+    """The keys and values of the encoder's output for each decoder layer's cross-attention."""
     return [
         _keys_values(params, f"decoder.layers.{layer}.encoder_attn", encoded, dtype)
         for layer in range(_count_layers(params, "decoder"))
@@ -103,7 +106,7 @@ def remember(params: Params, encoded: jax.Array, dtype: DTypeLike = jnp.float32)
 def empty_cache(
     params: Params, batch: int, length: int, dtype: DTypeLike = jnp.float32
 ) -> KeysValues:
-    """Room for the self-attention of so many tokens."""
+    """Zero keys and values for the decoder's self-attention, with room for `length` tokens."""
     shape = batch, params["decoder.layer_norm.bias"].size // HEAD, length, HEAD
     return [
         [jnp.zeros(shape, dtype) for _ in "kv"] for _ in range(_count_layers(params, "decoder"))
@@ -137,17 +140,17 @@ def decode(
     audible = jnp.ones((1, memory[0][0].shape[2]), bool) if audible is None else audible
     write = functools.partial(jax.lax.dynamic_update_slice_in_dim, start_index=start, axis=2)
     written, queries = [], []
-    for layer, (before, heard) in enumerate(zip(cache, memory, strict=True)):
+    for layer, (cached, audio) in enumerate(zip(cache, memory, strict=True)):
         name = f"decoder.layers.{layer}"
-        seen = _norm(params, f"{name}.self_attn_layer_norm", x)
-        new = _keys_values(params, f"{name}.self_attn", seen, before[0].dtype)
-        written.append([*map(write, before, new)])
-        query = _heads(_dense(params, f"{name}.self_attn.q_proj", seen))
+        normed = _norm(params, f"{name}.self_attn_layer_norm", x)
+        new = _keys_values(params, f"{name}.self_attn", normed, cached[0].dtype)
+        written.append([*map(write, cached, new)])
+        query = _heads(_dense(params, f"{name}.self_attn.q_proj", normed))
         mixed = attend(query, *written[-1], visible, heads_first=True)
         x += _dense(params, f"{name}.self_attn.out_proj", mixed)
-        seen = _norm(params, f"{name}.encoder_attn_layer_norm", x)
-        queries.append(_heads(_dense(params, f"{name}.encoder_attn.q_proj", seen)))
-        mixed = attend(queries[-1], *heard, audible, heads_first=True)
+        normed = _norm(params, f"{name}.encoder_attn_layer_norm", x)
+        queries.append(_heads(_dense(params, f"{name}.encoder_attn.q_proj", normed)))
+        mixed = attend(queries[-1], *audio, audible, heads_first=True)
         x += _dense(params, f"{name}.encoder_attn.out_proj", mixed)
         wide = _dense(params, f"{name}.fc1", _norm(params, f"{name}.final_layer_norm", x))
         x += _dense(params, f"{name}.fc2", _gelu(wide))
@@ -157,19 +160,23 @@ def decode(
 
 
 def _count_layers(params: Params, part: str) -> int:
+    """The number of layers of `part`, "encoder" or "decoder"."""
     return sum(name.startswith(part) and name.endswith("fc1.bias") for name in params)
 
 
 def _keys_values(params: Params, name: str, x: jax.Array, dtype: DTypeLike) -> list[jax.Array]:
+    """Keys and values ``[batch, heads, positions, 64]`` of the attention layer `name`."""
     both = (_dense(params, f"{name}.{part}_proj", x) for part in "kv")
-    return [_heads(each).swapaxes(1, 2).astype(dtype) for each in both]
+    return [_heads(projected).swapaxes(1, 2).astype(dtype) for projected in both]
 
 
 def _heads(x: jax.Array) -> jax.Array:
+    """Splits the last axis into attention heads, ``[..., size] -> [..., heads, 64]``."""
     return x.reshape(*x.shape[:-1], -1, HEAD)
 
 
 def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
+    """The linear layer `name` on ``[batch, positions, in]``, with its LoRA adapter, if any."""
     rows = x.reshape(-1, x.shape[-1])  # XLA takes twice as long to sum a gradient over two axes
     y = rows @ params[f"{name}.weight"].astype(x.dtype).T
     if f"{name}.lora_A" in params:

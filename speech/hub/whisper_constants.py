@@ -9,7 +9,7 @@ SIZES: dict[Encoder, tuple[int, int]] = {"whisper-tiny": (4, 384), "whisper-base
 HEAD = 64
 """Size of an attention head."""
 EPSILON = 1e-5
-"""Of layer normalization."""
+"""What layer normalization adds to the variance."""
 
 
 def sinusoids(frames: int, size: int) -> np.ndarray:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 Array = TypeVar("Array", bound=Any)
 
-DENSE = {  # our names of a layer's parts, and those of the release
+DENSE = {  # from our name of a layer's part to its name in the checkpoint
     "query": "self_attn.q_proj",
     "key": "self_attn.k_proj",
     "value": "self_attn.v_proj",
@@ -35,14 +35,14 @@ def encoder_layers(
         x: ``[..., frames, size]``, with positions added.
         number: of layers.
         dense: applies the linear layer of a name: one of `DENSE` with its number, as "query_1".
-        norm: likewise for `NORMS`, and "norm".
-        attend: of queries, keys and values ``[..., frames, size]``.
+        norm: applies the layer normalization of a name: one of `NORMS` with its number, or "norm".
+        attend: self-attention, given queries, keys and values ``[..., frames, size]``.
         gelu: the activation.
         drop: dropout.
     """
     for layer in range(1, number + 1):
-        seen = norm(f"attention_norm_{layer}", x)
-        query, key, value = (dense(f"{name}_{layer}", seen) for name in ("query", "key", "value"))
+        normed = norm(f"attention_norm_{layer}", x)
+        query, key, value = (dense(f"{name}_{layer}", normed) for name in ("query", "key", "value"))
         x = x + drop(dense(f"mixture_{layer}", attend(query, key, value)))
         wide = gelu(dense(f"expand_{layer}", norm(f"feed_forward_norm_{layer}", x)))
         x = x + drop(dense(f"contract_{layer}", wide))

@@ -42,14 +42,18 @@ class Checkpoint(ModelFiles):
         return params
 
     def load_tokenizer(self) -> tokenizers.Tokenizer:
-        """The tokenizer; of older files without merges, one that only decodes rightly."""
+        """The tokenizer. If an older checkpoint lacks the merges, it can decode but not encode."""
         if (tokenizer := self.read_tokenizer()) is not None:
             return tokenizer
         pieces = self.read_json("vocab.json") | self.read_json("added_tokens.json")
         if not pieces:
             raise self.lacks("tokenizer.json", "processor")
         lines = path.read_text("utf-8").splitlines() if (path := self.find("merges.txt")) else []
-        merges = [(x[0], x[1]) for x in map(str.split, lines) if x and x[0] != "#version:"]
+        merges = [
+            (parts[0], parts[1])
+            for parts in map(str.split, lines)
+            if parts and parts[0] != "#version:"
+        ]
         tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE(pieces, merges))
         tokenizer.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
         tokenizer.decoder = tokenizers.decoders.ByteLevel()
@@ -57,8 +61,8 @@ class Checkpoint(ModelFiles):
 
     def find_processor(self) -> list[Path]:
         """The files of features and tokenizer that transformers needs."""
-        found = (next(filter(None, map(self.find, names)), None) for names in _PROCESSOR)
-        return [path for path in found if path is not None]
+        paths = (next(filter(None, map(self.find, names)), None) for names in _PROCESSOR)
+        return [path for path in paths if path is not None]
 
     def save(
         self,
@@ -79,7 +83,9 @@ class Checkpoint(ModelFiles):
         config = self.read_json("config.json") | {"dtype": "float32", "torch_dtype": "float32"}
         # Where there is no such file, transformers takes these settings from config.json.
         generation = self.read_json("generation_config.json") or {
-            name: x for name, x in config.items() if name.endswith(("_token_id", "suppress_tokens"))
+            name: value
+            for name, value in config.items()
+            if name.endswith(("_token_id", "suppress_tokens"))
         }
         for settings in (config, generation):
             for name in ("forced_decoder_ids", "language", "task", "_from_model_config"):
@@ -127,9 +133,12 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
 
 
 def _open_run(folder: Path) -> Checkpoint:
+    """The fine-tuned model of a finished run, with its 4-bit base and adapters if it has both."""
     if not (folder / whisper_folder.MODEL).is_dir():
         raise ValueError(f"{folder}: the run has not finished; its `gossamer train` resumes it.")
     files = folder / whisper_folder.PACKED, folder / whisper_folder.ADAPTERS
-    found = open_checkpoint(folder / whisper_folder.MODEL)
+    checkpoint = open_checkpoint(folder / whisper_folder.MODEL)
     packed = tuple(filter(Path.exists, files))
-    return dataclasses.replace(found, name=str(folder), packed=packed if len(packed) > 1 else ())
+    return dataclasses.replace(
+        checkpoint, name=str(folder), packed=packed if len(packed) > 1 else ()
+    )

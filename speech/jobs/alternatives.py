@@ -56,7 +56,13 @@ def decode(
         language_models=language_models,
         cached=True,
     )
-    return _decode(path, source, lambda some: read([x.waveform for x in some]), utterances, advance)
+    return _decode(
+        path,
+        source,
+        lambda chunk: read([utterance.waveform for utterance in chunk]),
+        utterances,
+        advance,
+    )
 
 
 def _decode(
@@ -66,7 +72,10 @@ def _decode(
     utterances: Sequence[Utterance],
     advance: Callable[[int], object],
 ) -> int:
-    """`decode` for a recognizer of any family."""
+    """Appends the n-best lists that `read` gives to a file, for the utterances that it lacks.
+
+    `read` may be a recognizer of any family; `decode` explains the other arguments and the result.
+    """
     path = Path(path)
     finished, total = _finished(path, source), 0
     chunk: list[Utterance] = []
@@ -82,7 +91,10 @@ def _decode(
     return total
 
 
-def _append(path: Path, source: str, chunk: list[Utterance], found: list[list[Transcript]]) -> None:
+def _append(
+    path: Path, source: str, chunk: list[Utterance], nbest_lists: list[list[Transcript]]
+) -> None:
+    """Appends a line for each utterance of a chunk, all in one write."""
     lines = [
         json.dumps(
             {
@@ -92,7 +104,7 @@ def _append(path: Path, source: str, chunk: list[Utterance], found: list[list[Tr
             },
             ensure_ascii=False,
         )
-        for utterance, transcripts in zip(chunk, found, strict=True)
+        for utterance, transcripts in zip(chunk, nbest_lists, strict=True)
     ]
     with path.open("a", encoding="utf-8", errors="backslashreplace") as file:
         file.write("".join(f"{line}\n" for line in lines))
@@ -120,6 +132,7 @@ def _finished(path: Path, source: str) -> set[str]:
 
 
 def _foreign(path: Path, number: int, line: str) -> ValueError:
+    """The error of a line that this job did not write."""
     return ValueError(
         f"{path}, line {number}: not a line of alternatives, got {line[:80]!r}; name another file."
     )

@@ -61,14 +61,14 @@ def check(path: str | os.PathLike[str], *, language: str = "en") -> Check:
     kept, seconds, first = [], [], {}
     with concurrent.futures.ThreadPoolExecutor() as pool:
         for row, sound in zip(rows, pool.map(_listen, rows), strict=True):
-            found = [sound.fault] if sound.fault else []
+            row_faults = [sound.fault] if sound.fault else []
             if sound.digest:
                 kept.append(row)
                 seconds.append(sound.seconds)
-                found += _judge_speed(len(row.text), sound.seconds)
+                row_faults += _judge_speed(len(row.text), sound.seconds)
                 if (other := first.setdefault(sound.digest, row)) is not row:
-                    found.append(f"sounds exactly like {other.source.rpartition(', ')[2]}")
-            faults += [f"{row.source}: {fault}" for fault in found]
+                    row_faults.append(f"sounds exactly like {other.source.rpartition(', ')[2]}")
+            faults += [f"{row.source}: {fault}" for fault in row_faults]
     return Check(kept, np.array(seconds), speakers, len(unsplit) < len(rows), faults)
 
 
@@ -96,12 +96,13 @@ def describe(found: Check) -> Iterator[str]:
 
 
 def _range(name: str, values: np.ndarray) -> str:
+    """A line of the report with the least, the median and the largest of `values`."""
     least, median, most = np.quantile(values, [0, 0.5, 1])
     return f"{name:<20}{least:>8.1f}{median:>8.1f}{most:>8.1f}"
 
 
 def _listen(row: Row) -> Sound:
-    """Reads a recording at its own rate."""
+    """Reads a recording at its own rate, and notes whether it is unreadable, silent or clipped."""
     try:
         try:
             sample_rate = soundfile.info(as_bytes(row.path)).samplerate

@@ -49,8 +49,8 @@ def evaluate(
         language_models: for shallow fusion in the beam search.
     """
     read = partial(recognizer.transcribe, model, beam=beam, language_models=language_models)
-    found = evaluate_reader(partial(read, cached=True), utterances, timed=False)
-    return found._replace(real_time_factor=_measure_speed(read, utterances)) if timed else found
+    result = evaluate_reader(partial(read, cached=True), utterances, timed=False)
+    return result._replace(real_time_factor=_measure_speed(read, utterances)) if timed else result
 
 
 def evaluate_reader(
@@ -79,11 +79,13 @@ def evaluate_reader(
     console = rich.console.Console(stderr=True, quiet=minutes[-1] < PART_MINUTES)
     with Amount(round(minutes[-1], 2), "minutes of speech", console=console) as amount:
         for part in np.split(order, np.flatnonzero(np.diff(minutes // PART_MINUTES)) + 1):
-            heard = read([utterances[int(index)].waveform for index in part])
-            transcripts |= zip(part.tolist(), heard, strict=True)
+            decoded = read([utterances[int(index)].waveform for index in part])
+            transcripts |= zip(part.tolist(), decoded, strict=True)
             amount.report(minutes[len(transcripts) - 1])
     ordered = [transcripts[index] for index in range(len(utterances))]
-    errors = word_error.word_error_rate(utterances.texts, [heard.text for heard in ordered])
+    errors = word_error.word_error_rate(
+        utterances.texts, [transcript.text for transcript in ordered]
+    )
     real_time_factor = _measure_speed(read, utterances) if timed else float("nan")
     return Evaluation(errors, ordered, real_time_factor)
 
@@ -98,7 +100,10 @@ def _measure_speed(
     chosen = [
         utterances[int(index)] for index in np.argsort(utterances.seconds, kind="stable")[::every]
     ]
-    waveforms = [each.waveform[: int(60 * TIMED_MINUTES * each.sample_rate)] for each in chosen]
+    waveforms = [
+        utterance.waveform[: int(60 * TIMED_MINUTES * utterance.sample_rate)]
+        for utterance in chosen
+    ]
     if every > 1:
         read(waveforms)  # compiles for these batch sizes
     start = time.perf_counter()
@@ -117,12 +122,13 @@ def showcase(
     order = np.random.default_rng(seed).permutation(len(utterances))
     by_length = sorted(order, key=lambda index: not 4 <= len(utterances[index].text.split()) <= 14)
     return [
-        _prompt_result(utterances[index], evaluation.transcripts[index])
+        prompt_result(utterances[index], evaluation.transcripts[index])
         for index in by_length[:number]
     ]
 
 
-def _prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:
+def prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:
+    """A recording and its transcript as a report shows them, with the log-mel spectrogram."""
     extract = jax.jit(mel.log_mel, static_argnums=1)  # compiles once a length, not each operation
     log_mel, _ = extract(utterance.waveform[None], utterance.sample_rate)
     return PromptResult(

@@ -109,14 +109,14 @@ def train(config: HybridRun) -> Hybrid:
         path = _stage(folder, number)
         stored = path / ALIGNMENT
         if runner.is_missing(stored):
-            found = None if number else hybrid_source.kept_targets(config)
-            if found is None:
+            aligned = None if number else hybrid_source.kept_targets(config)
+            if aligned is None:
                 aligner = current if number else hybrid_source.read_export(config) or current
                 longest, _ = config.data.buckets[-1]
-                found = hybrid_targets.find_targets(
+                aligned = hybrid_targets.find_targets(
                     aligner, utterances, spoken, console, longest=longest
                 )
-            runner.write_once(functools.partial(hybrid_targets.save, stored, found))
+            runner.write_once(functools.partial(hybrid_targets.save, stored, aligned))
         targets = hybrid_targets.load(stored)
         if current.config != config.model:  # the source only gave alignment and priors
             current = _draw(config, current.tying)._replace(log_priors=current.log_priors)
@@ -145,6 +145,7 @@ def train(config: HybridRun) -> Hybrid:
 
 
 def _check_frozen(config: HybridRun) -> None:
+    """Refuses more frozen layers than the encoder has; an LSTM cannot be frozen."""
     layers, _ = SIZES.get(config.model.encoder, (0, 0))
     if config.frozen_layers > layers:
         raise ValueError(
@@ -169,6 +170,7 @@ def _write_words(config: HybridRun, folder: Path, texts: Sequence[str], spoken: 
 
 
 def _stage(folder: Path, number: int) -> Path:
+    """The folder of a stage of training, which is created if need be."""
     path = folder / "stages" / str(number)
     path.mkdir(parents=True, exist_ok=True)
     return path
@@ -177,14 +179,14 @@ def _stage(folder: Path, number: int) -> Path:
 def _start_flat(
     config: HybridRun, folder: Path, utterances: Utterances, spoken: Lexicon, console: Console
 ) -> Tying:
-    """The tied states of a flat start, whose targets are those of the first stage."""
+    """Finds tied states by a flat start, or reloads them; stores the first stage's targets."""
     path, stored = folder / TYING, _stage(folder, 0) / ALIGNMENT
     if runner.is_missing(path):
-        found = hybrid_targets.start_flat(config, utterances, spoken, console)
+        flat_start = hybrid_targets.start_flat(config, utterances, spoken, console)
 
         def write() -> None:
-            hybrid_targets.save(stored, found.targets)
-            whole_file.write_text(path, json.dumps(found.tying.to_json()))
+            hybrid_targets.save(stored, flat_start.targets)
+            whole_file.write_text(path, json.dumps(flat_start.tying.to_json()))
 
         runner.write_once(write)
     return Tying.from_json(json.loads(path.read_text(encoding="utf-8")))
@@ -203,8 +205,8 @@ def _probe(
     """The recognizer with its last layer fitted to the pretrained encoder."""
     console.print("Fitting the last layer to the pretrained encoder")
     batches = frame_loss.training_batches(config, utterances, targets, seed=config.seed + 1)
-    some = batches.first(linear_probe.SECONDS)
-    return linear_probe.fit(config.speech, current, some, jax.random.key(config.seed))
+    sample = batches.first(linear_probe.SECONDS)
+    return linear_probe.fit(config.speech, current, sample, jax.random.key(config.seed))
 
 
 def _fit(
@@ -217,7 +219,7 @@ def _fit(
     targets: Targets,
     rivals: Rivals | None,
 ) -> Hybrid:
-    """The recognizer after a stage; with integer weights if the run quantizes."""
+    """Trains stage `number` in the folder `path`; the result has integer weights if quantized."""
     model = acoustic.network(current.config, current.tying.num_pdfs, config.quantize)
     variables = current.params
     if model.policy is not None and "clips" not in variables:  # an export brings its own

@@ -1,4 +1,4 @@
-"""Word errors of a finished run of a hybrid, beside those of the export that it adapted."""
+"""Word errors of a finished run of a hybrid, and of the export that it adapted, if any."""
 
 import functools
 from pathlib import Path
@@ -43,6 +43,7 @@ def score(folder: Path, command: str) -> None:
 
 
 def _evaluate(folder: Path, utterances: Utterances) -> evaluation.Evaluation:
+    """Scores the hybrid in `folder` on recordings, in NumPy."""
     search = word_search.open_run(folder, model=packed_hybrid.read(folder / PACKED))
     read = functools.partial(word_search.transcribe, search)
     return evaluation.evaluate_reader(read, utterances, timed=False)

@@ -35,7 +35,7 @@ def is_export(folder: Path | None) -> bool:
 
 
 def copy_words(source: Path, folder: Path, spoken: Lexicon) -> None:
-    """Gives a run the graph of an export, and its pronunciations beside those of the corpus."""
+    """Copies an export's graph into a run, and its lexicon with the corpus's words added."""
     known = lexicon.read(source / LEXICON, language=None)
     lexicon.write(folder / LEXICON, Lexicon({**known.pronunciations, **spoken.pronunciations}))
     with whole_file.draft(folder / GRAPH) as draft:
@@ -70,6 +70,8 @@ def read(config: HybridRun) -> Hybrid:
 
 @jax.jit
 def _largest(params: dict[str, Any]) -> dict[str, Any]:
+    """Parameters in which each quantized weight has the value of its largest code."""
+
     def fill(weight: Tensor) -> jax.Array:
         if not isinstance(weight, Quantized):
             return weight
@@ -79,7 +81,7 @@ def _largest(params: dict[str, Any]) -> dict[str, Any]:
 
 
 def read_export(config: HybridRun) -> PackedHybrid | None:
-    """The export that a run adapts, which aligns minutes of speech before JAX has compiled."""
+    """The export that a run adapts, if any, in NumPy: it aligns sooner than JAX compiles."""
     if config.start_from is None or not is_export(config.start_from):
         return None
     return packed_hybrid.read(config.start_from / PACKED)

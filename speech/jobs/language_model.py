@@ -78,8 +78,8 @@ def train(config: LanguageModelRun) -> Perplexity:
         deployed = deploy_variables(model.policy, variables)
         return TrainedLanguageModel(config.model, vocabulary, deployed, config.quantize)
 
-    def validate(found: Model) -> dict[str, float]:
-        measured = measure_perplexity(trained(found.params), held_out)
+    def validate(snapshot: Model) -> dict[str, float]:
+        measured = measure_perplexity(trained(snapshot.params), held_out)
         return {"perplexity": measured.label, "word_perplexity": measured.word}
 
     seconds = None
@@ -93,8 +93,8 @@ def train(config: LanguageModelRun) -> Perplexity:
             validate_every=config.validate_every,
             best_metric="perplexity",
         )
-        found = runner.train(task, config, folder)
-        variables, seconds = found.model.params, found.seconds
+        outcome = runner.train(task, config, folder)
+        variables, seconds = outcome.model.params, outcome.seconds
     runner.write_once(lambda: save(folder / PACKED, trained(variables)))
     result = measure_perplexity(load(folder / PACKED), held_out)
     facts = {
@@ -114,7 +114,7 @@ def _starting_variables(
     drawn: dict[str, Any],
     encoded: list[np.ndarray],
 ) -> dict[str, Any]:
-    """Initial variables: random or those of `config.start_from`, with calibrated clips."""
+    """Initial variables, random or from `config.start_from`; with a policy, calibrated clips."""
     params = drawn["params"]
     if config.start_from is not None:
         source = load(config.start_from)
@@ -154,4 +154,5 @@ def _score(model: LanguageModel, params: Any, batch: dict[str, jax.Array]) -> ja
 
 
 def _exp(value: float) -> float:
+    """The exponential function, with infinity in place of an overflow."""
     return math.exp(value) if value < 700 else math.inf

@@ -61,7 +61,7 @@ def write_report(
     )
     with Progress(console=Console(stderr=True)) as progress:
         task = progress.add_task("losses, one tensor quantized at a time", total=None)
-        found = study(
+        result = study(
             model,
             variables,
             [batch for _, batch in itertools.islice(batches, num_batches)],
@@ -71,8 +71,8 @@ def write_report(
     deployed = Recognizer(config, data.vocabulary, deploy_variables(model.policy, variables))
     errors = evaluation.evaluate(deployed, data.test, timed=False).errors
     text = (
-        f"{audit.table(found.audit)}\n\n{model_size.table(found.sizes)}\n\n"
-        f"Validation loss per label: {found.loss:.4f} in float, {found.quantized_loss:.4f} "
+        f"{audit.table(result.audit)}\n\n{model_size.table(result.sizes)}\n\n"
+        f"Validation loss per label: {result.loss:.4f} in float, {result.quantized_loss:.4f} "
         f"quantized.\nTest recordings, quantized: word error rate {100 * errors.rate:.1f}% "
         f"({100 * errors.low:.1f} to {100 * errors.high:.1f}), character error rate "
         f"{100 * errors.character_error_rate:.1f}%."
@@ -81,7 +81,7 @@ def write_report(
     folder = Path(folder)
     folder.mkdir(parents=True, exist_ok=True)
     whole_file.write_text(folder / "audit.txt", f"{text}\n")
-    records = [tensor._asdict() for tensor in found.sensitivities]
+    records = [tensor._asdict() for tensor in result.sensitivities]
     whole_file.write_text(folder / "sensitivities.json", json.dumps(records, indent=2) + "\n")
     log = metrics.read_log(name) if Path(name).is_dir() else []
     clips = quantization_figures.draw_clips(log)
@@ -89,17 +89,17 @@ def write_report(
         "weights": quantization_figures.draw_weights(
             variables["params"], model.policy, variables["clips"][WEIGHTS]
         ),
-        "sensitivities": quantization_figures.draw_sensitivities(found.sensitivities, found.loss),
+        "sensitivities": quantization_figures.draw_sensitivities(result.sensitivities, result.loss),
     } | ({} if clips is None else {"clips": clips})
     for name, figure in figures.items():
         with whole_file.draft(folder / f"{name}.png") as part:
             figure.savefig(part, format="png")
     show(f"Tables and plots: {folder}", file=sys.stderr)
-    return found
+    return result
 
 
 def calibrated(name: str, quantize: PolicyName) -> Recognizer:
-    """A float recognizer after post-training quantization; arguments as in `load`."""
+    """The float recognizer `name`, quantized by a policy calibrated on its training data."""
     config, variables = load(name, quantize)
     vocabulary = training_data.load_corpus(config).vocabulary
     return Recognizer(config, vocabulary, deploy_variables(named_policy(quantize), variables))

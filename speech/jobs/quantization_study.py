@@ -24,12 +24,12 @@ from ..training.recipe import Batch, utterance_losses
 
 
 class Study(NamedTuple):
-    """What `study` found."""
+    """The cost and the effect of quantizing a transducer."""
 
     audit: Audit
     sizes: Compression
     loss: float  # per label on the held-out recordings, in float
-    quantized_loss: float  # the same with all weights and activations quantized
+    quantized_loss: float  # per label, with all weights and activations quantized
     sensitivities: list[Sensitivity]  # of each quantized weight, others and activations in float
 
 
@@ -67,7 +67,9 @@ def study(
     num_labels = sum(int((1 - batch["label_paddings"]).sum()) for batch in batches)
 
     def measure(network: Transducer, variables: Any) -> float:
-        return float(sum(_loss_sum(network, data, variables, x) for x in batches)) / num_labels
+        return (
+            float(sum(_loss_sum(network, data, variables, batch) for batch in batches)) / num_labels
+        )
 
     def loss(params: Any) -> float:
         return measure(plain, {"params": params})
@@ -82,6 +84,7 @@ def study(
 
 
 def _audit(model, policy: Policy, codes, params, batch: Batch, data: DataConfig) -> Audit:
+    """Lists the products of the quantized transducer and their bits, for the shapes of `batch`."""
     inputs, paddings = jax.eval_shape(functools.partial(batch_inputs, data), batch)
     return audit(
         model.apply,
@@ -96,6 +99,7 @@ def _audit(model, policy: Policy, codes, params, batch: Batch, data: DataConfig)
 
 @jax.jit(static_argnums=(0, 1))
 def _loss_sum(model: Transducer, data: DataConfig, variables: Any, batch: Batch) -> jax.Array:
+    """The transducer loss, summed over the recordings of a batch."""
     inputs, paddings = batch_inputs(data, batch)
     transducer, _ = utterance_losses(model, variables, inputs, paddings, batch)
     return jnp.sum(transducer)

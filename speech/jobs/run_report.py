@@ -19,7 +19,7 @@ from ..corpora.corpus import Corpus, Utterances
 from ..reports import report, summary
 from ..reports.summary import NO_REMARKS, PromptResult, Remarks, RunSummary
 from ..scoring import word_error
-from .evaluation import Evaluation, _prompt_result
+from .evaluation import Evaluation, prompt_result
 
 _SHOWN = 5  # recordings
 
@@ -46,7 +46,7 @@ def summarize(
 def describe(
     config: SpeechConfig | HybridRun | WhisperRun, folder: Path, data: Corpus, result: Evaluation
 ) -> RunSummary:
-    """`summarize` without the size of the recognizer."""
+    """The summary of a run of any family, with 0 in place of the recognizer's size."""
     number = config.learners.number
     learners = "one learner" if number == 1 else f"{number} learners"
     return RunSummary(
@@ -70,20 +70,22 @@ def describe(
 def compare(
     utterances: Utterances, before: Evaluation, after: Evaluation, loss: str
 ) -> tuple[list[PromptResult], Remarks]:
-    """Recordings to show of an adaptation, and the remarks that hold their earlier transcripts.
+    """The recordings that a report of an adaptation shows, and remarks with their earlier texts.
 
     They are a random sample, first of those whose transcript changed, for better or worse.
     """
-    old, new = ([x.text for x in each.transcripts] for each in (before, after))
+    old, new = (
+        [transcript.text for transcript in result.transcripts] for result in (before, after)
+    )
     change = word_error.paired_difference(utterances.texts, old, new)
     order = np.random.default_rng(0).permutation(len(new)).tolist()
-    order.sort(key=lambda x: (old[x] == new[x], not 4 <= len(utterances.texts[x].split()) <= 14))
+    order.sort(key=lambda i: (old[i] == new[i], not 4 <= len(utterances.texts[i].split()) <= 14))
     shown = order[:_SHOWN]
     prompts = [
-        _prompt_result(utterances[x], after.transcripts[x])._replace(reference=utterances.texts[x])
-        for x in shown
+        prompt_result(utterances[i], after.transcripts[i])._replace(reference=utterances.texts[i])
+        for i in shown
     ]
-    return prompts, Remarks(loss, change, [old[x] for x in shown])
+    return prompts, Remarks(loss, change, [old[i] for i in shown])
 
 
 def show(

@@ -2,7 +2,7 @@
 
 Its run folder has, beside what any has (see `core.runs.run_folder`),
 
-    language_model/           that of scheduled sampling, if the run has any
+    language_model/           the language model of scheduled sampling, if the run uses that
     recognizer.safetensors    the best averaged model, packed
     result.json report.html   word error rate on the test recordings, and its page
 """
@@ -84,11 +84,11 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
         params = starting_parameters(config, model, params, data, source)
     folder = runner.open_run(config, folder, training_data.digest(data, config.model.trunk))
 
-    def recognizer_of(found: Model) -> Recognizer:
-        return Recognizer(config, data.vocabulary, deploy_variables(model.policy, found.params))
+    def recognizer_of(snapshot: Model) -> Recognizer:
+        return Recognizer(config, data.vocabulary, deploy_variables(model.policy, snapshot.params))
 
-    def validate(found: Model) -> dict[str, float]:
-        errors = evaluation.evaluate(recognizer_of(found), data.dev, timed=False).errors
+    def validate(snapshot: Model) -> dict[str, float]:
+        errors = evaluation.evaluate(recognizer_of(snapshot), data.dev, timed=False).errors
         return {"wer": errors.rate, "cer": errors.character_error_rate}
 
     task = make_task(
@@ -121,7 +121,7 @@ def make_task(
     Args:
         config: the run.
         model: the transducer.
-        params: those that all learners start from.
+        params: the parameters that all learners start from.
         data: the corpus.
         token_logits: the language model of scheduled sampling, see `recipe.loss_function`.
         **options: of `Task`, such as its validation.
@@ -238,10 +238,10 @@ def best_parameters(folder: str | Path) -> dict[str, Any]:
     config = cattrs.structure(run_folder.read_config(folder), SpeechConfig)
     model = build_model(config, training_data.load_corpus(config))
     template = initial_state(config, initial_parameters(model, config.seed))
-    found = checkpoint.restore(Path(folder) / "best", template)
-    if found is None:
+    restored = checkpoint.restore(Path(folder) / "best", template)
+    if restored is None:
         raise ValueError(f"{folder}: no best state there; the run writes it when it validates.")
-    return learners.average(found[1].params)
+    return learners.average(restored[1].params)
 
 
 def build_model(config: SpeechConfig, data: Corpus) -> Transducer:
@@ -265,7 +265,7 @@ def initial_parameters(model: Transducer, seed: int) -> Any:
 def starting_parameters(
     config: SpeechConfig, model: Transducer, drawn: Any, data: Corpus, source: Recognizer | None
 ) -> dict[str, Any]:
-    """The parameters that every learner starts from: random, or those of a recognizer.
+    """The parameters that every learner starts from: random, or taken from a recognizer.
 
     With a quantization policy, its clips are calibrated on training batches.
 

@@ -89,6 +89,7 @@ def train(config: WhisperRun) -> Path:
 def _open_trainables(
     config: WhisperRun, checkpoint: Checkpoint, tokens: Tokens, folder: Path
 ) -> Trainables:
+    """All weights in float, or adapters on a 4-bit base that the run stores in its folder."""
     if not config.rank:
         return trainable_weights.all_weights(quantized_weights.load(checkpoint, tokens, 32))
 
@@ -114,6 +115,7 @@ def _make_task(
     tokens: Tokens,
     folder: Path,
 ) -> runner.Task:
+    """The batches, loss, optimizer and validation of a run; prints how much it will train."""
     batches = WindowBatches(
         examples("train"), config.data, num_learners=config.learners.number, seed=config.seed
     )
@@ -161,20 +163,20 @@ def _validation(
     config: WhisperRun, apply: token_loss.Apply, table: np.ndarray, dev: Examples
 ) -> Callable[[runner.Model], dict[str, float]]:
     """Measures the loss for each token of the development recordings, without regularizers."""
-    add = jax.jit(functools.partial(token_loss.sum_losses, apply, table))
+    sum_losses = jax.jit(functools.partial(token_loss.sum_losses, apply, table))
     seconds, texts = dev.utterances.seconds, dev.utterances.texts
     windows, members = sorted({*config.data.windows, 30.0}), collections.defaultdict(list)
     for index in range(0, len(texts), -(-len(texts) // _VALIDATED)):
-        members[next(x for x in windows if x >= seconds[index])].append(index)
+        members[next(window for window in windows if window >= seconds[index])].append(index)
 
     def validate(model: runner.Model) -> dict[str, float]:
         total = np.zeros(2)
         for window, indices in members.items():
-            size, length = int(30 // window), max(len(texts[x]) for x in indices)
+            size, length = int(30 // window), max(len(texts[i]) for i in indices)
             for first in range(0, len(indices), size):
-                rows = [[x] for x in np.resize(indices[first:], size).tolist()]
+                rows = [[i] for i in np.resize(indices[first:], size).tolist()]
                 batch = dev.read(rows, window, length)
-                losses, counts = np.array(add(model.params, batch, batch["labels"]))
+                losses, counts = np.array(sum_losses(model.params, batch, batch["labels"]))
                 total += losses[: len(indices) - first].sum(), counts[: len(indices) - first].sum()
         return {"loss": total[0] / total[1]}
 
@@ -184,11 +186,14 @@ def _validation(
 def _read_alternatives(
     config: WhisperRun, written: written_corpus.Written
 ) -> dict[str, tuple[str, ...]]:
+    """The n-best lists of the training recordings by name; none without n-best smoothing."""
     path = config.label_noise.alternatives
     if not config.label_noise.nbest or path is None:
         return {}
-    found = alternatives.read(path)
-    if lists := {x.name: found[x.name] for x in written.rows["train"] if x.name in found}:
+    all_lists = alternatives.read(path)
+    if lists := {
+        row.name: all_lists[row.name] for row in written.rows["train"] if row.name in all_lists
+    }:
         return lists
     raise ValueError(f"{path} names no training recording; write it by `gossamer alternatives`.")
 
@@ -208,8 +213,10 @@ def _settle_languages(
 def _detect_language(config: WhisperRun, corpus: Corpus) -> str:
     """The language of most recordings of a sample."""
     sample = corpus.train[:: -(-len(corpus.train) // _DETECTED)]
-    heard = whisper_report.transcribe(config.start_from, sample, bits=4 if config.rank else 32)
-    votes = collections.Counter(each.language for each in heard if each.language).most_common(1)
+    results = whisper_report.transcribe(config.start_from, sample, bits=4 if config.rank else 32)
+    votes = collections.Counter(
+        result.language for result in results if result.language
+    ).most_common(1)
     if not votes or votes[0][1] <= len(sample) / 2:
         raise ValueError("the recordings' language is unclear; name it by `--data.language`.")
     return votes[0][0]
@@ -222,6 +229,7 @@ def _digest(
     languages: dict[str, str],
     lists: dict[str, tuple[str, ...]],
 ) -> data_digest.Digests:
+    """Digests of the data and weights that a resumed run must find unchanged."""
     parts: dict[str, Any] = {"languages": languages.values(), "n-best lists": lists.values()}
     for name in written.rows:
         split = getattr(written.corpus, name)

@@ -17,14 +17,14 @@ Network = AcousticModel | WhisperModel
 
 
 def front_end(config: AcousticModelConfig) -> FrontEnd:
-    """The feature extractor."""
+    """The front end that computes the input features of the configured encoder."""
     return KALDI if config.encoder == "lstm" else WHISPER
 
 
 def network(
     config: AcousticModelConfig, num_pdfs: int, quantize: PolicyName | None = None
 ) -> Network:
-    """The network, with the policy of that name."""
+    """The acoustic model of a configuration, with the quantization policy named `quantize`."""
     if config.encoder == "lstm":
         return AcousticModel(config, num_pdfs, named_policy(quantize))
     return WhisperModel(config, num_pdfs, named_policy(quantize, "transformer"))

@@ -91,7 +91,7 @@ class AcousticModel(nn.Module):
         return self.states(parts[:, : features.shape[1]])
 
     def survey(self, features: jax.Array, paddings: jax.Array) -> None:
-        """Visits every site of quantization, for calibration; arguments as in a call."""
+        """Runs the network on a batch, so that every site of quantization can be calibrated."""
         self(features, paddings)
 
 

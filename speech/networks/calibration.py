@@ -74,7 +74,7 @@ def calibrate(
 
 
 def first_clips(model: Network, params: Any, *inputs: Any) -> dict[str, Any]:
-    """Clips before calibration; those of activations are placeholders of the right shapes.
+    """Clips before calibration; for activations they are placeholders of the right shapes.
 
     Args:
         model: the network, with its policy.
@@ -82,7 +82,7 @@ def first_clips(model: Network, params: Any, *inputs: Any) -> dict[str, Any]:
         *inputs: the network's inputs, as shapes or arrays.
 
     Returns:
-        The collection "clips": those of the sites by layer, those of weights under "weights".
+        The collection "clips": the activations' by layer and site, the weights' under "weights".
     """
     weights = fake_quantize(_policy(model)).init(params)
     variables: Any = jax.eval_shape(model.init, jax.random.key(0), *inputs)

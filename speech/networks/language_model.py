@@ -79,7 +79,7 @@ class LanguageModel(nn.Module):
         return self.output(hidden)
 
     def survey(self, labels: jax.Array) -> None:
-        """Visits every site of quantization, for calibration; `labels` as in a call."""
+        """Runs the network on ``[batch, U]`` labels, so that every site can be calibrated."""
         self(labels)
 
     def step(self, tokens: jax.Array, state: State) -> tuple[jax.Array, State]:

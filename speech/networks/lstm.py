@@ -134,6 +134,8 @@ class LSTM(nn.Module):
         return map_codes(lambda x: x[:, 0], outputs), state
 
     def _parameters(self, num_features: int) -> tuple[Tensor, Tensor, jax.Array]:
+        """Input weights, recurrent weights and bias, each with a leading axis of directions."""
+
         def parameter(name: str, initializer: Callable, shape: tuple[int, ...]):
             return self.param(name, initializer, (self.directions, *shape))
 
@@ -174,6 +176,7 @@ def _scan(projected, recurrent, paddings, state, clips, *, quantizer, name):
 
 
 def _run_native(projected, recurrent, paddings, state, clips, *, quantizer):
+    """The recurrence of `_scan` by the native CPU kernel, which takes lengths for paddings."""
     lengths = jnp.sum(1 - paddings, axis=1).astype(jnp.int32)
     return native_recurrence.run(projected, recurrent, lengths, state, clips, quantizer)
 

@@ -36,6 +36,7 @@ _MATRICES = "encoder_projection|predictor_projection|output|bottleneck|states"
 
 
 def _policy(gate: Quantizer, matrix: Quantizer, *, sites: tuple) -> Policy:
+    """A policy of LSTM networks: `gate` quantizes the LSTM matrices, `matrix` all other weights."""
     return Policy(
         weights=(
             ("ctc_output/.*", None),
@@ -48,6 +49,7 @@ def _policy(gate: Quantizer, matrix: Quantizer, *, sites: tuple) -> Policy:
 
 
 def _learned(bits: int) -> tuple:
+    """Rules for activations whose clips are learned (PACT+); the joiner's tanh has a fixed one."""
     return (
         (".*/hidden", pact_plus(bits, MATRIX, symmetric=True)),
         ("output/input", fixed(bits, 1.0)),
@@ -56,10 +58,12 @@ def _learned(bits: int) -> tuple:
 
 
 def _maximal(bits: int) -> tuple:
+    """A rule that clips every activation at its calibrated maximum."""
     return ((".*", calibrated(bits, method="max")),)
 
 
 def _tailored(bits: int) -> Policy:
+    """The policy of arXiv:2108.12074 at a number of bits: SAWB+ weights, PACT+ activations."""
     return _policy(sawb_plus(bits, gates(4)), sawb_plus(bits, MATRIX), sites=_learned(bits))
 
 
@@ -74,6 +78,7 @@ _POLICIES: dict[str, Policy] = {
 
 
 def _transformer(matrix: Quantizer, activation: Quantizer | None) -> Policy:
+    """A policy of Whisper's encoder; the first convolution stays in float."""
     layers = r"(query|key|value|mixture|expand|contract)_\d+"
     return Policy(
         weights=((f"(convolution_2|{layers}|states)/kernel", matrix),),

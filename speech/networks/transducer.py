@@ -107,7 +107,7 @@ class Transducer(nn.Module):
         return logits, encoded_paddings, self.connect(encoded)
 
     def survey(self, features: jax.Array, paddings: jax.Array, labels: jax.Array) -> None:
-        """Visits every quantization site on a subsampled lattice; arguments as in a call."""
+        """Runs every layer on a batch for calibration, the joiner on a subsampled lattice."""
         encoded, _ = self.encode(features, paddings)
         predicted = self.predict(labels)
         self.join(encoded[:, ::8, None, :], predicted[:, None, ::4, :])

@@ -78,7 +78,7 @@ class WhisperModel(nn.Module):
         return Dense(self.num_pdfs, self.policy, name="states")(x)
 
     def survey(self, features: jax.Array, paddings: jax.Array) -> None:
-        """Visits every site of quantization, for calibration; arguments as in a call."""
+        """Runs the network on a batch, so that every site of quantization can be calibrated."""
         self(features, paddings)
 
 
@@ -89,7 +89,10 @@ def lowest_layers(number: int) -> list[str]:
 
 
 def with_neighbors(frames: jax.Array) -> jax.Array:
-    """``[batch, time, size] -> [batch, time, 3 size]``: a dense layer of it is a convolution."""
+    """Joins each frame with both neighbors, ``[batch, time, size] -> [batch, time, 3 size]``.
+
+    A dense layer on the result is a convolution of width 3.
+    """
     before = jnp.pad(frames, [(0, 0), (1, 1), (0, 0)])
     return jnp.concatenate([before[:, :-2], frames, before[:, 2:]], axis=2)
 

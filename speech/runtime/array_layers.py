@@ -52,16 +52,16 @@ class Layers:
 
     def parameter(self, name: str) -> np.ndarray:
         """A parameter, float32."""
-        found = self._variables[f"params/{name}"]
-        return found.numbers if isinstance(found, Coded) else found
+        stored = self._variables[f"params/{name}"]
+        return stored.numbers if isinstance(stored, Coded) else stored
 
     def weight(self, name: str, index: int | None = None) -> Weight:
-        """A matrix, or one of several."""
+        """The weight matrix `name`; `index` selects one of a stack, such as an LSTM's direction."""
         if (name, index) not in self._weights:
-            found = self._variables[f"params/{name}"]
+            stored = self._variables[f"params/{name}"]
             if index is not None:
-                found = found.matrix(index) if isinstance(found, Coded) else found[index]
-            self._weights[name, index] = Weight(found)
+                stored = stored.matrix(index) if isinstance(stored, Coded) else stored[index]
+            self._weights[name, index] = Weight(stored)
         return self._weights[name, index]
 
     def site(self, name: str) -> Site | None:
@@ -71,6 +71,7 @@ class Layers:
         return self._sites[name]
 
     def _read_site(self, name: str) -> Site | None:
+        """The quantizer that the stored clips of a site describe; None if it has none."""
         if self._bits is None:
             return None
         clips = {
@@ -97,7 +98,7 @@ class Layers:
         return self.weight(f"{name}/kernel").multiply(rounded) + self.parameter(f"{name}/bias")
 
     def project(self, name: str, x: np.ndarray) -> np.ndarray:
-        """`dense` for wide layers: without a site, packed weights take 8-bit inputs."""
+        """``x W + b`` for wide layers: without a site, packed weights take 8-bit inputs."""
         if self.site(f"{name}/input") is not None:
             return self.dense(name, x)
         return self.weight(f"{name}/kernel").project(x, self.parameter(f"{name}/bias"))
@@ -121,20 +122,22 @@ class Layers:
         if state is None:
             state = State(*np.zeros((2, directions, size), np.float32))
         x, site = self._round(f"{name}/input", x), self.site(f"{name}/hidden")
-        sites = [] if site is None else [site.of_row(way) for way in range(directions)]
+        sites = [] if site is None else [site.of_row(direction) for direction in range(directions)]
         outputs, states = [], []
-        for way, step in enumerate((1, -1)[:directions]):
-            z = self.weight(f"{name}/kernel", way).multiply(x) + bias[way]
-            before = State(*(part[way : way + 1] for part in state))
-            recurrent = self.weight(f"{name}/recurrent", way)
-            hidden, after = recurrent.recur(z[::step, None], sites[way] if sites else None, before)
+        for direction, step in enumerate((1, -1)[:directions]):
+            z = self.weight(f"{name}/kernel", direction).multiply(x) + bias[direction]
+            before = State(*(part[direction : direction + 1] for part in state))
+            recurrent = self.weight(f"{name}/recurrent", direction)
+            hidden, after = recurrent.recur(
+                z[::step, None], sites[direction] if sites else None, before
+            )
             outputs.append(hidden[::step, 0])
             states.append(after)
         last = State(*map(np.concatenate, zip(*states, strict=True)))
         if not rounds or not sites:
             return np.hstack(outputs), last
-        codes = [one.codes(hidden) for one, hidden in zip(sites, outputs, strict=True)]
-        return Codes(np.hstack(codes), np.array([one.scale for one in sites])), last
+        codes = [quantizer.codes(hidden) for quantizer, hidden in zip(sites, outputs, strict=True)]
+        return Codes(np.hstack(codes), np.array([quantizer.scale for quantizer in sites])), last
 
     def reader(self, name: str) -> Callable[[np.ndarray, State], State]:
         """A step function of a layer whose inputs are the embeddings of tokens ``[rows]``."""
@@ -166,7 +169,7 @@ class Layers:
     def look_ahead(
         self, name: str, x: Value, past: np.ndarray, padding: int
     ) -> tuple[np.ndarray, np.ndarray]:
-        """See `speech.networks.layers.LookAhead`.
+        """Adds weighted future frames to each frame, as `speech.networks.layers.LookAhead` does.
 
         Args:
             name: of the layer.

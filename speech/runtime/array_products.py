@@ -82,8 +82,8 @@ class Weight:
         packed, scale = self._pack(len(x.scale)), self._scale[0]
         parts = np.split(x.whole, len(packed), axis=1)
         sums = (
-            native.multiply(part, codes) * (own * scale)
-            for part, codes, own in zip(parts, packed, x.scale, strict=True)
+            native.multiply(part, codes) * (part_scale * scale)
+            for part, codes, part_scale in zip(parts, packed, x.scale, strict=True)
         )
         return functools.reduce(np.add, sums)
 
@@ -119,13 +119,13 @@ class Weight:
 
     @functools.cached_property
     def _scale(self) -> np.ndarray:
-        """``[groups, out]``."""
+        """The scales of the codes, ``[groups, out]``."""
         assert isinstance(self._stored, Coded)
         shape = self._groups, self._stored.codes.shape[1]
         return np.ascontiguousarray(np.broadcast_to(self._stored.scale, shape))
 
     def _pack(self, parts: int) -> list[native.Packed]:
-        """The codes for equal parts of the inputs."""
+        """The codes in the kernels' layout, split into `parts` equal blocks of inputs; cached."""
         assert isinstance(self._stored, Coded)
         codes, _, bits = self._stored
         if parts not in self._packed:
@@ -139,7 +139,7 @@ def product(x: np.ndarray, weight: np.ndarray) -> np.ndarray:
 
 
 def advance(z: np.ndarray, cell: np.ndarray) -> State:
-    """One frame; see `core.layers.recurrence`."""
+    """One LSTM step, from the gates' inputs `z` ``[rows, 4 size]``: input, forget, cell, output."""
     size = cell.shape[-1]
     gates = 0.5 * np.tanh(0.5 * z) + 0.5  # the logistic function
     candidate = np.tanh(z[..., 2 * size : 3 * size])

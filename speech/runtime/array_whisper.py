@@ -39,6 +39,7 @@ def read_features(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
 
 
 def _with_neighbors(frames: np.ndarray) -> np.ndarray:
+    """Joins each frame with both neighbors: a dense layer on that is a convolution of width 3."""
     before = np.pad(frames, [(1, 1), (0, 0)])
     return np.hstack([before[:-2], frames, before[2:]])
 
@@ -63,5 +64,5 @@ def _attend_head(query: np.ndarray, key: np.ndarray, value: np.ndarray) -> np.nd
 
 
 def _gelu(x: np.ndarray) -> np.ndarray:
-    """As `jax.nn.gelu`; NumPy's third power of negative numbers is far slower than products."""
+    """GELU by tanh. The cube is a product, since NumPy's power of negative numbers is slow."""
     return x * (0.5 * np.tanh(np.float32((2 / np.pi) ** 0.5) * (x + 0.044715 * x * x * x)) + 0.5)

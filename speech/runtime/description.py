@@ -30,7 +30,7 @@ def describe(config: SpeechConfig, vocabulary: Vocabulary) -> dict[str, Any]:
 
 
 def front_end(data: DataConfig) -> FrontEnd:
-    """The constants of the features."""
+    """The constants from which `transcriber` computes a recognizer's log-mel features."""
     window, hop = filter_bank.frame_size(data.sample_rate)
     analysis, filters = filter_bank.build(data.sample_rate, window)
     first = filter_bank.DELTA_FILTER

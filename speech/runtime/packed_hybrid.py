@@ -39,7 +39,7 @@ class PackedHybrid(NamedTuple):
     layers: Layers
 
     def log_likelihoods(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """See `hybrid.log_likelihoods`."""
+        """Log likelihoods of the tied states, ``[frames, pdfs]`` for each recording."""
         if self.config.encoder == "lstm":
             return [self._read(waveform) for waveform in waveforms]
         return [np.concatenate(list(self.read_parts([waveform]))) for waveform in waveforms]
@@ -48,7 +48,9 @@ class PackedHybrid(NamedTuple):
         """Log likelihoods of consecutive ``[samples]`` blocks, computed in overlapping chunks."""
         frame = round(FRAME_SECONDS * self.data.sample_rate)
         seconds = PART_SECONDS if self.config.encoder == "lstm" else ATTENTION_SECONDS
-        length, context = (round(x / FRAME_SECONDS) * frame for x in (seconds, CONTEXT_SECONDS))
+        length, context = (
+            round(duration / FRAME_SECONDS) * frame for duration in (seconds, CONTEXT_SECONDS)
+        )
         waveform, known = np.zeros(0, np.float32), 0  # leading samples that were already scored
         for block in blocks:
             waveform = np.concatenate([waveform, block])
@@ -70,6 +72,7 @@ class PackedHybrid(NamedTuple):
         return log_softmax(logits) - self.log_priors
 
     def _run_lstm(self, waveform: np.ndarray) -> np.ndarray:
+        """Logits ``[frames, pdfs]`` of a recording under the LSTM acoustic model."""
         front_end = description.front_end(self.data)
         features = FeatureStream(front_end).feed(waveform, is_last=True)
         step = self.config.frames_per_step
@@ -117,7 +120,7 @@ def read(path: str | os.PathLike) -> PackedHybrid:
     with packed_file.refuse_damage(path, "hybrid recognizer"):
         fields = read_header(header)
         numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
-        _check(numbers, fields)
+        check_variables(numbers, fields)
         return PackedHybrid(layers=Layers(numbers, fields.pop("quantize")), **fields)
 
 
@@ -132,7 +135,7 @@ def read_header(header: Mapping[str, str]) -> dict[str, Any]:
     }
 
 
-def _check(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> None:
+def check_variables(variables: Mapping[str, Any], fields: Mapping[str, Any]) -> None:
     """Refuses variables that do not match the fields from `read_header`."""
     num_pdfs = fields["tying"].num_pdfs
     if fields["log_priors"].shape != (num_pdfs,):

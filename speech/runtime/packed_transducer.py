@@ -55,7 +55,7 @@ def read(
             "joiner": joiner(layers, config.model),
         }
     models = models or {}
-    networks |= {name: _read_language_model(each, vocabulary) for name, (each, _) in models.items()}
+    networks |= {name: _read_language_model(file, vocabulary) for name, (file, _) in models.items()}
     manifest = description.describe(config, vocabulary)
     manifest |= {
         "weights": {name: weight for name, (_, weight) in models.items()},
@@ -66,6 +66,7 @@ def read(
 
 
 def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> ArrayNetwork:
+    """A packed or ARPA language model as a network; it must have the recognizer's labels."""
     if spelling.is_arpa(path):
         return speller(spelling.read(path, vocabulary))
     file, kind = packed_language_model.find(path), "language model"
@@ -173,7 +174,7 @@ def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
 
 
 def speller(model: spelling.Spelling) -> ArrayNetwork:
-    """As `language_model`, for a word n-gram model."""
+    """One step of a word n-gram model, with log probabilities of the next character."""
     state = ["rows", spelling.STATE]
     outputs = {"log_probs": ["rows", model.width], "next_state": state}
     return ArrayNetwork({"tokens": ["rows"], "state": state}, outputs, model)

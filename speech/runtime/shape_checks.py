@@ -17,9 +17,13 @@ _FEATURES, _MELS = 240, 80  # of a frame, for LSTMs and for Whisper
 def check(variables: Mapping[str, Any], expected: Shapes) -> None:
     """Refuses variables whose paths or shapes differ from those expected."""
     shapes = {name: tuple(getattr(x, "codes", x).shape) for name, x in variables.items()}
-    params = {name.removeprefix("params/"): x for name, x in shapes.items() if name[:6] != "clips/"}
+    params = {
+        name.removeprefix("params/"): shape
+        for name, shape in shapes.items()
+        if name[:6] != "clips/"
+    }
     # This layer is for training only, and the first format lacks it.
-    params = {name: x for name, x in params.items() if not name.startswith("ctc_output/")}
+    params = {name: shape for name, shape in params.items() if not name.startswith("ctc_output/")}
     packed_file.check_shapes(params, expected)
     layers = {name.split("/")[0] for name in params}
     for name, shape in shapes.items():
@@ -28,7 +32,7 @@ def check(variables: Mapping[str, Any], expected: Shapes) -> None:
 
 
 def of_transducer(config: TransducerConfig, labels: int, trunk_size: int | None) -> Shapes:
-    """Those of `Transducer`."""
+    """The names and shapes of a transducer's parameters; `trunk_size` is its frozen encoder's."""
     inputs = (trunk_size or _FEATURES) * (2 if 0 in config.reduce_after else 1)
     directions = 2 if config.bidirectional else 1
     for layer in range(1, config.encoder_layers + 1):
@@ -44,7 +48,7 @@ def of_transducer(config: TransducerConfig, labels: int, trunk_size: int | None)
 
 
 def of_language_model(config: LanguageModelConfig, labels: int) -> Shapes:
-    """Those of `LanguageModel`."""
+    """The names and shapes of the parameters of a language model of `labels` labels."""
     yield "embedding/embedding", (labels, config.embedding_size)
     for layer in range(1, config.layers + 1):
         inputs = config.embedding_size if layer == 1 else config.size
@@ -53,7 +57,7 @@ def of_language_model(config: LanguageModelConfig, labels: int) -> Shapes:
 
 
 def of_acoustic_model(config: AcousticModelConfig, num_pdfs: int) -> Shapes:
-    """Those of `AcousticModel` or `WhisperModel`."""
+    """The names and shapes of a hybrid's parameters, with an LSTM or a Whisper encoder."""
     if config.encoder != "lstm":
         yield from _whisper(*SIZES[config.encoder], num_pdfs)
         return

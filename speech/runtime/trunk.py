@@ -62,7 +62,7 @@ class Trunk(NamedTuple):
         return frames.astype(np.float16)
 
     def recall(self, waveform: np.ndarray) -> np.ndarray:
-        """`encode` with a disk cache, of 0.2 GB per hour of audio."""
+        """The frames of a recording, encoded once and cached on disk: 0.2 GB per hour."""
         name = hashlib.sha256(np.asarray(waveform, np.float32).tobytes()).hexdigest()[:32]
         path = cache_dir() / "trunks" / self.digest / f"{name}.npy"
         try:
@@ -102,13 +102,13 @@ class TrunkStream:
         if is_last:
             return self._trunk.encode(self._samples)[self._known :].astype(np.float32)
         past, step, future = map(num_frames, (PAST_SECONDS, STEP_SECONDS, FUTURE_SECONDS))
-        found = [np.zeros((0, self._trunk.size), np.float32)]
+        frames = [np.zeros((0, self._trunk.size), np.float32)]
         while len(self._samples) >= (end := (self._known + step + future) * self._hop):
-            found.append(self._trunk.encode(self._samples[:end])[self._known :][:step])
+            frames.append(self._trunk.encode(self._samples[:end])[self._known :][:step])
             forgotten = max(0, self._known + step - past)
             self._samples = self._samples[forgotten * self._hop :]
             self._known += step - forgotten
-        return np.concatenate(found)
+        return np.concatenate(frames)
 
 
 def num_frames(seconds: float) -> int:
@@ -131,12 +131,12 @@ def find(name: str) -> Trunk:
             "is none; a transducer needs its frozen encoder at the path used in training."
         )
     path = (folder / hybrid_folder.PACKED).resolve()
-    found = _read(path, path.stat().st_mtime_ns)
-    if found.hybrid.config.encoder == "lstm":
+    trunk = _read(path, path.stat().st_mtime_ns)
+    if trunk.hybrid.config.encoder == "lstm":
         raise ValueError(
             f"`model.trunk` must have an encoder of Whisper, as `english` has; {name} has an LSTM."
         )
-    return found
+    return trunk
 
 
 def check(path: str | os.PathLike, name: str | None, digest: str | None) -> None:
@@ -150,6 +150,7 @@ def check(path: str | os.PathLike, name: str | None, digest: str | None) -> None
 
 @functools.lru_cache(maxsize=2)
 def _read(path: Path, written: int) -> Trunk:
+    """Loads a frozen encoder; the modification time `written` is only a key of the cache."""
     del written  # a file that was replaced is read anew
     digest = hashlib.sha256(path.read_bytes()).hexdigest()[:16]
     return Trunk(packed_hybrid.read(path), _SAME.get(digest, digest))

@@ -31,7 +31,7 @@ class Counts(NamedTuple):
 
     @property
     def errors(self) -> int:
-        """All kinds together."""
+        """Substitutions, deletions and insertions together."""
         return self.substitutions + self.deletions + self.insertions
 
     @property
@@ -41,7 +41,7 @@ class Counts(NamedTuple):
 
 
 def total(counts: list[Counts]) -> Counts:
-    """The sum."""
+    """The sum of the error counts of several texts."""
     return Counts(*map(sum, zip(*counts, strict=True))) if counts else Counts()
 
 

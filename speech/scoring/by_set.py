@@ -2,11 +2,11 @@
 
 Words are assigned to segments by time, references and hypotheses are normalized by the rules of a
 ``.glm`` file, hyphens inside words become spaces, and each segment is aligned (see `alternations`).
-Without rules the figures are those of
+Without rules the figures equal the output of
 
     sclite -r reference.stm stm -h hypothesis.ctm ctm -F -D
 
-and with rules those of
+and with rules the output of
 
     hubscr.pl -l english -h hub5 -g rules.glm -r reference.stm hypothesis.ctm
 
@@ -61,9 +61,9 @@ def score(
     prepare = _preparation("reference", rules), _preparation("hypothesis", rules)
     counts: list[tuple[Segment, Counts]] = []
     for segment, words in assign_words(reference.segments, hypothesis):
-        heard = " ".join(prepare[1](word.text) for word in words)
+        text = " ".join(prepare[1](word.text) for word in words)
         try:
-            counts.append((segment, count_errors(prepare[0](segment.text), heard)))
+            counts.append((segment, count_errors(prepare[0](segment.text), text)))
         except ValueError as error:
             raise ValueError(
                 f"reference of {segment.recording} {segment.channel}, {segment.start:g} s: {error}"
@@ -95,7 +95,7 @@ def assign_words(
 
     Args:
         segments: of any number of recordings.
-        words: of the same ones; those of other recordings are left out.
+        words: the hypothesis; words of recordings or channels without segments are left out.
 
     Returns:
         The scored segments with their words, sorted by recording, channel and time.
@@ -103,16 +103,16 @@ def assign_words(
     channels: dict[tuple[str, str], list[Segment]] = collections.defaultdict(list)
     for segment in segments:
         channels[channel_of(segment)].append(segment)
-    heard: dict[tuple[str, str], list[TimedWord]] = collections.defaultdict(list)
+    words_by_channel: dict[tuple[str, str], list[TimedWord]] = collections.defaultdict(list)
     for word in words:
-        heard[channel_of(word)].append(word)
+        words_by_channel[channel_of(word)].append(word)
     result = []
     for channel in sorted(channels):
         ordered = sorted(channels[channel], key=lambda segment: segment.start)
         ends = [segment.end for segment in ordered]
         groups: list[list[TimedWord]] = [[] for _ in ordered]
         place = 0
-        for word in sorted(heard[channel], key=lambda word: word.start):
+        for word in sorted(words_by_channel[channel], key=lambda word: word.start):
             following = bisect.bisect_right(ends, word.start + word.duration / 2)
             place = min(max(place, following), len(ordered) - 1)  # none goes back
             groups[place].append(word)

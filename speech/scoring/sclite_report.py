@@ -33,10 +33,10 @@ FRAME_SECONDS = 0.04  # assumed duration of a word's last character
 
 
 class Report(NamedTuple):
-    """What was written."""
+    """The scores of a hypothesis, and how to get them from NIST's tools."""
 
     scores: list[SetScore]
-    command: str  # that computes the same
+    command: str  # of NIST's tools, which computes these scores from the written files
     unread: int  # segments of the reference that the corpus lacks
 
 
@@ -52,9 +52,9 @@ def write(
 
     Args:
         folder: output folder, created if missing.
-        utterances: those that were transcribed.
+        utterances: the recordings that were transcribed.
         transcripts: their hypotheses, in the same order.
-        rows: of the corpus, among them those of the utterances, by name.
+        rows: the corpus's manifest, with a row of the same name for each utterance.
         source: the manifest, which may have a reference beside it.
 
     Returns:
@@ -104,10 +104,12 @@ def write(
 def list_segments(utterances: Utterances, rows: Sequence[Row]) -> list[sclite.Segment]:
     """One segment per utterance, in order, named after the audio file of its row."""
     by_name = {row.name: row for row in rows}
-    own = [by_name[utterance.name] for utterance in utterances]
-    names = _name_recordings([row.path for row in own])
+    utterance_rows = [by_name[utterance.name] for utterance in utterances]
+    names = _name_recordings([row.path for row in utterance_rows])
     segments = []
-    for row, text, seconds in zip(own, utterances.texts, utterances.seconds, strict=True):
+    for row, text, seconds in zip(
+        utterance_rows, utterances.texts, utterances.seconds, strict=True
+    ):
         number = row.channel or 0
         channel = SIDES[number] if number < len(SIDES) else str(number)
         start = row.start or 0.0
@@ -124,7 +126,10 @@ def _name_channels(
     """Segments with the names that a reference has for their channels, A and B or 1 and 2."""
     if not {segment.channel.upper() for segment in reference.segments} & {*SIDES}:
         numbers = {side: str(number) for number, side in enumerate(SIDES, start=1)}
-        segments = [s._replace(channel=numbers.get(s.channel, s.channel)) for s in segments]
+        segments = [
+            segment._replace(channel=numbers.get(segment.channel, segment.channel))
+            for segment in segments
+        ]
     known = {by_set.channel_of(segment) for segment in reference.segments}
     if known.isdisjoint(map(by_set.channel_of, segments)):
         raise ValueError(
@@ -152,7 +157,9 @@ def _count_unread(reference: sclite.Reference, segments: Sequence[sclite.Segment
 
 def _lower(text: str) -> str:
     """A text whose letters outside of ASCII are in lower case."""
-    return text if text.isascii() else re.sub(r"[^\x00-\x7f]+", lambda x: x[0].lower(), text)
+    return (
+        text if text.isascii() else re.sub(r"[^\x00-\x7f]+", lambda match: match[0].lower(), text)
+    )
 
 
 def _name_recordings(paths: Sequence[pathlib.Path]) -> dict[pathlib.Path, str]:
@@ -170,6 +177,7 @@ def _write_scores(path: pathlib.Path, scores: Sequence[SetScore]) -> None:
     header = ("set", "segments", "words", "substitutions", "deletions", "insertions", "wer")
     lines = [header]
     lines += [
-        (s.title, str(s.segments), *map(str, s.counts), f"{s.counts.rate:.4f}") for s in scores
+        (score.title, str(score.segments), *map(str, score.counts), f"{score.counts.rate:.4f}")
+        for score in scores
     ]
     whole_file.write_text(path, format_tsv(lines))

@@ -94,7 +94,7 @@ def word_error_rate(
 
 
 class Difference(NamedTuple):
-    """How a word error rate exceeds another one on the same utterances."""
+    """The word error rate of one recognizer minus another's, on the same utterances."""
 
     change: float
     low: float  # ends of the interval of a paired bootstrap
@@ -113,11 +113,13 @@ def paired_difference(
         Difference(change=-0.5, low=-0.5, high=-0.5)
     """
     before, after = (
-        np.array([_count(*pair) for pair in zip(references, each, strict=True)])
-        for each in (first, second)
+        np.array([_count(*pair) for pair in zip(references, hypotheses, strict=True)])
+        for hypotheses in (first, second)
     )
-    more, words = (after - before)[:, :3].sum(axis=1), before[:, 3]
-    return Difference(_ratio(more.sum(), words.sum()), *_bootstrap(more, words, 0.95, 10_000, 0))
+    extra_errors, words = (after - before)[:, :3].sum(axis=1), before[:, 3]
+    return Difference(
+        _ratio(extra_errors.sum(), words.sum()), *_bootstrap(extra_errors, words, 0.95, 10_000, 0)
+    )
 
 
 def align(reference: str, hypothesis: str) -> list[Column]:
@@ -151,6 +153,7 @@ def _count(reference: str, hypothesis: str) -> tuple[int, int, int, int, int, in
 def _bootstrap(
     errors: np.ndarray, words: np.ndarray, confidence: float, num_samples: int, seed: int
 ) -> tuple[float, float]:
+    """The confidence interval of ``sum(errors) / sum(words)``, both given per utterance."""
     if words.sum() == 0:
         rate = _ratio(errors.sum(), 0)
         return rate, rate
@@ -164,6 +167,7 @@ def _bootstrap(
 
 
 def _ratio(errors: int, length: int) -> float:
+    """Errors per word or character; without any, infinite if there are errors, else 0."""
     if length == 0:
         return float("inf") if errors else 0.0
     return float(errors / length)

@@ -31,7 +31,7 @@ def banded_transducer_loss(
     centers: jax.Array,
     width: int,
 ) -> jax.Array:
-    """`joint_transducer_loss` of the alignments in a band; exact if it is wider than the labels.
+    """The transducer loss of the alignments in a band; exact if the band holds all the labels.
 
     Args:
         joiner: a pure function of frames ``[batch, T, 1, E]`` and prefixes ``[batch, T, width, P]``
@@ -89,6 +89,7 @@ def _windows(x: jax.Array, starts: jax.Array, size: int) -> jax.Array:
 
 
 def _count(paddings: jax.Array) -> jax.Array:
+    """The number of unpadded positions of each row, ``[batch, 1]``."""
     return jnp.sum(1 - paddings.astype(jnp.int32), axis=1, keepdims=True)
 
 

@@ -56,6 +56,8 @@ class Lengths:
 
 
 class _EpochStart(NamedTuple):
+    """The number of an epoch's first batch, and the items left over from the epoch before."""
+
     first_batch: int
     carried: tuple[tuple[Item, ...], ...]  # per bucket
 
@@ -123,6 +125,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         return batches[index - self._starts[epoch].first_batch]
 
     def _extend(self) -> None:
+        """Plans the next epoch, and notes where the one after it starts."""
         batches, carried = self._plan_epoch(len(self._starts) - 1)
         self._starts.append(_EpochStart(self._starts[-1].first_batch + len(batches), carried))
 
@@ -132,12 +135,12 @@ class BatchPlan(Sequence[PlannedBatch]):
         """The batches of an epoch, and the items that it carries to the next, per bucket."""
         random = np.random.default_rng((self._seed, epoch))
         queues = [list(items) for items in self._starts[epoch].carried]
-        heard = [{index for item in queue for index in item.indices} for queue in queues]
+        carried_indices = [{index for item in queue for index in item.indices} for queue in queues]
         late: list[list[Item]] = [[] for _ in queues]
         for item in self._draw_items(random):
             bucket = self._find_bucket(item)
             # No batch shall hold an utterance twice, once carried and once anew.
-            fresh = heard[bucket].isdisjoint(item.indices)
+            fresh = carried_indices[bucket].isdisjoint(item.indices)
             (queues if fresh else late)[bucket].append(item)
         last = self._num_epochs is not None and epoch == self._num_epochs - 1
         batches, carried = [], []
@@ -192,6 +195,7 @@ class BatchPlan(Sequence[PlannedBatch]):
         return next(n for n, bucket in enumerate(self._buckets) if self._fits(item, bucket))
 
     def _fits(self, item: Item, bucket: Bucket) -> bool:
+        """Whether a bucket holds the audio and the labels of an item, with its gaps and speed."""
         labels = sum(self._labels[i] for i in item.indices) + len(item.gaps)
         spoken = sum(self._seconds[i] for i in item.indices) / (item.speed * item.tempo)
         seconds = spoken + sum(item.gaps)

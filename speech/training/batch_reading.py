@@ -41,7 +41,7 @@ def read_batch(
         step: number of the batch.
         planned: its bucket and its rows.
         utterances: a split of a corpus.
-        usable: the indices into `utterances` of those that the plan counts.
+        usable: maps the plan's indices to indices into `utterances`.
         vocabulary: maps characters to labels.
         sample_rate: Hz of the utterances.
         buckets: of the plan.
@@ -63,15 +63,15 @@ def read_batch(
         pieces = [utterances[usable[index]] for index in item.indices]
         sound, text = _join(item, pieces, vocabulary, sample_rate)
         if alternatives is not None:
-            heard = [(piece.text, alternatives.get(piece.name, ())) for piece in pieces]
-            others.append(join(heard, _separator(vocabulary)))
+            candidates = [(piece.text, alternatives.get(piece.name, ())) for piece in pieces]
+            others.append(join(candidates, _separator(vocabulary)))
         sounds.append(sound[:samples])  # resampling rounds up by less than a sample
         texts.append(text)
     batch: Batch = {}
     if encode is None:
         batch["waveform"], batch["waveform_paddings"] = pad_rows(sounds, (num_rows, samples))
     else:
-        frames, shape = [encode(each) for each in sounds], (num_rows, num_frames(bucket.seconds))
+        frames, shape = [encode(sound) for sound in sounds], (num_rows, num_frames(bucket.seconds))
         batch["frames"], batch["frame_paddings"] = pad_rows(frames, shape, frames[0].dtype)
     batch["labels"], batch["label_paddings"] = pad_rows(texts, (num_rows, bucket.labels), np.int32)
     if alternatives is not None:

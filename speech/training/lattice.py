@@ -78,6 +78,7 @@ def arc_posteriors(log_probs: Arcs, logit_paddings: jax.Array, label_paddings: j
 
 
 def _widen(log_probs: Arcs) -> Arcs:
+    """The log-probabilities in float32, unless their type is wider."""
     wide = jnp.promote_types(jnp.result_type(*log_probs), jnp.float32)
     return Arcs(*(x.astype(wide) for x in log_probs))
 
@@ -91,6 +92,7 @@ def _lattice_loss(
 
 
 def _loss_backward(posteriors, gradient):
+    """The gradient of the loss with respect to an arc is minus the arc's posterior."""
     return jax.tree.map(lambda x: -gradient[:, None, None] * x, posteriors), None, None
 
 

@@ -120,7 +120,7 @@ def batches(
 def shards(
     utterances: Utterances, vocabulary: Vocabulary, *, num_learners: int, **options
 ) -> Callable[[int, int], Batch]:
-    """The same batches by random access, one learner's rows at a time.
+    """Training batches by random access, one learner's rows at a time.
 
     Args:
         utterances: a split of a corpus.

@@ -64,17 +64,17 @@ def load_other(config: SpeechConfig, name: str, folder: str | Path | None = None
         ValueError: if the manifest cannot be read.
     """
     data = dataclasses.replace(with_corpus(config.data, name), letters=None)
-    found = load_corpus(dataclasses.replace(config, data=data))
-    if found.has_splits or is_same_list(config.data.corpus, name):
-        return found
+    other = load_corpus(dataclasses.replace(config, data=data))
+    if other.has_splits or is_same_list(config.data.corpus, name):
+        return other
     is_kept = folder is not None and (Path(folder) / data_digest.FILE).exists()
-    if is_kept and "recordings" not in data_digest.changes(folder or "", digest(found)):
-        return found  # the same list by another path
-    return found.as_test()
+    if is_kept and "recordings" not in data_digest.changes(folder or "", digest(other)):
+        return other  # the same list by another path
+    return other.as_test()
 
 
 def load_rows(config: SpeechConfig) -> list[Row]:
-    """The manifest rows of a run's corpus; they include, by name, all that `load_corpus` gives.
+    """The manifest rows of a run's corpus: one for each utterance, and any that were skipped.
 
     Raises:
         ValueError: if the manifest cannot be read.
@@ -147,8 +147,11 @@ def fit_buckets(config: Any, data: Corpus) -> Any:
     unit = config.learners.number * config.optimizer.microbatches
     parts = math.ceil(math.log(growth, GROWTH))
     bounds = [math.ceil(2 * seconds * growth ** (n / parts)) / 2 for n in range(1, parts + 1)]
-    more = [(b, max(1, int(rows * seconds / b / unit)) * unit) for b in dict.fromkeys(bounds)]
-    buckets = (*config.data.buckets, *(each for each in more if each[0] > seconds))
+    more = [
+        (bound, max(1, int(rows * seconds / bound / unit)) * unit)
+        for bound in dict.fromkeys(bounds)
+    ]
+    buckets = (*config.data.buckets, *(bucket for bucket in more if bucket[0] > seconds))
     return dataclasses.replace(config, data=dataclasses.replace(config.data, buckets=buckets))
 
 
@@ -246,10 +249,10 @@ def trunk_encoder(config: SpeechConfig) -> Encode | None:
     """
     if config.model.trunk is None:
         return None
-    found, data = trunk.find(config.model.trunk), config.data
-    if data.sample_rate != found.sample_rate:
+    encoder, data = trunk.find(config.model.trunk), config.data
+    if data.sample_rate != encoder.sample_rate:
         raise ValueError(
-            f"`data.sample_rate` must be that of the trunk, {found.sample_rate}, got "
+            f"`data.sample_rate` must be that of the trunk, {encoder.sample_rate}, got "
             f"{data.sample_rate}."
         )
     if config.augmentation.sequence_noise.probability:
@@ -258,10 +261,11 @@ def trunk_encoder(config: SpeechConfig) -> Encode | None:
             "encoder (`model.trunk`) does not see; set its probability to 0."
         )
     varies = {*data.speed, *data.tempo} != {1} or data.join_probability or data.spliced
-    return found.encode if varies else found.recall
+    return encoder.encode if varies else encoder.recall
 
 
 def _options(config: SpeechConfig) -> dict[str, Any]:
+    """The keyword arguments of `loader.batches` and `loader.shards` for a run."""
     noise = config.label_noise
     return {
         "alternatives": alternatives.read(noise.alternatives or "") if noise.nbest else None,

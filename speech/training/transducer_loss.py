@@ -165,6 +165,7 @@ def _tiled_arcs(
     blank_id: int,
     frames_per_tile: int,
 ) -> Arcs:
+    """Log-probabilities of all arcs, by a scan that runs the joiner on a few frames at a time."""
     batch, num_frames, size = encoded.shape
     num_tiles = -(-num_frames // frames_per_tile)
     extra = num_tiles * frames_per_tile - num_frames
@@ -215,6 +216,7 @@ def _arc_log_probs(logits, next_labels, blank_id):
 
 
 def _arcs_forward(logits, next_labels, blank_id):
+    """Log-probabilities of the blank and the next label, and what their gradient needs."""
     wide = _widen(logits)
     normalizer = jax.nn.logsumexp(wide, axis=-1)
     normalizer = checkpoint_name(jnp.maximum(normalizer, jnp.finfo(wide.dtype).min), _NORMALIZER)
@@ -226,6 +228,7 @@ def _arcs_forward(logits, next_labels, blank_id):
 
 
 def _arcs_backward(blank_id, residuals, gradients):
+    """The gradient with respect to the logits, by the formula in the module's docstring."""
     logits, next_labels, normalizer = residuals
     total = gradients.blank + gradients.label
     # A node without posterior has no gradient whatever its logits: padding may hold NaN.
@@ -251,6 +254,7 @@ def _widen(x: jax.Array) -> jax.Array:
 
 
 def _check_shapes(nodes, logit_paddings, labels, label_paddings) -> None:
+    """Refuses paddings and labels that do not fit a lattice of `nodes` = (batch, T, U + 1)."""
     batch, num_frames, num_nodes = nodes
     expected = {
         "logit_paddings": (logit_paddings.shape, (batch, num_frames)),

@@ -71,7 +71,7 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
 
     Args:
         config: the run.
-        source: the configuration of the recognizer, or that with which the run began.
+        source: the recognizer's configuration, or the one with which this run began.
         letters: the recognizer's vocabulary.
 
     Returns:
@@ -93,11 +93,11 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
         if getattr(here, name) != getattr(there, name)
     }
     if different:
-        found = ", ".join(f"`{name}` {there}" for name, (_, there) in different.items())
+        expected = ", ".join(f"`{name}` {there}" for name, (_, there) in different.items())
         given = ", ".join(str(here) for here, _ in different.values())
         raise ValueError(
-            f"`--from {config.start_from}` has {found}, got {given}; leave these options out, or "
-            "train without `--from`."
+            f"`--from {config.start_from}` has {expected}, got {given}; leave these options out, "
+            "or train without `--from`."
         )
     model = dataclasses.replace(config.model, **_sizes(source.model))
     kept = {name: getattr(source.data, name) for name in FEATURES}
@@ -112,7 +112,7 @@ def _sizes(model: TransducerConfig) -> dict[str, Any]:
 
 
 def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: Any) -> Any:
-    """The parameters of a trained model, checked to match those of this run.
+    """The parameters of a trained model, after checking that they fit this run's network.
 
     Args:
         name: of the model, as `--from` has it.
@@ -121,7 +121,7 @@ def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: A
         params: the parameters that this run would start from otherwise.
 
     Returns:
-        Those of `source`, in float.
+        The parameters of `source`, in float.
 
     Raises:
         ValueError: if the model has other labels or sizes, or is quantized.
@@ -135,10 +135,10 @@ def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: A
         )
     if source.model.policy is not None:
         raise ValueError(f"`--from {name}` is quantized; start from the float model.")
-    found = source.params["params"]
-    if jax.tree.map(jnp.shape, found) != jax.tree.map(jnp.shape, params):
+    trained = source.params["params"]
+    if jax.tree.map(jnp.shape, trained) != jax.tree.map(jnp.shape, params):
         raise ValueError(
             f"`--from {name}` has parameters of other shapes; give the run its `--model` options: "
             f"{source.model.config}."
         )
-    return found
+    return trained

@@ -83,10 +83,10 @@ class Plan:
     def of(cls, train: Sequence[str], held_out: Sequence[str], **options: Any) -> "Plan":
         """A plan from training sentences and held-out ones, which alternate into dev and test."""
         longest = CHARACTERS_PER_SECOND * options.get("max_seconds", cls.max_seconds)
-        some = {"train": train, "dev": held_out[::2], "test": held_out[1::2]}
+        texts_by_split = {"train": train, "dev": held_out[::2], "test": held_out[1::2]}
         kept = {
             split: tuple(text for text in texts if len(text) <= longest)
-            for split, texts in some.items()
+            for split, texts in texts_by_split.items()
         }
         return cls(sentences=kept, **options)
 
@@ -273,7 +273,7 @@ def _claim(folder: pathlib.Path, plan: Plan) -> None:
 def _write_list(path: pathlib.Path, jobs: Sequence[Job]) -> None:
     rows: list[Sequence[object]] = [COLUMNS]
     for job in jobs:
-        line = [f"{x:.4g}" if isinstance(x, float) else x for x in job.line]
+        line = [f"{value:.4g}" if isinstance(value, float) else value for value in job.line]
         voice = f"{job.voice.engine}:{job.voice.name}"
         name = f"synthetic-{job.number:06d}"
         rows.append((name, job.path, job.split, job.text, voice, job.speed, job.pitch, *line))

@@ -66,20 +66,20 @@ def find_voices(
             f"no speech synthesizer is installed; on Debian or Ubuntu: `apt-get install {packages}`"
             ", or one of them."
         )
-    found: list[Voice] = []
+    voices: list[Voice] = []
     for engine in asked:
         if not is_installed(engine):
             raise SynthesisError(
                 f"{engine} is not installed; on Debian or Ubuntu: "
                 f"`apt-get install {ENGINES[engine].packages}`."
             )
-        found += ENGINES[engine].list_voices(language)
-    if missing := set(names) - {voice.name for voice in found}:
+        voices += ENGINES[engine].list_voices(language)
+    if missing := set(names) - {voice.name for voice in voices}:
         raise SynthesisError(
             f"no voice {min(missing)!r} of {', '.join(asked)} in the language {language!r}; "
             "`gossamer corpus voices` lists them."
         )
-    kept = [voice for voice in found if not names or voice.name in names]
+    kept = [voice for voice in voices if not names or voice.name in names]
     if not kept:
         raise SynthesisError(f"{', '.join(asked)}: no voice of the language {language!r}.")
     return kept
@@ -133,10 +133,10 @@ def _list_festival(language: str) -> list[Voice]:
         return []
     script = "(mapcar (lambda (v) (print (list 'voice v (voice.description v)))) (voice.list))"
     listed = run(["festival", "-b", script])
-    found = re.findall(r"\(voice\s+(\S+)(.*?)(?=\(voice\s|\Z)", listed, re.DOTALL)
+    descriptions = re.findall(r"\(voice\s+(\S+)(.*?)(?=\(voice\s|\Z)", listed, re.DOTALL)
     return [
         Voice("festival", name, " ".join(re.findall(r"\((?:gender|dialect) (\w+)\)", about)))
-        for name, about in found
+        for name, about in descriptions
         if "(language english)" in " ".join(about.split())
     ]
 

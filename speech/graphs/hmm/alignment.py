@@ -23,7 +23,7 @@ from .state_graph import NO_WORD, StateGraph
 
 STAY = 0.5  # self-loop probability, which hardly matters
 LARGEST = 4096  # most states of a graph in a batch
-SIZES = (LARGEST,)  # the same, for compatibility with 0.1.0
+SIZES = (LARGEST,)  # unused; programs of release 0.1.0 may import it
 BAND = 2048  # states that `follow` keeps at each frame: some 75 words behind and 25 ahead
 
 
@@ -80,9 +80,10 @@ def align(
     lengths = np.sum(padded == 0, axis=1)
     if any(len(graph.pdfs) > LARGEST for graph in graphs):
         rows = zip(scores, lengths, graphs, strict=True)
-        return [follow([one[:length]], graph) for one, length, graph in rows]
+        return [follow([frames[:length]], graph) for frames, length, graph in rows]
     emitted = [
-        one[:length, graph.pdfs] for one, length, graph in zip(scores, lengths, graphs, strict=True)
+        frames[:length, graph.pdfs]
+        for frames, length, graph in zip(scores, lengths, graphs, strict=True)
     ]
     return align_states(emitted, graphs)
 
@@ -90,7 +91,10 @@ def align(
 def align_states(
     log_likelihoods: Sequence[np.ndarray], graphs: Sequence[StateGraph]
 ) -> list[Alignment | None]:
-    """As `align`, given the log likelihoods ``[frames, states]`` of each graph's states."""
+    """The best path of each utterance, from log likelihoods ``[frames, states]`` of its graph.
+
+    A path is None where the utterance has fewer frames than its words need.
+    """
     largest = max((len(graph.pdfs) for graph in graphs), default=0)
     if largest > LARGEST:
         raise ValueError(
@@ -100,9 +104,9 @@ def align_states(
     lengths = np.array([len(scores) for scores in log_likelihoods])
     order = np.argsort(-lengths, kind="stable")
     order = order[lengths[order] > 0]
-    found: list[Alignment | None] = [None] * len(graphs)
+    alignments: list[Alignment | None] = [None] * len(graphs)
     if not len(order):
-        return found
+        return alignments
     row = _join([graphs[index] for index in order])
     lengths = lengths[order]
     scores = np.full((lengths[0], row.begins[-1]), -np.inf, np.float32)  # of the best path to each
@@ -120,8 +124,8 @@ def align_states(
         score = float(scores[length - 1, last[place]])
         if np.isfinite(score):
             states = paths[:length, place] - row.begins[place]
-            found[index] = Alignment(states.astype(np.int32), score)
-    return found
+            alignments[index] = Alignment(states.astype(np.int32), score)
+    return alignments
 
 
 def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) -> Alignment | None:
@@ -141,11 +145,11 @@ def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) 
     row, size = _join([graph]), len(graph.pdfs)
     band, low, total = min(band, size), 0, 0.0
     scores = np.where(graph.is_first, 0, -np.inf).astype(np.float32)  # -inf outside of the band
-    ways = _Ways(row)
+    backpointers = _Backpointers(row)
     for part in parts:
         for frame in part:
             choice = np.zeros(band, np.uint8)
-            if ways.has_begun:
+            if backpointers.has_begun:
                 likeliest = low + int(np.argmax(scores[low : low + band]))
                 # In noise the likeliest state runs ahead, so that most of the band is behind it.
                 low, former = max(low, min(likeliest - 3 * band // 4, size - band)), low
@@ -163,21 +167,21 @@ def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) 
                 scores[low : low + band] = best
             kept = scores[low : low + band]  # a view
             kept += frame[graph.pdfs[low : low + band]]
-            ways.append(low, choice)
+            backpointers.append(low, choice)
             highest = kept.max()
             if np.isfinite(highest):  # renormalize for float32 precision
                 total += float(highest)
                 kept -= highest
-        ways.decide(low + np.flatnonzero(np.isfinite(scores[low : low + band])))
+        backpointers.decide(low + np.flatnonzero(np.isfinite(scores[low : low + band])))
     ends = np.flatnonzero(graph.is_last)
     state = int(ends[np.argmax(scores[ends])])
-    if not ways.has_begun or not np.isfinite(scores[state]):
+    if not backpointers.has_begun or not np.isfinite(scores[state]):
         return None
-    ways.decide(np.array([state]))
-    return Alignment(np.concatenate(ways.decided), total + float(scores[state]))
+    backpointers.decide(np.array([state]))
+    return Alignment(np.concatenate(backpointers.decided), total + float(scores[state]))
 
 
-class _Ways:
+class _Backpointers:
     """Viterbi backpointers of the states in the band, frame by frame."""
 
     def __init__(self, row: _Row):

@@ -89,7 +89,9 @@ def build(words: Sequence[str], pronunciations: Pronunciations, tying: Tying) ->
 
 def tie(graph: StateGraph, tying: Tying) -> StateGraph:
     """The graph under another tying that has the same number of states per phone."""
-    return graph._replace(pdfs=np.array([tying.pdf(*one) for one in graph.contexts], np.int32))
+    return graph._replace(
+        pdfs=np.array([tying.pdf(*context) for context in graph.contexts], np.int32)
+    )
 
 
 def _lay_out(
@@ -125,6 +127,7 @@ def _expand(
     ends: list[int],
     tying: Tying,
 ) -> StateGraph:
+    """The HMM states of the slots: a chain for each pair of phones that may surround a slot."""
     before: list[list[int]] = [[] for _ in slots]
     after: list[list[int]] = [[] for _ in slots]
     for source, target in arcs:

@@ -48,16 +48,16 @@ def format_tiers(tiers: Mapping[str, Sequence[Segment]], seconds: float) -> str:
 
 def _fill(segments: Sequence[Segment], seconds: float) -> list[tuple[str, float, float]]:
     """Intervals without gaps from 0 to the end."""
-    found, now = [], 0.0
+    intervals, now = [], 0.0
     for segment in segments:
         end = min(segment.end, seconds)
         if segment.start > now:
-            found.append(("", now, segment.start))
-        found.append((segment.label, segment.start, end))
+            intervals.append(("", now, segment.start))
+        intervals.append((segment.label, segment.start, end))
         now = end
-    if now < seconds or not found:
-        found.append(("", now, seconds))
-    return found
+    if now < seconds or not intervals:
+        intervals.append(("", now, seconds))
+    return intervals
 
 
 def _quote(text: str) -> str:

@@ -161,7 +161,9 @@ def grow(
     floor = 0.01 * _variance(everything, 0.0) + 1e-8
     table = _tabulate(base.phones, statistics)
     questions = _draw_questions(statistics)
-    asked = np.array([[phone in one for phone in base.phones] for one in questions], float)
+    asked = np.array(
+        [[phone in question for phone in base.phones] for question in questions], float
+    )
     roots = {phone: [_Branch([]) for _ in range(base.num_states(phone))] for phone in base.phones}
     for number, context in enumerate(table.contexts):
         roots[context.phone][context.state].contexts.append(number)
@@ -204,6 +206,7 @@ class _Branch:
 
 
 def _freeze(branch: _Branch, numbers: Iterator[int]) -> Node:
+    """A grown tree as immutable nodes, whose leaves take the next of `numbers`."""
     if branch.split is None:
         return next(numbers)
     side, asked, yes, no = branch.split
@@ -219,6 +222,7 @@ class _Table(NamedTuple):
 
 
 def _tabulate(phones: Sequence[str], statistics: Mapping[Context, Moments]) -> _Table:
+    """The statistics of all states in context as arrays."""
     contexts = sorted(statistics)
     numbers = {phone: number for number, phone in enumerate(phones)}
     neighbors = {
@@ -276,6 +280,7 @@ def _draw_questions(statistics: Mapping[Context, Moments]) -> list[frozenset[str
 
 
 def _variance(moments: Moments, floor: Any) -> np.ndarray:
+    """The variance ``[size]`` of the frames behind `moments`, at least `floor`."""
     number = max(moments.number, 1e-8)
     return np.maximum(moments.squares / number - (moments.total / number) ** 2, floor)
 
@@ -295,11 +300,11 @@ def _log_likelihoods(sums: np.ndarray, floor: np.ndarray) -> np.ndarray:
 
 def parents(tying: Tying, base: Tying) -> np.ndarray:
     """``[pdfs]``: the monophone state in `base` that each tied state of `tying` was split from."""
-    found = np.zeros(tying.num_pdfs, int)
+    monophone_pdfs = np.zeros(tying.num_pdfs, int)
     for phone, trees in tying.trees.items():
         for state, tree in enumerate(trees):
-            found[leaves(tree)] = base.pdf(SILENCE, phone, SILENCE, state)
-    return found
+            monophone_pdfs[leaves(tree)] = base.pdf(SILENCE, phone, SILENCE, state)
+    return monophone_pdfs
 
 
 def leaves(node: Node) -> list[int]:

@@ -70,14 +70,14 @@ def settle(
     """
     if all(path is None for path in paths):
         raise ValueError("`paths` must hold an alignment; every recording is too short.")
-    found = list(paths)
-    discriminants = fit(features, graphs, found, num_pdfs)
+    alignments = list(paths)
+    discriminants = fit(features, graphs, alignments, num_pdfs)
     for turn in range(rounds):
         if turn:
-            discriminants = fit(features, graphs, found, num_pdfs)
-        found = align(discriminants, features, graphs)
+            discriminants = fit(features, graphs, alignments, num_pdfs)
+        alignments = align(discriminants, features, graphs)
         advance(1)
-    return discriminants, found
+    return discriminants, alignments
 
 
 def fit(
@@ -86,7 +86,7 @@ def fit(
     paths: Sequence[Alignment | None],
     num_pdfs: int,
 ) -> Discriminants:
-    """The discriminants of aligned frames; arguments as in `settle`.
+    """Linear discriminants of the tied states, from frames and their alignments `paths`.
 
     A state without frames gets the global mean.
     """
@@ -119,7 +119,7 @@ def align(
     discriminants: Discriminants, features: Sequence[np.ndarray], graphs: Sequence[StateGraph]
 ) -> list[Alignment | None]:
     """The best path of each utterance; None where it is too short for its text."""
-    found: list[Alignment | None] = [None] * len(features)
+    alignments: list[Alignment | None] = [None] * len(features)
     order = sorted(range(len(features)), key=lambda index: -len(features[index]))
     while order:
         longest = max(1, len(features[order[0]]))
@@ -131,5 +131,5 @@ def align(
             [graphs[i] for i in members],
         )
         for index, path in zip(members, paths, strict=True):
-            found[index] = path
-    return found
+            alignments[index] = path
+    return alignments

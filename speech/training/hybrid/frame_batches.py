@@ -30,7 +30,7 @@ def num_frames(num_samples: int, sample_rate: int) -> int:
 
 
 class FrameBatches(NumberedBatches):
-    """Endless batches.
+    """Endless batches of recordings with the tied state of each frame, by number.
 
     Args:
         utterances: the recordings.
@@ -82,9 +82,9 @@ class FrameBatches(NumberedBatches):
 
     def load(self, number: int) -> dict[str, np.ndarray]:
         """See `NumberedBatches.load`."""
-        around, place = divmod(number, self._per_pass)
-        if self._pass is None or self._pass[0] != around:
-            self._pass = around, self._plan(around)
+        epoch, place = divmod(number, self._per_pass)
+        if self._pass is None or self._pass[0] != epoch:
+            self._pass = epoch, self._plan(epoch)
         bucket, members = self._pass[1][place]
         random = np.random.default_rng([self._seed, number, 1])
         return self._read(bucket, members, random)
@@ -98,9 +98,9 @@ class FrameBatches(NumberedBatches):
             if seconds <= 0:
                 return
 
-    def _plan(self, around: int) -> list[tuple[int, list[int]]]:
+    def _plan(self, epoch: int) -> list[tuple[int, list[int]]]:
         """The batches of an epoch: bucket and rows of each."""
-        random = np.random.default_rng([self._seed, around, 0])
+        random = np.random.default_rng([self._seed, epoch, 0])
         batches = []
         for bucket, members in enumerate(self._members):
             if not members:
@@ -114,6 +114,7 @@ class FrameBatches(NumberedBatches):
     def _read(
         self, bucket: int, members: list[int], random: np.random.Generator
     ) -> dict[str, np.ndarray]:
+        """Loads a bucket's recordings `members` at random speeds, and stretches their targets."""
         seconds, rows = self._buckets[bucket]
         length = int(seconds * self._rate)
         longest = num_frames(length, self._rate)

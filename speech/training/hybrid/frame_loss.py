@@ -87,7 +87,7 @@ def fit(
 
 
 def _select(variables: Any, keeps: Callable[[str], bool]) -> dict[str, Any]:
-    """The variables of some layers."""
+    """The variables of the layers whose name `keeps` accepts, in every collection."""
     return {
         collection: {layer: x for layer, x in layers.items() if keeps(layer)}
         for collection, layers in variables.items()
@@ -95,7 +95,7 @@ def _select(variables: Any, keeps: Callable[[str], bool]) -> dict[str, Any]:
 
 
 def _merge(variables: Any, others: Any) -> dict[str, Any]:
-    """Variables with the layers of others, which take precedence."""
+    """`variables` with the layers of `others` added or replaced, in every collection."""
     return {name: layers | others.get(name, {}) for name, layers in variables.items()}
 
 

@@ -75,13 +75,13 @@ def start_flat(
 
         easy = _shortest(features)
         first = [alignment.uniform(graphs[index], len(features[index])) for index in easy]
-        found, _ = settle(easy, first)
-        paths = flat_start.align(found, features, graphs)
+        discriminants, _ = settle(easy, first)
+        paths = flat_start.align(discriminants, features, graphs)
         if config.pdfs:
             statistics = gather(features, graphs, paths)
             states = tying.grow(states, statistics, num_pdfs=max(config.pdfs, states.num_pdfs))
             graphs = [state_graph.tie(graph, states) for graph in graphs]
-            found, paths = settle(range(len(graphs)), paths)
+            discriminants, paths = settle(range(len(graphs)), paths)
     targets: Targets = [None] * number
     for index, frames in zip(chosen, _read_off(graphs, paths), strict=True):
         targets[index] = frames
@@ -89,7 +89,7 @@ def start_flat(
     for first in range(0, len(others), PART):
         members = others[first : first + PART]
         graphs = build_graphs(states, [utterances.texts[index] for index in members], spoken)
-        paths = flat_start.align(found, _read(config, utterances, members), graphs)
+        paths = flat_start.align(discriminants, _read(config, utterances, members), graphs)
         for index, frames in zip(members, _read_off(graphs, paths), strict=True):
             targets[index] = frames
     return FlatStart(states, targets)
@@ -126,13 +126,13 @@ def find_targets(
             for waveform, graph in zip(waveforms, graphs, strict=True):
                 paths.append(alignment.follow(model.read_parts([waveform]), graph))
                 amount.advance(1)
-    found = dict(zip(chosen, _read_off(graphs, paths), strict=True))
-    if all(frames is None for frames in found.values()):
+    targets = dict(zip(chosen, _read_off(graphs, paths), strict=True))
+    if all(frames is None for frames in targets.values()):
         raise ValueError(
             "`data` must hold a training recording that is as long as its text needs, and fits the "
             "last of `data.buckets`."
         )
-    return [found.get(index) for index in range(len(utterances))]
+    return [targets.get(index) for index in range(len(utterances))]
 
 
 def build_graphs(states: Tying, texts: Sequence[str], spoken: Lexicon) -> list[StateGraph]:
@@ -188,7 +188,7 @@ def gather(
 
 
 def frame_error(model: Hybrid | PackedHybrid, utterances: Utterances, spoken: Lexicon) -> float:
-    """The share of frames whose likeliest tied state is not that of the model's own alignment."""
+    """The share of frames whose likeliest tied state differs from the model's own alignment."""
     waveforms = [utterance.waveform for utterance in utterances]
     graphs = build_graphs(model.tying, utterances.texts, spoken)
     scores = model.log_likelihoods(waveforms)
@@ -211,15 +211,16 @@ def _shortest(features: Sequence[np.ndarray]) -> list[int]:
 
 def _read(config: HybridRun, utterances: Utterances, members: np.ndarray) -> list[np.ndarray]:
     """The features of some recordings, computed in chunks to bound memory."""
-    found: list[np.ndarray] = []
+    all_features: list[np.ndarray] = []
     for first in range(0, len(members), PART):
         waveforms = [utterances[int(index)].waveform for index in members[first : first + PART]]
         features = hybrid.read_features(config.data, waveforms)
-        found += [np.ascontiguousarray(x[:, :FEATURES]) for x in features]
-    return found
+        all_features += [np.ascontiguousarray(x[:, :FEATURES]) for x in features]
+    return all_features
 
 
 def _read_off(graphs: Sequence[StateGraph], paths: Sequence[Alignment | None]) -> Targets:
+    """The tied state of each frame along each path; None where there is no path."""
     return [
         None if path is None else graph.pdfs[path.states]
         for graph, path in zip(graphs, paths, strict=True)

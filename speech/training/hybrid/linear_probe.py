@@ -44,8 +44,8 @@ def fit(
     encode = jax.jit(functools.partial(_encode, config, hybrid.model))
     frames, states = [], []
     for rows in batches:
-        key, own = jax.random.split(key)
-        hidden = np.asarray(encode(hybrid.params, rows, own))
+        key, batch_key = jax.random.split(key)
+        hidden = np.asarray(encode(hybrid.params, rows, batch_key))
         targets = rows["targets"][:, : hidden.shape[1]]
         frames.append(hidden[targets != NO_TARGET])
         states.append(targets[targets != NO_TARGET])

@@ -56,7 +56,7 @@ def unite(graphs: Iterable[StateGraph]) -> PhoneGraph:
     if not begins:
         raise ValueError("`graphs` must hold the graph of an utterance, got none.")
     nodes = sorted(begins)  # and so by junctions
-    numbers = {junction: i for i, junction in enumerate(dict.fromkeys(x[:2] for x in nodes))}
+    numbers = {junction: i for i, junction in enumerate(dict.fromkeys(node[:2] for node in nodes))}
     sizes = np.array([len(pdfs) for _, _, pdfs in nodes])
     lasts = np.cumsum(sizes) - 1
     junctions = np.full(sizes.sum(), WITHIN, np.int32)
@@ -102,8 +102,8 @@ def _sum_rows(rows: jax.Array, groups: np.ndarray, number: int) -> jax.Array:
 
 def _settle(graph: PhoneGraph) -> np.ndarray:
     """The state distribution after `_SETTLING` frames, near the stationary one."""
-    later = jax.jit(partial(move, graph))
-    at = jnp.asarray(graph.first)[:, None]
+    advance = jax.jit(partial(move, graph))
+    probs = jnp.asarray(graph.first)[:, None]
     for _ in range(_SETTLING):
-        at = later(at)
-    return np.asarray(at / at.sum())[:, 0]
+        probs = advance(probs)
+    return np.asarray(probs / probs.sum())[:, 0]

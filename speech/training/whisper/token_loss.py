@@ -2,7 +2,7 @@
 
     L = - sum_b sum_u log p(y_u | x, prefix, y'_1 .. y'_{u-1}) / sum_b (|y_b| + 1)
 
-The regularizers are those of transducers, see `perturbation`: they change the features x, the
+It shares the regularizers of transducers, see `perturbation`: they change the features x, the
 targets y, or the decoder's inputs y'.  The tokens of language and task are given, not learned.
 """
 
@@ -28,7 +28,7 @@ Apply = Callable[[Any, jax.Array, jax.Array], jax.Array]  # (params, features, t
 def loss_function(
     config: SpeechConfig, apply: Apply, table: np.ndarray, token_logits: TokenLogits | None = None
 ) -> Loss:
-    """``loss(params, batch, key)`` of one learner.
+    """Builds ``loss(params, batch, key)`` of one learner: the mean cross-entropy of a token.
 
     Args:
         config: its augmentation, label noise and number of steps.
@@ -51,7 +51,11 @@ def loss_function(
 def sum_losses(
     apply: Apply, table: np.ndarray, params: Any, batch: Batch, inputs: jax.Array
 ) -> tuple[jax.Array, jax.Array]:
-    """Each row's sum of the losses of its tokens, and their number; `inputs` are the labels y'."""
+    """The summed cross-entropy of each row's tokens, and their number, both ``[batch]``.
+
+    `inputs` are the labels that the decoder is fed, which label noise may have changed; `table`
+    maps labels to Whisper's tokens.
+    """
     tokens, prefix = jnp.asarray(table), batch["prefix"]
     logits = apply(params, batch["features"], jnp.concatenate([prefix, tokens[inputs]], axis=1))
     # Padding, and one more label, stand for the end of the text.

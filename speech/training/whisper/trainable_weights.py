@@ -49,7 +49,7 @@ def all_weights(params: Params) -> Trainables:
 def adapters(base: Params, rank: int, seed: int) -> Trainables:
     """Trains two factors beside each linear layer of quantized parameters; their product is 0."""
     random, params = np.random.default_rng(seed), {}
-    for layer in (found[1] for found in map(_LINEAR.fullmatch, sorted(base)) if found):
+    for layer in (match[1] for match in map(_LINEAR.fullmatch, sorted(base)) if match):
         outputs, inputs = base[f"{layer}.weight"].shape
         params[f"{layer}.lora_A"] = random.uniform(-1, 1, (rank, inputs)) / inputs**0.5
         params[f"{layer}.lora_B"] = np.zeros((outputs, rank))
@@ -61,7 +61,7 @@ def adapters(base: Params, rank: int, seed: int) -> Trainables:
     def merge(trained: Params) -> Params:
         merged = {name: np.array(_dequantize(x)) for name, x in base.items()}
         for layer in (name.removesuffix(".lora_A") for name in trained if name.endswith("A")):
-            first, second = (np.asarray(trained[f"{layer}.lora_{x}"]) for x in "AB")
+            first, second = (np.asarray(trained[f"{layer}.lora_{part}"]) for part in "AB")
             merged[f"{layer}.weight"] += second @ first
         return merged
 
@@ -78,7 +78,10 @@ def with_activations(base: Params, policy: str) -> Params:
 
 
 def interpolate(start: Params, trained: Params, fraction: float) -> Params:
-    """The parameters whose weights lie so far on the way from the first to the trained ones."""
+    """Parameters whose weights keep `fraction` of the change from `start` to `trained`.
+
+    Of an adapter B A only B is scaled. It starts at zero, so this scales the product.
+    """
     trained = jax.device_get(trained)
     return {
         name: x if name.endswith("lora_A") else start[name] + fraction * (x - start[name])

@@ -33,7 +33,7 @@ _FRAMES = 50  # of the encoder, in a second
 
 @dataclasses.dataclass(frozen=True)
 class Examples:
-    """One split, with texts of spelled tokens; see `_data`."""
+    """The recordings of one split, with texts whose characters stand for Whisper's tokens."""
 
     utterances: Utterances
     prefixes: Sequence[tuple[int, ...]]
@@ -42,11 +42,11 @@ class Examples:
     alternatives: Sequence[Sequence[str]] = ()  # of each recording
 
     def read(self, rows: Sequence[Row], seconds: float, length: int) -> dict[str, np.ndarray]:
-        """A batch without the axis of learners, padded to so many seconds and labels."""
+        """A batch without the learner axis, padded to `seconds` of audio and `length` labels."""
         texts, frames = self.utterances.texts, 2 * round(_FRAMES * seconds)
-        sounds = [np.concatenate([self.utterances[x].waveform for x in row]) for row in rows]
+        sounds = [np.concatenate([self.utterances[i].waveform for i in row]) for row in rows]
         spoken = np.array([len(sound) * 2 * _FRAMES / RATE for sound in sounds])
-        labels = [self.vocabulary.encode("".join(texts[x] for x in row)) for row in rows]
+        labels = [self.vocabulary.encode("".join(texts[i] for i in row)) for row in rows]
         batch = {
             "features": np.stack([window(sound, frames, self.filters) for sound in sounds]),
             "paddings": (np.arange(frames) >= spoken[:, None]).astype(np.float32),
@@ -54,8 +54,8 @@ class Examples:
         }
         batch["labels"], batch["label_paddings"] = pad_rows(labels, (len(rows), length), np.int32)
         if number := max(map(len, self.alternatives), default=0):
-            pieces = ([(texts[x], self.alternatives[x]) for x in row] for row in rows)
-            joined = [alternatives.join(each, "") for each in pieces]
+            pieces = ([(texts[i], self.alternatives[i]) for i in row] for row in rows)
+            joined = [alternatives.join(row_pieces, "") for row_pieces in pieces]
             batch["alternatives"], batch["alternative_paddings"] = alternatives.encode(
                 joined, self.vocabulary, number=number, length=length
             )
@@ -63,7 +63,7 @@ class Examples:
 
 
 class WindowBatches(NumberedBatches):
-    """Endless batches.
+    """Endless batches of recordings, padded to the shortest window that holds them.
 
     Raises:
         ValueError: if no recording fits the longest window.
@@ -71,7 +71,7 @@ class WindowBatches(NumberedBatches):
 
     def __init__(self, examples: Examples, data: WhisperData, *, num_learners: int, seed: int):
         self._examples, self._data, self._learners = examples, data, num_learners
-        self._windows = sorted({round(_FRAMES * x) / _FRAMES for x in data.windows})
+        self._windows = sorted({round(_FRAMES * seconds) / _FRAMES for seconds in data.windows})
         self._seconds = examples.utterances.seconds
         self._labels = np.array([len(text) for text in examples.utterances.texts])
         places = np.searchsorted(self._windows, self._seconds)
@@ -80,10 +80,13 @@ class WindowBatches(NumberedBatches):
             raise ValueError(
                 f"no training recording fits `data.windows`, of up to {self._windows[-1]:g} s."
             )
-        usual = self._labels.sum() / self._seconds.sum() * (data.join_probability > 0)
+        labels_per_second = self._labels.sum() / self._seconds.sum() * (data.join_probability > 0)
         self._lengths = [
-            min(MOST_LABELS, max([math.ceil(1.3 * usual * x), *self._labels[places == n]]))
-            for n, x in enumerate(self._windows)
+            min(
+                MOST_LABELS,
+                max([math.ceil(1.3 * labels_per_second * seconds), *self._labels[places == n]]),
+            )
+            for n, seconds in enumerate(self._windows)
         ]
         self._random = np.random.default_rng(seed)
         self._waiting: dict[int, list[Row]] = collections.defaultdict(list)
@@ -97,13 +100,14 @@ class WindowBatches(NumberedBatches):
         return {name: x.reshape(self._learners, -1, *x.shape[1:]) for name, x in batch.items()}
 
     def count_steps(self, epochs: float) -> int:
-        """The number of batches that hold so many times the recordings."""
+        """The number of batches in `epochs` passes over the usable recordings."""
         steps, left = 0, epochs * len(self.usable)
         while left > 0:
             steps, left = steps + 1, left - sum(map(len, self._plan(steps)[1]))
         return steps
 
     def _plan(self, number: int) -> tuple[int, list[Row]]:
+        """The window's index and the rows of batch `number`; plans further epochs as needed."""
         while len(self._planned) <= number:
             by_language: Mapping[tuple[int, ...], list[int]] = collections.defaultdict(list)
             for index in self._random.permutation(self.usable).tolist():
@@ -112,13 +116,15 @@ class WindowBatches(NumberedBatches):
             for row in map(rows.__getitem__, self._random.permutation(len(rows))):
                 place = self._place(row)
                 self._waiting[place].append(row)
-                each = round(self._data.batch_seconds / self._windows[place] / self._learners)
-                if len(self._waiting[place]) == max(1, each) * self._learners:
+                rows_per_learner = round(
+                    self._data.batch_seconds / self._windows[place] / self._learners
+                )
+                if len(self._waiting[place]) == max(1, rows_per_learner) * self._learners:
                     self._planned.append((place, self._waiting.pop(place)))
         return self._planned[number]
 
     def _join(self, order: list[int]) -> list[Row]:
-        """Rows of one recording, or of as many as fit a random one of the longer windows."""
+        """Groups recordings into rows: most alone, some joined to fill a random longer window."""
         rows, longer = [], range(len(self._windows) // 2, len(self._windows))
         while order:
             rows.append([order.pop()])
@@ -129,7 +135,7 @@ class WindowBatches(NumberedBatches):
         return rows
 
     def _place(self, row: Row) -> int:
-        """The shortest window that holds its audio and its labels; beyond the last if none does."""
+        """The index of the shortest window that holds a row; one past the last if none does."""
         seconds, labels = self._seconds[row].sum(), self._labels[row].sum()
         rooms = enumerate(zip(self._windows, self._lengths, strict=True))
         fitting = (n for n, room in rooms if seconds <= room[0] and labels <= room[1])

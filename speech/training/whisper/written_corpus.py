@@ -1,7 +1,7 @@
 """Recordings with their texts as written, and those texts as labels.
 
 The regularizers of transducers work on characters of a `Vocabulary`.  So each token of Whisper is
-spelled as a character here, and the vocabulary is that of the tokens that the corpus uses.
+spelled as a character here, and the vocabulary holds the tokens that the corpus uses.
 """
 
 import dataclasses
@@ -55,7 +55,7 @@ def load(data: WhisperData, tokens: Tokens) -> Written:
     """
     skipped: list[str] = []
     rows, languages = _read_list(data, tokens, skipped)
-    found = corpus._load(
+    recordings = corpus.load_rows(
         "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,
         rows,
         records.Reading(RATE, min_seconds=0.1, max_seconds=30.0, on_error=data.on_error),
@@ -65,10 +65,10 @@ def load(data: WhisperData, tokens: Tokens) -> Written:
     )
     splits = {split: [row for row in rows if row.split == split] for split in records.SPLITS}
     for split, listed in splits.items():
-        if len(kept := getattr(found, split)) < len(listed):  # recordings were skipped
+        if len(kept := getattr(recordings, split)) < len(listed):  # recordings were skipped
             names = {utterance.name for utterance in kept}
             splits[split] = [row for row in listed if row.name in names]
-    return Written(found, splits, languages)
+    return Written(recordings, splits, languages)
 
 
 def spell(text: str, tokens: Tokens) -> str:
@@ -78,25 +78,31 @@ def spell(text: str, tokens: Tokens) -> str:
 
 def token_table(vocabulary: Vocabulary, tokens: Tokens) -> np.ndarray:
     """The token of each label; padding, the label 0, is the end of the text."""
-    return np.array([tokens.end, *(ord(x) - _FIRST for x in vocabulary.characters)], np.int32)
+    return np.array(
+        [tokens.end, *(ord(character) - _FIRST for character in vocabulary.characters)], np.int32
+    )
 
 
 def as_labels(
-    found: Corpus, alternatives: Mapping[str, Iterable[str]], tokens: Tokens
+    recordings: Corpus, alternatives: Mapping[str, Iterable[str]], tokens: Tokens
 ) -> tuple[Corpus, dict[str, list[str]]]:
     """The corpus and n-best lists with spelled tokens in place of their texts."""
-    others = {name: [spell(x, tokens) for x in texts if x] for name, texts in alternatives.items()}
+    others = {
+        name: [spell(hypothesis, tokens) for hypothesis in texts if hypothesis]
+        for name, texts in alternatives.items()
+    }
     train, dev = (
         dataclasses.replace(split, texts=tuple(spell(text, tokens) for text in split.texts))
-        for split in (found.train, found.dev)
+        for split in (recordings.train, recordings.dev)
     )
     vocabulary = Vocabulary.of([*train.texts, *dev.texts, *map("".join, others.values())])
-    return dataclasses.replace(found, train=train, dev=dev, vocabulary=vocabulary), others
+    return dataclasses.replace(recordings, train=train, dev=dev, vocabulary=vocabulary), others
 
 
 def _read_list(
     data: WhisperData, tokens: Tokens, skipped: list[str]
 ) -> tuple[list[records.Row], dict[str, str | None]]:
+    """The usable rows with texts as written, and the language of each; fills `skipped`."""
     default = _find_language(data.language, tokens, "`data.language`")
     if data.corpus == "prompts":
         rows = corpus.prompt_rows()
