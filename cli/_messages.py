@@ -31,7 +31,7 @@ def describe(error: Exception) -> str | None:
 
 
 def format_warning(message: Warning | str, *_: Any, **__: Any) -> str:
-    """See `warnings.formatwarning`: omits the source location."""
+    """A warning as one line without its source location; replaces `warnings.formatwarning`."""
     return f"gossamer: warning: {texts.visible(message)}\n"
 
 
@@ -51,6 +51,7 @@ def _describe_missing(module: str) -> str | None:
 
 
 def _describe_system(error: OSError) -> str:
+    """The message for an OSError, with a remedy for a full disk or an unwritable cache."""
     name = error.filename2 or error.filename  # of a copy, its target
     path = Path(os.fsdecode(name)) if isinstance(name, str | bytes | Path) else None
     line = f"{path}: {error.strerror}" if path else f"{error.strerror}"

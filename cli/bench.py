@@ -27,12 +27,12 @@ examples:
   gossamer bench study --networks resnet18 vgg19 --batches 1 16"""
 
 ELSEWHERE = "the others are in the repository's benchmarks folder: run this from a checkout"
-WIDTH = 26  # of the names
+WIDTH = 26  # characters of the column of names
 STUDY = "training methods at several batch sizes, on images"
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer bench`` with the words after it; returns the exit status."""
     if words[:1] == ["study"]:
         from . import bench_study
 
@@ -63,7 +63,9 @@ def _list(scripts: dict[str, Script]) -> str:
     for name, script in scripts.items():
         lines.append(f"  {name:<{WIDTH}}{script.purpose}")
         if script.peers:
-            marks = (f"{'+' if found else '-'} {peer}" for peer, found in script.versions().items())
+            marks = (
+                f"{'+' if version else '-'} {peer}" for peer, version in script.versions().items()
+            )
             lines.append(f"  {'':<{WIDTH}}{'  '.join(marks)}")
     return "\n".join(lines if scripts else [*lines, f"  ({ELSEWHERE})"])
 

@@ -34,7 +34,7 @@ class Arguments(StudyConfig):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer bench study`` with the words after it; returns the exit status."""
     chosen = tyro.cli(Arguments, prog="gossamer bench study", description=DESCRIPTION, args=words)
     names = [field.name for field in dataclasses.fields(StudyConfig)]
     study = StudyConfig(**{name: getattr(chosen, name) for name in names})
@@ -56,34 +56,35 @@ def _report(study: StudyConfig, folder: Path) -> str:
     """Writes the table and the plots of what is finished, and returns the table."""
     from ..core.files import whole_file
     from ..vision import study as studies
-    from ..vision import study_results as study_results
+    from ..vision import study_results
 
     rows = studies.finished(study, folder)
     if not rows:
         return f"Nothing is finished in {folder}."
-    number = studies.num_classes(study)
+    num_classes = studies.num_classes(study)
     lines = [
-        study_results.table(rows, number),
+        study_results.table(rows, num_classes),
         "",
         "training loss (median of seeds), accuracy, converged/seeds",
-        *_comparisons(rows, number),
+        *_comparisons(rows, num_classes),
     ]
     text = "\n".join(lines)
     whole_file.write_text(folder / "table.txt", f"{text}\n")
-    study_results.draw(rows, number, folder / "accuracy.png")
+    study_results.draw(rows, num_classes, folder / "accuracy.png")
     study_results.draw_rates(rows, folder / "learning_rates.png")
     study_results.draw_slices(rows, folder / "slices.png")
     return text
 
 
-def _comparisons(rows: list, number: int) -> list[str]:
-    from ..vision import study_results as study_results
+def _comparisons(rows: list, num_classes: int) -> list[str]:
+    """A line for each method that compares it with synchronous SGD, if the study has that."""
+    from ..vision import study_results
 
     methods = list(dict.fromkeys(row.method for row in rows))
     if "SSGD" not in methods:
         return []
     return [
-        study_results.compare(rows, number, method, "SSGD")
+        study_results.compare(rows, num_classes, method, "SSGD")
         for method in methods
         if method != "SSGD"
     ]

@@ -33,19 +33,26 @@ def find(folder: Path | None = None) -> dict[str, Script]:
     if folder is None:
         here = Path("benchmarks").absolute()
         folder = here if not (OWN / "speech").is_dir() and (here / "_harness").is_dir() else OWN
-    paths = sorted(x for x in folder.rglob("*.py") if not {x.parent.name, x.stem} & {*SHARED})
+    paths = sorted(
+        path for path in folder.rglob("*.py") if not {path.parent.name, path.stem} & {*SHARED}
+    )
     return {path.stem: _read(path) for path in paths}
 
 
 def describe_host() -> dict[str, str]:
     """Processor, cores that this process may use, memory and load."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    found = {"processor": _processor(), "cores": str(cores)}
-    pages = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return found | {"memory": f"{pages / 2**30:.0f} GiB", "load": f"{os.getloadavg()[0]:.1f}"}
+    memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return {
+        "processor": _processor(),
+        "cores": str(cores),
+        "memory": f"{memory_bytes / 2**30:.0f} GiB",
+        "load": f"{os.getloadavg()[0]:.1f}",
+    }
 
 
 def _read(path: Path) -> Script:
+    """Takes the purpose and the peers of a script from its docstring, without running it."""
     text = ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or ""
     purpose = text.partition("\n")[0].rstrip(".")
     commands = re.findall(r"^\s*pip install ([^#\n]+)", text, re.MULTILINE)
@@ -68,7 +75,10 @@ def _processor() -> str:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     except OSError:
         return platform.processor() or platform.machine()
-    known = {key.strip(): value.strip() for key, _, value in (x.partition(":") for x in lines if x)}
-    if "model name" not in known:
+    fields = {
+        key.strip(): value.strip()
+        for key, _, value in (line.partition(":") for line in lines if line)
+    }
+    if "model name" not in fields:
         return platform.machine()
-    return f"{known['model name']} (family {known['cpu family']}, model {known['model']})"
+    return f"{fields['model name']} (family {fields['cpu family']}, model {fields['model']})"

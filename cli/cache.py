@@ -28,7 +28,7 @@ class _Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer cache`` with the words after it; returns the exit status."""
     arguments = tyro.cli(_Arguments, prog="gossamer cache", description=DESCRIPTION, args=words)
     entries = cache_entries.list_entries(caching.cache_dir())
     if arguments.remove:

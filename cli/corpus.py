@@ -130,7 +130,7 @@ class Voices:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer corpus`` with the words after it; returns the exit status."""
     if not words or words[0] in ("-h", "--help"):
         show(USAGE)
         return 0
@@ -149,10 +149,10 @@ def _check(words: list[str]) -> int:
     arguments = tyro.cli(Check, prog="gossamer corpus check", description=CHECK, args=words)
     from ..speech.jobs import corpus_check
 
-    found = corpus_check.check(arguments.corpus, language=arguments.language)
-    show("\n".join(corpus_check.describe(found)))
-    show(f"\nlines that look wrong: {len(found.faults)}")
-    for fault in found.faults:
+    report = corpus_check.check(arguments.corpus, language=arguments.language)
+    show("\n".join(corpus_check.describe(report)))
+    show(f"\nlines that look wrong: {len(report.faults)}")
+    for fault in report.faults:
         show(f"  {fault}")
     return 0
 
@@ -191,14 +191,14 @@ def _synthesize(words: list[str]) -> int:
     from ..speech.corpora import sentences
     from ..speech.corpora.synthetic import synthetic_corpus, voices
 
-    found = voices.find_voices(
+    speakers = voices.find_voices(
         arguments.engines, language=arguments.language, names=arguments.voices
     )
     text = sentences.read_sentences(arguments.text, language=arguments.language)
     plan = synthetic_corpus.Plan.of(
         text.train,
         text.dev,
-        voices=tuple(found),
+        voices=tuple(speakers),
         speed=arguments.speed,
         pitch=arguments.pitch,
         snr=arguments.snr,

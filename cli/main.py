@@ -107,6 +107,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _join(cluster: str, arguments: list[str]) -> None:
+    """Joins the processes of a cluster, if the command is one that runs on a cluster."""
     if arguments[:2] not in ON_CLUSTERS:
         known = ", ".join(" ".join(words) for words in ON_CLUSTERS)
         raise ValueError(f"`--cluster` is for {known}; leave it out.")

@@ -72,7 +72,7 @@ examples:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer train`` with the words after it; returns the exit status."""
     if not words or words[0] in ("-h", "--help"):
         show(USAGE.format(fields="\n".join(f"  {n:<18}{what}" for n, what in FIELDS.items())))
         return 0

@@ -26,7 +26,7 @@ examples:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer train hybrid`` with the words after it; returns the exit status."""
     command = shlex.join(["gossamer", "train", "hybrid", *words])
     default = hybrid_config.RUNS["small"]
     if words and words[0] in hybrid_config.RUNS:

@@ -17,7 +17,7 @@ examples:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer train language-model`` with the words after it; returns the exit status."""
     config = tyro.cli(
         LanguageModelRun, prog="gossamer train language-model", description=DESCRIPTION, args=words
     )
@@ -25,7 +25,10 @@ def main(words: list[str]) -> int:
     from ..core import processes
     from ..speech.jobs import language_model  # after parsing, so that help answers at once
 
-    found = language_model.train(config)
+    perplexity = language_model.train(config)
     if processes.is_first():
-        show(f"Held-out perplexity: {found.label:.2f} for a label, {found.word:.0f} for a word")
+        show(
+            f"Held-out perplexity: {perplexity.label:.2f} for a label, "
+            f"{perplexity.word:.0f} for a word"
+        )
     return 0

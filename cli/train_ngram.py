@@ -44,7 +44,7 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer train ngram`` with the words after it; returns the exit status."""
     arguments = tyro.cli(
         Arguments, prog="gossamer train ngram", description=DESCRIPTION, args=words
     )
@@ -52,41 +52,52 @@ def main(words: list[str]) -> int:
     from ..speech.corpora import sentences
     from ..speech.graphs import arpa, lexicon, mixing, ngram, pruning
 
-    given = arguments.mix_weight
-    if given and not (len(given) == len(arguments.mix) and min(given) > 0 and sum(given) < 1):
+    mix_weights = arguments.mix_weight
+    if mix_weights and not (
+        len(mix_weights) == len(arguments.mix) and min(mix_weights) > 0 and sum(mix_weights) < 1
+    ):
         raise ValueError(
             "`--mix-weight` must give each model of `--mix` a positive share, together below 1, "
-            f"got {' '.join(map(str, given))} for {len(arguments.mix)} models."
+            f"got {' '.join(map(str, mix_weights))} for {len(arguments.mix)} models."
         )
     texts = sentences.read_sentences(arguments.text, language=arguments.language)
     # Held-out sentences of a user's text count too, once they have tuned and measured the model.
     bundled = sentences.read_sentences(["prompts"]).dev if "prompts" in arguments.text else []
-    every = texts.train + [text for text in texts.dev if text not in bundled]
-    counts = collections.Counter(word for text in every for word in text.split())
-    known = {word for word, number in counts.items() if number >= arguments.min_count}
-    if not known:
+    all_sentences = texts.train + [text for text in texts.dev if text not in bundled]
+    counts = collections.Counter(word for text in all_sentences for word in text.split())
+    vocabulary = {word for word, number in counts.items() if number >= arguments.min_count}
+    if not vocabulary:
         raise ValueError(f"`--min-count {arguments.min_count}` leaves no word; lower it.")
     if arguments.words_of is not None:
-        known = lexicon.read(
+        vocabulary = lexicon.read(
             arguments.words_of / hybrid_folder.LEXICON, language=None
         ).pronunciations
-    tried, model = (
-        ngram.train(x, order=arguments.order, vocabulary=known) for x in (texts.train, every)
+    # The model that is written sees all sentences. Its twin has not seen the held-out ones, so it
+    # can tune the shares of a mixture and measure the perplexity.
+    tuning_model, model = (
+        ngram.train(part, order=arguments.order, vocabulary=vocabulary)
+        for part in (texts.train, all_sentences)
     )
     if arguments.mix:
-        parts = [tried, *map(arpa.read_arpa, arguments.mix)]
-        shares = [1 - sum(given), *given] if given else mixing.weigh(parts, texts.dev)
+        parts = [tuning_model, *map(arpa.read_arpa, arguments.mix)]
+        shares = (
+            [1 - sum(mix_weights), *mix_weights] if mix_weights else mixing.weigh(parts, texts.dev)
+        )
         for path, share in zip(arguments.mix, shares[1:], strict=True):
             show(f"{path} has a share of {share:.3f}")
-        tried, model = (mixing.mix([x, *parts[1:]], shares) for x in (tried, model))
+        tuning_model, model = (
+            mixing.mix([counted, *parts[1:]], shares) for counted in (tuning_model, model)
+        )
     if arguments.prune:
-        tried, model = (pruning.prune(x, arguments.prune) for x in (tried, model))
+        tuning_model, model = (
+            pruning.prune(whole, arguments.prune) for whole in (tuning_model, model)
+        )
     arpa.write_arpa(arguments.output, model)
-    found = tried.perplexity(texts.dev)
-    total = found.tokens + found.unknown
+    perplexity = tuning_model.perplexity(texts.dev)
+    total = perplexity.tokens + perplexity.unknown
     show(
-        f"{len(every)} sentences, {len(model.words) - len(ngram.SPECIAL)} words, "
+        f"{len(all_sentences)} sentences, {len(model.words) - len(ngram.SPECIAL)} words, "
         f"{len(model.parents) - 1} n-grams; held out: "
-        f"perplexity {found.value:.1f}, {100 * found.unknown / total:.1f}% unknown"
+        f"perplexity {perplexity.value:.1f}, {100 * perplexity.unknown / total:.1f}% unknown"
     )
     return 0

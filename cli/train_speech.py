@@ -30,7 +30,7 @@ class Arguments(SpeechConfig):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer train speech`` with the words after it; returns the exit status."""
     presets = {
         name: (preset.description, Arguments(**_fields(preset.config)))
         for name, preset in CONFIGS.items()

@@ -22,7 +22,7 @@ examples:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer train whisper`` with the words after it; returns the exit status."""
     command, default = shlex.join(["gossamer", "train", "whisper", *words]), WhisperRun()
     if words and words[0] in RUNS:
         default, words = RUNS[words[0]], words[1:]

@@ -12,7 +12,7 @@ _Result = TypeVar("_Result")
 
 
 def precise(function: Callable[_Inputs, _Result]) -> Callable[_Inputs, _Result]:
-    """The function with products in full precision; by default they keep 8 or 11 bits."""
+    """Makes a function multiply matrices in full precision; accelerators keep 8 or 11 bits."""
 
     @functools.wraps(function)
     def call(*arguments: _Inputs.args, **options: _Inputs.kwargs) -> _Result:
@@ -23,7 +23,7 @@ def precise(function: Callable[_Inputs, _Result]) -> Callable[_Inputs, _Result]:
 
 
 def unfused(x: jax.Array) -> jax.Array:
-    """The same array; on a GPU it is written to memory, and so is its gradient.
+    """Returns `x`, and makes a GPU write it and its gradient to memory instead of fusing them.
 
     The compiler of jax 0.10.2 fails on some reshapes that it has fused into a product.
     """

@@ -53,7 +53,7 @@ _TRIALS = {"float32": (4095, 1), "bfloat16": (255, 16), "int8": (127, 127), "int
 
 
 def pack(codes: ArrayLike, bits: int, axis: int = -2) -> jax.Array:
-    """Packs signed integer codes into bytes along one axis; see the module for the layout.
+    """Packs signed integer codes into bytes along one axis, as a little-endian bit stream.
 
     Args:
         codes: weights [..., in, out] or any other shape; integers in [-2^(bits-1), 2^(bits-1) - 1],
@@ -112,7 +112,7 @@ def max_contraction(max_abs_x: int, max_abs_w: int, dtype: DTypeLike) -> int:
     Args:
         max_abs_x: bound of the magnitudes of the one operand, an integer of at least 1.  For int8,
             128 stands for the codes -128 ... 127.
-        max_abs_w: the same of the other operand.
+        max_abs_w: bound of the magnitudes of the other operand.
         dtype: dtype of the operands: float32, bfloat16 or int8.
 
     Returns:
@@ -156,7 +156,7 @@ def integer_matmul(
         w: integer-valued codes [..., K, N] of any of these dtypes; leading axes broadcast as in
             ``jnp.matmul``.
         max_abs_x: bound of the magnitudes in `x`; not checked.
-        max_abs_w: the same for `w`.
+        max_abs_w: bound of the magnitudes in `w`; not checked.
         dtype: dtype of the operands in the product, float32, bfloat16 or int8; which is fastest
             depends on the back end and the shape.
 
@@ -195,6 +195,7 @@ def exact_sums(x: jax.Array, w: jax.Array, *, max_abs_x: int, max_abs_w: int) ->
 
 
 def _sliced_sums(x: jax.Array, w: jax.Array, bounds: tuple[int, int], dtype: Any) -> jax.Array:
+    """The product x @ w, from slices of the contraction axis, each short enough for exact sums."""
     longest, length = max_contraction(*bounds, dtype), x.shape[-1]
     parts = [
         _matmul(
@@ -312,7 +313,7 @@ def _multiplies_exactly(dtype_name: str, max_abs_x: int, max_abs_w: int) -> bool
     expected = (x.astype(np.int64) @ w.astype(np.int64)).astype(np.float32)
     try:
         with jax.ensure_compile_time_eval():
-            found = np.asarray(_matmul(jnp.asarray(x), jnp.asarray(w), jnp.dtype(dtype_name)))
+            product = np.asarray(_matmul(jnp.asarray(x), jnp.asarray(w), jnp.dtype(dtype_name)))
     except Exception:  # Tracing, compiling and running fail with errors of many classes.
         return False
-    return np.array_equal(found, expected)
+    return np.array_equal(product, expected)

@@ -98,16 +98,16 @@ def parallelize(
         arrays = [x for i, x in enumerate(arguments) if i not in static]
         _check_leading_axis(arrays, num_learners)
 
-        def one(*arrays):
+        def per_learner(*arrays):
             rest = iter(arrays)
             mine = [x if i in static else next(rest) for i, x in enumerate(arguments)]
             return _call_and_keep_changes(function, mine)
 
         if engine == "vmap":
-            return _on_any_mesh(over_all(one), arrays)
+            return _on_any_mesh(over_all(per_learner), arrays)
         if placement is not None:
-            return over_all(_on_slices(one))(*_lay_on_axis(arrays, placement))
-        return over_all(one)(*arrays)
+            return over_all(_on_slices(per_learner))(*_lay_on_axis(arrays, placement))
+        return over_all(per_learner)(*arrays)
 
     return jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
 
@@ -261,7 +261,7 @@ def _on_slices(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _call_and_keep_changes(function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
-    """Calls it; refuses to lose what it changes in modules of ``flax.nnx`` and does not return."""
+    """Calls a function, and raises if it changes a module of ``flax.nnx`` without returning it."""
     nnx = sys.modules.get("flax.nnx")
     if nnx is None:
         return function(*arguments)

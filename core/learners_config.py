@@ -113,7 +113,7 @@ class LearnersConfig:
             import_ray()
 
     def build(self) -> "Topology":
-        """The topology itself."""
+        """The `Topology` of the configured name and number of learners."""
         from .gossip import topology
 
         family = getattr(topology, self.topology)

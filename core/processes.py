@@ -157,9 +157,10 @@ def global_means(leaves: list[Any]) -> list[float]:
     shards = [
         [s.data for s in x.addressable_shards] if isinstance(x, jax.Array) else x for x in leaves
     ]
-    own = np.array([np.mean(x, dtype=np.float64) for x in jax.device_get(shards)])
-    every = multihost_utils.process_allgather(own.view(np.uint32))  # JAX would round to float32
-    return np.asarray(every).view(np.float64).mean(axis=0).tolist()
+    local_means = np.array([np.mean(x, dtype=np.float64) for x in jax.device_get(shards)])
+    # They travel as raw bits, since JAX would round them to float32.
+    all_means = multihost_utils.process_allgather(local_means.view(np.uint32))
+    return np.asarray(all_means).view(np.float64).mean(axis=0).tolist()
 
 
 def put(leaf: Any, sharding: jax.sharding.Sharding) -> jax.Array:

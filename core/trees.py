@@ -13,7 +13,7 @@ from jax.core import Tracer
 
 Node = TypeVar("Node")
 
-PARTS = 8  # of a draw; few, since on a GPU they come one after another
+PARTS = 8  # in which `normal_like` draws its noise; few, since on a GPU they come one after another
 
 
 def initialize(network: Any, key: jax.Array, *inputs: Any) -> Any:

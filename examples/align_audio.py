@@ -17,5 +17,7 @@ RECORDING = Path(__file__).parents[1] / "speech/prompts/vm-savefolder.flac"
 path, text = sys.argv[1:] or (str(RECORDING), "which folder should i save the message to")
 aligned = gossamer.speech.load().align(path, text)
 for word in aligned.words:
-    phones = " ".join(x.text for x in aligned.phones if word.start <= x.start < word.end)
+    phones = " ".join(
+        phone.text for phone in aligned.phones if word.start <= phone.start < word.end
+    )
     print(f"{word.start:7.2f} {word.end:7.2f}  {word.text:16}{phones}")

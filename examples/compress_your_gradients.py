@@ -83,8 +83,8 @@ def main():
     }
     for (name, optimizer), rate in zip(optimizers.items(), (1, 32), strict=True):
         learned = train(optimizer, weights, batches)
-        one = jax.tree.map(lambda x: x[0], learned)
-        right = 100 * jnp.mean((logits(one, points) > 0) == labels)
+        first_device = jax.tree.map(lambda x: x[0], learned)
+        right = 100 * jnp.mean((logits(first_device, points) > 0) == labels)
         same = all(bool(jnp.all(x == x[:1])) for x in jax.tree.leaves(learned))
         sent = error_feedback.traffic(clt_k(), rate, weights, DEVICES)
         print(

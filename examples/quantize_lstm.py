@@ -95,5 +95,5 @@ deployed = deploy(codes)  # int8 in place of integers in float32
 same = jnp.array_equal(run(FOUR_BITS, deployed, inputs), logits)
 print(f"deployed:          the same in every bit: {same}\n")
 model = functools.partial(classify, FOUR_BITS)
-found = audit(model, deployed, inputs[:1], policy=FOUR_BITS, params=deployed)
-print(table(found))  # it raises if a configured product stayed in float
+report = audit(model, deployed, inputs[:1], policy=FOUR_BITS, params=deployed)
+print(table(report))  # it raises if a configured product stayed in float

@@ -33,7 +33,7 @@ def draw(key, number=512):
 
 
 class Linen(nn.Module):
-    """With flax linen, whose weights are ``[in, out]``."""
+    """A perceptron of flax linen, whose weights are ``[in, out]``."""
 
     @nn.compact
     def __call__(self, x):
@@ -51,14 +51,14 @@ def linen():
 
 
 def equinox_module():
-    """The same with equinox, whose weights are ``[out, in]``."""
+    """The function, parameters and weight pattern of equinox's MLP; weights are [out, in]."""
     network = equinox.nn.MLP(2, 1, 64, 2, jax.nn.tanh, key=jax.random.key(0))
     params, rest = equinox.partition(network, equinox.is_array)
     return lambda params, x: jax.vmap(equinox.combine(params, rest))(x), params, ".*weight"
 
 
 def nnx_module():
-    """The same with flax nnx."""
+    """The function, parameters and weight pattern of a perceptron of flax nnx."""
     rngs = nnx.Rngs(0)
     network = nnx.Sequential(
         nnx.Linear(2, 64, rngs=rngs),
@@ -97,8 +97,8 @@ def main():
         function, params, weights = make()
 
         def accuracy(apply, *variables):
-            found = jax.jit(apply)(*variables, points)[:, 0] > 0
-            return f"{100 * jnp.mean(found == labels):.1f}%"
+            predicted = jax.jit(apply)(*variables, points)[:, 0] > 0
+            return f"{100 * jnp.mean(predicted == labels):.1f}%"
 
         (params,) = train(function, (params,), steps=300, rate=1e-2)
         network = gossamer.quantize(function, gossamer.Policy(((weights, BITS),), ACTIVATIONS))

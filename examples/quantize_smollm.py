@@ -90,7 +90,7 @@ def decode(params: Params, tokens: jax.Array, cache: Cache, start: int) -> tuple
 
 
 def logits(params: Params, x: jax.Array) -> jax.Array:
-    """Of last hidden states."""
+    """The logits of last hidden states `x`; the output layer is the embedding table."""
     return x @ params["model.embed_tokens.weight"].astype(x.dtype).T
 
 

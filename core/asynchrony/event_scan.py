@@ -53,7 +53,7 @@ class Kinds(NamedTuple):
 
 
 def sample(batches: Batches, key: jax.Array, learner: Any, step: Any) -> tuple[Any, jax.Array]:
-    """The batch, without leading axes, and the key of a learner's gradient; nothing else counts."""
+    """The batch and the random key of a gradient, which depend on learner and step alone."""
     if callable(batches):
         batch = batches(learner, step)
     else:
@@ -86,21 +86,21 @@ def scan(events, differences, gradient, optimizer, state, key, batches, observe,
         params = optax.apply_updates(state.params, updates)
         return state._replace(params=params, opt_state=opt_state, steps=state.steps + 1)
 
-    def act_alone(state, found, event):
+    def act_alone(state, params_before, event):
         """Touches the slices of one learner only: the whole state is large."""
         i = event.learner
         mine = jax.lax.cond(event.applies, learn, _keep, _slice(state, i), i, event.progress)
-        snapshots = _read(event.reads, mine, _slice(found, i))
+        snapshots = _read(event.reads, mine, _slice(params_before, i))
         return _set(state, i, mine._replace(snapshots=snapshots))
 
-    def act_together(state, found, event):
+    def act_together(state, params_before, event):
         everyone = jnp.arange(num_learners)
         learn_all = jax.vmap(learn, in_axes=(0, 0, None))
         state = jax.lax.cond(event.applies, learn_all, _keep, state, everyone, event.progress)
-        return state._replace(snapshots=_read(event.reads, state, found))
+        return state._replace(snapshots=_read(event.reads, state, params_before))
 
     def step(state, event):
-        found = state.params
+        params_before = state.params
         if kinds.halves:
             state = _exchange(state, event)
         pulled = state.params, state.opt_state
@@ -113,9 +113,9 @@ def scan(events, differences, gradient, optimizer, state, key, batches, observe,
         state = state._replace(params=params, opt_state=opt_state)
         if kinds.rounds:
             together = event.learner == ALL
-            state = jax.lax.cond(together, act_together, act_alone, state, found, event)
+            state = jax.lax.cond(together, act_together, act_alone, state, params_before, event)
         else:
-            state = act_alone(state, found, event)
+            state = act_alone(state, params_before, event)
         if kinds.halves:
             state = _offer(state, event)
         return state, None if observe is None else observe(state.params)
@@ -136,6 +136,7 @@ def _set(tree: Any, learner: jax.Array, values: Any) -> Any:
 
 
 def _pull(tree: Any, learner: jax.Array, source: jax.Array) -> Any:
+    """Copies the slice of learner `source` over that of `learner`; NOBODY copies nothing."""
     source = jnp.where(source == NOBODY, learner, source)
     return _set(tree, learner, _slice(tree, source))
 
@@ -158,6 +159,7 @@ def _exchange(state: AsyncState, event: Events) -> AsyncState:
 
 
 def _offer(state: AsyncState, event: Events) -> AsyncState:
+    """Stores the learner's weights as its open offer, if the event makes one."""
     i = event.learner
     offer = jax.tree.map(
         lambda new, old: jnp.where(event.offers, new, old),
@@ -167,13 +169,13 @@ def _offer(state: AsyncState, event: Events) -> AsyncState:
     return state._replace(offers=_set(state.offers, i, offer))
 
 
-def _read(reads: jax.Array, state: AsyncState, found: Any) -> Any:
-    """The snapshots after an event that found the weights `found`."""
+def _read(reads: jax.Array, state: AsyncState, params_before: Any) -> Any:
+    """The snapshots after an event: unchanged, or the weights from after or before it."""
 
     def choose(kept, after, before):
         return jnp.where(reads == Read.NOTHING, kept, jnp.where(reads == Read.AFTER, after, before))
 
-    return jax.tree.map(choose, state.snapshots, state.params, found)
+    return jax.tree.map(choose, state.snapshots, state.params, params_before)
 
 
 def _mix(params: Any, members: jax.Array, matrix: jax.Array) -> Any:

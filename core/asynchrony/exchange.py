@@ -126,7 +126,7 @@ class Log:
         return self._journal.steps[learner]
 
     def drain(self) -> tuple[int, list[Update]]:
-        """The updates of all learners so far, and what those since the last call reported."""
+        """The number of updates of all learners, and the reports of those since the last call."""
         return self._journal.total, self._journal.drain()
 
     def steps(self) -> list[int]:
@@ -178,7 +178,7 @@ class Member:
         self._least_lives: dict[int, int] = collections.defaultdict(int)
 
     def offer(self) -> Offer:
-        """The last event's offer, or that with which a life begins."""
+        """The offer that the last event made; before any event, the initial weights."""
         return Offer(self.learner, self.life, self._num_offers, self.snapshot)
 
     def advance(
@@ -219,7 +219,11 @@ class Member:
             return self._log(self.learner, settles=True)
 
     def answer(self, offer: Offer) -> tuple[Any, Any]:
-        """The half for an offer, the same for the same offer; None for one from a past life."""
+        """Answers an offer: returns the half to send back, and the receipt of the log.
+
+        An offer that comes twice gets its first answer again; one from before a restart of its
+        sender gets None.
+        """
         with self._lock:
             name = offer.life, offer.number
             known, half, receipt = self._answers.get(offer.learner, (None, None, None))

@@ -130,7 +130,7 @@ class Learner:
             return jax.block_until_ready(self._gradient(self._member.snapshot, *sample))
 
     def _sample(self) -> tuple[Any, jax.Array]:
-        """See `event_scan.sample`; arrays are those of this learner."""
+        """The batch and the random key of this learner's next gradient."""
 
         def row(_: int, step: int) -> Any:
             return jax.tree.map(lambda x: x[step % len(x)], self._batches)
@@ -187,7 +187,7 @@ class _Exchange:
         return True, half
 
     def last_outcome(self) -> Any:
-        """The half, None if it is lost; waits until either is known."""
+        """Waits without a deadline for the answering half; None if the neighbor died."""
         settled, half = False, None
         forever = Deadline(0.0, _SECONDS_BETWEEN_LOOKS)
         while not settled:

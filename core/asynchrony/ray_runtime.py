@@ -167,7 +167,7 @@ class Actors:
 
     def failures(self) -> dict[int, list[Exception]]:
         """See `Runtime.failures`."""
-        return {i: list(found) for i, found in enumerate(self._failures) if found}
+        return {i: list(errors) for i, errors in enumerate(self._failures) if errors}
 
     def _start(self, i: int, life: Life) -> None:
         rows = jax.tree.map(lambda x: x[i], self._batches)
@@ -224,9 +224,9 @@ class Actors:
     def _inherit(self, i: int) -> tuple[Any, Any, int]:
         """State and progress of a living learner, of a neighbor if one lives."""
         for j in sorted(self._actors, key=lambda j: (j not in self._neighbors[i], j)):
-            given = self._ask({j: self._actors[j].give.remote(i, self._lives[i])})
-            if given:
-                return given[j]
+            answers = self._ask({j: self._actors[j].give.remote(i, self._lives[i])})
+            if answers:
+                return answers[j]
         return runtime.give_up(self.failures(), len(self._lives))
 
     def _ask(self, references: dict[int, Any]) -> dict[int, Any]:

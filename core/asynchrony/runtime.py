@@ -139,7 +139,9 @@ class Threads:
         """See `Runtime.advance`."""
         board, target = self._board, min(num_updates, self._num_updates)
         with board.changed:
-            while board.journal.total < target and any(x.is_alive() for x in self._threads):
+            while board.journal.total < target and any(
+                thread.is_alive() for thread in self._threads
+            ):
                 board.changed.wait(_SECONDS_BETWEEN_LOOKS)
         if board.journal.total < target:
             give_up(self.failures(), len(self._threads))
@@ -159,7 +161,7 @@ class Threads:
 
     def failures(self) -> dict[int, list[Exception]]:
         """See `Runtime.failures`."""
-        return {i: list(found) for i, found in enumerate(self._board.failures) if found}
+        return {i: list(errors) for i, errors in enumerate(self._board.failures) if errors}
 
     def _learn(self, i: int) -> tuple[Any, dict[str, float]]:
         board, step = self._board, self._board.steps[i]
@@ -244,7 +246,7 @@ def check_arguments(params: Any, num_learners: int, num_updates: int) -> None:
 
 
 def without_metrics(gradient: Gradient) -> Callable[..., tuple[Any, dict[str, Any]]]:
-    """A gradient that reports nothing, in the form of one that does."""
+    """Wraps a gradient function so that it returns ``(gradients, {})``, with empty metrics."""
 
     @functools.wraps(gradient)
     def report(*arguments):
@@ -254,7 +256,7 @@ def without_metrics(gradient: Gradient) -> Callable[..., tuple[Any, dict[str, An
 
 
 def as_floats(metrics: Any) -> dict[str, float]:
-    """Metrics on the host."""
+    """Fetches scalar metrics from the device, as Python floats."""
     return {name: float(value) for name, value in jax.device_get(metrics).items()}
 
 

@@ -30,7 +30,7 @@ from .schemes import Pairwise, Ring, Setting, Synchronous
 from .stragglers import Link, Pace
 from .traces import ALL, Read, Trace
 
-Scheme = Pairwise | Ring | Synchronous
+Scheme = Pairwise | Ring | Synchronous  # When learners average; the first argument of `simulate`.
 
 
 def simulate(
@@ -42,7 +42,7 @@ def simulate(
     num_bytes: float = 0.0,
     seed: int = 0,
 ) -> Trace:
-    """Simulates the timing of the learners.
+    """Simulates the clocks of the learners, and returns the order of their events.
 
     Args:
         scheme: who averages when, see `schemes`.
@@ -50,7 +50,7 @@ def simulate(
         horizon: time at which to stop; events after it are left out.
         link: cost of a message; the default costs nothing.
         num_bytes: size of one learner's parameters.
-        seed: of all draws.  Learner i draws the same times under every scheme.
+        seed: of all random times and choices.  Learner i draws the same times under every scheme.
 
     Returns:
         A trace, the same for the same arguments.

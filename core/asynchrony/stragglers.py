@@ -66,8 +66,8 @@ class Pace:
 
     def failure(self, start: float, stop: float) -> Interval | None:
         """The first failure that falls between two times, if any."""
-        found = (Interval(*x) for x in self.failures if x[0] < stop and x[1] > start)
-        return next(found, None)
+        failures = map(Interval._make, self.failures)
+        return next((span for span in failures if span.start < stop and span.stop > start), None)
 
     def alive(self, time: float) -> bool:
         """Whether the learner is not in a failure; it is, again, at the stop of one."""

@@ -31,8 +31,10 @@ class Board:
         self.neighbors = neighbors(topology)
         self.devices = [devices[i % len(devices)] for i in range(n)]
         rows = [
-            jax.device_put(jax.tree.map(lambda x, i=i: x[i], (state.params, state.opt_state)), home)
-            for i, home in enumerate(self.devices)
+            jax.device_put(
+                jax.tree.map(lambda x, i=i: x[i], (state.params, state.opt_state)), device
+            )
+            for i, device in enumerate(self.devices)
         ]
         self.params = [params for params, _ in rows]
         self.opt_states = [opt_state for _, opt_state in rows]
@@ -141,7 +143,7 @@ def _rejoin(board: Board, i: int, generator) -> None:
 
 @jax.jit
 def average(mine: Any, other: Any) -> tuple[Any, Any]:
-    """Both replaced by their mean, in differences and in float32 or better, as in `replay`."""
+    """Replaces two learners' weights by their mean, with the arithmetic of `replay`."""
     other, halves = exchange.answer(other, mine)
     return exchange.settle(mine, halves), other
 

@@ -39,8 +39,8 @@ class Read(enum.IntEnum):
     """Which weights an event's learner takes as its next snapshot."""
 
     NOTHING = 0
-    AFTER = 1  # those that the event leaves
-    BEFORE = 2  # those that the event found: one round older, as in form B of delay-by-one
+    AFTER = 1  # the weights after the event
+    BEFORE = 2  # the weights before it: one round older, as in form B of delay-by-one
 
 
 class Trace(NamedTuple):
@@ -154,13 +154,13 @@ def staleness(trace: Trace) -> tuple[np.ndarray, np.ndarray]:
     everyone = np.arange(trace.num_learners)
     for learner, applies, reads in zip(trace.learner, trace.applies, trace.reads, strict=True):
         who = everyone if learner == ALL else everyone[learner : learner + 1]
-        found = num_applied
+        applied_before = num_applied
         if applies:
             learners.append(who)
             delays.append(num_applied - version[who])
             num_applied += 1
         if reads != Read.NOTHING:
-            version[who] = num_applied if reads == Read.AFTER else found
+            version[who] = num_applied if reads == Read.AFTER else applied_before
     empty = np.zeros(0, np.int64)
     return np.concatenate([empty, *learners]), np.concatenate([empty, *delays])
 
@@ -182,18 +182,18 @@ def progress(trace: Trace, start: int = 0) -> np.ndarray:
         [0, 0, 1, 2]
     """
     total = start
-    seen = np.full(trace.num_learners, start, np.int64)
-    found = np.zeros(len(trace.time), np.int64)
+    total_at_read = np.full(trace.num_learners, start, np.int64)
+    progress_at_read = np.zeros(len(trace.time), np.int64)
     for event, (learner, applies, reads) in enumerate(
         zip(trace.learner, trace.applies, trace.reads, strict=True)
     ):
         who = slice(None) if learner == ALL else slice(learner, learner + 1)
-        found[event] = seen[who].max()
+        progress_at_read[event] = total_at_read[who].max()
         before = total
-        total += applies * len(seen[who])
+        total += applies * len(total_at_read[who])
         if reads != Read.NOTHING:
-            seen[who] = total if reads == Read.AFTER else before
-    return found
+            total_at_read[who] = total if reads == Read.AFTER else before
+    return progress_at_read
 
 
 def summarize(trace: Trace) -> Summary:

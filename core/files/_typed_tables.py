@@ -176,6 +176,7 @@ def _text_bytes(array: Any) -> int:
 
 
 def _gather(path: str | PathLike[str], records: Iterable[tuple[int, Any]]) -> list[Row]:
+    """Records as rows, after a row 0 with the names of all columns that any record has."""
     rows = [(number, dict(_flatten(record))) for number, record in records]
     header = list(dict.fromkeys(name for _, row in rows for name in row))
     limits.check_cells(path, len(rows), len(header))
@@ -186,6 +187,7 @@ def _gather(path: str | PathLike[str], records: Iterable[tuple[int, Any]]) -> li
 
 
 def _flatten(value: Any, *names: str) -> Iterator[tuple[str, str]]:
+    """The values inside nested objects as text, each with its dotted name."""
     if isinstance(value, dict):
         for name, inner in value.items():
             yield from _flatten(inner, *names, name)
@@ -194,6 +196,7 @@ def _flatten(value: Any, *names: str) -> Iterator[tuple[str, str]]:
 
 
 def _spell(value: Any) -> str:
+    """A typed value as the text of a cell; None and NaN are empty."""
     if value is None or (isinstance(value, float) and math.isnan(value)):
         return ""
     if isinstance(value, list):

@@ -38,20 +38,23 @@ def decode(content: bytes) -> tuple[str, str] | None:
         >>> decode("Grüße aus Köln".encode("cp1252"))
         ('Grüße aus Köln', 'cp1252')
     """
-    found: dict[str, str] = {}
+    pages_by_text: dict[str, str] = {}
     for page, alphabets in ALPHABETS.items():
         try:
             text = content.decode(page)
         except UnicodeDecodeError:
             continue
-        letters = {each for each in text.lower() if each > "\x7f" and each.isalpha()}
-        if any(letters <= {*known} for known in alphabets) and _has_words(text):
-            found.setdefault(text, page)
-    return found.popitem() if len(found) == 1 else None
+        letters = {letter for letter in text.lower() if letter > "\x7f" and letter.isalpha()}
+        if any(letters <= {*alphabet} for alphabet in alphabets) and _has_words(text):
+            pages_by_text.setdefault(text, page)
+    return pages_by_text.popitem() if len(pages_by_text) == 1 else None
 
 
 def _has_words(text: str) -> bool:
-    """Whether words have no inner symbols or capitals, and not only non-ASCII letters."""
+    """Whether all words with non-ASCII letters look like words.
+
+    They have no symbol or capital inside and, from three letters on, at least one ASCII letter.
+    """
     foreign = {word for word in re.findall(r"\w+", text) if not word.isascii()}
     return not SIGN_IN_WORD.search(text) and all(
         word in (word.lower(), word.upper(), word.capitalize())

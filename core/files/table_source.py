@@ -74,7 +74,7 @@ def open_source(
 
 
 def is_binary(first_bytes: bytes) -> bool:
-    """Whether a file that begins so is a workbook or Parquet."""
+    """Whether the first bytes of a file are those of a workbook or of Parquet."""
     return first_bytes.startswith((_OLD_WORKBOOK, _WORKBOOK, _PARQUET))
 
 

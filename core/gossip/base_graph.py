@@ -46,7 +46,10 @@ def build_matrices(num_learners: int, num_peers: int) -> np.ndarray:
 
 
 def _average_digits(learners: np.ndarray, factors: tuple[int, ...]) -> list[Step]:
-    """Idea 1: one step for each factor; the factors multiply to the number of learners."""
+    """Steps that average over one digit of the learners' numbers at a time: idea 1 of the module.
+
+    `factors` are the radices, whose product is the number of learners.
+    """
     digits = learners.reshape(factors)
     steps = []
     for axis, factor in enumerate(factors):
@@ -57,7 +60,11 @@ def _average_digits(learners: np.ndarray, factors: tuple[int, ...]) -> list[Step
 
 
 def _average_any(learners: np.ndarray, num_peers: int) -> list[Step]:
-    """Idea 2."""
+    """Steps that average any number of learners exactly, by blocks: idea 2 of the module.
+
+    The blocks are the digits of the number in base k + 1. Each averages within itself, then meets
+    the learners of all later blocks.
+    """
     base = num_peers + 1
     blocks, start = [], 0
     for digit, power in _digits(len(learners), base):
@@ -84,7 +91,7 @@ def _average_any(learners: np.ndarray, num_peers: int) -> list[Step]:
 
 
 def _average_product(learners: np.ndarray, num_peers: int) -> list[Step]:
-    """Idea 3."""
+    """Steps that average within equal groups, then across them: idea 3 of the module."""
     num_groups = _largest_smooth_divisor(len(learners), num_peers + 1)
     groups = learners.reshape(num_groups, -1)
     steps = _side_by_side(_average_any(group, num_peers) for group in groups)

@@ -40,8 +40,8 @@ from ..trees import find
 from . import mixing, surroundings
 from .topology import Topology, complete
 
-Order = Literal["awc", "atc"]
-Form = Literal["A", "B"]
+Order = Literal["awc", "atc"]  # Whether learners average before or after their update; see `mix`.
+Form = Literal["A", "B"]  # At which weights `delay_by_one` expects the gradient.
 
 
 class MixState(NamedTuple):
@@ -131,7 +131,7 @@ def mix_by(
 
 
 def check_order(order: Order) -> None:
-    """Refuses what is no order of averaging and update."""
+    """Raises a ValueError unless `order` is "awc" or "atc"."""
     if order not in get_args(Order):
         raise ValueError(f'`order` must be "awc" or "atc", got {order!r}.')
 
@@ -167,7 +167,7 @@ def dpsgd(
 def of_good_gradients(
     optimizer: optax.GradientTransformationExtraArgs,
 ) -> optax.GradientTransformationExtraArgs:
-    """An optimizer for which gradients that are not finite are zeros; its state is the same."""
+    """Wraps an optimizer so that a gradient that is not finite counts as zero; adds no state."""
 
     def update(updates, state, params=None, **extra_args):
         return optimizer.update(mixing.leave_out_bad(updates), state, params, **extra_args)

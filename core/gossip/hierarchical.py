@@ -132,14 +132,15 @@ def _exchange(
 ) -> jax.Array:
     """`mixing.pull` of a vector that a node has in common, each member for its m-th part."""
     parts = jnp.pad(vector, (0, -vector.size % size)).reshape(size, -1)
-    own = parts[jax.lax.axis_index(axis_name) % size]
-    pulled = mixing.pull(own, between, step, axis_name)
+    own_part = parts[jax.lax.axis_index(axis_name) % size]
+    pulled = mixing.pull(own_part, between, step, axis_name)
     groups = _groups(size, axis_name)
     whole = jax.lax.all_gather(pulled, axis_name, axis_index_groups=groups, tiled=True)
     return whole[: vector.size]
 
 
 def _groups(size: int, axis_name: str) -> list[list[int]]:
+    """The positions on the axis of the learners of each node, [nodes][size]."""
     num_learners = jax.lax.axis_size(axis_name)
     if num_learners % size:
         raise ValueError(

@@ -58,8 +58,8 @@ def local_steps(
         num_steps: H >= 1, the number of inner steps for an outer one.
         exchange: a transform that gives the mean over the learners, such as ``scalecom(10)``, or a
             topology to gossip on; by default `gossip.all_reduce`.
-        learning_rate: of the outer step; this default and the next are those of the paper.
-        momentum: of the outer step.
+        learning_rate: of the outer step; 0.7 in the DiLoCo paper.
+        momentum: of the outer step; 0.9 in the DiLoCo paper.
         axis_name: the axis of learners; None for a single learner.
 
     Example:

@@ -36,22 +36,22 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
     np.fill_diagonal(matrix, 0.0)
     edges = (matrix > 0.0).astype(int)
     degree = int(max(edges.sum(axis=0).max(), edges.sum(axis=1).max()))
-    moving = [each for each in mixing if each.sources != tuple(learners.tolist())]
+    moving = [exchange for exchange in mixing if exchange.sources != tuple(learners.tolist())]
     if len(moving) <= degree:
         return tuple(Message(sources, (weight,) * len(learners)) for sources, weight in moving)
     edges += _fill(degree - edges.sum(axis=1), degree - edges.sum(axis=0))
-    found = []
+    messages = []
     for _ in range(degree):
         sources = csgraph.maximum_bipartite_matching(csr_array(edges > 0), perm_type="column")
         weights = matrix[learners, sources]
         matrix[learners, sources] = 0.0  # what is left of an edge that was added weighs nothing
         edges[learners, sources] -= 1
-        found.append(Message(tuple(sources.tolist()), tuple(weights.tolist())))
-    return tuple(found)
+        messages.append(Message(tuple(sources.tolist()), tuple(weights.tolist())))
+    return tuple(messages)
 
 
 def _fill(rows: np.ndarray, columns: np.ndarray) -> np.ndarray:
-    """Integers [n, n] with these sums."""
+    """A matrix [n, n] of integers >= 0 with the given sums of rows and of columns."""
     rows, columns, filled = rows.copy(), columns.copy(), np.zeros((len(rows), len(rows)), int)
     i = j = 0
     while i < len(rows) and j < len(rows):

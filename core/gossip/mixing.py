@@ -142,7 +142,8 @@ def leave_out_bad(updates: Any) -> Any:
     # On a CPU XLA would fuse anything but a loop with each array's selection, and recompile it. It
     # starts from a value that varies over the learners, as the type checks of `shard_map` ask.
     def in_turn(finite: jax.Array) -> jax.Array:
-        return jax.lax.scan(lambda good, one: (good & one, None), jnp.all(finite[:1]), finite)[0]
+        first = jnp.all(finite[:1])
+        return jax.lax.scan(lambda so_far, leaf: (so_far & leaf, None), first, finite)[0]
 
     is_good = jax.lax.platform_dependent(finite, cpu=in_turn, default=jnp.all)
     return jax.tree.map(lambda x: jnp.where(is_good, x, jnp.zeros_like(x)), updates)
@@ -163,7 +164,7 @@ def map_packed(
         axis_name: the axis of learners; None packs in any case.
 
     Returns:
-        The same pytree, arrays with the further axes first.
+        A pytree like `tree`; axes that `move` has added stand first in each array.
     """
     if axis_name is not None and not have_devices(axis_name):
         return jax.tree.map(lambda leaf: _unpack(move(leaf.ravel()), leaf.shape), tree)
@@ -184,6 +185,7 @@ def _map_vectors(
 
 
 def _split(vector: jax.Array, like: list[jax.Array]) -> list[jax.Array]:
+    """Cuts the last axis of a packed vector into arrays with the shapes of `like`."""
     parts = jnp.split(vector, np.cumsum([x.size for x in like])[:-1], axis=-1)
     return [_unpack(part, x.shape) for part, x in zip(parts, like, strict=True)]
 
@@ -275,6 +277,7 @@ def _pull_by_table(
 
 
 def _is_uniform(mixing: tuple[Exchange, ...], num_learners: int) -> bool:
+    """Whether a step gives every learner the exact mean: all entries of W are 1/n."""
     matrix = Topology(num_learners, (mixing,)).matrix()
     return np.allclose(matrix, 1.0 / num_learners, rtol=1e-12)
 

@@ -216,7 +216,7 @@ def _propagators(topology: Topology, scaled_step: float, order: Order) -> list[n
 
 
 def _spectral_radius(propagators: Sequence[np.ndarray]) -> float:
-    """Of the product over one period."""
+    """The largest magnitude of an eigenvalue of the product of the matrices of one period."""
     product = np.eye(len(propagators[0]))
     for propagator in propagators:
         product = propagator @ product

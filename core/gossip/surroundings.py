@@ -77,13 +77,13 @@ def _callers() -> Iterator[FrameType]:
 
 
 def _is_in(frame: FrameType, transform: str) -> bool:
-    """Whether a call is that of a transform of optax."""
-    is_its = frame.f_code.co_qualname.startswith(f"{transform}.<locals>.")
-    return is_its and frame.f_globals.get("__name__", "").startswith("optax.")
+    """Whether a stack frame runs inside the optax transform of this name."""
+    is_nested = frame.f_code.co_qualname.startswith(f"{transform}.<locals>.")
+    return is_nested and frame.f_globals.get("__name__", "").startswith("optax.")
 
 
 def _find_rule(update: Callable[..., Any]) -> str | None:
-    """The name of a transform of optax that scales or adds, if this is its update or has it."""
+    """The name of the optax transform that scales or adds in an update function; else None."""
     name, _, _ = update.__qualname__.partition(".")
     if not update.__module__.startswith("optax."):
         return None

@@ -50,10 +50,11 @@ def unroll(
 
 def _count(state: Any) -> jax.Array:
     """The number of the mixing step, from wherever in the state it is."""
-    found = find(state, gossip.MixState)
-    if len(found) != 1:
+    mix_states = find(state, gossip.MixState)
+    if len(mix_states) != 1:
         raise ValueError(
             "`state` must hold the state of exactly one `gossip.mix`, which tells the step of the "
-            f"topology, got {len(found)}; hold all changing topologies but one inside the step."
+            f"topology, got {len(mix_states)}; hold all changing topologies but one inside the "
+            "step."
         )
-    return found[0].step
+    return mix_states[0].step

@@ -43,7 +43,7 @@ class CompressedState(NamedTuple):
     """State of `compressed_mix`."""
 
     public: Any  # p, shapes of the parameters, float32 or better
-    pull: Any  # sum_j W_ij (p_j - p_i), likewise
+    pull: Any  # sum_j W_ij (p_j - p_i), of the same shapes and dtypes as `public`
 
 
 def few_bits(bits: int = 8) -> Code:
@@ -145,8 +145,8 @@ def compressed_mix(
             moved = local + rate * pull - _widen(x)
             return moved.astype(u.dtype), public + change, pull
 
-        found = jax.tree.map(exchange, params, updates, state.public, state.pull)
-        updates, public, pull = jax.tree.transpose(jax.tree.structure(params), None, found)
+        results = jax.tree.map(exchange, params, updates, state.public, state.pull)
+        updates, public, pull = jax.tree.transpose(jax.tree.structure(params), None, results)
         return updates, CompressedState(public, pull)
 
     return optax.GradientTransformationExtraArgs(init, update)

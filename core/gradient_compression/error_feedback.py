@@ -140,14 +140,14 @@ def error_feedback(
             reduce = compressor.reduce
             if not jax.tree.leaves(memory):
                 reduce = _on_own_parts(reduce, _find_specs(updates, rates, specs))
-            found = reduce(sums, kept_rates, memory, step, axis)
+            reduced = reduce(sums, kept_rates, memory, step, axis)
             if isinstance(beta, int | float) and beta == 1.0:
-                return found.mean, found.rest, found.memory
+                return reduced.mean, reduced.rest, reduced.memory
             share = beta(step) if callable(beta) else beta
             residual = [
-                (1.0 - share) * m + share * r for m, r in zip(residual, found.rest, strict=True)
+                (1.0 - share) * m + share * r for m, r in zip(residual, reduced.rest, strict=True)
             ]
-            return found.mean, residual, found.memory
+            return reduced.mean, residual, reduced.memory
 
         arguments = gradients, jax.tree.leaves(state.residual), state.memory
         if not compress or not gradients:
@@ -180,21 +180,21 @@ def as_stored(template: Any, stored: Any) -> Any:
 
     Example:
         >>> params = {"kernel": jnp.zeros((64, 32)), "bias": jnp.zeros(32)}
-        >>> then, now = (scalecom(8, dense=dense).init(params) for dense in (False, None))
-        >>> as_stored(now, then).residual["bias"].shape
+        >>> old, new = (scalecom(8, dense=dense).init(params) for dense in (False, None))
+        >>> as_stored(new, old).residual["bias"].shape
         (32,)
     """
-    found = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
+    stored_leaves = {_name(path): leaf for path, leaf in jax.tree.leaves_with_path(stored)}
 
     def widen(start: Any, state: Any) -> Any:
         if not isinstance(state, ErrorFeedbackState):
             return state
 
         def like(path: Any, leaf: Any) -> Any:
-            there = found.get(_name((*start, *path)))
-            if there is None:
+            stored_leaf = stored_leaves.get(_name((*start, *path)))
+            if stored_leaf is None:
                 return leaf
-            zeros = jnp.zeros(there.shape, there.dtype)
+            zeros = jnp.zeros(stored_leaf.shape, stored_leaf.dtype)
             is_placed = getattr(state.step, "committed", False)  # its axis is that of the learners
             return jax.device_put(zeros, state.step.sharding) if is_placed else zeros
 
@@ -213,7 +213,7 @@ def as_stored(template: Any, stored: Any) -> Any:
 
 
 def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
-    """The rate of each array of a tree, see `error_feedback`; 1 where dense."""
+    """The compression rate of each leaf of a tree, from `rate` and `dense`; 1 for dense leaves."""
     rate = rate(tree) if callable(rate) else rate
     if any(isinstance(r, Tracer) for r in jax.tree.leaves(rate)):
         raise TypeError(
@@ -279,6 +279,7 @@ def _dense_in(state: ErrorFeedbackState) -> Any:
 
 
 def _compressed(leaves: list[Any], rates: list[float]) -> tuple[list[Any], list[float]]:
+    """The arrays whose rate is above 1, and their rates."""
     kept = [(x, r) for x, r in zip(leaves, rates, strict=True) if r > 1]
     return [x for x, _ in kept], [r for _, r in kept]
 
@@ -287,8 +288,8 @@ def _find_specs(updates: Any, rates: list[float], specs: Any) -> list[jax.P]:
     """How the devices of a learner share each array that is compressed."""
     if specs is None:
         specs = jax.tree.map(lambda x: jax.typeof(x).sharding.spec, updates)
-    found = jax.tree.leaves(jax.tree.broadcast(specs, updates))
-    return [spec for spec, r in zip(found, rates, strict=True) if r > 1]
+    leaf_specs = jax.tree.leaves(jax.tree.broadcast(specs, updates))
+    return [spec for spec, r in zip(leaf_specs, rates, strict=True) if r > 1]
 
 
 def _on_own_parts(reduce: Callable[..., Reduced], specs: list[jax.P]) -> Callable[..., Reduced]:

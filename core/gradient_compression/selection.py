@@ -125,7 +125,7 @@ CHUNKWISE = Selection(
 
 SORTED = Selection(
     choose=lambda x, rate: largest(x, _to_count(x.size, rate)),
-    locate=lambda found, size, rate: found,
+    locate=lambda indices, size, rate: indices,
     count=_to_count,
     index_bytes=lambda rate: 4,
 )

@@ -40,7 +40,7 @@ def sign_compressor() -> Compressor:
         ]
         gather = functools.partial(jax.lax.all_gather, axis_name=axis_name)
         all_bits, all_magnitudes = mixing.map_packed(gather, (bits, magnitudes), axis_name)
-        mean = [_decode(*each) for each in zip(all_bits, all_magnitudes, arrays, strict=True)]
+        mean = list(map(_decode, all_bits, all_magnitudes, arrays))
         return Reduced(mean, rest, memory)
 
     def traffic(arrays, rates, num_learners):

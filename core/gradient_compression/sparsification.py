@@ -155,18 +155,20 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
     def reduce(arrays, rates, memory, step, axis_name):
         del step
         names = _choose(selection, arrays, rates)
-        found = _locate(selection, names, arrays, rates)
-        values = _values(arrays, found)
+        positions = _locate(selection, names, arrays, rates)
+        values = _values(arrays, positions)
         gather = functools.partial(jax.lax.all_gather, axis_name=axis_name)
-        all_found = _locate(selection, mixing.map_packed(gather, names, axis_name), arrays, rates)
+        all_positions = _locate(
+            selection, mixing.map_packed(gather, names, axis_name), arrays, rates
+        )
         n = jax.lax.axis_size(axis_name)
         means = [
             _scatter(x, where.reshape(-1), value.reshape(-1)) / n
             for x, where, value in zip(
-                arrays, all_found, mixing.map_packed(gather, values, axis_name), strict=True
+                arrays, all_positions, mixing.map_packed(gather, values, axis_name), strict=True
             )
         ]
-        return Reduced(means, _without(arrays, found), memory)
+        return Reduced(means, _without(arrays, positions), memory)
 
     def traffic(arrays, rates, num_learners):
         return (num_learners - 1.0) * _message_bytes(selection, arrays, rates)
@@ -187,9 +189,9 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
     def reduce(arrays, rates, memory, step, axis_name):
         del step
         means = jax.lax.pmean(arrays, axis_name)
-        found = _locate(selection, _choose(selection, means, rates), arrays, rates)
-        kept = _scatter_all(arrays, found, _values(means, found))
-        return Reduced(kept, _without(arrays, found), memory)
+        positions = _locate(selection, _choose(selection, means, rates), arrays, rates)
+        kept = _scatter_all(arrays, positions, _values(means, positions))
+        return Reduced(kept, _without(arrays, positions), memory)
 
     def traffic(arrays, rates, num_learners):
         del rates
@@ -199,10 +201,11 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
 
 
 def gtop_k() -> Compressor:
-    """Top-k of each learner, added and cut to k again by pairs of learners, in log2(n) rounds.
+    """A compressor that merges the learners' top-k pair by pair, in log2(n) rounds: gTop-k.
 
-    What a learner sent for an element that is not among the last k stays in its residual.  What is
-    cut on the way, of an element that other learners bring to the end, is lost.
+    In each round two learners add their k elements and keep the largest k of the sum. An element
+    that is not among the final k stays in its learner's residual. If it is dropped in one round
+    but reaches the end through other learners, the dropped part is lost.
 
     Returns:
         A compressor, for a power of two of learners.
@@ -219,31 +222,33 @@ def gtop_k() -> Compressor:
         n = jax.lax.axis_size(axis_name)
         if n & (n - 1):
             raise ValueError(f"`gtop_k` needs a power of two of learners, got {n}.")
-        mine = _choose(SORTED, arrays, rates)
-        found, values = mine, _values(arrays, mine)
+        own_positions = _choose(SORTED, arrays, rates)
+        positions, values = own_positions, _values(arrays, own_positions)
         for bit in range(n.bit_length() - 1):
             pairs = [(i, i ^ (1 << bit)) for i in range(n)]
             swap = functools.partial(jax.lax.ppermute, axis_name=axis_name, perm=pairs)
             theirs = zip(
                 arrays,
-                mixing.map_packed(swap, found, axis_name),
+                mixing.map_packed(swap, positions, axis_name),
                 mixing.map_packed(swap, values, axis_name),
                 strict=True,
             )
             sums = [
                 _scatter(x, where, value) + _scatter(x, *other)
-                for (x, *other), where, value in zip(theirs, found, values, strict=True)
+                for (x, *other), where, value in zip(theirs, positions, values, strict=True)
             ]
-            found = _choose(SORTED, sums, rates)
-            values = _values(sums, found)
-        # Of its own, a learner sent what is among the last k.
-        last = _scatter_all(arrays, found, [jnp.ones(len(where), jnp.int8) for where in found])
-        sent = [last.reshape(-1)[where] for last, where in zip(last, mine, strict=True)]
+            positions = _choose(SORTED, sums, rates)
+            values = _values(sums, positions)
+        # A learner's own element counts as sent only if it is among the final k.
+        last = _scatter_all(
+            arrays, positions, [jnp.ones(len(where), jnp.int8) for where in positions]
+        )
+        sent = [last.reshape(-1)[where] for last, where in zip(last, own_positions, strict=True)]
         rest = [
             x.reshape(-1).at[where].multiply(1 - sent).reshape(x.shape)
-            for x, where, sent in zip(arrays, mine, sent, strict=True)
+            for x, where, sent in zip(arrays, own_positions, sent, strict=True)
         ]
-        return Reduced([x / n for x in _scatter_all(arrays, found, values)], rest, memory)
+        return Reduced([x / n for x in _scatter_all(arrays, positions, values)], rest, memory)
 
     def traffic(arrays, rates, num_learners):
         return math.log2(num_learners) * _message_bytes(SORTED, arrays, rates)
@@ -281,10 +286,12 @@ def _no_memory(arrays: Any, rates: Any) -> tuple[()]:
 
 
 def _choose(selection: Selection, arrays, rates) -> list[jax.Array]:
+    """The chosen elements of each array, in the compact form in which their indices are sent."""
     return [selection.choose(x, rate) for x, rate in zip(arrays, rates, strict=True)]
 
 
 def _locate(selection: Selection, names, arrays, rates) -> list[jax.Array]:
+    """The positions in each flattened array that the indices of `_choose` stand for."""
     return [
         selection.locate(name, x.size, rate)
         for name, x, rate in zip(names, arrays, rates, strict=True)
@@ -299,27 +306,28 @@ def _message_bytes(selection: Selection, arrays, rates) -> int:
     )
 
 
-def _mean_at(found, arrays, memory, axis_name: str) -> Reduced:
+def _mean_at(positions, arrays, memory, axis_name: str) -> Reduced:
     """The mean over the learners of elements at common positions."""
-    values = _values(arrays, found)
+    values = _values(arrays, positions)
     means = mixing.map_packed(lambda x: jax.lax.pmean(x, axis_name), values, axis_name)
-    return Reduced(_scatter_all(arrays, found, means), _without(arrays, found), memory)
+    return Reduced(_scatter_all(arrays, positions, means), _without(arrays, positions), memory)
 
 
-def _values(arrays, found) -> list[jax.Array]:
-    return [x.reshape(-1)[where] for x, where in zip(arrays, found, strict=True)]
+def _values(arrays, positions) -> list[jax.Array]:
+    """The elements of each array at its flat positions."""
+    return [x.reshape(-1)[where] for x, where in zip(arrays, positions, strict=True)]
 
 
-def _without(arrays, found) -> list[jax.Array]:
-    """Arrays with zeros at positions."""
+def _without(arrays, positions) -> list[jax.Array]:
+    """The arrays with zeros at the given positions: what stays in the residual."""
     return [
         x.reshape(-1).at[where].set(0.0, unique_indices=True).reshape(x.shape)
-        for x, where in zip(arrays, found, strict=True)
+        for x, where in zip(arrays, positions, strict=True)
     ]
 
 
-def _scatter_all(arrays, found, values) -> list[jax.Array]:
-    return [_scatter(*each) for each in zip(arrays, found, values, strict=True)]
+def _scatter_all(arrays, positions, values) -> list[jax.Array]:
+    return list(map(_scatter, arrays, positions, values))
 
 
 def _scatter(x: jax.Array, where: jax.Array, values: jax.Array) -> jax.Array:

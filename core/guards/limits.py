@@ -22,8 +22,8 @@ _MANY_DIGITS = re.compile(rf"(?<!\d)\d{{{DIGITS + 1}}}")
 
 def check_digits(path: str | os.PathLike[str], text: str) -> None:
     """Refuses a file of numbers that has more than `DIGITS` in a row."""
-    if found := _MANY_DIGITS.search(text):
-        line = text.count("\n", 0, found.start()) + 1
+    if match := _MANY_DIGITS.search(text):
+        line = text.count("\n", 0, match.start()) + 1
         raise ValueError(
             f"{path}, line {line}: has a number of more than {DIGITS} digits; shorten it."
         )

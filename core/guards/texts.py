@@ -41,7 +41,7 @@ def show(text: object = "", *, end: str = "\n", file: TextIO | None = None) -> N
 def as_json(content: Any) -> str:
     """One line of JSON, with non-ASCII characters kept and control characters escaped."""
     text = json.dumps(content, ensure_ascii=False)
-    return _ACTING.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _ACTING.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def format_row(cells: Iterable[Any], separator: str) -> str:
@@ -72,6 +72,7 @@ def _write_cell(cell: Any) -> Any:
     return cell
 
 
-def _spell(found: re.Match[str]) -> str:
-    code = ord(found[0])
-    return f"\\x{code & 0xFF:02x}" if 0xDC80 <= code <= 0xDCFF else ascii(found[0])[1:-1]
+def _spell(match: re.Match[str]) -> str:
+    """A matched character as an escape sequence; a byte that is not UTF-8 as its hex code."""
+    code = ord(match[0])
+    return f"\\x{code & 0xFF:02x}" if 0xDC80 <= code <= 0xDCFF else ascii(match[0])[1:-1]

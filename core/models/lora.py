@@ -77,7 +77,7 @@ def name_in_base(name: str) -> str:
 
 
 def merge(base: Tensors, adapter: Adapter, rename: Callable[[str], str]) -> dict[str, np.ndarray]:
-    """The tensors of a base with an adapter; `rename` has given the former their names."""
+    """The tensors of a base with an adapter merged in; `rename` maps its names to the base's."""
     merged = dict(base)
     layers = collections.defaultdict(dict)
     for name, tensor in adapter.tensors.items():
@@ -106,8 +106,8 @@ def _find_scale(config: Mapping[str, Any], layer: str, parts: Tensors) -> float:
     """The factor of B A in one layer."""
     rank = len(parts["A"] if "A" in parts else parts["embedding_A"])
     patterns = config.get("alpha_pattern") or {}
-    own = (alpha for key, alpha in patterns.items() if re.fullmatch(rf"(.*\.)?({key})", layer))
-    alpha = next(own, config["lora_alpha"])
+    matching = (alpha for key, alpha in patterns.items() if re.fullmatch(rf"(.*\.)?({key})", layer))
+    alpha = next(matching, config["lora_alpha"])
     return alpha / (math.sqrt(rank) if config.get("use_rslora") else rank)
 
 
@@ -118,7 +118,7 @@ def _adapt(weight: np.ndarray, scale: float, parts: Tensors) -> np.ndarray:
         return _adapt(weight.T, scale, of_dense).T
     if unknown := parts.keys() - {"A", "B", "magnitude_vector"}:
         raise ValueError(f"unknown tensors {unknown}")
-    up = parts["B"].reshape(len(parts["B"]), -1)  # that of a convolution has a kernel of size 1
+    up = parts["B"].reshape(len(parts["B"]), -1)  # B of a convolution has a kernel of size 1
     update = np.tensordot(up, parts["A"], 1)
     if update.shape != weight.shape:
         raise ValueError(f"an update of {update.shape} for a weight of {weight.shape}")

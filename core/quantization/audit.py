@@ -110,7 +110,10 @@ def audit(
     _check_weights(products, quantizers, allow_unused)
     _check_activations(products, policy, sites)
     return Audit(
-        tuple(replace(found, quantizer=_describe(quantizers.get(found.name))) for found in products)
+        tuple(
+            replace(product, quantizer=_describe(quantizers.get(product.name)))
+            for product in products
+        )
     )
 
 
@@ -217,10 +220,10 @@ def _check_weights(
 ) -> None:
     wrong = []
     for path, quantizer in quantizers.items():
-        found = {product.weight_bits for product in products if product.name == path}
-        if not found and path not in allow_unused:
+        widths = {product.weight_bits for product in products if product.name == path}
+        if not widths and path not in allow_unused:
             wrong.append(f"{path} (in no marked product)")
-        for bits in sorted(found - {quantizer.bits}):
+        for bits in sorted(widths - {quantizer.bits}):
             wrong.append(f"{path} ({'float' if bits == FLOAT else f'{bits} bits'})")
     if wrong:
         raise ValueError(

@@ -118,8 +118,8 @@ def candidate_errors(
             yield {path: _quantize(quantizer, tensors[path])}
 
     changes = _loss_changes(loss, params, trials(), 1 + len(candidates), on_step)
-    found = dict(zip(candidates, changes, strict=True))
-    return {path: {bits: found[path, bits] for bits in sorted(set(widths))} for path in tensors}
+    change_of = dict(zip(candidates, changes, strict=True))
+    return {path: {bits: change_of[path, bits] for bits in sorted(set(widths))} for path in tensors}
 
 
 def allocate(
@@ -178,7 +178,7 @@ def apply_allocation(policy: Policy, allocation: Mapping[str, int]) -> Policy:
 
 
 def with_bits(quantizer: Quantizer, bits: int) -> Quantizer:
-    """The same quantizer at another width; `max_abs` for SAWB at 7 and 8 bits, which it lacks."""
+    """A copy of a quantizer at another width; at 7 and 8 bits `max_abs` stands in for SAWB."""
     if isinstance(quantizer, Sawb) and bits > max(SAWB_COEFFICIENTS):
         return max_abs(bits, quantizer.blocks)
     return dataclasses.replace(quantizer, bits=bits)

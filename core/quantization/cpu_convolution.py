@@ -41,7 +41,7 @@ def _derivative(
         by_kernel = _tap_by_tap(x, dkernel, stride, padding)
     else:  # all taps at once (im2col)
         pixels = taps(x, kernel.shape[:2], stride, padding)
-        weights, dweights = (each.reshape(-1, kernel.shape[-1]) for each in (kernel, dkernel))
+        weights, dweights = (array.reshape(-1, kernel.shape[-1]) for array in (kernel, dkernel))
         windows = jnp.concatenate(list(pixels.values()), axis=-1).reshape(-1, len(weights))
         y = (windows @ weights).reshape(dy.shape)
         by_kernel = optimization_barrier(dweights.T) @ windows.T

@@ -25,7 +25,7 @@ class Granularity:
     """Which parts of a tensor, its blocks, share one scale."""
 
     kind: Kind = "tensor"
-    """See the module docstring."""
+    """What shares a scale: the tensor, or each matrix, gate, output, group of inputs or filter."""
     size: int = 0
     """Number of gates, or inputs of a group; 0 for the other kinds."""
 
@@ -81,9 +81,9 @@ class Granularity:
         if scale.ndim == 0:  # a constant clip is the same for all blocks
             return scale
         if self.kind == "gate":
-            *leading, one, gates, _ = scale.shape
-            wide = jnp.broadcast_to(scale, (*leading, one, gates, shape[-1] // gates))
-            return wide.reshape(*leading, one, shape[-1])
+            *leading, inputs, gates, _ = scale.shape
+            wide = jnp.broadcast_to(scale, (*leading, inputs, gates, shape[-1] // gates))
+            return wide.reshape(*leading, inputs, shape[-1])
         if self.kind == "group":
             return jnp.squeeze(scale, -2)
         return scale

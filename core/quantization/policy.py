@@ -102,12 +102,12 @@ def fake_quantize(policy: Policy) -> FakeQuantization:
     """
 
     def init(params):
-        found = {}
+        clips_by_path = {}
         for path, leaf, quantizer in _matches(policy, params):
             clips = quantizer.init(leaf)
             if clips:
-                found[path] = clips
-        return found
+                clips_by_path[path] = clips
+        return clips_by_path
 
     def codes(params, clips):
         wanted = {path: quantizer for path, _, quantizer in _matches(policy, params)}

@@ -10,7 +10,7 @@ ends and 0 outside ("mask") or 1 everywhere ("pass").
 
     quantizer    clip or scale                                gradient to x   gradient to the clip
     sawb         c1 sqrt(mean x^2) + c2 mean |x|, dynamic     mask            none
-    sawb_plus    the same                                     pass            none
+    sawb_plus    as for sawb                                  pass            none
     max_abs      max |x|, dynamic                             pass            none
     fixed        a constant                                   mask            none
     calibrated   a parameter, set from data once              mask            none

@@ -62,13 +62,13 @@ class Quantized:
     def masked(self, keep: jax.Array, probability: float) -> "Quantized":
         """Dropout on codes: zeroes those outside `keep`, and divides the scale by `probability`.
 
-        `keep` is a boolean mask, broadcastable to the codes; `probability` is that of keeping.
+        `keep` is a boolean mask, broadcastable to the codes; `probability` is the share kept.
         """
         codes = jnp.where(keep, self.codes, jnp.zeros([], self.codes.dtype))
         return self.replace(codes, self.scale / probability)
 
     def replace(self, codes: jax.Array, scale: jax.Array | None = None) -> "Quantized":
-        """The same kind of tensor with other codes and, where given, another scale."""
+        """A copy of this tensor with other codes and, where given, another scale."""
         return Quantized(
             codes, self.scale if scale is None else scale, self.bits, self.max_abs_code
         )

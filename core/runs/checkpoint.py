@@ -53,10 +53,11 @@ def save(folder: str | Path, step: int, state: Any, metadata: Any = None, *, kee
     """
     if keep < 1:
         raise ValueError(f"`keep` must be at least 1, got {keep}.")
-    leaves = {name: _to_host(leaf) for name, leaf in _flatten(state).items()}
+    on_device = _flatten(state)
+    leaves = {name: _to_host(leaf) for name, leaf in on_device.items()}
     manifest = {
         name: _describe(leaf) | {"crc32": _checksum(leaves[name]), "random_key": _key_kind(leaf)}
-        for name, leaf in _flatten(state).items()
+        for name, leaf in on_device.items()
     }
     content = {"metadata": metadata, "leaves": manifest}
     record = {"content": content, "crc32": _checksum_json(content)}
@@ -112,8 +113,8 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         >>> restore("checkpoints", {"weight": jnp.zeros(2)})
         (3, {'weight': Array([1., 1.], dtype=float32)}, {'note': 'three steps'})
     """
-    found = steps(folder)
-    for step in reversed(found):
+    saved_steps = steps(folder)
+    for step in reversed(saved_steps):
         try:
             leaves, content = _read(folder, step)
         except Exception as error:  # A store can break in as many ways as it has layers.
@@ -125,10 +126,10 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
             continue
         state = _unflatten(template, leaves, content["leaves"], Path(folder) / str(step))
         return step, state, content["metadata"]
-    if found:
+    if saved_steps:
         raise ValueError(
-            f"`folder` holds only damaged checkpoints, of steps {found} in {folder}; restore it "
-            "from a backup, or remove it to start again."
+            f"`folder` holds only damaged checkpoints, of steps {saved_steps} in {folder}; "
+            "restore it from a backup, or remove it to start again."
         )
     return None
 
@@ -144,7 +145,7 @@ def steps(folder: str | Path) -> list[int]:
 def _is_checkpoint(entry: Path) -> bool:
     """Whether `save` wrote it; a folder of the user's may have a number for its name too."""
     is_step = entry.name.isdecimal() and entry.name == str(int(entry.name))
-    return is_step and entry.is_dir() and {each.name for each in entry.iterdir()} <= _PARTS
+    return is_step and entry.is_dir() and {part.name for part in entry.iterdir()} <= _PARTS
 
 
 def _reason(error: Exception) -> str:
@@ -230,6 +231,7 @@ def _flatten(tree: Any) -> dict[str, Any]:
 
 
 def _unflatten(template, leaves, manifest, path):
+    """The stored leaves in the tree of the template; raises if names, shapes or dtypes differ."""
     template = error_feedback.as_stored(template, leaves)
     expected = {name: _describe(leaf) for name, leaf in _flatten(template).items()}
     stored = {
@@ -254,20 +256,22 @@ def _unflatten(template, leaves, manifest, path):
 
 
 def _for_learners(
-    leaves: dict[str, np.ndarray], stored: dict[str, Any], number: int, path: Path
+    leaves: dict[str, np.ndarray], stored: dict[str, Any], num_learners: int, path: Path
 ) -> dict[str, np.ndarray]:
-    """The leaves of a `TrainState` for so many learners; it changes `stored` to their shapes."""
-    if (before := stored["skipped"]["shape"][0]) == number:
+    """Gives each of `num_learners` the mean of the stored ones, and updates `stored` to match."""
+    if (before := stored["skipped"]["shape"][0]) == num_learners:
         return leaves
     if processes.is_first():
-        show(f"{path}: {number} learners begin from the mean of its {before}.", file=sys.stderr)
+        show(
+            f"{path}: {num_learners} learners begin from the mean of its {before}.", file=sys.stderr
+        )
     for entry in stored.values():
-        entry["shape"] = [number, *entry["shape"][1:]]
+        entry["shape"] = [num_learners, *entry["shape"][1:]]
 
     def spread(name: str, x: np.ndarray) -> np.ndarray:
         is_key = stored[name]["dtype"].startswith("key")
-        one = learners.average(jax.random.wrap_key_data(jax.numpy.asarray(x)) if is_key else x)
-        rows = learners.replicate(one, number)
+        mean = learners.average(jax.random.wrap_key_data(jnp.asarray(x)) if is_key else x)
+        rows = learners.replicate(mean, num_learners)
         return np.asarray(jax.random.key_data(rows) if is_key else rows)
 
     return {name: spread(name, x) for name, x in leaves.items()}

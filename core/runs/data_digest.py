@@ -28,18 +28,18 @@ def digest(parts: Mapping[str, Iterable[Any]]) -> Digests:
         >>> digest({"classes": ["negative", "positive"]})["classes"]["number"]
         2
     """
-    found = {}
+    digests = {}
     for name, items in parts.items():
         total, number = hashlib.sha256(), 0
         for item in items:
             total.update(_encode(item) + b"\n")
             number += 1
-        found[name] = {"number": number, "sha256": total.hexdigest()}
-    return found
+        digests[name] = {"number": number, "sha256": total.hexdigest()}
+    return digests
 
 
 def changes(folder: str | Path, found: Digests) -> str:
-    """How data differ from those that the run in a folder began with.
+    """How the digests `found` in the data now differ from those that a run began with.
 
     Returns:
         A list for a message, such as "training texts (362 then, 490 now), classes"; empty if
@@ -49,15 +49,15 @@ def changes(folder: str | Path, found: Digests) -> str:
     kept = json.loads(path.read_text(encoding="utf-8")) if path.exists() else found
     named = []
     for name in {**kept, **found}:
-        then, now = (each.get(name, {"number": 0}) for each in (kept, found))
-        if then != now:
-            counts = f" ({then['number']} then, {now['number']} now)"
-            named.append(name + counts * (then["number"] != now["number"]))
+        old, new = (digests.get(name, {"number": 0}) for digests in (kept, found))
+        if old != new:
+            counts = f" ({old['number']} then, {new['number']} now)"
+            named.append(name + counts * (old["number"] != new["number"]))
     return ", ".join(named)
 
 
 def check(folder: str | Path, found: Digests) -> None:
-    """Refuses data other than those that the run in a folder began with."""
+    """Raises a ValueError unless the digests `found` are those that a run began with."""
     if changed := changes(folder, found):
         raise ValueError(
             f"the data changed since the run in {folder} began: {changed}. Put the data back as "
@@ -76,7 +76,7 @@ def tell(folder: str | Path, found: Digests) -> None:
 
 
 def _encode(item: Any) -> bytes:
-    """Equal for equal items only, whether numbers are those of Python or of numpy."""
+    """An item as bytes that differ for different items; NumPy's scalars count as Python's."""
     if isinstance(item, np.ndarray):
         return f"{item.dtype}{item.shape}".encode() + np.ascontiguousarray(item).tobytes()
     if isinstance(item, tuple):

@@ -111,13 +111,13 @@ class Display:
 
     def _rate(self, step: int) -> float | None:
         """Steps per second since the last mark; None where there were none."""
-        (before, then), compiling = self._mark, self._compiling
+        (marked_step, marked_time), compiling = self._mark, self._compiling
         self._set_mark(step)
-        if step == before:
+        if step == marked_step:
             return None
-        seconds = self._mark[1] - then
+        seconds = self._mark[1] - marked_time
         # Steps that were started before go on while the next program is compiled.
-        return (step - before) / max(seconds - compiling, seconds / 10, 1e-9)
+        return (step - marked_step) / max(seconds - compiling, seconds / 10, 1e-9)
 
     def _set_mark(self, step: int) -> None:
         self._mark, self._compiling = (step, time.monotonic()), 0.0

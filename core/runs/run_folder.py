@@ -101,12 +101,12 @@ def note_revisions(folder: Path, revisions: dict[str, str]) -> None:
 def _read_json(path: Path) -> dict[str, Any]:
     """Loads a JSON object that a run has written."""
     try:
-        found = json.loads(path.read_text(encoding="utf-8"))
+        content = json.loads(path.read_text(encoding="utf-8"))
     except (ValueError, RecursionError):
-        found = None
-    if not isinstance(found, dict):
+        content = None
+    if not isinstance(content, dict):
         raise ValueError(f"{path}: is damaged; restore it from a backup, or train anew.")
-    return found
+    return content
 
 
 def _begin(folder: Path, content: Any, seed: int, data: data_digest.Digests | None) -> None:
@@ -129,8 +129,6 @@ def read_config(folder: str | os.PathLike[str]) -> dict[str, Any]:
 
 def as_json(config: Any) -> Any:
     """A configuration as plain JSON values: dataclasses become objects, tuples become lists."""
-    if dataclasses.is_dataclass(config) and not isinstance(config, type):
-        config = dataclasses.asdict(config)
     return json.loads(json.dumps(config, default=_encode))
 
 
@@ -138,14 +136,14 @@ def versions() -> dict[str, Any]:
     """Versions of Python and of the packages that affect results, platform and devices."""
     import jax
 
-    found = {"python": platform.python_version()}
+    installed = {"python": platform.python_version()}
     for package in PACKAGES:
         try:
-            found[package] = importlib.metadata.version(package)
+            installed[package] = importlib.metadata.version(package)
         except importlib.metadata.PackageNotFoundError:
-            found[package] = "absent"
+            installed[package] = "absent"
     devices = [device.device_kind for device in jax.devices()]
-    return found | {
+    return installed | {
         "platform": platform.platform(),
         "backend": jax.default_backend(),
         "devices": devices,
@@ -154,13 +152,13 @@ def versions() -> dict[str, Any]:
 
 def _check_same_run(folder, config, seed, free_fields):
     stored = _with_new_fields(read_config(folder), config)
-    seed_there = int((folder / "seed").read_text(encoding="utf-8"))
-    stored = _fields(stored) | {"run seed": seed_there}
-    given = _fields(as_json(config)) | {"run seed": seed}
+    stored_seed = int((folder / "seed").read_text(encoding="utf-8"))
+    stored = _fields(stored) | {"run seed": stored_seed}
+    requested = _fields(as_json(config)) | {"run seed": seed}
     different = [
-        f"{name} is {_show(stored, name)} there and {_show(given, name)} here"
-        for name in {**stored, **given}
-        if _show(stored, name) != _show(given, name) and name not in free_fields
+        f"{name} is {_show(stored, name)} there and {_show(requested, name)} here"
+        for name in {**stored, **requested}
+        if _show(stored, name) != _show(requested, name) and name not in free_fields
     ]
     if different:
         raise ValueError(
@@ -172,18 +170,20 @@ def _check_same_run(folder, config, seed, free_fields):
 def _with_new_fields(stored: Any, config: Any) -> Any:
     """A stored configuration with the defaults of fields that its dataclasses gained since."""
     if isinstance(stored, dict) and isinstance(config, dict):
-        return {name: _with_new_fields(each, config.get(name)) for name, each in stored.items()}
+        return {name: _with_new_fields(value, config.get(name)) for name, value in stored.items()}
     if not isinstance(stored, dict) or not dataclasses.is_dataclass(config):
         return stored
-    found = dict(stored)
+    completed = dict(stored)
     for field in dataclasses.fields(config):
         if field.name in stored:
-            found[field.name] = _with_new_fields(stored[field.name], getattr(config, field.name))
+            completed[field.name] = _with_new_fields(
+                stored[field.name], getattr(config, field.name)
+            )
         elif field.default_factory is not dataclasses.MISSING:
-            found[field.name] = as_json(field.default_factory())
+            completed[field.name] = as_json(field.default_factory())
         elif field.default is not dataclasses.MISSING:
-            found[field.name] = as_json(field.default)
-    return found
+            completed[field.name] = as_json(field.default)
+    return completed
 
 
 def _show(fields: dict[str, Any], name: str) -> str:
@@ -192,9 +192,11 @@ def _show(fields: dict[str, Any], name: str) -> str:
 
 def _warn_of_other_versions(folder: Path) -> None:
     stored = _read_json(folder / "versions.json")
-    now = versions()
+    current = versions()
     different = [
-        f"{name} {stored.get(name)} -> {now[name]}" for name in now if stored.get(name) != now[name]
+        f"{name} {stored.get(name)} -> {current[name]}"
+        for name in current
+        if stored.get(name) != current[name]
     ]
     if different:
         warnings.warn(
@@ -215,7 +217,7 @@ def _fields(content: Any, prefix: str = "") -> dict[str, Any]:
 
 
 def _encode(value: Any) -> Any:
-    """What `json` cannot express by itself."""
+    """Converts what `json` cannot write by itself: dataclasses, paths and NumPy's scalars."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
     if isinstance(value, os.PathLike):

@@ -28,10 +28,10 @@ def check(folder: Path, kept: Start, given: Start, result: Start) -> None:
         folder: the run folder.
         kept: the stored fingerprint; arguments that it lacks are not compared.
         given: the fingerprint of this call.
-        result: that of the run's result, which is also accepted as the initial state.
+        result: the fingerprint of the run's result, which is also accepted as the initial state.
     """
     for name in kept.keys() & given.keys():
-        known = (each[name] for each in (kept, result) if name in each)
+        known = (fingerprint[name] for fingerprint in (kept, result) if name in fingerprint)
         if not any(_agree(numbers, given[name]) for numbers in known):
             raise ValueError(
                 f"`{name}` must be as in the run in {folder}, which is finished and would be "
@@ -39,17 +39,17 @@ def check(folder: Path, kept: Start, given: Start, result: Start) -> None:
             )
 
 
-def _agree(then: list[float], now: list[float]) -> bool:
-    return len(then) == len(now) and np.allclose(then, now, 1e-3, 1e-6, equal_nan=True)
+def _agree(stored: list[float], current: list[float]) -> bool:
+    return len(stored) == len(current) and np.allclose(stored, current, 1e-3, 1e-6, equal_nan=True)
 
 
 def _sample(tree: Any) -> list[float]:
-    found = []
+    numbers = []
     for leaf in jax.tree.leaves(tree):
         if jnp.issubdtype(jnp.result_type(leaf), jax.dtypes.prng_key):
             leaf = jax.random.key_data(leaf)
         values = np.asarray(processes.local(leaf))
         if values.size and values.dtype.kind not in "OSUc":
             values = values.astype(np.float64)
-            found += [float(values.mean()), float(values.flat[values.size // 2])]
-    return found
+            numbers += [float(values.mean()), float(values.flat[values.size // 2])]
+    return numbers

@@ -10,7 +10,7 @@ from ..guards.texts import show
 
 
 class Watchdog:
-    """A context in which `reset` must be called every so many seconds; None asks nothing."""
+    """A context that ends the process after `seconds` without a `reset`; None sets no limit."""
 
     def __init__(self, seconds: float | None):
         self._seconds, self._left = seconds, threading.Event()

@@ -105,7 +105,7 @@ class Steps:
         self._steps = np.zeros(num_learners, np.int64)  # updates of each learner
         self._mark = (0, 0.0)  # updates and seconds at the last log line
         self._time = 0.0  # of the last update
-        self._found: Run | None = None  # the snapshot of this step
+        self._snapshot: Run | None = None  # the snapshot of this step
         self._distance: float | None = None  # consensus distance of a snapshot, not logged yet
         self._num_failures: dict[int, int] = {}
 
@@ -116,7 +116,7 @@ class Steps:
             self._steps += np.asarray(state.steps)
             self._mark = (int(self._steps.sum()), 0.0)
             self._runtime.start(state)
-        self._found = None
+        self._snapshot = None
         self._queue += self._runtime.advance(number * self._num_learners)
         self._report_failures(self._runtime.failures())
         wanted = max(number * self._num_learners - int(self._steps.sum()), 0)
@@ -133,33 +133,33 @@ class Steps:
         """
         if self._first is None:
             return state
-        if self._found is None:
-            self._found = self._runtime.snapshot()
-            self._distance = float(_consensus_distance(self._found.state.params))
-            _store(self._folder / f"{self._first - 1:06d}.npz", self._found.trace)
-        return self._found.state._replace(snapshots=None)
+        if self._snapshot is None:
+            self._snapshot = self._runtime.snapshot()
+            self._distance = float(_consensus_distance(self._snapshot.state.params))
+            _store(self._folder / f"{self._first - 1:06d}.npz", self._snapshot.trace)
+        return self._snapshot.state._replace(snapshots=None)
 
     def totals(self) -> Mapping[str, float]:
         """Updates, their speed since the last call, and the consensus distance of a snapshot."""
         total = int(self._steps.sum())
-        before, then = self._mark
-        found = {f"updates/{i}": float(step) for i, step in enumerate(self._steps)}
-        found["updates"] = float(total)
-        if self._time > then:
-            found["updates_per_second"] = (total - before) / (self._time - then)
+        marked_total, marked_time = self._mark
+        metrics = {f"updates/{i}": float(step) for i, step in enumerate(self._steps)}
+        metrics["updates"] = float(total)
+        if self._time > marked_time:
+            metrics["updates_per_second"] = (total - marked_total) / (self._time - marked_time)
         self._mark = (total, self._time)
         if self._distance is not None:
-            found["consensus_distance"], self._distance = self._distance, None
-        return found
+            metrics["consensus_distance"], self._distance = self._distance, None
+        return metrics
 
     def _report_failures(self, failures: Mapping[int, list[Exception]]) -> None:
-        for i, found in failures.items():
-            for failure in found[self._num_failures.get(i, 0) :]:
+        for i, errors in failures.items():
+            for failure in errors[self._num_failures.get(i, 0) :]:
                 cause = getattr(failure, "cause", None) or failure  # what Ray wraps
                 reason = str(cause).strip().splitlines() or [type(cause).__name__]
                 line = f"learner {i} died ({reason[0]:.200}); the others go on."
                 show(line, file=sys.stderr)
-            self._num_failures[i] = len(found)
+            self._num_failures[i] = len(errors)
 
 
 def _means(updates: list[Update]) -> dict[str, float]:

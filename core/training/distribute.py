@@ -56,11 +56,11 @@ def learner_optimizer(
         ...     lambda rate: optax.adam(rate()), lambda factor=1.0: optax.constant_schedule(1e-3),
         ...     LearnersConfig(), CompressionConfig(), num_steps=100)
     """
-    kept = [moving_average(average)] if average else []
+    averaging = [moving_average(average)] if average else []
     if learners.asynchronous:
         pace = asynchronous.scale_by_progress(rate(), learners.number)
-        one = rule(lambda factor=1.0: factor)
-        return asynchronous.guard(optax.chain(one, pace, *kept))
+        unit_rate_rule = rule(lambda factor=1.0: factor)
+        return asynchronous.guard(optax.chain(unit_rate_rule, pace, *averaging))
     chain = distribute(
         optax.with_extra_args_support(rule(rate)),
         learners,
@@ -68,7 +68,7 @@ def learner_optimizer(
         num_steps=num_steps,
         axis_name=axis_name,
     )
-    return optax.chain(chain, *kept) if kept else chain
+    return optax.chain(chain, *averaging) if averaging else chain
 
 
 def distribute(

@@ -30,7 +30,7 @@ PATIENCE = 600.0  # s: a restarted learner compiles while others compute
 
 
 class Engine(NamedTuple):
-    """Arguments of `training.fit`; see there."""
+    """The arguments of `training.fit` that depend on how the learners run."""
 
     step: Callable[[Any, Any], tuple[Any, dict[str, Any]]]
     state: Any  # before the first step, with `params` [num_learners, ...]

@@ -53,9 +53,11 @@ def hamming_distance(
 
     def count_missed(x):
         mean = jax.lax.pmean(x, axis_name)
-        own, best = (selection.locate(selection.choose(y, rate), x.size, rate) for y in (x, mean))
+        chosen, best = (
+            selection.locate(selection.choose(y, rate), x.size, rate) for y in (x, mean)
+        )
         mask = jnp.zeros(x.size, bool).at[best].set(True)
-        return jnp.sum(~mask[own]), len(own)
+        return jnp.sum(~mask[chosen]), len(chosen)
 
     counts = [count_missed(x) for x in jax.tree.leaves(arrays)]
     missed = jnp.where(leads, sum(missed for missed, _ in counts), 0)
@@ -73,8 +75,8 @@ def residual_cosine(residual: Any, axis_name: str = "learner") -> jax.Array:
     # |sum of unit vectors|^2 holds all cosines, those of learners with themselves included.
     units = optax.tree.scale(1.0 / norm, residual)
     total = optax.tree.norm(jax.lax.psum(units, axis_name), squared=True)
-    own = jax.lax.psum(optax.tree.norm(units, squared=True), axis_name)
-    return (total - own) / (n * (n - 1))
+    self_cosines = jax.lax.psum(optax.tree.norm(units, squared=True), axis_name)
+    return (total - self_cosines) / (n * (n - 1))
 
 
 def diagnose(

@@ -39,7 +39,7 @@ Gradient = Callable[[Any], Any]  # params -> their gradient, both pytrees of one
 
 
 class Noise(NamedTuple):
-    """Squared norms of one step's noise, orthogonal to the reference gradient; see the module."""
+    """Squared norms of one step's noise, its part orthogonal to the reference gradient."""
 
     total: jax.Array  # [] float: ||eta||^2 of the step that was taken
     minibatch: jax.Array  # [] float: ||eta||^2 of the same minibatches at the mean weights

@@ -110,14 +110,14 @@ def fit(
     if validate_every is not None:
         _check_positive(validate_every=validate_every)
     folder = Path(run_folder)
-    given = None
+    fingerprint = None
     if check_start:
         rates = [schedule(num_steps * part // 4) for part in range(4)] if schedule else []
-        given = run_start.describe(state=state, schedule=rates)
-    state, memory = _resume(folder, state, batches, num_steps, given)
+        fingerprint = run_start.describe(state=state, schedule=rates)
+    state, memory = _resume(folder, state, batches, num_steps, fingerprint)
     start = memory.step
     window = metrics.Window(memory.window)
-    signal = 0  # that asks to stop
+    signal = 0  # the number of a signal that asks to stop
 
     def store():
         saved = dataclasses.replace(memory, window=window.values, data=_position(batches))
@@ -133,8 +133,8 @@ def fit(
         Watchdog(patience if processes.are_several() else None) as watchdog,
     ):
         for number in range(start + 1, num_steps + 1):
-            if number == 1 and given is not None:
-                memory.start, memory.origin = given, _position(batches)
+            if number == 1 and fingerprint is not None:
+                memory.start, memory.origin = fingerprint, _position(batches)
             batch = _next(batches, number, num_steps)
             if number == 1 and memory.start and memory.origin is not None:
                 memory.start |= run_start.describe(batches=batch)
@@ -201,15 +201,20 @@ class _Memory:
 
 
 def _resume(
-    folder: Path, state: State, batches: Any, num_steps: int, given: run_start.Start | None
+    folder: Path, state: State, batches: Any, num_steps: int, fingerprint: run_start.Start | None
 ) -> tuple[State, _Memory]:
-    found = checkpoint.restore(folder / "checkpoints", state)
-    if found is None:
+    """The state and the loop's memory from the newest checkpoint, else fresh ones.
+
+    It moves `batches` to the stored position. A finished run must match the `fingerprint` of the
+    call, unless that is None.
+    """
+    restored = checkpoint.restore(folder / "checkpoints", state)
+    if restored is None:
         # The first step may donate its argument; the caller's arrays must survive that.
         return jax.tree.map(jnp.copy, state), _Memory()
-    _, state, metadata = found
+    _, state, metadata = restored
     memory = _Memory(**metadata)
-    if memory.step >= num_steps and given is not None:
+    if memory.step >= num_steps and fingerprint is not None:
         if memory.step > num_steps:
             raise ValueError(
                 f"`num_steps` must be at least the {memory.step} steps of the run in {folder}, got "
@@ -217,10 +222,10 @@ def _resume(
             )
         if memory.origin is not None and hasattr(batches, "set_state"):
             batches.set_state(_decode_position(memory.origin))
-            given |= run_start.describe(batches=_next(batches, 1, num_steps))
-        run_start.check(folder, memory.start or {}, given, run_start.describe(state=state))
-    elif given is not None:  # what the last call asks for is what the run will be
-        memory.start = (memory.start or {}) | given
+            fingerprint |= run_start.describe(batches=_next(batches, 1, num_steps))
+        run_start.check(folder, memory.start or {}, fingerprint, run_start.describe(state=state))
+    elif fingerprint is not None:  # what the last call asks for is what the run will be
+        memory.start = (memory.start or {}) | fingerprint
     if memory.data is not None:
         if not hasattr(batches, "set_state"):
             raise ValueError(

@@ -39,7 +39,7 @@ class Trained(NamedTuple):
 
     model: Model  # the best one in validation, or the last
     state: Any  # of all learners after the last step
-    seconds: float  # that training took since this start
+    seconds: float  # of training in this call, without earlier starts of the run
 
 
 def as_begun(config: Any, folder: str | Path) -> Any:
@@ -185,8 +185,8 @@ def train(
 
 def mean_model(state: Any) -> Model:
     """The mean over the learners of a state; all processes must call it."""
-    found = averaged_params(state.opt_state, state.params), getattr(state, "statistics", ())
-    return Model(*learners.average(found))
+    per_learner = averaged_params(state.opt_state, state.params), getattr(state, "statistics", ())
+    return Model(*learners.average(per_learner))
 
 
 def write_once(write: Callable[[], Any]) -> None:
@@ -208,11 +208,11 @@ def write_result(path: Path, facts: dict[str, Any], seconds: float | None = None
     """
 
     def write() -> None:
-        known = seconds
-        if known is None and path.exists():
-            known = json.loads(path.read_text(encoding="utf-8")).get("training_seconds")
-        found = facts if known is None else facts | {"training_seconds": known}
-        whole_file.write_text(path, json.dumps(found, indent=2) + "\n")
+        duration = seconds
+        if duration is None and path.exists():
+            duration = json.loads(path.read_text(encoding="utf-8")).get("training_seconds")
+        content = facts if duration is None else facts | {"training_seconds": duration}
+        whole_file.write_text(path, json.dumps(content, indent=2) + "\n")
 
     write_once(write)
 
@@ -235,8 +235,8 @@ def _described(config: Any) -> Any:
 
 def _free(config: RunConfig, folder: str | Path) -> list[str]:
     """The options that may change when a run is resumed."""
-    own = ["elastic", "patience", *(["number"] if config.learners.elastic else [])]
-    return _unsaid(folder) + [f"learners.{name}" for name in own]
+    names = ["elastic", "patience", *(["number"] if config.learners.elastic else [])]
+    return _unsaid(folder) + [f"learners.{name}" for name in names]
 
 
 def _unsaid(folder: str | Path) -> list[str]:

@@ -196,8 +196,10 @@ def train_step(
         )
         statistics = state.statistics
         if statistics_decay is not None:
-            details, found = details
-            statistics = optax.tree.update_moment(found, statistics, statistics_decay, order=1)
+            details, batch_statistics = details
+            statistics = optax.tree.update_moment(
+                batch_statistics, statistics, statistics_decay, order=1
+            )
         grad_norm = optax.tree.norm(gradients)
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
         if shared is not None:

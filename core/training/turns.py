@@ -15,7 +15,7 @@ from .step import Loss
 
 
 def in_turns(loss: Loss) -> Loss:
-    """The same loss, whose gradient becomes a loop under ``vmap``.
+    """Wraps a loss so that under ``vmap`` the learners compute their gradients one by one.
 
     Args:
         loss: ``loss(params, batch, key) -> (scalar, details)``, without collectives.
@@ -23,12 +23,12 @@ def in_turns(loss: Loss) -> Loss:
     Returns:
         A loss of which only the scalar has a gradient, and only by `params`.
     """
-    of_one = jax.value_and_grad(loss, has_aux=True)
-    gradient = jax.custom_jvp(sequential_vmap(of_one))
+    value_and_gradient = jax.value_and_grad(loss, has_aux=True)
+    gradient = jax.custom_jvp(sequential_vmap(value_and_gradient))
 
     @sequential_vmap
     def along(direction: Any, params: Any, *data: Any) -> Any:
-        return jax.jvp(lambda params: of_one(params, *data), (params,), (direction,))
+        return jax.jvp(lambda params: value_and_gradient(params, *data), (params,), (direction,))
 
     # For curvature: JAX's own rule fails where learners share weights and differ in direction.
     gradient.defjvp(lambda primals, tangents: along(tangents[0], *primals))

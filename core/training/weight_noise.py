@@ -64,8 +64,10 @@ def filter_direction(key: jax.Array, params: Any) -> Any:
         if x.ndim < 2:
             return jnp.zeros_like(x)
         axes = tuple(range(x.ndim - 1))
-        length, own = (jnp.sqrt(jnp.sum(y * y, axis=axes, keepdims=True)) for y in (x, d))
-        return d * (length / own)
+        weight_norm, noise_norm = (
+            jnp.sqrt(jnp.sum(y * y, axis=axes, keepdims=True)) for y in (x, d)
+        )
+        return d * (weight_norm / noise_norm)
 
     return jax.tree.map(scale, params, noise)
 

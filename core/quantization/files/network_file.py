@@ -20,7 +20,7 @@ from ..tensor import pack
 from . import packing, weight_file
 
 FORMAT = weight_file.FORMAT
-CLIPS = "[clips]"  # where files of the first format have them
+CLIPS = "[clips]"  # the key of the clips in files of the first format
 _FIRST = "gossamer-quantized-network-1"
 
 
@@ -30,7 +30,7 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
     Args:
         path: the file.
         params: packed weights, and other parameters.
-        clips: as `apply` takes them. Those of group-quantized weights are omitted: their codes do
+        clips: as `apply` takes them. Clips of weights in groups are omitted: their codes do
             not need them, and they would add a bit per weight.
 
     Example:
@@ -46,7 +46,7 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
         for name, leaf in leaves.items()
         if is_stored(leaf) and leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
     }
-    kept = {name: found for name, found in clips.items() if name not in grouped}
+    kept = {name: site_clips for name, site_clips in clips.items() if name not in grouped}
     weight_file.write(path, weight_file.Contents(leaves, kept, {}))
 
 
@@ -78,8 +78,11 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
 
 
 def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str, Any], Clips]:
-    found = tree.pop(CLIPS, {})
-    clips = {site: found.get(str(n), {}) for n, site in enumerate(json.loads(header["sites"]))}
+    """The leaves and clips of a file in the first format, which numbers its sites."""
+    numbered_clips = tree.pop(CLIPS, {})
+    clips = {
+        site: numbered_clips.get(str(n), {}) for n, site in enumerate(json.loads(header["sites"]))
+    }
     leaves = dict(named_leaves(tree, is_leaf=lambda leaf: not isinstance(leaf, dict)))
     for name, kept in json.loads(header["stored"]).items():
         leaves[name] = Stored(pack(leaves[name]), tuple(kept["shape"]), jnp.dtype(kept["dtype"]))
@@ -88,17 +91,17 @@ def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str
 
 def _place(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
     """The leaves of a file in the tree of their parameters."""
-    there = {name: leaf.shape for name, leaf in leaves.items()}
-    asked = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in named_leaves(like)}
-    if there != asked:
-        differing = sorted({name for name, _ in there.items() ^ asked.items()})
+    stored_shapes = {name: leaf.shape for name, leaf in leaves.items()}
+    wanted_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in named_leaves(like)}
+    if stored_shapes != wanted_shapes:
+        differing = sorted({name for name, _ in stored_shapes.items() ^ wanted_shapes.items()})
         raise ValueError(
             f"{os.fspath(path)}: of another network than `like`, which differs in "
             f"{', '.join(differing)[:200]}."
         )
 
     def place(key: Any, leaf: Any) -> Any:
-        found = leaves[join(key)]
-        return found if is_stored(found) else jnp.asarray(found, jnp.result_type(leaf))
+        stored = leaves[join(key)]
+        return stored if is_stored(stored) else jnp.asarray(stored, jnp.result_type(leaf))
 
     return jax.tree.map_with_path(place, like)

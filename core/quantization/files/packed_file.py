@@ -92,7 +92,7 @@ class Coded(NamedTuple):
 
 def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
     """Tensors by name: `Coded` for those that `table` lists, float32 for the others."""
-    found: dict[str, np.ndarray | Coded] = {
+    decoded: dict[str, np.ndarray | Coded] = {
         name: tensor.astype(np.float32)
         for name, tensor in tensors.items()
         if name.removesuffix(".codes").removesuffix(".scale") not in table
@@ -101,10 +101,10 @@ def decode(tensors: Tensors, table: Table) -> dict[str, np.ndarray | Coded]:
         codes = unpack(tensors[f"{name}.codes"], fields["width"], tuple(fields["shape"]))
         scale = tensors[f"{name}.scale"]
         pairs = zip(reversed(codes.shape), reversed(scale.shape), strict=False)
-        if scale.ndim > codes.ndim or any(not some or size % some for size, some in pairs):
+        if scale.ndim > codes.ndim or any(not scales or size % scales for size, scales in pairs):
             raise ValueError(f"{name} has the shape {codes.shape}, and its scale {scale.shape}")
-        found[name] = Coded(codes, scale, fields["width"])
-    return found
+        decoded[name] = Coded(codes, scale, fields["width"])
+    return decoded
 
 
 def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
@@ -151,10 +151,13 @@ def checksum(header: Mapping[str, str], tensors: Tensors) -> str:
 def check_shapes(
     found: Mapping[str, tuple[int, ...]], expected: Iterable[tuple[str, tuple[int, ...]]]
 ) -> None:
-    """Refuses arrays other than those that a header implies; `expected` may be unbounded."""
+    """Raises unless the shapes `found` in a file are the `expected` ones, name by name.
+
+    `expected` is read lazily, since a damaged header may imply any number of arrays.
+    """
     left = dict(found)
     for name, shape in expected:
-        if (there := left.pop(name)) != shape:
-            raise ValueError(f"{name} has the shape {there}, by the header {shape}")
+        if (actual := left.pop(name)) != shape:
+            raise ValueError(f"{name} has the shape {actual}, by the header {shape}")
     if left:
         raise ValueError(f"the header has no place for {min(left)}")

@@ -97,10 +97,11 @@ def leaves_by_name(tree: Any) -> dict[str, Any]:
 
 def check_like(tree: Any, like: Any) -> None:
     """Refuses a tree whose names or shapes are not those of another one."""
-    found, expected = (
-        {n: tuple(x.shape) for n, x in leaves_by_name(t).items()} for t in (tree, like)
+    actual, expected = (
+        {name: tuple(x.shape) for name, x in leaves_by_name(source).items()}
+        for source in (tree, like)
     )
-    packed_file.check_shapes(found, expected.items())
+    packed_file.check_shapes(actual, expected.items())
 
 
 def check_layers(tree: Any, layers: int) -> None:

@@ -112,6 +112,6 @@ def test_devices_send_three_arrays_and_only_their_mean_gradient_matters():
 
 
 def test_a_compressor_in_a_chain_names_the_transform_to_use():
-    optimizer = optax.chain(power_sgd(100), optax.sgd(0.1))  # pyright: ignore[reportArgumentType]
+    optimizer = optax.chain(power_sgd(100), optax.sgd(0.1))
     with pytest.raises(TypeError, match=r"is a seed.*error_feedback\(power_sgd\(\), 100\)"):
         optimizer.init({"kernel": jnp.zeros((100, 100))})
