@@ -23,16 +23,18 @@ FILMS = ("upper hBN", "lower hBN", "oxide")
 _UNKNOWN = np.arange(5.0, 160.0, 10.0)  # nm of hBN to try: a period of the interference
 _POLARIZABILITY = (10.0, 5.0)  # chi and its spread, nm: (eps - 1) d for eps = 16, d = 0.65 nm
 _RADIATIVE = (0.4, 0.8, 1.6)  # half widths of 1s to try, meV
-_SHARE = (1.0, 0.1)
+_SHARE = (1.0, 0.1)  # c, the share of the light that falls on the flake, and its spread
 _DRIFT = 0.05  # spread of each term of the background
 _PUPIL = (0.3, 0.3)  # the squared aperture of an unknown objective, and its spread
-_PUPILS = (0.05, 0.3, 0.6)  # to try
+_PUPILS = (0.05, 0.3, 0.6)  # squared apertures from which the fit starts
 _TERMS = _search.BACKGROUND + 1
-_HELD = 6 + _TERMS  # thicknesses, pupil, chi, c, background; then variance and lines
+# The number of parameters that have a prior: three thicknesses, the pupil, chi, c and the terms of
+# the background.  The Gaussian's variance follows, then position, width and Gamma of each line.
+_HELD = 6 + _TERMS
 
 
 class _Model:
-    """The contrast and its slopes, for parameters in the order of `_HELD`."""
+    """The contrast of a stack and its derivatives, for parameters in the order of `_HELD`."""
 
     def __init__(self, energy: np.ndarray, stack: _stack.Stack):
         self.energy, self.smooth = energy, _search.polynomials(energy)
@@ -40,7 +42,7 @@ class _Model:
         self.beside = np.array([0, 0, 1]) if stack.bare_reference else np.ones(3)
 
     def build(self, optics: np.ndarray) -> tuple[_stack.Mirror, np.ndarray]:
-        """The mirror and R0, of three thicknesses and the pupil."""
+        """The stack's mirror and the reference R0; `optics` is three thicknesses and the pupil."""
         films, pupil = optics[:3], optics[3]
         mirror = beside = _stack.build_mirror(self.energy, films, self.substrate, pupil)
         if not self.beside.all():
@@ -57,7 +59,10 @@ class _Model:
         (mirror, reference), step = self.build(optics), 1e-6
         contrast = mirror.reflect(sheet) / reference - 1
         response = share * mirror.respond(sheet) / reference
-        moved = [x.reflect(sheet) / r - 1 for x, r in map(self.build, optics + step * np.eye(4))]
+        moved = [
+            stack.reflect(sheet) / r0 - 1
+            for stack, r0 in map(self.build, optics + step * np.eye(4))
+        ]
         lines = np.stack([-first * strengths, 1j * first * strengths, kernel], axis=-1)
         lines = np.column_stack([second @ strengths / 2, lines.reshape(len(sheet), -1)])
         slopes = np.column_stack(
@@ -86,37 +91,39 @@ def fit_contrast(
         measured: the contrast, ``[num]``.
         stack: what it was measured on.
         free: its fit by lines of free shape, which gives the noise and the first lines.
-        hints: see `add_lines`.
+        hints: photon energies in meV at which a line is fitted, however little it explains.
 
     Returns:
         A fit whose first values are the thicknesses of `FILMS` in nm and the squared aperture, and
         whose strengths are radiative half widths in meV.
     """
     model, (low, high) = _Model(energy, stack), _search.limits(energy)
-    known, spread = _hold(stack)
-    # Where noise is low, a misfit outweighs what is known; so far, but no further.
+    known, spread = _priors(stack)
+    # Where noise is low, a misfit outweighs the priors: bounds keep it within three spreads.
     lowest = np.r_[np.maximum(known - 3 * spread, 0.0)[:5], 0.2, [-np.inf] * _TERMS]
     highest = np.r_[(known + 3 * spread)[:6], [np.inf] * _TERMS]
     highest[3] = min(highest[3], _stack.WIDEST**2)
     linearize = remember_last(model.linearize)
     misfit = free.computed - measured
-    noise = np.sqrt(np.mean(misfit**2) * _search.common(misfit))
+    noise = np.sqrt(np.mean(misfit**2) * _search.correlation_length(misfit))
 
     def refine(guess: np.ndarray, steps: int = 40) -> Trial:
-        number = (len(guess) - _HELD) // 3
-        least = np.r_[lowest, low[0], [*low[1:], 0.0] * number]
-        most = np.r_[highest, high[0], [*high[1:], np.inf] * number]
-        holds = np.eye(_HELD, len(guess)) / spread[:, None]
-        found = least_squares(
-            lambda x: np.append((linearize(x)[0] - measured) / noise, holds @ x - known / spread),
+        num_lines = (len(guess) - _HELD) // 3
+        least = np.r_[lowest, low[0], [*low[1:], 0.0] * num_lines]
+        most = np.r_[highest, high[0], [*high[1:], np.inf] * num_lines]
+        prior_rows = np.eye(_HELD, len(guess)) / spread[:, None]
+        solution = least_squares(
+            lambda x: np.append(
+                (linearize(x)[0] - measured) / noise, prior_rows @ x - known / spread
+            ),
             np.clip(guess, least + 1e-9, most - 1e-9),
-            jac=lambda x: np.vstack([linearize(x)[1] / noise, holds]),  # pyright: ignore[reportArgumentType]
+            jac=lambda x: np.vstack([linearize(x)[1] / noise, prior_rows]),  # pyright: ignore[reportArgumentType]
             bounds=(least, most),
-            x_scale=np.r_[np.minimum(spread, 5.0), 4 * low[0], [low[2], low[2], 0.1] * number],
+            x_scale=np.r_[np.minimum(spread, 5.0), 4 * low[0], [low[2], low[2], 0.1] * num_lines],
             ftol=1e-5,
             max_nfev=steps,
         )
-        return _describe(model, found.x, measured, holds)
+        return _describe(model, solution.x, measured, prior_rows)
 
     def add(fewer: Trial, position: float, width: float) -> Trial:
         shape = (fewer.responses[0] / (energy - position + 1j * width)).real
@@ -124,22 +131,25 @@ def fit_contrast(
         return refine(np.append(fewer.values, [position, width, strength]))
 
     starts = _first_guesses(energy, measured, stack, free)
-    first = min((refine(each, 20) for each in starts), key=_search.noise)
+    first = min((refine(start, 20) for start in starts), key=_search.noise)
     return _search.add_lines(energy, refine(first.values), add, hints)
 
 
-def is_strained(found: Trial, stack: _stack.Stack) -> bool:
-    """Whether a fit has moved a thickness as far as it may."""
-    known, spread = _hold(stack)
-    return bool(np.any(np.abs(found.values[:3] - known[:3]) > 2.9 * spread[:3] + 0.01))
+def is_strained(trial: Trial, stack: _stack.Stack) -> bool:
+    """Whether a fit has pushed a thickness to its bound, three spreads from the given value."""
+    known, spread = _priors(stack)
+    return bool(np.any(np.abs(trial.values[:3] - known[:3]) > 2.9 * spread[:3] + 0.01))
 
 
-def _hold(stack: _stack.Stack) -> np.ndarray:
-    """What is known of the parameters before the lines, and how well: ``[2, _HELD]``."""
+def _priors(stack: _stack.Stack) -> np.ndarray:
+    """Means and spreads of the parameters that precede the lines, ``[2, _HELD]``."""
     given = (stack.top_hbn, stack.bottom_hbn, stack.oxide)
+    # In nm: an unknown film is nearly free, a given one known to 5% + 1 nm, an absent one stays 0.
     films = [
-        (40.0, 100.0) if each is None else (each, 0.05 * each + (1.0 if each else 1e-3))
-        for each in given
+        (40.0, 100.0)
+        if thickness is None
+        else (thickness, 0.05 * thickness + (1.0 if thickness else 1e-3))
+        for thickness in given
     ]
     # Light seldom fills a pupil evenly.
     pupil = _PUPIL if stack.aperture is None else (stack.aperture**2, stack.aperture**2 / 5 + 1e-5)
@@ -149,37 +159,43 @@ def _hold(stack: _stack.Stack) -> np.ndarray:
 def _first_guesses(
     energy: np.ndarray, measured: np.ndarray, stack: _stack.Stack, free: Trial
 ) -> list[np.ndarray]:
-    """Parameters with the sharpest lines, for the thicknesses that suit each pupil best."""
-    model, known = _Model(energy, stack), _hold(stack)[0]
-    line, *rest = sorted(free.lines, key=lambda each: -each.height / each.breadth)
-    # The phases of two lines tell stacks apart that explain one of them alike.
-    others = [each for each in rest[:1] if each.breadth < 3 * line.breadth]
+    """Starts for the fit: the sharpest lines, with the four best thicknesses for each pupil."""
+    model, known = _Model(energy, stack), _priors(stack)[0]
+    line, *rest = sorted(free.lines, key=lambda line: -line.height / line.breadth)
+    # The phases of two lines tell stacks apart that explain a single line equally well.
+    others = [second for second in rest[:1] if second.breadth < 3 * line.breadth]
     variance, width = 4 * _search.limits(energy)[0][0], 0.7 * line.breadth
     inert = -2j * np.pi * energy / _stack.PLANCK * _POLARIZABILITY[0]
     sheets = inert + np.outer(_RADIATIVE, 2j / (energy - line.energy + 1j * width))
 
     def attempt(*optics: float) -> tuple[float, list[float]]:
+        """The misfit of three thicknesses and a pupil, and the parameters that go with them."""
         mirror, reference = model.build(np.array(optics))
         misfits = [float(np.var(mirror.reflect(sheet) / reference - measured)) for sheet in sheets]
         scale = _RADIATIVE[np.argmin(misfits)] / line.strength
-        rows = [(x.energy, 0.7 * x.breadth, scale * x.strength) for x in (line, *others)]
+        rows = [
+            (seen.energy, 0.7 * seen.breadth, scale * seen.strength) for seen in (line, *others)
+        ]
         return min(misfits), [*optics, *known[4:], variance, *np.ravel(rows)]
 
     given = (stack.top_hbn, stack.bottom_hbn, stack.oxide)
-    films = [*itertools.product(*(_UNKNOWN if each is None else [each] for each in given))]
+    films = [*itertools.product(*(_UNKNOWN if film is None else [film] for film in given))]
     return [
         np.array(values)
         for pupil in (_PUPILS if stack.aperture is None else [known[3]])
-        for _, values in sorted(attempt(*each, pupil) for each in films)[:4]
+        for _, values in sorted(attempt(*thicknesses, pupil) for thicknesses in films)[:4]
     ]
 
 
-def _describe(model: _Model, values: np.ndarray, measured: np.ndarray, holds: np.ndarray) -> Trial:
+def _describe(
+    model: _Model, values: np.ndarray, measured: np.ndarray, prior_rows: np.ndarray
+) -> Trial:
+    """The fit for given parameters, with the errors, heights and widths of its lines."""
     computed, slopes, response = model.linearize(values)
     residuals = computed - measured
     freedom = max(len(measured) - len(values), 1)
-    noise = np.sqrt(np.sum(residuals**2) / freedom * _search.common(residuals))
-    errors = _search.deviations(np.vstack([slopes / noise, holds]))[_HELD + 1 :: 3]
+    noise = np.sqrt(np.sum(residuals**2) / freedom * _search.correlation_length(residuals))
+    errors = _search.deviations(np.vstack([slopes / noise, prior_rows]))[_HELD + 1 :: 3]
     positions, widths, strengths = values[_HELD + 1 :].reshape(-1, 3).T
     # Aperture, share and thicknesses stand in for each other, and leave the radiative shift open.
     errors = np.hypot(errors, _SHARE[1] * strengths)

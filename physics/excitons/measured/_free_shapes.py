@@ -20,6 +20,8 @@ from ..fitting import remember_last
 from . import _search
 from ._search import Resonance, Trial
 
+FEWEST_POINTS = 20  # that a spectrum must have to be fitted
+
 
 class _Shapes(NamedTuple):
     """The linear part of the fit for given positions and widths."""
@@ -45,9 +47,9 @@ def fit_shapes(
         energy: meV, ``[num]``, ascending.
         values: the spectrum, ``[num]``, in any unit.
         dispersive: whether lines may be asymmetric or dips.
-        weights: ``[num]``, proportional to one over the noise; by default alike.
-        degree: of the background.
-        hints: see `add_lines`.
+        weights: ``[num]``, proportional to one over the noise; by default all equal.
+        degree: of the polynomial that is the background.
+        hints: photon energies in meV at which a line is fitted, however little it explains.
     """
     check_spectrum(energy, values)
     weights = np.ones(len(energy)) if weights is None else weights
@@ -60,41 +62,44 @@ def fit_shapes(
     damping = 10 * np.median(np.abs(np.diff(weights * values))) if dispersive else None
 
     @remember_last
-    def project(found: np.ndarray) -> _Shapes:
-        return _project(found, energy, values, weights, smooth, damping)
+    def project(nonlinear: np.ndarray) -> _Shapes:
+        return _project(nonlinear, energy, values, weights, smooth, damping)
 
-    def describe(found: np.ndarray) -> Trial:
-        shapes = project(found)
+    def describe(nonlinear: np.ndarray) -> Trial:
+        """The fit for given nonlinear parameters: the variance, then position and width by line."""
+        shapes = project(nonlinear)
         residuals, amplitudes = shapes.residuals[: len(energy)], shapes.amplitudes
-        freedom = max(len(energy) - 2 * len(found), 1)
-        noise = np.sqrt(np.sum(residuals**2) / freedom * _search.common(residuals))
+        freedom = max(len(energy) - 2 * len(nonlinear), 1)
+        noise = np.sqrt(np.sum(residuals**2) / freedom * _search.correlation_length(residuals))
         columns = (
-            found[1::2],
+            nonlinear[1::2],
             noise * _search.deviations(shapes.slopes)[1::2],
-            found[2::2],
+            nonlinear[2::2],
             np.max(np.abs(shapes.lines), axis=0),
-            _search.half_width(found[2::2], found[0]),
+            _search.half_width(nonlinear[2::2], nonlinear[0]),
             np.abs(amplitudes),
         )
         lines = [Resonance(*map(float, row)) for row in zip(*columns, strict=True)]
         computed = values + residuals / weights
         background = computed - shapes.lines.sum(axis=1)
-        return Trial(found, lines, computed, background, residuals, responses, smooth)
+        return Trial(nonlinear, lines, computed, background, residuals, responses, smooth)
 
     def refine(guess: np.ndarray) -> Trial:
-        number = len(guess) // 2
-        least, most = (np.append(each[0], np.tile(each[1:], number)) for each in (low, high))
-        found = least_squares(
-            lambda each: project(each).residuals,
+        """Fits the nonlinear parameters, starting from `guess`."""
+        num_lines = len(guess) // 2
+        least, most = (np.append(end[0], np.tile(end[1:], num_lines)) for end in (low, high))
+        solution = least_squares(
+            lambda nonlinear: project(nonlinear).residuals,
             np.clip(guess, least * (1 + 1e-9), most * (1 - 1e-9)),
-            jac=lambda each: project(each).slopes,  # pyright: ignore[reportArgumentType]
+            jac=lambda nonlinear: project(nonlinear).slopes,  # pyright: ignore[reportArgumentType]
             bounds=(least, most),
-            x_scale=np.append(spacing**2, np.tile([spacing, spacing], number)),
+            x_scale=np.append(spacing**2, np.tile([spacing, spacing], num_lines)),
             max_nfev=40,
         )
-        return describe(found.x)
+        return describe(solution.x)
 
     def add(fewer: Trial, position: float, width: float) -> Trial:
+        """Fits again with one more line, which starts at a position and a half width in meV."""
         guesses = [np.append(fewer.values, [position, width])]
         if fewer.values[0] > width**2:  # The Gaussian of broad lines leaves no room for this one.
             known = [(line.energy, line.breadth) for line in fewer.lines]
@@ -106,8 +111,8 @@ def fit_shapes(
 
 def check_spectrum(energy: np.ndarray, values: np.ndarray) -> None:
     """Refuses a spectrum in which no line can be found."""
-    if len(values) < 20:
-        raise ValueError(f"A spectrum needs at least 20 points, got {len(values)}.")
+    if len(values) < FEWEST_POINTS:
+        raise ValueError(f"A spectrum needs at least {FEWEST_POINTS} points, got {len(values)}.")
     if not np.ptp(values):
         raise ValueError("There is no line in a constant spectrum.")
     if not np.median(np.diff(energy)) > 0:
@@ -115,37 +120,44 @@ def check_spectrum(energy: np.ndarray, values: np.ndarray) -> None:
 
 
 def _project(
-    found: np.ndarray,
+    nonlinear: np.ndarray,
     energy: np.ndarray,
     values: np.ndarray,
     weights: np.ndarray,
     smooth: np.ndarray,
     damping: float | None,
 ) -> _Shapes:
-    """Solves for heights and background, given the variance and pairs of position and width.
+    """Solves for the heights of the lines and the background by linear least squares.
 
-    Without a `damping` lines are peaks; with one they have any phase, and their heights a cost.
-    `smooth` is an orthonormal basis of the weighted background.
+    Args:
+        nonlinear: the Gaussian's variance, then position and half width of each line.
+        energy: meV, ``[num]``.
+        values: the spectrum, ``[num]``.
+        weights: ``[num]``, proportional to one over the noise.
+        smooth: an orthonormal basis of the weighted background, ``[num, num_terms]``.
+        damping: the ridge penalty on heights of lines of any phase; None fits positive peaks.
     """
-    kernel, first, second = _search.voigt(energy, found[0], found[1::2], found[2::2])
+    kernel, first, second = _search.voigt(energy, nonlinear[0], nonlinear[1::2], nonlinear[2::2])
     size = 1 / np.max(np.abs(kernel) * weights[:, None], axis=0)  # gives columns the height 1
     phases = np.array([1j] if damping is None else [1j, 1])
     design = np.hstack([(phase * size * kernel).real for phase in phases]) * weights[:, None]
-    design, target = (each - smooth @ (smooth.T @ each) for each in (design, weights * values))
+    design, target = (array - smooth @ (smooth.T @ array) for array in (design, weights * values))
     cost = (damping or 1e-9) * np.eye(design.shape[1])
     basis, triangle = np.linalg.qr(np.vstack([design, cost]))
-    known = basis[: len(energy)].T @ target
-    if damping is None and len(known):
-        heights = nnls(triangle, known, maxiter=1000)[0]
+    projected = basis[: len(energy)].T @ target
+    if damping is None and len(projected):
+        heights = nnls(triangle, projected, maxiter=1000)[0]
     else:
-        heights = np.linalg.solve(triangle, known)
+        heights = np.linalg.solve(triangle, projected)
     amplitudes = phases @ heights.reshape(len(phases), -1) * size
-    slopes = np.empty((len(energy), len(found)))
-    slopes[:, 0] = (amplitudes * second).real.sum(axis=1) / 2  # the equation of heat
+    slopes = np.empty((len(energy), len(nonlinear)))
+    slopes[:, 0] = (amplitudes * second).real.sum(axis=1) / 2  # dK / dvariance = K'' / 2
     slopes[:, 1::2] = -(amplitudes * first).real
     slopes[:, 2::2] = (1j * amplitudes * first).real
     slopes *= weights[:, None]
-    slopes = np.vstack([slopes - smooth @ (smooth.T @ slopes), np.zeros((len(cost), len(found)))])
+    slopes = np.vstack(
+        [slopes - smooth @ (smooth.T @ slopes), np.zeros((len(cost), len(nonlinear)))]
+    )
     slopes -= basis @ (basis.T @ slopes)
     residuals = np.append(design @ heights - target, cost @ heights)
     return _Shapes(residuals, slopes, amplitudes, (amplitudes * kernel).real)

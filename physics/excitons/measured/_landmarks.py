@@ -25,10 +25,10 @@ _KNOWN = {
     "WS2": Landmarks(2059.0, 390.0),
     "MoS2": Landmarks(1940.0, 150.0),
     "MoSe2": Landmarks(1642.0, 200.0),
-    "MoTe2": Landmarks(1175.0, 260.0),  # B is recalled
+    "MoTe2": Landmarks(1175.0, 260.0),  # B is not checked against a source
 }
 
 
 def find_landmarks(material: Material) -> Landmarks | None:
-    """Those of the formula with which the material's name begins, if it is a known one."""
+    """The landmarks of the formula that begins a material's name, such as WSe2; None if unknown."""
     return _KNOWN.get(material.name.partition("/")[0])

@@ -1,9 +1,15 @@
-"""Which line is which state: all namings that the model allows, each with its odds.
+"""Names the fitted lines of a spectrum: which is 1s, which 2s, a trion or the B exciton.
 
-A naming gives one line, the anchor, to the brightest state within the spectrum.  Any other line may
-be another state, a trion or the B exciton; it is, as far as its distance from the anchor, its
-strength and its width are more likely for that than for a stray line.  The spreads below are wide
-on purpose: they say how much samples differ from a parameter set, not how well a line is measured.
+A *naming* assigns names to some of the lines.  One line, the *anchor*, gets the brightest state
+that lies within the spectrum, which is usually 1s.  Every other line is either named or left as a
+*stray*: a line of unknown origin, such as a localized exciton or a band that mends the background.
+All namings are enumerated and scored by their log odds,
+
+    prior of the anchor + sum over named lines of log p(line | name) / p(line | stray)
+                        - sum over strays of a penalty for standing out,
+
+where p is the density of a line's position, log strength and log width, relative to a line that is
+already named.  Logarithms are natural.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,35 +20,62 @@ import numpy as np
 from ._search import Resonance
 
 TRION, B_EXCITON, NONE = "trion", "B", "none"
-STRETCH = 0.2  # spread of the logarithm of a factor common to all distances of states
-_NEIGHBOR = 0.2  # the same of a distance between neighbors, once that factor is known
-_SHIFT = 60.0  # meV, by which temperature and strain move all lines
-_TRION = (-30.0, 8.0)  # distance from 1s and its spread, meV
-_STRAYS = 1 / (200.0 * 5.0)  # for each meV and logarithm of strength
-_STRAY_WIDTH = (1.3, 1.0)  # as in `_Look`: most strays are broad, and mend the background
-_SEEN = 1.0  # logarithm of the odds that a state within the spectrum is found
-_SHOULDERS = 20.0  # times as many strays lie beside a higher line
-_FAINT = 0.02  # share of the most prominent line, below which another is hardly the anchor
-_HOPELESS = -12.0  # logarithm of odds that are not followed
-_PROMINENT = 20.0  # logarithm of how much rarer a stray is that stands out like the first line
-_SKIPPED = -4.0  # logarithm of the odds that a state is not seen though a weaker one is
-_UNSEEN = -2.0  # the same that a spectrum leaves out a brighter state
-_RIVAL = np.log(20)  # namings less likely than the best by more are dropped
+
+# ---- The priors ----------------------------------------------------------------------------------
+#
+# Sources.  Expected positions and strengths of the states come from the exciton model (`Series`),
+# and the position of the B exciton from measured absorption (`_landmarks`).  Every number below was
+# chosen by hand, with the five spectra under "Measured spectra" in docs/experiments/physics.md in
+# view; none is fitted to statistics of samples.  Spreads are standard deviations.  They are wide on
+# purpose: they say how much samples differ from a parameter set, not how well a line is measured.
+
+# Positions.
+STRETCH = 0.2  # spread of the log of a factor common to all distances between states
+_SPACING_SPREAD = 0.2  # of the log of the distance between excited states, given that factor
+_SHIFT_SPREAD = 60.0  # meV, by which temperature and strain move all lines together
+_TRION_DISTANCE = (-30.0, 8.0)  # meV from 1s: mean and spread
+_B_SPREAD = 25.0  # meV, around the splitting of the A and B excitons
+_CUTOFF = 3.0  # spreads from the mean, beyond which a truncated density is zero
+
+# Strength and width of a line over those of its reference: mean and spread of each logarithm.
+# For states, the mean of the strength is added to the log of the ratio that the model gives.
+_PROFILES = {
+    # line: strength in absorption, strength in luminescence, width
+    TRION: ((-2.0, 1.2), (0.0, 2.0), (0.0, 0.6)),  # over 1s, which it may outshine
+    B_EXCITON: ((0.0, 0.9), (-3.0, 1.5), (0.8, 0.8)),  # over 1s: as strong in absorption, broader
+    "state over anchor": ((-0.3, 0.9), (-2.5, 1.5), (0.2, 0.7)),  # relaxes before it shines
+    "state over state": ((0.0, 0.6), (0.0, 0.6), (0.0, 0.5)),  # excited states are much alike
+}
+
+# Strays.
+_STRAY_DENSITY = 1 / (200.0 * 5.0)  # one in 200 meV and 5 units of log strength
+_STRAY_WIDTH = (1.3, 1.0)  # log over the anchor's width, mean and spread: most strays are broad
+_SHOULDER_RATE = 20.0  # strays are this many times as frequent beside a more prominent line
+_SHOULDER_REACH = 5.0  # half widths of that line, over which its shoulders extend
+_STRAY_PENALTY = 20.0  # log odds against a stray that is the most prominent line
+_BRIGHT_EMISSION = 0.1  # share of the top prominence, from which a stray above 1s pays all of it
+
+# States that are seen or missed, as log odds.
+_SEEN = 1.0  # for each named state: one that lies within the spectrum is usually found
+_SKIPPED = -4.0  # for each state that is not named though a weaker one is
+_OUTSIDE = -2.0  # for each state that is brighter than the anchor and outside the spectrum
+
+# The anchor, against the most prominent line.  It pays nothing within both limits.
+_FAINT_ANCHOR = 0.02  # least share of that line's prominence
+_BROAD_ANCHOR = 1.5  # largest multiple of that line's width
+_ANCHOR_PENALTY = 4.0  # log odds for each e-fold too faint, and each squared e-fold too broad
+
+# Limits of the enumeration.
+_HOPELESS = -12.0  # log likelihood ratio below which a name is not tried for a line
+_RIVAL = np.log(20)  # namings that are less likely than the best by more than this are dropped
 
 
 class Series(NamedTuple):
-    """What the model expects of a spectrum."""
+    """The exciton states that the model expects in a spectrum."""
 
-    states: dict[str, tuple[float, float]]  # photon energy in meV and strength
-    splitting: float | None = None  # of the B exciton from 1s, meV
-    is_placed: bool = True  # False if only the distances of the states are known
-
-
-class _Look(NamedTuple):
-    """The logarithms of a line's strength and width over those of another, with spreads."""
-
-    strength: tuple[float, float]
-    width: tuple[float, float]
+    states: dict[str, tuple[float, float]]  # by name: photon energy in meV, oscillator strength
+    splitting: float | None = None  # distance of the B exciton from 1s, meV; None if unknown
+    is_placed: bool = True  # False without a band gap, when only distances of states are known
 
 
 def name_lines(
@@ -53,149 +86,182 @@ def name_lines(
     emitted: bool = False,
     given: Mapping[str, int] | None = None,
 ) -> list[dict[str, int]]:
-    """The most likely naming and its rivals, each as indices of lines by name.
+    """Finds the most likely naming of a spectrum's lines, and its rivals.
 
     Args:
-        lines: those less certain than they are wide, or cut off, get only a given name.
+        lines: the fitted lines.  One whose position is less certain than its half width, or which
+            an end of the spectrum cuts off above half its height, is named only through `given`.
         series: the states that may be seen.
-        window: the ends of the spectrum, meV.
-        emitted: whether it is luminescence, where anything below 1s may outshine it.
-        given: names that are certain.
+        window: the lowest and the highest photon energy of the spectrum, meV.
+        emitted: whether the spectrum is luminescence, where anything below 1s may outshine it.
+        given: names that the user has settled, with the indices of their lines.
+
+    Returns:
+        Namings, the most likely first; each maps names to indices of `lines`.  Rivals differ from
+        each other in a state, not only in the trion or the B exciton.
     """
-    given = dict(given or {})
-    usable = [
-        at
-        for at, line in enumerate(lines)
+    given, (low, high) = dict(given or {}), window
+    candidates = [
+        index
+        for index, line in enumerate(lines)
         if line.error < line.breadth
-        and window[0] + line.breadth < line.energy < window[1] - line.breadth
-        and at not in given.values()
+        and low + line.breadth < line.energy < high - line.breadth
+        and index not in given.values()
     ]
-    choices = {name: [at] for name, at in given.items()}
-    order = sorted(series.states, key=lambda name: -series.states[name][1])
+    by_strength = sorted(series.states, key=lambda name: -series.states[name][1])
+
     scored = []
-    for rank, state in enumerate(order):
-        for anchor in choices.get(state, usable):
+    for rank, state in enumerate(by_strength):
+        # The trion and the B exciton are known only by their distance from 1s.
+        other_names = by_strength[rank + 1 :] + ([TRION, B_EXCITON] if state == "1s" else [])
+        for anchor in [given[state]] if state in given else candidates:
             shift = lines[anchor].energy - series.states[state][0]
-            brighter = [series.states[name][0] + shift for name in order[:rank]]
-            if any(window[0] < energy < window[1] for energy in brighter) and state not in given:
-                continue
-            judge = _Judge(lines, series, usable, choices, state, anchor, emitted)
-            rest = [*order[rank + 1 :], *([TRION, B_EXCITON] if state == "1s" else [])]
-            odds = _UNSEEN * rank - 2 * np.log1p((shift / _SHIFT) ** 2 / 3) * series.is_placed
-            scored += judge.extend({state: anchor}, rest, odds + judge.anchor_odds())
+            brighter = [series.states[name][0] + shift for name in by_strength[:rank]]
+            if state not in given and any(low < energy < high for energy in brighter):
+                continue  # A brighter state within the spectrum would be the anchor.
+            log_odds = _OUTSIDE * rank
+            if series.is_placed:  # Student's t with 3 degrees of freedom: large shifts do occur.
+                log_odds -= 2 * np.log1p((shift / _SHIFT_SPREAD) ** 2 / 3)
+            log_odds -= _anchor_penalty(lines[anchor], lines)
+            scorer = _Scorer(lines, series, candidates, given, state, lines[anchor], emitted)
+            scored += scorer.complete({state: anchor}, other_names, log_odds)
         if state in given:
-            break
-    scored.sort(key=lambda each: -each[0])
+            break  # No weaker state can be the anchor.
+
+    scored.sort(key=lambda pair: -pair[0])
     namings: dict[tuple, dict[str, int]] = {}
-    for odds, naming in scored:
-        if odds > scored[0][0] - _RIVAL:
-            key = tuple((name, naming.get(name)) for name in order)
-            namings.setdefault(key, naming | given)
+    for log_odds, naming in scored:
+        if log_odds > scored[0][0] - _RIVAL:
+            lines_of_states = tuple(map(naming.get, by_strength))
+            namings.setdefault(lines_of_states, naming | given)
     return [*namings.values()] or [given]
 
 
-class _Judge(NamedTuple):
-    """The odds of the namings that share an anchor, as logarithms."""
+class _Scorer(NamedTuple):
+    """Enumerates and scores the namings that share one anchor."""
 
     lines: Sequence[Resonance]
     series: Series
-    usable: list[int]
-    choices: dict[str, list[int]]
-    state: str
-    anchor: int
-    emitted: bool
+    candidates: list[int]  # indices of the lines that may get a name
+    given: dict[str, int]  # names that the user has settled, with the indices of their lines
+    anchor_state: str
+    anchor: Resonance
+    emitted: bool  # whether the spectrum is luminescence
 
-    def anchor_odds(self) -> float:
-        """Against an anchor that is far fainter or broader than the most prominent line."""
-        anchor, most = self.lines[self.anchor], max(self.lines, key=_prominence)
-        fainter = max(0.0, np.log(_FAINT * _prominence(most) / _prominence(anchor)))
-        return -4 * (fainter + max(0.0, np.log(anchor.breadth / most.breadth / 1.5)) ** 2)
-
-    def extend(
-        self, named: dict[str, int], rest: list[str], odds: float
+    def complete(
+        self, naming: dict[str, int], names: list[str], log_odds: float
     ) -> Iterator[tuple[float, dict[str, int]]]:
-        """All ways to give or not to give the names in `rest`."""
-        if not rest:
-            strays = [at for at in self.usable if at not in named.values()]
-            yield odds - sum(map(self._surprise, strays)), named
+        """Yields log odds and naming for every way to add some of `names` to a partial naming."""
+        unnamed = [index for index in self.candidates if index not in naming.values()]
+        if not names:
+            yield log_odds - sum(map(self._stray_penalty, unnamed)), naming
             return
-        name, *rest = rest
-        if name in self.choices:
-            yield from self.extend(named | {name: self.choices[name][0]}, rest, odds)
+        name, *later_names = names
+        if name in self.given:
+            yield from self.complete(naming | {name: self.given[name]}, later_names, log_odds)
             return
-        yield from self.extend(named, rest, odds)
-        for at in self.usable:
-            if at not in named.values() and (gain := self._gain(name, at, named)) > _HOPELESS:
-                yield from self.extend(named | {name: at}, rest, odds + gain)
+        yield from self.complete(naming, later_names, log_odds)  # No line has this name.
+        for index in unnamed:
+            log_ratio = self._log_likelihood_ratio(name, self.lines[index], naming)
+            if log_ratio > _HOPELESS:
+                yield from self.complete(naming | {name: index}, later_names, log_odds + log_ratio)
 
-    def _surprise(self, at: int) -> float:
-        """How unlikely it is that a line is nothing known."""
-        line, anchor = self.lines[at], self.lines[self.anchor]
+    def _stray_penalty(self, index: int) -> float:
+        """Log odds against leaving a line unnamed: the more it stands out, the larger."""
+        line = self.lines[index]
         share = _prominence(line) / max(map(_prominence, self.lines))
         if self.emitted:  # Excitons relax before they shine: little comes from above 1s.
-            is_above = line.energy > anchor.energy + anchor.breadth
-            return _PROMINENT * min(1.0, 10 * share) * is_above
-        return _PROMINENT * share**2
+            is_above = line.energy > self.anchor.energy + self.anchor.breadth
+            return _STRAY_PENALTY * min(1.0, share / _BRIGHT_EMISSION) * is_above
+        return _STRAY_PENALTY * share**2
 
-    def _gain(self, name: str, at: int, named: dict[str, int]) -> float:
-        """How much likelier a line is under a name than as a faint stray."""
-        line, anchor = self.lines[at], self.lines[self.anchor]
-        other, distance = anchor, line.energy - anchor.energy
+    def _log_likelihood_ratio(self, name: str, line: Resonance, naming: dict[str, int]) -> float:
+        """The log of how much likelier a line is as `name` than as a faint stray."""
+        reference, profile, model_log_strength = self.anchor, name, 0.0
+        distance = line.energy - self.anchor.energy
         if name == TRION:
-            place = _near(distance, *_TRION)
-            look = _Look((0.0, 2.0) if self.emitted else (-2.0, 1.2), (0.0, 0.6))
+            position = _log_truncated_normal(distance, *_TRION_DISTANCE)
         elif name == B_EXCITON:
             if self.series.splitting is None:
                 return -np.inf
-            place = _near(distance, self.series.splitting, 25.0)
-            look = _Look((-3.0, 1.5) if self.emitted else (0.0, 0.9), (0.8, 0.8))
+            position = _log_truncated_normal(distance, self.series.splitting, _B_SPREAD)
         else:
-            place, near = self._place(name, line, named)
-            other = self.lines[named[near]]
-            share = np.log(self.series.states[name][1] / self.series.states[near][1])
-            look = _Look((share - 0.3, 0.9), (0.2, 0.7))
-            if near != self.state:  # Excited states are more alike than they are like 1s.
-                look = _Look((share, 0.6), (0.0, 0.5))
-            elif self.emitted:
-                look = _Look((share - 2.5, 1.5), look.width)
-        strength = _normal(np.log(line.strength / other.strength), *look.strength)
-        width = _normal(np.log(line.breadth / other.breadth), *look.width)
-        stray = np.log(_STRAYS) + _normal(np.log(line.breadth / anchor.breadth), *_STRAY_WIDTH)
-        return place + strength + width - stray
+            position, neighbor = self._score_position(name, line, naming)
+            reference, states = self.lines[naming[neighbor]], self.series.states
+            profile = "state over anchor" if neighbor == self.anchor_state else "state over state"
+            model_log_strength = np.log(states[name][1] / states[neighbor][1])
 
-    def _place(self, name: str, line: Resonance, named: dict[str, int]) -> tuple[float, str]:
-        """The log probability for each meV that a state is at a line, and the state to go by."""
-        states, origin = self.series.states, self.lines[self.anchor].energy
-        model = {each: states[each][0] - states[self.state][0] for each in states}
-        seen = {each: self.lines[at].energy - origin for each, at in named.items()}
-        distance = line.energy - origin
-        others = [each for each in named if each != self.state] or [self.state]
-        near = min(others, key=lambda each: abs(model[each] - model[name]))
-        if any((distance - seen[each]) * (model[name] - model[each]) <= 0 for each in seen):
-            return -np.inf, near
-        found, step, spread = distance - seen[near], model[name] - model[near], STRETCH
-        if near != self.state:
-            step *= abs(seen[near] / model[near])
-            spread = np.hypot(_NEIGHBOR, line.error / step)
+        in_absorption, in_luminescence, width_prior = _PROFILES[profile]
+        excess_strength = np.log(line.strength / reference.strength) - model_log_strength
+        strength = _log_normal(excess_strength, *in_luminescence if self.emitted else in_absorption)
+        width = _log_normal(np.log(line.breadth / reference.breadth), *width_prior)
+        stray_width = _log_normal(np.log(line.breadth / self.anchor.breadth), *_STRAY_WIDTH)
+        return position + strength + width - (np.log(_STRAY_DENSITY) + stray_width)
+
+    def _score_position(
+        self, name: str, line: Resonance, naming: dict[str, int]
+    ) -> tuple[float, str]:
+        """Scores the position of a line as that of the excited state `name`.
+
+        Returns:
+            The log density for each meV, with the odds of seen and skipped states and of shoulders;
+            and the named state that the line was measured from, its neighbor.
+        """
+        states, anchor_state = self.series.states, self.anchor_state
+        # Distances from the anchor in meV: as the model has them, and as the spectrum does.
+        expected = {state: states[state][0] - states[anchor_state][0] for state in states}
+        seen = {state: self.lines[naming[state]].energy - self.anchor.energy for state in naming}
+        distance = line.energy - self.anchor.energy
+
+        excited = [state for state in naming if state != anchor_state] or [anchor_state]
+        neighbor = min(excited, key=lambda state: abs(expected[state] - expected[name]))
+        for state in naming:
+            if (distance - seen[state]) * (expected[name] - expected[state]) <= 0:
+                return -np.inf, neighbor  # The states would not be in the order of the model.
+
+        spacing, expected_spacing = distance - seen[neighbor], expected[name] - expected[neighbor]
+        spread = STRETCH
+        if neighbor != anchor_state:  # The neighbor has measured the common factor.
+            expected_spacing *= abs(seen[neighbor] / expected[neighbor])
+            spread = np.hypot(_SPACING_SPREAD, line.error / expected_spacing)
         # In luminescence a line that is far too near is rather 1s itself, above localized excitons.
-        density = _near if self.emitted else _normal
-        place = density(np.log(found / step), 0.0, spread) - np.log(abs(found))
-        between = [x for x in states if states[name][1] < states[x][1] < states[self.state][1]]
-        place += _SEEN + _SKIPPED * len(set(between) - set(named))
-        usable = (self.lines[at] for at in self.usable)
-        higher = [each for each in usable if _prominence(each) > _prominence(line)]
-        nearness = sum(np.exp(-(((line.energy - x.energy) / (5 * x.breadth)) ** 2)) for x in higher)
-        return place - np.log1p(_SHOULDERS * nearness), near
+        log_density = _log_truncated_normal if self.emitted else _log_normal
+        score = log_density(np.log(spacing / expected_spacing), 0.0, spread)
+        score -= np.log(abs(spacing))  # from a density of the logarithm to one for each meV
+
+        skipped = sum(
+            states[name][1] < states[state][1] < states[anchor_state][1]
+            for state in states.keys() - naming
+        )
+        score += _SEEN + _SKIPPED * skipped
+
+        # Real lines are no Voigt profiles, so a fit often puts small false lines on their flanks.
+        nearness = sum(
+            np.exp(-(((line.energy - other.energy) / (_SHOULDER_REACH * other.breadth)) ** 2))
+            for other in (self.lines[index] for index in self.candidates)
+            if _prominence(other) > _prominence(line)
+        )
+        return score - np.log1p(_SHOULDER_RATE * nearness), neighbor
+
+
+def _anchor_penalty(anchor: Resonance, lines: Sequence[Resonance]) -> float:
+    """Log odds against an anchor that is far fainter or broader than the most prominent line."""
+    top = max(lines, key=_prominence)
+    too_faint = max(0.0, np.log(_FAINT_ANCHOR * _prominence(top) / _prominence(anchor)))
+    too_broad = max(0.0, np.log(anchor.breadth / top.breadth / _BROAD_ANCHOR))
+    return _ANCHOR_PENALTY * (too_faint + too_broad**2)
 
 
 def _prominence(line: Resonance) -> float:
-    """Higher for a sharp line than for a broad band of the same height."""
+    """How much a line stands out: more if it is sharp than if it is a broad band as high."""
     return line.height / np.sqrt(line.breadth)
 
 
-def _near(value: float, mean: float, spread: float) -> float:
-    return _normal(value, mean, spread) if abs(value - mean) < 3 * spread else -np.inf
+def _log_normal(value: float, mean: float, spread: float) -> float:
+    """The logarithm of the density of a normal distribution."""
+    return -(((value - mean) / spread) ** 2) / 2 - np.log(np.sqrt(2 * np.pi) * spread)
 
 
-def _normal(value: float, mean: float, spread: float) -> float:
-    return float(-(((value - mean) / spread) ** 2) / 2 - np.log(np.sqrt(2 * np.pi) * spread))
+def _log_truncated_normal(value: float, mean: float, spread: float) -> float:
+    """The logarithm of a normal density that is zero beyond `_CUTOFF` spreads from its mean."""
+    return _log_normal(value, mean, spread) if abs(value - mean) < _CUTOFF * spread else -np.inf

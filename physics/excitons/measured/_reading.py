@@ -1,4 +1,10 @@
-"""From a measured spectrum to named lines: its window, what it is of, the fit and the names."""
+"""From a measured spectrum to named lines.
+
+`read_spectrum` crops the spectrum to the range of the material's lines, decides whether it is
+absorption, reflectance or luminescence, fits lines of the shape which that kind has, and has
+`_naming` name them.  Whatever it assumes on the way goes into notes for the user.  The thresholds
+below are rules of thumb, chosen by hand.
+"""
 
 import re
 import warnings
@@ -12,13 +18,13 @@ from ..fitting import Line
 from ..materials import Material
 from ..solver import Basis, solve_exciton
 from . import _contrast, _naming, _search, _stack
-from ._free_shapes import check_spectrum, fit_shapes
+from ._free_shapes import FEWEST_POINTS, check_spectrum, fit_shapes
 from ._landmarks import find_landmarks
 from ._search import Resonance, Trial
 from ._stack import Stack
 
-STILL = ("1s", "2s", "3s", "4s")  # states that are seen without a field
-DRIVEN = ("1s", "2p", "2s")  # and in one
+STILL = ("1s", "2s", "3s", "4s")  # states that are seen without an electric field
+DRIVEN = ("1s", "2p", "2s")  # states that are seen in an electric field
 SYMMETRIC = re.compile(r"absor|current|optical density|\babs\b|\bod\b|\bpc\b", re.IGNORECASE)
 Kind = Literal["absorption", "reflectance", "luminescence"]
 _TITLES: dict[Kind, re.Pattern[str]] = {
@@ -26,8 +32,16 @@ _TITLES: dict[Kind, re.Pattern[str]] = {
     "reflectance": re.compile(r"refl|contrast|transm|r ?/ ?r|\brc\b", re.IGNORECASE),
     "luminescence": re.compile(r"lumin|fluoresc|emission|\b[pe]l\b", re.IGNORECASE),
 }
-_MARGINS = (280.0, 150.0)  # of the default window below 1s, and above the gap and B, meV
-_MOST_POINTS = 2000  # the search for lines takes their square
+_MARGIN_BELOW = 280.0  # meV that the default window reaches below 1s
+_MARGIN_ABOVE = 150.0  # meV that it reaches above the band gap and the B exciton
+_MARGIN_NAMED = 50.0  # meV that it reaches at least beyond each line that the user names
+_MOST_POINTS = 2000  # more are averaged: the time of the search for lines grows as their square
+_DARK = 0.05  # share of a spectrum's height, below which there is no light
+_WIDEST_EMISSION = 200.0  # meV, full width at half maximum of a band that may be luminescence
+_CAMERA_NOISE = 0.02  # share of the height of luminescence whose shot noise equals the camera's
+_SPIKE = 10.0  # times the local scatter by which a cosmic ray exceeds its neighbors
+_PEAKS_MISFIT = 2.0  # symmetric peaks may leave this multiple of the residuals of free shapes
+_STACK_MISFIT = 1.5  # a stack may leave this multiple of the residuals of free shapes
 
 
 class Spectrum(NamedTuple):
@@ -40,71 +54,69 @@ class Spectrum(NamedTuple):
 
 
 class Setup(NamedTuple):
-    """What is known of spectra beyond their numbers."""
+    """What the user knows of measured spectra beyond their numbers; all of it is optional."""
 
-    kind: Kind | None = None  # by default told by the name, or else by the shape
+    kind: Kind | None = None  # by default guessed from the spectrum's name, or else its shape
     window: tuple[float, float] | None = None  # meV; by default around the material's lines
-    names: Mapping[str, float] | None = None  # meV of states, `trion`, `B` or `none`
-    stack: Stack | None = None  # on which (R - R0) / R0 was measured
+    names: Mapping[str, float] | None = None  # photon energies in meV by state, trion, B or none
+    stack: Stack | None = None  # the films on which a contrast (R - R0) / R0 was measured
 
 
 class Reading(NamedTuple):
     """The lines of one spectrum."""
 
     spectrum: Spectrum  # within its window
-    trial: Trial
+    trial: Trial  # the fit of all its lines
     namings: list[list[Line]]  # the states to fit: the most likely naming, then its rivals
-    aside: list[Line]  # named lines that say nothing of the material
-    notes: list[str]
+    aside: list[Line]  # named lines that the material is not fitted to: trion, B exciton, 4s
+    notes: list[str]  # for the user: what was assumed or left out
 
 
 def read_spectrum(spectrum: Spectrum, start: Material, setup: Setup) -> Reading:
     """Fits the lines of a spectrum, and names them by the states of a material."""
     check_spectrum(spectrum.photon_energy, spectrum.values)
-    series, window = _expect(start, spectrum.field)
+    series, window = _predict_series(start, spectrum.field)
     names = _check_names(setup.names or {}, series)
     notes: list[str] = []
     if names:
-        window = min(window[0], min(names.values()) - 50), max(window[1], max(names.values()) + 50)
-    kind = _tell_kind(spectrum, setup)
+        low, high = min(names.values()) - _MARGIN_NAMED, max(names.values()) + _MARGIN_NAMED
+        window = min(window[0], low), max(window[1], high)
+    kind = _guess_kind(spectrum, setup)
     spectrum = _crop(spectrum, setup.window, window, notes)
-    trial, kind = _fit(spectrum, kind, setup, [*names.values()], notes)
+    trial, kind = _fit_lines(spectrum, kind, setup, [*names.values()], notes)
     ends = float(spectrum.photon_energy[0]), float(spectrum.photon_energy[-1])
-    given = {name: _nearest(trial.lines, name, energy) for name, energy in names.items()}
+    given = {name: _index_of_line(trial.lines, name, energy) for name, energy in names.items()}
     if len(set(given.values())) < len(given):
         raise ValueError("`--lines` gives one line two names; leave one of them out.")
     emitted = kind == "luminescence"
     namings = _naming.name_lines(trial.lines, series, ends, emitted=emitted, given=given)
+    # The unresolved states above 4s move its line, so it is fitted only if the user names it.
     fitted = [name for name in series.states if name != STILL[-1] or name in given]
 
-    def to_lines(naming: dict[str, int], wanted: bool) -> list[Line]:
+    def to_lines(naming: dict[str, int], is_fitted: bool = True) -> list[Line]:
+        """The named lines that the material is fitted to, or else those that are set aside."""
         return [
-            Line(name, trial.lines[at].energy, spectrum.field, trial.lines[at].error)
-            for name, at in sorted(naming.items(), key=lambda each: each[1])
-            if (name in fitted) == wanted and name != _naming.NONE
+            Line(name, trial.lines[index].energy, spectrum.field, trial.lines[index].error)
+            for name, index in sorted(naming.items(), key=lambda item: item[1])
+            if (name in fitted) == is_fitted and name != _naming.NONE
         ]
 
-    rivals = {
-        tuple(line[:2] for line in to_lines(x, True)): to_lines(x, True) for x in namings[::-1]
-    }
-    best = to_lines(namings[0], True)
+    best = to_lines(namings[0])
     if not best:
         raise ValueError(
-            f"None of its lines ({_list(trial.lines)}) is clear enough for a name; choose a "
-            "`--window`, or name one by `--lines`."
+            f"None of its lines ({_format_energies(trial.lines)}) is clear enough for a name; "
+            "choose a `--window`, or name one by `--lines`."
         )
-    others = [each for each in [*rivals.values()][::-1] if _differs(each, best)]
+    # Namings that differ only in lines that are set aside count once.
+    distinct = {tuple(lines): lines for lines in map(to_lines, reversed(namings))}
+    rivals = [lines for lines in reversed(distinct.values()) if lines and lines != best]
     if emitted:
-        notes += _tell_of_luminescence(trial.lines, best)
-    return Reading(spectrum, trial, [best, *others], to_lines(namings[0], False), notes)
+        notes += _luminescence_notes(trial.lines, best)
+    return Reading(spectrum, trial, [best, *rivals], to_lines(namings[0], is_fitted=False), notes)
 
 
-def _differs(lines: list[Line], others: list[Line]) -> bool:
-    return bool(lines) and [line[:2] for line in lines] != [line[:2] for line in others]
-
-
-def _expect(start: Material, field: float) -> tuple[_naming.Series, tuple[float, float]]:
-    """The lines of a material, and the window that holds them."""
+def _predict_series(start: Material, field: float) -> tuple[_naming.Series, tuple[float, float]]:
+    """The lines that a material has in a field (V/um), and the window in meV that holds them."""
     names = DRIVEN if field else STILL
     basis = None if field else Basis(angular=2, rotation=0)
     with warnings.catch_warnings():
@@ -112,18 +124,21 @@ def _expect(start: Material, field: float) -> tuple[_naming.Series, tuple[float,
         solved = solve_exciton(start, field, states=names, basis=basis)
     energies = np.real(np.asarray(solved.energies))
     strengths = np.real(np.asarray(solved.amplitudes) ** 2)
-    strengths = np.maximum(strengths / strengths[0], 1e-4)
-    marks = find_landmarks(start)
-    gap = float(start.band_gap) or (marks.ground - energies[0] if marks else 0.0)
-    splitting = marks.splitting if marks else None
-    states = {x: (gap + a, b) for x, a, b in zip(names, energies, strengths, strict=True)}
+    strengths = np.maximum(strengths / strengths[0], 1e-4)  # positive, for their logarithms
+    landmarks = find_landmarks(start)
+    # A set without a band gap is placed by the known 1s of its formula, if there is one.
+    gap = float(start.band_gap) or (landmarks.ground - energies[0] if landmarks else 0.0)
+    splitting = landmarks.splitting if landmarks else None
+    states = dict(zip(names, zip(gap + energies, strengths, strict=True), strict=True))
     ground = gap + energies[0]
-    window = ground - _MARGINS[0], max(gap, ground + (splitting or 0.0)) + _MARGINS[1]
+    window = ground - _MARGIN_BELOW, max(gap, ground + (splitting or 0.0)) + _MARGIN_ABOVE
     return _naming.Series(states, splitting, bool(gap)), window if gap else (0.0, np.inf)
 
 
 def _check_names(names: Mapping[str, float], series: _naming.Series) -> dict[str, float]:
-    known = {x.lower(): x for x in (*series.states, _naming.TRION, _naming.B_EXCITON, _naming.NONE)}
+    """Refuses unknown names of lines, and returns the others in their proper letter case."""
+    allowed = (*series.states, _naming.TRION, _naming.B_EXCITON, _naming.NONE)
+    known = {name.lower(): name for name in allowed}
     for name in names:
         if name.lower() not in known:
             raise ValueError(
@@ -138,13 +153,16 @@ def _crop(
     default: tuple[float, float],
     notes: list[str],
 ) -> Spectrum:
-    """The points within the window; means of neighbors if they are too many."""
+    """Keeps the points within the `chosen` window, or else the `default` one, both in meV.
+
+    A default window that holds too few points is ignored.  Too many points are averaged in groups.
+    """
     energy, values = spectrum.photon_energy, spectrum.values
     low, high = sorted(chosen or default)
     inside = (low <= energy) & (energy <= high)
-    if inside.sum() >= 20:
+    if inside.sum() >= FEWEST_POINTS:
         energy, values = energy[inside], values[inside]
-        if not chosen and inside.mean() < 0.95:
+        if not chosen and inside.mean() < 0.95:  # A smaller cut is not worth a note.
             notes.append(
                 f"fitted from {energy[0]:.0f} to {energy[-1]:.0f} meV, around the lines of the "
                 "material; `--window` chooses another range"
@@ -152,19 +170,19 @@ def _crop(
     elif chosen:
         raise ValueError(
             f"`--window` from {low:g} to {high:g} meV holds {inside.sum()} points of a spectrum "
-            f"from {energy[0]:.0f} to {energy[-1]:.0f} meV; a fit needs 20."
+            f"from {energy[0]:.0f} to {energy[-1]:.0f} meV; a fit needs {FEWEST_POINTS}."
         )
     if len(energy) > _MOST_POINTS:
         size = -(-len(energy) // _MOST_POINTS)
         notes.append(f"{size} neighbors at a time are averaged; a narrower `--window` keeps them")
         starts = np.arange(0, len(energy), size)
         counts = np.diff(starts, append=len(energy))
-        energy, values = (np.add.reduceat(each, starts) / counts for each in (energy, values))
+        energy, values = (np.add.reduceat(array, starts) / counts for array in (energy, values))
     return spectrum._replace(photon_energy=energy, values=values)
 
 
-def _tell_kind(spectrum: Spectrum, setup: Setup) -> Kind | None:
-    """What a spectrum is of, if that is said or if it is evidently luminescence."""
+def _guess_kind(spectrum: Spectrum, setup: Setup) -> Kind | None:
+    """The kind of a spectrum, if the setup or its name says it or it is evidently luminescence."""
     if setup.stack and setup.kind not in (None, "reflectance"):
         raise ValueError(f"A stack is for reflectance contrast; leave it out for {setup.kind}.")
     if setup.kind or setup.stack:
@@ -173,34 +191,44 @@ def _tell_kind(spectrum: Spectrum, setup: Setup) -> Kind | None:
     for kind, words in _TITLES.items():
         if words.search(title):
             return kind
-    return "luminescence" if _shines(spectrum) else None
+    return "luminescence" if _looks_like_luminescence(spectrum) else None
 
 
-def _shines(spectrum: Spectrum) -> bool:
-    """Whether it is a narrow band of counts with darkness above, where absorption would go on."""
+def _looks_like_luminescence(spectrum: Spectrum) -> bool:
+    """Whether a spectrum is a narrow band of counts with darkness at the energies above it.
+
+    Absorption, in contrast, goes on above its lines.
+    """
     values = median_filter(spectrum.values, 5)
     level, top = (values - values.min()) / (np.ptp(values) or 1.0), spectrum.values.max()
-    is_dark = np.median(level[-(len(level) // 10) :]) < 0.05 and values.min() > -0.05 * top
-    is_narrow = np.ptp(spectrum.photon_energy[level >= level.max() / 2]) < 200
-    return bool(is_dark and is_narrow and (top > 100 or np.isclose(top, [1, 100]).any()))
+    last_tenth = level[-(len(level) // 10) :]
+    is_dark = np.median(last_tenth) < _DARK and values.min() > -_DARK * top
+    is_narrow = np.ptp(spectrum.photon_energy[level >= level.max() / 2]) < _WIDEST_EMISSION
+    is_counts = top > 100 or np.isclose(top, [1, 100]).any()  # raw, or normalized to 1 or 100
+    return bool(is_dark and is_narrow and is_counts)
 
 
-def _fit(
+def _fit_lines(
     spectrum: Spectrum, kind: Kind | None, setup: Setup, hints: list[float], notes: list[str]
 ) -> tuple[Trial, Kind]:
-    """The lines in the shape that their kind of spectrum has; without one, in that which suits."""
+    """Fits lines of the shape that a kind of spectrum has; returns the fit and the kind.
+
+    A spectrum of unknown kind is absorption if symmetric peaks fit it, and else reflectance.
+    `hints` are photon energies in meV at which the user expects lines.
+    """
     energy, values = spectrum.photon_energy, spectrum.values
     if kind == "luminescence":
         values = _remove_spikes(energy, values, notes)
         level = median_filter(values, 5) - values.min()
-        weights = 1 / np.sqrt(level + 0.02 * np.ptp(values))  # shot noise and that of the camera
-        found = fit_shapes(energy, values, dispersive=False, weights=weights, degree=1, hints=hints)
-        return found, kind
+        weights = 1 / np.sqrt(level + _CAMERA_NOISE * np.ptp(values))  # one over the shot noise
+        trial = fit_shapes(energy, values, dispersive=False, weights=weights, degree=1, hints=hints)
+        return trial, kind
     if kind == "absorption":
+        # The sign of a photocurrent is only that of the wiring: its lines may point down.
         sign = -1 if "current" in spectrum.name.lower() and -values.min() > values.max() else 1
-        found = fit_shapes(energy, sign * values, dispersive=False, hints=hints)
-        return found._replace(
-            computed=sign * found.computed, background=sign * found.background
+        trial = fit_shapes(energy, sign * values, dispersive=False, hints=hints)
+        return trial._replace(
+            computed=sign * trial.computed, background=sign * trial.background
         ), kind
     free = fit_shapes(energy, values, dispersive=True, hints=hints)
     if setup.stack:
@@ -217,13 +245,15 @@ def _fit(
 def _fit_peaks_alone(
     energy: np.ndarray, values: np.ndarray, free: Trial, hints: list[float]
 ) -> Trial | None:
-    """The fit by symmetric peaks, if it is about as good as that by lines of free shape."""
+    """The fit by symmetric peaks; None unless it is about as good as `free`, of any line shapes."""
     try:
-        found = fit_shapes(energy, values, dispersive=False, hints=hints)
+        peaks = fit_shapes(energy, values, dispersive=False, hints=hints)
     except ValueError:
         return None
-    is_short = len(found.lines) <= len(free.lines) + 1
-    return found if is_short and _search.noise(found) < 2 * _search.noise(free) else None
+    # Enough peaks mimic any asymmetric line, so they may be only one more.
+    has_few_lines = len(peaks.lines) <= len(free.lines) + 1
+    fits_as_well = _search.noise(peaks) < _PEAKS_MISFIT * _search.noise(free)
+    return peaks if has_few_lines and fits_as_well else None
 
 
 def _fit_stack(
@@ -234,51 +264,55 @@ def _fit_stack(
     hints: list[float],
     notes: list[str],
 ) -> Trial:
-    """The fit through the stack, unless the spectrum is evidently not of that."""
+    """The fit through the stack, or `free`, the fit of any line shapes, if the stack fails."""
     if not _stack.KNOWN[0] <= energy[0] < energy[-1] <= _stack.KNOWN[1]:
         raise ValueError(
             "The optical constants of the stack are known from {:.0f} to {:.0f} meV; choose a "
             "`--window` within that.".format(*_stack.KNOWN)
         )
-    found = _contrast.fit_contrast(energy, values, stack, free, hints)
-    worse = np.std(found.computed - values) / np.std(free.computed - values)
-    if worse > 1.5 or _contrast.is_strained(found, stack):
+    trial = _contrast.fit_contrast(energy, values, stack, free, hints)
+    misfit_ratio = np.std(trial.computed - values) / np.std(free.computed - values)
+    if misfit_ratio > _STACK_MISFIT or _contrast.is_strained(trial, stack):
         notes.append(
             "the stack does not explain the spectrum, and lines of free shape are used instead: "
             "check the thicknesses, and that the spectrum is (R - R0) / R0"
         )
         return free
     films = zip(
-        _contrast.FILMS, (stack.top_hbn, stack.bottom_hbn, stack.oxide), found.values, strict=False
+        _contrast.FILMS, (stack.top_hbn, stack.bottom_hbn, stack.oxide), trial.values, strict=False
     )
-    told = [f"{name} {value:.0f} nm" for name, given, value in films if given != 0]
-    told += [stack.substrate, f"aperture {np.sqrt(found.values[3]):.2f}"]
-    notes.append(f"fitted through the stack: {', '.join(told)}")
-    return found
+    parts = [f"{name} {value:.0f} nm" for name, given, value in films if given != 0]
+    parts += [stack.substrate, f"aperture {np.sqrt(trial.values[3]):.2f}"]
+    notes.append(f"fitted through the stack: {', '.join(parts)}")
+    return trial
 
 
 def _remove_spikes(energy: np.ndarray, values: np.ndarray, notes: list[str]) -> np.ndarray:
     """Replaces what cosmic rays leave: one or two points far above all their neighbors."""
-    middle = median_filter(values, 5)
-    scatter = np.maximum(median_filter(np.abs(np.gradient(values)), 21), np.ptp(middle) / 1000)
-    is_spike = values - middle > 10 * scatter + 2 * np.abs(middle - median_filter(values, 21))
+    smoothed = median_filter(values, 5)
+    scatter = np.maximum(median_filter(np.abs(np.gradient(values)), 21), np.ptp(smoothed) / 1000)
+    # The top of a sharp line exceeds its neighbors too, but it also lifts the short median.
+    line_height = np.abs(smoothed - median_filter(values, 21))
+    is_spike = values - smoothed > _SPIKE * scatter + 2 * line_height
     if is_spike.any():
-        places = ", ".join(f"{each:.0f}" for each in energy[is_spike][:5])
+        places = ", ".join(f"{place:.0f}" for place in energy[is_spike][:5])
         notes.append(f"spikes of one or two points are left out, at {places} meV")
-    return np.where(is_spike, middle, values)
+    return np.where(is_spike, smoothed, values)
 
 
-def _nearest(lines: list[Resonance], name: str, energy: float) -> int:
-    at = min(range(len(lines)), key=lambda each: abs(lines[each].energy - energy))
-    if not lines[at].is_at(energy):
+def _index_of_line(lines: list[Resonance], name: str, energy: float) -> int:
+    """The index of the line that the user means by `name` at `energy` in meV."""
+    nearest = min(range(len(lines)), key=lambda index: abs(lines[index].energy - energy))
+    if not lines[nearest].is_at(energy):
         raise ValueError(
             f"`--lines` puts {name} at {energy:g} meV, where no line is found; there are lines at "
-            f"{_list(lines)}."
+            f"{_format_energies(lines)}."
         )
-    return at
+    return nearest
 
 
-def _tell_of_luminescence(lines: list[Resonance], named: list[Line]) -> Iterator[str]:
+def _luminescence_notes(lines: list[Resonance], named: list[Line]) -> Iterator[str]:
+    """Cautions for the user about the names of lines in luminescence."""
     yield (
         "taken for luminescence, whose lines lie some meV below those of absorption; `--kind` says "
         "otherwise"
@@ -297,5 +331,5 @@ def _tell_of_luminescence(lines: list[Resonance], named: list[Line]) -> Iterator
         )
 
 
-def _list(lines: list[Resonance]) -> str:
+def _format_energies(lines: list[Resonance]) -> str:
     return ", ".join(f"{line.energy:.0f}" for line in lines) + " meV"

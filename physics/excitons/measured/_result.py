@@ -1,4 +1,4 @@
-"""What a fit to measured lines or spectra leaves."""
+"""The result of fitting a material to measured lines or spectra."""
 
 from typing import NamedTuple
 
@@ -14,10 +14,10 @@ class Study(NamedTuple):
     """A fitted material, and what it was fitted to."""
 
     fit: Fit  # errors are those of the lines, or larger where these scatter more or are ambiguous
-    start: Material
-    lines: list[Line]
+    start: Material  # the guess from which the fit began
+    lines: list[Line]  # to which the material was fitted
     spectra: list[tuple[Spectrum, PeakFit]]  # empty if lines were measured
-    notes: tuple[str, ...]
+    notes: tuple[str, ...]  # for the user: what was assumed or left out
 
     def describe(self, name: str) -> tuple[str, str]:
         """Value and uncertainty of a parameter, in words where it has none."""

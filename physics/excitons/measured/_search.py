@@ -12,9 +12,9 @@ from typing import NamedTuple
 import numpy as np
 from scipy.special import wofz
 
-BACKGROUND = 4  # degree of the polynomial
-MOST = 8  # lines
-START_WIDTHS = np.geomspace(1, 32, 6)  # of lines to try, over the distance of three points
+BACKGROUND = 4  # degree of the polynomial that is the background
+MOST = 8  # lines that are fitted to a spectrum, at most
+START_WIDTHS = np.geomspace(1, 32, 6)  # half widths of a new line to try, in 1.5 spacings of points
 
 
 class Resonance(NamedTuple):
@@ -59,6 +59,8 @@ def add_lines(
         hints: positions in meV at which a line is fitted, however little it explains.
     """
     num = len(energy)
+    # A line's gain is four times the log likelihood that it adds.  It must exceed twice the penalty
+    # of the Bayesian information criterion for its position, width and one or two amplitudes.
     needed = 2 * (2 + len(empty.responses)) * np.log(num)
     trials, gains = [empty], [np.inf]
     while len(trials) <= MOST and gains[-1] >= needed:
@@ -66,7 +68,7 @@ def add_lines(
         gains.append(2 * num * np.log(noise(trials[-2]) / noise(trials[-1])))
     # The residual of the richest fit is noise, and gives the number of correlated points.
     # In a smooth spectrum they are all correlated: there a line counts if it halves the squares.
-    needed = max(needed, min(needed * common(trials[-1].residuals), num * np.log(2)))
+    needed = max(needed, min(needed * correlation_length(trials[-1].residuals), num * np.log(2)))
     while gains.pop() < needed:
         trials.pop()
     trial = trials[-1]
@@ -84,23 +86,25 @@ def _merge_blends(lines: Sequence[Resonance], hints: Sequence[float] = ()) -> li
     Real lines are no Voigt profiles, and take several.  Their center is weighted by height, and its
     error includes the distance from the highest.  Lines nearest to hints stay apart.
     """
-    meant = {min(lines, key=lambda line: abs(line.energy - hint)) for hint in hints}
+    hinted = {min(lines, key=lambda line: abs(line.energy - hint)) for hint in hints}
     rest = sorted((line for line in lines if line.height), key=lambda line: -line.height)
     merged = []
     while rest:
-        first, *rest = rest
-        parts = [first, *(x for x in rest if _blends(x, first) and not {x, first} <= meant)]
+        highest, *rest = rest
+        blends = [line for line in rest if _blends(line, highest) and not {line, highest} <= hinted]
+        parts = [highest, *blends]
         rest = [line for line in rest if line not in parts]
         if len(parts) > 1:
             energies, errors, _, heights, _, strengths = np.array(parts).T
             center = float(np.average(energies, weights=heights))
-            error = np.hypot(min(errors.min(), first.breadth / 2), center - first.energy)
-            first = first._replace(energy=center, error=float(error), strength=sum(strengths))
-        merged.append(first)
+            error = np.hypot(min(errors.min(), highest.breadth / 2), center - highest.energy)
+            highest = highest._replace(energy=center, error=float(error), strength=sum(strengths))
+        merged.append(highest)
     return sorted(merged)
 
 
 def _blends(line: Resonance, higher: Resonance) -> bool:
+    """Whether a line is unresolved from a higher one; a far narrower line stays distinct."""
     reach = higher.breadth + 0.8 * min(line.breadth, higher.breadth)
     return abs(line.energy - higher.energy) < reach and line.breadth > higher.breadth / 4
 
@@ -108,7 +112,10 @@ def _blends(line: Resonance, higher: Resonance) -> bool:
 def voigt(
     energy: np.ndarray, variance: float, positions: np.ndarray, widths: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """K and its first two derivatives by energy, each ``[num, num_lines]``."""
+    """The complex Voigt kernel K and two derivatives by energy, each ``[num, num_lines]``.
+
+    `variance` is that of the Gaussian in meV^2, `widths` are Lorentzian half widths in meV.
+    """
     root = np.sqrt(2 * variance)
     z = (energy[:, None] - positions + 1j * widths) / root
     kernel = wofz(z) * (-1j * np.sqrt(np.pi) / root)  # tends to 1 / (E - E_k + i gamma)
@@ -122,7 +129,7 @@ def half_width(widths: np.ndarray, variance: float) -> np.ndarray:
 
 
 def limits(energy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """The least and the most of the Gaussian's variance, a position and a width."""
+    """Lower and upper bounds, each ``[3]``: the Gaussian's variance, a position, a half width."""
     span, spacing = np.ptp(energy), np.median(np.diff(energy))
     low = np.array([(spacing / 4) ** 2, energy[0], spacing / 2])
     return low, np.array([(span / 20) ** 2, energy[-1], span / 6])
@@ -139,10 +146,13 @@ def noise(trial: Trial) -> float:
     return float(np.sqrt(np.mean(trial.residuals**2)))
 
 
-def common(residuals: np.ndarray) -> float:
-    """How many neighbors have their noise in common, at least 1."""
-    shared = np.sum(residuals[1:] * residuals[:-1]) / np.sum(residuals**2)
-    return float(max(1.0, (1 + shared) / (1 - shared)))
+def correlation_length(residuals: np.ndarray) -> float:
+    """The number of neighboring points that share their noise, at least 1.
+
+    It is the integrated autocorrelation (1 + r) / (1 - r) of noise whose neighbors correlate by r.
+    """
+    r = np.sum(residuals[1:] * residuals[:-1]) / np.sum(residuals**2)
+    return float(max(1.0, (1 + r) / (1 - r)))
 
 
 def deviations(slopes: np.ndarray) -> np.ndarray:

@@ -81,7 +81,7 @@ class Mirror(NamedTuple):
         return _WEIGHTS @ np.abs(self._amplitude(sheet)) ** 2
 
     def respond(self, sheet: np.ndarray) -> np.ndarray:
-        """The g of dR = Re g ds."""
+        """The complex response g ``[num]`` to a small change ds of the sheet: dR = Re g ds."""
         slope = (self.b * self.c - self.a * self.d) / (self.c + self.d * sheet) ** 2
         return 2 * _WEIGHTS @ (np.conj(self._amplitude(sheet)) * slope)
 
@@ -110,7 +110,9 @@ def build_mirror(
         substrate: its indices, ``[num]``.
         pupil: the square of the numerical aperture.
     """
-    hbn, silica = (_refract(refractive_index(each, energy), pupil) for each in ("hBN", "silica"))
+    hbn, silica = (
+        _refract(refractive_index(medium, energy), pupil) for medium in ("hBN", "silica")
+    )
     air, ground = (_refract(index, pupil)[1] for index in (np.ones(1), substrate))
     top, bottom, oxide = 2 * np.pi * np.outer(thicknesses, energy) / PLANCK
     below = _cross(hbn, bottom, *_cross(silica, oxide, 1.0, ground))

@@ -38,8 +38,8 @@ class PeakFit(NamedTuple):
 def fit_peaks(photon_energy: np.ndarray, values: np.ndarray, *, dispersive: bool) -> PeakFit:
     """Finds and fits the lines of a spectrum.
 
-    Errors hold for noise that is alike everywhere; where neighbors have it in common, they are
-    larger by the number of points that do.
+    The errors assume that the noise has one size throughout.  If neighboring points share their
+    noise, the errors grow as the root of the number of such points.
 
     Args:
         photon_energy: meV, ``[num]``, ascending.
@@ -49,23 +49,23 @@ def fit_peaks(photon_energy: np.ndarray, values: np.ndarray, *, dispersive: bool
     Raises:
         ValueError: if there are too few points, or no line.
     """
-    found = fit_shapes(photon_energy, values, dispersive=dispersive)
-    return PeakFit(tuple(Peak(*line[:4]) for line in found.lines), found.computed, found.background)
+    trial = fit_shapes(photon_energy, values, dispersive=dispersive)
+    return PeakFit(tuple(Peak(*line[:4]) for line in trial.lines), trial.computed, trial.background)
 
 
 def name_peaks(peaks: tuple[Peak, ...], states: dict[str, tuple[float, float]]) -> dict[str, Peak]:
     """Names lines by the states of a model that is nearly right.
 
-    Of all namings, that is taken in which distances, strengths and widths suit the model best.  The
-    brightest state is among them; the distances from it may be off by a common factor.
+    It takes the naming in which distances, strengths and widths suit the model best.  The distances
+    from the brightest state may be off by a common factor.
 
     Args:
         peaks: lines of a spectrum; those less certain than they are wide are left out.
         states: photon energy in meV and strength of each state that may be seen.
 
     Returns:
-        Lines by state; both may be left over.
+        The named lines by state.  A state may get no line, and a line no state.
     """
     lines = [Resonance(*peak, peak.width, peak.height * peak.width) for peak in peaks]
     best = name_lines(lines, Series(states), (-np.inf, np.inf))[0]
-    return {name: peaks[at] for name, at in best.items() if name in states}
+    return {name: peaks[index] for name, index in best.items() if name in states}

@@ -37,7 +37,9 @@ def find_lines(
 ) -> tuple[list[Line], list[tuple[Spectrum, PeakFit]]]:
     """Fits the lines of spectra, and names them by the states of a material."""
     readings = _read(spectra, start, Setup())
-    return [line for each in readings for line in each.namings[0]], [*map(_to_peaks, readings)]
+    return [line for reading in readings for line in reading.namings[0]], [
+        *map(_to_peaks, readings)
+    ]
 
 
 def run_study(
@@ -52,12 +54,12 @@ def run_study(
         start: a guess; what is not free stays as it is there.
         lines: measured lines; unused if there are spectra.
         spectra: measured spectra.
-        free: names of parameters; by default what the lines fix.
+        free: names of parameters; by default as many as the lines determine.
     """
     if spectra:
         return study_spectra(start, spectra, free)[0]
     fit, notes = _fit(start, lines, free)
-    return Study(fit, start, [*lines], [], (*notes, *_tell_of_kept(fit, lines)))
+    return Study(fit, start, [*lines], [], (*notes, *_screening_notes(fit, lines)))
 
 
 def study_spectra(
@@ -68,40 +70,40 @@ def study_spectra(
 ) -> tuple[Study, list[Line]]:
     """Fits a material to the lines of spectra; float64 must be on.
 
-    Where other names of the lines are likely too, a note says so, and the errors reach to the
-    parameters that these give.
+    If another naming of the lines is likely too, the material is fitted to it as well.  A note says
+    so, and each error is widened to include the difference between both fits.
 
     Args:
         start: a guess; what is not free stays as it is there.
         spectra: measured spectra.
-        free: names of parameters; by default what the lines fix.
-        setup: their kind, window and stack, and names of lines.
+        free: names of parameters; by default as many as the lines determine.
+        setup: the kind, window and stack of the spectra, and names of lines that are certain.
 
     Returns:
         The study, and the lines that were named and set aside: trions, B excitons and 4s.
     """
     readings = _read(spectra, start, setup or Setup())
-    lines = [line for each in readings for line in each.namings[0]]
+    lines = [line for reading in readings for line in reading.namings[0]]
     fit, notes = _fit(start, lines, free)
-    notes += _tell_of_kept(fit, lines)
-    errors, told = dict(fit.errors), []
-    for rival, whole in [*_rivals(readings)][:_RIVALS]:
-        if len(whole) < len(free):
+    notes += _screening_notes(fit, lines)
+    errors, alternatives = dict(fit.errors), []
+    for rival, all_lines in [*_rivals(readings)][:_RIVALS]:
+        if len(all_lines) < len(free):
             continue
-        other = _fit(start, whole, free)[0].material
+        other = _fit(start, all_lines, free)[0].material
         for name, error in fit.errors.items():
-            moved = float(getattr(other, name)) - float(getattr(fit.material, name))
-            errors[name] = max(errors[name], float(np.hypot(error, moved)))
-        told.append(f"{_spell(rival)} (band gap {float(other.band_gap):.0f} meV)")
-    if told:
+            difference = float(getattr(other, name)) - float(getattr(fit.material, name))
+            errors[name] = max(errors[name], float(np.hypot(error, difference)))
+        alternatives.append(f"{_format_lines(rival)} (band gap {float(other.band_gap):.0f} meV)")
+    if alternatives:
         notes.append(
-            f"the naming is ambiguous, and the errors cover it: instead of {_spell(lines)} it may "
-            f"be {', or '.join(told)}; `--lines` settles it"
+            f"the naming is ambiguous, and the errors cover it: instead of {_format_lines(lines)} "
+            f"it may be {', or '.join(alternatives)}; `--lines` settles it"
         )
-    aside = [line for each in readings for line in each.aside]
+    aside = [line for reading in readings for line in reading.aside]
     if aside:
-        notes.append(f"fitted and set aside: {_spell(aside)}")
-    notes = [*dict.fromkeys(note for each in readings for note in each.notes), *notes]
+        notes.append(f"fitted and set aside: {_format_lines(aside)}")
+    notes = [*dict.fromkeys(note for reading in readings for note in reading.notes), *notes]
     fitted = [*map(_to_peaks, readings)]
     return Study(fit._replace(errors=errors), start, lines, fitted, tuple(notes)), aside
 
@@ -143,15 +145,20 @@ def _to_peaks(reading: Reading) -> tuple[Spectrum, PeakFit]:
 
 
 def _rivals(readings: list[Reading]) -> Iterator[tuple[list[Line], list[Line]]]:
-    """Other namings of one spectrum, each with all lines of all spectra; likelier ones first."""
-    for rank in range(1, max(len(each.namings) for each in readings)):
+    """Yields each rival naming of a spectrum, alone and with the best lines of all other spectra.
+
+    The second most likely naming of every spectrum comes first, then the third, and so on.
+    """
+    for rank in range(1, max(len(other.namings) for other in readings)):
         for reading in readings:
             for rival in reading.namings[rank : rank + 1]:
-                rest = [x for each in readings if each is not reading for x in each.namings[0]]
+                rest = [
+                    line for other in readings if other is not reading for line in other.namings[0]
+                ]
                 yield rival, [*rival, *rest]
 
 
-def _spell(lines: Sequence[Line]) -> str:
+def _format_lines(lines: Sequence[Line]) -> str:
     return ", ".join(
         f"{line.state} at {line.photon_energy:.1f} meV"
         + f" in {line.field:g} V/um" * bool(line.field)
@@ -159,10 +166,14 @@ def _spell(lines: Sequence[Line]) -> str:
     )
 
 
-def _tell_of_kept(fit: Fit, lines: Sequence[Line]) -> Iterator[str]:
-    """What the gap owes to the screening length, where the lines left that open."""
+def _screening_notes(fit: Fit, lines: Sequence[Line]) -> Iterator[str]:
+    """A note on how far the band gap depends on a screening length that was not fitted."""
     length = float(fit.material.screening_length)
-    if length and {*fit.errors} == {"band_gap", "dielectric"} and not any(x.field for x in lines):
+    if (
+        length
+        and {*fit.errors} == {"band_gap", "dielectric"}
+        and not any(line.field for line in lines)
+    ):
         longer = dataclasses.replace(fit.material, screening_length=(1 + STRETCH) * length)
         other = _fit(longer, lines, [*fit.errors])[0].material
         moved = float(other.band_gap) - float(fit.material.band_gap)
@@ -174,18 +185,22 @@ def _tell_of_kept(fit: Fit, lines: Sequence[Line]) -> Iterator[str]:
 
 
 def _fit(start: Material, lines: Sequence[Line], free: Sequence[str]) -> tuple[Fit, list[str]]:
-    """The fit, with errors that own to scatter and to a binding energy that was not measured."""
+    """Fits a material to lines; returns the fit and notes for the user.
+
+    The errors grow if the lines scatter more than theirs allow, or if a single state leaves the
+    binding energy unmeasured.
+    """
     if not lines:
         raise ValueError("`lines` must hold a line of a state such as 1s, got none.")
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         fit = fit_material(start, lines, free or choose_free(start, lines))
-    notes = [*dict.fromkeys(str(each.message) for each in caught if each.category is UserWarning)]
+    notes = [*dict.fromkeys(str(note.message) for note in caught if note.category is UserWarning)]
     freedom = len(lines) - len(fit.errors)
     errors = np.array([line.error for line in lines])
     scatter = np.sqrt(np.sum((fit.residuals / errors) ** 2) / max(freedom, 1))
     if freedom > 0 and scatter > 1:
-        fit = fit._replace(errors={name: each * scatter for name, each in fit.errors.items()})
+        fit = fit._replace(errors={name: error * scatter for name, error in fit.errors.items()})
         if scatter > 3:
             notes.append(
                 f"the lines lie {scatter:.1f} times further from the model than their errors say, "
