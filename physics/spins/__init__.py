@@ -10,7 +10,7 @@ K, fields in T, lengths in nm, times in ps.
 Example:
     >>> lattice = Lattice("triangular", (24, 24))
     >>> model = SpinModel(lattice, exchange=36.1, anisotropy=3.61)
-    >>> curie_temperature(model, key=jax.random.key(0)).temperature  # K
+    >>> mean_field(model)  # K, an upper estimate; `curie_temperature` simulates the true one
 
 References:
     X. Wang et al., "Ferromagnetism in 2D Vanadium Diselenide", 2021, arXiv:2104.07937.

@@ -16,8 +16,8 @@ from ._fourier import transform
 from .crystal import Crystal
 from .order import list_cells
 
-MOST_SPINS = 128  # of a magnetic cell
-STARTS = 32
+MOST_SPINS = 128  # of a magnetic cell whose ground states are sought
+STARTS = 32  # random configurations from which the energy is minimized
 SAME = 1e-8  # relative difference of energies of ground states
 MINOR = 0.25  # of the largest amplitude, below which a mode only follows the order
 
@@ -42,11 +42,11 @@ class MagneticCell:
         self.biquadratic = np.array([bond.exchange for _, bond in pairs], float)
 
     def repeat(self, values: np.ndarray) -> np.ndarray:
-        """Values of sites as those of all spins."""
+        """Repeats values of the sites of one cell, ``[sites, ...]``, for all its spins."""
         return np.concatenate([values] * len(self.cells))
 
     def locate(self, cells: np.ndarray) -> np.ndarray:
-        """Which of its cells any cells ``[..., 3]`` of the crystal repeat."""
+        """For cells ``[..., 3]`` anywhere in the crystal, the index of their copy in this cell."""
         inside = np.moveaxis(cells % self.period, -1, 0)
         return np.asarray(np.ravel_multi_index(tuple(inside), tuple(self.period)))
 
@@ -64,11 +64,11 @@ class MagneticCell:
 
     def hessian(self, spins: np.ndarray, vector: np.ndarray) -> np.ndarray:
         """Second derivatives for a wave of q in reciprocal vectors, ``[spins, spins, 3, 3]``."""
-        number = len(spins)
-        total = self._fold(vector).reshape(number, 3, number, 3).transpose(0, 2, 1, 3).copy()
+        num_spins = len(spins)
+        total = self._fold(vector).reshape(num_spins, 3, num_spins, 3).transpose(0, 2, 1, 3).copy()
         edges = np.einsum("nab,nb->na", self.axes, spins)
-        own = np.einsum("n,nk,nka,nkb->nab", 12 * self.cubic, edges**2, self.axes, self.axes)
-        total[np.arange(number), np.arange(number)] += own
+        on_site = np.einsum("n,nk,nka,nkb->nab", 12 * self.cubic, edges**2, self.axes, self.axes)
+        total[np.arange(num_spins), np.arange(num_spins)] += on_site
         here, there = spins[self.sources], spins[self.targets]
         strength = 2 * self.biquadratic[:, None, None]
         phases = np.exp(2j * np.pi * self.steps @ vector)[:, None, None]
@@ -80,7 +80,10 @@ class MagneticCell:
         return -total
 
     def _fold(self, vector: np.ndarray) -> np.ndarray:
-        """J(q) + 2 A among its spins, from that of the crystal at all q that it cannot tell."""
+        """The matrix J(q) + 2 A among the spins of the magnetic cell, ``[3 spins, 3 spins]``.
+
+        It sums the crystal's matrices at all wave vectors that fold onto q in the smaller zone.
+        """
         waves = self.cells / self.period
         couplings = transform(self.crystal, vector + waves)
         phases = np.exp(-2j * np.pi * self.cells @ waves.T) / len(waves)
@@ -111,7 +114,7 @@ def find_ground_states(cell: MagneticCell) -> np.ndarray:
 
 
 def find_differences(cell: MagneticCell, states: np.ndarray) -> np.ndarray:
-    """Orthonormal modes ``[modes, spins, 3]`` in which ground states differ; none of one state."""
+    """Orthonormal modes ``[modes, spins, 3]`` in which ground states differ; none if all agree."""
     sources = [bond.source for bond in cell.crystal.bonds]
     is_coupled = cell.repeat(np.isin(np.arange(len(cell.crystal.positions)), sources))
     spread = ((states - states.mean(0)) * is_coupled[:, None]).reshape(len(states), -1)
@@ -124,7 +127,7 @@ def _normalize(vectors: np.ndarray) -> np.ndarray:
 
 
 def _turn(cell: MagneticCell, start: np.ndarray) -> np.ndarray:
-    """The minimum next to unit vectors."""
+    """Relaxes vector spins ``[spins, 3]`` into the nearest minimum of the energy."""
     scale = np.abs(cell.quadratic).max() or 1.0
 
     def energy(flat: np.ndarray) -> tuple[float, np.ndarray]:
@@ -135,12 +138,12 @@ def _turn(cell: MagneticCell, start: np.ndarray) -> np.ndarray:
         return value / scale, gradient.ravel() / scale
 
     options = {"ftol": 0.0, "gtol": 1e-9, "maxiter": 1000}
-    found = minimize(energy, start.ravel(), jac=True, method="L-BFGS-B", options=options)
-    return _normalize(found.x.reshape(-1, 3))
+    minimum = minimize(energy, start.ravel(), jac=True, method="L-BFGS-B", options=options)
+    return _normalize(minimum.x.reshape(-1, 3))
 
 
 def _flip(cell: MagneticCell, start: np.ndarray) -> np.ndarray:
-    """Ising spins of which none gains by a flip."""
+    """Flips Ising spins, the most strained first, until no flip lowers the energy."""
     signs, couplings = np.sign(start[:, 2]), cell.quadratic[2::3, 2::3]
     couplings = couplings - np.diag(np.diag(couplings))  # a spin flips with its images
     while (held := signs * (couplings @ signs + cell.zeeman[:, 2])).min() < -1e-12:

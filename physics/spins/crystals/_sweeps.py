@@ -56,14 +56,14 @@ def run(
 
 
 def energy(tables: Tables, spins: jax.Array) -> jax.Array:
-    """Of a spin, ``[states]``, meV."""
+    """The mean energy of a spin in meV, ``[states]``, of spins ``[sites, components, states]``."""
 
     def add(total, color):
         here = _of_color(tables, spins, color)
         field = _field(tables, spins, color)
-        found = (here[0] * field[0] if len(here) == 1 else dot(here, field)) / 2
-        found += _on_site(tables, here, color) + _biquadratic(tables, spins, color)(here) / 2
-        return total - jnp.sum(found, 0), None
+        gain = (here[0] * field[0] if len(here) == 1 else dot(here, field)) / 2
+        gain += _on_site(tables, here, color) + _biquadratic(tables, spins, color)(here) / 2
+        return total - jnp.sum(gain, 0), None
 
     colors = jnp.arange(len(tables.neighbors))
     total = jax.lax.scan(add, jnp.zeros(spins.shape[-1], spins.dtype), colors)[0]
@@ -77,14 +77,14 @@ def energy(tables: Tables, spins: jax.Array) -> jax.Array:
 
 def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) -> jax.Array:
     """A heat bath of all colors, then their over-relaxations."""
-    each, (_, components, states) = tables.neighbors.shape[2], spins.shape
+    sites_per_color, (_, components, states) = tables.neighbors.shape[2], spins.shape
     seed, outer = words(key), _outer_field(tables, spins, jax.random.fold_in(key, 1), beta)
-    site = jax.lax.broadcasted_iota(jnp.uint32, (each, states), 0)
-    state = jax.lax.broadcasted_iota(jnp.uint32, (each, states), 1)
+    site = jax.lax.broadcasted_iota(jnp.uint32, (sites_per_color, states), 0)
+    state = jax.lax.broadcasted_iota(jnp.uint32, (sites_per_color, states), 1)
     is_linear = all(term is None for term in (tables.anisotropy, tables.cubic, tables.biquadratic))
 
     def draw(color, turn):
-        low = site + (color * each).astype(jnp.uint32)
+        low = site + (color * sites_per_color).astype(jnp.uint32)
         return three_uniforms(*threefry(seed, low, state + turn * np.uint32(states)))
 
     def update(spins, color, turn, propose):
@@ -96,18 +96,24 @@ def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) ->
         new = propose(old, field, functools.partial(draw, color, turn))
         if not is_linear:
             pairs = _biquadratic(tables, spins, color)
-            after, before = (_on_site(tables, x, color) + pairs(x) for x in (new, old))
+            after, before = (_on_site(tables, here, color) + pairs(here) for here in (new, old))
             is_taken = draw(color, turn)[2] < jnp.exp(beta[None] * (after - before))
             new = jnp.where(is_taken[None], new, old)
-        return jax.lax.dynamic_update_slice_in_dim(spins, jnp.moveaxis(new, 0, 1), color * each, 0)
+        return jax.lax.dynamic_update_slice_in_dim(
+            spins, jnp.moveaxis(new, 0, 1), color * sites_per_color, 0
+        )
 
     def all_colors(spins, turn, propose):
-        def one(spins, color):
+        def update_color(spins, color):
             return update(spins, color, turn, propose), None
 
-        return jax.lax.scan(one, spins, jnp.arange(len(tables.neighbors)))[0]
+        return jax.lax.scan(update_color, spins, jnp.arange(len(tables.neighbors)))[0]
 
-    first, then, turns = (_choose, _flip, FLIPS) if components == 1 else (_draw, _mirror, MIRRORS)
+    first, then, turns = (
+        (_ising_heat_bath, _ising_metropolis, FLIPS)
+        if components == 1
+        else (_heat_bath, _over_relax, MIRRORS)
+    )
     return jax.lax.scan(
         lambda spins, turn: (all_colors(spins, turn, then), None),
         all_colors(spins, np.uint32(0), first),
@@ -115,34 +121,37 @@ def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) ->
     )[0]
 
 
-# New spins ``[components, sites, states]`` from old ones, their field over kT, and uniform numbers.
+# The proposals: each makes new spins ``[components, sites, states]`` from the old ones, their field
+# over kT, and a function that draws uniform numbers.
 
 
-def _draw(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
+def _heat_bath(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
     del old
     height, turns, _ = jax.lax.optimization_barrier(uniforms())
     return direction_in_field(height, turns, field)
 
 
-def _mirror(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
+def _over_relax(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
     del uniforms
     along = 2 * dot(field, old) / jnp.maximum(dot(field, field), 1e-20)
     new = along[None] * field - old
     return new / jnp.sqrt(dot(new, new))[None]  # rounding would add up
 
 
-def _choose(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
+def _ising_heat_bath(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
     return jnp.where(uniforms()[0][None] < jax.nn.sigmoid(2 * field), 1, -1).astype(old.dtype)
 
 
-def _flip(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
+def _ising_metropolis(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
     return jnp.where(uniforms()[0][None] < jnp.exp(-2 * field * old), -old, old)
 
 
 def _of_color(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
     """The spins of a color, ``[components, sites of the color, states]``."""
-    each = tables.neighbors.shape[2]
-    return jnp.moveaxis(jax.lax.dynamic_slice_in_dim(spins, color * each, each, 0), 1, 0)
+    sites_per_color = tables.neighbors.shape[2]
+    return jnp.moveaxis(
+        jax.lax.dynamic_slice_in_dim(spins, color * sites_per_color, sites_per_color, 0), 1, 0
+    )
 
 
 def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
@@ -163,7 +172,10 @@ def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
 
 
 def _field_of_matrices(spins: jax.Array, neighbors: jax.Array, matrices: jax.Array) -> jax.Array:
-    """As `_field`; bond by bond, since one product would first copy all neighbors."""
+    """The sum over neighbors of J S for full matrices J, ``[3, sites of a color, states]``, meV.
+
+    It goes bond by bond, since one product would first copy all neighbors.
+    """
 
     def add(total, bond):
         there, matrix = spins[bond[0]], bond[1]
@@ -176,7 +188,7 @@ def _field_of_matrices(spins: jax.Array, neighbors: jax.Array, matrices: jax.Arr
 def _outer_field(
     tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array
 ) -> jax.Array | None:
-    """The applied field and that which stands for dipoles during a sweep, meV, stored as spins."""
+    """The applied field plus the auxiliary field of the dipoles, meV, in the shape of the spins."""
     applied = None if tables.zeeman is None else tables.zeeman[..., None]
     if tables.dipoles is None:
         return applied
@@ -186,11 +198,11 @@ def _outer_field(
 
 
 def _convolve(dipoles: Dipoles, values: jax.Array) -> jax.Array:
-    """R times values that are stored as spins."""
+    """Applies R, the root of the shifted dipolar couplings, to values shaped like the spins."""
     waves = jnp.fft.rfftn(values[dipoles.places], axes=(0, 1, 2))
     waves = jnp.einsum("ijkacbd,ijkbds->ijkacs", dipoles.root, waves)
-    found = jnp.fft.irfftn(waves, s=dipoles.places.shape[:3], axes=(0, 1, 2))
-    return jnp.zeros_like(values).at[dipoles.places].set(found, unique_indices=True)
+    convolved = jnp.fft.irfftn(waves, s=dipoles.places.shape[:3], axes=(0, 1, 2))
+    return jnp.zeros_like(values).at[dipoles.places].set(convolved, unique_indices=True)
 
 
 def _on_site(tables: Tables, here: jax.Array, color: jax.Array) -> jax.Array | float:

@@ -21,7 +21,7 @@ from .order import EQUAL
 
 
 class Block(NamedTuple):
-    """A periodic block of cells: tables over its colors, each of which has as many sites."""
+    """A periodic block of cells as tables by color; sites of one color are not coupled."""
 
     neighbors: jax.Array  # [colors, bonds, sites of a color], places in storage
     exchange: jax.Array  # [colors, bonds, 3], the diagonals of J, meV
@@ -43,7 +43,10 @@ class Series(NamedTuple):
 
 
 def make_block(crystal: Crystal, size: Sequence[int], *, within: float = EQUAL) -> Block:
-    """The tables of a block of `size` cells; `within` as for `order.find_order`."""
+    """Builds the tables of a periodic block of `size` cells along the lattice vectors.
+
+    Modes whose energy is relatively `within` the lowest one count toward the order parameter.
+    """
     tables = make_tables(crystal, size, list_waves(crystal, size, within))
     further = (tables.biquadratic, tables.cubic, tables.zeeman, tables.dipoles)
     if crystal.ising or any(term is not None for term in further):
@@ -80,5 +83,7 @@ def run(
         temperatures: ``[states]``, K.
         measurements: how many, each after a heat bath and over-relaxations of all spins.
     """
-    spins, found = _sweeps.run(Tables(*block), spins, key, temperatures, measurements=measurements)
-    return spins, Series(found.energy, found.order)
+    spins, measured = _sweeps.run(
+        Tables(*block), spins, key, temperatures, measurements=measurements
+    )
+    return spins, Series(measured.energy, measured.order)

@@ -59,7 +59,7 @@ def _list_terms(crystal: Crystal) -> Iterator[tuple[str, str]]:
 
 
 def _tabulate_exchange(crystal: Crystal) -> str:
-    """J, and what a matrix has beyond it: a z of its own, other symmetric parts, the vector D."""
+    """A table of the mean J and of its anisotropies: along z, other symmetric ones, and |D|."""
     values = []
     for bond in _once(crystal.bonds):
         matrix = bond.exchange
@@ -79,7 +79,7 @@ def _tabulate_biquadratic(crystal: Crystal) -> str:
 
 
 def _tabulate_pairs(head: list[str], values: np.ndarray) -> str:
-    """Rows of a distance and couplings, of which alike ones are one, without columns of zeros."""
+    """A table of couplings by distance: nearly equal ones share a row; no columns of zeros."""
     values = values[np.lexsort((values[:, 1], values[:, 0]))]
     is_new = np.diff(values[:, 0]) > 0
     is_new |= np.diff(values[:, 1]) > ALIKE * np.abs(values[1:, 1]) + 1e-4
@@ -100,7 +100,7 @@ def _tabulate_pairs(head: list[str], values: np.ndarray) -> str:
 
 
 def _tabulate_sites(crystal: Crystal) -> str:
-    """Sites with the same terms share a row."""
+    """A table of moments and anisotropies, in which sites with the same terms share a row."""
     groups: dict[tuple[str, ...], list[int]] = {}
     for site, matrix in enumerate(crystal.anisotropy):
         cells = ["not given" if crystal.moments is None else f"{crystal.moments[site]:.4g} muB"]
@@ -132,8 +132,8 @@ def _tell_anisotropy(matrix: np.ndarray) -> str:
 
 
 def _once(bonds: tuple[Bond, ...]) -> list[Bond]:
-    """One end of each pair."""
-    return [x for x in bonds if (x.source, (0, 0, 0)) < (x.target, tuple(x.cell))]
+    """Each pair of sites once: a crystal lists a bond from both its ends."""
+    return [bond for bond in bonds if (bond.source, (0, 0, 0)) < (bond.target, tuple(bond.cell))]
 
 
 def _distance(crystal: Crystal, bond: Bond) -> float:

@@ -8,9 +8,9 @@ so that its leading eigenvectors give the first instability of the disordered st
 ferromagnets, antiferromagnets of any period and spirals alike.  J(q) includes dipoles; terms of
 fourth order in the spins do not change that instability.
 
-How fast that eigenvalue falls around the order is its stiffness.  It makes all directions of a
-crystal alike: distances over its root are those that fluctuations see, long between layers that are
-hardly coupled.
+The curvature of the leading eigenvalue around its maximum is the spin stiffness.  The correlation
+length in a direction grows as the root of the stiffness there, so a distance divided by that root
+is the distance "as fluctuations see it": it is long between layers that are hardly coupled.
 
 References:
     J. M. Luttinger, L. Tisza, "Theory of dipole interaction in crystals", Physical Review 70, 954,
@@ -29,18 +29,18 @@ from ._fourier import transform
 from ._symmetry import change_cell, isolate
 from .crystal import Crystal
 
-EQUAL = 1e-4  # relative difference of eigenvalues of one order
+EQUAL = 1e-4  # relative difference up to which eigenvalues count as equal
 FINEST = 12  # cells of the longest period that is looked for
 STEP = 0.02  # of q, in reciprocal lattice vectors, for derivatives
-FLAT = 1e-4  # of the largest stiffness, to which the others are raised
+FLAT = 1e-4  # share of the largest stiffness to which smaller ones are raised
 
 
 class Order(NamedTuple):
-    """Modes of one energy."""
+    """The degenerate modes of lowest energy of a crystal, which order at its transition."""
 
     vectors: np.ndarray  # [modes, 3], q in reciprocal lattice vectors
     shapes: np.ndarray  # [modes, sites, 3], complex, of norm 1
-    eigenvalue: float  # meV
+    eigenvalue: float  # the largest one of J(q) + 2 A, meV
 
 
 def list_cells(size: Sequence[int]) -> np.ndarray:
@@ -49,13 +49,22 @@ def list_cells(size: Sequence[int]) -> np.ndarray:
 
 
 def find_order(crystal: Crystal, size: Sequence[int], *, within: float = EQUAL) -> Order:
-    """The modes of lowest energy in a periodic block of `size` cells.
+    """Finds the magnetic order of a crystal: its modes of lowest energy in a periodic block.
+
+    These are the leading eigenvectors of the Fourier transform of the couplings (Luttinger and
+    Tisza), among the wave vectors q that fit into the block.
 
     Args:
         crystal: the spins and their couplings.
-        size: of the block.
+        size: cells of the block along each lattice vector.
         within: relative difference of eigenvalues up to which other modes with the same q belong to
             the order, too.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import Shell, find_order, with_shells
+        >>> antiferromagnet = with_shells("square", [Shell(-1.0)], axis=0.1)
+        >>> find_order(antiferromagnet, (4, 4, 1)).vectors.tolist()  # a checkerboard
+        [[0.5, 0.5, 0.0]]
     """
     vectors = list_cells(size) / np.array(size)
     values, states = np.linalg.eigh(transform(crystal, vectors))
@@ -69,7 +78,7 @@ def find_order(crystal: Crystal, size: Sequence[int], *, within: float = EQUAL) 
 
 def find_period(crystal: Crystal) -> tuple[int, int, int]:
     """The cells along each lattice vector after which the order repeats, 12 at most."""
-    size = [FINEST if goes_on else 1 for goes_on in crystal.dimensions]
+    size = _finest_size(crystal)
     steps = np.round(find_order(crystal, size).vectors * size).astype(int)
     periods = np.array(size) // np.gcd(steps, size)
     shortest = periods[np.argmin(periods.prod(1))]
@@ -93,37 +102,54 @@ def reduce_cell(crystal: Crystal) -> tuple[Crystal, np.ndarray]:
     def length(row: np.ndarray) -> float:
         return float(np.sqrt(row @ crystal.cell @ metric @ crystal.cell.T @ row))
 
+    # Shorten each lattice vector by adding or subtracting the others, until none gets shorter.
     going_on = np.flatnonzero(crystal.dimensions)
-    found = True
-    while found:
-        found = False
+    is_shortened = True
+    while is_shortened:
+        is_shortened = False
         for here in going_on:
             others = rows[[there for there in going_on if there != here]]
             for signs in itertools.product((-1, 0, 1), repeat=len(others)):
                 candidate = rows[here] + np.array(signs, int) @ others
                 if length(candidate) < (1 - EQUAL) * length(rows[here]):
-                    rows[here], found = candidate, True
+                    rows[here], is_shortened = candidate, True
     cells = np.floor(crystal.positions @ np.linalg.inv(rows) + EQUAL).astype(int)
     reduced = change_cell(crystal, rows, cells * np.array(crystal.dimensions))
     return reduced, np.array([length(row) for row in rows])
 
 
 def mean_field(crystal: Crystal) -> float:
-    """The transition temperature of the mean field, K, of exchange J and dipoles alone."""
-    size = [FINEST if goes_on else 1 for goes_on in crystal.dimensions]
+    """The ordering temperature of a crystal in the mean-field approximation, K.
+
+    It counts the exchange J and the dipoles, but no anisotropy of single sites.  Fluctuations make
+    the true temperature lower, most of all in a layer.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import Shell, mean_field, with_shells
+        >>> round(mean_field(with_shells("square", [Shell(10.0)])), 1)  # 4 J / 3 k
+        154.7
+    """
+    size = _finest_size(crystal)
     vectors = list_cells(size) / np.array(size)
     couplings = transform(crystal, vectors, on_site=False)
     return float(np.linalg.eigvalsh(couplings).max()) / ((1 if crystal.ising else 3) * BOLTZMANN)
 
 
+def _finest_size(crystal: Crystal) -> list[int]:
+    """A block of `FINEST` cells along each lattice vector along which the couplings go on."""
+    return [FINEST if goes_on else 1 for goes_on in crystal.dimensions]
+
+
 def _curvature(crystal: Crystal) -> np.ndarray:
-    """C of J(Q) - J(Q + k) = k C k / 2 around the order, [3, 3], k in reciprocal vectors."""
-    size = [FINEST if goes_on else 1 for goes_on in crystal.dimensions]
-    orders = np.unique(find_order(crystal, size).vectors, axis=0)
-    steps, found = STEP * np.eye(3), np.zeros((3, 3))
+    """The matrix C ``[3, 3]`` in J(Q) - J(Q + k) = k C k / 2, by central differences.
+
+    Q is the wave vector of the order, and k is in reciprocal lattice vectors.
+    """
+    orders = np.unique(find_order(crystal, _finest_size(crystal)).vectors, axis=0)
+    steps, curvature = STEP * np.eye(3), np.zeros((3, 3))
     for i, j in itertools.product(range(3), repeat=2):
         for first, second in itertools.product((-1, 1), repeat=2):
             moved = orders + first * steps[i] + second * steps[j]
             values = np.linalg.eigvalsh(transform(crystal, moved))[:, -1]
-            found[i, j] -= first * second * values.mean() / (4 * STEP**2)
-    return found
+            curvature[i, j] -= first * second * values.mean() / (4 * STEP**2)
+    return curvature

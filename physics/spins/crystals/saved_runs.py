@@ -1,4 +1,4 @@
-"""Runs of a block at several temperatures, which stop at any time and go on with the same bits.
+"""Runs of a block at several temperatures, which can stop at any time and resume bit for bit.
 
 A run is made of pieces of one length, so that one compiled program serves all.  The random key of a
 piece follows from its number and the name of its run; spins and measurements so far are one file.
@@ -24,35 +24,35 @@ from ._tables import Tables, list_waves, make_tables, start_in_order, store
 from .crystal import Crystal
 from .order import list_cells
 
-LEAST = {"sites": 1, "measurements": 20, "replicas": 1, "num": 2}
-PIECE = 25  # measurements
+LEAST = {"sites": 1, "measurements": 20, "replicas": 1, "num": 2}  # smallest settings of a scan
+PIECE = 25  # measurements in one call of the compiled program
 SECONDS = 30.0  # between two saves of a run
-SHARE = 0.1  # of a ground state that is in the modes, if they are its order
+SHARE = 0.1  # of a ground state's squared norm, which modes must hold to be its order parameter
 
 
 class Supercell(NamedTuple):
-    """A block that is ready to run."""
+    """A periodic block of cells with all that its Monte Carlo runs need."""
 
-    size: tuple[int, int, int]
-    tables: Tables
-    ordered: np.ndarray  # [sites, components], where runs start
-    is_left: np.ndarray  # [sites, 1]: one half of the block
-    is_polarized: bool  # by a field, so that no symmetry is left to break
+    size: tuple[int, int, int]  # cells along each lattice vector
+    tables: Tables  # neighbors, couplings and the modes of the order parameter
+    ordered: np.ndarray  # [sites, components]: the ordered spins from which runs start
+    is_left: np.ndarray  # [sites, 1]: whether a site is in the first half of the longest side
+    is_polarized: bool  # whether a field leaves no symmetry to break
 
 
 class Run(NamedTuple):
-    """Measurements after those that were discarded, as `_sweeps.Measured` has them."""
+    """The measurements of a block at several temperatures, without those of its equilibration."""
 
     supercell: Supercell
     temperatures: np.ndarray  # [num], K, rising
-    energy: np.ndarray  # [num, replicas, measurements]
-    order: np.ndarray  # the same
-    magnetization: np.ndarray  # the same
+    energy: np.ndarray  # [num, replicas, measurements], meV per spin
+    order: np.ndarray  # [num, replicas, measurements], the squared order parameter
+    magnetization: np.ndarray  # [num, replicas, measurements], its length per spin
     spins: np.ndarray  # [sites, components, num, replicas], the last ones
 
 
 def check_counts(**counts: int) -> None:
-    """Refuses numbers of a scan that are too small."""
+    """Refuses settings of a scan, given by name, that are below their values in `LEAST`."""
     for name, value in counts.items():
         if value < LEAST[name]:
             raise ValueError(f"`{name}` must be at least {LEAST[name]}, got {value}.")
@@ -61,14 +61,21 @@ def check_counts(**counts: int) -> None:
 def prepare(
     crystal: Crystal, period: Sequence[int], sizes: Sequence[tuple[int, int, int]], within: float
 ) -> list[Supercell]:
-    """Blocks with their order parameter, which start from a ground state.
+    """Builds a block of each size, with its order parameter and a ground state to start from.
 
-    The modes of lowest energy order, unless a field or terms of fourth order turn the ground states
-    away from them: then what differs among those does.
+    The order parameter is the amplitude of the modes of lowest energy.  A field or terms of fourth
+    order may turn the ground states away from these modes; it is then what differs among the ground
+    states.
+
+    Args:
+        crystal: the spins and their couplings.
+        period: cells along each lattice vector after which the order repeats.
+        sizes: cells of each block along each lattice vector, multiples of the period.
+        within: relative difference of energy up to which other modes count as order too.
     """
     cell = _ground.MagneticCell(crystal, period) if _ground.fits(crystal, period) else None
     states = None if cell is None else _ground.find_ground_states(cell)
-    found = []
+    supercells = []
     for size in sizes:
         modes, ground, is_polarized = list_waves(crystal, size, within), None, False
         cells, sites = list_cells(size), len(crystal.positions)
@@ -79,33 +86,36 @@ def prepare(
             if has_field(crystal) or share < SHARE:
                 differences = _ground.find_differences(cell, states)
                 is_polarized = has_field(crystal) and not len(differences)
-                own = differences if len(differences) else states[:1] / np.linalg.norm(states[0])
-                own = own.reshape(len(own), -1, sites, 3)[:, repeats]
-                modes = own * np.sqrt(len(cell.cells) / len(cells))
+                cell_modes = (
+                    differences if len(differences) else states[:1] / np.linalg.norm(states[0])
+                )
+                cell_modes = cell_modes.reshape(len(cell_modes), -1, sites, 3)[:, repeats]
+                modes = cell_modes * np.sqrt(len(cell.cells) / len(cells))
         tables = make_tables(crystal, size, modes)
         ordered = start_in_order(tables.modes) if ground is None else store(crystal, size, ground)
         is_left = cells[:, np.argmax(size), None, None] < max(size) / 2
         is_left = store(crystal, size, np.broadcast_to(is_left, (len(cells), sites, 3)))[:, :1]
-        found.append(Supercell(size, tables, np.asarray(ordered), is_left, is_polarized))
-    return found
+        supercells.append(Supercell(size, tables, np.asarray(ordered), is_left, is_polarized))
+    return supercells
 
 
 def splice(run: Run) -> np.ndarray:
-    """Spins ``[sites, components, replicas]``, half of the coldest state and half of the hottest.
+    """Starting spins ``[sites, components, replicas]`` that hold both phases side by side.
 
-    The border between two phases moves into the less stable one, whereas a single phase outlasts
-    a transition of first order.
+    One half of the block comes from the run's coldest state, the other from its hottest.  The
+    border between two phases moves into the less stable one, whereas a single phase stays
+    metastable beyond a transition of first order.
     """
     return np.where(run.supercell.is_left[..., None], run.spins[:, :, 0], run.spins[:, :, -1])
 
 
 @dataclasses.dataclass(frozen=True)
 class Runner:
-    """Makes the runs of a scan, or finds them in its folder; see `transition.scan_transition`."""
+    """Simulates the runs of a scan, and resumes those that its folder holds."""
 
-    key: jax.Array
-    folder: Path | None
-    progress: Callable[[str, int, int], None] | None
+    key: jax.Array  # of the whole scan
+    folder: Path | None  # None keeps nothing
+    progress: Callable[[str, int, int], None] | None  # gets a title, steps done and all steps
 
     def run(
         self,
@@ -116,7 +126,16 @@ class Runner:
         measurements: int,
         start: np.ndarray | None = None,
     ) -> Run:
-        """Measures after half as many steps, from order or a `start` as `splice` gives it."""
+        """Equilibrates a block for half as many steps as `measurements`, and then measures it.
+
+        Args:
+            name: distinct for each run of a block; it decides the random numbers and the file.
+            supercell: the block.
+            temperatures: ``[num]``, K, rising.
+            replicas: independent copies at each temperature.
+            measurements: of each copy.
+            start: spins ``[sites, components, replicas]``; by default the block's ordered ones.
+        """
         name = f"{name}-{'x'.join(map(str, supercell.size))}"
         key = jax.random.fold_in(self.key, zlib.crc32(name.encode()))
         start = np.repeat(supercell.ordered[..., None], replicas, 2) if start is None else start
@@ -124,6 +143,7 @@ class Runner:
         states = np.repeat(temperatures, replicas).astype(np.float32)
         total = measurements + measurements // 2
         path = None if self.folder is None else self.folder / f"{name}.npz"
+        # A stored run is resumed only if it had these couplings, start, temperatures and key.
         origin = _digest((supercell.tables, spins, states, jax.random.bits(key, (2,))))
         spins, series = _load(path, origin) or (spins, np.zeros((3, 0, len(states)), np.float32))
         title = (
@@ -134,11 +154,11 @@ class Runner:
         state, first, last_save = (spins, [series]), series.shape[1], time.monotonic()
         try:
             for done in range(first, total, PIECE):
-                spins, found = _sweeps.run(
+                spins, measured = _sweeps.run(
                     supercell.tables, jnp.asarray(state[0]), jax.random.fold_in(key, done),
                     jnp.asarray(states), measurements=PIECE,
                 )  # fmt: skip
-                state = np.asarray(spins), [*state[1], np.asarray(found)]
+                state = np.asarray(spins), [*state[1], np.asarray(measured)]
                 if time.monotonic() > last_save + SECONDS:
                     _save(path, origin, *state)
                     last_save = time.monotonic()

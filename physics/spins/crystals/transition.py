@@ -1,15 +1,21 @@
 """The temperature at which a crystal orders, whatever its order is.
 
-The amplitude m of the modes of lowest energy, see `order`, is the order parameter.  Two blocks, one
-twice as long as the other, are simulated over all temperatures and then around the transition:
+The order parameter m is the amplitude of the modes of lowest energy (see `order`).  Two periodic
+blocks of cells are simulated, one twice as long as the other, in three stages:
 
-    continuous            their Binder cumulants cross; see `observables.crossing`
-    first order           the energy of the larger one has two peaks; the specific heat has one
+1. a survey of the smaller block, over two decades of temperature, finds the scale;
+2. a wide scan of both blocks gives the curves, and a first estimate of the transition;
+3. a narrow window of temperatures moves, and shrinks if need be, until it holds the transition.
+
+What marks the transition depends on its kind:
+
+    continuous            the Binder cumulants of both blocks cross; see `observables.crossing`
+    first order           the larger block's energy has two peaks, and its specific heat a maximum
     Kosterlitz-Thouless   in a layer whose spins turn freely in a plane, m^2 falls as L^(-1/4)
     crossover             a field leaves no symmetry to break; the susceptibility has a peak
 
-Blocks are as long in every direction as fluctuations see it: wide and flat where layers are hardly
-coupled, or their crossing would be far too low.
+A block spans about as many correlation lengths in every direction.  It is wide and flat where
+layers are hardly coupled: the cumulants of cubic blocks would cross at far too low a temperature.
 """
 
 import dataclasses
@@ -29,22 +35,28 @@ from ._analysis.curves import average, join
 from ._symmetry import isolate
 from .crystal import Crystal
 from .order import EQUAL, find_period, reduce_cell
-from .saved_runs import Run, Runner, check_counts, prepare
+from .saved_runs import LEAST, Run, Runner, check_counts, prepare
 
 ATTEMPTS = searches.ATTEMPTS
 ORDERED = searches.ORDERED
-ROOM = 6  # times as many sites as asked for, for blocks of thin layers
-FREE = 2.0  # energy, about in kT, up to which the order of a small block turns freely
-_LOOSE = 0.25  # of the energy of a spin, about kT: a large block turns if that costs less
-_STIFF = 2.0  # field of dipoles on a spin, in kT, above which its auxiliary field holds it
 
-_UNHELD = (
+# The numbers below are chosen by hand.  The tests check the search on magnets of known temperature.
+ROOM = 6  # a block of hardly coupled layers may have this multiple of the sites asked for
+# What it may cost to turn the order of a whole block for that direction to count as free, in units
+# of the ordering energy of one spin, which is about kT at the transition.
+FREE = 2.0  # for the smaller block
+_FREE_LARGE = 0.25  # for the larger block
+_STIFF_DIPOLES = 2.0  # kT; a stronger auxiliary field of the dipoles pins the spins
+_SURVEY = (0.01, 1.1)  # range of the survey, in units of an upper bound of the transition
+_WIDE = (0.15, 1.75)  # range of the wide scan, in units of the survey's estimate
+
+_NEARLY_ISOTROPIC = (
     "the anisotropy of this layer cancels in its order, or is too weak to hold that of the blocks, "
     "and an isotropic layer does not order (Mermin and Wagner); give an easy axis (`--axis`) or "
     "dipoles (`--dipoles`), or far more `sites`"
 )
-_WEAK: dict[expectations.Kind, str] = {  # reasons for layers whose axis does not hold a small block
-    "unknown": _UNHELD,
+_WEAK_AXIS_REASONS: dict[expectations.Kind, str] = {  # if a small block's order turns freely
+    "unknown": _NEARLY_ISOTROPIC,
     "continuous": "the Binder cumulants of both blocks cross; with so weak an axis they do so some "
     "percent too high, and lower with more `sites`",
 }
@@ -61,14 +73,14 @@ _REASONS: dict[expectations.Kind, str] = {
 
 
 class Transition(NamedTuple):
-    """Where a crystal orders."""
+    """The ordering temperature of a crystal, and the Binder cumulants around it."""
 
     temperature: float  # K
     error: float  # K, statistical
     period: tuple[int, int, int]  # cells after which the order repeats
     sizes: tuple[tuple[int, int, int], tuple[int, int, int]]  # of both blocks, in reduced cells
-    temperatures: np.ndarray  # [num], K
-    cumulants: np.ndarray  # [2, num], of both blocks
+    temperatures: np.ndarray  # [num], K, of the last window that was simulated
+    cumulants: np.ndarray  # [2, num], of the smaller and the larger block
     cumulant_errors: np.ndarray  # [2, num]
 
 
@@ -79,11 +91,11 @@ class Scan:
     Args:
         transition: at 0 K if `kind` is "none", and at NaN if it is "unknown".
         kind: "continuous", "first order", "Kosterlitz-Thouless", "crossover", "none" or "unknown".
-        reason: how that is known, in words.
+        reason: how the kind was recognized, in words.
         temperatures: ``[num]``, K; none if nothing had to be simulated.
-        values: ``[2, num]`` of both blocks, for a spin, by name: "order", "susceptibility" (of the
-            order, 1 / meV), "specific_heat" (k), "binder", "energy" (meV), and "magnetization"
-            (Bohr magnetons, or of unit spins if the crystal has no moments).
+        values: curves ``[2, num]`` of the smaller and the larger block, per spin, by name: "order",
+            "susceptibility" (of the order, 1 / meV), "specific_heat" (k), "binder", "energy" (meV),
+            and "magnetization" (Bohr magnetons, or of unit spins if the crystal has no moments).
         errors: their standard errors.
         histogram: at a transition of first order ``[2, bins]``, the energy of a spin of the larger
             block in meV and its density.
@@ -108,7 +120,18 @@ def transition_temperature(
     num: int = 7,
     width: float = 0.12,
 ) -> Transition:
-    """The temperature at which a crystal orders; see `scan_transition` for the arguments.
+    """Finds the temperature at which a crystal orders, by Monte Carlo simulations of two blocks.
+
+    `scan_transition` also returns the kind of the transition and curves against temperature.
+
+    Args:
+        crystal: the spins and their couplings.
+        key: random key.
+        sites: least number of sites of the smaller block.  The larger one is twice as long.
+        measurements: of each replica at each temperature around the transition.
+        replicas: independent runs at each of these temperatures.
+        num: number of these temperatures.
+        width: how far they reach to either side, as a share of the one in the middle.
 
     Raises:
         ValueError: if a number is too small, or if no transition is found.
@@ -118,7 +141,12 @@ def transition_temperature(
             layer, or if runs are so short that they depend on their start.
 
     Example:
-        >>> transition_temperature(read("exchange.out"), key=jax.random.key(0)).temperature
+        >>> import dataclasses
+        >>> from gossamer.physics.spins.crystals import Shell, transition_temperature, with_shells
+        >>> layer = dataclasses.replace(with_shells("square", [Shell(1.0)]), ising=True)
+        >>> quick = {"sites": 16, "measurements": 100, "replicas": 2, "num": 5}
+        >>> transition = transition_temperature(layer, key=jax.random.key(0), **quick)
+        >>> transition.temperature, transition.error  # K; Onsager's exact value is 26.3 K
     """
     scan = scan_transition(
         crystal, key=key, sites=sites, measurements=measurements, replicas=replicas, num=num,
@@ -143,142 +171,177 @@ def scan_transition(
     folder: str | os.PathLike[str] | None = None,
     progress: Callable[[str, int, int], None] | None = None,
 ) -> Scan:
-    """The transition of a crystal, its kind, and order and fluctuations against temperature.
+    """Finds the transition of a crystal and its kind, with curves of order against temperature.
 
     Args:
         crystal: the spins and their couplings.
         key: random key.
-        sites: of the smaller block, at least; the other one has twice the cells along each vector.
-        measurements: of each replica and temperature around the transition; half of it elsewhere.
+        sites: least number of sites of the smaller block.  The larger one is twice as long.
+        measurements: of each replica at each temperature around the transition; the scans over all
+            temperatures take half as many.
         replicas: independent runs at each temperature around the transition.
-        num: number of temperatures there.
-        width: how far they go from the middle, relative.
-        folder: keeps the runs; the same call goes on from there and ends with the same bits.
-        progress: is told the title of a run, its steps so far, and all of them. It may raise to
-            stop the scan.
+        num: number of temperatures around the transition.
+        width: how far they reach to either side, as a share of the one in the middle.
+        folder: keeps the runs.  The same call resumes from it, with bit-identical results.
+        progress: is called with the title of a run, its steps so far and its steps in all.  It may
+            raise an exception to stop the scan.
 
     Warns:
         UserWarning: if runs are so short that they depend on their start, or if a layer is nearly
             isotropic.
+
+    Example:
+        An isotropic layer cannot order, and needs no simulation.  With ``axis=0.1`` it does order,
+        and ``scan.values["specific_heat"]`` holds curves at ``scan.temperatures``.
+
+        >>> from gossamer.physics.spins.crystals import Shell, scan_transition, with_shells
+        >>> layer = with_shells("square", [Shell(1.0)], axis=0.0)
+        >>> scan = scan_transition(layer, key=jax.random.key(0))
+        >>> scan.kind, scan.transition.temperature
+        ('none', 0.0)
+        >>> print(scan.reason)
+        isotropic spins of a layer have no magnetic order at any temperature above zero ...
     """
     check_counts(sites=sites, measurements=measurements, replicas=replicas, num=num)
     if not 0 < width < 1:
         raise ValueError(f"`width` must be between 0 and 1, got {width}.")
-    repeats = find_period(crystal)
+    given_period = find_period(crystal)  # in the user's cell, for the result
     if reason := expectations.explain_disorder(isolate(crystal)):
-        nothing = np.zeros((2, 0))
-        none = Transition(0.0, 0.0, repeats, ((0, 0, 0), (0, 0, 0)), nothing[0], nothing, nothing)
-        return Scan(none, "none", reason, nothing[0], {}, {})
+        empty, no_sizes = np.zeros((2, 0)), ((0, 0, 0), (0, 0, 0))
+        at_zero = Transition(0.0, 0.0, given_period, no_sizes, empty[0], empty, empty)
+        return Scan(at_zero, "none", reason, empty[0], {}, {})
+
     crystal, lengths = reduce_cell(crystal)
     period = find_period(crystal)
     small = choose_size(crystal, period, sites, lengths)
     large = _double(crystal, small)
-    free = FREE / (np.prod(small) * len(crystal.positions))
-    loose = max(_LOOSE / (np.prod(large) * len(crystal.positions)), EQUAL)
-    directions = expectations.count_directions(crystal, large, loose)
-    is_held = expectations.count_directions(crystal, small, free) == 1
-    if directions == 3:
-        warnings.warn(f"{_UNHELD}.", stacklevel=2)
-    if not all(crystal.dimensions):  # Layers have no order but that along their axis or plane.
-        free = loose if directions == 2 else EQUAL
-    pair = prepare(crystal, period, (small, large), free)
-    kind = "Kosterlitz-Thouless" if directions == 2 else expectations.expect(crystal, pair[0])
+
+    # An anisotropy holds the order of a block only if it exceeds kT for all its spins together.
+    # Modes whose energies differ by less, relatively, than these tolerances are degenerate.
+    tolerance = FREE / (np.prod(small) * len(crystal.positions))
+    large_tolerance = max(_FREE_LARGE / (np.prod(large) * len(crystal.positions)), EQUAL)
+    is_held = expectations.count_directions(crystal, small, tolerance) == 1
+    directions = expectations.count_directions(crystal, large, large_tolerance)
+    is_plane, is_isotropic = directions == 2, directions == 3
+    if is_isotropic:
+        warnings.warn(f"{_NEARLY_ISOTROPIC}.", stacklevel=2)
+    if not all(crystal.dimensions):  # A layer orders only along its easy axis or in its easy plane.
+        tolerance = large_tolerance if is_plane else EQUAL
+    blocks = prepare(crystal, period, (small, large), tolerance)
+    kind = "Kosterlitz-Thouless" if is_plane else expectations.expected_kind(crystal, blocks[0])
+
+    # The survey and the wide scan simulate as many states (temperatures times replicas) as a
+    # window does, so that one compiled program for each block serves all stages.
     runner = Runner(key, None if folder is None else Path(folder), progress)
-    # As many states as later, so that the program is compiled once.
-    states, copies, few = max(num * replicas, 10), max(replicas // 2, 1), max(measurements // 2, 20)
-    grid = expectations.bound(crystal) * np.geomspace(0.01, 1.1, states)
-    center = searches.locate(runner.run("survey", pair[0], grid, 1, few), kind, is_held)
-    grid = center * np.linspace(0.15, 1.75, states // copies)
-    history = [[runner.run("wide", each, grid, copies, few) for each in pair]]
+    num_states = max(num * replicas, 10)
+    wide_replicas = max(replicas // 2, 1)
+    wide_measurements = max(measurements // 2, LEAST["measurements"])
+    grid = expectations.upper_bound(crystal) * np.geomspace(*_SURVEY, num_states)
+    survey = runner.run("survey", blocks[0], grid, 1, wide_measurements)
+    center = searches.locate(survey, kind, is_held)
 
-    def window(center: float, width: float, start: np.ndarray | None = None) -> list[Run]:
-        name, grid = f"window-{len(history)}", center * np.linspace(1 - width, 1 + width, num)
-        history.append([
-            runner.run(name, each, grid, replicas, measurements, spins)
-            for each, spins in zip(pair, (None, start), strict=True)
-        ])  # fmt: skip
-        return history[-1]
+    grid = center * np.linspace(*_WIDE, num_states // wide_replicas)
+    wide = [runner.run("wide", block, grid, wide_replicas, wide_measurements) for block in blocks]
+    center = searches.locate(wide[1], kind, is_held)
+    history = [wide]  # the runs of the smaller and the larger block, stage by stage
 
-    center = searches.locate(history[0][1], kind, is_held)
+    def run_window(center: float, width: float, start: np.ndarray | None = None) -> list[Run]:
+        """Simulates both blocks around `center` in K, the larger one from the spins `start`."""
+        name = f"window-{len(history)}"
+        temperatures = center * np.linspace(1 - width, 1 + width, num)
+        runs = [
+            runner.run(name, block, temperatures, replicas, measurements, spins)
+            for block, spins in zip(blocks, (None, start), strict=True)
+        ]
+        history.append(runs)
+        return runs
+
     if kind == "crossover":
-        found = searches.find_crossover(window, center, width)
+        finding = searches.find_crossover(run_window, center, width)
     elif kind == "Kosterlitz-Thouless":
-        found = searches.find_unbinding(window, center, width)
-    else:
-        found = searches.find_ordering(window, center, width, 1 if directions == 3 else ATTEMPTS)
+        finding = searches.find_unbinding(run_window, center, width)
+    else:  # An isotropic layer is not expected to order: it gets a single window.
+        finding = searches.find_ordering(run_window, center, width, 1 if is_isotropic else ATTEMPTS)
         if not is_held:
-            found = found._replace(reason=_WEAK.get(found.kind, found.reason))
-    return _summarize(found, history, repeats)
+            finding = finding._replace(reason=_WEAK_AXIS_REASONS.get(finding.kind, finding.reason))
+    return _summarize(finding, history, given_period)
 
 
 def choose_size(
     crystal: Crystal, period: Sequence[int], sites: int, lengths: np.ndarray
 ) -> tuple[int, int, int]:
-    """The smallest compact block of at least so many sites that holds whole periods.
+    """Chooses the cells of the smallest compact block that has `sites` and holds whole periods.
 
-    Layers that are hardly coupled would need blocks too wide to compute: these end at `ROOM` times
-    as many sites.
+    A block is compact if its sides are equally long as fluctuations see them.  Layers that are
+    hardly coupled would need blocks too wide to compute: these end at `ROOM` times `sites`.
 
     Args:
         crystal: in reduced cells, see `order.reduce_cell`.
-        period: cells after which the order repeats.
-        sites: at least.
-        lengths: of the lattice vectors, as fluctuations see them.
+        period: cells along each lattice vector after which the order repeats.
+        sites: least number of sites.
+        lengths: ``[3]``, of the lattice vectors, divided by the root of the spin stiffness.
     """
     grows = np.array(crystal.dimensions)
-    # Even numbers of cells need fewer colors.
+    # Sides grow by whole periods, or by two cells: even sides need fewer colors in a sweep.
     step = np.where(grows & (np.array(period) == 1), 2, period)
     lengths = step * lengths
     reach = np.abs([bond.cell for bond in (*crystal.bonds, *crystal.biquadratic)]).max(0)
-    least, size = reach // step + 1, step  # no site sees its own image
+    least_steps, size = reach // step + 1, step  # no site sees its own image
+    # Try, in ascending order, every length that a side of up to 63 steps can have.
     for side in np.unique(np.outer(lengths[grows], np.arange(1, 64))):
-        size = np.where(grows, np.maximum(np.round(side / lengths), least).astype(int) * step, 1)
-        total = size.prod() * len(crystal.positions)
-        compact = side >= (least * lengths)[grows].max()
-        if total >= sites and (compact or total >= ROOM * sites):
+        size = np.where(
+            grows, np.maximum(np.round(side / lengths), least_steps).astype(int) * step, 1
+        )
+        num_sites = size.prod() * len(crystal.positions)
+        is_compact = side >= (least_steps * lengths)[grows].max()
+        if num_sites >= sites and (is_compact or num_sites >= ROOM * sites):
             break
     return int(size[0]), int(size[1]), int(size[2])
 
 
 def _double(crystal: Crystal, size: Sequence[int]) -> tuple[int, int, int]:
-    """Twice the cells along the lattice vectors along which couplings go on."""
+    """The size of a block that is twice as long in each direction in which the couplings go on."""
     i, j, k = (2 * n if goes_on else n for n, goes_on in zip(size, crystal.dimensions, strict=True))
     return i, j, k
 
 
 def _summarize(
-    found: searches.Finding, history: list[list[Run]], period: tuple[int, int, int]
+    finding: searches.Finding, history: list[list[Run]], period: tuple[int, int, int]
 ) -> Scan:
-    (temperatures, small), (_, large) = (join(runs) for runs in zip(*history, strict=True))
+    """Joins the runs of all stages into a `Scan`, and warns if they may not be in equilibrium."""
+    (temperatures, small), (_, large) = map(join, zip(*history, strict=True))
     values, errors = (
-        {name: np.array([small[name][i], large[name][i]]) for name in small} for i in (0, 1)
+        {name: np.array([small[name][row], large[name][row]]) for name in small} for row in (0, 1)
     )
     last = history[-1]
     sizes = last[0].supercell.size, last[1].supercell.size
     cumulants, cumulant_errors, times = np.stack([average(run)["binder"] for run in last], 1)
-    reason = found.reason or _REASONS.get(found.kind) or (
+    reason = finding.reason or _REASONS.get(finding.kind) or (
         f"the order parameters of blocks of {sizes[0]} and {sizes[1]} cells show no common "
         f"transition; the specific heat is largest near "
         f"{temperatures[np.argmax(values['specific_heat'][1])]:.3g} K. Give more `sites` or "
         "`measurements`"
     )  # fmt: skip
-    number = last[0].order[0].size
-    # Two phases take turns slowly however long a run is; their error is that of the replicas.
-    if found.kind not in ("first order", "unknown") and number < 2 * INDEPENDENT * times.max():
+
+    num_measurements = last[0].order[0].size  # at one temperature, of all replicas
+    autocorrelation_time = times.max()  # in measurements; a sample is independent after twice that
+    is_short = num_measurements < 2 * INDEPENDENT * autocorrelation_time
+    # Two phases take turns slowly however long a run is; their error comes from the replicas.
+    if is_short and finding.kind not in ("first order", "unknown"):
         warnings.warn(
-            f"the order remembers {times.max():.0f} of {number} measurements: the temperature may "
-            "be off by more than its error. Give more `measurements`.",
+            f"the order remembers {autocorrelation_time:.0f} of {num_measurements} measurements: "
+            "the temperature may be off by more than its error. Give more `measurements`.",
             stacklevel=3,
         )
-    dipoles = last[1].supercell.tables.dipoles
-    if dipoles is not None and dipoles.shift > _STIFF * BOLTZMANN * last[1].temperatures.mean():
+    dipoles, temperature = last[1].supercell.tables.dipoles, last[1].temperatures.mean()
+    if dipoles is not None and dipoles.shift > _STIFF_DIPOLES * BOLTZMANN * temperature:
         warnings.warn(
             "the dipoles are stronger than kT and let the spins move only slowly: the temperature "
             "may be far too high. Compare with ten times the `measurements`.",
             stacklevel=3,
         )
     transition = Transition(
-        found.temperature, found.error, period, sizes, last[0].temperatures, cumulants,
+        finding.temperature, finding.error, period, sizes, last[0].temperatures, cumulants,
         cumulant_errors,
     )  # fmt: skip
-    return Scan(transition, found.kind, reason, temperatures, values, errors, found.histogram)
+    return Scan(transition, finding.kind, reason, temperatures, values, errors, finding.histogram)

@@ -13,10 +13,10 @@ from typing import NamedTuple
 import numpy as np
 from scipy.optimize import least_squares
 
-MISFIT = 2e-3  # of the form to real curves, beside statistical errors of U
-STARTS = 4  # temperatures at which the search begins
-SURE = 3.0  # standard errors by which curves may lie on the wrong sides of each other
-HEIGHTS = (-4.0, 2.0)  # of a; far from T_c, where U is 2/3 or 0, curves lie together too
+MISFIT = 2e-3  # error of U by which the formula misses real curves, added to the statistical one
+STARTS = 4  # initial guesses of T_c, spread evenly over the temperatures
+SURE = 3.0  # standard errors from which a difference of two curves counts as real
+HEIGHTS = (-4.0, 2.0)  # bounds of a: far from T_c, where U is 2/3 or 0, curves lie together too
 
 
 class Crossing(NamedTuple):
@@ -43,16 +43,16 @@ def fit_crossing(
     if len(temperatures) < 2:
         return None
     low, high = temperatures[0], temperatures[-1]
-    orders = 2 if len(temperatures) >= 5 else 1  # of t
+    orders = 2 if len(temperatures) >= 5 else 1  # the highest power of t
     sigma = np.hypot(errors, MISFIT)
 
     def powers(center: float) -> np.ndarray:
-        """What a and the slopes of both curves are multiplied by, ``[2 * num, 1 + 2 orders]``."""
+        """The design matrix of a and both curves' slopes for a T_c, ``[2 num, 1 + 2 orders]``."""
         t = ((temperatures - center) / (high - low))[:, None] ** np.arange(1, orders + 1)
         blocks = [np.hstack([t * (curve == place) for place in (0, 1)]) for curve in (0, 1)]
         return np.hstack([np.ones((2 * len(t), 1)), np.vstack(blocks)])
 
-    def miss(parameters: np.ndarray) -> np.ndarray:
+    def residuals(parameters: np.ndarray) -> np.ndarray:
         exponent = np.clip(powers(parameters[0]) @ parameters[1:], -50, 50)
         return (2 / 3 / (1 + np.exp(exponent)) - values.ravel()) / sigma.ravel()
 
@@ -67,10 +67,11 @@ def fit_crossing(
         bounds = np.full((2, 1 + len(slopes)), [[-np.inf], [np.inf]])
         bounds[:, :2] = np.transpose([(low, high), HEIGHTS])
         start = [center, *slopes]
-        fits.append(least_squares(miss, start, bounds=bounds, x_scale="jac"))
+        fits.append(least_squares(residuals, start, bounds=bounds, x_scale="jac"))
     best = min(fits, key=lambda fit: fit.cost)
     center, height = best.x[:2]
     shallow, steep = best.x[2], best.x[2 + orders]
+    # No crossing if the fit ends at a bound, or the larger lattice's curve is not the steeper one.
     if (
         any(best.active_mask)
         or steep <= shallow

@@ -29,8 +29,8 @@ from ...observables.errors import estimate, jackknife
 from ..saved_runs import Run
 
 QUANTITIES = ("order", "susceptibility", "specific_heat", "binder", "energy", "magnetization")
-MOST_ENERGIES = 4000  # of a temperature that are reweighted
-BINS = 40
+MOST_ENERGIES = 4000  # samples of each temperature that are reweighted; more are thinned out
+BINS = 40  # of the histogram of energies
 
 
 class Peak(NamedTuple):
@@ -38,25 +38,26 @@ class Peak(NamedTuple):
 
     temperature: float  # K
     error: float  # K
-    is_inside: bool  # of the temperatures of the run, not at their end
-    kurtosis: float  # 3 for one bell, 1 for two sharp peaks
+    is_inside: bool  # whether it lies between the run's temperatures, not at an end of them
+    kurtosis: float  # of the energy: 3 for one Gaussian, 1 for two sharp peaks
     latent_heat: float  # meV a spin: the distance of the means of the lower and the upper half
     histogram: np.ndarray  # [2, bins]: energy of a spin in meV, and its density
 
 
 def average(run: Run) -> dict[str, np.ndarray]:
     """Value, error and autocorrelation time, ``[3, num]``, of each of the `QUANTITIES`."""
-    rows = [_average(run, place) for place in range(len(run.temperatures))]
+    rows = [_average(run, index) for index in range(len(run.temperatures))]
     return dict(zip(QUANTITIES, np.array(rows).transpose(1, 2, 0), strict=True))
 
 
-def _average(run: Run, place: int) -> list:
-    number, components = len(run.spins), len(run.supercell.tables.modes) // 2
-    kt, squares, energy = BOLTZMANN * run.temperatures[place], run.order[place], run.energy[place]
+def _average(run: Run, index: int) -> list:
+    """Value, error and autocorrelation time of the `QUANTITIES` at one temperature of a run."""
+    num_spins, components = len(run.spins), len(run.supercell.tables.modes) // 2
+    kt, squares, energy = BOLTZMANN * run.temperatures[index], run.order[index], run.energy[index]
     order, offset = np.sqrt(squares), energy - energy.mean()
 
     def variance(means):
-        return number * (means[0] - means[1] ** 2)
+        return num_spins * (means[0] - means[1] ** 2)
 
     def cumulant(means):
         return (components + 2 - components * means[1] / max(means[0] ** 2, 1e-300)) / 3
@@ -67,7 +68,7 @@ def _average(run: Run, place: int) -> list:
         jackknife(lambda means: variance(means) / kt**2, offset**2, offset),
         jackknife(cumulant, squares, squares**2),
         estimate(energy),
-        estimate(run.magnetization[place]),
+        estimate(run.magnetization[index]),
     ]
 
 
@@ -75,31 +76,37 @@ def join(runs: Sequence[Run]) -> tuple[np.ndarray, dict[str, np.ndarray]]:
     """Temperatures and averages of a block's runs; each replaces those before it in its range."""
     temperatures, joined = np.zeros(0), {name: np.zeros((3, 0)) for name in QUANTITIES}
     for run in runs:
-        low, high = run.temperatures[[0, -1]] * (0.999, 1.001)
-        kept, found = (temperatures < low) | (temperatures > high), average(run)
+        low, high = run.temperatures[[0, -1]] * (0.999, 1.001)  # and what nearly repeats its ends
+        kept, averages = (temperatures < low) | (temperatures > high), average(run)
         temperatures = np.append(temperatures[kept], run.temperatures)
-        joined = {name: np.hstack([each[:, kept], found[name]]) for name, each in joined.items()}
+        joined = {
+            name: np.hstack([curve[:, kept], averages[name]]) for name, curve in joined.items()
+        }
     ranks = np.argsort(temperatures)
-    return temperatures[ranks], {name: each[:, ranks] for name, each in joined.items()}
+    return temperatures[ranks], {name: curve[:, ranks] for name, curve in joined.items()}
 
 
 def find_peak(run: Run) -> Peak:
-    """The peak of the specific heat; its error is that of leaving out one replica at a time."""
-    number, (_, replicas, measurements) = len(run.spins), run.energy.shape
-    energies = number * run.energy[..., :: -(-replicas * measurements // MOST_ENERGIES)]
+    """Finds the peak of a run's specific heat by reweighting, and describes the energies there.
+
+    The error of its temperature is a jackknife over the replicas.
+    """
+    num_spins, (_, replicas, measurements) = len(run.spins), run.energy.shape
+    energies = num_spins * run.energy[..., :: -(-replicas * measurements // MOST_ENERGIES)]
     temperature, weights = _reweight(run.temperatures, energies)
-    others = [np.delete(energies, left, 1) for left in range(replicas) if replicas > 1]
-    spread = np.var([_reweight(run.temperatures, each)[0] for each in others] or 0.0)
+    subsets = [np.delete(energies, replica, 1) for replica in range(replicas) if replicas > 1]
+    spread = np.var([_reweight(run.temperatures, subset)[0] for subset in subsets] or 0.0)
     # Replicas that never change their phase agree on no more than the step in which it changes.
     step = run.temperatures[1] - run.temperatures[0]
     error = np.sqrt(max((replicas - 1) * spread, step**2 / 12))
     is_inside = bool(run.temperatures[0] < temperature < run.temperatures[-1])
-    energy = energies.ravel() / number
+    energy = energies.ravel() / num_spins
     offset = energy - weights @ energy
     if not (variance := weights @ offset**2) > 1e-12 * np.mean(energy**2):  # frozen Ising spins
         return Peak(temperature, float(error), is_inside, 3.0, 0.0, np.zeros((2, 0)))
-    upper = weights @ (offset > 0)
-    latent = weights @ np.maximum(offset, 0) / (upper * (1 - upper))
+    # The latent heat is the distance between the mean energies above and below the average.
+    upper_share = weights @ (offset > 0)
+    latent = weights @ np.maximum(offset, 0) / (upper_share * (1 - upper_share))
     reach = weights @ energy + 3 * np.sqrt(variance) * np.array([-1, 1])
     density, edges = np.histogram(energy, BINS, tuple(reach), weights=weights, density=True)
     return Peak(
@@ -109,20 +116,29 @@ def find_peak(run: Run) -> Peak:
 
 
 def _reweight(temperatures: np.ndarray, energies: np.ndarray) -> tuple[float, np.ndarray]:
-    """The temperature of the largest specific heat, and the weights there of all energies."""
+    """Joins the samples of all temperatures by the method of multiple histograms.
+
+    Args:
+        temperatures: ``[num]``, K.
+        energies: of the whole block, ``[num, replicas, measurements]``, meV.
+
+    Returns:
+        The temperature of the largest specific heat, and the weight there of every sample.
+    """
     beta, energies = 1 / (BOLTZMANN * temperatures), energies - energies.mean()
     flat = energies.ravel()
 
-    def misfit(free: np.ndarray) -> tuple[float, np.ndarray]:
+    def misfit(free_energies: np.ndarray) -> tuple[float, np.ndarray]:
         """Minus the logarithm of the likelihood of free energies over kT, and its gradient."""
-        exponents = free[:, None] - np.outer(beta, flat)
-        value = np.mean(logsumexp(exponents, 0)) - free.mean()
-        return float(value), softmax(exponents, 0).mean(1) - 1 / len(free)
+        exponents = free_energies[:, None] - np.outer(beta, flat)
+        value = np.mean(logsumexp(exponents, 0)) - free_energies.mean()
+        return float(value), softmax(exponents, 0).mean(1) - 1 / len(free_energies)
 
+    # Thermodynamic integration: d (beta F) / d beta = <E>.
     guess = cumulative_trapezoid(energies.mean((1, 2)), beta, initial=0)
-    free = minimize(misfit, guess, jac=True, method="BFGS").x
-    density = -np.asarray(logsumexp(free[:, None] - np.outer(beta, flat), 0))
+    free_energies = minimize(misfit, guess, jac=True, method="BFGS").x
+    log_density = -np.asarray(logsumexp(free_energies[:, None] - np.outer(beta, flat), 0))
     fine = np.linspace(temperatures[0], temperatures[-1], 20 * len(temperatures))
-    weights = softmax(density - np.outer(1 / (BOLTZMANN * fine), flat), 1)
+    weights = softmax(log_density - np.outer(1 / (BOLTZMANN * fine), flat), 1)
     best = np.argmax((weights @ flat**2 - (weights @ flat) ** 2) / fine**2)
     return float(fine[best]), weights[best]

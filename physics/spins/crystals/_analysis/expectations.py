@@ -32,39 +32,48 @@ def explain_disorder(crystal: Crystal) -> str | None:
 
 
 def count_directions(crystal: Crystal, size: Sequence[int], within: float) -> int:
-    """In how many directions the order of a layer turns at almost no cost; 1 if not known.
+    """The number of directions among which the order of a layer turns at almost no cost.
 
-    Chiral and bond-dependent couplings leave no exact symmetry, but may cancel in the order.
+    It is 1 for an easy axis, 2 for an easy plane and 3 for isotropic spins; 1 also where it is not
+    known, as in the bulk or in a field.  Chiral and bond-dependent couplings leave no exact
+    symmetry, but may cancel in the order.
 
     Args:
         crystal: the spins and their couplings.
-        size: of a block.
-        within: the cost that does not count, relative to the energy of the order.
+        size: cells of a block along each lattice vector.
+        within: the cost in energy that counts as none, relative to the energy of the order.
     """
     is_cubic = crystal.cubic is not None and crystal.cubic.any()
     is_held = is_cubic or crystal.ising or crystal.dipoles or has_field(crystal)
     if is_held or all(crystal.dimensions):
         return 1
     order = find_order(crystal, size, within=within)
-    if len(np.unique(order.vectors, axis=0)) > 1:  # The choice of one breaks a discrete symmetry.
+    if len(np.unique(order.vectors, axis=0)) > 1:  # Choosing a q breaks a discrete symmetry.
         return 1
+    # A direction in which the order can lie completely is an eigenvector of eigenvalue 1.
     weights = np.einsum("msa,msb->ab", order.shapes, order.shapes.conj())
     return max(1, int(np.sum(np.linalg.eigvalsh(weights) > 0.9)))
 
 
-def expect(crystal: Crystal, supercell: Supercell) -> Kind:
-    """The kind of transition as far as symmetry tells it."""
+def expected_kind(crystal: Crystal, supercell: Supercell) -> Kind:
+    """The kind of transition that symmetry suggests; only a simulation can show first order."""
     if supercell.is_polarized:
         return "crossover"
     if sum(crystal.dimensions) == 2 and len(axes := free_axes(crystal)):
         modes = np.asarray(supercell.tables.modes)
+        # A layer whose order lies mostly across its axis of symmetry turns freely about it.
         if np.sum((modes @ axes[0]) ** 2) < np.sum(modes**2) / 2:
             return "Kosterlitz-Thouless"
     return "continuous"
 
 
-def bound(crystal: Crystal) -> float:
-    """A temperature above any transition, K: the mean field of spins that have only one axis."""
-    pairs = sum(abs(float(bond.exchange)) for bond in crystal.biquadratic) / len(crystal.positions)
-    further = (pairs + np.linalg.norm(zeeman(crystal), axis=1).max()) / BOLTZMANN
+def upper_bound(crystal: Crystal) -> float:
+    """A temperature above any transition, K.
+
+    It is the mean-field temperature of Ising spins, three times that of vectors, plus the energies
+    of a spin's biquadratic exchange and of the field.
+    """
+    biquadratic = sum(abs(float(bond.exchange)) for bond in crystal.biquadratic)
+    biquadratic /= len(crystal.positions)
+    further = (biquadratic + np.linalg.norm(zeeman(crystal), axis=1).max()) / BOLTZMANN
     return (1 if crystal.ising else 3) * mean_field(crystal) + float(further)
