@@ -56,8 +56,11 @@ def simulate(
         A trace, the same for the same arguments.
 
     Example:
-        >>> trace = simulate(Pairwise(ring(16)), straggler(16, 10.0, variation=0.1), horizon=100.0)
-        >>> traces.summarize(trace).throughput  # About 15 + 1 / 10.
+        >>> from gossamer.core.asynchrony import schemes, stragglers, traces
+        >>> paces = stragglers.straggler(16, 10.0, variation=0.1)  # one learner is ten times slower
+        >>> trace = simulate(schemes.Pairwise(topology.ring(16)), paces, horizon=100.0)
+        >>> round(traces.summarize(trace).throughput)  # about 15 + 1 / 10
+        15
     """
     if not paces:
         raise ValueError("`paces` must hold at least one learner, got none.")

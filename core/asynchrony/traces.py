@@ -200,7 +200,9 @@ def summarize(trace: Trace) -> Summary:
     """The throughput of a trace, and each learner's updates and their staleness.
 
     Example:
-        >>> summarize(simulate(Pairwise(complete(4)), equal(4), horizon=100.0)).throughput
+        >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> trace = simulate(schemes.Pairwise(topology.ring(4)), stragglers.equal(4), horizon=100.0)
+        >>> summarize(trace).throughput
         4.0
     """
     n = trace.num_learners

@@ -83,7 +83,7 @@ def mix(
         A transform whose ``update`` needs `params` and keeps the dtype of the updates.
 
     Example:
-        >>> optimizer = optax.chain(optax.sgd(0.1, momentum=0.9), mix(ring(8)))
+        >>> optimizer = optax.chain(optax.sgd(0.1, momentum=0.9), mix(topology.ring(8)))
     """
 
     def pull(weights, step):
@@ -159,7 +159,7 @@ def dpsgd(
         finite counts as zero, so that it does not stay in a momentum.
 
     Example:
-        >>> optimizer = dpsgd(optax.adam(1e-3), ring(8), order="atc")
+        >>> optimizer = dpsgd(optax.adam(1e-3), topology.ring(8), order="atc")
     """
     return of_good_gradients(optax.chain(inner, mix(topology, axis_name, order)))
 

@@ -58,7 +58,7 @@ def node_dpsgd(
         ``optax.chain(all_reduce_inside(m), inner, mix_across(across, m))``.
 
     Example:
-        >>> optimizer = node_dpsgd(optax.sgd(0.1, momentum=0.9), ring(4), learners_per_node=2)
+        >>> optimizer = node_dpsgd(optax.sgd(0.1), topology.ring(4), learners_per_node=2)
     """
     return optax.chain(
         all_reduce_inside(learners_per_node, axis_name),

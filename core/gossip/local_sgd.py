@@ -63,7 +63,7 @@ def local_steps(
         axis_name: the axis of learners; None for a single learner.
 
     Example:
-        >>> optimizer = local_steps(optax.adamw(1e-3), 100, ring(8))
+        >>> optimizer = local_steps(optax.adamw(1e-3), 100, topology.ring(8))
     """
     descent = optax.sgd(learning_rate, momentum or None, nesterov=True)
     if isinstance(exchange, Topology):
@@ -86,7 +86,7 @@ def every(
         axis_name: the axis of learners; None for a single learner.
 
     Example:
-        >>> optimizer = optax.chain(optax.sgd(0.1), every(mix(ring(8), order="atc"), 10))
+        >>> optimizer = optax.chain(optax.sgd(0.1), every(mix(topology.ring(8), order="atc"), 10))
     """
     check_positive(num_steps, "num_steps")
 
@@ -119,7 +119,7 @@ def outer_step(
 
     Example:
         >>> nesterov = optax.sgd(0.7, momentum=0.9, nesterov=True)
-        >>> outer = gossip.dpsgd(nesterov, complete(8), order="atc")
+        >>> outer = gossip.dpsgd(nesterov, topology.complete(8), order="atc")
         >>> optimizer = outer_step(optax.adamw(1e-3), outer, num_steps=100)
     """
     check_positive(num_steps, "num_steps")

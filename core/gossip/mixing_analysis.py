@@ -82,8 +82,8 @@ def averaging_steps(topology: Topology, start: int = 0) -> int | None:
         The fewest such steps, at most one period; None if a period does not average exactly.
 
     Example:
-        >>> averaging_steps(one_peer_exponential(8)), averaging_steps(one_peer_exponential(6))
-        (3, None)
+        >>> [averaging_steps(topology.one_peer_exponential(n)) for n in (8, 6)]
+        [3, None]
     """
     counts = range(1, topology.period + 1)
     return next((m for m in counts if contraction(topology, m, start) < _ROUNDING), None)
@@ -120,7 +120,7 @@ def step_size_limit(topology: Topology, order: Order = "awc", curvature: float =
         of it may go unnoticed.
 
     Example:
-        >>> round(step_size_limit(ring(8)), 6)
+        >>> round(step_size_limit(topology.ring(8)), 6)
         0.666667
     """
     check_order(order)

@@ -48,7 +48,7 @@ def reshuffle(topology: Topology, seed: int, num_rounds: int = 16) -> Topology:
         as nothing but rounding is left of the disagreement.
 
     Example:
-        >>> reshuffle(random_ring(8, seed=0, period=4), seed=1, num_rounds=16).period
+        >>> reshuffle(topology.random_ring(8, seed=0, period=4), seed=1, num_rounds=16).period
         64
     """
     generator = np.random.default_rng(seed)
@@ -75,7 +75,7 @@ def node_stages(across: Topology, learners_per_node: int) -> tuple[Topology, Top
         (inside, between): I kron 11^T/m, and T kron I of the period of `across`.
 
     Example:
-        >>> inside, between = node_stages(ring(4), learners_per_node=2)
+        >>> inside, between = node_stages(topology.ring(4), learners_per_node=2)
         >>> optimizer = optax.chain(
         ...     optax.sgd(0.1), mix(inside, order="atc"), mix(between, order="atc"))
     """

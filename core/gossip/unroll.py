@@ -35,7 +35,7 @@ def unroll(
     Example:
         >>> def build(graph):
         ...     return training.train_step(loss, gossip.dpsgd(inner, graph), axis_name="learner")
-        >>> step = unroll(build, one_peer_exponential(8))
+        >>> step = unroll(build, topology.one_peer_exponential(8))
         >>> step = learners.parallelize(step, 8, engine="shard_map")
     """
 

@@ -110,7 +110,7 @@ def compressed_mix(
         axis_name: the axis of learners; None for a single learner, where this is the identity.
 
     Example:
-        >>> optimizer = optax.chain(optax.adam(1e-3), compressed_mix(ring(8), few_bits(4)))
+        >>> optimizer = optax.chain(optax.adam(1e-3), compressed_mix(topology.ring(8), few_bits(4)))
     """
     if topology.period > 1:
         raise ValueError(

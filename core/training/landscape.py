@@ -231,7 +231,7 @@ def diagnose(
         the a_e of the smoothed gradient.
 
     Example:
-        >>> step = training.train_step(loss, gossip.dpsgd(optax.sgd(0.1), ring(8)),
+        >>> step = training.train_step(loss, gossip.dpsgd(optax.sgd(0.1), topology.ring(8)),
         ...     axis_name="learner", diagnostics=diagnose(loss, learning_rate=0.1, every=10))
     """
     if num_pairs < 0:
