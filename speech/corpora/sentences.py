@@ -12,6 +12,7 @@ import numpy as np
 
 from ...core.files import table_file, whole_file
 from ...core.training.numbered_batches import NumberedBatches
+from ..audio.waveform_batches import pad_rows
 from ..text import Vocabulary, normalize
 from . import corpus
 
@@ -121,11 +122,7 @@ class SentenceBatches(NumberedBatches):
 def pad(rows: Sequence[np.ndarray]) -> dict[str, np.ndarray]:
     """``labels`` int32 and ``label_paddings`` float32 [rows, U], U the next of `BOUNDS`."""
     bound = next(bound for bound in BOUNDS if bound >= max(map(len, rows)))
-    labels = np.zeros((len(rows), bound), np.int32)
-    paddings = np.ones((len(rows), bound), np.float32)
-    for i, row in enumerate(rows):
-        labels[i, : len(row)] = row
-        paddings[i, : len(row)] = 0.0
+    labels, paddings = pad_rows(rows, (len(rows), bound), np.int32)
     return {"labels": labels, "label_paddings": paddings}
 
 

@@ -40,6 +40,7 @@ import numpy as np
 
 from ...core.files import whole_file
 from ...core.guards import limits
+from .back_off import append_order
 from .ngram import BEGIN, END, NEVER, SPECIAL, UNKNOWN, NGram
 
 _LONGEST = 9  # words of an n-gram
@@ -276,12 +277,6 @@ def _extend(model: NGram, section: _Section, lines: _Lines) -> NGram:
             words = _split(lines.find(place))[1 : 1 + section.words.shape[1]]
             raise lines.error(f"an n-gram {rule}", " ".join(words), place)
     suffixes = model.locate(model.suffixes[parents], last_words)[0] if model.order else parents
-    return NGram(
-        model.words,
-        np.concatenate([model.parents, parents]),
-        np.concatenate([model.last_words, last_words]),
-        np.concatenate([model.suffixes, suffixes]),
-        np.concatenate([model.log_probs, section.log_probs[order] * math.log(10)]),
-        np.concatenate([model.log_backoffs, section.log_backoffs[order] * math.log(10)]),
-        (*model.offsets, model.offsets[-1] + len(parents)),
-    )
+    log_probs = section.log_probs[order] * math.log(10)
+    log_backoffs = section.log_backoffs[order] * math.log(10)
+    return append_order(model, parents, last_words, suffixes, log_probs, log_backoffs)

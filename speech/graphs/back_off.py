@@ -20,15 +20,30 @@ def extend(
     """
     suffixes, costs = model.locate(model.suffixes[parents], last_words)
     lower = np.exp(model.log_probs[suffixes] + costs)
+    longer = append_order(model, parents, last_words, suffixes, log_probs, np.zeros(len(parents)))
+    longer.log_backoffs[: model.offsets[-1]] = _balance(model, parents, np.exp(log_probs), lower)
+    return longer
+
+
+def append_order(
+    model: NGram,
+    parents: np.ndarray,
+    last_words: np.ndarray,
+    suffixes: np.ndarray,
+    log_probs: np.ndarray,
+    log_backoffs: np.ndarray,
+) -> NGram:
+    """A new model with n-grams of the next higher order; the shorter ones stay as they are.
+
+    The arrays are ``[n-grams]``, sorted by parent and last word, as the attributes of `NGram`.
+    """
     return NGram(
         model.words,
         np.concatenate([model.parents, parents]),
         np.concatenate([model.last_words, last_words]),
         np.concatenate([model.suffixes, suffixes]),
         np.concatenate([model.log_probs, log_probs]),
-        np.concatenate(
-            [_balance(model, parents, np.exp(log_probs), lower), np.zeros(len(parents))]
-        ),
+        np.concatenate([model.log_backoffs, log_backoffs]),
         (*model.offsets, model.offsets[-1] + len(parents)),
     )
 

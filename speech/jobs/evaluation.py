@@ -120,11 +120,16 @@ def showcase(
     The sample depends on `seed`, not on the result.
     """
     order = np.random.default_rng(seed).permutation(len(utterances))
-    by_length = sorted(order, key=lambda index: not 4 <= len(utterances[index].text.split()) <= 14)
+    by_length = sorted(order, key=lambda index: not is_sentence(utterances[index].text))
     return [
         prompt_result(utterances[index], evaluation.transcripts[index])
         for index in by_length[:number]
     ]
+
+
+def is_sentence(text: str) -> bool:
+    """Whether a text suits a report: more than a few words, and short enough to take in at once."""
+    return 4 <= len(text.split()) <= 14
 
 
 def prompt_result(utterance: Utterance, transcript: Transcript) -> PromptResult:

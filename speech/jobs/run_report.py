@@ -19,7 +19,7 @@ from ..corpora.corpus import Corpus, Utterances
 from ..reports import report, summary
 from ..reports.summary import NO_REMARKS, PromptResult, Remarks, RunSummary
 from ..scoring import word_error
-from .evaluation import Evaluation, prompt_result
+from .evaluation import Evaluation, is_sentence, prompt_result
 
 _SHOWN = 5  # recordings
 
@@ -79,7 +79,7 @@ def compare(
     )
     change = word_error.paired_difference(utterances.texts, old, new)
     order = np.random.default_rng(0).permutation(len(new)).tolist()
-    order.sort(key=lambda i: (old[i] == new[i], not 4 <= len(utterances.texts[i].split()) <= 14))
+    order.sort(key=lambda i: (old[i] == new[i], not is_sentence(utterances.texts[i])))
     shown = order[:_SHOWN]
     prompts = [
         prompt_result(utterances[i], after.transcripts[i])._replace(reference=utterances.texts[i])

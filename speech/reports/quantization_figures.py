@@ -99,7 +99,7 @@ def draw_sensitivities(found: Sequence[Sensitivity], loss: float):
     """Bars: how much the held-out loss rises when one tensor is quantized, and its own error.
 
     Args:
-        found: as `core.quantization.bit_allocation.sensitivity` gives them.
+        found: the sensitivity of each tensor, from `core.quantization.bit_allocation.sensitivity`.
         loss: in float, per label.
 
     Returns:

@@ -240,13 +240,16 @@ def evaluation_batches(
         ``[batch]`` int32 indices into ``utterances`` and their batch. Rows that only fill up the
         last batch of a bucket repeat others and have the index -1.
     """
-    shapes = batch_plan.make_buckets(buckets, labels_per_second=labels_per_second)
-    usable = _usable(utterances, vocabulary, shapes[-1], "raise")
-    lengths = Lengths(
-        np.asarray(utterances.seconds, np.float64),
-        np.array([len(text) for text in utterances.texts], np.int64),
+    plan, load = _prepare(
+        utterances,
+        vocabulary,
+        sample_rate=sample_rate,
+        buckets=buckets,
+        shuffle=False,
+        num_epochs=1,
+        labels_per_second=labels_per_second,
+        encode=encode,
     )
-    plan = batch_plan.BatchPlan(lengths, shapes, seed=0, num_epochs=1, shuffle=False)
     seen: set[int] = set()
     for planned in plan:
         indices = np.full(len(planned.items), -1, np.int32)
@@ -254,20 +257,7 @@ def evaluation_batches(
             if item.indices[0] not in seen:
                 indices[row] = item.indices[0]
                 seen.add(item.indices[0])
-        yield (
-            indices,
-            read_batch(
-                0,
-                planned,
-                utterances=utterances,
-                usable=usable,
-                vocabulary=vocabulary,
-                sample_rate=sample_rate,
-                buckets=shapes,
-                num_learners=None,
-                encode=encode,
-            ),
-        )
+        yield indices, load(0, planned, num_learners=None)
 
 
 def _usable(

@@ -22,6 +22,7 @@ from ..lexicon import SILENCE
 from .state_graph import NO_WORD, StateGraph
 
 STAY = 0.5  # self-loop probability, which hardly matters
+_LOG_STAY, _LOG_LEAVE = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
 LARGEST = 4096  # most states of a graph in a batch
 SIZES = (LARGEST,)  # unused; programs of release 0.1.0 may import it
 BAND = 2048  # states that `follow` keeps at each frame: some 75 words behind and 25 ahead
@@ -141,7 +142,6 @@ def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) 
     Returns:
         The alignment; None if no surviving path reaches the end.
     """
-    stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
     row, size = _join([graph]), len(graph.pdfs)
     band, low, total = min(band, size), 0, 0.0
     scores = np.where(graph.is_first, 0, -np.inf).astype(np.float32)  # -inf outside of the band
@@ -154,12 +154,12 @@ def follow(parts: Iterable[np.ndarray], graph: StateGraph, *, band: int = BAND) 
                 # In noise the likeliest state runs ahead, so that most of the band is behind it.
                 low, former = max(low, min(likeliest - 3 * band // 4, size - band)), low
                 scores[former:low] = -np.inf
-                best = scores[low : low + band] + stay
+                best = scores[low : low + band] + _LOG_STAY
                 left = scores[low : low + band - 1] + row.enter[low + 1 : low + band]
                 choice[1:] = left > best[1:]
                 np.maximum(best[1:], left, out=best[1:])
                 joints = slice(*np.searchsorted(row.joints, (low, low + band)))
-                entering = scores[row.sources[:, joints]] + leave
+                entering = scores[row.sources[:, joints]] + _LOG_LEAVE
                 places = row.joints[joints] - low
                 better = entering.max(axis=0) > best[places]
                 best[places[better]] = entering.max(axis=0)[better]
@@ -310,23 +310,21 @@ def _join(graphs: Sequence[StateGraph]) -> _Row:
 
 def _run(row: _Row, scores: np.ndarray, lengths: np.ndarray) -> None:
     """The Viterbi recursion, in place on the log likelihoods ``[frames, states]``."""
-    stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
     live = np.searchsorted(-lengths, -np.arange(len(scores)))  # utterances that have frame t
     ends = row.begins[live]
     joint_ends = np.searchsorted(row.joints, ends)
     for t in range(1, len(scores)):
         end, joints = ends[t], row.joints[: joint_ends[t]]
         before = scores[t - 1, :end]
-        best = before + stay
+        best = before + _LOG_STAY
         np.maximum(best[1:], before[:-1] + row.enter[1:end], out=best[1:])
-        entering = before[row.sources[:, : joint_ends[t]]].max(axis=0, initial=-np.inf) + leave
+        entering = before[row.sources[:, : joint_ends[t]]].max(axis=0, initial=-np.inf) + _LOG_LEAVE
         best[joints] = np.maximum(best[joints], entering)
         scores[t, :end] += best
 
 
 def _trace(row: _Row, scores: np.ndarray, lengths: np.ndarray, last: np.ndarray) -> np.ndarray:
     """The states ``[frames, utterances]`` of the best paths that end in `last`."""
-    stay, leave = np.float32(math.log(STAY)), np.float32(math.log(1 - STAY))
     states, paths = last.copy(), np.zeros((len(scores), len(last)), np.int64)
     paths[0] = last
     for t in range(len(scores) - 1, 0, -1):
@@ -335,8 +333,8 @@ def _trace(row: _Row, scores: np.ndarray, lengths: np.ndarray, last: np.ndarray)
         paths[t, :live] = now
         places = row.places[now]
         options = np.vstack((now, now - 1, row.sources[:, places]))
-        costs = np.full(options.shape, leave)
-        costs[0], costs[1] = stay, row.enter[now]
+        costs = np.full(options.shape, _LOG_LEAVE)
+        costs[0], costs[1] = _LOG_STAY, row.enter[now]
         costs[2:, places == len(row.joints)] = -np.inf
         choice = np.argmax(scores[t - 1, options] + costs, axis=0)
         states[:live] = options[choice, np.arange(live)]
