@@ -94,7 +94,7 @@ def beam_search(
     max_symbols_per_frame: int | None = 4,
     max_labels: int | None = None,
 ) -> NBest:
-    """Finds the label sequences of the largest total probability; call it inside `jax.jit`.
+    """Finds a transducer's likeliest label sequences by beam search; call it inside `jax.jit`.
 
     Args:
         encoded: encoder vectors, ``[batch, frames, E]``.

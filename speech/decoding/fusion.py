@@ -64,7 +64,7 @@ class WordModel(NamedTuple):
 
 
 def shallow_fusion(lm: LabelModel, *, weight: Weight, length_reward: Weight = 0.0) -> Fusion:
-    """Adds a language model to the search.
+    """Adds a language model's weighted log probabilities to the scores of `beam_search`.
 
     Args:
         lm: the language model, over the transducer's labels.
@@ -94,7 +94,10 @@ def density_ratio(
     source_weight: Weight,
     length_reward: Weight = 0.0,
 ) -> Fusion:
-    """Replaces the transducer's own language model by another.
+    """Replaces the language model that a transducer has learned by another, in `beam_search`.
+
+    Each label y gains ``external_weight log P_external(y) - source_weight log P_source(y)``. Pass
+    the result to the search as `fusion`.
 
     Args:
         external: model of the text to be recognized, over the transducer's labels.
@@ -102,6 +105,22 @@ def density_ratio(
         external_weight: lambda, of the log probability that is added.
         source_weight: mu, of the log probability that is subtracted.
         length_reward: added for each label.
+
+    Example:
+        >>> class Unigram:  # over the blank and two labels
+        ...     def __init__(self, *probabilities):
+        ...         self.logits = np.log([probabilities])
+        ...
+        ...     def step(self, tokens, state):
+        ...         return self.logits.repeat(len(tokens), 0), state
+        ...
+        ...     def initial_state(self, batch):
+        ...         return ()
+        >>> external, source = Unigram(0.25, 0.5, 0.25), Unigram(0.25, 0.25, 0.5)
+        >>> fusion = density_ratio(external, source, external_weight=1.0, source_weight=1.0)
+        >>> increments, _ = fusion.step(np.array([0]), fusion.initial_state(1))
+        >>> [round(increment, 2) for increment in increments.tolist()[0][1:]]  # log 2 and log 1/2
+        [0.69, -0.69]
     """
     return _fuse([(external, external_weight), (source, -source_weight)], length_reward)
 

@@ -61,7 +61,7 @@ def greedy_decode(
     max_labels: int | None = None,
     lookahead: int = 4,
 ) -> Hypotheses:
-    """Takes the most likely symbol at every step; call it inside `jax.jit`.
+    """Decodes a transducer by its likeliest symbol at every step; call it inside `jax.jit`.
 
     Args:
         encoded: encoder vectors, ``[batch, frames, E]``.

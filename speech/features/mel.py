@@ -60,7 +60,7 @@ def extract(
         num_filters: mel filters.
         stack: frames joined into one.
         skip: stride between stacked frames.
-        normalization: see `normalize`.
+        normalization: by the moments of the whole "recording", or by "running" ones for streaming.
 
     Returns:
         Features ``[..., ceil(frames / skip), 3 * num_filters * stack]`` and their paddings.
@@ -92,6 +92,11 @@ def assemble(
 
     Returns:
         Features ``[..., ceil(frames / skip), 3 * num_filters * stack]`` and their paddings.
+
+    Example:
+        >>> inputs, paddings = jax.jit(assemble)(np.zeros((98, 40)), np.zeros(98))
+        >>> inputs.shape  # half the frames, each with 40 filters and two deltas of two frames
+        (49, 240)
     """
     features = scale_deltas(add_deltas(features, paddings))
     return stack_frames(features, paddings, stack=stack, skip=skip)
@@ -136,6 +141,14 @@ def log_mel(
     Raises:
         ValueError: if the waveform is shorter than one frame, or if frames or filters do not fit
             the sample rate.
+
+    Example:
+        >>> tone = 0.5 * np.sin(2 * np.pi * 1000 * np.arange(8000) / 8000)  # 1 kHz for a second
+        >>> energies, paddings = jax.jit(log_mel)(tone)
+        >>> energies.shape  # a frame every 10 ms
+        (98, 40)
+        >>> int(np.argmax(np.asarray(energies)[0]))  # the filter around 1 kHz
+        18
     """
     window, hop = frame_size(sample_rate, window_ms=window_ms, hop_ms=hop_ms)
     num_samples = waveform.shape[-1]
@@ -193,6 +206,12 @@ def normalize(
 
     Returns:
         ``[..., frames, size]``; a feature that never changes tends to zero.
+
+    Example:
+        >>> features, paddings = np.array([[1.0], [3.0], [99.0]]), np.array([0, 0, 1])
+        >>> normalized = jax.jit(normalize)(features, paddings)
+        >>> np.asarray(normalized).round(3).tolist()  # the padded frame does not count
+        [[-1.0], [1.0], [0.0]]
     """
     if normalization == "running":
         return running_moments.normalize(features, paddings)[0]

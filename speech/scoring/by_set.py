@@ -44,7 +44,7 @@ def score(
     *,
     rules: str | os.PathLike[str] | None = None,
 ) -> list[SetScore]:
-    """Scores a hypothesis, overall and by set.
+    """Counts the word errors of time-marked words as NIST's sclite does, overall and by test set.
 
     Args:
         reference: segments; those marked as ignored are skipped, with their hypothesis words.
@@ -57,6 +57,14 @@ def score(
 
     Raises:
         ValueError: if a text has unbalanced braces or parentheses, or the rules cannot be read.
+
+    Example:
+        >>> from gossamer.speech.corpora.sclite import Reference, Segment, TimedWord
+        >>> said = Segment("call", "A", "anna", 0.0, 2.0, (), "{ OK / OKAY } (UH) THANKS")
+        >>> heard = [TimedWord("call", "A", 0, 1, "okay"), TimedWord("call", "A", 1, 1, "tanks")]
+        >>> (overall,) = score(Reference([said], titles={}), heard)
+        >>> overall.counts
+        Counts(words=3, substitutions=1, deletions=0, insertions=0)
     """
     prepare = _preparation("reference", rules), _preparation("hypothesis", rules)
     counts: list[tuple[Segment, Counts]] = []

@@ -42,7 +42,7 @@ def word_error_rate(
     num_samples: int = 10_000,
     seed: int = 0,
 ) -> WordErrorRate:
-    """Scores hypotheses against their references.
+    """Word and character error rates of hypotheses, with a bootstrap confidence interval.
 
     Args:
         references: one text per utterance; words are separated by white space.
