@@ -15,8 +15,8 @@
 
 namespace {
 
-constexpr float kHidden = -1e30f;  // score of a key that is not visible
-constexpr int kFew = 8;            // queries that stream
+constexpr float kMaskedScore = -1e30f;  // score of a key that is not visible
+constexpr int kMaxStreamedQueries = 8;            // more queries are multiplied in blocks
 constexpr int kBlock = 64;         // keys of a block
 constexpr int kRows = 4;           // keys or dimensions of a tile
 // Largest integers in lanes and in rows: 128 of their products stay within 32 bits.
@@ -30,6 +30,7 @@ inline Floats magnitude(Floats a) { return Floats(Ints(a) & 0x7fffffff); }
 template <bool kExact>
 inline Floats power_of_two(Floats x) {
   x = larger(x, fill(-127));
+  // Adding 1.5 * 2^23 rounds x to an integer in the low bits, which become the exponent; a polynomial gives 2^f for the rest.
   const Floats shifted = x + (0x1.8p23f + 127), f = x - (shifted - (0x1.8p23f + 127));
   const Floats rest = kExact ? 0.693146978f + f * (0.240222421f + f * (0.0555073374f + f * (0.00967151277f + f * 0.00132647272f)))
                              : 0.693282938f + f * (0.242210958f + f * 0.0550089311f);
@@ -76,7 +77,7 @@ int place(int i) { return sizeof(Element) == 4 ? i : i / (2 * kLanes) * 2 * kLan
 inline float as_float(float x) { return x; }
 inline float as_float(uint16_t x) { const uint32_t word = uint32_t(x) << 16; return load<float>(&word); }
 
-// The sums of neighboring lanes of two vectors.
+// Adds neighboring lanes of two vectors; repeated, it gives the sums of `kLanes` vectors as one vector.
 template <int... kLane>
 Floats fold(Floats a, Floats b, std::integer_sequence<int, kLane...>) {
 #if defined(__clang__)
@@ -86,15 +87,16 @@ Floats fold(Floats a, Floats b, std::integer_sequence<int, kLane...>) {
 #endif
 }
 
+// Attention of a few queries, one after the other: the scores of all keys, their softmax, and the weighted sum of the values.
 template <typename Element, int kSize>
-void attend_few(const Head<Element>& head) {
+void attend_streaming(const Head<Element>& head) {
   constexpr int kVectors = kSize / kLanes, kAhead = 16;  // keys
   const int length = head.length, groups = (length + kLanes - 1) / kLanes;
   Floats* const scores = scratch<Floats, 5>(groups + 1);
   float* const weights = reinterpret_cast<float*>(scores);
   for (int index = 0; index < head.all.queries; ++index) {  // later ones find keys and values in the cache
     float moved[kSize];
-    Floats query[kVectors], two[2], most = fill(kHidden), total = {}, sums[kVectors] = {};
+    Floats query[kVectors], two[2], running_max = fill(kMaskedScore), total = {}, sums[kVectors] = {};
     for (int i = 0; i < kSize; ++i) moved[place<Element>(i)] = head.queries[index * head.row + i] * head.scale;
     std::memcpy(query, moved, sizeof query);
     const auto fetch = [&](const Element* x) {
@@ -114,11 +116,11 @@ void attend_few(const Head<Element>& head) {
       scores[group] = products[0];
     }
     const uint8_t* __restrict visible = head.mask_of(index);
-    for (int key = 0; key < length; ++key) weights[key] = visible[key] ? weights[key] : kHidden;
-    std::fill(weights + length, weights + groups * kLanes, kHidden);
-    for (int group = 0; group < groups; ++group) most = larger(most, scores[group]);
-    float largest = kHidden / 2, sum = 0;
-    for (int lane = 0; lane < kLanes; ++lane) largest = std::max(largest, most[lane]);
+    for (int key = 0; key < length; ++key) weights[key] = visible[key] ? weights[key] : kMaskedScore;
+    std::fill(weights + length, weights + groups * kLanes, kMaskedScore);
+    for (int group = 0; group < groups; ++group) running_max = larger(running_max, scores[group]);
+    float largest = kMaskedScore / 2, sum = 0;
+    for (int lane = 0; lane < kLanes; ++lane) largest = std::max(largest, running_max[lane]);
     for (int group = 0; group < groups; ++group) total += scores[group] = power_of_two<true>(scores[group] - largest);
     for (int lane = 0; lane < kLanes; ++lane) sum += total[lane];
     for (int key = 0; key < length; ++key) {
@@ -138,23 +140,24 @@ void attend_few(const Head<Element>& head) {
 template <typename Element, int kSize, bool kPairs>
 class Blocks {
   using Sum = std::conditional_t<kPairs, Ints, Floats>;
-  static constexpr int kPer = kPairs ? 2 : 1, kVectors = kRegisters == 32 ? 4 : kPairs ? 2 : 3;  // vectors of queries
+  static constexpr int kPerWord = kPairs ? 2 : 1, kVectors = kRegisters == 32 ? 4 : kPairs ? 2 : 3;  // vectors of queries
   static constexpr int kQueries = kVectors * kLanes;
 
  public:
+  // Copies the head's keys and values into words, padded to whole blocks by repeating the last.
   explicit Blocks(const Head<Element>& head) : head_(head), blocks_((head.length + kBlock - 1) / kBlock) {
-    const size_t words = size_t(blocks_) * kBlock * kSize / kPer;
+    const size_t words = size_t(blocks_) * kBlock * kSize / kPerWord;
     keys_ = scratch<int32_t, 6>(2 * words / kLanes + 1), values_ = keys_ + words;
     key_unit_ = unit(head.keys), value_unit_ = unit(head.values);
     const float by_key = 1 / key_unit_, by_value = 1 / value_unit_;
-    for (int key = 0; key < blocks_ * kBlock; key += kPer) {
+    for (int key = 0; key < blocks_ * kBlock; key += kPerWord) {
       const auto at = [&](const Element* x, int next) { return x + std::min(key + next, head.length - 1) * head.stride; };
-      const Element *__restrict first = at(head.values, 0), *__restrict second = at(head.values, kPer - 1);
-      for (int i = 0; i < kSize; ++i) values_[size_t(key / kPer) * kSize + i] = word(first[i], second[i], by_value);
-      for (int next = 0; next < kPer; ++next) {
+      const Element *__restrict first = at(head.values, 0), *__restrict second = at(head.values, kPerWord - 1);
+      for (int i = 0; i < kSize; ++i) values_[size_t(key / kPerWord) * kSize + i] = word(first[i], second[i], by_value);
+      for (int next = 0; next < kPerWord; ++next) {
         const Element* __restrict from = at(head.keys, next);
-        int32_t* __restrict to = keys_ + size_t(key + next) * kSize / kPer;
-        for (int i = 0; i < kSize / kPer; ++i) to[i] = word(from[kPer * i], from[kPer * i + kPer - 1], by_key);
+        int32_t* __restrict to = keys_ + size_t(key + next) * kSize / kPerWord;
+        for (int i = 0; i < kSize / kPerWord; ++i) to[i] = word(from[kPerWord * i], from[kPerWord * i + kPerWord - 1], by_key);
       }
     }
   }
@@ -164,19 +167,22 @@ class Blocks {
   }
 
  private:
+  // The value of the integer 1 among keys or values, by their largest magnitude; 1 where words hold floats.
   float unit(const Element* x) const {
     if (!kPairs) return 1;
-    int16_t most = 0;
+    int16_t largest = 0;
     for (int key = 0; key < head_.length; ++key)
-      for (int i = 0; i < kSize; ++i) most = std::max<int16_t>(most, uint16_t(x[key * head_.stride + i]) & 0x7fff);
-    return std::max(as_float(uint16_t(most)), 1e-30f) / kRowRange;
+      for (int i = 0; i < kSize; ++i) largest = std::max<int16_t>(largest, uint16_t(x[key * head_.stride + i]) & 0x7fff);
+    return std::max(as_float(uint16_t(largest)), 1e-30f) / kRowRange;
   }
 
+  // Two elements times a factor as 16-bit integers in one word; without pairs, the first as a float.
   static int32_t word(Element a, Element b, float factor) {
     const float first = as_float(a) * factor + (kPairs ? 0x1.8p23f : 0), second = as_float(b) * factor + 0x1.8p23f;
     return kPairs ? (load<uint32_t>(&first) & 0xffff) | load<uint32_t>(&second) << 16 : load<uint32_t>(&first);
   }
 
+  // Two vectors times a factor as 16-bit integers in each lane; without pairs, the first as it is.
   static Sum words(Floats a, Floats b, Floats factor) {
     if constexpr (kPairs) return Ints((Words(a * factor + 0x1.8p23f) & 0xffff) | Words(b * factor + 0x1.8p23f) << 16);
     else return a;
@@ -193,7 +199,7 @@ class Blocks {
 #pragma GCC unroll 4
         for (int i = 0; i < kVectors; ++i) {
           const int32_t* at = rows + row * kDown + step * kAlong;
-          if constexpr (kPairs) sums[row][i] = add_halves(sums[row][i], lanes[step * kVectors + i], repeat(*at));
+          if constexpr (kPairs) sums[row][i] = add_halves(sums[row][i], lanes[step * kVectors + i], broadcast(*at));
           else sums[row][i] += lanes[step * kVectors + i] * load<float>(at);
         }
 #pragma GCC unroll 4
@@ -202,51 +208,54 @@ class Blocks {
       for (int i = 0; i < kVectors; ++i) use(row, i, __builtin_convertvector(sums[row][i], Floats));
   }
 
-  void hide(Floats (*scores)[kVectors], int start, int first) const {
+  // Masks the scores of the block of keys from `start` on, for the queries from `first` on.
+  void apply_mask(Floats (*scores)[kVectors], int start, int first) const {
     const int keys = std::min(kBlock, head_.length - start);
-    for (int key = keys; key < kBlock; ++key) std::fill_n(scores[key], kVectors, fill(kHidden));
+    for (int key = keys; key < kBlock; ++key) std::fill_n(scores[key], kVectors, fill(kMaskedScore));
     const bool is_shared = head_.all.masks == 1;
     for (int query = 0; query < (is_shared ? 1 : kQueries); ++query) {
       const uint8_t* visible = head_.mask_of(first + query) + start;
       for (int key = std::memchr(visible, 0, keys) ? 0 : keys; key < keys; ++key)
-        if (!visible[key]) std::fill_n(reinterpret_cast<float*>(scores[key]) + query, is_shared ? kQueries : 1, kHidden);
+        if (!visible[key]) std::fill_n(reinterpret_cast<float*>(scores[key]) + query, is_shared ? kQueries : 1, kMaskedScore);
     }
   }
 
+  // Attention of up to `kQueries` queries, one in each lane.  Where a block raises the running maximum of the scores, the
+  // sums so far are scaled down to it.
   void attend(int first, int number) const {
-    Floats mixed[kSize][kVectors] = {}, scores[kBlock][kVectors], units[kVectors], most[kVectors], total[kVectors] = {};
-    Sum queries[kSize / kPer][kVectors], weights[kBlock / kPer][kVectors];
+    Floats mixed[kSize][kVectors] = {}, scores[kBlock][kVectors], units[kVectors], running_max[kVectors], total[kVectors] = {};
+    Sum queries[kSize / kPerWord][kVectors], weights[kBlock / kPerWord][kVectors];
     const auto lanes = reinterpret_cast<float(*)[kQueries]>(mixed);
     for (int query = 0; query < number; ++query)
       for (int i = 0; i < kSize; ++i) lanes[i][query] = head_.queries[(first + query) * head_.row + i];
     for (int i = 0; i < kVectors; ++i) {
-      Floats range = fill(1e-30f), spoiled = {};  // integers would hide what is not finite
-      for (auto& each : mixed) range = larger(range, magnitude(each[i])), spoiled += 0 * each[i];
-      for (int d = 0; d < kSize; d += kPer) queries[d / kPer][i] = words(mixed[d][i], mixed[d + kPer - 1][i], kLaneRange / range);
-      units[i] = (kPairs ? range / kLaneRange : fill(1)) * (key_unit_ * head_.scale) + spoiled, most[i] = fill(kHidden / 2);
+      Floats range = fill(1e-30f), not_finite = {};  // integers would hide what is not finite
+      for (auto& each : mixed) range = larger(range, magnitude(each[i])), not_finite += 0 * each[i];
+      for (int d = 0; d < kSize; d += kPerWord) queries[d / kPerWord][i] = words(mixed[d][i], mixed[d + kPerWord - 1][i], kLaneRange / range);
+      units[i] = (kPairs ? range / kLaneRange : fill(1)) * (key_unit_ * head_.scale) + not_finite, running_max[i] = fill(kMaskedScore / 2);
     }
     std::memset(mixed, 0, sizeof mixed);
     for (int start = 0; start < head_.length; start += kBlock) {
       for (int key = 0; key < kBlock; key += kRows)
-        multiply<kSize / kPer, kSize / kPer, 1>(keys_ + size_t(start + key) * kSize / kPer, queries[0],
+        multiply<kSize / kPerWord, kSize / kPerWord, 1>(keys_ + size_t(start + key) * kSize / kPerWord, queries[0],
                                                 [&](int row, int i, Floats sum) { scores[key + row][i] = sum * units[i]; });
-      hide(scores, start, first);
-      Floats kept[kVectors], added[kVectors];
+      apply_mask(scores, start, first);
+      Floats old_factor[kVectors], new_factor[kVectors];
       for (int i = 0; i < kVectors; ++i) {  // Weights are relative to the largest of the block, for the precision of integers.
-        Floats own[] = {fill(kHidden / 2), fill(kHidden / 2)}, sum = {};
-        for (int key = 0; key < kBlock; ++key) own[key % 2] = larger(own[key % 2], scores[key][i]);
-        const Floats top = larger(own[0], own[1]), both = larger(most[i], top);
+        Floats maxima[] = {fill(kMaskedScore / 2), fill(kMaskedScore / 2)}, sum = {};
+        for (int key = 0; key < kBlock; ++key) maxima[key % 2] = larger(maxima[key % 2], scores[key][i]);
+        const Floats block_max = larger(maxima[0], maxima[1]), new_max = larger(running_max[i], block_max);
 #pragma GCC unroll 2
-        for (int key = 0; key < kBlock; key += kPer) {
-          const Floats a = power_of_two<!kPairs>(scores[key][i] - top), b = kPairs ? power_of_two<false>(scores[key + kPer - 1][i] - top) : Floats{};
-          weights[key / kPer][i] = words(a, b, fill(kLaneRange)), sum += a + b;
+        for (int key = 0; key < kBlock; key += kPerWord) {
+          const Floats a = power_of_two<!kPairs>(scores[key][i] - block_max), b = kPairs ? power_of_two<false>(scores[key + kPerWord - 1][i] - block_max) : Floats{};
+          weights[key / kPerWord][i] = words(a, b, fill(kLaneRange)), sum += a + b;
         }
-        kept[i] = power_of_two<true>(most[i] - both), added[i] = power_of_two<true>(top - both), most[i] = both;
-        total[i] = total[i] * kept[i] + sum * added[i];
+        old_factor[i] = power_of_two<true>(running_max[i] - new_max), new_factor[i] = power_of_two<true>(block_max - new_max), running_max[i] = new_max;
+        total[i] = total[i] * old_factor[i] + sum * new_factor[i];
       }
       for (int d = 0; d < kSize; d += kRows)
-        multiply<kBlock / kPer, 1, kSize>(values_ + size_t(start / kPer) * kSize + d, weights[0],
-                                          [&](int row, int i, Floats sum) { mixed[d + row][i] = mixed[d + row][i] * kept[i] + sum * added[i]; });
+        multiply<kBlock / kPerWord, 1, kSize>(values_ + size_t(start / kPerWord) * kSize + d, weights[0],
+                                          [&](int row, int i, Floats sum) { mixed[d + row][i] = mixed[d + row][i] * old_factor[i] + sum * new_factor[i]; });
     }
     for (int i = 0; i < kVectors; ++i) {
       const Floats factor = value_unit_ / (kPairs ? kLaneRange : 1) / larger(total[i], fill(1e-30f));
@@ -262,13 +271,14 @@ class Blocks {
   float key_unit_, value_unit_;
 };
 
+// Shares the heads among threads, and their queries too where there are few heads.
 template <typename Element, int kSize>
 void attend_heads(const Attention& a, const Helpers* helpers) {
   const int heads = a.batch * a.heads, threads = helpers ? helpers->number : 1;
-  const int parts = a.queries <= kFew ? 1 : std::max(1, std::min(a.queries / 256, 2 * threads / heads));  // of the queries
+  const int parts = a.queries <= kMaxStreamedQueries ? 1 : std::max(1, std::min(a.queries / 256, 2 * threads / heads));  // of the queries
   run_each(heads * parts, helpers, [&](int task) {
     const Head<Element> head(a, task / parts);
-    if (a.queries <= kFew) return attend_few<Element, kSize>(head);
+    if (a.queries <= kMaxStreamedQueries) return attend_streaming<Element, kSize>(head);
     const auto bound = [&](int part) { return int(int64_t(a.queries) * part / parts); };
     Blocks<Element, kSize, kHasPairs && sizeof(Element) == 2>(head).run(bound(task % parts), bound(task % parts + 1));
   });
@@ -277,9 +287,9 @@ void attend_heads(const Attention& a, const Helpers* helpers) {
 }  // namespace
 
 extern "C" void attend(const Attention* a, const Helpers* helpers) {
-  constexpr double kWaking = 1e6;  // products that are worth waking a thread
+  constexpr double kWakeProducts = 1e6;  // products that are worth waking a thread
   const double seen = std::count(a->visible, a->visible + size_t(a->batch) * a->masks * a->keys, 1) / a->masks;
-  if (seen * (a->queries + 2) * a->heads * a->size < kWaking) helpers = nullptr;
+  if (seen * (a->queries + 2) * a->heads * a->size < kWakeProducts) helpers = nullptr;
   if (a->is_half) (a->size == 64 ? attend_heads<uint16_t, 64> : attend_heads<uint16_t, 128>)(*a, helpers);
   else (a->size == 64 ? attend_heads<float, 64> : attend_heads<float, 128>)(*a, helpers);
 }

@@ -1,4 +1,4 @@
-// What XLA calls: products of codes, attention and the recursion of LSTM layers, from JAX programs on a CPU.
+// XLA's FFI handlers for products of codes, attention and LSTM layers.  Each checks its buffers and calls a kernel.
 
 #include "calls.h"
 
@@ -22,7 +22,7 @@ static LSTMForward* forward = nullptr;
 static LSTMBackward* backward = nullptr;
 static Attend* attention = nullptr;
 
-// What to call, of the library that suits this processor.
+// Points the handlers at the kernels of the library that suits this processor.
 extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend) {
   product = project, forward = lstm_forward, backward = lstm_backward, attention = attend;
 }
@@ -34,7 +34,7 @@ static Helpers helpers_of(ffi::ThreadPool& pool) {
   return {schedule, &pool, int(pool.num_threads())};
 }
 
-// What is not given has no element.
+// The data of an optional array; null if it is empty, which is how programs leave it out.
 template <ffi::DataType kType>
 static auto given(const ffi::Buffer<kType>& array) {
   return array.element_count() ? array.typed_data() : nullptr;
@@ -109,7 +109,7 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_attention, RunAttention,
                                   .Ret<Numbers>()
                                   .Attr<bool>("heads_first"));
 
-// Of a layer whose gates are [..., batch, frames, directions, 4 size].
+// The sizes of a layer whose gates are [..., batch, frames, directions, 4 size].
 static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths) {
   const auto sizes = gates.dimensions();
   const size_t last = sizes.size() - 1;
@@ -118,7 +118,7 @@ static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& len
   return {problems, int(sizes[last - 3]), int(sizes[last - 2]), int(sizes[last - 1]), int(sizes[last] / 4), lengths.typed_data()};
 }
 
-// Whether lengths and arrays are those of the layer whose gates are given.
+// Whether the lengths, the weight, and the element counts of arrays of frames and of states all fit the shape of `gates`.
 static bool fit(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths, const Numbers& recurrent,
                 std::initializer_list<size_t> of_frames, std::initializer_list<size_t> of_states) {
   const auto sizes = gates.dimensions();

@@ -1,4 +1,4 @@
-// What calls.cpp offers to XLA, and the threads that XLA lends for it.
+// The arguments of the kernels, which calls.cpp offers to XLA and library.py to NumPy, and how they share work among threads.
 
 #pragma once
 
@@ -11,15 +11,15 @@
 #include <memory>
 #include <thread>
 
-// Threads of somebody else, which run what they are given when they are free.
+// A thread pool that the caller lends, such as XLA's.  Its `number` threads run a scheduled task when they are free.
 struct Helpers {
   std::function<void(void* pool, std::function<void()> task)> schedule;
   void* pool;
   int number;
 };
 
-// Calls `run` for each of some numbers.  Helpers take part as soon as they are free; nobody waits for one that has not
-// begun, so that a pool whose threads all wait here cannot stand still.
+// Calls `run(i)` for each i below `number`, and returns when all are done.  The caller works too, and helpers join as soon
+// as they are free.  Nobody waits for a helper that has not begun, so a pool whose threads are all in here cannot deadlock.
 inline void run_each(int number, const Helpers* helpers, const std::function<void(int)>& run) {
   if (!helpers || number == 1) {
     for (int i = 0; i < number; ++i) run(i);
@@ -55,10 +55,11 @@ struct Weight {
   int width() const { return bits == 4 ? 32 : 16; }  // outputs of a block
   int blocks() const { return (outputs + width() - 1) / width(); }
 
-  // The 32 numbers of a block, of which those without an output mean nothing.
+  // Copy 32 scales or biases, from the first output of a block on.  Beyond the last output they are 1 and 0.
   void read_scales(int index, int block, float* to) const { read(scales ? scales + size_t(index) * outputs : nullptr, block, 1, to); }
   void read_bias(int block, float* to) const { read(bias, block, 0, to); }
 
+  // Copies the results of a block into a row of y, without those beyond the last output.
   void write(int block, const void* from, float* row) const {
     float* to = row + block * width();
     if ((block + 1) * width() > outputs) std::memcpy(to, from, 4 * (outputs - block * width()));
@@ -74,7 +75,7 @@ struct Weight {
   }
 };
 
-// What meets a weight.  `_Inputs` of library.py mirrors it.
+// The rows that a weight multiplies.  `_Inputs` of library.py mirrors it.
 struct Inputs {
   enum Kind : int {
     kNumbers,  // multiplied as they are
@@ -94,7 +95,7 @@ void multiply_numbers(const Weight& weight, const Inputs& x, float* y, const Hel
 // [problems, directions, batch, size], weights [problems, directions, ...].
 struct LSTMShape {
   int problems, batch, frames, directions, size;
-  const int32_t* lengths;  // [problems, batch]; the second direction runs from the last of so many frames to the first
+  const int32_t* lengths;  // [problems, batch]; the second direction runs from each row's last valid frame to its first
 };
 
 // The arrays of attention.  A query that sees no key gets zeros.
@@ -102,11 +103,12 @@ struct Attention {
   const float* query;       // [batch, queries, heads, size]
   const void *key, *value;  // [batch, keys, heads, size], or with `heads_first` [batch, heads, keys, size]
   const uint8_t* visible;   // [batch, masks, keys], 0 or 1
-  float* output;            // as the queries
+  float* output;            // [batch, queries, heads, size]
   int batch, queries, keys, heads;
   int size;   // 64 or 128
   int masks;  // one for each query, or 1
-  bool heads_first, is_half;  // the second: keys and values are bfloat16, not float32
+  bool heads_first;
+  bool is_half;  // keys and values are bfloat16, not float32
 };
 
 extern "C" {
@@ -118,16 +120,17 @@ Attend attend;
 using Project = void(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers);
 Project project;
 
-// From z = projected + hidden W the hidden states of all frames, and what the gradient needs: the hidden states that
-// entered each frame, cells and gates.  Where `site` is not null, {1 / scale, low, high} for each weight, the weight sees
-// codes of the hidden states, and `scales` [4 size] turn their products into numbers.
+// Runs LSTM layers with the gates z = projected + hidden W.  Writes the hidden states of all frames, and what the gradient
+// needs: the hidden state that entered each frame, the cells and the gates.  If `site` is not null, it has {1 / scale, low,
+// high} for each weight: hidden states are rounded to codes by these, and `scales` [4 size] dequantize their products.
 using LSTMForward = void(const LSTMShape& shape, const float* projected, const float* recurrent, const float* scales,
                          const float* site, const float* hidden, const float* cell, float* hiddens, float* entered,
                          float* cells, float* gates, float* last_hidden, float* last_cell, const Helpers* helpers);
 LSTMForward lstm_forward;
 
-// From gradients of the hidden states and of the last state those of z, of the hidden states as the weights saw them, and
-// of the first state.  `recurrent` has numbers; `slope`, unless null, is that of the rounding of hidden states.
+// Backpropagates through `lstm_forward`.  Takes the gradients of the hidden states and of the last state.  Writes the
+// gradients of z, of the rounded hidden states (`seen`) and of the first state.  `recurrent` is dequantized; `slope`, unless
+// null, is the derivative of the rounding of each hidden state.
 using LSTMBackward = void(const LSTMShape& shape, const float* recurrent, const float* cell, const float* cells,
                           const float* gates, const float* slope, const float* gradients, const float* last_hidden,
                           const float* last_cell, float* dz, float* seen, float* dhidden, float* dcell,

@@ -62,8 +62,8 @@ def load(instructions: str | None = None) -> ctypes.CDLL | None:
     plain = _open("plain")
     if plain is None:
         return None
-    runs = (name for name in SETS[:-1] if plain.runs(name.encode()))
-    return next(filter(None, map(_open, runs)), plain)
+    supported = (name for name in SETS[:-1] if plain.runs(name.encode()))
+    return next(filter(None, map(_open, supported)), plain)
 
 
 def pack(codes: np.ndarray, bits: int) -> Packed:
@@ -120,7 +120,7 @@ def run_lstm(
             candidate, output.
         recurrent: ``[size, 4 size]``, codes or floats.
         hidden: ``[rows, size]`` before the first frame.
-        cell: likewise.
+        cell: ``[rows, size]`` before the first frame.
         site: ``(inverse, low, high)`` of hidden codes, if any: clip(round(inverse h), low, high).
         scale: of products of codes, ``[4 size]``.
 
@@ -163,6 +163,7 @@ def run_lstm(
 def _project(
     x: np.ndarray, weight: Packed, scale: np.ndarray | None, bias: np.ndarray | None, kind: int
 ) -> np.ndarray:
+    """Checks all sizes, which the kernel trusts, and calls it for inputs of some `kind`."""
     library = load()
     assert library is not None
     _check_lines(weight)
@@ -210,6 +211,7 @@ def _shape_of_lines(inputs: int, outputs: int, bits: int) -> tuple[int, int, int
 
 
 def _check_lines(weight: Packed) -> None:
+    """Refuses a weight that the kernels would read beyond its end."""
     lines, bits, (inputs, outputs) = weight
     if bits not in (4, 8) or lines.dtype != np.uint8 or not lines.flags.c_contiguous:
         raise ValueError(f"`weight` must be what `pack` gives, got {bits} bits in {lines.dtype}.")
@@ -233,6 +235,7 @@ def _cores() -> int:
 
 
 def _open(name: str) -> ctypes.CDLL | None:
+    """Loads one library; None if it is absent or, with a warning, stale or broken."""
     path = Path(__file__).with_name(f"_{name}.so")
     if not path.exists():
         return None
@@ -264,4 +267,5 @@ def warn_unusable(reason: str) -> None:
 
 
 def _at(array: np.ndarray | None) -> ctypes.c_void_p:
+    """The address of an array's data; a null pointer for None."""
     return ctypes.c_void_p(None if array is None else array.ctypes.data)

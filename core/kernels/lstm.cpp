@@ -25,25 +25,25 @@ using Floats = float __attribute__((vector_size(kBytes)));
 constexpr int kLanes = kBytes / 4, kWidth = kParts * kLanes;
 constexpr int kRows = 6;  // times kParts sums fit into the registers
 
-// Products x W for `kN` rows of x and the outputs of one panel.
-template <int kN>
+// Products x W for `kTileRows` rows of x and the outputs of one panel.
+template <int kTileRows>
 void multiply_rows(const Floats* panel, const float* x, int inputs, Floats* sums) {
-  Floats all[kN][kParts] = {};
+  Floats all[kTileRows][kParts] = {};
   for (int i = 0; i < inputs; ++i, panel += kParts) {
     Floats weights[kParts];
     for (int part = 0; part < kParts; ++part) weights[part] = panel[part];
-    for (int row = 0; row < kN; ++row)
+    for (int row = 0; row < kTileRows; ++row)
       for (int part = 0; part < kParts; ++part) all[row][part] += weights[part] * x[size_t(row) * inputs + i];
   }
   std::memcpy(sums, all, sizeof all);
 }
 
-template <int kN>
-void multiply_some(int rows, const Floats* panel, const float* x, int inputs, Floats* sums) {
-  if constexpr (kN > 1) {
-    if (rows < kN) return multiply_some<kN - 1>(rows, panel, x, inputs, sums);
+template <int kTileRows>
+void multiply_up_to(int rows, const Floats* panel, const float* x, int inputs, Floats* sums) {
+  if constexpr (kTileRows > 1) {
+    if (rows < kTileRows) return multiply_up_to<kTileRows - 1>(rows, panel, x, inputs, sums);
   }
-  multiply_rows<kN>(panel, x, inputs, sums);
+  multiply_rows<kTileRows>(panel, x, inputs, sums);
 }
 
 // A matrix [inputs, outputs], cut into panels [inputs, kWidth] that are read from front to back.
@@ -60,13 +60,13 @@ class Panels {
 
   // y = x W for x [rows, inputs].
   void multiply(const float* x, int rows, float* y) const {
-    const int some = (rows + kRows - 1) / kRows, most = (rows + some - 1) / some;  // equal parts
+    const int tiles = (rows + kRows - 1) / kRows, tile_rows = (rows + tiles - 1) / tiles;  // equal parts
     for (int panel = 0; panel < number(); ++panel)
-      for (int row = 0; row < rows; row += most) {
-        const int here = std::min(most, rows - row), outputs = std::min(kWidth, outputs_ - panel * kWidth);
+      for (int row = 0; row < rows; row += tile_rows) {
+        const int here = std::min(tile_rows, rows - row), outputs = std::min(kWidth, outputs_ - panel * kWidth);
         const Floats* weights = numbers_.data() + size_t(panel) * inputs_ * kParts;
         Floats sums[kRows * kParts];
-        multiply_some<kRows>(here, weights, x + size_t(row) * inputs_, inputs_, sums);
+        multiply_up_to<kRows>(here, weights, x + size_t(row) * inputs_, inputs_, sums);
         for (int i = 0; i < here; ++i)
           std::memcpy(y + size_t(row + i) * outputs_ + panel * kWidth, sums + i * kParts, outputs * sizeof(float));
       }
@@ -78,8 +78,8 @@ class Panels {
   std::vector<Floats> numbers_;
 };
 
-// (e^2x - 1) / (e^2x + 1), with every digit of e^2x - 1 near zero.
-inline float tangent(float x) {
+// tanh(x) = (e^2x - 1) / (e^2x + 1), in a form that compilers vectorize, and that keeps every digit of e^2x - 1 near zero.
+inline float fast_tanh(float x) {
   x = 2 * std::min(std::max(x, -10.0f), 10.0f);
   const int32_t power = int32_t(x * 1.44269504f + 128.5f) - 128;  // e^x = 2^power e^rest, |rest| <= log(2) / 2
   const float rest = (x - float(power) * 0.693359375f) + float(power) * 2.12194440e-4f;  // log(2) in two parts
@@ -88,13 +88,13 @@ inline float tangent(float x) {
   const int32_t bits = (power + 127) << 23;
   float scale;
   std::memcpy(&scale, &bits, 4);
-  const float less = scale * (sum * rest) + (scale - 1);
-  return less / (less + 2);
+  const float expm1 = scale * (sum * rest) + (scale - 1);
+  return expm1 / (expm1 + 2);
 }
 
-inline float logistic(float x) { return 0.5f * tangent(0.5f * x) + 0.5f; }
+inline float sigmoid(float x) { return 0.5f * fast_tanh(0.5f * x) + 0.5f; }
 
-// y = x W of numbers, four inputs at a time.
+// y = x W for a float32 weight [inputs, outputs], four inputs at a time.
 void multiply_unpacked(const float* weight, const float* x, int rows, int inputs, int outputs, float* y) {
   std::fill_n(y, size_t(rows) * outputs, 0.0f);
   for (int row = 0; row < rows; ++row, x += inputs, y += outputs) {
@@ -119,27 +119,27 @@ void advance(int size, const float* __restrict projected, const float* __restric
   } else {
     for (int i = 0; i < 4 * size; ++i) gates[i] = projected[i] + sum[i];
   }
-  for (int i = 0; i < 2 * size; ++i) gates[i] = logistic(gates[i]);
-  for (int i = 2 * size; i < 3 * size; ++i) gates[i] = tangent(gates[i]);
-  for (int i = 3 * size; i < 4 * size; ++i) gates[i] = logistic(gates[i]);
+  for (int i = 0; i < 2 * size; ++i) gates[i] = sigmoid(gates[i]);
+  for (int i = 2 * size; i < 3 * size; ++i) gates[i] = fast_tanh(gates[i]);
+  for (int i = 3 * size; i < 4 * size; ++i) gates[i] = sigmoid(gates[i]);
   for (int i = 0; i < size; ++i) cell[i] = forget[i] * before[i] + gates[i] * candidate[i];
-  for (int i = 0; i < size; ++i) hidden[i] = output[i] * tangent(cell[i]);
+  for (int i = 0; i < size; ++i) hidden[i] = output[i] * fast_tanh(cell[i]);
 }
 
-// The gradient of z of one row, from those of its hidden state, in two parts, and of its cell, which becomes that of the
-// cell before.
+// Backpropagates one row through one frame, and writes the gradient of z.  The hidden state has a gradient from the layer's
+// output and one from the next frame.  `dcell` holds the gradient of this frame's cell, and receives that of the cell before.
 void differentiate(int size, const float* __restrict gates, const float* __restrict cell, const float* __restrict before,
-                   const float* __restrict by_output, const float* __restrict by_next, float* __restrict by_cell,
+                   const float* __restrict dhidden_output, const float* __restrict dhidden_next, float* __restrict dcell,
                    float* __restrict dz) {
   for (int i = 0; i < size; ++i) {
     const float in = gates[i], forget = gates[size + i], candidate = gates[2 * size + i], out = gates[3 * size + i];
-    const float tanh_cell = tangent(cell[i]), by_hidden = by_output[i] + by_next[i];
-    const float all = by_cell[i] + by_hidden * out * (1 - tanh_cell * tanh_cell);
-    dz[i] = all * candidate * in * (1 - in);
-    dz[size + i] = all * before[i] * forget * (1 - forget);
-    dz[2 * size + i] = all * in * (1 - candidate * candidate);
-    dz[3 * size + i] = by_hidden * tanh_cell * out * (1 - out);
-    by_cell[i] = all * forget;
+    const float tanh_cell = fast_tanh(cell[i]), dhidden = dhidden_output[i] + dhidden_next[i];
+    const float dcell_total = dcell[i] + dhidden * out * (1 - tanh_cell * tanh_cell);
+    dz[i] = dcell_total * candidate * in * (1 - in);
+    dz[size + i] = dcell_total * before[i] * forget * (1 - forget);
+    dz[2 * size + i] = dcell_total * in * (1 - candidate * candidate);
+    dz[3 * size + i] = dhidden * tanh_cell * out * (1 - out);
+    dcell[i] = dcell_total * forget;
   }
 }
 
@@ -149,9 +149,9 @@ struct Task {
   int problem, direction, first, rows;
 
   int matrix() const { return problem * shape.directions + direction; }
-  // Of a row in first and last states.
+  // The offset of a row in the arrays of first and last states.
   size_t state(int row) const { return (size_t(matrix()) * shape.batch + first + row) * shape.size; }
-  // Of a row in arrays of frames, at a step of the recursion.
+  // The offset of a row in the arrays of frames, at a step of the recursion.
   size_t frame(int row, int step) const {
     const int sequence = problem * shape.batch + first + row, length = shape.lengths[sequence];
     const int frame = direction == 1 && step < length ? length - 1 - step : step;
@@ -159,12 +159,13 @@ struct Task {
   }
 };
 
+// Shares the directions among threads, and the rows too if each thread gets about four.
 void run_tasks(const LSTMShape& shape, const Helpers* helpers, const std::function<void(const Task&)>& run) {
   const int matrices = shape.problems * shape.directions, threads = helpers ? helpers->number : 1;
   const int parts = std::clamp(threads / matrices, 1, shape.batch / 4 + 1), rows = (shape.batch + parts - 1) / parts;
   run_each(matrices * parts, helpers, [&](int i) {
-    const int matrix = i / parts, first = i % parts * rows, some = std::min(rows, shape.batch - first);
-    if (some > 0) run({shape, matrix / shape.directions, matrix % shape.directions, first, some});
+    const int matrix = i / parts, first = i % parts * rows, task_rows = std::min(rows, shape.batch - first);
+    if (task_rows > 0) run({shape, matrix / shape.directions, matrix % shape.directions, first, task_rows});
   });
 }
 
@@ -174,14 +175,14 @@ void run_tasks(const LSTMShape& shape, const Helpers* helpers, const std::functi
 // Hidden states become codes by clip(round(hidden / scale), low, high), or, with a weight of 32 bits, stay numbers.
 // `hidden` and `cell` [rows, size] are those before the first frame, and then those after the last one; outputs
 // [frames, rows, size].
-extern "C" void lstm(const uint8_t* weight, int bits, const float* scales, float inverse, float least, float most,
+extern "C" void lstm(const uint8_t* weight, int bits, const float* scales, float inverse, float low, float high,
                      const float* projected, int frames, int rows, int size, float* hidden, float* cell, float* outputs) {
   std::vector<float> codes(size_t(rows) * size), sums(size_t(rows) * 4 * size), gates(4 * size), next(size);
   for (int frame = 0; frame < frames; ++frame) {
     if (bits == 32) {
       multiply_unpacked(reinterpret_cast<const float*>(weight), hidden, rows, size, 4 * size, sums.data());
     } else {
-      for (int i = 0; i < rows * size; ++i) codes[i] = std::min(std::max(std::nearbyint(hidden[i] * inverse), least), most);
+      for (int i = 0; i < rows * size; ++i) codes[i] = std::min(std::max(std::nearbyint(hidden[i] * inverse), low), high);
       const Weight packed{weight, nullptr, nullptr, nullptr, bits, size, 4 * size, size};
       const Inputs x{codes.data(), nullptr, rows, Inputs::kCodes, 1};
       project(&packed, &x, sums.data(), nullptr);

@@ -1,4 +1,5 @@
-// Products of rows of float32 numbers with packed weights, which become numbers in registers or in the nearest cache.
+// Products of float32 rows with packed weights.  A weight is dequantized a little at a time: for one row in registers, for
+// more into a buffer that fits the first-level cache.
 //
 // Compiled for each set of vector instructions, like products.cpp, which has the layout of weights.
 
@@ -11,22 +12,23 @@ namespace {
 
 constexpr int kHalves = 2 * kParts;           // vectors of the outputs of a panel: a block in 4 bits, two in 8
 constexpr int kRows = (kRegisters - 4) / 2;   // of a tile, each with two sums
-constexpr int kDepth = 48;                    // lines whose numbers stay in the nearest cache
-constexpr int kMany = 40 * kRows;             // rows that pass them
+constexpr int kCachedLines = 48;                    // lines whose numbers stay in the nearest cache
+constexpr int kChunkRows = 40 * kRows;             // rows of one task, which all use each dequantized part
 
-// 32 outputs of a weight.
+// 32 neighboring outputs of a weight: one block in 4 bits, two in 8.
 class Panel {
  public:
   Panel(const Weight& weight, int index)
       : weight_(weight), length_((weight.inputs + 3) / 4), first_(weight.bits == 4 ? index : 2 * index),
         last_(weight.bits == 4 ? index : std::min(2 * index + 1, weight.blocks() - 1)) {}
 
-  // Calls `use(input, numbers [kHalves])` for the inputs of some lines.
+  // Dequantizes the lines from `begin` up to `end`, and calls `use(input, weights [kHalves])` for each of their inputs.
   template <typename Use>
   __attribute__((always_inline)) void read(int begin, int end, Use use) const {
     weight_.bits == 4 ? read<4>(begin, end, use) : read<8>(begin, end, use);
   }
 
+  // Adds the bias to the sums of one row, and writes them into y.
   void write(Floats* sums, float* y) const {
     for (int block = first_; block <= last_; ++block, sums += kParts) {
       Floats bias[kHalves];
@@ -63,6 +65,7 @@ class Panel {
     }
   }
 
+  // The factors of one group's codes for the 32 outputs: its scales, or its steps times the outputs' scales.
   void read_scales(int group, Floats* scales) const {
     float* to = reinterpret_cast<float*>(scales);
     for (int block = first_; block < first_ + 2 * kWide / weight_.width(); ++block)
@@ -76,22 +79,23 @@ class Panel {
   const int length_, first_, last_;  // lines of a block; blocks
 };
 
-// Adds to two sums of each of `kN` rows; weights are [inputs, 2].
-template <int kN>
+// Adds the products of up to `kTileRows` rows with two vectors of outputs to `sums`; `weights` are [inputs, 2].
+template <int kTileRows>
 __attribute__((noinline)) void add_tile(int rows, const Floats* weights, const float* x, size_t stride, int inputs, Floats* sums) {
-  if constexpr (kN > 1) {
-    if (rows < kN) return add_tile<kN - 1>(rows, weights, x, stride, inputs, sums);
+  if constexpr (kTileRows > 1) {
+    if (rows < kTileRows) return add_tile<kTileRows - 1>(rows, weights, x, stride, inputs, sums);
   }
-  Floats some[kN][2];
-  for (int row = 0; row < kN; ++row) some[row][0] = sums[row * kHalves], some[row][1] = sums[row * kHalves + 1];
+  Floats tile[kTileRows][2];
+  for (int row = 0; row < kTileRows; ++row) tile[row][0] = sums[row * kHalves], tile[row][1] = sums[row * kHalves + 1];
 #pragma GCC unroll 4
   for (int i = 0; i < inputs; ++i, weights += 2)
 #pragma GCC unroll 16
-    for (int row = 0; row < kN; ++row)
-      for (int half = 0; half < 2; ++half) some[row][half] += weights[half] * x[row * stride + i];
-  for (int row = 0; row < kN; ++row) sums[row * kHalves] = some[row][0], sums[row * kHalves + 1] = some[row][1];
+    for (int row = 0; row < kTileRows; ++row)
+      for (int half = 0; half < 2; ++half) tile[row][half] += weights[half] * x[row * stride + i];
+  for (int row = 0; row < kTileRows; ++row) sums[row * kHalves] = tile[row][0], sums[row * kHalves + 1] = tile[row][1];
 }
 
+// The product of a single row with a panel, which never leaves the registers.
 void multiply_row(const Weight& weight, const Panel& panel, const float* x, float* y) {
   Floats sums[kHalves] = {};
   panel.read(0, weight.inputs / 4, [&](int input, const Floats* numbers) {
@@ -102,20 +106,21 @@ void multiply_row(const Weight& weight, const Panel& panel, const float* x, floa
   panel.write(result, y);
 }
 
+// The product of several rows with a panel, `kCachedLines` of which are dequantized at a time.
 void multiply_rows(const Weight& weight, const Panel& panel, const float* x, int rows, float* y) {
-  Floats* const weights = scratch<Floats, 3>(4 * kDepth * kHalves);  // [parts, inputs, 2]
+  Floats* const weights = scratch<Floats, 3>(4 * kCachedLines * kHalves);  // [parts, inputs, 2]
   Floats* const sums = scratch<Floats, 4>(size_t(rows) * kHalves);
   std::fill_n(sums, rows * kHalves, Floats{});
   const int length = (weight.inputs + 3) / 4, tiles = (rows + kRows - 1) / kRows;
-  for (int line = 0; line < length; line += kDepth) {
-    panel.read(line, std::min(length, line + kDepth), [&](int input, const Floats* numbers) {
-      for (int i = 0; i < kHalves; ++i) weights[(i / 2 * 4 * kDepth + input - 4 * line) * 2 + i % 2] = numbers[i];
+  for (int line = 0; line < length; line += kCachedLines) {
+    panel.read(line, std::min(length, line + kCachedLines), [&](int input, const Floats* numbers) {
+      for (int i = 0; i < kHalves; ++i) weights[(i / 2 * 4 * kCachedLines + input - 4 * line) * 2 + i % 2] = numbers[i];
     });
-    const int inputs = std::min(4 * kDepth, weight.inputs - 4 * line);
+    const int inputs = std::min(4 * kCachedLines, weight.inputs - 4 * line);
     for (int tile = 0; tile < tiles; ++tile) {  // of nearly equal numbers of rows
-      const int row = rows * tile / tiles, some = rows * (tile + 1) / tiles - row;
+      const int row = rows * tile / tiles, tile_rows = rows * (tile + 1) / tiles - row;
       for (int part = 0; part < kParts; ++part)
-        add_tile<kRows>(some, weights + part * 4 * kDepth * 2, x + size_t(row) * weight.inputs + 4 * line, weight.inputs,
+        add_tile<kRows>(tile_rows, weights + part * 4 * kCachedLines * 2, x + size_t(row) * weight.inputs + 4 * line, weight.inputs,
                         inputs, sums + row * kHalves + 2 * part);
     }
   }
@@ -125,7 +130,7 @@ void multiply_rows(const Weight& weight, const Panel& panel, const float* x, int
 }  // namespace
 
 void multiply_numbers(const Weight& weight, const Inputs& x, float* y, const Helpers* helpers) {
-  const int panels = (weight.outputs + 2 * kWide - 1) / (2 * kWide), chunks = (x.rows + kMany - 1) / kMany;
+  const int panels = (weight.outputs + 2 * kWide - 1) / (2 * kWide), chunks = (x.rows + kChunkRows - 1) / kChunkRows;
   run_each(chunks * panels, helpers, [&](int task) {
     const Panel panel(weight, task % panels);
     if (x.rows == 1 && weight.inputs % 4 == 0) return multiply_row(weight, panel, x.numbers, y);

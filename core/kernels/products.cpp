@@ -26,70 +26,75 @@
 
 namespace {
 
-constexpr int kRun = 8;                           // lines of which 16 bits hold any sum, and of a step
-constexpr int kRows = kRegisters == 16 ? 6 : 8;   // of a tile, each with a sum for both halves
+constexpr int kRun = 8;                           // lines of a step's group; 16 bits hold any sum over that many
+constexpr int kRows = kRegisters == 16 ? 6 : 8;   // rows of a tile; with a sum for both halves they fill the registers
 constexpr int kHalves = 2 * kParts;               // vectors that a line unpacks to
-constexpr size_t kNear = 192 << 10;               // bytes of rows that stay in the cache while blocks pass
-constexpr int kAhead = 1024;                      // bytes of a weight that are asked for before they are needed
-constexpr double kWaking = 3e6, kStarting = 2e7;  // products in the time that a thread takes for that
+constexpr size_t kCachedBytes = 192 << 10;               // bytes of rows that stay in the cache while blocks pass
+constexpr int kPrefetchBytes = 1024;                      // bytes of a weight that are asked for before they are needed
+constexpr double kWakeProducts = 3e6;   // multiplications that take as long as waking a thread of a pool
+constexpr double kStartProducts = 2e7;  // and as starting a new thread
 
+// How the sum of a run joins the sum of its output: as it is, times its group's step, or times its group's scale.
 enum class Fold { kWhole, kSteps, kScales };
 
 // What the tiles of one block share.
 struct Block {
   const uint8_t* lines;    // packed
-  const Ints* unpacked;    // [parts, lines, 2], where many rows pass
+  const Ints* unpacked;    // [parts, lines, 2] if enough rows pass to pay for unpacking once; else null
   const Ints* factors;     // [groups, 2, parts]: steps or scales
-  int length, run, runs;   // lines of the block and of a run, runs of a group
-  Ints low_offset;         // all bits set where the low halves are codes plus 8, as the high ones are
+  int length;              // lines of the block
+  int run;                 // lines of a run
+  int runs;                // runs of a group
+  Ints low_offset;         // a mask: all bits if the low halves have a zero point of 8 too, as in 4 bits; else none
 };
 
-// Sums [kN, 2, parts] of `kN` rows and `kP` parts of a block, from `first` on.  `starts` [runs] of each row take off what
-// the codes have too much.  `kShort` says that all runs have `kRun` lines.
-template <Fold kFold, bool kShort, bool kUnpacked, int kN, int kP>
+// The innermost loop: multiplies `kTileRows` rows by `kTileParts` parts of a block, from the part `first` on, and adds the
+// results to `sums` [rows, 2, parts].  `corrections` [rows, runs] take the codes' zero point of 8 off the sum of each run.
+// With `kFixedRuns` every run has `kRun` lines, so its loop is unrolled.
+template <Fold kFold, bool kFixedRuns, bool kUnpacked, int kTileRows, int kTileParts>
 __attribute__((noinline)) void add_tile(const Block& block, int first, const int8_t* x, size_t stride,
-                                        const int32_t* starts, size_t runs, Ints* sums) {
+                                        const int32_t* corrections, size_t runs, Ints* sums) {
   const uint8_t* lines = block.lines + first * kBytes;
   const Ints* unpacked = block.unpacked + size_t(first) * block.length * 2;
   const Ints* factors = block.factors + first;
   sums += first;
   const int run = block.run, runs_of_group = block.runs;
   const Ints low_offset = block.low_offset;
-  for (int left = block.length, within = 0; left > 0; left -= run, ++starts) {
-    Ints some[kN][kP][2];
-    for (int row = 0; row < kN; ++row)
-      for (auto& part : some[row]) {
-        part[1] = repeat(starts[row * runs]);
+  for (int left = block.length, within = 0; left > 0; left -= run, ++corrections) {
+    Ints run_sums[kTileRows][kTileParts][2];
+    for (int row = 0; row < kTileRows; ++row)
+      for (auto& part : run_sums[row]) {
+        part[1] = broadcast(corrections[row * runs]);
         part[0] = part[1] & low_offset;
       }
     const auto add_line = [&]() __attribute__((always_inline)) {
-      if (!kUnpacked) __builtin_prefetch(lines + kAhead);
-      for (int part = 0; part < kP; ++part) {
-        const Ints both = kUnpacked ? Ints{} : load<Ints>(lines + part * kBytes);
-        const Ints halves[] = {kUnpacked ? unpacked[0] : low(both), kUnpacked ? unpacked[1] : high(both)};
-        for (int row = 0; row < kN; ++row) {
-          const Ints four = repeat(load<int32_t>(x + row * stride));
-          for (int half = 0; half < 2; ++half) some[row][part][half] = add(some[row][part][half], halves[half], four);
+      if (!kUnpacked) __builtin_prefetch(lines + kPrefetchBytes);
+      for (int part = 0; part < kTileParts; ++part) {
+        const Ints packed = kUnpacked ? Ints{} : load<Ints>(lines + part * kBytes);
+        const Ints halves[] = {kUnpacked ? unpacked[0] : low(packed), kUnpacked ? unpacked[1] : high(packed)};
+        for (int row = 0; row < kTileRows; ++row) {
+          const Ints four_inputs = broadcast(load<int32_t>(x + row * stride));
+          for (int half = 0; half < 2; ++half) run_sums[row][part][half] = add(run_sums[row][part][half], halves[half], four_inputs);
         }
       }
       lines += kLine, unpacked += 2, x += 4;
     };
-    if constexpr (kShort) {
+    if constexpr (kFixedRuns) {
 #pragma GCC unroll 8
       for (int line = 0; line < kRun; ++line) add_line();
     } else {
 #pragma GCC unroll 4
       for (int count = std::min(left, run); count > 0; --count) add_line();
     }
-    for (int part = 0; part < kP; ++part)
+    for (int part = 0; part < kTileParts; ++part)
       for (int half = 0; half < 2; ++half) {
         const Ints factor = kFold == Fold::kWhole ? Ints{} : factors[half * kParts + part];
-        for (int row = 0; row < kN; ++row) {
+        for (int row = 0; row < kTileRows; ++row) {
           Ints& sum = sums[row * kHalves + half * kParts + part];
-          const Ints more = some[row][part][half];
-          if (kFold == Fold::kWhole) sum = Ints(Words(sum) + Words(total(more)));
-          if (kFold == Fold::kSteps) sum = add_times(sum, more, factor);
-          if (kFold == Fold::kScales) sum = Ints(Floats(sum) + __builtin_convertvector(total(more), Floats) * Floats(factor));
+          const Ints run_sum = run_sums[row][part][half];
+          if (kFold == Fold::kWhole) sum = Ints(Words(sum) + Words(total(run_sum)));
+          if (kFold == Fold::kSteps) sum = add_times(sum, run_sum, factor);
+          if (kFold == Fold::kScales) sum = Ints(Floats(sum) + __builtin_convertvector(total(run_sum), Floats) * Floats(factor));
         }
       }
     if (kFold != Fold::kWhole && ++within == runs_of_group) within = 0, factors += kHalves;
@@ -103,9 +108,10 @@ class Product {
   Product(const Weight& weight, const Rows& x, float* y)
       : weight_(weight), x_(x), y_(y), length_(x.stride / 4), shifted_(x.is_shifted()) {
     const int group = kFold == Fold::kSteps ? kRun : weight.group / 4;
-    if (kFold == Fold::kWhole) {  // 15 times two inputs of each line
+    // A run ends before a sum of 16 bits can overflow, and at the end of a group.
+    if (kFold == Fold::kWhole) {  // each line adds two products of an input and a code of at most 15
       run_ = kNarrow ? 32767 / (30 * x.largest) / kRun * kRun : length_;
-    } else if (kFold == Fold::kSteps) {  // all of a run within 16 bits
+    } else if (kFold == Fold::kSteps) {  // both sums of a lane together must fit 16 bits
       run_ = x.largest < 128 ? kRun : kRun / 2;
     } else {
       for (run_ = kNarrow ? std::min(group, kRun) : group; group % run_;) --run_;
@@ -113,42 +119,46 @@ class Product {
     runs_ = (length_ + run_ - 1) / run_;
     groups_ = kFold == Fold::kWhole ? 0 : (length_ + group - 1) / group;
     runs_of_group_ = group / run_;
-    starts_.reset(new int32_t[size_t(x.number + 1) * runs_]);
+    corrections_.reset(new int32_t[size_t(x.number + 1) * runs_]);
   }
 
+  // Cuts the rows into chunks that stay in the cache, and lets all blocks of the weight pass each chunk.
   void run(const Helpers* helpers) {
     const int rows = x_.number, blocks = weight_.blocks();
-    const int chunks = int((size_t(rows) * x_.stride + kNear - 1) / kNear);
-    const int some = ((rows + chunks - 1) / chunks + kRows - 1) / kRows * kRows;
+    const int chunks = int((size_t(rows) * x_.stride + kCachedBytes - 1) / kCachedBytes);
+    const int chunk_rows = ((rows + chunks - 1) / chunks + kRows - 1) / kRows * kRows;
     run_each(chunks, helpers, [&](int chunk) {
-      for (int row = chunk * some; row < std::min(rows, (chunk + 1) * some); ++row) sum_runs(row);
+      for (int row = chunk * chunk_rows; row < std::min(rows, (chunk + 1) * chunk_rows); ++row) find_corrections(row);
     });
-    if (shifted_) sum_runs(rows);
-    const int together = helpers ? std::max(1, blocks * chunks / (8 * helpers->number)) : blocks;
-    const int tasks = (blocks + together - 1) / together;
+    if (shifted_) find_corrections(rows);
+    // About eight tasks for each thread even out their speeds.
+    const int task_blocks = helpers ? std::max(1, blocks * chunks / (8 * helpers->number)) : blocks;
+    const int tasks = (blocks + task_blocks - 1) / task_blocks;
     run_each(chunks * tasks, helpers, [&](int task) {
-      const int row = task / tasks * some, first = task % tasks * together;
-      for (int block = first; block < std::min(blocks, first + together); ++block)
-        multiply_block(block, row, std::min(rows, row + some));
+      const int row = task / tasks * chunk_rows, first = task % tasks * task_blocks;
+      for (int block = first; block < std::min(blocks, first + task_blocks); ++block)
+        multiply_block(block, row, std::min(rows, row + chunk_rows));
     });
   }
 
  private:
-  void sum_runs(int row) {
+  // For each run of a row, -8 times the sum of its inputs: what the zero point adds to every output.
+  void find_corrections(int row) {
     const int8_t* bytes = x_.at(row);
-    int32_t* starts = starts_.get() + size_t(row) * runs_;
+    int32_t* corrections = corrections_.get() + size_t(row) * runs_;
     for (int left = x_.stride; left > 0; left -= 4 * run_, bytes += 4 * run_) {
       int count = std::min(left, 4 * run_);
       Ints sums = {};
       const int8_t* at = bytes;
-      for (; count >= kBytes; count -= kBytes, at += kBytes) sums += total(add(Ints{}, repeat(0x01010101), load<Ints>(at)));
+      for (; count >= kBytes; count -= kBytes, at += kBytes) sums += total(add(Ints{}, broadcast(0x01010101), load<Ints>(at)));
       int sum = 0;
       for (int lane = 0; lane < kLanes; ++lane) sum += sums[lane];
       for (int i = 0; i < count; ++i) sum += at[i];
-      *starts++ = as_sum(-8 * sum);
+      *corrections++ = as_sum(-8 * sum);
     }
   }
 
+  // The steps or scales of a block's groups, as `add_tile` multiplies by them.
   const Ints* factors_of(int block) const {
     Ints* factors = scratch<Ints, 1>(size_t(groups_) * kHalves);
     if (kFold == Fold::kSteps) {
@@ -168,10 +178,11 @@ class Product {
     return factors;
   }
 
+  // Splits the bytes of a block into their halves once, for all the tiles that follow.
   const Ints* unpack(const uint8_t* lines) const {
     Ints* const unpacked = scratch<Ints, 2>(size_t(length_) * kHalves);
     for (int line = 0, length = length_; line < length; ++line, lines += kLine) {
-      __builtin_prefetch(lines + kAhead);
+      __builtin_prefetch(lines + kPrefetchBytes);
       for (int part = 0; part < kParts; ++part) {
         const Ints both = load<Ints>(lines + part * kBytes);
         Ints* to = unpacked + (size_t(part) * length + line) * 2;
@@ -181,26 +192,28 @@ class Product {
     return unpacked;
   }
 
-  template <int kN>
+  // Sets `sums` to the products of up to `kTileRows` rows with a block, by the version of `add_tile` that fits.
+  template <int kTileRows>
   void add_rows(const Block& block, int row, int rows, Ints* sums) const {
-    if constexpr (kN > 1) {
-      if (rows < kN) return add_rows<kN - 1>(block, row, rows, sums);
+    if constexpr (kTileRows > 1) {
+      if (rows < kTileRows) return add_rows<kTileRows - 1>(block, row, rows, sums);
     }
 #pragma GCC unroll 64  // a call of memset takes longer
-    for (int i = 0; i < kN * kHalves; ++i) sums[i] = as_it_stands(Ints{});
-    const int32_t* starts = starts_.get() + size_t(row) * runs_;
-    constexpr int kP = kN * kParts <= kRegisters / 4 ? kParts : 1;
+    for (int i = 0; i < kTileRows * kHalves; ++i) sums[i] = keep_order(Ints{});
+    const int32_t* corrections = corrections_.get() + size_t(row) * runs_;
+    constexpr int kTileParts = kTileRows * kParts <= kRegisters / 4 ? kParts : 1;
     const bool is_short = run_ == kRun && length_ % kRun == 0;
-    auto add = is_short ? add_tile<kFold, true, false, kN, kP> : add_tile<kFold, false, false, kN, kP>;
-    if (kN == kRows && block.unpacked)
+    auto add = is_short ? add_tile<kFold, true, false, kTileRows, kTileParts> : add_tile<kFold, false, false, kTileRows, kTileParts>;
+    if (kTileRows == kRows && block.unpacked)
       add = is_short ? add_tile<kFold, true, true, kRows, 1> : add_tile<kFold, false, true, kRows, 1>;
-    for (int part = 0; part < kParts; part += kP) add(block, part, x_.at(row), x_.stride, starts, runs_, sums);
+    for (int part = 0; part < kParts; part += kTileParts) add(block, part, x_.at(row), x_.stride, corrections, runs_, sums);
   }
 
+  // Writes the outputs of one block for the rows from `first` up to `last`.
   void multiply_block(int index, int first, int last) const {
     const uint8_t* lines = weight_.lines + size_t(index) * length_ * kLine;
     const Block block{lines, last - first > 2 * kRows ? unpack(lines) : nullptr, factors_of(index),
-                      length_, run_, runs_of_group_, repeat(weight_.bits == 4 ? -1 : 0)};
+                      length_, run_, runs_of_group_, broadcast(weight_.bits == 4 ? -1 : 0)};
     Floats scales[kHalves], bias[kHalves];
     weight_.read_bias(index, reinterpret_cast<float*>(bias));
     if (kFold != Fold::kScales) weight_.read_scales(0, index, reinterpret_cast<float*>(scales));
@@ -214,31 +227,33 @@ class Product {
     }
   }
 
+  // sums + times * more, as floats where groups have scales, else as integers that may wrap around.
   static Ints plus(Ints sums, Ints more, int32_t times) {
     return kFold == Fold::kScales ? Ints(Floats(sums) + float(times) * Floats(more)) : Ints(Words(sums) + Words(more) * uint32_t(times));
   }
 
+  // Adds what each row's shift has taken from its sums; `ones` are the sums of a row of ones.
   void unshift(int first, int rows, Ints* sums, const Ints* ones) const {
     for (int i = 0; i < rows * kHalves; ++i) sums[i] = plus(sums[i], ones[i % kHalves], x_.shift[first + i / kHalves]);
   }
 
-  // Numbers from the sums of some rows.
+  // Dequantizes the sums of some rows, adds the bias, and writes them.  In 8 bits a sum is its low half plus 16 times its high one.
   template <int kBits>
   void finish(int block, int first, int rows, const Ints* sums, const Floats* scales, const Floats* bias) const {
     constexpr int kVectors = kBits == 4 ? kHalves : kParts, kWidth = kVectors * kLanes;
-    const int outputs = weight_.outputs, some = outputs - block * kWidth;
-    const float* of_rows = x_.scale.data() + first;
+    const int outputs = weight_.outputs, outputs_left = outputs - block * kWidth;
+    const float* row_scales = x_.scale.data() + first;
     float* y = y_ + size_t(first) * outputs + block * kWidth;
     for (int row = 0; row < rows; ++row, sums += kHalves, y += outputs) {
-      const float scale = of_rows[row];
-      float last[kWidth], *const to = some < kWidth ? last : y;
+      const float scale = row_scales[row];
+      float last[kWidth], *const to = outputs_left < kWidth ? last : y;
       for (int i = 0; i < kVectors; ++i) {
         const Ints sum = kBits == 4 ? sums[i] : plus(sums[i], sums[kParts + i], kFold == Fold::kScales ? 1 : 16);
         const Floats numbers = kFold == Fold::kScales ? Floats(sum) * scale + bias[i]
                                                       : __builtin_convertvector(sum, Floats) * (scale * scales[i]) + bias[i];
         std::memcpy(to + i * kLanes, &numbers, sizeof numbers);
       }
-      if (some < kWidth) std::copy_n(last, some, y);
+      if (outputs_left < kWidth) std::copy_n(last, outputs_left, y);
     }
   }
 
@@ -248,11 +263,12 @@ class Product {
   const int length_;  // lines of a block
   const bool shifted_;
   int run_, runs_, groups_, runs_of_group_;
-  std::unique_ptr<int32_t[]> starts_;  // [rows + 1, runs]
+  std::unique_ptr<int32_t[]> corrections_;  // [rows + 1, runs]
 };
 
-// Of some threads those that get more products than it takes to have them join; reading a weight counts as two rows.
-int worth(const Weight& weight, const Inputs& x, int threads, double products) {
+// How many of `threads` would each get more than `products` multiplications, the cost of having one join.  Reading the weight
+// from memory takes about as long as multiplying two rows.
+int count_useful_threads(const Weight& weight, const Inputs& x, int threads, double products) {
   return int(std::min<double>(threads, (x.rows + 2.0) * weight.inputs * weight.outputs / products));
 }
 
@@ -260,9 +276,9 @@ int worth(const Weight& weight, const Inputs& x, int threads, double products) {
 
 extern "C" void project(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers) {
   if (!x->rows) return;
-  Helpers some = helpers ? *helpers : Helpers{};
-  some.number = worth(*weight, *x, some.number, kWaking);
-  helpers = some.number > 1 ? &some : nullptr;
+  Helpers useful = helpers ? *helpers : Helpers{};
+  useful.number = count_useful_threads(*weight, *x, useful.number, kWakeProducts);
+  helpers = useful.number > 1 ? &useful : nullptr;
   if (x->kind == Inputs::kNumbers) return multiply_numbers(*weight, *x, y, helpers);
   const Rows rows(*x, weight->inputs, helpers);
   if (weight->steps) Product<Fold::kSteps>(*weight, rows, y).run(helpers);
@@ -270,7 +286,7 @@ extern "C" void project(const Weight* weight, const Inputs* x, float* y, const H
   else Product<Fold::kWhole>(*weight, rows, y).run(helpers);
 }
 
-// `project` for callers without threads to lend.
+// The product for callers without a thread pool, such as NumPy programs: it starts up to `threads` itself.
 extern "C" void project_alone(const Weight* weight, const Inputs* x, float* y, int threads) {
   const auto start = [](void*, std::function<void()> task) {
     try {
@@ -278,7 +294,7 @@ extern "C" void project_alone(const Weight* weight, const Inputs* x, float* y, i
     } catch (const std::system_error&) {  // The caller does what no helper takes.
     }
   };
-  const Helpers helpers{start, nullptr, worth(*weight, *x, threads, kStarting)};
+  const Helpers helpers{start, nullptr, count_useful_threads(*weight, *x, threads, kStartProducts)};
   project(weight, x, y, &helpers);
 }
 

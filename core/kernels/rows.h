@@ -28,7 +28,7 @@ Floats mix(Floats a, std::integer_sequence<int, kLane...> lanes) {
   }
 }
 
-// The stages between vectors that are `from` and more, but less than `to` apart.
+// The stages of a Hadamard transform between whole vectors, for the distances from `from` up to but excluding `to`.
 __attribute__((always_inline)) inline void combine(Floats* x, int vectors, int from, int to) {
 #pragma GCC unroll 3
   for (int half = from; half < to; half *= 2)
@@ -40,27 +40,29 @@ __attribute__((always_inline)) inline void combine(Floats* x, int vectors, int f
     }
 }
 
-// The Hadamard transform, not normalized, of each `size` numbers times their factors; a power of two of at least 32.
+// Multiplies x by `factors`, and writes the unnormalized Hadamard transform of each `size` numbers, a power of two of at least
+// 32, to y.  The first five stages run on 32 numbers in registers.
 inline void rotate(const float* x, const float* factors, Floats* y, int vectors, int size) {
   constexpr int kTogether = 32 / kLanes;
   for (int first = 0; first < vectors; first += kTogether) {
-    Floats some[kTogether];
+    Floats group[kTogether];
     for (int i = 0; i < kTogether; ++i, x += kLanes, factors += kLanes)
-      some[i] = mix<1>(load<Floats>(x) * load<Floats>(factors), std::make_integer_sequence<int, kLanes>());
-    combine(some, kTogether, 1, kTogether);
-    for (int i = 0; i < kTogether; ++i) y[first + i] = some[i];
+      group[i] = mix<1>(load<Floats>(x) * load<Floats>(factors), std::make_integer_sequence<int, kLanes>());
+    combine(group, kTogether, 1, kTogether);
+    for (int i = 0; i < kTogether; ++i) y[first + i] = group[i];
   }
   combine(y, vectors, kTogether, size / kLanes);
 }
 
-// The largest magnitude; not finite if any number is not.
+// The largest magnitude; not finite if any number is not.  Compared as integers, infinity and NaN exceed all numbers.
 inline float largest_of(const float* x, int length) {
-  int32_t most = 0;
-  for (int i = 0; i < length; ++i) most = std::max(most, load<int32_t>(x + i) & 0x7fffffff);
-  return load<float>(&most);
+  int32_t highest = 0;
+  for (int i = 0; i < length; ++i) highest = std::max(highest, load<int32_t>(x + i) & 0x7fffffff);
+  return load<float>(&highest);
 }
 
-// Rounds the first numbers times a factor to bytes, where compilers do that poorly; returns how many.
+// Rounds x times a factor to bytes, 32 at a time, on x86, where compilers vectorize that poorly.  Returns how many it has
+// rounded; the caller does the rest.
 inline int round_vectors(const float* x, float factor, int8_t* to, int length) {
   int done = 0;
 #if defined(__AVX2__) && (defined(VNNI) || defined(AVX512) || defined(AVX2))
@@ -74,7 +76,8 @@ inline int round_vectors(const float* x, float factor, int8_t* to, int length) {
   return done;
 }
 
-// x = (byte + shift) scale, with zeros up to a multiple of four.  A row of ones follows the last.
+// Rows as signed bytes: x = (byte + shift) scale, padded with zeros to a multiple of four.  A row of ones follows the last; its
+// product gives the column sums of the weight, by which a shift is undone.
 struct Rows {
   const int number, length, stride;
   std::unique_ptr<int8_t[]> bytes;
@@ -87,18 +90,18 @@ struct Rows {
         scale(number), shift(number) {
     if (x.kind == Inputs::kCodes) {
       largest = 1;
-      for (int row = 0; row < number; ++row) take(row, x.numbers + size_t(row) * length);
+      for (int row = 0; row < number; ++row) copy_codes(row, x.numbers + size_t(row) * length);
     } else {
-      constexpr int kSome = 16;
-      run_each((number + kSome - 1) / kSome, helpers, [&](int task) {
-        for (int row = task * kSome; row < std::min(number, (task + 1) * kSome); ++row) round(row, x);
+      constexpr int kRowsOfTask = 16;
+      run_each((number + kRowsOfTask - 1) / kRowsOfTask, helpers, [&](int task) {
+        for (int row = task * kRowsOfTask; row < std::min(number, (task + 1) * kRowsOfTask); ++row) round(row, x);
       });
     }
     std::fill_n(clear(number, length), length, 1);
   }
 
   const int8_t* at(int row) const { return bytes.get() + size_t(row) * stride; }
-  bool is_shifted() const { return std::any_of(shift.begin(), shift.end(), [](int32_t some) { return some != 0; }); }
+  bool is_shifted() const { return std::any_of(shift.begin(), shift.end(), [](int32_t offset) { return offset != 0; }); }
 
  private:
   int8_t* clear(int row, int from) {
@@ -107,33 +110,33 @@ struct Rows {
     return to;
   }
 
-  void spoil(int row) { clear(row, 0), scale[row] = std::numeric_limits<float>::quiet_NaN(); }
+  void mark_not_finite(int row) { clear(row, 0), scale[row] = std::numeric_limits<float>::quiet_NaN(); }
 
-  // Whole numbers that span at most 255.
-  void take(int row, const float* codes) {
-    if (!(largest_of(codes, length) < 1 << 15)) return spoil(row);
+  // Copies integers that span at most 255, shifted if they do not fit a signed byte.
+  void copy_codes(int row, const float* codes) {
+    if (!(largest_of(codes, length) < 1 << 15)) return mark_not_finite(row);
     const int inputs = length;
-    int least = 0, most = 0;
-    for (int i = 0; i < inputs; ++i) least = std::min(least, int(codes[i])), most = std::max(most, int(codes[i]));
-    const int moved = least < -128 || most > 127 ? least + 128 : 0;
+    int lowest = 0, highest = 0;
+    for (int i = 0; i < inputs; ++i) lowest = std::min(lowest, int(codes[i])), highest = std::max(highest, int(codes[i]));
+    const int offset = lowest < -128 || highest > 127 ? lowest + 128 : 0;
     int8_t* to = clear(row, inputs);
-    for (int i = 0; i < inputs; ++i) to[i] = int8_t(int(codes[i]) - moved);
-    scale[row] = 1, shift[row] = moved;
-    largest = std::min(128, std::max({largest, most - moved, moved - least}));
+    for (int i = 0; i < inputs; ++i) to[i] = int8_t(int(codes[i]) - offset);
+    scale[row] = 1, shift[row] = offset;
+    largest = std::min(128, std::max({largest, highest - offset, offset - lowest}));
   }
 
-  // As `quantizers.max_abs(8)` of one row.
+  // Smooths and rotates one row, and rounds it exactly as `quantizers.max_abs(8)` does.
   void round(int row, const Inputs& x) {
     const int inputs = length;
     const float* numbers = x.numbers + size_t(row) * inputs;
     if (x.smoothing) {
-      float* even = scratch<float, 0>(inputs / kLanes + 1);
-      if (x.rotation > 1) rotate(numbers, x.smoothing, reinterpret_cast<Floats*>(even), inputs / kLanes, x.rotation);
-      else std::transform(numbers, numbers + inputs, x.smoothing, even, std::multiplies<>());
-      numbers = even;
+      float* smoothed = scratch<float, 0>(inputs / kLanes + 1);
+      if (x.rotation > 1) rotate(numbers, x.smoothing, reinterpret_cast<Floats*>(smoothed), inputs / kLanes, x.rotation);
+      else std::transform(numbers, numbers + inputs, x.smoothing, smoothed, std::multiplies<>());
+      numbers = smoothed;
     }
     const float clip = largest_of(numbers, inputs);
-    if (!std::isfinite(clip)) return spoil(row);
+    if (!std::isfinite(clip)) return mark_not_finite(row);
     scale[row] = std::max(clip * float(1.0 / 127), 0x1p-60f);
     const float inverse = 1 / scale[row];
     int8_t* to = clear(row, inputs);

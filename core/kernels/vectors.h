@@ -1,7 +1,14 @@
 // The few vector instructions that products of codes need, for the set that a macro names.
 //
-// `add` adds the products of four inputs to the sum of each lane, one output.  Where sums are `kNarrow` a lane has two of
-// 16 bits, of two inputs each, which `total` or `add_times` make one of 32.
+// A lane of 32 bits belongs to one output.  Each set defines:
+//
+//   add(sums, codes, x)            adds to each lane the dot product of four unsigned codes and four signed inputs
+//   total(sums)                    each lane as one sum of 32 bits
+//   add_times(whole, sums, steps)  adds each lane's total times its step to `whole`
+//   as_step(step)                  a step in the form that `add_times` takes
+//
+// Without a dot product of bytes (`kNarrow`), `add` keeps two sums of 16 bits in a lane, of two inputs each.  They overflow
+// unless `total` or `add_times` widen them in time.
 
 #pragma once
 
@@ -34,8 +41,8 @@ using Shorts = int16_t __attribute__((vector_size(kBytes)));
 using Floats = float __attribute__((vector_size(kBytes)));
 
 constexpr int kLine = 64;  // bytes of four inputs
-constexpr int kWide = 16;  // outputs in them, of each half of the bytes
-constexpr int kLanes = kBytes / 4, kParts = kWide / kLanes;
+constexpr int kWide = 16;  // outputs of a line in the low halves of its bytes, and as many in the high halves
+constexpr int kLanes = kBytes / 4, kParts = kWide / kLanes;  // a line is read as `kParts` vectors
 
 template <typename Vector>
 Vector load(const void* from) {
@@ -44,12 +51,12 @@ Vector load(const void* from) {
   return a;
 }
 
-inline Ints repeat(int32_t word) { return Ints{} + word; }
+inline Ints broadcast(int32_t word) { return Ints{} + word; }
 inline Ints low(Ints bytes) { return bytes & 0x0f0f0f0f; }
 inline Ints high(Ints bytes) { return low(Ints(Words(bytes) >> 4)); }
 
-// Else the compiler regroups a row of additions, and runs out of registers.
-inline Ints as_it_stands(Ints a) {
+// Keeps the compiler from regrouping a chain of additions, for which it would run out of registers.
+inline Ints keep_order(Ints a) {
 #if defined(__AVX2__)
   asm("" : "+v"(a));
 #endif
@@ -59,7 +66,7 @@ inline Ints as_it_stands(Ints a) {
 #if defined(VNNI)
 constexpr bool kNarrow = false;
 inline Ints add(Ints sums, Ints codes, Ints x) {
-  return as_it_stands(Ints(_mm512_dpbusd_epi32(__m512i(sums), __m512i(codes), __m512i(x))));
+  return keep_order(Ints(_mm512_dpbusd_epi32(__m512i(sums), __m512i(codes), __m512i(x))));
 }
 inline Ints add_times(Ints whole, Ints sums, Ints steps) {
   return Ints(_mm512_dpwssd_epi32(__m512i(whole), __m512i(sums), __m512i(steps)));
@@ -88,25 +95,25 @@ inline Shorts pairs_of_bytes(Ints a, Ints b) {
 }
 inline Ints pairs_of_shorts(Ints a, Ints b) { return ((Ints(Words(a) << 16) >> 16) + (a >> 16)) * (b >> 16); }
 #endif
-inline Ints add(Ints sums, Ints codes, Ints x) { return as_it_stands(Ints(Shorts(sums) + pairs_of_bytes(codes, x))); }
+inline Ints add(Ints sums, Ints codes, Ints x) { return keep_order(Ints(Shorts(sums) + pairs_of_bytes(codes, x))); }
 inline Ints add_times(Ints whole, Ints sums, Ints steps) { return whole + pairs_of_shorts(sums, steps); }
 inline int32_t as_step(int step) { return int32_t(uint16_t(step) * 0x10001u); }
-inline Ints total(Ints sums) { return pairs_of_shorts(sums, repeat(as_step(1))); }
+inline Ints total(Ints sums) { return pairs_of_shorts(sums, broadcast(as_step(1))); }
 #endif
 
 // Adds the two products of the 16-bit halves of each lane, where an instruction does that.
 #if defined(VNNI) || defined(AVX512) || defined(AVX2)
 constexpr bool kHasPairs = true;
-inline Ints add_halves(Ints sums, Ints a, Ints b) { return as_it_stands(add_times(sums, a, b)); }
+inline Ints add_halves(Ints sums, Ints a, Ints b) { return keep_order(add_times(sums, a, b)); }
 #else
 constexpr bool kHasPairs = false;
 Ints add_halves(Ints sums, Ints a, Ints b);
 #endif
 
-// What a lane holds whose total is an even number.
+// The lane whose `total` is a given even number.
 inline int32_t as_sum(int even) { return kNarrow ? as_step(even / 2) : even; }
 
-// Room for some vectors, which a thread keeps for its next call; one for each `kUse`.
+// An aligned buffer of `number` vectors, which the thread keeps for its next call.  Each `kUse` has a buffer of its own.
 template <typename Vector, int kUse>
 Vector* scratch(size_t number) {
   struct alignas(kBytes) Aligned {

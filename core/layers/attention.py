@@ -28,14 +28,14 @@ def attend(
     Args:
         query: ``[..., Q, heads, size]``.
         key: ``[..., K, heads, size]``.
-        value: as the keys.
+        value: of the shape of `key`.
         visible: ``[..., Q or 1, K]`` bool; the result of a query that sees no key is arbitrary.
         heads_first: keys and values are ``[..., heads, K, size]``, the faster layout for a cache.
 
     Returns:
         ``[..., Q, heads * size]``.
     """
-    suits = (
+    suits_kernel = (
         query.size
         and query.shape[-1] in (64, 128)
         and query.shape[:-3] == key.shape[:-3]
@@ -44,13 +44,14 @@ def attend(
         and not jax.typeof(query).sharding.mesh.explicit_axes
     )
     visible = jnp.broadcast_to(visible, (*query.shape[:-3], *visible.shape[-2:]))
-    function = _native if suits and calls.register() else _plain
+    function = _native if suits_kernel and calls.register() else _plain
     return function(heads_first, query, key, value, visible).reshape(*query.shape[:-2], -1)
 
 
 def _plain(
     heads_first: bool, query: jax.Array, key: jax.Array, value: jax.Array, visible: jax.Array
 ) -> jax.Array:
+    """Attention by XLA's products, ``[..., Q, heads, size]``."""
     query = query.swapaxes(-2, -3)
     key, value = (x if heads_first else x.swapaxes(-2, -3) for x in (key, value))
     product = jnp.vectorize(product_of_numbers, signature="(q,d),(d,k)->(q,k)")

@@ -65,6 +65,7 @@ def run(
 
 
 def _forward(projected, recurrent, lengths, state, clips, quantizer):
+    """Calls the kernel, and keeps the states and gates that `_backward` needs."""
     weights, scales, site = _operands(recurrent, state, clips, quantizer)
     size = state[0].shape[-1]
     frames = (*projected.shape[:3], size)
@@ -76,23 +77,26 @@ def _forward(projected, recurrent, lengths, state, clips, quantizer):
 
 
 def _backward(quantizer, residuals, gradients):
+    """Calls the kernel of the gradients; XLA sums those of weights and clips over frames."""
     recurrent, lengths, cell, clips, entered, cells, gates = residuals
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
     frames = entered.shape[0] * entered.shape[1], entered.shape[2], 1, entered.shape[3]
-    seen, slope, clips_vjp = differentiate(quantizer, clips, entered.reshape(frames))
+    rounded, slope, clips_vjp = differentiate(quantizer, clips, entered.reshape(frames))
     slope = jnp.zeros([0]) if slope is None else slope.reshape(entered.shape)
     shapes = gates.shape, cells.shape, cell.shape, cell.shape
     hidden_gradients, last = gradients
     operands = lengths, weights, cell, cells, gates, slope, hidden_gradients, *last
-    dz, dseen, *first = _call(calls.LSTM_BACKWARD, shapes, *operands)
-    seen = seen.reshape(entered.shape)
-    dweights = jnp.stack([_sum_products(seen[:, :, i], dz[:, :, i]) for i in range(len(weights))])
+    dz, drounded, *first = _call(calls.LSTM_BACKWARD, shapes, *operands)
+    rounded = rounded.reshape(entered.shape)
+    dweights = jnp.stack(
+        [_sum_products(rounded[:, :, i], dz[:, :, i]) for i in range(len(weights))]
+    )
     return (
         dz,
         *weights_vjp(dweights),
         None,
         tuple(first),
-        clips_vjp(dseen.reshape(frames)),
+        clips_vjp(drounded.reshape(frames)),
     )
 
 

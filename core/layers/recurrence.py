@@ -85,9 +85,10 @@ def quantize_frames(quantizer: Quantizer, clips: Params, hidden: jax.Array) -> Q
 
 
 def _advance(state, projected, recurrent, quantizer, clips, name):
+    """One frame: the hidden state, the cell, its tanh, and the four gates."""
     hidden, cell = state
-    seen = hidden if quantizer is None else quantizer.codes(clips, hidden)
-    z = projected + matmul(seen, recurrent, name=name)
+    rounded = hidden if quantizer is None else quantizer.codes(clips, hidden)
+    z = projected + matmul(rounded, recurrent, name=name)
     input_gate, forget_gate, candidate, output_gate = jnp.split(z, 4, axis=-1)
     gates = (
         _sigmoid(input_gate),
@@ -106,19 +107,22 @@ def _sigmoid(x: jax.Array) -> jax.Array:
 
 
 def _scan_forward(projected, recurrent, state, clips, quantizer, name):
+    """Runs all frames, and keeps what `_scan_backward` needs."""
+
     def step(carry, z):
-        hidden, cell, tanh_cell, gates = _advance(carry, z, wide, quantizer, clips, name)
+        hidden, cell, tanh_cell, gates = _advance(carry, z, widened, quantizer, clips, name)
         return (hidden, cell), (hidden, cell, tanh_cell, gates)
 
-    wide = recurrent
+    widened = recurrent
     is_packed = isinstance(recurrent, Quantized) and isinstance(recurrent.codes, PackedCodes)
     if isinstance(recurrent, Quantized) and not is_packed:  # widened once, not at every frame
-        wide = recurrent.replace(recurrent.codes.astype(jnp.float32))
+        widened = recurrent.replace(recurrent.codes.astype(jnp.float32))
     last, (hidden, *frames) = jax.lax.scan(step, state, projected)
     return (hidden, last), (recurrent, state, clips, hidden, *frames)
 
 
 def _scan_backward(quantizer, name, residuals, gradients):
+    """Backpropagates through time; the weight's gradient is one product after the loop."""
     del name
     recurrent, state, clips, hidden, cell, tanh_cell, gates = residuals
     hidden_gradients, (last_hidden, last_cell) = gradients
@@ -126,7 +130,7 @@ def _scan_backward(quantizer, name, residuals, gradients):
     transposed = jnp.swapaxes(weights, -1, -2)
     previous_cell = jnp.concatenate([state[1][None], cell[:-1]])
     previous_hidden = jnp.concatenate([state[0][None], hidden[:-1]])
-    seen, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
+    rounded, slope, clips_vjp = differentiate(quantizer, clips, previous_hidden)
 
     def step(carry, frame):
         dh, dc = carry
@@ -142,21 +146,21 @@ def _scan_backward(quantizer, name, residuals, gradients):
             ],
             axis=-1,
         )
-        dseen = product_of_numbers(dz, transposed)
-        dh = dseen if slope is None else dseen * slope
-        return (dh, dc * f), (dz, dseen if clips else None)
+        drounded = product_of_numbers(dz, transposed)
+        dh = drounded if slope is None else drounded * slope
+        return (dh, dc * f), (dz, drounded if clips else None)
 
-    (dh, dc), (dz, dseen) = jax.lax.scan(
+    (dh, dc), (dz, drounded) = jax.lax.scan(
         step,
         (last_hidden, last_cell),
         (hidden_gradients, tanh_cell, previous_cell, gates, slope),
         reverse=True,
     )
     dweights = jnp.einsum(
-        "t...bh,t...bz->...hz", seen.astype(weights.dtype), dz.astype(weights.dtype)
+        "t...bh,t...bz->...hz", rounded.astype(weights.dtype), dz.astype(weights.dtype)
     )
     (drecurrent,) = weights_vjp(dweights)
-    return dz, drecurrent, (dh, dc), clips_vjp(dseen)
+    return dz, drecurrent, (dh, dc), clips_vjp(drounded)
 
 
 def differentiate(
@@ -173,14 +177,14 @@ def differentiate(
     def apply(clips, hidden):
         return dequantize(quantize_frames(quantizer, clips, hidden))
 
-    seen, slope = jax.jvp(lambda x: apply(clips, x), (hidden,), (jnp.ones_like(hidden),))
+    rounded, slope = jax.jvp(lambda x: apply(clips, x), (hidden,), (jnp.ones_like(hidden),))
 
     def clips_vjp(gradient):
         if not clips:
             return clips
         return jax.vjp(lambda clips: apply(clips, hidden), clips)[1](gradient)[0]
 
-    return seen, slope, clips_vjp
+    return rounded, slope, clips_vjp
 
 
 _scan.defvjp(_scan_forward, _scan_backward)

@@ -7,8 +7,11 @@ import jax
 import jax.numpy as jnp
 
 from . import calibration
+from .native.packed_codes import GROUP
 from .quantizer import Params, Quantizer, positive
 from .tensor import Quantized
+
+_MAX_STEP = 15  # so that a code times its step fits a byte
 
 
 @dataclass(frozen=True)
@@ -24,19 +27,20 @@ class Stepped(Quantizer):
     @property
     def max_abs_code(self) -> int:
         """See `Quantizer.max_abs_code`."""
-        return 15 * (self.levels + 1)
+        return _MAX_STEP * (self.levels + 1)
 
     def codes(self, params: Params, x: jax.Array) -> Quantized:
         """See `Quantizer.codes`."""
         rows = self._split(x).mT  # activations come transposed
         scale, low, high = self._range(params, rows.mT)
-        exact = (rows * (1 / scale.mT)).reshape(*rows.shape[:-1], -1, 32)
-        least, most = exact.min(-1, keepdims=True), exact.max(-1, keepdims=True)
-        steps = jnp.clip(jnp.round(jnp.maximum(most, -least) * (1 / -low)), 1, 15)
-        steps = jnp.where(most > -least, -steps, steps)
-        whole = jnp.clip(jnp.round(exact * (1 / steps)), low, high) * steps
-        whole = jax.lax.stop_gradient(whole) + (exact - jax.lax.stop_gradient(exact))
-        return Quantized(whole.reshape(rows.shape).mT, scale, self.bits, self.max_abs_code)
+        groups = (rows * (1 / scale.mT)).reshape(*rows.shape[:-1], -1, GROUP)
+        lowest, highest = groups.min(-1, keepdims=True), groups.max(-1, keepdims=True)
+        steps = jnp.clip(jnp.round(jnp.maximum(highest, -lowest) * (1 / -low)), 1, _MAX_STEP)
+        steps = jnp.where(highest > -lowest, -steps, steps)
+        rounded = jnp.clip(jnp.round(groups * (1 / steps)), low, high) * steps
+        # The straight-through estimator: the value is rounded, the gradient is not.
+        rounded = jax.lax.stop_gradient(rounded) + (groups - jax.lax.stop_gradient(groups))
+        return Quantized(rounded.reshape(rows.shape).mT, scale, self.bits, self.max_abs_code)
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         del params

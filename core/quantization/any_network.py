@@ -103,9 +103,10 @@ class _Traced:
         self._sites = activations.find_sites(policy, sites, names, stored, clips)
 
         self._layouts: dict[str, Any] = {name: leaf.layout for name, leaf in stored.items()}
-        for name in (name for name, layout in self._layouts.items() if layout is None):
-            self._leaves[name] = weights.with_layout(stored[name], self._uses.get(name, ()))
-            self._layouts[name] = self._leaves[name].layout
+        for name, leaf in stored.items():
+            if leaf.layout is None:  # files of the first format have none
+                self._leaves[name] = weights.with_layout(leaf, self._uses.get(name, ()))
+                self._layouts[name] = self._leaves[name].layout
         self._quantizers: dict[str, Quantizer] = {}
         for name, quantizer in wanted.items():
             uses = self._uses.get(name, ())
@@ -124,13 +125,15 @@ class _Traced:
         for name, quantizer in self._quantizers.items():
             with _named(name):
                 matrices = weights.matrices_of(self._leaves[name], self._layouts[name], quantizer)
-                if found := quantizer.init(matrices):
-                    clips[name] = found
+                if of_weight := quantizer.init(matrices):
+                    clips[name] = of_weight
         leaves = [*self._rounded(clips).values()]
         run = functools.partial(self._program.run, leaves, self._inputs)
         return clips | activations.calibrate(run, self._sites, self._layouts, self._uses)
 
     def apply(self, clips: Clips) -> Any:
+        """The function's outputs, with integer products."""
+
         def rounding(use: Use) -> tuple[Quantizer | None, Params]:
             site = self._sites[use.name]
             return site.quantizer, activations.clips_of(site, clips, self._layouts[use.name], use)
@@ -154,12 +157,16 @@ class _Traced:
         return self._leaves | {name: self._round(name, clips) for name in self._quantizers}
 
     def _round(self, name: str, clips: Clips) -> Stored:
-        rounds = self._sites[name].quantizer
-        by_row = rounds is not None and rounds.blocks == CHANNEL
+        """Quantizes one weight for training."""
+        of_inputs = self._sites[name].quantizer
+        by_row = of_inputs is not None and of_inputs.blocks == CHANNEL
+        # Convolutions read packed codes only as products of patches, which need a scale by row.
         packs = by_row or not any(use.is_convolved for use in self._uses[name])
-        how = self._quantizers[name], self._layouts[name], packs
+        quantizer, layout = self._quantizers[name], self._layouts[name]
         with _named(name):
-            stored = weights.round_weight(self._leaves[name], clips.get(name, {}), *how)
+            stored = weights.round_weight(
+                self._leaves[name], clips.get(name, {}), quantizer, layout, packs
+            )
         weights.warn_of_ruin(stored, self._leaves[name], name)
         return stored
 

@@ -50,20 +50,57 @@ def _round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) ->
     scales = dequantize(nearest.replace(jnp.ones_like(weight)))
     hessian = _hessian(inputs)
     order = jnp.argsort(jnp.diag(hessian))
-    # With H = L L^T the loss is |L^T errors|^2, whose term i has the rows from i on.
-    factor = jnp.linalg.cholesky(hessian[order][:, order])
-    shares = factor.T / jnp.diag(factor)[:, None]
-
-    def round_row(errors, row):
-        index, numbers, scale, share = row
-        codes = jnp.round((numbers + share @ errors) / scale)
-        codes = jnp.clip(codes, -quantizer.levels, quantizer.levels)
-        return errors.at[index].set(numbers - scale * codes), codes
-
-    rows = jnp.arange(len(weight)), weight[order], scales[order], shares
-    _, codes = jax.lax.scan(round_row, jnp.zeros_like(weight), rows, reverse=True)
+    bounds = -quantizer.levels, quantizer.levels
+    codes, _ = round_rows(
+        weight[order], scales[order], bounds, *factorize(hessian[order][:, order])
+    )
     # Codes of NaN would become zeros when they are deployed.
     return nearest.replace(codes[jnp.argsort(order)], nearest.scale + 0 * jnp.sum(codes))
+
+
+def factorize(hessian: jax.Array) -> tuple[jax.Array, jax.Array]:
+    """Splits the loss e^T H e of the rows' errors e into one term for each row.
+
+    With H = L L^T the loss is |L^T e|^2, whose term i has only the errors of row i and later ones.
+
+    Returns:
+        The feedback, which is L^T with a unit diagonal; and each term's weight, diag(L)^2.
+    """
+    factor = jnp.linalg.cholesky(hessian)
+    return factor.T / jnp.diag(factor)[:, None], jnp.diag(factor) ** 2
+
+
+def round_rows(
+    weight: jax.Array,
+    steps: jax.Array,
+    bounds: tuple[int, int],
+    feedback: jax.Array,
+    loss_weights: jax.Array,
+) -> tuple[jax.Array, jax.Array]:
+    """Rounds rows from the last to the first; each compensates the errors of those after it.
+
+    Args:
+        weight: ``[in, out]``.
+        steps: of the grid, ``[in, out]`` or ``[1, out]``.
+        bounds: the lowest and the highest code.
+        feedback: ``[in, in]``, from `factorize`.
+        loss_weights: ``[in]``, from `factorize`.
+
+    Returns:
+        The codes ``[in, out]``, and the loss of each output.
+    """
+
+    def round_row(carry: tuple[jax.Array, jax.Array], row: jax.Array):
+        errors, loss = carry
+        step = steps[row] if len(steps) > 1 else steps[0]
+        target = weight[row] + feedback[row] @ errors
+        codes = jnp.clip(jnp.round(target / step), *bounds)
+        loss += loss_weights[row] * (target - codes * step) ** 2
+        return (errors.at[row].set(weight[row] - codes * step), loss), codes
+
+    start = jnp.zeros_like(weight), jnp.zeros_like(weight[0])
+    (_, loss), codes = jax.lax.scan(round_row, start, jnp.arange(len(weight)), reverse=True)
+    return codes, loss
 
 
 def round_layer(
@@ -72,7 +109,7 @@ def round_layer(
     """Codes and bias of a dense layer, refitted to compensate the errors of earlier layers.
 
     Args:
-        quantizer: see `round_matrix`.
+        quantizer: a symmetric one, which chooses the scales.
         weight: ``[in, out]``.
         inputs: ``[rows, in]``, the layer's inputs in the quantized network.
         outputs: ``[rows, out]``, its outputs in the float network, including the bias.
@@ -87,8 +124,9 @@ def _round_layer(
     quantizer: Quantizer, weight: jax.Array, inputs: jax.Array, outputs: jax.Array
 ) -> tuple[Quantized, jax.Array]:
     centered = inputs - inputs.mean(0, keepdims=True)
-    missing = outputs - outputs.mean(0, keepdims=True) - centered @ weight
-    weight += solve(_hessian(centered), centered.T @ missing, assume_a="pos")
+    residual = outputs - outputs.mean(0, keepdims=True) - centered @ weight
+    # A ridge regression toward the trained weight, on the inputs that the layer really gets.
+    weight += solve(_hessian(centered), centered.T @ residual, assume_a="pos")
     codes = round_matrix(quantizer, weight, centered)
     return codes, outputs.mean(0) - inputs.mean(0) @ dequantize(codes)
 

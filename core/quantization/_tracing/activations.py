@@ -39,26 +39,25 @@ def find_sites(
 ) -> dict[str, Site]:
     """The site of each weight; refuses a rule that matches none or contradicts a deployed one."""
     shared = {name: sites(name) for name in names}
-    own = {name: _own_site(name) for name in names} if sites is site_of else shared
+    unique = {name: _own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
-        known = [*dict.fromkeys((*shared.values(), *own.values()))]
+        known = [*dict.fromkeys((*shared.values(), *unique.values()))]
         if quantizer is not None and not any(matches_path(pattern, site) for site in known):
             raise ValueError(
                 f"`policy` has a rule for activations {pattern!r} that matches no site; sites are "
                 f"{', '.join(known[:20]) or 'only where it quantizes weights'}."
             )
-    users, found = collections.Counter(shared.values()), {}
+    users, by_weight = collections.Counter(shared.values()), {}
     for name in names:
         rules = (
             quantizer
             for pattern, quantizer in policy.activations
-            if matches_path(pattern, own[name]) or matches_path(pattern, shared[name])
+            if matches_path(pattern, unique[name]) or matches_path(pattern, shared[name])
         )
-        site = Site(
-            own[name] if users[shared[name]] > 1 else shared[name], next(rules, None), shared[name]
-        )
-        found[name] = _as_deployed(site, stored[name], clips, name) if name in stored else site
-    return found
+        site_name = unique[name] if users[shared[name]] > 1 else shared[name]
+        site = Site(site_name, next(rules, None), shared[name])
+        by_weight[name] = _as_deployed(site, stored[name], clips, name) if name in stored else site
+    return by_weight
 
 
 def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
@@ -66,16 +65,16 @@ def clips_of(site: Site, clips: Clips, layout: Any, use: Use) -> Params:
     if site.quantizer is None:
         return {}
     expected = _shapes(site, use)
-    found = clips.get(site.name) or clips.get(site.shared, {})
-    if found.keys() != expected.keys() and not found.keys() > expected.keys():
+    given = clips.get(site.name) or clips.get(site.shared, {})
+    if given.keys() != expected.keys() and not given.keys() > expected.keys():
         raise ValueError(
             f"`clips` must have {', '.join(expected)} for the site {site.name}, got "
-            f"{', '.join(found) or 'nothing'}; take them from `init`."
+            f"{', '.join(given) or 'nothing'}; take them from `init`."
         )
     return {
-        name: jnp.asarray(found[name])[_layer(layout, use)]
-        if jnp.ndim(found[name]) > like.ndim
-        else found[name]
+        name: jnp.asarray(given[name])[_layer(layout, use)]
+        if jnp.ndim(given[name]) > like.ndim
+        else given[name]
         for name, like in expected.items()
     }
 
@@ -92,15 +91,15 @@ def calibrate(
     ValueError, but count as zeros under `jax.jit`.
     """
     users = collections.Counter(site.name for site in sites.values())
-    first, layers = {}, {}
+    initial, layers = {}, {}
     for name, site in sites.items():
         use = next((use for use in uses.get(name, ()) if use.axes), None)
         if use is None or site.quantizer is None or not (shapes := _shapes(site, use)):
             continue
-        is_own = users[site.name] == 1 and is_layered(layouts[name], uses[name])
-        layers[name] = (np.prod(layouts[name].matrices[:-2]),) * is_own
+        is_by_layer = users[site.name] == 1 and is_layered(layouts[name], uses[name])
+        layers[name] = (np.prod(layouts[name].matrices[:-2]),) * is_by_layer
         zeros = {key: jnp.zeros(layers[name] + x.shape, x.dtype) for key, x in shapes.items()}
-        first[site.name] = zeros, jnp.array(True)
+        initial[site.name] = zeros, jnp.array(True)
 
     def watch(use: Use, notes: dict[str, Any]) -> dict[str, Any]:
         site = sites[use.name]
@@ -108,18 +107,18 @@ def calibrate(
             return notes
         (before, is_finite), finite = notes[site.name], jnp.isfinite(use.x)
         place = _layer(layouts[use.name], use) if layers[use.name] else ...
-        asked = site.quantizer.init(jnp.where(finite, use.x, 0))
-        wider = {key: x.at[place].set(_wider(x[place], asked[key])) for key, x in before.items()}
+        needed = site.quantizer.init(jnp.where(finite, use.x, 0))
+        wider = {key: x.at[place].set(_wider(x[place], needed[key])) for key, x in before.items()}
         return notes | {site.name: (wider, is_finite & finite.all())}
 
-    notes = run(watched=layers, watch=watch, notes=first)[1] if first else {}
-    for site in first:
+    notes = run(watched=layers, watch=watch, notes=initial)[1] if initial else {}
+    for site in initial:
         if not isinstance(notes[site][1], Tracer) and not notes[site][1]:
             raise ValueError(
                 f"`inputs` must give finite activations, but those of the site {site} are not; "
                 "look for NaN in this batch."
             )
-    clips = {site: notes[site][0] for site in first}
+    clips = {site: notes[site][0] for site in initial}
     for site in (sites[name].name for name, stack in layers.items() if stack):
         clips[site] = jax.tree.map(_fill_unseen, clips[site])
     return clips
@@ -131,6 +130,7 @@ def _own_site(name: str) -> str:
 
 
 def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
+    """The site with the quantizer that a weight was deployed with; refuses another policy."""
     if stored.activation is None:
         if site.quantizer is None and not stored.site and clips.get(site.shared):
             raise ValueError(
@@ -152,10 +152,9 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
     blocks = site.quantizer.blocks
     # One row stands for all: there may be none.
     x = jax.ShapeDtypeStruct(tuple(max(size, 1) for size in use.x.shape), use.x.dtype)
-    shapes = (
-        {} if blocks.kind in ("group", "gate", "filter") else jax.eval_shape(site.quantizer.init, x)
-    )
-    if blocks.kind in ("group", "gate", "filter") or (blocks == CHANNEL and shapes):
+    is_for_weights = blocks.kind in ("group", "gate", "filter")
+    shapes = {} if is_for_weights else jax.eval_shape(site.quantizer.init, x)
+    if is_for_weights or (blocks == CHANNEL and shapes):
         raise ValueError(
             f"`policy` must give the site {site.name} one scale (TENSOR), or a dynamic one for "
             f"each row, as max_abs(8, CHANNEL) does, got {site.quantizer}."
@@ -165,11 +164,12 @@ def _shapes(site: Site, use: Use) -> dict[str, Any]:
 
 def _layer(layout: Layout, use: Use) -> Any:
     """The index of the first stacked matrix that a product uses."""
-    found = layout.locate(use.view)
-    return elements(found[0], ()) if found else 0
+    located = layout.locate(use.view)
+    return elements(located[0], ()) if located else 0
 
 
 def _wider(a: jax.Array, b: jax.Array) -> jax.Array:
+    """The larger in magnitude of two clips, element by element."""
     return jnp.where(jnp.abs(a) > jnp.abs(b), a, b)
 
 

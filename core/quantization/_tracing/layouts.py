@@ -41,24 +41,19 @@ class Layout:
     @classmethod
     def of_product(cls, shape: Sequence[int], view: View, axes: Axes) -> "Layout | None":
         """The layout in which a product takes a view of a parameter; None if there is none."""
-        cuts = {math.prod(shape[axis:]) for axis in range(len(shape) + 1)}
-        strides = [abs(int(offsets[1])) for offsets in view.offsets if len(offsets) > 1]
-        for stride in filter(None, (*strides, *(abs(pick.stride) for pick in view.picks))):
-            if all(stride % cut == 0 or cut % stride == 0 for cut in cuts):
-                cuts.add(stride)
-        sizes = [a // b for a, b in itertools.pairwise(sorted(cuts, reverse=True))] or [1]
+        sizes = _split_axes(shape, view)
         moves = [_moves(sizes, view.start, offsets) for offsets in view.offsets]
-        stack, inputs, outputs = (
-            [
-                *dict.fromkeys(
-                    n for axis in role for n in np.flatnonzero(moves[axis].any(1)).tolist()
-                )
-            ]
-            for role in axes
-        )
-        if len({*stack, *inputs, *outputs}) < len(stack + inputs + outputs):
+
+        def moved_by(view_axes: Sequence[int]) -> list[int]:
+            """The parameter's axes that change along some axes of the view, each once."""
+            moved = [np.flatnonzero(moves[axis].any(1)).tolist() for axis in view_axes]
+            return [*dict.fromkeys(itertools.chain(*moved))]
+
+        stack, inputs, outputs = map(moved_by, axes)
+        if len({*stack, *inputs, *outputs}) < len(stack + inputs + outputs):  # an axis in two roles
             return None
         picked = {_picked_axis(sizes, pick.stride) for pick in view.picks}
+        # Axes that the view holds fixed, such as that of layers, join the stack.
         rest = [n for n in range(len(sizes)) if n not in (*stack, *inputs, *outputs)]
         if not outputs:  # with a single column, the remaining axes are outputs, not a stack
             outputs, rest = [n for n in rest if n not in picked], [n for n in rest if n in picked]
@@ -72,7 +67,7 @@ class Layout:
         return *stack, math.prod(inputs), math.prod(outputs)
 
     def arrange(self, parameter: Any) -> Any:
-        """The matrices of a parameter."""
+        """A parameter as its stack of matrices ``[..., in, out]``."""
         return parameter.reshape(self.shape).transpose(sum(self.axes, ())).reshape(self.matrices)
 
     def restore(self, matrices: Any) -> Any:
@@ -81,42 +76,52 @@ class Layout:
         return matrices.reshape([self.shape[axis] for axis in order]).transpose(np.argsort(order))
 
     def locate(self, view: View) -> list[View] | None:
-        """The matrix, row and column index of each element, each as a view of integers."""
+        """Where the elements of a view lie: the index of their matrix, of their row and column.
+
+        Each of the three is a view of integers. None if such views cannot express them.
+        """
         first = np.array(np.unravel_index(view.start, self.shape))
         moves = [_moves(self.shape, view.start, offsets) for offsets in view.offsets]
-        least = first + sum(move.min(1) for move in moves)
-        most = first + sum(move.max(1) for move in moves)
+        lowest = first + sum(move.min(1) for move in moves)
+        highest = first + sum(move.max(1) for move in moves)
         picks = []
         for pick in view.picks:
             axis = _picked_axis(self.shape, pick.stride)
-            step, rest = divmod(pick.stride, math.prod(self.shape[axis + 1 :]))
-            if rest:
+            step, remainder = divmod(pick.stride, math.prod(self.shape[axis + 1 :]))
+            if remainder:
                 return None
-            (most if step > 0 else least)[axis] += step * (pick.choices - 1)
+            (highest if step > 0 else lowest)[axis] += step * (pick.choices - 1)
             picks.append((axis, step, pick))
-        if np.any(least < 0) or np.any(most >= self.shape):  # one axis carries over to the next
+        if np.any(lowest < 0) or np.any(highest >= self.shape):  # one axis carries over to the next
             return None
 
-        def count(role: tuple[int, ...]) -> View:
-            units = np.zeros(len(self.shape), int)
+        def flat_index(role: tuple[int, ...]) -> View:
+            strides = np.zeros(len(self.shape), int)
             for n, axis in enumerate(role):
-                units[axis] = math.prod(self.shape[later] for later in role[n + 1 :])
-            own = (
-                pick._replace(stride=int(step * units[n])) for n, step, pick in picks if units[n]
+                strides[axis] = math.prod(self.shape[later] for later in role[n + 1 :])
+            of_role = (
+                pick._replace(stride=int(step * strides[n]))
+                for n, step, pick in picks
+                if strides[n]
             )
-            return View(tuple(units @ move for move in moves), int(units @ first), tuple(own))
+            return View(
+                tuple(strides @ move for move in moves), int(strides @ first), tuple(of_role)
+            )
 
-        return [*map(count, self.axes)]
+        return [*map(flat_index, self.axes)]
 
     def find(self, view: View, axes: Axes) -> list[View] | None:
-        """`locate`, if the view's product is a product with these matrices or their submatrices."""
-        found = self.locate(view)
-        if found is None or found[1].picks or found[2].picks:
+        """Locates a view that a product can take as whole matrices or submatrices; else None."""
+        located = self.locate(view)
+        if located is None:
             return None
-        if any(moving_axes(own) - set(role) for own, role in zip(found, axes, strict=True)):
+        _, rows, columns = located
+        if rows.picks or columns.picks:
             return None
-        rows = elements(found[1], axes.inputs)
-        return found if len(np.unique(rows)) == rows.size else None
+        if any(moving_axes(index) - set(role) for index, role in zip(located, axes, strict=True)):
+            return None
+        row_numbers = elements(rows, axes.inputs)
+        return located if len(np.unique(row_numbers)) == row_numbers.size else None
 
 
 def moving_axes(view: View) -> set[int]:
@@ -126,15 +131,27 @@ def moving_axes(view: View) -> set[int]:
 
 def elements(view: View, axes: Sequence[int]) -> Any:
     """Flat indices along `axes`, at index 0 of the others; static unless there are picks."""
-    found = np.array(view.start)
+    flat = np.array(view.start)
     for axis in axes:
-        found = np.add.outer(found, view.offsets[axis])
+        flat = np.add.outer(flat, view.offsets[axis])
     for indices, stride, _ in view.picks:
         if indices.ndim:
             others = [axis for axis in range(indices.ndim) if axis not in axes]
             indices = indices.transpose(*axes, *others)[..., *[0] * len(others)]
-        found = jnp.asarray(found, jnp.int32) + indices * stride
-    return found
+        flat = jnp.asarray(flat, jnp.int32) + indices * stride
+    return flat
+
+
+def _split_axes(shape: Sequence[int], view: View) -> list[int]:
+    """The parameter's shape, with axes split where the view steps through them, as into heads."""
+    boundaries = {math.prod(shape[axis:]) for axis in range(len(shape) + 1)}
+    strides = [abs(int(offsets[1])) for offsets in view.offsets if len(offsets) > 1]
+    strides += [abs(pick.stride) for pick in view.picks]
+    for stride in filter(None, strides):
+        if all(stride % boundary == 0 or boundary % stride == 0 for boundary in boundaries):
+            boundaries.add(stride)
+    descending = sorted(boundaries, reverse=True)
+    return [outer // inner for outer, inner in itertools.pairwise(descending)] or [1]
 
 
 def _moves(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
@@ -144,4 +161,5 @@ def _moves(shape: Sequence[int], start: int, offsets: np.ndarray) -> np.ndarray:
 
 
 def _picked_axis(shape: Sequence[int], stride: int) -> int:
+    """The axis of a shape along which a flat stride steps."""
     return next((n for n in range(len(shape)) if math.prod(shape[n + 1 :]) <= abs(stride)), 0)

@@ -45,7 +45,7 @@ class Product(NamedTuple):
 def arrange(
     equation: JaxprEqn, operands: Sequence[Any], place: int, name: str, view: View
 ) -> Product | None:
-    """The product whose operand `place` is a view of a weight; None if unsupported."""
+    """Describes a product whose operand `place` is a view of a weight; None if unsupported."""
     kind, x = equation.primitive.name, jnp.asarray(operands[1 - place])
     if not jnp.issubdtype(x.dtype, jnp.floating):
         x = x.astype(_dtype(equation))
@@ -74,10 +74,10 @@ def _dtype(equation: JaxprEqn) -> Any:
 
 def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] | None:
     """The matrices, rows and columns of a layout that a product uses; None if it does not fit."""
-    found = use.axes and stored_layout.find(use.view, use.axes)
-    if not found or use.axes is None:
+    located = use.axes and stored_layout.find(use.view, use.axes)
+    if not located or use.axes is None:
         return None
-    matrices, rows, columns = map(elements, found, use.axes)
+    matrices, rows, columns = map(elements, located, use.axes)
     return matrices.ravel() if use.axes.stack else matrices, rows.ravel(), columns.ravel()
 
 
@@ -85,18 +85,22 @@ def _multiply(use: Use, stored: Stored, rounding: Rounding) -> jax.Array:
     """The rows of a use times its matrices."""
     assert use.rows is not None and use.axes is not None  # noqa: PT018
     x: Tensor = use.rows()
-    if where := places(stored.layout, use):
-        return multiply(stored, x, where, rounding, use.name)
-    # The codes are laid out for another product.
+    if submatrix := places(stored.layout, use):
+        return multiply(stored, x, submatrix, rounding, use.name)
+    # The codes are laid out for another product of this weight, so this one dequantizes them.
     numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:
         x = round_rows(rounding[0], rounding[1], x)
     return matmul(x, numbers.reshape(*x.shape[:-2], x.shape[-1], -1), name=use.name)
 
 
-def _dot(numbers: Any, x: jax.Array, name: str, view: View, *, is_first: bool) -> Product:
-    # Axes are labeled as for einsum; the weight's own have their numbers.
-    (summed, shared), order = numbers, slice(None, None, -1 if is_first else 1)
+def _dot(dimensions: Any, x: jax.Array, name: str, view: View, *, is_first: bool) -> Product:
+    """A `dot_general`, as rows ``[matrices, rows, in]`` times matrices ``[in, out]``.
+
+    Axes have labels, as in an einsum: those of the weight their numbers, the others higher ones.
+    `is_first` tells that the weight is the left operand.
+    """
+    (summed, shared), order = dimensions, slice(None, None, -1 if is_first else 1)
     (summed_x, summed_w), (shared_x, shared_w) = summed[order], shared[order]
     common = dict(zip((*summed_x, *shared_x), (*summed_w, *shared_w), strict=True))
     labels = [common.get(axis, len(view.shape) + axis) for axis in range(x.ndim)]
@@ -111,33 +115,45 @@ def _dot(numbers: Any, x: jax.Array, name: str, view: View, *, is_first: bool) -
         return math.prod(sizes[axis] for axis in axes)
 
     missing = [axis for axis in stack if axis not in labels]
-    wide = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
-    rows = wide.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
+    repeated = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
+    rows = repeated.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
     rows = rows.reshape(*[count(stack)] * bool(stack), count(free_x), count(inputs))
     use = Use(name, view, Axes(stack, inputs, outputs), rows, lambda: rows)
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        there = [*stack, *free_x, *outputs]
-        y = _multiply(use, stored, rounding).reshape([sizes[label] for label in there])
+        order_of_y = [*stack, *free_x, *outputs]
+        y = _multiply(use, stored, rounding).reshape([sizes[label] for label in order_of_y])
         first, second = (free_x, free_w)[order]
-        rest = [label for label in there if label in summed_w]
-        y = y.transpose([there.index(label) for label in (*rest, *shared_w, *first, *second)])
-        return y.sum(range(len(rest))) if rest else y
+        # A contracted axis that is indexed dynamically has joined the stack, and is summed here.
+        unsummed = [label for label in order_of_y if label in summed_w]
+        y = y.transpose(
+            [order_of_y.index(label) for label in (*unsummed, *shared_w, *first, *second)]
+        )
+        return y.sum(range(len(unsummed))) if unsummed else y
 
     return Product(use, run)
 
 
 def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Product | None:
-    """A ragged product: each group of rows is padded to tiles of equal length."""
-    numbers = options["ragged_dot_dimension_numbers"]
-    summed, shared = numbers.dot_dimension_numbers
-    is_usual = (x.ndim, len(view.shape), *summed[0], *numbers.rhs_group_dimensions) == (2, 3, 1, 0)
-    if not is_usual or [*numbers.lhs_ragged_dimensions, *shared[0]] != [0] or not x.size:
+    """A ragged product, as mixtures of experts have it; None for unusual dimensions.
+
+    Each group of rows is padded to whole tiles of one length, and each tile picks the matrix of its
+    group. Shapes stay static, and padding adds at most half the rows.
+    """
+    dimensions = options["ragged_dot_dimension_numbers"]
+    summed, shared = dimensions.dot_dimension_numbers
+    is_usual = (x.ndim, len(view.shape), *summed[0], *dimensions.rhs_group_dimensions) == (
+        2,
+        3,
+        1,
+        0,
+    )
+    if not is_usual or [*dimensions.lhs_ragged_dimensions, *shared[0]] != [0] or not x.size:
         return None
     groups, length = len(sizes), max(1, len(x) // (2 * len(sizes)))
     tiles = len(x) // length + (min(groups, len(x)) if length > 1 else 0)
-    ends, own = jnp.cumsum(sizes), -(-sizes // length)
-    starts, first_tiles = ends - sizes, jnp.cumsum(own) - own
+    ends, tiles_of_group = jnp.cumsum(sizes), -(-sizes // length)
+    starts, first_tiles = ends - sizes, jnp.cumsum(tiles_of_group) - tiles_of_group
     row = jnp.arange(len(x))
     group = jnp.searchsorted(ends, row, side="right")  # out of range for rows in no group
     slots = jnp.where(
@@ -145,9 +161,9 @@ def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Pr
     )
     rows = jnp.zeros((tiles * length, x.shape[1]), x.dtype).at[slots].set(x, mode="drop")
     rows = rows.reshape(tiles, length, -1)
-    chosen = jnp.searchsorted(first_tiles + own, jnp.arange(tiles), side="right")
+    group_of_tile = jnp.searchsorted(first_tiles + tiles_of_group, jnp.arange(tiles), side="right")
     tiled = view.broadcast((tiles, *view.shape), (1, 2, 3))
-    tiled = tiled.pick({1: chosen.reshape(-1, 1, 1, 1)}, (tiles, 1, *view.shape[1:]))
+    tiled = tiled.pick({1: group_of_tile.reshape(-1, 1, 1, 1)}, (tiles, 1, *view.shape[1:]))
     tiled = tiled and tiled.reshape((tiles, *view.shape[1:]))
     if tiled is None or options["group_offset"] is not None:
         return None
@@ -162,7 +178,10 @@ def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Pr
 
 
 def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
-    """Computed with channels last and a kernel ``[..., in, out]``."""
+    """A convolution, computed with channels last and a kernel ``[..., in, out]``.
+
+    With a scale for each row of inputs it is a product of patches; else XLA convolves the codes.
+    """
     options, window = dict(options), range(x.ndim - 2)
     images, kernel, results = options["dimension_numbers"]
     last = (0, x.ndim - 1, *range(1, x.ndim - 1))  # positions of batch, channels and window
@@ -191,7 +210,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
                 )
             y = _multiply(use, stored, rounding).reshape(*jax.eval_shape(patches).shape[:-2], -1)
         else:
-            seen = x if quantizer is None else quantizer.codes(clips, x)
+            inputs = x if quantizer is None else quantizer.codes(clips, x)
 
             def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
                 bind = jax.lax.conv_general_dilated_p.bind
@@ -199,7 +218,7 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
                     x.astype(kernel.dtype), kernel, **options | {"preferred_element_type": None}
                 )
 
-            y = convolve_by(convolve, seen, _kernel(stored, use), groups=groups, name=name)
+            y = convolve_by(convolve, inputs, _kernel(stored, use), groups=groups, name=name)
         return y.transpose(np.argsort((results[0], *results[2:], results[1])))
 
     return Product(use, run)
@@ -207,16 +226,16 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
 
 def _kernel(stored: Stored, use: Use) -> Tensor:
     """A kernel ``[..., in, out]``: as codes if each output has one scale, else dequantized."""
-    codes, where = stored.codes, places(stored.layout, use)
-    if not where or stored.smoothing is not None or codes.scale.shape[-2:-1] > (1,):
+    codes, submatrix = stored.codes, places(stored.layout, use)
+    if not submatrix or stored.smoothing is not None or codes.scale.shape[-2:-1] > (1,):
         return read(use.view, stored, use.name)
-    (matrix, rows, columns), outputs = where, codes.shape[-1]
-    whole = codes.codes.astype(jnp.float32).reshape(-1, *codes.shape[-2:])[matrix]
+    (matrix, rows, columns), outputs = submatrix, codes.shape[-1]
+    kernel = codes.codes.astype(jnp.float32).reshape(-1, *codes.shape[-2:])[matrix]
     scale = jnp.broadcast_to(codes.scale, (*codes.shape[:-2], 1, outputs)).reshape(-1, outputs)
     scale = scale[matrix][columns].reshape(*[1] * (len(use.view.shape) - 1), -1)
-    if not np.array_equal(rows, range(len(whole))) or not np.array_equal(columns, range(outputs)):
-        whole = whole[rows][:, columns]
-    return codes.replace(whole.reshape(use.view.shape), scale)
+    if not np.array_equal(rows, range(len(kernel))) or not np.array_equal(columns, range(outputs)):
+        kernel = kernel[rows][:, columns]
+    return codes.replace(kernel.reshape(use.view.shape), scale)
 
 
 def _patches(x: jax.Array, window: Sequence[int], options: Any) -> jax.Array:
@@ -224,6 +243,7 @@ def _patches(x: jax.Array, window: Sequence[int], options: Any) -> jax.Array:
     edges = zip(options["padding"], options["lhs_dilation"], strict=True)
     padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
     x = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
+    # Flat indices of each window's first pixel, and of the window's pixels relative to that.
     corners, taps = np.zeros((), int), np.zeros((), int)
     for size, width, stride, spacing in zip(
         x.shape[1:-1], window, options["window_strides"], options["rhs_dilation"], strict=True

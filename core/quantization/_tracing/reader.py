@@ -38,13 +38,13 @@ class Program:
     def of(cls, function: Callable[..., Any], params: Any, inputs: Sequence[Any]) -> "Program":
         """Traces `function`, to which a stored weight appears as an array."""
 
-        def shown(leaf: Any) -> Any:
+        def as_array(leaf: Any) -> Any:
             return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype) if is_stored(leaf) else leaf
 
-        plain = jax.tree.map(shown, params, is_leaf=is_stored)
+        plain = jax.tree.map(as_array, params, is_leaf=is_stored)
         names = [name for name, _ in named_leaves(plain)]
-        if twice := [name for name, number in collections.Counter(names).items() if number > 1]:
-            raise ValueError(f"`params` must differ in their paths, but two are {twice[0]}.")
+        if repeated := [name for name, number in collections.Counter(names).items() if number > 1]:
+            raise ValueError(f"`params` must differ in their paths, but two are {repeated[0]}.")
         closed, shapes = jax.make_jaxpr(function, return_shape=True)(plain, *inputs)
         return cls(closed, names, shapes)
 
@@ -117,6 +117,8 @@ class _Weight:
 
 @dataclasses.dataclass
 class _Reader:
+    """Evaluates equations whose operands are arrays or views of weights."""
+
     stored: Mapping[str, Stored]
     rounding: Callable[[Use], Rounding]
     watch: Callable[[Use, Notes], Notes]
@@ -127,32 +129,34 @@ class _Reader:
         return [*map(self._numbers, self._evaluate(closed, arguments))]
 
     def _evaluate(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
+        """The outputs of a program, of which some may still be views of weights."""
         program = getattr(closed, "jaxpr", closed)
-        known = dict(zip(program.constvars, getattr(closed, "consts", ()), strict=True))
-        known |= zip(program.invars, arguments, strict=True)
+        values = dict(zip(program.constvars, getattr(closed, "consts", ()), strict=True))
+        values |= zip(program.invars, arguments, strict=True)
 
         def value(variable: Any) -> Any:
-            return variable.val if isinstance(variable, Literal) else known[variable]
+            return variable.val if isinstance(variable, Literal) else values[variable]
 
         for equation in program.eqns:
             outputs = self._run(equation, [value(variable) for variable in equation.invars])
-            known |= zip(equation.outvars, outputs, strict=True)
+            values |= zip(equation.outvars, outputs, strict=True)
         return [value(variable) for variable in program.outvars]
 
     def _run(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+        """The results of one equation."""
         name, options = equation.primitive.name, equation.params
         if not any(isinstance(x, _Weight) for x in operands):
             return _bind(equation, operands)
         if name in _CALLS:
             return self._evaluate(options.get("jaxpr") or options["call_jaxpr"], operands)
-        flows = {
+        control_flow = {
             "scan": self._scan,
             "while": self._while,
             "cond": self._cond,
             "remat2": self._remat,
         }
-        if name in flows:
-            return flows[name](options, operands)
+        if name in control_flow:
+            return control_flow[name](options, operands)
         if name in products.KINDS:
             return [self._product(equation, operands)]
         if isinstance(operands[0], _Weight):
@@ -160,17 +164,17 @@ class _Reader:
         return _bind(equation, [*map(self._numbers, operands)])
 
     def _move(self, equation: JaxprEqn, weight: _Weight, others: list[Any]) -> Sequence[Any]:
-        """An operation on a weight, whose results may still be views of it."""
-        found = views.follow(weight.view, equation, others)
-        if any(view is None for view in found):
+        """Applies an operation to a weight; if that only rearranges it, the results are views."""
+        results = views.follow(weight.view, equation, others)
+        if any(view is None for view in results):
             return _bind(equation, [self._numbers(weight), *others])
-        numbers = [None] * len(found)
+        numbers = [None] * len(results)
         if weight.numbers is not None:
             numbers = _bind(equation, [weight.numbers, *others])
         is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
         moved = [
             _Weight(weight.name, view, result.aval, x, is_frozen)
-            for view, x, result in zip(found, numbers, equation.outvars, strict=True)
+            for view, x, result in zip(results, numbers, equation.outvars, strict=True)
             if view is not None
         ]
         if equation.primitive.name != "gather":
@@ -184,11 +188,8 @@ class _Reader:
         return [views.fill(rows, weight.view.shape, indices, equation.params)]
 
     def _product(self, equation: JaxprEqn, operands: list[Any]) -> jax.Array:
-        first, second = (isinstance(x, _Weight) for x in operands[:2])
-        # Of two weights, the dynamically indexed one is the activation.
-        place = int(
-            second and not (first and operands[1].view.picks and not operands[0].view.picks)
-        )
+        """Multiplies by a weight's codes, or shows the product of a watched weight to `watch`."""
+        place = _find_weight(*operands[:2])
         weight = operands[place]
         plain = [x if n == place else self._numbers(x) for n, x in enumerate(operands)]
         product = None
@@ -201,6 +202,7 @@ class _Reader:
             return _bind(equation, [*plain[:place], weight.numbers, *plain[place + 1 :]])[0]
         quantizer, clips = self.rounding(product.use)
 
+        # `like_result` may trace this anew under another mesh, so it closes over no array.
         def run(view: View, others: list[Any], stored: Stored, clips: Params) -> jax.Array:
             again = products.arrange(equation, others, place, weight.name, view)
             assert again is not None
@@ -218,71 +220,79 @@ class _Reader:
         if value.numbers is not None:
             return value.numbers
         numbers = functools.partial(read, name=value.name)
-        found = sharding.like_result(numbers, value.like, value.view, self._stored(value))
-        return found.astype(value.like.dtype)
+        dequantized = sharding.like_result(numbers, value.like, value.view, self._stored(value))
+        return dequantized.astype(value.like.dtype)
 
     def _stored(self, weight: _Weight) -> Stored:
+        """The codes of a weight, without gradients if the program has stopped them."""
         stored = self.stored[weight.name]
         return jax.lax.stop_gradient(stored) if weight.is_frozen else stored
 
     def _within(
         self, closed: Any, arguments: Sequence[Any], notes: Notes
     ) -> tuple[list[Any], Notes]:
-        """The outputs and notes of a separately traced sub-jaxpr."""
+        """Evaluates the body of a loop or branch; returns its outputs and the notes after it."""
         reader = dataclasses.replace(self, notes=notes)
         return reader.numbers_of(closed, arguments), reader.notes
 
     def _scan(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
-        known, state, steps = _split_scan(options, operands)
+        """A scan whose body sees a stacked weight as a view with the step as its index."""
+        constants, state, scanned = _split_scan(options, operands)
         state = [*map(self._numbers, state)]
-        steps = [x if _step_of(x, jnp.zeros((), int)) else self._numbers(x) for x in steps]
-        likes = options["jaxpr"].in_avals[len(known) + len(state) :]
+        # A weight whose slices no view can express is dequantized whole.
+        scanned = [x if _step_of(x, jnp.zeros((), int)) else self._numbers(x) for x in scanned]
+        types = options["jaxpr"].in_avals[len(constants) + len(state) :]
 
         def advance(carry: Any, step: Any) -> tuple[Any, list[Any]]:
             (state, notes), (index, numbers) = carry, step
-            own = [
+            slices = [
                 dataclasses.replace(x, view=_step_of(x, index), like=like, numbers=n)
                 if isinstance(x, _Weight)
                 else n
-                for x, n, like in zip(steps, numbers, likes, strict=True)
+                for x, n, like in zip(scanned, numbers, types, strict=True)
             ]
-            outputs, notes = self._within(options["jaxpr"], [*known, *state, *own], notes)
+            outputs, notes = self._within(options["jaxpr"], [*constants, *state, *slices], notes)
             return (outputs[: len(state)], notes), outputs[len(state) :]
 
-        scanned = [x.numbers if isinstance(x, _Weight) else x for x in steps]
+        arrays = [x.numbers if isinstance(x, _Weight) else x for x in scanned]
         (state, self.notes), outputs = jax.lax.scan(
             advance,
             (state, self.notes),
-            (jnp.arange(options["length"]), scanned),
+            (jnp.arange(options["length"]), arrays),
             reverse=options["reverse"],
             unroll=options["unroll"],
         )
         return [*state, *outputs]
 
     def _while(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        """A while loop that also carries the notes; weights in its state are dequantized."""
         first, last = options["cond_nconsts"], options["cond_nconsts"] + options["body_nconsts"]
 
-        def goes_on(carry: Any) -> jax.Array:
+        def condition(carry: Any) -> jax.Array:
             return self._within(options["cond_jaxpr"], operands[:first] + carry[0], carry[1])[0][0]
 
         def advance(carry: Any) -> Any:
             return self._within(options["body_jaxpr"], operands[first:last] + carry[0], carry[1])
 
-        def advance_some(carry: Any) -> Any:  # `vmap` has left a condition for each row
-            (state, notes), going = advance(carry), goes_on(carry)
-            rows = (going.reshape(going.shape + (1,) * (x.ndim - going.ndim)) for x in state)
+        def advance_unfinished(carry: Any) -> Any:  # `vmap` has left a condition for each row
+            (state, notes), is_unfinished = advance(carry), condition(carry)
+            rows = (
+                is_unfinished.reshape(is_unfinished.shape + (1,) * (x.ndim - is_unfinished.ndim))
+                for x in state
+            )
             return [*map(jnp.where, rows, state, carry[0])], notes
 
         state = [*map(self._numbers, operands[last:])]
         is_mapped = options["cond_jaxpr"].out_avals[0].shape != ()
         state, self.notes = jax.lax.while_loop(
-            lambda carry: jnp.any(goes_on(carry)),
-            advance_some if is_mapped else advance,
+            lambda carry: jnp.any(condition(carry)),
+            advance_unfinished if is_mapped else advance,
             (state, self.notes),
         )
         return state
 
     def _cond(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        """A conditional, or a choice by platform, whose branches see weights as views."""
         index, *arguments = operands
         branches = [
             lambda notes, branch=branch: self._within(branch, arguments, notes)
@@ -297,6 +307,8 @@ class _Reader:
         return outputs
 
     def _remat(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
+        """A `jax.checkpoint` that keeps its policy; weights enter it by closure."""
+
         def run(arrays: list[Any], notes: Notes) -> Any:
             arguments = [x if n is None else n for x, n in zip(operands, arrays, strict=True)]
             return self._within(options["jaxpr"], arguments, notes)
@@ -306,6 +318,14 @@ class _Reader:
         run = jax.checkpoint(run, prevent_cse=prevent_cse, policy=options["policy"])
         outputs, self.notes = run(arrays, self.notes)
         return outputs
+
+
+def _find_weight(left: Any, right: Any) -> int:
+    """Which operand of a product is its weight, 0 or 1."""
+    if not isinstance(right, _Weight):
+        return 0
+    # Of two weights, one that is indexed dynamically, as a lookup is, counts as the activation.
+    return int(not (isinstance(left, _Weight) and right.view.picks and not left.view.picks))
 
 
 def _step_of(value: Any, index: jax.Array) -> View | None:
@@ -319,8 +339,8 @@ def _step_of(value: Any, index: jax.Array) -> View | None:
 def _bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
     """Evaluates one equation unchanged."""
     options = equation.primitive.get_bind_params(equation.params)
-    found = equation.primitive.bind(*operands, **options)
-    return found if equation.primitive.multiple_results else [found]
+    results = equation.primitive.bind(*operands, **options)
+    return results if equation.primitive.multiple_results else [results]
 
 
 def _split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:

@@ -17,17 +17,17 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
     sharding = jax.typeof(parameter).sharding
     if not sharding.mesh.explicit_axes:
         return function(parameter, *others)
-    names = tuple(jax.tree.leaves(tuple(sharding.spec)))
-    devices = math.prod(sharding.mesh.shape[name] for name in names)
+    mesh_axes = tuple(jax.tree.leaves(tuple(sharding.spec)))
+    devices = math.prod(sharding.mesh.shape[name] for name in mesh_axes)
 
     def place(node: Any) -> Any:
         spec = PartitionSpec()
-        if isinstance(node, PackedCodes) and names and node.lines.shape[-3] % devices == 0:
-            spec = PartitionSpec(*[None] * (node.ndim - 2), names)
+        if isinstance(node, PackedCodes) and mesh_axes and node.lines.shape[-3] % devices == 0:
+            spec = PartitionSpec(*[None] * (node.ndim - 2), mesh_axes)
         return jax.tree.map(lambda _: NamedSharding(sharding.mesh, spec), node)
 
-    plain = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), (parameter, *others))
-    shapes = jax.eval_shape(function, *plain)
+    unsharded = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), (parameter, *others))
+    shapes = jax.eval_shape(function, *unsharded)
     places = jax.tree.map(place, shapes, is_leaf=lambda node: isinstance(node, PackedCodes))
     automatic: Any = auto_axes(function, out_sharding=places)
     return automatic(parameter, *others)
@@ -43,7 +43,9 @@ def like_result(
         return function(view, *others)
 
     def run(indices: list[jax.Array], *others: Any) -> jax.Array:
-        picks = (pick._replace(indices=own) for pick, own in zip(view.picks, indices, strict=True))
+        picks = (
+            pick._replace(indices=given) for pick, given in zip(view.picks, indices, strict=True)
+        )
         return function(view._replace(picks=tuple(picks)), *others)
 
     automatic: Any = auto_axes(run, out_sharding=NamedSharding(mesh, like.sharding.spec))

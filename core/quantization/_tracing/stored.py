@@ -44,9 +44,9 @@ class Stored:
     activation: Quantizer | None = dataclasses.field(default=None, metadata=_STATIC)
     """The input quantizer with which it was deployed."""
     site: str = dataclasses.field(default="", metadata=_STATIC)
-    """The key of that quantizer's clips."""
+    """The name under which the clips of `activation` are kept."""
     smoothing: jax.Array | None = None
-    """``[..., in]``, factors of the inputs."""
+    """``[..., in]``, the factors s by which inputs are multiplied."""
     rotation: int = dataclasses.field(default=1, metadata=_STATIC)
     """The block size of the Hadamard transform that follows the smoothing."""
     numbers: jax.Array | None = None
@@ -74,8 +74,10 @@ def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
     """Quantizes inputs ``[..., rows, in]``; a channel is a row."""
     if quantizer.blocks != CHANNEL:
         return quantizer.codes(clips, x)
-    found = quantizer.codes(clips, x.mT)
-    return found.replace(found.codes.mT, found.scale.mT if found.scale.ndim else None)
+    by_column = quantizer.codes(clips, x.mT)
+    return by_column.replace(
+        by_column.codes.mT, by_column.scale.mT if by_column.scale.ndim else None
+    )
 
 
 def widen(x: jax.Array, rows: np.ndarray, inputs: int) -> jax.Array:
@@ -110,21 +112,20 @@ def multiply(
 def read(view: View, stored: Stored, name: str) -> jax.Array:
     """Dequantizes a view; a lookup unpacks only its rows."""
     assert stored.layout is not None
-    axes, found = range(len(view.shape)), stored.layout.locate(view)
-    along = sorted(moving_axes(found[1])) if found else []
-    with mark(name, stored.codes, None):
-        if (
-            not found
-            or found[1].picks
-            or (moving_axes(found[0]) | moving_axes(found[2])) & {*along}
-        ):
+    axes, located = range(len(view.shape)), stored.layout.locate(view)
+    if located is None or not _takes_whole_columns(*located):
+        with mark(name, stored.codes, None):
             return stored.layout.restore(all_numbers(stored)).ravel()[elements(view, axes)]
-        across = [axis for axis in axes if axis not in along]
-        columns = _columns(stored, elements(found[0], across), elements(found[2], across))
+    matrix_index, row_index, column_index = located
+    along = sorted(moving_axes(row_index))  # the view's axes that run along a column
+    across = [axis for axis in axes if axis not in along]
+    matrices = elements(matrix_index, across)
+    with mark(name, stored.codes, None):
+        columns = _columns(stored, matrices, elements(column_index, across))
     if stored.smoothing is not None:
-        factors = stored.smoothing.reshape(-1, columns.shape[-1])[elements(found[0], across)]
+        factors = stored.smoothing.reshape(-1, columns.shape[-1])[matrices]
         columns = rotate(columns, stored.rotation) * factors
-    rows = elements(found[1], along)
+    rows = elements(row_index, along)
     if not np.array_equal(rows, np.arange(columns.shape[-1])):
         columns = columns[..., rows]
     return columns.transpose(np.argsort([*across, *along]))
@@ -139,6 +140,11 @@ def all_numbers(stored: Stored) -> jax.Array:
     return numbers[..., : stored.layout.matrices[-2], :]
 
 
+def _takes_whole_columns(matrices: View, rows: View, columns: View) -> bool:
+    """Whether a view takes the same rows of each column that it selects."""
+    return not rows.picks and not (moving_axes(matrices) | moving_axes(columns)) & moving_axes(rows)
+
+
 def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
     """The dequantized columns ``[..., in]`` of some outputs."""
 
@@ -148,13 +154,13 @@ def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
     if stored.numbers is not None:
         return take(stored.numbers)
     codes = stored.codes.codes
-    found = codes._columns(matrices, columns) if isinstance(codes, PackedCodes) else take(codes)
+    taken = codes.columns(matrices, columns) if isinstance(codes, PackedCodes) else take(codes)
     scale = take(_full_scale(stored.codes))
-    return found * jnp.repeat(scale, found.shape[-1] // scale.shape[-1], axis=-1)
+    return taken * jnp.repeat(scale, taken.shape[-1] // scale.shape[-1], axis=-1)
 
 
 def _full_scale(codes: Quantized) -> jax.Array:
-    """``[..., groups, out]``."""
+    """The scales, broadcast to ``[..., groups, out]``."""
     groups = codes.scale.shape[-2] if codes.scale.ndim > 1 else 1
     return jnp.broadcast_to(codes.scale, (*codes.shape[:-2], groups, codes.shape[-1]))
 
@@ -173,8 +179,8 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
     codes = stored.codes.codes
     if isinstance(codes, PackedCodes):
         codes = cast(jax.Array, dataclasses.replace(codes, shape=codes.shape[-2:]))
-    whole = stored.codes.replace(codes, _full_scale(stored.codes))
-    return jax.tree.map(choose, _Matrix(whole, stored.smoothing, stored.numbers))
+    quantized = stored.codes.replace(codes, _full_scale(stored.codes))
+    return jax.tree.map(choose, _Matrix(quantized, stored.smoothing, stored.numbers))
 
 
 def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
@@ -199,22 +205,23 @@ def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
 def _multiply(
     matrix: _Matrix, x: jax.Array, clips: Params, quantizer: Quantizer | None, rotation: int
 ) -> jax.Array:
+    """Smooths, rotates and rounds the inputs, and multiplies them by one matrix or a stack."""
     is_packed = isinstance(matrix.codes.codes, PackedCodes)
-    if is_packed and quantizer == BY_ROW:
-        product, seen = functools.partial(_deployed, rotation), x
+    if is_packed and quantizer == BY_ROW:  # the kernel does all that itself
+        product, inputs = functools.partial(_deployed, rotation), x
     else:
-        seen = _even(x, matrix.smoothing, rotation)
-        seen = seen if quantizer is None else round_rows(quantizer, clips, seen)
+        inputs = _smooth_and_rotate(x, matrix.smoothing, rotation)
+        inputs = inputs if quantizer is None else round_rows(quantizer, clips, inputs)
         matrix = matrix._replace(smoothing=None)
         product = functools.partial(_deployed, None) if is_packed else _unpacked
     if x.ndim == 2:
-        return product(seen, matrix)
-    if isinstance(seen, Quantized):
-        seen = seen.replace(seen.codes, jnp.broadcast_to(seen.scale, (*x.shape[:2], 1)))
-    return jax.vmap(product)(seen, matrix)
+        return product(inputs, matrix)
+    if isinstance(inputs, Quantized):
+        inputs = inputs.replace(inputs.codes, jnp.broadcast_to(inputs.scale, (*x.shape[:2], 1)))
+    return jax.vmap(product)(inputs, matrix)
 
 
-def _even(x: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
+def _smooth_and_rotate(x: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
     if smoothing is None:
         return x
     with mark("", x, x):  # no product of the weight
@@ -233,9 +240,9 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
         return unmarked_matmul(x, weight)
 
     def plain() -> jax.Array:
-        whole = cast(PackedCodes, weight.codes).astype(jnp.int8)
-        even = _even(x.astype(weight.scale.dtype), matrix.smoothing, rotation)
-        return unmarked_matmul(round_rows(BY_ROW, {}, even), weight.replace(whole))
+        unpacked = cast(PackedCodes, weight.codes).astype(jnp.int8)
+        evened = _smooth_and_rotate(x.astype(weight.scale.dtype), matrix.smoothing, rotation)
+        return unmarked_matmul(round_rows(BY_ROW, {}, evened), weight.replace(unpacked))
 
     codes = cast(PackedCodes, weight.codes)
     return codes._project(
@@ -248,14 +255,16 @@ def _deployed_jvp(rotation: int | None, primals: Any, tangents: Any) -> tuple[ja
     # Straight-through estimator for every rounding.
     y, weight = _deployed(rotation, *primals), primals[1].codes
     # The gradient of a scale for each output needs no product of its own.
-    by_output = primals[1].numbers is None and len(weight.scale) == 1
+    has_output_scales = primals[1].numbers is None and len(weight.scale) == 1
 
-    def of_numbers(x: Tensor, matrix: _Matrix) -> jax.Array:
-        even = _even(dequantize(x), matrix.smoothing, rotation or 1)
-        if by_output:
-            return even @ weight.codes.astype(y.dtype) * weight.scale
+    def in_floats(x: Tensor, matrix: _Matrix) -> jax.Array:
+        evened = _smooth_and_rotate(dequantize(x), matrix.smoothing, rotation or 1)
+        if has_output_scales:
+            return evened @ weight.codes.astype(y.dtype) * weight.scale
         numbers = dequantize(matrix.codes) if matrix.numbers is None else matrix.numbers
-        return (even @ numbers).astype(y.dtype)
+        return (evened @ numbers).astype(y.dtype)
 
-    change = jax.jvp(of_numbers, primals, tangents)[1]
-    return y, change + y * (tangents[1].codes.scale / weight.scale) if by_output else change
+    tangent = jax.jvp(in_floats, primals, tangents)[1]
+    if has_output_scales:
+        tangent += y * (tangents[1].codes.scale / weight.scale)
+    return y, tangent

@@ -18,7 +18,15 @@ import jax.numpy as jnp
 import numpy as np
 
 # Operations that leave each element where it is.
-_SAME = ("copy", "name", "stop_gradient", "sharding_constraint", "pvary", "reshard", "device_put")
+_IDENTITIES = (
+    "copy",
+    "name",
+    "stop_gradient",
+    "sharding_constraint",
+    "pvary",
+    "reshard",
+    "device_put",
+)
 
 
 class Pick(NamedTuple):
@@ -52,12 +60,12 @@ class View(NamedTuple):
         return {axis for pick in self.picks for axis, n in enumerate(pick.indices.shape) if n > 1}
 
     def transpose(self, order: Sequence[int]) -> "View":
-        """As `jnp.transpose`."""
+        """The view with its axes in another order, as `jnp.transpose` gives it."""
         picks = self._map_picks(lambda indices: indices.transpose(order))
         return View(tuple(self.offsets[axis] for axis in order), self.start, picks)
 
     def cut(self, parts: Sequence[slice]) -> "View | None":
-        """A slice of each axis."""
+        """The view sliced along each axis; None if that leaves no element."""
         chosen = [offsets[part] for offsets, part in zip(self.offsets, parts, strict=True)]
         if not all(map(len, chosen)):
             return None
@@ -70,7 +78,7 @@ class View(NamedTuple):
         return View(tuple(offsets - offsets[0] for offsets in chosen), start, picks)
 
     def reshape(self, shape: Sequence[int]) -> "View | None":
-        """As `jnp.reshape`; None if the result cannot be expressed by per-axis offsets."""
+        """The view in another shape; None if offsets for each axis cannot express that."""
         picked = sorted(self.picked_axes)
         # Picked axes must stay whole; each is identified by the size of the axes before it.
         places = {(math.prod(shape[:axis]), n): axis for axis, n in enumerate(shape)}
@@ -79,32 +87,37 @@ class View(NamedTuple):
         }
         if None in kept or 0 in shape:
             return None
-        waiting, rest, found = list(self.offsets), np.zeros(1, int), []
+        # Old axes are merged until a new one can be split off. That works if the merged offsets
+        # are a sum of one term for the new axis and one for the rest.
+        old_axes, merged, new_axes = list(self.offsets), np.zeros(1, int), []
         for size in shape:
-            while len(rest) % size:
-                rest = np.add.outer(rest, waiting.pop(0)).ravel()
-            table = rest.reshape(size, -1)
+            while len(merged) % size:
+                merged = np.add.outer(merged, old_axes.pop(0)).ravel()
+            table = merged.reshape(size, -1)
             if not np.array_equal(table, table[:, :1] + table[:1]):
                 return None
-            found.append(table[:, 0])
-            rest = table[0]
+            new_axes.append(table[:, 0])
+            merged = table[0]
         picks = self._map_picks(
             lambda indices: indices.reshape(
                 [indices.shape[kept[axis]] if axis in kept else 1 for axis in range(len(shape))]
             )
         )
-        return View(tuple(found), self.start, picks)
+        return View(tuple(new_axes), self.start, picks)
 
     def broadcast(self, shape: Sequence[int], places: Sequence[int]) -> "View":
-        """As `jax.lax.broadcast_in_dim`."""
-        own = dict(zip(places, self.offsets, strict=True))
-        offsets = (np.broadcast_to(own.get(axis, 0), size) for axis, size in enumerate(shape))
-        new = [axis for axis in range(len(shape)) if axis not in own]
+        """The view repeated to `shape`, in which its own axes lie at `places`."""
+        kept = dict(zip(places, self.offsets, strict=True))
+        offsets = (np.broadcast_to(kept.get(axis, 0), size) for axis, size in enumerate(shape))
+        new = [axis for axis in range(len(shape)) if axis not in kept]
         picks = self._map_picks(lambda indices: jnp.expand_dims(indices, new))
         return View(tuple(offsets), self.start, picks)
 
     def pick(self, starts: dict[int, jax.Array], sizes: Sequence[int]) -> "View | None":
-        """As `jax.lax.dynamic_slice`; starts are scalars, or arrays with the axes of the view."""
+        """A dynamic slice; None unless the elements of each sliced axis are equally spaced.
+
+        `starts` are by axis: scalars, or arrays with the axes of the view.
+        """
         picks = []
         for axis, start in starts.items():
             offsets, choices = self.offsets[axis], self.shape[axis] - sizes[axis] + 1
@@ -117,25 +130,30 @@ class View(NamedTuple):
         first = self.cut([slice(size) for size in sizes])
         return first and first._replace(picks=(*first.picks, *picks))
 
-    def gather(self, indices: jax.Array, numbers: Any, sizes: Sequence[int]) -> "View | None":
-        """As `jax.lax.gather` with indices clipped."""
-        if self.picked_axes or numbers.operand_batching_dims or 0 in indices.shape:
+    def gather(self, indices: jax.Array, dimensions: Any, sizes: Sequence[int]) -> "View | None":
+        """What `jax.lax.gather` takes, with indices clipped; None if that is no view."""
+        if self.picked_axes or dimensions.operand_batching_dims or 0 in indices.shape:
             return None
+        # A gather is a dynamic slice for each index: put the indices' axes in front, and slice.
         batch, axes = indices.shape[:-1], range(len(sizes))
-        shown = (*batch, *self.shape)
-        spread = self.broadcast(shown, range(len(batch), len(shown)))
+        with_batch = (*batch, *self.shape)
+        spread = self.broadcast(with_batch, range(len(batch), len(with_batch)))
         starts = {
             len(batch) + axis: indices[..., n].reshape(*batch, *[1] * len(axes))
-            for n, axis in enumerate(numbers.start_index_map)
+            for n, axis in enumerate(dimensions.start_index_map)
         }
         picked = spread.pick(starts, (*batch, *sizes))
-        kept = [sizes[axis] for axis in axes if axis not in numbers.collapsed_slice_dims]
+        kept = [sizes[axis] for axis in axes if axis not in dimensions.collapsed_slice_dims]
         picked = picked and picked.reshape((*batch, *kept))
         total = len(batch) + len(kept)
-        places = [*(n for n in range(total) if n not in numbers.offset_dims), *numbers.offset_dims]
+        places = [
+            *(n for n in range(total) if n not in dimensions.offset_dims),
+            *dimensions.offset_dims,
+        ]
         return picked and picked.transpose(np.argsort(places).tolist())
 
     def _map_picks(self, change: Any) -> tuple[Pick, ...]:
+        """The picks with `change` applied to those indices that are arrays."""
         return tuple(
             pick._replace(indices=change(pick.indices)) if pick.indices.ndim else pick
             for pick in self.picks
@@ -143,10 +161,10 @@ class View(NamedTuple):
 
 
 def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None]:
-    """The results of an equation whose first operand is a view; None for those that are not."""
+    """Applies an equation to its first operand, a view; None where a result is no view."""
     name, options = equation.primitive.name, equation.params
-    everything = [slice(None)] * len(view.shape)
-    if name in _SAME and len(equation.outvars) == 1:
+    whole_axes = [slice(None)] * len(view.shape)
+    if name in _IDENTITIES and len(equation.outvars) == 1:
         return [view]
     if name == "convert_element_type" and jnp.issubdtype(options["new_dtype"], jnp.floating):
         return [view]
@@ -160,10 +178,10 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
     if name == "rev":
         flipped = options["dimensions"]
         return [
-            view.cut([slice(None, None, -1 if n in flipped else 1) for n in range(len(everything))])
+            view.cut([slice(None, None, -1 if n in flipped else 1) for n in range(len(whole_axes))])
         ]
     if name == "slice":
-        strides = options["strides"] or [1] * len(everything)
+        strides = options["strides"] or [1] * len(whole_axes)
         return [
             view.cut([*map(slice, options["start_indices"], options["limit_indices"], strides)])
         ]
@@ -171,7 +189,7 @@ def follow(view: View, equation: Any, others: Sequence[Any]) -> list[View | None
         axis, results = options["axis"], [variable.aval.shape for variable in equation.outvars]
         ends = itertools.pairwise(np.cumsum([0, *options.get("sizes", [1] * len(results))]))
         parts = (
-            view.cut([*everything[:axis], slice(*end), *everything[axis + 1 :]]) for end in ends
+            view.cut([*whole_axes[:axis], slice(*end), *whole_axes[axis + 1 :]]) for end in ends
         )
         return [part and part.reshape(shape) for part, shape in zip(parts, results, strict=True)]
     if name == "dynamic_slice":
@@ -186,8 +204,8 @@ def fill(rows: jax.Array, shape: Sequence[int], indices: Any, options: dict[str,
     """Applies the fill value of a gather from an array of `shape` to out-of-bounds indices."""
     if options["mode"] != jax.lax.GatherScatterMode.FILL_OR_DROP:
         return rows
-    numbers, sizes = options["dimension_numbers"], options["slice_sizes"]
-    last = np.array([shape[axis] - sizes[axis] for axis in numbers.start_index_map])
+    dimensions, sizes = options["dimension_numbers"], options["slice_sizes"]
+    last = np.array([shape[axis] - sizes[axis] for axis in dimensions.start_index_map])
     inside = jnp.all((indices >= 0) & (indices <= np.broadcast_to(last, indices.shape)), axis=-1)
-    inside = jnp.expand_dims(inside, numbers.offset_dims)
+    inside = jnp.expand_dims(inside, dimensions.offset_dims)
     return jnp.where(inside, rows, jnp.asarray(options["fill_value"], rows.dtype))

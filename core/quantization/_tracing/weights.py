@@ -22,8 +22,8 @@ from .layouts import Layout
 from .products import Use
 from .stored import Stored
 
-_RUINED = 0.4  # relative error of a weight; that of 4 bits is about a quarter of this
-_WIDE = 128  # fewest inputs for which a large one counts as an outlier
+_MAX_CLIPPED_SHARE = 0.4  # of a weight's norm; the whole error of 4 bits is about a quarter of this
+_MIN_INPUTS_FOR_OUTLIERS = 128  # among fewer, a large weight is no outlier
 
 
 def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
@@ -31,10 +31,10 @@ def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
     for use in uses:
         if use.axes and (layout := Layout.of_product(shape, use.view, use.axes)):
             return layout
-    parts = (use for use in uses if use.axes is None)
+    other_uses = (use for use in uses if use.axes is None)
     if any(
         use.is_looked_up or use.view.picks or math.prod(use.view.shape) < math.prod(shape)
-        for use in parts
+        for use in other_uses
     ):
         return Layout.of_table(shape)
     return None
@@ -42,15 +42,16 @@ def layout_of(shape: Sequence[int], uses: Sequence[Use]) -> Layout | None:
 
 def is_layered(layout: Layout, uses: Sequence[Use]) -> bool:
     """Whether products take the matrices of a stack a few at a time, as the layers of a scan."""
-    return math.prod(layout.matrices[:-2]) > 1 and any(
-        math.prod(use.view.shape[axis] for axis in use.axes.stack) < math.prod(layout.matrices[:-2])
+    matrices = math.prod(layout.matrices[:-2])
+    return matrices > 1 and any(
+        math.prod(use.view.shape[axis] for axis in use.axes.stack) < matrices
         for use in uses
         if use.axes and not use.view.picked_axes
     )
 
 
 def adapt(quantizer: Quantizer, layout: Layout, uses: Sequence[Use]) -> Quantizer:
-    """The quantizer for the matrices of a layout."""
+    """Translates a quantizer's granularity to a layout; each stacked layer gets its own scale."""
     if quantizer.blocks == FILTER:
         return dataclasses.replace(quantizer, blocks=CHANNEL)
     if quantizer.blocks == TENSOR and is_layered(layout, uses):
@@ -62,9 +63,9 @@ def matrices_of(parameter: jax.Array, layout: Layout, quantizer: Quantizer) -> j
     """The matrices to quantize; a short last group is padded by repeats, which multiply zeros."""
     matrices = layout.arrange(parameter)
     size = quantizer.blocks.size if quantizer.blocks.kind == "group" else 1
-    if rest := matrices.shape[-2] % size:
-        last = matrices[..., -rest:, :][..., np.arange(size) % rest, :]
-        matrices = jnp.concatenate([matrices[..., :-rest, :], last], axis=-2)
+    if remainder := matrices.shape[-2] % size:
+        last = matrices[..., -remainder:, :][..., np.arange(size) % remainder, :]
+        matrices = jnp.concatenate([matrices[..., :-remainder, :], last], axis=-2)
     return matrices
 
 
@@ -72,11 +73,11 @@ def round_weight(
     parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
 ) -> Stored:
     """A weight for training: the deployed codes, and float values that carry gradients."""
-    how = {"quantizer": quantizer, "layout": layout, "packs": packs}
-    return sharding.like_weight(functools.partial(_round_weight, **how), parameter, clips)
+    options = {"quantizer": quantizer, "layout": layout, "packs": packs}
+    return sharding.like_weight(functools.partial(_round_weight, **options), parameter, clips)
 
 
-# Compiled alike in training and for deployment.
+# One compiled program serves training and deployment, so that both get the very same codes.
 @functools.partial(jax.jit, static_argnames=("quantizer", "layout", "packs"))
 def _round_weight(
     parameter: jax.Array, clips: Params, quantizer: Quantizer, layout: Layout, packs: bool
@@ -111,7 +112,11 @@ def for_inference(stored: Stored, name: str) -> Stored:
 
 def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
     """Warns if clipping removes much of a weight; needs concrete values."""
-    if stored.layout is None or stored.codes.bits < 4 or stored.codes.shape[-2] < _WIDE:
+    if (
+        stored.layout is None
+        or stored.codes.bits < 4
+        or stored.codes.shape[-2] < _MIN_INPUTS_FOR_OUTLIERS
+    ):
         return
     numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
     if isinstance(numbers, Tracer):
@@ -119,7 +124,7 @@ def warn_of_ruin(stored: Stored, parameter: Any, name: str) -> None:
     exact = stored.layout.arrange(np.asarray(parameter, np.float32))
     lost = np.abs(exact) - np.abs(np.asarray(numbers)).max(-2, keepdims=True)
     share = np.linalg.norm(np.maximum(lost, 0)) / max(np.linalg.norm(exact), 1e-30)
-    if share > _RUINED:
+    if share > _MAX_CLIPPED_SHARE:
         warnings.warn(
             f"The clip of {name} cuts off {share:.0%} of it: it has outliers.  SAWB and learned "
             "clips are for training; take `quantize_pretrained`, or max_abs(4, groups(32)).",
@@ -142,6 +147,6 @@ def with_layout(stored: Stored, uses: Sequence[Use]) -> Stored:
         scale = codes.scale
         if scale.size > 1:
             scale = scale.reshape(*shape[:-2], -1, scale.shape[-1])
-        whole = codes.codes.astype(jnp.int8).reshape(shape)
-        codes = codes.replace(whole, scale.reshape(()) if scale.size == 1 else scale)
+        values = codes.codes.astype(jnp.int8).reshape(shape)
+        codes = codes.replace(values, scale.reshape(()) if scale.size == 1 else scale)
     return dataclasses.replace(stored, codes=codes, layout=layout)

@@ -8,7 +8,7 @@ metadata in JSON. A weight's tensors are named by its path plus these suffixes:
     .offsets    with a zero point, the offset of these codes in each block
     .steps, .scale, .smoothing      see `Stored`
 
-Other parameters are stored as they are, in their own dtype.
+Other parameters are stored as they are, in their names dtype.
 """
 
 import json
@@ -48,7 +48,7 @@ def write(path: str | os.PathLike[str], contents: Contents) -> None:
     for name, leaf in contents.leaves.items():
         if is_stored(leaf):
             weights[name], arrays = _take_apart(leaf)
-            tensors |= {f"weights/{name}.{ending}": array for ending, array in arrays.items()}
+            tensors |= {f"weights/{name}.{suffix}": array for suffix, array in arrays.items()}
         else:
             tensors[f"params/{name}"] = leaf
     for number, clips in enumerate(contents.clips.values()):
@@ -62,33 +62,35 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
     """Loads what `write` wrote; raises a ValueError for a missing, foreign or damaged file."""
     header, tensors = packed_file.read_tensors(path, (FORMAT,), KIND, remedy)
 
-    def below(start: str) -> dict[str, jax.Array]:
-        own = (name for name in tensors if name.startswith(start))
-        return {name.removeprefix(start): jnp.asarray(tensors[name]) for name in own}
+    def below(prefix: str) -> dict[str, jax.Array]:
+        names = (name for name in tensors if name.startswith(prefix))
+        return {name.removeprefix(prefix): jnp.asarray(tensors[name]) for name in names}
 
     with packed_file.refuse_damage(path, KIND):
         if "sha256" not in header:
             raise KeyError("sha256")
-        found = json.loads(header["contents"])
+        contents = json.loads(header["contents"])
         leaves: dict[str, Any] = below("params/")
-        for name, fields in found["weights"].items():
+        for name, fields in contents["weights"].items():
             leaves[name] = _put_together(fields, tensors, f"weights/{name}.")
-        clips = {site: below(f"clips/{n}/") for n, site in enumerate(found["sites"])}
-        return Contents(leaves, clips, found["notes"])
+        clips = {site: below(f"clips/{n}/") for n, site in enumerate(contents["sites"])}
+        return Contents(leaves, clips, contents["notes"])
 
 
 def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The metadata of a weight, for JSON, and its tensors by their suffixes."""
     codes, packed = stored.codes, stored.codes.codes
     arrays = {"scale": codes.scale, "smoothing": stored.smoothing}
     if isinstance(packed, PackedCodes) and (packed.bits == codes.bits or packed.steps is not None):
         width, arrays = packed.bits, arrays | {"lines": packed.lines, "steps": packed.steps}
     else:
         width = min(bits for bits in integers.BITS if bits >= codes.bits)
-        whole = np.asarray(packed.astype(jnp.int8))
+        values = np.asarray(packed.astype(jnp.int8))
+        # Codes with a zero point fit their width only after each block's offset is taken off.
         if codes.max_abs_code > 2 ** (width - 1):
-            arrays["offsets"] = _lowest(whole, codes.scale.shape) + np.int8(2 ** (width - 1))
-            whole = whole - _spread(arrays["offsets"], whole.shape)
-        arrays["codes"] = integers.pack(whole, width)
+            arrays["offsets"] = _lowest(values, codes.scale.shape) + np.int8(2 ** (width - 1))
+            values = values - _spread(arrays["offsets"], values.shape)
+        arrays["codes"] = integers.pack(values, width)
     is_known = type(stored.activation) in QUANTIZER_KINDS.values()
     fields = {
         "shape": stored.shape,
@@ -100,24 +102,26 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
         "site": stored.site if is_known or stored.activation is None else "",
         "rotation": stored.rotation,
     }
-    return fields, {ending: array for ending, array in arrays.items() if array is not None}
+    return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
 
 
-def _put_together(fields: dict[str, Any], tensors: Tensors, start: str) -> Stored:
-    def array(ending: str) -> Any:
-        return jnp.asarray(tensors[start + ending]) if start + ending in tensors else None
+def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stored:
+    """The weight that `_take_apart` described, from the tensors whose names have a prefix."""
+
+    def array(suffix: str) -> Any:
+        return jnp.asarray(tensors[prefix + suffix]) if prefix + suffix in tensors else None
 
     (*shape,), bits, max_abs_code, width = fields["codes"]
-    if f"{start}lines" in tensors:
-        whole = PackedCodes(array("lines"), tuple(shape), width, array("steps"))
+    if f"{prefix}lines" in tensors:
+        values = PackedCodes(array("lines"), tuple(shape), width, array("steps"))
     else:
-        whole = packed_file.unpack(tensors[f"{start}codes"], width, tuple(shape))
-        if f"{start}offsets" in tensors:
-            whole = whole + _spread(tensors[f"{start}offsets"], whole.shape)
-    codes = Quantized(cast(jax.Array, whole), array("scale"), bits, max_abs_code)
+        values = packed_file.unpack(tensors[f"{prefix}codes"], width, tuple(shape))
+        if f"{prefix}offsets" in tensors:
+            values = values + _spread(tensors[f"{prefix}offsets"], values.shape)
+    codes = Quantized(cast(jax.Array, values), array("scale"), bits, max_abs_code)
     layout = [*map(tuple, fields["layout"] or ())]
     return Stored(
-        pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(whole)),
+        pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(values)),
         tuple(fields["shape"]),
         jnp.dtype(fields["dtype"]),
         Layout(layout[0], Axes(*layout[1:])) if layout else None,
@@ -132,12 +136,15 @@ def _lowest(codes: np.ndarray, scales: tuple[int, ...]) -> np.ndarray:
     """The lowest code of each block that shares a scale."""
     scales = (1,) * (codes.ndim - len(scales)) + scales
     split = [
-        n for size, some in zip(codes.shape, scales, strict=True) for n in (some, size // some)
+        n
+        for size, blocks in zip(codes.shape, scales, strict=True)
+        for n in (blocks, size // blocks)
     ]
     return codes.reshape(split).min(axis=tuple(range(1, len(split), 2)))
 
 
 def _spread(offsets: np.ndarray, shape: tuple[int, ...]) -> np.ndarray:
+    """Repeats the offset of each block for all its codes."""
     for axis, size in enumerate(shape):
         offsets = np.repeat(offsets, size // offsets.shape[axis], axis)
     return offsets

@@ -19,7 +19,7 @@ from ...integers import exact_sums
 from ...kernels import calls, library
 from ...kernels.library import MAX_INPUTS, WIDE
 
-_STEPPED = 32  # inputs that share a step
+GROUP = 32  # inputs that share a step
 
 
 @jax.tree_util.register_dataclass
@@ -58,7 +58,7 @@ class PackedCodes:
         return len(self.shape)
 
     def __getitem__(self, index: Any) -> Any:
-        """One of several matrices, or rows ``[..., out]`` of one."""
+        """Of a stack, one packed matrix; of a single matrix, the codes ``[..., out]`` of rows."""
         if self.ndim > 2:
             steps = None if self.steps is None else self.steps[index]
             return PackedCodes(self.lines[index], self.shape[1:], self.bits, steps)
@@ -67,7 +67,7 @@ class PackedCodes:
         place = jnp.reshape(index % 4, (*jnp.shape(index), 1, 1, 1))
         halves = self._halves(jnp.take_along_axis(lines, place, axis=-1)[..., 0])
         if self.steps is not None:
-            halves *= jnp.moveaxis(self.steps, 1, 0)[index // _STEPPED]
+            halves *= jnp.moveaxis(self.steps, 1, 0)[index // GROUP]
         return halves.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
 
     def astype(self, dtype: DTypeLike) -> jax.Array:
@@ -81,7 +81,7 @@ class PackedCodes:
         codes = (fields & 2**self.bits - 1).astype(jnp.int32) - 2 ** (self.bits - 1)
         if self.steps is not None:
             steps = self.steps.reshape(-1, *self.steps.shape[-3:]).swapaxes(1, 2)
-            codes = codes.reshape(*steps.shape[:2], _STEPPED, *steps.shape[2:]) * steps[:, :, None]
+            codes = codes.reshape(*steps.shape[:2], GROUP, *steps.shape[2:]) * steps[:, :, None]
         codes = codes.astype(dtype).reshape(*leading, 4 * self.lines.shape[-2], -1)
         return codes[..., :inputs, :outputs]
 
@@ -127,12 +127,12 @@ class PackedCodes:
             return plain()
 
         def native() -> jax.Array:
-            nothing = np.zeros(0, np.float32)
+            absent = np.zeros(0, np.float32)  # the kernel takes an empty array for none
             weight = (
                 self.lines,
-                nothing.astype(np.int8) if self.steps is None else self.steps,
-                nothing if scale is None else jnp.broadcast_to(scale, (groups, outputs)),
-                nothing if smoothing is None else smoothing,
+                absent.astype(np.int8) if self.steps is None else self.steps,
+                absent if scale is None else jnp.broadcast_to(scale, (groups, outputs)),
+                absent if smoothing is None else smoothing,
             )
             rows = x.reshape(-1, inputs).astype(jnp.float32)
             y = _call(outputs, self.bits, kind, rotation)(rows, weight)
@@ -140,24 +140,24 @@ class PackedCodes:
 
         return jax.lax.platform_dependent(cpu=native, default=plain)
 
-    def _columns(self, matrices: Any, columns: Any) -> jax.Array:
+    def columns(self, matrices: Any, columns: Any) -> jax.Array:
         """The codes ``[..., in]`` of some outputs; `matrices` are flat indices into the stack."""
         blocks, lines, _ = self.lines.shape[-3:]
         width = 8 // self.bits * WIDE
         block = matrices * blocks + columns // width
-        found = self.lines.reshape(-1, lines, WIDE, 4)[block, :, columns % WIDE]
-        found = found.reshape(*jnp.shape(block), 4 * lines)[..., : self.shape[-2]]
+        packed = self.lines.reshape(-1, lines, WIDE, 4)[block, :, columns % WIDE]
+        packed = packed.reshape(*jnp.shape(block), 4 * lines)[..., : self.shape[-2]]
         if self.bits == 8:
-            return self._halves(found)
+            return self._halves(packed)
         is_high = jnp.broadcast_to(columns % width >= WIDE, jnp.shape(block))[..., None]
-        codes = jnp.where(is_high, found >> 4, found & 15).astype(jnp.int8) - 8
+        codes = jnp.where(is_high, packed >> 4, packed & 15).astype(jnp.int8) - 8
         if self.steps is None:
             return codes
         steps = self.steps.reshape(-1, *self.steps.shape[-2:])[block, :, columns % width]
-        return codes * jnp.repeat(steps, _STEPPED, axis=-1)
+        return codes * jnp.repeat(steps, GROUP, axis=-1)
 
     def _halves(self, lines: jax.Array) -> jax.Array:
-        """Codes from bytes ``[..., blocks, 16]``, [..., blocks, outputs of a block]."""
+        """Unpacks bytes ``[..., blocks, 16]`` to codes ``[..., blocks, outputs of a block]``."""
         if self.bits == 8:
             return (lines.astype(jnp.int16) - 128).astype(jnp.int8)
         return jnp.concatenate([lines & 15, lines >> 4], axis=-1).astype(jnp.int8) - 8
@@ -179,13 +179,15 @@ def _call(outputs: int, bits: int, kind: int, rotation: int) -> Callable[..., ja
 
     @multiply.def_vmap
     def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[jax.Array, ...]):
-        if not any(batched[1]):
+        if not any(batched[1]):  # one weight for all: the mapped axis is just more rows
             rows = x.reshape(math.prod(x.shape[:2]), x.shape[2])
             return multiply(rows, weight).reshape(*x.shape[:2], outputs), True
 
         def one(index: jax.Array) -> jax.Array:
-            own = jax.tree.map(lambda a, has: a[index] if has else a, [x, weight], list(batched))
-            return multiply(*own)
+            operands = jax.tree.map(
+                lambda a, has: a[index] if has else a, [x, weight], list(batched)
+            )
+            return multiply(*operands)
 
         return jax.lax.map(one, jnp.arange(size)), True
 

@@ -19,9 +19,9 @@ from . import _divergence
 
 Batch = tuple[Any, ...]  # the inputs of a function
 
-_SMALLEST = 1024  # elements of a matrix; with fewer, scales and padding would dominate
-_FEWEST_ROWS = 128  # of a table; fewer are the biases or gains of stacked layers
-_WIDEST = 16_384  # most inputs for which the Gram matrix (1 GB) is accumulated
+_MIN_ELEMENTS = 1024  # elements of a matrix; with fewer, scales and padding would dominate
+_MIN_TABLE_ROWS = 128  # of a table; fewer are the biases or gains of stacked layers
+_MAX_GRAM_INPUTS = 16_384  # most inputs for which the Gram matrix (1 GB) is accumulated
 _LEAST_ROOM = 2**30  # bytes of Gram matrices at a time, or a quarter of those of the weights
 
 
@@ -35,34 +35,34 @@ class Candidate(NamedTuple):
     def gram_shape(self) -> tuple[int, ...] | None:
         """The shape of its input Gram matrices; None if they are not accumulated."""
         *stack, inputs, _ = self.layout.matrices
-        return (
-            (math.prod(stack), inputs, inputs) if self.is_multiplied and inputs <= _WIDEST else None
-        )
+        if not self.is_multiplied or inputs > _MAX_GRAM_INPUTS:
+            return None
+        return math.prod(stack), inputs, inputs
 
 
 def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:
     """The matrices and tables of a function, in order of first use; tied embeddings last."""
     leaves = dict(named_leaves(params))
-    names = [
+    large = [
         name
         for name, x in leaves.items()
-        if jnp.ndim(x) > 1 and x.size >= _SMALLEST and jnp.issubdtype(x.dtype, jnp.floating)
+        if jnp.ndim(x) > 1 and x.size >= _MIN_ELEMENTS and jnp.issubdtype(x.dtype, jnp.floating)
     ]
-    found, tied = {}, []
-    for name, uses in (
-        Program.of(apply, params, batch).survey([*leaves.values()], batch, names).items()
-    ):
+    uses_by_name = Program.of(apply, params, batch).survey([*leaves.values()], batch, large)
+    candidates, tied = {}, {}
+    for name, uses in uses_by_name.items():
         layout = weights.layout_of(leaves[name].shape, uses)
-        multiplied = [use for use in uses if use.axes]
-        if layout is None or not all(
-            use.rows and layout.find(use.view, use.axes) for use in multiplied if use.axes
-        ):
+        if layout is None:
             continue
-        if multiplied or leaves[name].shape[-2] >= _FEWEST_ROWS:
-            found[name] = Candidate(layout, bool(multiplied))
-            if multiplied and not uses[0].axes:
-                tied.append(name)
-    return dict(sorted(found.items(), key=lambda pair: pair[0] in tied))
+        in_products = [use for use in uses if use.axes]
+        # A weight has one set of codes, so all its products must take it the same way round.
+        if not all(use.rows and layout.find(use.view, use.axes) for use in uses if use.axes):
+            continue
+        if in_products and not uses[0].axes:
+            tied[name] = Candidate(layout, is_multiplied=True)
+        elif in_products or leaves[name].shape[-2] >= _MIN_TABLE_ROWS:
+            candidates[name] = Candidate(layout, bool(in_products))
+    return candidates | tied
 
 
 def stages(candidates: Mapping[str, Candidate]) -> Iterator[list[str]]:
@@ -88,13 +88,13 @@ def gather_grams(
     shapes = {name: each.gram_shape for name, each in candidates.items() if each.gram_shape}
 
     def watch(use: Use, grams: dict[str, jax.Array]) -> dict[str, jax.Array]:
-        where = products.places(candidates[use.name].layout, use)
-        if use.rows is None or where is None:
+        places = products.places(candidates[use.name].layout, use)
+        if use.rows is None or places is None:
             return grams
         before = grams[use.name]
-        x = widen(use.rows().astype(jnp.float32), where[1], before.shape[-1])
+        x = widen(use.rows().astype(jnp.float32), places[1], before.shape[-1])
         gram = jnp.matmul(x.mT, x, precision="highest")
-        return grams | {use.name: before.at[where[0]].add(gram)}
+        return grams | {use.name: before.at[places[0]].add(gram)}
 
     @functools.partial(jax.jit, donate_argnums=0)
     def add(grams: dict[str, jax.Array], params: Any, batch: Batch) -> dict[str, jax.Array]:
@@ -127,14 +127,14 @@ def measure_costs(
 
     @jax.jit
     def differentiate(leaves: dict[str, Any], batch: Batch, key: jax.Array) -> dict[str, jax.Array]:
-        def outputs(own: dict[str, Any]) -> list[jax.Array]:
-            changed = tree.unflatten([own.get(name, leaves[name]) for name in names])
+        def outputs(weights: dict[str, Any]) -> list[jax.Array]:
+            changed = tree.unflatten([weights.get(name, leaves[name]) for name in names])
             return _divergence.compared(apply(changed, *batch), logits=logits)
 
-        exact, pull = jax.vjp(outputs, {name: leaves[name] for name in rounded})
-        return pull(_divergence.probe(exact, key, logits=logits))[0]
+        exact, pull_back = jax.vjp(outputs, {name: leaves[name] for name in rounded})
+        return pull_back(_divergence.probe(exact, key, logits=logits))[0]
 
-    names, found = [*leaves], []
+    names, of_batches = [*leaves], []
     for number, batch in enumerate(batches):
         try:
             gradients = differentiate(leaves, batch, jax.random.key(number))
@@ -145,10 +145,13 @@ def measure_costs(
                 stacklevel=3,
             )
             return {name: float(_cost(each, leaves[name], None)) for name, each in rounded.items()}
-        found.append(
+        of_batches.append(
             [float(_cost(rounded[name], leaves[name], gradients.pop(name))) for name in rounded]
         )
-    return {name: sum(costs) / len(found) for name, *costs in zip(rounded, *found, strict=True)}
+    return {
+        name: sum(costs) / len(of_batches)
+        for name, *costs in zip(rounded, *of_batches, strict=True)
+    }
 
 
 @jax.jit

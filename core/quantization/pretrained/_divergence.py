@@ -1,4 +1,4 @@
-"""The divergence of a quantized network's outputs from the float network's."""
+"""How far the outputs of a quantized network are from those of the float network."""
 
 from typing import Any
 
@@ -9,52 +9,59 @@ from ...trees import named_leaves
 
 
 def compared(outputs: Any, *, logits: bool) -> list[Any]:
-    """The outputs to compare: the logits, or all floating-point ones; refuses if there are none."""
-    found = [
-        (name, x) for name, x in named_leaves(outputs) if jnp.issubdtype(x.dtype, jnp.floating)
-    ]
-    if not found:
+    """The outputs that are compared: the logits, or else all floating-point ones."""
+    floats = {
+        name: output
+        for name, output in named_leaves(outputs)
+        if jnp.issubdtype(output.dtype, jnp.floating)
+    }
+    if not floats:
         raise ValueError(
             "`apply` must return floating-point numbers, such as logits, but has none; quantize "
             "the function that gives them, and run the other one by `deployed`."
         )
-    if logits:
-        found = ([pair for pair in found if "logits" in pair[0]] or found)[:1]
-    return [x for _, x in found]
+    if not logits:
+        return list(floats.values())
+    named_so = [name for name in floats if "logits" in name]
+    return [floats[next(iter(named_so or floats))]]
 
 
-def are_logits(exact: list[Any], *, logits: bool) -> bool:
-    """Whether to treat the output as logits, which needs more than one class."""
-    return logits and exact[0].shape[-1:] > (1,)
+def are_logits(outputs: list[Any], *, logits: bool) -> bool:
+    """Whether the first output counts as logits: the caller says so, and it has several classes."""
+    return logits and outputs[0].shape[-1:] > (1,)
 
 
-def divergence(exact: list[jax.Array], found: list[jax.Array], *, logits: bool) -> jax.Array:
-    """The KL divergence in nats, averaged over rows, for logits; else relative squared error."""
-    exact, found = ([x.astype(jnp.float32) for x in each] for each in (exact, found))
+def divergence(exact: list[jax.Array], rounded: list[jax.Array], *, logits: bool) -> jax.Array:
+    """The KL divergence of logits in nats, averaged over rows; else the relative squared error."""
+    exact, rounded = jax.tree.map(lambda x: x.astype(jnp.float32), (exact, rounded))
     if are_logits(exact, logits=logits):
-        p, q = jax.nn.log_softmax(exact[0]), jax.nn.log_softmax(found[0])
-        is_possible = p != -jnp.inf
-        return jnp.mean(jnp.sum(jnp.exp(p) * jnp.where(is_possible, p - q, 0), axis=-1))
-    errors = (jnp.mean((a - b) ** 2) / _power(a) for a, b in zip(exact, found, strict=True))
-    return jnp.mean(jnp.stack([*errors]))
+        log_p, log_q = jax.nn.log_softmax(exact[0]), jax.nn.log_softmax(rounded[0])
+        log_ratio = jnp.where(log_p != -jnp.inf, log_p - log_q, 0)  # masked classes would give NaN
+        return jnp.mean(jnp.sum(jnp.exp(log_p) * log_ratio, axis=-1))
+    errors = [jnp.mean((a - b) ** 2) / _mean_square(a) for a, b in zip(exact, rounded, strict=True)]
+    return jnp.mean(jnp.stack(errors))
 
 
 def probe(exact: list[jax.Array], key: jax.Array, *, logits: bool) -> list[jax.Array]:
-    """Random g such that the mean of (g . d)^2 is the divergence caused by small changes d."""
-    keys = jax.random.split(key, len(exact))
-    signs = [  # sharded as the outputs are
-        jnp.zeros_like(x, jnp.float32) + jax.random.rademacher(k, x.shape, jnp.float32)
-        for k, x in zip(keys, exact, strict=True)
-    ]
-    if are_logits(exact, logits=logits):
-        p = jax.nn.softmax(exact[0].astype(jnp.float32))
-        spread = jnp.sqrt(p) * signs[0]  # less its mean, it has the covariance diag(p) - p p^T
-        signs = [(spread - p * spread.sum(-1, keepdims=True)) * (p.shape[-1] / (2 * p.size)) ** 0.5]
-    else:
-        pairs = zip(signs, exact, strict=True)
-        signs = [g * jax.lax.rsqrt(len(exact) * g.size * _power(x)) for g, x in pairs]
-    return [g.astype(x.dtype) for g, x in zip(signs, exact, strict=True)]
+    """A random cotangent g of the outputs whose covariance is half the Hessian of `divergence`.
+
+    So for a small change d of the outputs, the mean of (g . d)^2 is the divergence that it causes.
+    """
+    probes = []
+    for output, own_key in zip(exact, jax.random.split(key, len(exact)), strict=True):
+        signs = jax.random.rademacher(own_key, output.shape, jnp.float32)
+        signs += jnp.zeros_like(output, jnp.float32)  # gives them the sharding of the output
+        if are_logits(exact, logits=logits):
+            p = jax.nn.softmax(output.astype(jnp.float32))
+            noise = jnp.sqrt(p) * signs
+            noise -= p * noise.sum(-1, keepdims=True)  # its covariance is now diag(p) - p p^T
+            rows = p.size // p.shape[-1]
+            cotangent = noise * (1 / (2 * rows)) ** 0.5
+        else:
+            cotangent = signs * jax.lax.rsqrt(len(exact) * output.size * _mean_square(output))
+        probes.append(cotangent.astype(output.dtype))
+    return probes
 
 
-def _power(x: jax.Array) -> jax.Array:
+def _mean_square(x: jax.Array) -> jax.Array:
     return jnp.maximum(jnp.mean(x.astype(jnp.float32) ** 2), 1e-30)

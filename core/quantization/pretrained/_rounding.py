@@ -1,8 +1,12 @@
 """Quantizes one trained matrix: smoothing, rotation, and GPTQ with a step for each group.
 
-Outliers of inputs and weights are smoothed by per-input factors and spread by Hadamard transforms,
-see `_tracing.stored`. Rows are then rounded as in `gptq`, in groups of 32; each group tries several
-steps and keeps the one with the least error.
+Outliers of inputs and weights are smoothed by a factor for each input, and spread by Hadamard
+transforms; see `_tracing.stored`. A weight of 4 bits is then
+
+    code (-8 to 7)  x  step of its group of 32 inputs (-15 to 15)  x  scale of its output.
+
+Rows are rounded by GPTQ, a group at a time. Each group tries several steps, and each output keeps
+the step with the least loss.
 
 References:
     G. Xiao et al., "SmoothQuant", 2022, arXiv:2211.10438.
@@ -13,27 +17,38 @@ References:
 
 import functools
 import math
-from typing import Any, cast
+from typing import NamedTuple, cast
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.scipy.linalg import solve_triangular
 
+from .. import gptq
 from .._tracing.layouts import Layout
 from .._tracing.stored import BY_ROW, Stored, rotate
-from ..native.packed_codes import PackedCodes
+from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import positive
 from ..tensor import Quantized
 
-_GROUP = 32  # inputs that share a step
-_LARGEST = 8 * 15  # magnitude of a code times its step
-_COLUMNS = 256  # outputs that are rounded together, in the cache
-# The rest was chosen by the divergence of SmolLM2-135M on development text.
-_ROTATION = 128  # inputs of a Hadamard transform, at most
-_POWERS = 0.7, 0.3  # exponents of the row's and the input's RMS in the smoothing factor
-_DAMPING = 0.01  # of the mean square of the inputs
-_TRIES = (-2, -1, 0, 1)  # offsets from the step that just covers the largest magnitude
+_LOWEST_CODE, _HIGHEST_CODE = -8, 7
+_MAX_STEP = 15  # so that a code times its step fits a byte
+_MAX_VALUE = -_LOWEST_CODE * _MAX_STEP
+_COLUMNS = 256  # outputs that are rounded together, so that their errors stay in the cache
+
+# Chosen by the divergence of SmolLM2-135M on development text.
+_MAX_ROTATION = 128  # inputs of one Hadamard transform
+_WEIGHT_POWER, _INPUT_POWER = 0.7, 0.3  # exponents of the two RMS values in a smoothing factor
+_DAMPING = 0.01  # added to the Hessian's diagonal, whose mean is 1
+_STEP_OFFSETS = (-2, -1, 0, 1)  # from the step that just covers a group's largest magnitude
+
+
+class _Feedback(NamedTuple):
+    """How GPTQ passes on rounding errors, for each group of rows; see `gptq.factorize`."""
+
+    within: jax.Array  # [groups, 32, 32], among the rows of a group
+    from_later: jax.Array | None  # [groups, 32, in], of the groups that are rounded already
+    loss_weights: jax.Array  # [groups, 32]
 
 
 @functools.partial(jax.jit, static_argnames=("layout", "bits"))
@@ -44,118 +59,138 @@ def round_weight(
     layout: Layout,
     bits: int,
 ) -> Stored:
-    """Quantizes a parameter to packed codes of 4 or 8 bits.
+    """Quantizes a parameter to packed codes.
 
-    `grams` are ``X^T X`` of each matrix's inputs, ``[matrices, in, in]``; None rounds to nearest.
-    `smoothing` reuses the factors of an earlier result; None chooses them.
+    Args:
+        parameter: of any floating-point type.
+        grams: ``X^T X`` of each matrix's inputs, ``[matrices, in, in]``; None rounds to nearest.
+        smoothing: the factors of an earlier result; None chooses them.
+        layout: of the parameter's matrices.
+        bits: 4 or 8. With 8, codes are always the nearest ones.
     """
     *stack, inputs, outputs = layout.matrices
-    missing = -inputs % _GROUP
-    rotation = math.gcd(inputs + missing, _ROTATION)
+    padding = -inputs % GROUP
+    rotation = math.gcd(inputs + padding, _MAX_ROTATION)
 
-    def one(given: tuple[jax.Array, jax.Array | None, jax.Array | None]) -> list[jax.Array | None]:
-        weight, gram, factors = given
+    def round_one(
+        weight: jax.Array, gram: jax.Array | None, factors: jax.Array | None
+    ) -> list[jax.Array | None]:
         weight = weight.astype(jnp.float32)
         if factors is None:
-            factors = jnp.pad(_smoothing(weight, gram), (0, missing), constant_values=1)
-            factors = factors / math.sqrt(rotation)
-        weight = jnp.pad(weight, ((0, missing), (0, 0))) / factors[:, None]
+            factors = jnp.pad(_choose_smoothing(weight, gram), (0, padding), constant_values=1)
+            factors = factors / math.sqrt(rotation)  # which `rotate` does not normalize by
+        weight = jnp.pad(weight, ((0, padding), (0, 0))) / factors[:, None]
         weight = rotate(weight.T, rotation).T / rotation
         if bits == 8:
             nearest = BY_ROW.codes({}, weight)
             return [nearest.codes.astype(jnp.int8), None, nearest.scale, factors]
-        if gram is not None:
-            gram = jnp.pad(gram, (0, missing)) * jnp.outer(factors, factors)
+        if gram is not None:  # into the basis of the smoothed and rotated inputs
+            gram = jnp.pad(gram, (0, padding)) * jnp.outer(factors, factors)
             gram = rotate(rotate(gram, rotation).T, rotation)
         return [*_round_matrix(weight, gram), factors]
 
     matrices = layout.arrange(parameter).reshape(-1, inputs, outputs)
-    known = None if smoothing is None else smoothing.reshape(len(matrices), -1)
+    if smoothing is not None:
+        smoothing = smoothing.reshape(len(matrices), -1)
     with jax.default_matmul_precision("highest"):
-        found = jax.lax.map(one, (matrices, grams, known))
-    codes, steps, scale, factors = jax.tree.map(lambda x: x.reshape(*stack, *x.shape[1:]), found)
+        parts = jax.lax.map(lambda operands: round_one(*operands), (matrices, grams, smoothing))
+    codes, steps, scale, factors = jax.tree.map(lambda x: x.reshape(*stack, *x.shape[1:]), parts)
     packed = cast(jax.Array, PackedCodes.of(codes, bits, steps))
-    whole = Quantized(packed, scale, bits, _LARGEST if bits == 4 else 127)
+    quantized = Quantized(packed, scale, bits, _MAX_VALUE if bits == 4 else 127)
     return Stored(
-        whole, parameter.shape, parameter.dtype, layout, smoothing=factors, rotation=rotation
+        quantized, parameter.shape, parameter.dtype, layout, smoothing=factors, rotation=rotation
     )
 
 
-def _smoothing(weight: jax.Array, gram: jax.Array | None) -> jax.Array:
-    """Factors ``[in]`` of the inputs, with random signs."""
+def _choose_smoothing(weight: jax.Array, gram: jax.Array | None) -> jax.Array:
+    """Factors ``[in]`` that multiply the inputs and divide the rows; their geometric mean is 1."""
 
-    def log_size(squares: jax.Array) -> jax.Array:
-        return (
-            jnp.log(positive(squares + 0.01 * jnp.median(squares) + 1e-6 * jnp.mean(squares))) / 2
-        )
+    def log_rms(squares: jax.Array) -> jax.Array:
+        # Without a floor, a dead input or an empty row would get an extreme factor.
+        floored = squares + 0.01 * jnp.median(squares) + 1e-6 * jnp.mean(squares)
+        return jnp.log(positive(floored)) / 2
 
-    logs = _POWERS[0] * log_size(jnp.mean(weight**2, axis=1))
+    log_factors = _WEIGHT_POWER * log_rms(jnp.mean(weight**2, axis=1))
     if gram is not None:
-        logs -= _POWERS[1] * log_size(jnp.diag(gram))
+        log_factors -= _INPUT_POWER * log_rms(jnp.diag(gram))
+    # Random signs keep the Hadamard transform from gathering a common mean in one element.
     signs = np.random.default_rng(0).choice(np.array([-1, 1], np.float32), len(weight))
-    return jnp.exp(logs - jnp.mean(logs)) * signs
+    return jnp.exp(log_factors - jnp.mean(log_factors)) * signs
+
+
+def _find_feedback(gram: jax.Array | None, inputs: int) -> _Feedback:
+    """Factorizes the damped Hessian; without one, no error is passed on."""
+    groups = inputs // GROUP
+    if gram is None:
+        return _Feedback(jnp.zeros((groups, GROUP, GROUP)), None, jnp.ones((groups, GROUP)))
+    hessian = gram / positive(jnp.mean(jnp.diag(gram)))
+    hessian += _DAMPING * jnp.eye(inputs, dtype=gram.dtype)
+    feedback, loss_weights = gptq.factorize(hessian)
+    feedback = feedback.reshape(groups, GROUP, inputs)
+    diagonal = np.arange(groups)
+    within = feedback.reshape(groups, GROUP, groups, GROUP)[diagonal, :, diagonal]
+    # The errors of later groups move a group's optimum once; its own rows then aim at that.
+    from_later = solve_triangular(within, feedback, unit_diagonal=True)
+    return _Feedback(within, from_later, loss_weights.reshape(groups, GROUP))
 
 
 def _round_matrix(weight: jax.Array, gram: jax.Array | None) -> list[jax.Array]:
     """Codes ``[in, out]``, steps ``[in / 32, out]`` and scales ``[1, out]``."""
     inputs, outputs = weight.shape
-    groups, columns = inputs // _GROUP, min(_COLUMNS, outputs)
-    pulls, shares, costs = None, jnp.zeros((groups, _GROUP, _GROUP)), jnp.ones((groups, _GROUP))
-    if gram is not None:
-        # With H = L L^T the loss is |L^T errors|^2, whose term i has the rows from i on.
-        gram = gram / positive(jnp.mean(jnp.diag(gram))) + _DAMPING * jnp.eye(
-            inputs, dtype=gram.dtype
-        )
-        factor = jnp.linalg.cholesky(gram)
-        costs = jnp.diag(factor).reshape(groups, _GROUP) ** 2
-        every = (factor.T / jnp.diag(factor)[:, None]).reshape(groups, _GROUP, inputs)
-        own = np.arange(groups)
-        shares = every.reshape(groups, _GROUP, groups, _GROUP)[own, :, own]
-        pulls = solve_triangular(shares, every, unit_diagonal=True)  # of later errors on a group
+    columns = min(_COLUMNS, outputs)
+    round_panel = functools.partial(_round_columns, feedback=_find_feedback(gram, inputs))
+    panels = jnp.pad(weight, ((0, 0), (0, -outputs % columns))).reshape(inputs, -1, columns)
+    of_panels = jax.lax.map(round_panel, panels.swapaxes(0, 1))
+    return [x.swapaxes(0, 1).reshape(x.shape[1], -1)[:, :outputs] for x in of_panels]
 
-    def round_columns(weight: jax.Array) -> list[jax.Array]:
-        scale = positive(jnp.abs(weight).max(0, keepdims=True) / _LARGEST)
 
-        def round_next(
-            errors: jax.Array, group: tuple[jax.Array, ...]
-        ) -> tuple[jax.Array, list[jax.Array]]:
-            first, numbers, pull, share, cost = group
-            codes, steps = _round_group(
-                numbers if pull is None else numbers + pull @ errors, share, cost
-            )
-            errors = jax.lax.dynamic_update_slice_in_dim(errors, numbers - codes * steps, first, 0)
-            return errors, [codes.astype(jnp.int8), steps.astype(jnp.int8)]
+def _round_columns(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
+    """Codes, steps and scales of some outputs; groups are rounded from the last to the first."""
+    inputs, columns = weight.shape
+    scale = positive(jnp.abs(weight).max(0, keepdims=True) / _MAX_VALUE)
 
-        numbers = (weight / scale).reshape(groups, _GROUP, columns)
-        each: Any = np.arange(0, inputs, _GROUP), numbers, pulls, shares, costs
-        _, found = jax.lax.scan(round_next, jnp.zeros_like(weight), each, reverse=True)
-        return [*(x.reshape(-1, columns) for x in found), scale]
+    def round_next(
+        errors: jax.Array, group: tuple[jax.Array, jax.Array, _Feedback]
+    ) -> tuple[jax.Array, list[jax.Array]]:
+        first_row, rows, (within, from_later, loss_weights) = group
+        optimum = rows if from_later is None else rows + from_later @ errors
+        codes, steps = _round_group(optimum, within, loss_weights)
+        errors = jax.lax.dynamic_update_slice_in_dim(errors, rows - codes * steps, first_row, 0)
+        return errors, [codes.astype(jnp.int8), steps.astype(jnp.int8)]
 
-    parts = jnp.pad(weight, ((0, 0), (0, -outputs % columns))).reshape(inputs, -1, columns)
-    found = jax.lax.map(round_columns, parts.swapaxes(0, 1))
-    return [x.swapaxes(0, 1).reshape(x.shape[1], -1)[:, :outputs] for x in found]
+    groups = jnp.arange(0, inputs, GROUP), (weight / scale).reshape(-1, GROUP, columns), feedback
+    _, (codes, steps) = jax.lax.scan(round_next, jnp.zeros_like(weight), groups, reverse=True)
+    return [codes.reshape(-1, columns), steps.reshape(-1, columns), scale]
 
 
 def _round_group(
-    numbers: jax.Array, shares: jax.Array, costs: jax.Array
+    rows: jax.Array, feedback: jax.Array, loss_weights: jax.Array
 ) -> tuple[jax.Array, jax.Array]:
-    """The codes ``[32, out]`` and the steps ``[1, out]`` of least loss."""
-    least, most = numbers.min(0, keepdims=True), numbers.max(0, keepdims=True)
-    reach = jnp.minimum(jnp.round(jnp.maximum(most, -least) / 8), 15)
-    steps = jnp.clip(reach + np.array(_TRIES, np.float32)[:, None], 1, 15)
-    steps = jnp.where(most > -least, -steps, steps)  # the code -8 has no counterpart
+    """Runs GPTQ on 32 rows with each candidate step; every output keeps its best one.
 
-    def round_row(state: tuple[jax.Array, jax.Array], row: tuple[jax.Array, ...]):
-        (errors, loss), (index, exact, share, cost) = state, row
-        exact, step = jnp.tile(exact, len(steps)), steps.ravel()
-        wanted = exact + share @ errors
-        codes = jnp.clip(jnp.round(wanted / step), -8, 7)
-        loss += cost * (wanted - codes * step) ** 2
-        return (errors.at[index].set(exact - codes * step), loss), codes
-
-    start = jnp.zeros((_GROUP, steps.size), steps.dtype), jnp.zeros(steps.size, steps.dtype)
-    rows: Any = np.arange(_GROUP), numbers, shares.astype(steps.dtype), costs.astype(steps.dtype)
-    (_, loss), codes = jax.lax.scan(round_row, start, rows, reverse=True)
-    best = loss.reshape(steps.shape).argmin(0, keepdims=True)
-    codes = jnp.take_along_axis(codes.reshape(_GROUP, *steps.shape), best[None], axis=1)
+    Returns:
+        Codes ``[32, out]`` and steps ``[1, out]``.
+    """
+    steps = _candidate_steps(rows)
+    # To GPTQ the candidates are just more columns; that is faster than a `vmap` over them.
+    copies = jnp.tile(rows, (1, len(steps)))
+    codes, losses = gptq.round_rows(
+        copies,
+        steps.reshape(1, -1),
+        (_LOWEST_CODE, _HIGHEST_CODE),
+        feedback.astype(rows.dtype),
+        loss_weights.astype(rows.dtype),
+    )
+    best = losses.reshape(steps.shape).argmin(0, keepdims=True)
+    codes = jnp.take_along_axis(codes.reshape(GROUP, *steps.shape), best[None], axis=1)
     return codes[:, 0], jnp.take_along_axis(steps, best, axis=0)
+
+
+def _candidate_steps(rows: jax.Array) -> jax.Array:
+    """Steps ``[candidates, out]`` around the one that just covers an output's largest magnitude."""
+    lowest, highest = rows.min(0, keepdims=True), rows.max(0, keepdims=True)
+    covering = jnp.round(jnp.maximum(highest, -lowest) / -_LOWEST_CODE)
+    covering = jnp.minimum(covering, _MAX_STEP)
+    steps = jnp.clip(covering + np.array(_STEP_OFFSETS, np.float32)[:, None], 1, _MAX_STEP)
+    # The code -8 has no positive counterpart. A negative step gives it to a positive extreme.
+    return jnp.where(highest > -lowest, -steps, steps)

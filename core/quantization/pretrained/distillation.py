@@ -30,10 +30,10 @@ from .._tracing.reader import is_stored
 from . import _divergence
 from ._calibration import Batch
 from .network import PretrainedNetwork
-from .post_training import _arrays, _compare, _split
+from .post_training import as_arrays, compare_with_float, split_batches
 
-_VALIDATIONS = 4  # of a run
-_MOST_HELD_OUT = 8  # batches of a validation
+_VALIDATIONS = 4  # in one run
+_MOST_HELD_OUT = 8  # batches that are validated on; the other held-out ones are trained on
 
 
 @dataclasses.dataclass(frozen=True)
@@ -83,41 +83,49 @@ def distill(
     Example:
         >>> better = distill(small, variables, batches, "runs/distilled")
     """
-    seen, held_out = _split(batches)
-    seen, held_out = seen + held_out[:-_MOST_HELD_OUT], held_out[-_MOST_HELD_OUT:]
-    params, logits = _arrays(params), small.report.logits
+    training, held_out = split_batches(batches)
+    training, held_out = training + held_out[:-_MOST_HELD_OUT], held_out[-_MOST_HELD_OUT:]
+    params, logits = as_arrays(params), small.report.logits
     _check_same(small.params, params)
     learners = learners or LearnersConfig(number=1, algorithm="ssgd")
-    steps = max(1, len(seen) // max(learners.number, 1)) if steps is None else steps
+    steps = max(1, len(training) // max(learners.number, 1)) if steps is None else steps
     if steps < 1 or not learning_rate > 0:
         raise ValueError(
             f"`steps` and `learning_rate` must be positive, got {steps}, {learning_rate}."
         )
-    every = -(-steps // _VALIDATIONS)
+    validate_every = -(-steps // _VALIDATIONS)
     config = _Config(
         steps,
         learning_rate,
         learners,
         compression or CompressionConfig(),
         seed,
-        min(10, every),
-        min(50, every),
+        min(10, validate_every),
+        min(50, validate_every),
     )
     runner.check_run(config, os.fspath(run))
-    parts = {"batches": seen + held_out, "quantized parameters": small.params, "parameters": params}
+    parts = {
+        "batches": training + held_out,
+        "quantized parameters": small.params,
+        "parameters": params,
+    }
     arrays = {name: map(np.asarray, jax.tree.leaves(part)) for name, part in parts.items()}
     folder = runner.open_run(config, os.fspath(run), digest(arrays))
 
     def loss(changes: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         # Behind the barrier, XLA does not unpack constant codes while it compiles.
-        changed = _change(jax.lax.optimization_barrier(small.params), changes)
-        found = _divergence.compared(small.apply(changed, *batch[0]), logits=logits)
-        return _divergence.divergence(batch[1], found, logits=logits), {}
+        changed = _apply_changes(jax.lax.optimization_barrier(small.params), changes)
+        inputs, exact = batch
+        rounded = _divergence.compared(small.apply(changed, *inputs), logits=logits)
+        return _divergence.divergence(exact, rounded, logits=logits), {}
 
     def schedule(factor: float = 1.0) -> optax.Schedule:
         return optax.warmup_cosine_decay_schedule(0.0, factor * learning_rate, steps // 20, steps)
 
-    compare, change = _compare(small.function, params, logits=logits), jax.jit(_change)
+    compare, change = (
+        compare_with_float(small.function, params, logits=logits),
+        jax.jit(_apply_changes),
+    )
     task = runner.Task(
         loss=loss,
         params=_no_changes(small.params),
@@ -125,27 +133,26 @@ def distill(
             lambda rate: optax.adam(rate()), schedule, learners, config.compression, num_steps=steps
         ),
         schedule=schedule(),
-        batches=_Lessons(small.function, params, seen, config, logits=logits),
+        batches=_TaughtBatches(small.function, params, training, config, logits=logits),
         num_steps=steps,
         validate=lambda model: {
             "divergence": compare(change(small.params, model.params), held_out)
         },
-        validate_every=every,
+        validate_every=validate_every,
         best_metric="divergence",
         curvature=False,
     )
     changes = runner.train(task, config, folder, show_progress=show_progress).model.params
-    both = [
-        (compare(each, held_out), each) for each in (small.params, change(small.params, changes))
-    ]
-    divergence, best = min(both, key=lambda pair: pair[0])
+    trained = change(small.params, changes)
+    before, after = compare(small.params, held_out), compare(trained, held_out)
+    divergence, best = (after, trained) if after < before else (before, small.params)
     report = dataclasses.replace(small.report, divergence=divergence)
     if show_progress:
-        runner.console().out(f"{report}, from {both[0][0]:.3g}", highlight=False)
+        runner.console().out(f"{report}, from {before:.3g}", highlight=False)
     return PretrainedNetwork(small.function, best, report)
 
 
-class _Lessons(NumberedBatches):
+class _TaughtBatches(NumberedBatches):
     """Batches with the outputs of the float network; those of one step have one shape."""
 
     def __init__(
@@ -158,22 +165,24 @@ class _Lessons(NumberedBatches):
         logits: bool,
     ):
         self._teach = functools.partial(jax.jit(_teacher(apply, logits=logits)), params)
-        self._seed, self._learners, self._alike = config.seed, config.learners.number, {}
+        self._seed, self._learners, self._by_shape = config.seed, config.learners.number, {}
         for batch in batches:
-            self._alike.setdefault(str(jax.tree.map(np.shape, batch)), []).append(batch)
+            self._by_shape.setdefault(str(jax.tree.map(np.shape, batch)), []).append(batch)
 
     def load(self, number: int) -> Any:
         """See `NumberedBatches.load`."""
-        kinds = [*self._alike.values()]
-        ends = np.cumsum([-(-len(alike) // self._learners) for alike in kinds])  # of their steps
-        epoch, step = divmod(number, int(ends[-1]))
-        step = np.random.default_rng([self._seed, epoch]).permutation(ends[-1])[step]
-        kind = int(np.searchsorted(ends, step, side="right"))
-        order = np.random.default_rng([self._seed, epoch, kind + 1]).permutation(len(kinds[kind]))
-        rows = (ends[kind] - 1 - step) * self._learners + np.arange(self._learners)
-        chosen = (kinds[kind][row] for row in order[rows % len(order)])
-        lessons = [(batch, self._teach(batch)) for batch in chosen]
-        return jax.tree.map(lambda *rows: jnp.stack(rows), *lessons)
+        shapes = [*self._by_shape.values()]
+        # The steps of an epoch are numbered shape after shape, and taken in a random order.
+        ends = np.cumsum([-(-len(batches) // self._learners) for batches in shapes])
+        epoch, position = divmod(number, int(ends[-1]))
+        step = np.random.default_rng([self._seed, epoch]).permutation(ends[-1])[position]
+        shape = int(np.searchsorted(ends, step, side="right"))
+        batches = shapes[shape]
+        order = np.random.default_rng([self._seed, epoch, shape + 1]).permutation(len(batches))
+        places = (ends[shape] - 1 - step) * self._learners + np.arange(self._learners)
+        chosen = [batches[index] for index in order[places % len(order)]]  # one for each learner
+        taught = [(batch, self._teach(batch)) for batch in chosen]
+        return jax.tree.map(lambda *rows: jnp.stack(rows), *taught)
 
 
 def _teacher(apply: Callable[..., Any], *, logits: bool) -> Callable[..., list[jax.Array]]:
@@ -181,6 +190,7 @@ def _teacher(apply: Callable[..., Any], *, logits: bool) -> Callable[..., list[j
 
 
 def _check_same(small: Any, params: Any) -> None:
+    """Refuses float parameters whose names or shapes are not those of the quantized ones."""
     ours, theirs = (
         {(name, x.shape) for name, x in named_leaves(tree, is_stored)} for tree in (small, params)
     )
@@ -192,19 +202,20 @@ def _check_same(small: Any, params: Any) -> None:
 def _no_changes(small: Any) -> list[dict[str, jax.Array]]:
     """Zero updates for the trainable arrays of each parameter."""
 
-    def moved(leaf: Any) -> dict[str, Any]:
+    def zeros(leaf: Any) -> dict[str, jax.Array]:
         if is_stored(leaf):
-            return {"scale": leaf.codes.scale, "smoothing": leaf.smoothing}
-        return {"numbers": leaf if jnp.issubdtype(leaf.dtype, jnp.floating) else None}
+            arrays = {"scale": leaf.codes.scale, "smoothing": leaf.smoothing}
+        else:
+            arrays = {"numbers": leaf if jnp.issubdtype(leaf.dtype, jnp.floating) else None}
+        return {
+            name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items() if x is not None
+        }
 
-    found = (moved(leaf).items() for leaf in jax.tree.leaves(small, is_stored))
-    return [
-        {name: jnp.zeros(x.shape, jnp.float32) for name, x in own if x is not None} for own in found
-    ]
+    return [*map(zeros, jax.tree.leaves(small, is_stored))]
 
 
-def _change(small: Any, changes: Sequence[dict[str, jax.Array]]) -> Any:
-    """Applies relative updates to the parameters."""
+def _apply_changes(small: Any, changes: Sequence[dict[str, jax.Array]]) -> Any:
+    """Applies relative updates, so that one learning rate suits parameters of any magnitude."""
 
     def change(leaf: Any, by: dict[str, jax.Array]) -> Any:
         if "numbers" in by:

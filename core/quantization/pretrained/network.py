@@ -25,15 +25,15 @@ class Report:
     bits: Mapping[str, int]
     """The width of each parameter of two or more axes, by name: 4, 8, or that of its dtype."""
     bits_per_weight: float
-    """Averaged over all parameters, including scales."""
+    """The mean width of all parameters, including scales."""
     bytes: int
     """The size of all arrays, excluding the file's header."""
     float_bytes: int
     """The size of the original parameters."""
     divergence: float
-    """From the float network on the batches that were held out."""
+    """The distance of the outputs from the float network's, on the batches that were held out."""
     logits: bool
-    """Whether that is a KL divergence in nats; otherwise a relative squared error."""
+    """Whether `divergence` is a KL divergence in nats; otherwise a relative squared error."""
 
     def __str__(self) -> str:
         widths = [*self.bits.values()]
@@ -53,7 +53,7 @@ class PretrainedNetwork:
     function: Callable[..., Any]
     """``(params, *inputs) -> outputs`` as it was written, for float parameters."""
     params: Any = dataclasses.field(repr=False)
-    """Has the tree structure of the float parameters."""
+    """The quantized parameters, in the tree structure of the float ones."""
     report: Report
 
     def apply(self, params: Any, *inputs: Any) -> Any:
@@ -110,22 +110,25 @@ def load_pretrained(
             f"{os.fspath(path)}: its parameters are a tree of classes; give them as `like`, or "
             "their shapes by jax.eval_shape."
         )
-    params = _grow(notes["tree"], leaves) if like is None else _place(leaves, like, path)
+    params = _rebuild(notes["tree"], leaves) if like is None else _place(leaves, like, path)
     return PretrainedNetwork(apply, params, Report(**notes["report"]))
 
 
-def _report(params: Any, float_bytes: int, divergence: float, *, logits: bool) -> Report:
+def make_report(params: Any, float_bytes: int, divergence: float, *, logits: bool) -> Report:
+    """Counts the bits and bytes of quantized parameters."""
     leaves = dict(named_leaves(params, is_stored))
     bits = {
         name: leaf.codes.bits if is_stored(leaf) else 8 * leaf.dtype.itemsize
         for name, leaf in leaves.items()
         if len(leaf.shape) > 1 and jnp.issubdtype(leaf.dtype, jnp.floating)
     }
-    size, number = _bytes(params), sum(math.prod(leaf.shape) for leaf in leaves.values())
-    return Report(bits, 8 * size / number, size, float_bytes, divergence, logits)
+    size = count_bytes(params)
+    elements = sum(math.prod(leaf.shape) for leaf in leaves.values())
+    return Report(bits, 8 * size / elements, size, float_bytes, divergence, logits)
 
 
-def _bytes(tree: Any) -> int:
+def count_bytes(tree: Any) -> int:
+    """The size of all arrays of a tree."""
     return sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))
 
 
@@ -150,10 +153,11 @@ def _outline(params: Any) -> Any:
         return None
 
 
-def _grow(outline: Any, leaves: Mapping[str, Any]) -> Any:
+def _rebuild(outline: Any, leaves: Mapping[str, Any]) -> Any:
+    """The tree that `_outline` described, with the leaves of those names."""
     kind, content = outline
     if kind == "dict":
-        return {key: _grow(branch, leaves) for key, branch in content}
+        return {key: _rebuild(branch, leaves) for key, branch in content}
     if kind in ("list", "tuple"):
-        return (list if kind == "list" else tuple)(_grow(branch, leaves) for branch in content)
+        return (list if kind == "list" else tuple)(_rebuild(branch, leaves) for branch in content)
     return leaves[content] if kind == "leaf" else None

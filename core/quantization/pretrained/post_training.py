@@ -33,13 +33,14 @@ from ..granularity import CHANNEL
 from ..tensor import warn_without_native_kernels
 from . import _calibration, _divergence, _rounding
 from ._calibration import Batch, Candidate
-from .network import PretrainedNetwork, _bytes, _report, deployed
+from .network import PretrainedNetwork, count_bytes, deployed, make_report
 
 Item = TypeVar("Item")
 
 _ACTIVATIONS = {4: Stepped(4, CHANNEL), 8: BY_ROW, 32: None}
-_PROBED = 6  # batches whose gradients measure costs
-_DEAR = 3.0  # without `max_bytes`, 8 bits go to weights above this multiple of the mean cost/byte
+_PROBED_BATCHES = 6  # batches whose gradients measure costs
+# Without `max_bytes`, 8 bits go to weights whose cost per byte is this many times the mean.
+_SENSITIVE_RATIO = 3.0
 
 
 def quantize_pretrained(
@@ -80,19 +81,24 @@ def quantize_pretrained(
         >>> small.save("model.safetensors")
     """
     _check_bits(weight_bits, activation_bits)
-    seen, held_out = _split(batches)
-    params = _arrays(params)
-    exact = _divergence.compared(jax.eval_shape(apply, params, *seen[0]), logits=logits)
+    calibration, held_out = split_batches(batches)
+    params = as_arrays(params)
+    exact = _divergence.compared(jax.eval_shape(apply, params, *calibration[0]), logits=logits)
     leaves, tree = dict(named_leaves(params)), jax.tree.structure(params)
-    candidates = _choose(_calibration.find_candidates(apply, params, seen[0]), leaves, keep)
+    candidates = _leave_out_kept(
+        _calibration.find_candidates(apply, params, calibration[0]), leaves, keep
+    )
     round_to = functools.partial(_round, leaves, candidates, activation_bits)
     sizes = {
         name: {
-            bits: _bytes(jax.eval_shape(functools.partial(round_to, name, bits))) for bits in (4, 8)
+            bits: count_bytes(jax.eval_shape(functools.partial(round_to, name, bits)))
+            for bits in (4, 8)
         }
         for name in candidates
     }
-    room = _room(max_bytes, leaves, {name: sizes[name][weight_bits] for name in candidates})
+    spare_bytes = _count_spare_bytes(
+        max_bytes, leaves, {name: sizes[name][weight_bits] for name in candidates}
+    )
     warn_without_native_kernels()
     console = Console(stderr=True, quiet=not show_progress)
 
@@ -101,10 +107,10 @@ def quantize_pretrained(
         grams = _calibration.gather_grams(
             apply,
             tree.unflatten((leaves | rounded).values()),
-            _shown(seen, "batches read", console),
+            _with_progress(calibration, "batches read", console),
             {name: candidates[name] for name in names},
         )
-        for name in _shown(names, "weights rounded", console):
+        for name in _with_progress(names, "weights rounded", console):
             if name in grams and not np.isfinite(grams[name]).all():
                 raise ValueError(
                     f"`batches` must give finite activations, but those that meet {name} are not; "
@@ -113,21 +119,25 @@ def quantize_pretrained(
             rounded[name] = round_to(name, weight_bits, grams.pop(name, None))
             jax.block_until_ready(rounded[name])  # for the progress
     if weight_bits == 4:
-        probed = _shown(seen[:: max(1, len(seen) // _PROBED)][:_PROBED], "batches probed", console)
+        probed = _with_progress(
+            calibration[:: max(1, len(calibration) // _PROBED_BATCHES)][:_PROBED_BATCHES],
+            "batches probed",
+            console,
+        )
         costs = _calibration.measure_costs(apply, params, probed, rounded, logits=logits)
-        more = {name: sizes[name][8] - sizes[name][4] for name in candidates}
-        for name in _dearest(costs, more, room):
+        extra_bytes = {name: sizes[name][8] - sizes[name][4] for name in candidates}
+        for name in _choose_for_eight_bits(costs, extra_bytes, spare_bytes):
             rounded[name] = round_to(name, 8, smoothing=rounded[name].smoothing)
 
     small = tree.unflatten((leaves | rounded).values())
-    shown = _shown(held_out, "batches compared", console)
-    divergence = _compare(apply, params, logits=logits)(small, shown)
+    shown = _with_progress(held_out, "batches compared", console)
+    divergence = compare_with_float(apply, params, logits=logits)(small, shown)
     if not np.isfinite(divergence):
         raise ValueError(
             "`batches` must give finite outputs, but those held out do not; look for NaN."
         )
     logits = _divergence.are_logits(exact, logits=logits)
-    report = _report(small, _bytes(params), divergence, logits=logits)
+    report = make_report(small, count_bytes(params), divergence, logits=logits)
     console.out(visible(report), highlight=False)
     return PretrainedNetwork(apply, small, report)
 
@@ -139,23 +149,24 @@ def _check_bits(weight_bits: int, activation_bits: int) -> None:
         raise ValueError(f"`activation_bits` must be 4, 8 or 32, got {activation_bits}.")
 
 
-def _split(batches: Iterable[Any]) -> tuple[list[Batch], list[Batch]]:
+def split_batches(batches: Iterable[Any]) -> tuple[list[Batch], list[Batch]]:
     """The calibration batches and the held-out ones."""
     if isinstance(batches, Mapping | jax.Array | np.ndarray):
         raise TypeError(
             f"`batches` must be a list of inputs of `apply`, got one {type(batches).__name__}; cut "
             "it into several."
         )
-    found = [batch if type(batch) is tuple else (batch,) for batch in batches]
-    if len(found) < 2:
+    tuples = [batch if type(batch) is tuple else (batch,) for batch in batches]
+    if len(tuples) < 2:
         raise ValueError(
-            f"`batches` must be at least 2, of which one is held out, got {len(found)}."
+            f"`batches` must be at least 2, of which one is held out, got {len(tuples)}."
         )
-    held_out = max(1, len(found) // 10)
-    return found[:-held_out], found[-held_out:]
+    held_out = max(1, len(tuples) // 10)
+    return tuples[:-held_out], tuples[-held_out:]
 
 
-def _arrays(params: Any) -> Any:
+def as_arrays(params: Any) -> Any:
+    """The parameters as JAX arrays; TypeError for quantized ones, and for other objects."""
     for name, leaf in named_leaves(params, is_stored):
         if is_stored(leaf):
             raise TypeError(f"`params` must be floats, but {name} is quantized already.")
@@ -167,19 +178,20 @@ def _arrays(params: Any) -> Any:
     return jax.tree.map(jnp.asarray, params)
 
 
-def _choose(
+def _leave_out_kept(
     candidates: dict[str, Candidate], leaves: Mapping[str, Any], keep: str | None
 ) -> dict[str, Candidate]:
+    """The candidates that `keep` does not match; ValueError for none, or for NaN in one."""
     kept = [name for name in leaves if keep is not None and re.fullmatch(keep, name)]
     if keep is not None and not kept:
         raise ValueError(
             f"`keep` must match a parameter, got {keep!r}; names are {', '.join([*leaves][:20])}."
         )
-    chosen = {name: each for name, each in candidates.items() if name not in kept}
+    chosen = {name: candidate for name, candidate in candidates.items() if name not in kept}
     if not chosen:
         raise ValueError(
             "`apply` must multiply or look up a parameter of 1,024 elements or more as it stands, "
-            f"but does so with none; the largest are {_largest(leaves)}."
+            f"but does so with none; the largest are {_name_largest(leaves)}."
         )
     for name in chosen:
         if not jnp.isfinite(leaves[name]).all():
@@ -196,6 +208,7 @@ def _round(
     grams: jax.Array | None = None,
     smoothing: jax.Array | None = None,
 ) -> Stored:
+    """Quantizes the parameter `name`; the inputs of 8-bit weights get at least 8 bits."""
     round_weight = functools.partial(
         _rounding.round_weight, layout=candidates[name].layout, bits=bits
     )
@@ -203,7 +216,9 @@ def _round(
     return dataclasses.replace(stored, activation=_ACTIVATIONS[max(activation_bits, bits)])
 
 
-def _room(max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, int]) -> int | None:
+def _count_spare_bytes(
+    max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, int]
+) -> int | None:
     """The bytes that `max_bytes` leaves beyond the smallest possible file."""
     if max_bytes is None:
         return None
@@ -212,48 +227,56 @@ def _room(max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, 
     header = sum(
         (900 + 8 * len(name)) if name in sizes else (150 + 4 * len(name)) for name in leaves
     )
-    least = sum(sizes.values()) + _bytes(floats) + header + 1000
+    float_bytes = count_bytes(floats)
+    least = sum(sizes.values()) + float_bytes + header + 1000
     if max_bytes < least:
         raise ValueError(
-            f"`max_bytes` must be at least {least:,}, got {max_bytes:,}; {_bytes(floats):,} of "
-            f"them stay in float{', most of all ' + _largest(floats) if floats else ''}."
+            f"`max_bytes` must be at least {least:,}, got {max_bytes:,}; {float_bytes:,} of "
+            f"them stay in float{', most of all ' + _name_largest(floats) if floats else ''}."
         )
     return max_bytes - least
 
 
-def _dearest(
-    costs: Mapping[str, float], more: Mapping[str, int], room: int | None
+def _choose_for_eight_bits(
+    costs: Mapping[str, float], extra_bytes: Mapping[str, int], spare_bytes: int | None
 ) -> Iterator[str]:
-    """The weights worth promoting to 8 bits, by cost per extra byte."""
-    usual = sum(costs.values()) / max(sum(more.values()), 1)
-    for name in sorted(costs, key=lambda name: -costs[name] / max(more[name], 1)):
-        if room is None and costs[name] > _DEAR * usual * more[name]:
-            yield name
-        elif room is not None and more[name] <= room:
-            room -= more[name]
+    """The weights whose rounding costs most for each byte that 8 bits would add.
+
+    They fill `spare_bytes`, the most sensitive first; without a limit, only outliers are chosen.
+    """
+    mean_cost_per_byte = sum(costs.values()) / max(sum(extra_bytes.values()), 1)
+    for name in sorted(costs, key=lambda name: -costs[name] / max(extra_bytes[name], 1)):
+        if spare_bytes is None:
+            if costs[name] > _SENSITIVE_RATIO * mean_cost_per_byte * extra_bytes[name]:
+                yield name
+        elif extra_bytes[name] <= spare_bytes:
+            spare_bytes -= extra_bytes[name]
             yield name
 
 
-def _compare(apply: Callable[..., Any], params: Any, *, logits: bool) -> Callable[..., float]:
-    """``(small, batches) ->`` the mean divergence of quantized parameters from these."""
+def compare_with_float(
+    apply: Callable[..., Any], params: Any, *, logits: bool
+) -> Callable[..., float]:
+    """Makes ``(quantized parameters, batches) -> mean divergence`` from the float `params`."""
 
     @jax.jit
     def divergence(params: Any, small: Any, batch: Batch) -> jax.Array:
-        outputs = apply(params, *batch), deployed(apply)(small, *batch)
-        exact, found = (_divergence.compared(each, logits=logits) for each in outputs)
-        return _divergence.divergence(exact, found, logits=logits)
+        exact = _divergence.compared(apply(params, *batch), logits=logits)
+        rounded = _divergence.compared(deployed(apply)(small, *batch), logits=logits)
+        return _divergence.divergence(exact, rounded, logits=logits)
 
-    return lambda small, batches: float(
-        np.mean([float(divergence(params, small, x)) for x in batches])
-    )
+    def mean_divergence(small: Any, batches: Iterable[Batch]) -> float:
+        return float(np.mean([float(divergence(params, small, batch)) for batch in batches]))
+
+    return mean_divergence
 
 
-def _shown(items: Sequence[Item], unit: str, console: Console) -> Iterator[Item]:
+def _with_progress(items: Sequence[Item], unit: str, console: Console) -> Iterator[Item]:
     with Amount(len(items), unit, console=console) as amount:
         for item in items:
             yield item
             amount.advance(1)
 
 
-def _largest(leaves: Mapping[str, Any]) -> str:
+def _name_largest(leaves: Mapping[str, Any]) -> str:
     return ", ".join(sorted(leaves, key=lambda name: -leaves[name].size)[:3])
