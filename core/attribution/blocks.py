@@ -38,7 +38,19 @@ class Padding(NamedTuple):
 
 @dataclass(frozen=True)
 class Blocks:
-    """Options for processing a set of examples block by block."""
+    """How an attribution method walks through the training examples: its argument `blocks`.
+
+    Examples are processed in blocks of equal shape, so that one compiled program serves them all.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> blocks = attribution.Blocks(size=1, report=lambda done, total: print(done, "of", total))
+        >>> scores = attribution.self_influence(loss, jnp.zeros(2), train, blocks=blocks)
+        1 of 2
+        2 of 2
+    """
 
     size: int = 64
     """Examples in a block; rounded up to a multiple of the number of devices."""
@@ -93,10 +105,10 @@ class Blocks:
                 parts.append(part)
             if self.report is not None:
                 self.report(min(start + size, total), total)
-        found = np.concatenate(parts)
+        results = np.concatenate(parts)
         if cut is not None:
-            found[order] = found.copy()
-        return found
+            results[order] = results.copy()
+        return results
 
     def _layout(self):
         """Block size, and how a leaf of a block and a shared leaf go to the devices."""
@@ -106,12 +118,12 @@ class Blocks:
             np.asarray(self.devices), ("example",), axis_types=(jax.sharding.AxisType.Auto,)
         )
         spread = jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec("example"))
-        whole = jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec())
+        replicated = jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec())
         number = len(self.devices)
         return (
             -(-self.size // number) * number,
             lambda leaf: jax.device_put(leaf, spread),
-            lambda leaf: jax.device_put(leaf, whole),
+            lambda leaf: jax.device_put(leaf, replicated),
         )
 
     def _open_journal(self, label: str, inputs: Any, size: int) -> Path | None:
@@ -198,7 +210,7 @@ def _by_length(padding: Padding, examples: Any) -> tuple[np.ndarray, Callable[[A
     lengths = np.asarray(padding.lengths(examples))
 
     def cut(block, longest):
-        width = next((each for each in padding.widths if each >= lengths[longest]), None)
+        width = next((allowed for allowed in padding.widths if allowed >= lengths[longest]), None)
         return block if width is None else padding.cut(block, width)
 
     return np.argsort(lengths, kind="stable"), cut

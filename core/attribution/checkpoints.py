@@ -39,20 +39,34 @@ def tracin(
     engine: Engine = "auto",
     blocks: Blocks | None = None,
 ) -> np.ndarray:
-    """The weighted sum over checkpoints of <g_q, g_n>, [Q, N].
+    """TracIn: the inner products of gradients, summed over the checkpoints of a training.
 
     Args:
         loss: ``loss(params, example) -> scalar`` of one training example, pure.
         checkpoints: parameters; an iterator is read one at a time.
         train: training examples, pytree with a leading axis [N, ...].
         queries: what is to be explained, pytree with a leading axis [Q, ...].
-        weights: eta_c, the learning rate at each checkpoint; 1 by default.
-        query_loss: see `gradient_dot`.
-        engine: see `directional`.
+        weights: the learning rate at each checkpoint; 1 by default.
+        query_loss: the quantity of a query that is explained, which training would lower; `loss` by
+            default.
+        engine: "forward" takes a Jacobian-vector product for each query, "gradient" forms the
+            gradients of a block of examples; "auto" takes the first for up to three queries.
         blocks: block size, devices, journal (a folder for each checkpoint in it), progress.
+
+    Returns:
+        [Q, N] scores; a positive one supports the query.
 
     Raises:
         FloatingPointError: if a score is not finite.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> checkpoints = [jnp.zeros(2), jnp.array([0.5, 1.0])]
+        >>> attribution.tracin(loss, checkpoints, train, queries, weights=[0.5, 0.25]).tolist()
+        [[1.8125, 0.0]]
     """
     total, number = None, 0
     for number, params in enumerate(checkpoints, start=1):
@@ -86,9 +100,35 @@ def tracin_f(
     engine: Engine = "auto",
     blocks: Blocks | None = None,
 ) -> np.ndarray:
-    """The mean over variants of the final parameters of <g_q, g_n>, [Q, N].
+    """TracInF: the inner products of gradients, averaged over variants of the final parameters.
 
-    Other arguments and errors are those of `tracin`; for variants see the module `variants`.
+    Unlike `tracin` it needs no checkpoints, and explains the final model alone.
+
+    Args:
+        loss: ``loss(params, example) -> scalar`` of one training example, pure.
+        variants: sets of parameters near the final ones, for instance from `noisy_variants`.
+        train: training examples, pytree with a leading axis [N, ...].
+        queries: what is to be explained, pytree with a leading axis [Q, ...].
+        query_loss: the quantity of a query that is explained, which training would lower; `loss` by
+            default.
+        engine: "forward" takes a Jacobian-vector product for each query, "gradient" forms the
+            gradients of a block of examples; "auto" takes the first for up to three queries.
+        blocks: block size, devices, journal, progress.
+
+    Returns:
+        [Q, N] scores; a positive one supports the query.
+
+    Raises:
+        FloatingPointError: if a score is not finite.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> variants = attribution.noisy_variants(jnp.array([0.5, 1.0]), jax.random.key(0))
+        >>> attribution.tracin_f(loss, variants, train, queries).shape
+        (1, 2)
     """
     return tracin(
         loss,

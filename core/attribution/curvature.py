@@ -29,10 +29,22 @@ Product = Callable[[Any], Any]
 
 @dataclass(frozen=True)
 class Hessian:
-    """The Hessian of the weighted loss."""
+    """The Hessian of the training loss, the default `curvature` of `influence_function`.
+
+    Away from a minimum it may be indefinite, and then needs more damping.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> curvature = attribution.Hessian(loss)
+        >>> weights, vector = jnp.full(2, 0.5), jnp.ones(2)  # the mean over both examples
+        >>> curvature(jnp.zeros(2), train, weights, vector).tolist()
+        [0.5, 0.5]
+    """
 
     loss: Loss
-    """Of one example, twice differentiable."""
+    """``loss(params, example) -> scalar`` of one example, twice differentiable."""
 
     def __call__(self, params: Any, block: Any, weights: jax.Array, vector: Any) -> Any:
         """The product with a vector, forward over reverse."""
@@ -45,7 +57,22 @@ class Hessian:
 
 @dataclass(frozen=True)
 class GaussNewton:
-    """The Hessian without the curvature of the network itself."""
+    """The Gauss-Newton matrix, a `curvature` of `influence_function` that is never indefinite.
+
+    It is the Hessian without the second derivatives of the network's outputs, and suits networks
+    that are not at a minimum.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> curvature = attribution.GaussNewton(
+        ...     predict=lambda w, example: w @ example["x"],
+        ...     divergence=lambda output, example: (output - example["y"]) ** 2 / 2,
+        ... )
+        >>> weights, vector = jnp.full(2, 0.5), jnp.ones(2)  # the mean over both examples
+        >>> curvature(jnp.zeros(2), train, weights, vector).tolist()
+        [0.5, 0.5]
+    """
 
     predict: Callable[[Any, Any], jax.Array]
     """(params, example) -> outputs, such as logits."""
@@ -68,10 +95,23 @@ class GaussNewton:
 
 @dataclass(frozen=True)
 class Fisher:
-    """The second moment of the gradients of the examples."""
+    """The empirical Fisher matrix, a `curvature` of `influence_function`.
+
+    It is the second moment of the examples' gradients: never indefinite, but vanishing where the
+    model fits its examples perfectly.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> curvature = attribution.Fisher(loss)
+        >>> weights, vector = jnp.full(2, 0.5), jnp.ones(2)  # the mean over both examples
+        >>> curvature(jnp.zeros(2), train, weights, vector).tolist()
+        [0.5, 2.0]
+    """
 
     loss: Loss
-    """Of one example."""
+    """``loss(params, example) -> scalar`` of one example."""
 
     def __call__(self, params: Any, block: Any, weights: jax.Array, vector: Any) -> Any:
         """The product with a vector: one derivative forward, one back."""

@@ -120,12 +120,14 @@ def fit_blocks(blocks: Blocks, params: Any, *, at_least: int = 1) -> Blocks:
 
     Blocks of ``at_least`` examples may take more, unless smaller ones were asked for.
     """
-    each = sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(params))
-    return dataclasses.replace(blocks, size=min(blocks.size, max(at_least, GRADIENT_BYTES // each)))
+    gradient_bytes = sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(params))
+    return dataclasses.replace(
+        blocks, size=min(blocks.size, max(at_least, GRADIENT_BYTES // gradient_bytes))
+    )
 
 
 def check_vectors(params: Any, vectors: Any) -> int:
-    """The number of directions."""
+    """Returns the number Q of directions; ValueError unless they are `params` with an axis [Q]."""
     expected = jax.tree.map(jnp.shape, params)
     shapes = jax.tree.map(lambda leaf: jnp.shape(leaf)[1:], vectors)
     if jax.tree.structure(params) != jax.tree.structure(vectors) or expected != shapes:

@@ -6,8 +6,9 @@
     subset removal    rise of a query's loss when its k most supporting examples are left out
     mislabel AUC      probability that an example with a wrong label has a higher score than another
 
-All take scores [queries, training examples], of which a positive one supports.  Off convex models
-the effect of one example drowns in the noise of training, so trust the others there.
+All take scores [queries, training examples], of which a positive one supports.  Unless the model is
+convex, the effect of one example drowns in the noise of training: prefer the others to
+leave-one-out.
 
 References:
     S. Park et al., "TRAK: Attributing Model Behavior at Scale", 2023, arXiv:2303.14186.
@@ -67,7 +68,7 @@ def draw_subsets(key: jax.Array, number: int, total: int, share: float) -> np.nd
 
 
 def datamodeling_score(scores: np.ndarray, subsets: np.ndarray, losses: np.ndarray) -> np.ndarray:
-    """LDS of each query.
+    """The linear datamodeling score (LDS) of each query: how well its scores predict retraining.
 
     Args:
         scores: [Q, N].

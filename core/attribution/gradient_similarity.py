@@ -29,20 +29,34 @@ def gradient_dot(
     engine: Engine = "auto",
     blocks: Blocks | None = None,
 ) -> np.ndarray:
-    """<g_q, g_n>, [Q, N]: how much a step on n lowers the loss of q.
+    """Scores training examples by the inner product of their gradient with that of a query.
+
+    To first order, this is how much a training step on the example lowers the query's loss.
 
     Args:
         loss: ``loss(params, example) -> scalar`` of one training example, pure.
         params: pytree of arrays.
         train: training examples, pytree with a leading axis [N, ...].
         queries: what is to be explained, pytree with a leading axis [Q, ...].
-        query_loss: what is explained of a query, something that training would lower; `loss` by
+        query_loss: the quantity of a query that is explained, which training would lower; `loss` by
             default.
-        engine: see `directional`.
+        engine: "forward" takes a Jacobian-vector product for each query, "gradient" forms the
+            gradients of a block of examples; "auto" takes the first for up to three queries.
         blocks: block size, devices, journal, progress.
+
+    Returns:
+        [Q, N] scores; a positive one supports the query.
 
     Raises:
         FloatingPointError: if a score is not finite.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> attribution.gradient_dot(loss, jnp.zeros(2), train, queries).tolist()
+        [[3.0, 0.0]]
     """
     vectors = example_gradients(query_loss or loss, params, queries)
     return directional_scores(loss, params, vectors, train, engine=engine, blocks=blocks)
@@ -58,10 +72,35 @@ def gradient_cosine(
     engine: Engine = "auto",
     blocks: Blocks | None = None,
 ) -> np.ndarray:
-    """The cosine of the angle between g_q and g_n, 0 where one of them is zero.
+    """Scores training examples by the cosine between their gradient and that of a query.
 
-    Arguments, result and errors are those of `gradient_dot`.  It forms per-example gradients block
-    by block, for their lengths.
+    Unlike `gradient_dot` it does not favor examples with large gradients.  It forms per-example
+    gradients block by block, for their norms.  The score is 0 where a gradient is zero.
+
+    Args:
+        loss: ``loss(params, example) -> scalar`` of one training example, pure.
+        params: pytree of arrays.
+        train: training examples, pytree with a leading axis [N, ...].
+        queries: what is to be explained, pytree with a leading axis [Q, ...].
+        query_loss: the quantity of a query that is explained, which training would lower; `loss` by
+            default.
+        engine: "forward" takes a Jacobian-vector product for each query, "gradient" forms the
+            gradients of a block of examples; "auto" takes the first for up to three queries.
+        blocks: block size, devices, journal, progress.
+
+    Returns:
+        [Q, N] scores; a positive one supports the query.
+
+    Raises:
+        FloatingPointError: if a score is not finite.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> attribution.gradient_cosine(loss, jnp.zeros(2), train, queries).tolist()
+        [[1.0, 0.0]]
     """
     query_loss = query_loss or loss
     dots = gradient_dot(
@@ -79,5 +118,21 @@ def gradient_cosine(
 def self_influence(
     loss: Loss, params: Any, train: Any, *, blocks: Blocks | None = None
 ) -> np.ndarray:
-    """||g_n||^2 of every training example [N]; large where a label is at odds with the rest."""
+    """The squared norm of each training example's gradient, [N].
+
+    It is large where a label is at odds with the other examples, and so points to wrong labels.
+
+    Args:
+        loss: ``loss(params, example) -> scalar`` of one training example, pure.
+        params: pytree of arrays.
+        train: training examples, pytree with a leading axis [N, ...].
+        blocks: block size, devices, journal, progress.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> attribution.self_influence(loss, jnp.zeros(2), train).tolist()
+        [1.0, 4.0]
+    """
     return np.square(gradient_norms(loss, params, train, blocks=blocks))

@@ -61,31 +61,43 @@ def influence_function(
     engine: Engine = "auto",
     blocks: Blocks | None = None,
 ) -> np.ndarray:
-    """<(C + damping)^-1 g_q, g_n> for all queries and training examples.
+    """Scores training examples by their influence function: their effect through the optimum.
+
+    The score is <(C + damping)^-1 g_q, g_n>, with the gradients of query q and example n, and the
+    curvature C of the mean training loss.
 
     Args:
         loss: ``loss(params, example) -> scalar`` of one training example, pure.
         params: pytree of arrays, near a minimum of the mean loss; half precision is widened.
         train: training examples, pytree with a leading axis [N, ...].
         queries: what is to be explained, pytree with a leading axis [Q, ...].
-        method: a solver or its name, see `solvers` and `kronecker`.
+        method: the solver that inverts C: `CG`, `LiSSA`, `Arnoldi` or `EKFAC`, or the name of one
+            of the first three.
         curvature: the Hessian of `loss` by default; `GaussNewton` suits networks better, which
             seldom are at a minimum.
         damping: added to the curvature, >= 0; chosen from the spectrum by default.
-        query_loss: see `gradient_dot`.
+        query_loss: the quantity of a query that is explained, which training would lower; `loss` by
+            default.
         key: typed random key of the solver; ``jax.random.key(0)`` by default.
-        engine: see `directional`.
+        engine: "forward" takes a Jacobian-vector product for each query, "gradient" forms the
+            gradients of a block of examples; "auto" takes the first for up to three queries.
         blocks: block size, devices, journal, progress of the pass over training examples.
 
     Returns:
-        [Q, N] scores; over N they estimate the rise of the query's loss when n is left out.
+        [Q, N] scores; divided by N, each estimates how much the query's loss would rise if the
+        example were left out.
 
     Raises:
         FloatingPointError: if the solver diverged or a score is not finite.
 
     Example:
-        >>> influence_function(loss, params, train, queries, method="lissa")
-        >>> influence_function(loss, params, train, queries, method=CG(steps=20), damping=0.1)
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> scores = attribution.influence_function(loss, jnp.zeros(2), train, queries)
+        >>> int(scores[0].argmax())  # the example that supports the query most
+        0
     """
     check_params(params)
     params = widen(params)
@@ -116,7 +128,8 @@ def inverse_products(
 ) -> InverseProducts:
     """Solves (C + damping) x = v for each of several vectors.
 
-    Vectors are like `params`, leaves [Q, ...]; other arguments are those of `influence_function`.
+    C is the `curvature` of the mean loss of `train` at `params`.  `vectors` has the tree of
+    `params`, with leaves [Q, ...].  `influence_function` describes `method`, `damping` and `key`.
 
     Raises:
         FloatingPointError: if a solution is not finite, or its residual exceeds the right side.
@@ -126,16 +139,16 @@ def inverse_products(
     if isinstance(method, str) and method not in SOLVERS:
         raise ValueError(f"`method` must be a solver or one of {sorted(SOLVERS)}, got {method!r}.")
     solver = SOLVERS[method] if isinstance(method, str) else method
-    found, residuals = _solve(curvature, solver, system[1:], vectors, _key(key, 1))
+    solutions, residuals = _solve(curvature, solver, system[1:], vectors, _key(key, 1))
     residuals = np.asarray(residuals)
-    finite = all(bool(jnp.all(jnp.isfinite(leaf))) for leaf in jax.tree.leaves(found))
+    finite = all(bool(jnp.all(jnp.isfinite(leaf))) for leaf in jax.tree.leaves(solutions))
     if not finite or np.any(residuals > 1):
         raise FloatingPointError(
             f"{solver} diverged at damping {float(system.damping):.3g} (relative residuals "
             f"{np.array2string(residuals, precision=2)}): raise `damping`, use a curvature that is "
             "never indefinite (GaussNewton, Fisher), or raise the scale of LiSSA."
         )
-    return InverseProducts(found, residuals, float(system.damping))
+    return InverseProducts(solutions, residuals, float(system.damping))
 
 
 def make_system(

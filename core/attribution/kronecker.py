@@ -55,19 +55,38 @@ class _Signals(NamedTuple):
 
 @dataclass(frozen=True)
 class EKFAC:
-    """The solver of this module, for `influence.influence_function`."""
+    """Eigenvalue-corrected K-FAC, the `method` of `influence_function` for large networks.
+
+    It approximates the Fisher matrix of each dense layer in a Kronecker-factored eigenbasis, and
+    that of all other parameters by its diagonal.  That takes two passes over the training set,
+    which all queries share.  It reaches into the dense layers through `tapped_loss`.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> def tapped_loss(params, taps, example):
+        ...     x = example["x"][None]  # [T, in], with one token
+        ...     y = x @ params["dense"]["kernel"] + taps.get("dense", 0)
+        ...     return jnp.sum((y - example["y"]) ** 2) / 2, {"dense": x}
+        >>> loss = lambda params, example: tapped_loss(params, {}, example)[0]
+        >>> params = {"dense": {"kernel": jnp.zeros((2, 1))}}
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> method = attribution.EKFAC(tapped_loss, relative_damping=0.1)
+        >>> attribution.influence_function(loss, params, train, train, method=method).shape
+        (2, 2)
+    """
 
     tapped_loss: Callable[[Any, Taps, Any], tuple[jax.Array, Taps]]
     """``(params, taps, example) -> (loss, inputs)`` of one example: adds taps [T, out], where there
     are such, to the outputs of dense layers, and gives the inputs [T, in] of all of them.  The
     layer "a/b" has the parameters "a/b/kernel" [in, out] and, if any, "a/b/bias" [out].  The loss
-    is a scalar, or rows [R] as the module's head says; the damping is chosen, where none is given,
-    from the curvature of the call: `Fisher` for the first, `GaussNewton` for all classes."""
+    is a scalar, which gives the empirical Fisher matrix, or has rows [R], whose matrices are
+    summed.  A default damping comes from the `curvature` of the call, which should match: `Fisher`
+    for a scalar, `GaussNewton` for a row -sqrt(p_c) log p_c of each class c."""
     sampled: bool = False
     """One backward pass for a sum of the rows with random signs, instead of one for each row; the
     expected matrix is the same."""
     relative_damping: float = 0.0
-    """Further damping, as a share of the mean of Lambda over all dense layers."""
+    """Further damping, as a share of the mean eigenvalue of all dense layers."""
 
     def __post_init__(self) -> None:
         if not self.relative_damping >= 0:
@@ -75,7 +94,7 @@ class EKFAC:
 
     @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
-        """See `solvers`."""
+        """Fits the approximation and inverts it for Q `vectors`; the residuals [Q] are NaN."""
         first, second = jax.random.split(key)
         moments = self._mean(_moments, system, first)
         bases = jax.tree.map(lambda moment: jnp.linalg.eigh(moment)[1], moments)
@@ -109,7 +128,7 @@ class EKFAC:
         return jax.lax.scan(add, optax.tree.zeros_like(like), parts)[0]
 
     def _signals(self, params: Any, example: Any, key: jax.Array) -> _Signals:
-        """Those of one example."""
+        """The layers' inputs and deltas, and all other gradients, for one example."""
         leaves = dict(named_leaves(params))
         shapes = jax.eval_shape(self.tapped_loss, params, {}, example)[1]
         _check(shapes, leaves)

@@ -22,7 +22,9 @@ def representer_scores(
     *,
     l2: float,
 ) -> np.ndarray:
-    """The share of each training example in the logit of each query's label.
+    """Splits the logit of each query's label into the terms of the training examples.
+
+    This representer theorem holds for a last layer W that minimizes the mean loss + l2 ||W||^2.
 
     Args:
         features: [N, d] what goes into the last layer; append a 1 for its bias.
@@ -33,6 +35,14 @@ def representer_scores(
 
     Returns:
         [Q, N] scores; their sum over n is the logit where W is stationary.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> features, query_features = np.eye(2), np.array([[1.0, 0.5]])
+        >>> errors = np.array([[-0.25, 0.25], [0.25, -0.25]])  # softmax minus one-hot label
+        >>> labels = np.array([0])
+        >>> attribution.representer_scores(features, errors, query_features, labels, l2=0.25)
+        array([[ 0.25 , -0.125]])
     """
     if l2 <= 0:
         raise ValueError(f"`l2` must be above 0, got {l2}; without it there is no representer.")

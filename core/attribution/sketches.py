@@ -46,7 +46,10 @@ def sketch_gradients(
     size: int = 16,
     blocks: Blocks | None = None,
 ) -> np.ndarray:
-    """Sketches of the gradients of examples.
+    """Projects the gradient of each example at random to a short vector, its sketch.
+
+    Inner products of sketches estimate those of the gradients.  Sketch a training set once, and
+    `nearest` answers any number of queries from it.
 
     Args:
         loss: ``loss(params, example) -> scalar`` of one example, pure.
@@ -61,28 +64,44 @@ def sketch_gradients(
 
     Raises:
         FloatingPointError: if a sketch is not finite.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> attribution.sketch_gradients(loss, jnp.zeros(2), train, jax.random.key(0)).shape
+        (2, 2)
     """
     if size < 1:
         raise ValueError(f"`size` must be at least 1, got {size}.")
     check_params(params)
-    found = fit_blocks(blocks or Blocks(), params, at_least=TOGETHER).map(
+    sketches = fit_blocks(blocks or Blocks(), params, at_least=TOGETHER).map(
         functools.partial(_sketch, loss, size),
         examples,
         params,
         key,
         label=f"{describe(loss)} {size}",
     )
-    return check_finite(found, "sketches of gradients")
+    return check_finite(sketches, "sketches of gradients")
 
 
 def nearest(queries: np.ndarray, train: np.ndarray, k: int, *, block_size: int = 8192) -> Neighbors:
-    """The k training sketches with the largest inner products, by matrix products in blocks.
+    """Finds for each query the k training examples whose sketches match its own best.
 
     Args:
-        queries: [Q, D].
-        train: [N, D].
-        k: how many, 1 <= k <= N.
+        queries: [Q, D] sketches of the queries, see `sketch_gradients`.
+        train: [N, D] sketches of the training examples, made with the same key.
+        k: examples to return for each query, 1 <= k <= N.
         block_size: training sketches in a block; no more than [Q, k + block_size] scores are held.
+
+    Returns:
+        The largest inner products [Q, k] in falling order, and the indices of their examples.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> train = np.array([[1.0, 0.0], [0.0, 1.0], [2.0, 2.0]])
+        >>> attribution.nearest(np.array([[0.0, 1.0]]), train, k=2).indices
+        array([[2, 1]])
     """
     if not 1 <= k <= len(train):
         raise ValueError(f"`k` must be from 1 to {len(train)} training examples, got {k}.")
@@ -130,7 +149,7 @@ def _sketch(loss: Loss, size: int, block: Any, params: Any, key: jax.Array) -> j
 
 
 def _sides(shape: tuple[int, ...]) -> tuple[int, int]:
-    """An array as a matrix."""
+    """The rows and columns of an array as a matrix: all axes but the last are merged."""
     return math.prod(shape[:-1]), shape[-1] if shape else 1
 
 

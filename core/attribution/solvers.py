@@ -33,40 +33,70 @@ Solver = Callable[[System, Any, jax.Array], tuple[Any, jax.Array]]
 
 @dataclass(frozen=True)
 class CG:
-    """Conjugate gradients."""
+    """Conjugate gradients, a `method` of `influence_function`.
+
+    It is exact up to its tolerance if the damped curvature is positive definite.  Every step takes
+    a pass over the training set, for each query.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> scores = attribution.influence_function(
+        ...     loss, jnp.zeros(2), train, queries, method=attribution.CG(steps=20), damping=0.5
+        ... )
+        >>> round(float(scores[0, 0]), 2)
+        3.0
+    """
 
     steps: int = 100
-    """Products at most."""
+    """Maximum number of iterations, each with one product of the curvature."""
     tolerance: float = 1e-5
-    """Length of the residual over that of the right side at which it stops."""
+    """It stops when the norm of the residual is this share of the right side's norm."""
 
     @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
-        """See the module."""
+        """Solves for each of Q `vectors`; returns solutions and their relative residuals [Q]."""
         del key
 
         def solve(vector):
             product = system.damped_product
-            found, _ = cg(product, vector, tol=self.tolerance, maxiter=self.steps)
-            return found, _residual(system, found, vector)
+            solution, _ = cg(product, vector, tol=self.tolerance, maxiter=self.steps)
+            return solution, _residual(system, solution, vector)
 
         return jax.lax.map(solve, vectors)
 
 
 @dataclass(frozen=True)
 class LiSSA:
-    """A Neumann series with one random block of the training set in each term."""
+    """A stochastic Neumann series for the inverse curvature, a `method` of `influence_function`.
+
+    Each term takes one random block of the training set, instead of a pass over all of it.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> scores = attribution.influence_function(
+        ...     loss, jnp.zeros(2), train, queries, method=attribution.LiSSA(scale=2), damping=0.5
+        ... )
+        >>> round(float(scores[0, 0]), 2)
+        3.0
+    """
 
     steps: int = 200
-    """Terms."""
+    """Number of terms of the series."""
     repeats: int = 1
-    """Series to average."""
+    """Number of independent series that are averaged."""
     scale: float | None = None
-    """s; above the largest eigenvalue of any block, or the series diverges. None measures it."""
+    """Divisor of the curvature; the series diverges unless it is above the largest eigenvalue of
+    every block.  None measures that."""
 
     @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
-        """See the module."""
+        """Sums the series for each of Q `vectors`; returns solutions and relative residuals [Q]."""
         number = len(system.weights)
         keys = jax.random.split(key, 1 + self.repeats)
         scale = self.scale
@@ -101,16 +131,30 @@ class LiSSA:
 
 @dataclass(frozen=True)
 class Arnoldi:
-    """The inverse on the leading eigenvectors; what lies outside their span is left out."""
+    """The inverse curvature on its leading eigenvectors, a `method` of `influence_function`.
+
+    All queries share the eigenvectors.  What lies outside their span is left out.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> scores = attribution.influence_function(
+        ...     loss, jnp.zeros(2), train, queries, method=attribution.Arnoldi(rank=1)
+        ... )
+        >>> scores.shape
+        (1, 2)
+    """
 
     rank: int = 32
     """Eigenvectors to keep."""
     steps: int = 64
-    """Products of Lanczos' method (Arnoldi's for symmetric curvature)."""
+    """Iterations of Lanczos' method (Arnoldi's for symmetric curvature)."""
 
     @precise
     def __call__(self, system: System, vectors: Any, key: jax.Array) -> tuple[Any, jax.Array]:
-        """See the module."""
+        """Solves for Q `vectors` in the span of the eigenvectors; the residuals [Q] are NaN."""
         pairs = leading_eigenpairs(system, key, rank=self.rank, steps=self.steps)
         damped = pairs.values + system.damping
         inverse = jnp.where(jnp.abs(pairs.values) > 0, 1 / damped, 0)
@@ -120,7 +164,7 @@ class Arnoldi:
 
 
 def _residual(system: System, solution: Any, vector: Any) -> jax.Array:
-    """The length of what is unsolved over that of the vector."""
+    """The relative residual ||v - (C + damping) x|| / ||v|| of a solution x for the vector v."""
     rest = optax.tree.sub(vector, system.damped_product(solution))
     norm = optax.tree.norm(vector)
     return optax.tree.norm(rest) / jnp.where(norm > 0, norm, 1)

@@ -19,7 +19,7 @@ from jax.flatten_util import ravel_pytree
 from ..accelerators import precise
 from .curvature import Product, System
 
-SHARE = 1e-2  # of the largest eigenvalue
+SHARE = 1e-2  # the default damping, as a share of the largest eigenvalue
 
 
 class Eigenpairs(NamedTuple):
@@ -50,7 +50,10 @@ def largest_eigenvalue(
 
 
 def choose_damping(system: System, key: jax.Array, *, share: float = SHARE) -> jax.Array:
-    """The damping of the module's head for a system, whose own damping does not matter."""
+    """A damping that makes a system positive definite; its present damping is ignored.
+
+    It is `share` of the largest eigenvalue, plus the magnitude of the smallest if that is negative.
+    """
     first, second = jax.random.split(key)
     extreme = largest_eigenvalue(system.product, system.params, first)
     magnitude = jnp.abs(extreme)

@@ -34,7 +34,7 @@ def train_unrolled(
     order: jax.Array,
     weights: jax.Array,
 ) -> Any:
-    """Small-scale training as one differentiable function.
+    """Trains a small model in one function that is differentiable in the examples' weights.
 
     Args:
         loss: ``loss(params, example) -> scalar`` of one training example, pure.
@@ -46,6 +46,15 @@ def train_unrolled(
 
     Returns:
         The parameters after T steps.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> order = jnp.array([[0, 1], [0, 1]])  # two steps, each on both examples
+        >>> weights = jnp.array([1.0, 0.0])  # leaves the second example out
+        >>> attribution.train_unrolled(loss, optax.sgd(1.0), jnp.zeros(2), train, order, weights)
+        Array([0.75, 0.  ], dtype=float32)
     """
 
     @jax.checkpoint
@@ -72,22 +81,37 @@ def metagradient_scores(
     *,
     query_loss: Loss | None = None,
 ) -> np.ndarray:
-    """-d l_q / d w_n for all queries and training examples.
+    """Scores training examples by differentiating each query's loss through the whole training.
+
+    The score is -d l_q / d w_n, for the loss l_q of query q after training and the weight w_n of
+    example n in it.  It costs a few trainings for each query: a reference for small runs.
 
     Args:
-        loss: see `train_unrolled`.
-        optimizer: see `train_unrolled`.
+        loss: ``loss(params, example) -> scalar`` of one training example, pure.
+        optimizer: an optax transform, smooth: Adam needs ``eps_root`` > 0.
         params: where training started.
         train: training examples, pytree with a leading axis [N, ...].
         queries: what is to be explained, pytree with a leading axis [Q, ...].
         order: [T, B] int, the examples of each step.
-        query_loss: see `gradient_dot`.
+        query_loss: the quantity of a query that is explained, which training would lower; `loss` by
+            default.
 
     Returns:
         [Q, N] scores; each estimates the rise of the query's loss when n is left out.
 
     Raises:
         FloatingPointError: if a derivative is not finite.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
+        >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
+        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> order = jnp.array([[0, 1], [0, 1]])  # two steps, each on both examples
+        >>> start, optimizer = jnp.zeros(2), optax.sgd(1.0)
+        >>> scores = attribution.metagradient_scores(loss, optimizer, start, train, queries, order)
+        >>> float(scores[0, 0])
+        1.125
     """
     train, queries = jax.tree.map(jnp.asarray, (train, queries))
     weights = jnp.ones(count(train))

@@ -16,13 +16,18 @@ import optax
 
 
 def noisy_variants(params: Any, key: jax.Array, *, number: int = 4, scale: float = 1e-2) -> list:
-    """Variants by Gaussian noise, each tensor's in proportion to its root mean square.
+    """Makes variants of the final parameters for `tracin_f`, by adding Gaussian noise.
 
     Args:
         params: the final parameters.
         key: typed random key.
         number: how many, at least 1.
         scale: standard deviation of the noise over the root mean square of the tensor, > 0.
+
+    Example:
+        >>> from gossamer.core import attribution
+        >>> len(attribution.noisy_variants({"w": jnp.ones(3)}, jax.random.key(0), number=2))
+        2
     """
     if number < 1 or scale <= 0:
         raise ValueError(
@@ -46,7 +51,7 @@ def continued_variants(
     number: int = 4,
     spacing: int = 10,
 ) -> list:
-    """Parameters by training on, one set after each `spacing` steps.
+    """Makes variants of the final parameters by training on: one after every `spacing` steps.
 
     Args:
         step: a step that does not donate its state, see `training.train_step`; its learning rate
@@ -58,9 +63,9 @@ def continued_variants(
     """
     if number < 1 or spacing < 1:
         raise ValueError(f"`number` and `spacing` must be at least 1, got {number} and {spacing}.")
-    found = []
+    variants = []
     for _ in range(number):
         for _ in range(spacing):
             state, _ = step(state, next(batches))
-        found.append(state.params)
-    return found
+        variants.append(state.params)
+    return variants
