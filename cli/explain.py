@@ -61,12 +61,12 @@ class Arguments:
     corpus: Annotated[str | None, tyro.conf.arg(metavar="TABLE")] = None
     """The texts and labels that the classifier was trained on; a run knows its own."""
     classes: str | None = None
-    """The labels of the table in the order of the model's classes, parted by commas, where they
-    are neither the names nor the numbers of those."""
+    """The labels of the table in the order of the model's classes, separated by commas; needed
+    if they are neither the names nor the numbers of the classes."""
     index: Annotated[Path | None, tyro.conf.arg(metavar="FOLDER")] = None
     """Where the index is kept; by default in the cache."""
     sketch_size: int = 64
-    """The index takes the square of this in bytes, for each text and dense layer."""
+    """Side k of a gradient sketch; the index takes k x k bytes for each text and dense layer."""
     columns: Columns = dataclasses.field(default_factory=Columns)
 
 
@@ -98,6 +98,7 @@ def main(words: list[str]) -> int:
 
 
 def _is_packed(arguments: Arguments) -> bool:
+    """Whether MODEL is a packed classifier or its run, and not a model of transformers."""
     from ..language.classification.classifier import PACKED
 
     run = arguments.run
@@ -113,6 +114,7 @@ def _is_packed(arguments: Arguments) -> bool:
 
 
 def _by_index(arguments: Arguments) -> _Method:
+    """Opens a classifier of the hub, which is explained from an index of its training texts."""
     from ..core.runs.progress import Amount
     from ..language import Explainer
 
@@ -149,6 +151,7 @@ def _by_index(arguments: Arguments) -> _Method:
 
 
 def _by_variants(arguments: Arguments) -> _Method:
+    """Opens a packed classifier, which is explained at the variants of its parameters."""
     from ..core.runs.progress import Amount
     from ..language import explanation
     from ..language.classification import classifier
@@ -189,6 +192,7 @@ def _by_variants(arguments: Arguments) -> _Method:
 
 
 def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[str]) -> Path:
+    """Prints the explanation of one text and writes its page; returns the page's path."""
     from rich.console import Console
 
     from ..core.files import whole_file
@@ -206,20 +210,25 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
                 f"`--label` must be one of {', '.join(method.classes)}, got {arguments.label!r}."
             )
         label = names.index(wanted)
-    found = method.explain(text, label)
-    page.show(found, Console())
+    explanation = method.explain(text, label)
+    page.show(explanation, Console())
     command = shlex.join(["gossamer", "explain", *words])
-    page.write_page(found, path, command=command, corpus=method.corpus, indexed=method.indexed)
+    page.write_page(
+        explanation, path, command=command, corpus=method.corpus, indexed=method.indexed
+    )
     return path
 
 
 def _explain_file(texts: Path, arguments: Arguments, method: _Method) -> Path:
+    """Writes a line of JSON for each text of a file; returns the path of these lines."""
     from ..core.files import whole_file
     from ..language import explanation
     from ..language.texts import data
 
     path = arguments.output or method.folder / "explanations.jsonl"
     whole_file.check_folder(path)
-    found = method.explain_all(data.read_texts(texts, method.columns))
-    whole_file.write_text(path, "".join(f"{as_json(explanation.describe(x))}\n" for x in found))
+    explanations = method.explain_all(data.read_texts(texts, method.columns))
+    whole_file.write_text(
+        path, "".join(f"{as_json(explanation.describe(result))}\n" for result in explanations)
+    )
     return path

@@ -65,7 +65,7 @@ def main(words: list[str]) -> int:
 
     if arguments.output is not None:
         whole_file.check_folder(arguments.output)
-        if arguments.output.suffix.lower() in data._TYPED:
+        if arguments.output.suffix.lower() in data.TABLE_SUFFIXES:
             raise ValueError(f"`--output` must be a .csv or .tsv, got {arguments.output}.")
     if (arguments.run / "model/config.json").is_file():
         raise ValueError(
@@ -78,24 +78,28 @@ def main(words: list[str]) -> int:
         review = label_review.open_review(model.corpus, classifier.load_columns(arguments.run))
         data.check_texts(model.corpus, train := review.train(), model.texts)
     encoder = None if arguments.words_only else minilm.load_minilm()
-    with Amount(arguments.folds * (2 - arguments.words_only), "models") as amount:
-        found = suspects.judge_labels(
+    models_per_fold = 1 if arguments.words_only else 2
+    with Amount(arguments.folds * models_per_fold, "models") as amount:
+        suspicions = suspects.judge_labels(
             review.texts,
             encoder=encoder,
             folds=arguments.folds,
             report=lambda done, _: amount.report(done),
         )
-    rows = found.first(arguments.number)
+    rows = suspicions.first(arguments.number)
     if model is None:
-        _show(review, found, label_review.find_similar(review.texts, found, rows))
+        _show(review, suspicions, label_review.find_similar(review.texts, suspicions, rows))
     elif arguments.number:
-        _show(review, found, suspects._find_opposing(model, train, [review.texts[i] for i in rows]))
+        most_suspect = [review.texts[row] for row in rows]
+        _show(review, suspicions, suspects.find_opposing(model, train, most_suspect))
     _show_conflicts(review, label_review.find_conflicts(review.texts), arguments.number)
     if arguments.output is not None:
-        relabeled = label_review.choose_relabeled(review, found, arguments.relabel, arguments.folds)
+        relabeled = label_review.choose_relabeled(
+            review, suspicions, arguments.relabel, arguments.folds
+        )
         if arguments.relabel:
             show(f"Labels changed: {len(relabeled):,}.", file=sys.stderr)
-        lines = label_review.tabulate(review, found, relabeled)
+        lines = label_review.tabulate(review, suspicions, relabeled)
         separator = "," if arguments.output.suffix.lower() == ".csv" else "\t"
         whole_file.write_table(arguments.output, lines, separator=separator)
         show(arguments.output)
@@ -103,30 +107,33 @@ def main(words: list[str]) -> int:
 
 
 def _is_classifier(path: Path) -> bool:
-    """Whether a path is a run folder or safetensors: eight bytes of a length, then JSON."""
+    """Whether a path is a run folder or a safetensors file, rather than a table."""
     if not path.is_file():
         return path.is_dir()
     with path.open("rb") as file:
+        # safetensors begins with the header's length in eight bytes, little-endian, and then JSON.
         return file.read(9)[4:] == b"\0\0\0\0{" or path.suffix == ".safetensors"
 
 
-def _show(review: "Review", found: "Suspicions", evidence: "list[list[Text]]") -> None:
+def _show(review: "Review", suspicions: "Suspicions", evidence: "list[list[Text]]") -> None:
     """Prints the most suspect texts with their evidence."""
     from rich.console import Console
     from rich.text import Text as Styled
 
     console, classes = Console(soft_wrap=True), [*map(one_line, review.classes)]
-    for row, others in zip(found.first(len(evidence)), evidence, strict=True):
+    for row, others in zip(suspicions.first(len(evidence)), evidence, strict=True):
         text = review.texts[row]
-        head = f"{found.scores[row]:+.2f}  {classes[text.label]} -> {classes[found.suggested[row]]}"
+        suggested = classes[suspicions.suggested[row]]
+        head = f"{suspicions.scores[row]:+.2f}  {classes[text.label]} -> {suggested}"
         words = f"  {one_line(text.text[:WIDTH])}  (line {text.name})"
         console.print(Styled.assemble((head, "bold"), words))
-        for each in others:
-            line = f"       {classes[each.label]}: {one_line(each.text[:WIDTH])}"
+        for other in others:
+            line = f"       {classes[other.label]}: {one_line(other.text[:WIDTH])}"
             console.print(Styled(line, style="dim"))
 
 
 def _show_conflicts(review: "Review", groups: "list[list[Text]]", number: int) -> None:
+    """Prints the first `number` texts that occur with different labels."""
     if groups:
         show(f"\nTexts that occur with different labels: {len(groups):,}")
     for group in groups[:number]:

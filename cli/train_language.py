@@ -28,12 +28,12 @@ def main(words: list[str]) -> int:
     from ..language.classification import classifier, training  # after parsing, for quick help
     from ..language.hub import bert
 
-    found = training.train(config)
+    result = training.train(config)
     if processes.is_first():
-        majority = f"(the largest class alone: {found.majority:.1%})"
-        show(f"Test accuracy: {found.accuracy:.1%} {majority}")
-        if config._is_of_hub:
-            show(f"Model for transformers: {config.folder / bert._MODEL}", file=sys.stderr)
+        majority = f"(the largest class alone: {result.majority:.1%})"
+        show(f"Test accuracy: {result.accuracy:.1%} {majority}")
+        if config.has_hub_encoder:
+            show(f"Model for transformers: {config.folder / bert.MODEL_FOLDER}", file=sys.stderr)
         else:
             show(f"Packed model: {config.folder / classifier.PACKED}", file=sys.stderr)
     return 0

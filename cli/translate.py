@@ -38,7 +38,7 @@ def main(words: list[str]) -> int:
     model = translator.load(arguments.run)
     texts = arguments.texts or tuple(line.strip() for line in sys.stdin)
     kept = [text for text in texts if text]
-    found = iter(translator.translate(model, kept, beam=arguments.beam))
+    translations = iter(translator.translate(model, kept, beam=arguments.beam))
     for text in texts:
-        show(next(found).text if text else "")
+        show(next(translations).text if text else "")
     return 0

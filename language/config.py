@@ -24,7 +24,7 @@ class EncoderConfig:
     layers: int = 2
     """Transformer layers."""
     size: int = 64
-    """Size of hidden states, a multiple of `heads`."""
+    """Hidden size, a multiple of `heads`."""
     heads: int = 4
     """Attention heads."""
     hidden: int = 128
@@ -90,7 +90,7 @@ class LanguageRun:
     """Training steps."""
     peak_learning_rate: float = 2e-3
     """Peak learning rate of the one-cycle schedule; about 1e-4 for `minilm`. For an encoder of the
-    hub this default stands for 0.03 over the size of its states, 4e-5 for BERT."""
+    hub this default stands for 0.03 divided by its hidden size, 4e-5 for BERT."""
     weight_decay: float = 0.01
     """Weight decay of AdamW."""
     masked: float = 0.1
@@ -137,7 +137,8 @@ class LanguageRun:
             raise ValueError(f"`masked` must be from 0 to below 1, got {self.masked}.")
 
     @property
-    def _is_of_hub(self) -> bool:
+    def has_hub_encoder(self) -> bool:
+        """Whether `encoder` names a model of the hub or its folder, not a built-in one."""
         return self.encoder not in ("small", "minilm")
 
     @property

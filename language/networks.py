@@ -116,7 +116,7 @@ class EncoderLayer(nn.Module):
 
     @nn.compact
     def __call__(self, x: jax.Array, valid: jax.Array, *, deterministic: bool = True) -> jax.Array:
-        """[..., T, size] to the same; `valid` masks keys, [..., T], or by query, [..., T, T]."""
+        """Maps states [..., T, size]; `valid` is the mask of keys, [..., T] or [..., T, T]."""
         visible = valid if valid.ndim == x.ndim else valid[..., None, :]
         drop = nn.Dropout(self.dropout, deterministic=deterministic)
         attention = Attention(self.size, self.heads)

@@ -66,7 +66,7 @@ class Recipe(NamedTuple):
     optimizer: optax.GradientTransformation
     passes: int
     methods: tuple[str, ...]
-    large: bool  # too much so to run a method twice, or to train again for each query
+    large: bool  # whether it is too large to run a method twice, or to retrain for each query
     suspects: tuple[str, ...]  # methods that look for wrong labels
 
 
@@ -81,7 +81,7 @@ def build_pretrained(texts, corpus, key):
     """MiniLM without the embeddings of tokens that no text has, whose gradients are zero."""
     encoder = minilm.load_minilm()
     pieces = encoder.tokenizer
-    read = [pieces.encode(text).ids for text in (*texts, *(each.text for each in corpus.test))]
+    read = [pieces.encode(text).ids for text in (*texts, *(query.text for query in corpus.test))]
     kept = np.unique(np.concatenate([np.arange(pieces.mask_id + 1), *read]))
     tokenizer = tokens.Tokenizer([pieces.vocabulary[n] for n in kept], CONFIG.max_length)
     model = Classifier(config.MINILM, len(kept), len(corpus.classes))
@@ -126,12 +126,12 @@ def main():
     compiled: set[str] = set()
     for seed in range(len(done), options.seeds):
         start = time.perf_counter()
-        found = sizes | run_seed(corpus, seed, options, path.with_suffix(".halves"), compiled)
-        done.append(found)
+        record = sizes | run_seed(corpus, seed, options, path.with_suffix(".halves"), compiled)
+        done.append(record)
         with path.open("a") as file:
-            file.write(json.dumps(found) + "\n")
+            file.write(json.dumps(record) + "\n")
         print(
-            f"seed {seed}: test accuracy {found['accuracy']:.2f}, "
+            f"seed {seed}: test accuracy {record['accuracy']:.2f}, "
             f"{time.perf_counter() - start:.0f} s",
             flush=True,
         )
@@ -139,12 +139,12 @@ def main():
 
 
 def print_table(done: list[dict]) -> None:
-    accuracies = [each["accuracy"] for each in done]
+    accuracies = [line["accuracy"] for line in done]
     print(f"accuracy on all test texts {np.mean(accuracies):.3f}")
     print(f"{'':<18}" + "".join(f"{column:>18}" for column in COLUMNS))
     for method in done[0]["methods"]:
         cells = [
-            summarize([each["methods"][method].get(name) for each in done]) for name in COLUMNS
+            summarize([line["methods"][method].get(name) for line in done]) for name in COLUMNS
         ]
         print(f"{method:<18}" + "".join(f"{cell:>18}" for cell in cells))
 
@@ -153,7 +153,7 @@ def summarize(seeds: list) -> str:
     """Mean and standard error of what each seed found, a number or one for each query."""
     if None in seeds:
         return "-"
-    values = np.ravel(seeds) if len(seeds) == 1 else [np.mean(found) for found in seeds]
+    values = np.ravel(seeds) if len(seeds) == 1 else [np.mean(of_seed) for of_seed in seeds]
     error = f" ± {scipy.stats.sem(values):.3f}" if len(values) > 1 else ""
     return f"{np.mean(values):.3f}{error}"
 
@@ -165,7 +165,7 @@ def run_seed(
     problem, accuracy, wrong = prepare(corpus, seed, texts, options.queries, recipe)
     halves = faithfulness.draw_subsets(jax.random.key(seed), options.subsets, texts, 0.5)
     after = np.array([losses_of_half(problem, recipe, half, folder) for half in halves])
-    found = {}
+    by_method = {}
     for method in options.only or recipe.methods:
         explain = functools.partial(METHODS[method], problem)
         try:
@@ -175,9 +175,9 @@ def run_seed(
             scores, seconds, megabytes = measure(explain)
         except FloatingPointError as error:  # of a solver that does not converge
             print(f"  {method} is left out: {error}", flush=True)
-            found[method] = {}
+            by_method[method] = {}
             continue
-        row = found[method] = {
+        row = by_method[method] = {
             "Sag": semantic_agreement(*problem.embedded, scores),
             "seconds": 1000 * seconds / texts,
             "MB": megabytes,
@@ -191,9 +191,9 @@ def run_seed(
         if method in recipe.suspects:
             row["AUC"] = faithfulness.mislabel_auc(SUSPICIONS[method](problem), wrong)
         print(f"  {method}:", *(f"{name} {np.mean(x):.3f}" for name, x in row.items()), flush=True)
-    if "TracIn++" in found and not recipe.large:
-        found |= agree_by_span(problem)
-    return {"accuracy": accuracy, "seed": seed, "methods": found}
+    if "TracIn++" in by_method and not recipe.large:
+        by_method |= agree_by_span(problem)
+    return {"accuracy": accuracy, "seed": seed, "methods": by_method}
 
 
 def retrain(problem: Problem, recipe: Recipe, weights: np.ndarray) -> np.ndarray:
@@ -229,7 +229,7 @@ def prepare(
         for n, text in enumerate(train)
     ]
     tokenizer, model, start = recipe.build(
-        [each.text for each in train], corpus, jax.random.key(seed)
+        [item.text for item in train], corpus, jax.random.key(seed)
     )
     rows = data.as_arrays(train, tokenizer), data.as_arrays(queries, tokenizer)
     order = np.concatenate([generator.permutation(texts) for _ in range(recipe.passes)])
@@ -249,8 +249,8 @@ def prepare(
     print(f"  trained: test accuracy {accuracy:.3f}", flush=True)
     encoder = minilm.load_minilm()
     embedded = (
-        minilm.embed(encoder, [each.text for each in queries]),
-        minilm.embed(encoder, [each.text for each in train]),
+        minilm.embed(encoder, [item.text for item in queries]),
+        minilm.embed(encoder, [item.text for item in train]),
     )
     problem = Problem(
         seed, model, tokenizer, start, checkpoints, order, train, queries, rows, embedded
@@ -260,12 +260,14 @@ def prepare(
 
 def agree_by_span(problem: Problem) -> dict:
     """Sag of spans, and that of clauses drawn by chance."""
-    found = span_scores(problem)
+    by_span = span_scores(problem)
     encoder = minilm.load_minilm()
-    queries, clauses = (minilm.embed(encoder, texts) for texts in (found.queries, found.clauses))
+    queries, clauses = (
+        minilm.embed(encoder, texts) for texts in (by_span.queries, by_span.clauses)
+    )
     drawn = agreement.chance_scores(len(queries), len(clauses), problem.seed)
     return {
-        "TracIn++, spans": {"Sag": semantic_agreement(queries, clauses, found.scores)},
+        "TracIn++, spans": {"Sag": semantic_agreement(queries, clauses, by_span.scores)},
         "chance, spans": {"Sag": semantic_agreement(queries, clauses, drawn)},
     }
 

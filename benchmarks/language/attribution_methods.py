@@ -35,20 +35,20 @@ class Problem(NamedTuple):
 
     @property
     def params(self) -> Any:
-        """After training."""
+        """The parameters after training."""
         return self.checkpoints[-1]
 
     @property
     def loss(self) -> losses.Nll:
-        """Of one text."""
+        """The training loss of one text."""
         return losses.Nll(self.model)
 
     def strings(self) -> tuple[list[str], list[str]]:
         """Queries and training texts."""
-        return [each.text for each in self.queries], [each.text for each in self.train]
+        return [text.text for text in self.queries], [text.text for text in self.train]
 
     def labels(self) -> tuple[np.ndarray, np.ndarray]:
-        """Of queries and training texts."""
+        """The labels of the queries, and those of the training texts."""
         return self.rows[1]["label"], self.rows[0]["label"]
 
 
@@ -74,7 +74,8 @@ def representer(problem: Problem, which: int = 1) -> np.ndarray:
     """Scores of queries (1) or of training texts (0); l2 only scales them."""
     model, params, rows = problem.model, problem.params, problem.rows
     features = [
-        np.asarray(model.apply({"params": params}, each["ids"], method="features")) for each in rows
+        np.asarray(model.apply({"params": params}, examples["ids"], method="features"))
+        for examples in rows
     ]
     logits = np.asarray(losses.Predict(model)(params, rows[0]))
     slopes = np.asarray(jax.nn.softmax(logits)) - np.eye(logits.shape[1])[rows[0]["label"]]
@@ -95,45 +96,47 @@ class SpanScores(NamedTuple):
 def span_scores(problem: Problem) -> SpanScores:
     hidden, queries, clauses, owners = ([], []), [], [], []
     for text in problem.queries:
-        encoded, found, rows = hide(problem, text, spans.enumerate_spans)
+        encoded, text_spans, rows = hide(problem, text, spans.enumerate_spans)
         importance = spans.span_importance(problem.model, problem.params, rows)
         best = int(importance.argmax())
         hidden[1].append(spans.Hidden(*(field[best : best + 1] for field in rows)))
-        queries.append(cut(text, encoded, found[best]))
+        queries.append(cut(text, encoded, text_spans[best]))
     for number, text in enumerate(problem.train):
-        encoded, found, rows = hide(problem, text, spans.split_clauses)
-        if found:
+        encoded, text_spans, rows = hide(problem, text, spans.split_clauses)
+        if text_spans:
             hidden[0].append(rows)
-            clauses += [cut(text, encoded, span) for span in found]
-            owners += [number] * len(found)
+            clauses += [cut(text, encoded, span) for span in text_spans]
+            owners += [number] * len(text_spans)
     train, test = (spans.Hidden(*map(np.concatenate, zip(*part, strict=True))) for part in hidden)
     scores = spans.span_influence(problem.model, variants(problem), train, test)
     return SpanScores(scores, np.array(owners), queries, clauses)
 
 
 def hide(problem: Problem, text: data.Text, find):
+    """A text's tokens, the spans that `find` gives, and the text with each of them masked."""
     encoded = problem.tokenizer.encode(text.text)
-    found = find(text.text, encoded)
+    text_spans = find(text.text, encoded)
     ids = np.pad(encoded.ids, (0, CONFIG.max_length - len(encoded.ids)))
     return (
         encoded,
-        found,
-        spans.hide(ids, found, text.label, mask_id=problem.tokenizer.mask_id),
+        text_spans,
+        spans.hide(ids, text_spans, text.label, mask_id=problem.tokenizer.mask_id),
     )
 
 
 def cut(text: data.Text, encoded: tokens.Encoded, span: spans.Span) -> str:
+    """The words of a span, as they stand in the text."""
     first, last = spans.characters(encoded, span)
     return text.text[first:last]
 
 
-def largest_of_texts(found: SpanScores, number: int) -> np.ndarray:
+def largest_of_texts(by_span: SpanScores, number: int) -> np.ndarray:
     """[Q, N]: of each of `number` training texts the score of the clause that matters most."""
-    scores = np.zeros((len(found.scores), number))
-    for clause in np.argsort(np.abs(found.scores).max(0), kind="stable"):
-        owner = found.owners[clause]
-        larger = np.abs(found.scores[:, clause]) > np.abs(scores[:, owner])
-        scores[larger, owner] = found.scores[larger, clause]
+    scores = np.zeros((len(by_span.scores), number))
+    for clause in np.argsort(np.abs(by_span.scores).max(0), kind="stable"):
+        owner = by_span.owners[clause]
+        larger = np.abs(by_span.scores[:, clause]) > np.abs(scores[:, owner])
+        scores[larger, owner] = by_span.scores[larger, clause]
     return scores
 
 
@@ -163,10 +166,10 @@ METHODS = {  # scores [Q, N]
 
 
 def self_influence(problem: Problem, checkpoints: list) -> np.ndarray:
-    each = [
+    per_checkpoint = [
         attribution.self_influence(problem.loss, params, problem.rows[0]) for params in checkpoints
     ]
-    return np.mean(each, axis=0)
+    return np.mean(per_checkpoint, axis=0)
 
 
 SUSPICIONS = {  # [N], high where a label looks wrong; too dear where a method is not here

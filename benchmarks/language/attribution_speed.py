@@ -67,19 +67,19 @@ def main():
 
 
 def build_peers(names, model, params, train, query, folder: Path) -> dict[str, Any]:
-    """Captum's modes and dattri's, as functions; those that are asked for."""
+    """The modes of the peers in `names`, each as a function that computes the scores."""
     network = torch_classifier.build_torch(model, params)
     texts, asked = torch_classifier.torch_texts(train), torch_classifier.torch_texts(query)
 
     def load(size):
         return torch_classifier.torch_batches(texts, size)
 
-    found = {}
+    modes = {}
     if "captum" in names:
-        found |= captum_modes(network, load, asked, folder / "checkpoint.pt")
+        modes |= captum_modes(network, load, asked, folder / "checkpoint.pt")
     if "dattri" in names:
-        found |= dattri_modes(network, load, asked)
-    return found
+        modes |= dattri_modes(network, load, asked)
+    return modes
 
 
 def captum_modes(network, batches, asked, path):

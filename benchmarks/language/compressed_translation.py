@@ -163,21 +163,21 @@ def print_table(rows: list[tuple[str, str, float | None, list[dict[str, Any] | N
     )
     for setting, name, rate, results in rows:
         head = f"{setting:10}{name:30}{'' if rate is None else f'{rate:g}':>6}"
-        found = [result for result in results if result is not None]
-        if len(found) < len(results):
-            print(f"{head}  {len(results) - len(found)} of {len(results)} diverged")
-        if not found:
+        finished = [result for result in results if result is not None]
+        if len(finished) < len(results):
+            print(f"{head}  {len(results) - len(finished)} of {len(results)} diverged")
+        if not finished:
             continue
-        exact = [result["greedy"]["exact_match"] for result in found]
+        exact = [result["greedy"]["exact_match"] for result in finished]
         columns = (
-            [result["perplexity"] for result in found],
-            [result["accuracy"] for result in found],
+            [result["perplexity"] for result in finished],
+            [result["accuracy"] for result in finished],
             exact,
-            [result["beam"]["exact_match"] for result in found],
-            [result["beam"]["bleu"] for result in found],
+            [result["beam"]["exact_match"] for result in finished],
+            [result["beam"]["bleu"] for result in finished],
         )
         perplexity, tokens, greedy, beam, score = (float(np.median(x)) for x in columns)
-        sent, dense = bytes_of_step(METHODS[name], rate or 1.0, found[0]["params"])
+        sent, dense = bytes_of_step(METHODS[name], rate or 1.0, finished[0]["params"])
         print(
             f"{head}{perplexity:12.3f}{100 * tokens:7.1f}%{100 * greedy:7.1f}%{100 * beam:7.1f}%"
             f"{score:7.1f}{100 * min(exact):7.1f}%{sent / 1e3:9.1f}{dense / sent:7.1f}"
@@ -185,7 +185,7 @@ def print_table(rows: list[tuple[str, str, float | None, list[dict[str, Any] | N
 
 
 def bytes_of_step(method: Method, rate: float, params: Any) -> tuple[float, float]:
-    """What a learner sends in a step of a method, and of dense gradients."""
+    """The bytes that a learner sends in one step: with a method, and with dense gradients."""
     dense = error_feedback.traffic(sparsification.clt_k(), 1.0, params, NUM_LEARNERS)
     if method.scheme == "none":
         return dense, dense

@@ -26,18 +26,19 @@ def main() -> None:
     options = parser.parse_args()
     model = classifier.load(options.run)
     corpus = data.load_corpus(model.corpus)
-    texts = [each.text for each in itertools.islice(corpus.test, options.texts)]
+    texts = [text.text for text in itertools.islice(corpus.test, options.texts)]
     expected: list[Explanation] = []
     for shortlist in (0, *options.shortlists):
         list(explain_all(model, corpus.train, texts, shortlist=shortlist))  # compiles
         start = time.perf_counter()
-        found = list(explain_all(model, corpus.train, texts, shortlist=shortlist))
+        explanations = list(explain_all(model, corpus.train, texts, shortlist=shortlist))
         seconds = time.perf_counter() - start
-        expected = expected or found
+        expected = expected or explanations
         shared = [
-            len({each.text for each in one} & {each.text for each in other}) / max(len(one), 1)
-            for left, right in zip(expected, found, strict=True)
-            for one, other in (
+            len({item.text for item in of_all} & {item.text for item in of_shortlist})
+            / max(len(of_all), 1)
+            for left, right in zip(expected, explanations, strict=True)
+            for of_all, of_shortlist in (
                 (left.supporting, right.supporting),
                 (left.opposing, right.opposing),
             )

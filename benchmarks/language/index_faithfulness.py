@@ -24,12 +24,12 @@ from gossamer.language import Explainer
 from gossamer.language.hub import bert, minilm
 from gossamer.language.texts import data
 
-PASSES, PEAK = 3, 2e-4  # of a training
+PASSES, PEAK = 3, 2e-4  # of a training: passes over the texts, peak learning rate
 
 
 def log_odds(model: bert.PretrainedClassifier, texts: list[data.Text]) -> np.ndarray:
-    logits = bert.logits(model, [x.text for x in texts])
-    is_label = np.eye(logits.shape[1], dtype=bool)[[x.label for x in texts]]
+    logits = bert.logits(model, [text.text for text in texts])
+    is_label = np.eye(logits.shape[1], dtype=bool)[[text.label for text in texts]]
     return logits[is_label] - logsumexp(np.where(is_label, -np.inf, logits), 1)
 
 
@@ -45,32 +45,37 @@ def main() -> None:
     host_memory.keep_freed_memory()
     corpus, generator = data.load_corpus(options.table), np.random.default_rng(0)
     shuffled, test = (
-        [x[i] for i in generator.permutation(len(x))] for x in (corpus.train, corpus.test)
+        [split[i] for i in generator.permutation(len(split))]
+        for split in (corpus.train, corpus.test)
     )
     train, both = shuffled[: options.texts], shuffled[-options.queries :] + test[: options.queries]
     folder = options.run / f"{data.digest(train + both):.12}"
     trainer = fine_tuning.Trainer(minilm.FOLDER, corpus.classes, train, PASSES, PEAK)
     if not (folder / "model").exists():
         with whole_folder.draft(folder / "model") as draft:
-            bert._write(draft, trainer.train(np.ones(len(train))))
-    subsets, found = [], []
+            bert.write_folder(draft, trainer.train(np.ones(len(train))))
+    subsets, retrained_odds = [], []
     for number in range(options.subsets):
         subsets.append(*faithfulness.draw_subsets(jax.random.key(number), 1, len(train), 0.5))
         if not (path := folder / f"{number}.txt").exists():
             odds = log_odds(trainer.train(subsets[-1]), both)
             whole_file.write_text(path, " ".join(map(str, odds)))
-        found.append(np.loadtxt(path))
+        retrained_odds.append(np.loadtxt(path))
     part = slice(options.queries, None) if options.split == "test" else slice(options.queries)
     model, queries = bert.load(folder / "model"), both[part]
     with tempfile.TemporaryDirectory() as scratch:
         explainer = Explainer(model, train, folder=scratch)
-        asked = [x.text for x in queries], [x.label for x in queries]
+        asked = [text.text for text in queries], [text.label for text in queries]
         scores = {"gossamer": explainer.influence(*asked)}
-    for damping, each in kronfluence_peer.influence(model.name, train, queries, (1e-8, None))[0]:
-        scores[f"kronfluence, damping {damping or 'by its heuristic'}"] = each
+    for damping, of_method in kronfluence_peer.influence(model.name, train, queries, (1e-8, None))[
+        0
+    ]:
+        scores[f"kronfluence, damping {damping or 'by its heuristic'}"] = of_method
     print(f"{np.mean(log_odds(model, queries) > 0):.0%} of the labels have over half of the odds")
-    for name, each in scores.items():
-        lds = faithfulness.datamodeling_score(each, np.array(subsets), -np.array(found)[:, part])
+    for name, of_method in scores.items():
+        lds = faithfulness.datamodeling_score(
+            of_method, np.array(subsets), -np.array(retrained_odds)[:, part]
+        )
         print(f"| {name} | {lds.mean():.3f} ± {lds.std() / len(lds) ** 0.5:.3f} |")
 
 

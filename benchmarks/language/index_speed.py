@@ -28,9 +28,9 @@ BATCH, STEPS = 32, 8
 def ours(name: str, train: list[data.Text], queries: list[data.Text], folder: str) -> None:
     began = time.perf_counter()
     explainer = Explainer(name, train, folder=folder)
-    _ = explainer._opened
+    _ = explainer.index
     print(f"the index: {time.perf_counter() - began:.0f} s")
-    explainer.influence([x.text for x in queries], [x.label for x in queries])
+    explainer.influence([text.text for text in queries], [text.label for text in queries])
     print(f"with the scores of {len(queries)} queries: {time.perf_counter() - began:.0f} s")
     seconds = []
     for query in queries[:11]:
@@ -47,11 +47,11 @@ def training_pass(name: str, train: list[data.Text]) -> float:
     model = transformers.AutoModelForSequenceClassification.from_pretrained(name).train()
     tokenizer = transformers.AutoTokenizer.from_pretrained(name)
     optimizer = torch.optim.AdamW(model.parameters(), 1e-5, fused=True)
-    train, seconds = sorted(train, key=lambda x: len(tokenizer.encode(x.text))), []
+    train, seconds = sorted(train, key=lambda text: len(tokenizer.encode(text.text))), []
     for share in (0.5, *(np.arange(STEPS) + 0.5) / STEPS):  # the first one warms up
         texts, began = train[int(share * (len(train) - BATCH)) :][:BATCH], time.perf_counter()
-        batch = tokenizer([x.text for x in texts], padding=True, return_tensors="pt")
-        labels = torch.tensor([x.label for x in texts])
+        batch = tokenizer([text.text for text in texts], padding=True, return_tensors="pt")
+        labels = torch.tensor([text.label for text in texts])
         model(batch["input_ids"], batch["attention_mask"], labels=labels).loss.backward()
         optimizer.step()
         optimizer.zero_grad()
@@ -75,7 +75,8 @@ def main() -> None:
     options = parser.parse_args()
     corpus, generator = data.load_corpus(options.table), np.random.default_rng(0)
     train, test = (
-        [x[i] for i in generator.permutation(len(x))] for x in (corpus.train, corpus.test)
+        [split[i] for i in generator.permutation(len(split))]
+        for split in (corpus.train, corpus.test)
     )
     train = corpus.train if options.texts is None else train[: options.texts]
     queries = test[: options.queries]
@@ -83,7 +84,7 @@ def main() -> None:
         _, seconds = kronfluence_peer.influence(
             options.model, train, queries, [None], most=options.factors
         )
-        print(*(f"{stage}: {x:.0f} s" for stage, x in seconds.items()), sep="\n")
+        print(*(f"{stage}: {taken:.0f} s" for stage, taken in seconds.items()), sep="\n")
         print(f"{peak():.1f} GB of memory")
         return
     host_memory.keep_freed_memory()  # as the commands do

@@ -24,6 +24,7 @@ from gossamer.core.training import host_memory
 from gossamer.core.trees import named_leaves
 from gossamer.language import Explainer
 from gossamer.language.explanation import _index, _sketches, evidence, spans
+from gossamer.language.explanation.explainer import keep_span
 from gossamer.language.hub import bert, minilm
 from gossamer.language.texts import data
 
@@ -39,28 +40,31 @@ def train_all(name: str, classes: Sequence[str], train: list[data.Text], folder:
     for step, model in enumerate(trainer.steps(np.ones(len(train)), 2 * SPACING), start=1):
         if step in names:
             with whole_folder.draft(folder / names[step]) as draft:
-                bert._write(draft, model)
+                bert.write_folder(draft, model)
 
 
 def by_index(explainer: Explainer, texts: list[str]) -> dict[str, Any]:
     """Influence functions: of whole texts, and the spans of `gossamer explain`."""
-    found = [explainer.explain(x, top=TOP) for x in texts]
-    rows = {x.name: row for row, x in enumerate(explainer.train)}
-    scores, index = explainer.influence(texts), explainer._opened
+    explanations = [explainer.explain(text, top=TOP) for text in texts]
+    rows = {text.name: row for row, text in enumerate(explainer.train)}
+    scores, index = explainer.influence(texts), explainer.index
     return {
-        "labels": [x.label for x in found],
-        "asked": [x.span[:2] for x in found],
+        "labels": [result.label for result in explanations],
+        "asked": [result.span[:2] for result in explanations],
         "influence function": best(scores),
         "influence, relative": best(
-            scores / evidence.raise_norms(expit(-index.odds) * index.norms)
+            scores / evidence.raise_norms(expit(-index.log_odds) * index.norms)
         ),
-        "rows": [[rows[each.text.name] for each in x.supporting] for x in found],
-        "spans": [[each.text.text[slice(*each.span[:2])] for each in x.supporting] for x in found],
+        "rows": [[rows[item.text.name] for item in result.supporting] for result in explanations],
+        "spans": [
+            [item.text.text[slice(*item.span[:2])] for item in result.supporting]
+            for result in explanations
+        ],
     }
 
 
-def plain_projections(model: bert.PretrainedClassifier) -> _sketches.Sides:
-    """Without whitening: products of sketches are those of gradients."""
+def plain_projections(model: bert.PretrainedClassifier) -> _sketches.LayerPairs:
+    """Random projections that do not whiten: products of sketches estimate those of gradients."""
     generator = np.random.default_rng(0)
 
     def draw(rows: int) -> jax.Array:
@@ -73,37 +77,39 @@ def plain_projections(model: bert.PretrainedClassifier) -> _sketches.Sides:
 
 
 def products(folder: Path, train: list[data.Text], asked: list[Any], labels: list[int]) -> Any:
-    """Of the gradients of queries and training losses, [Q, N]."""
-    model, found = bert.load(folder), []
-    sides, ids = plain_projections(model), model.tokenizer.encode_ids([x.text for x in train])
+    """Inner products [Q, N] of the queries' gradients with those of the training losses."""
+    model, blocks = bert.load(folder), []
+    sides, ids = plain_projections(model), model.tokenizer.encode_ids([text.text for text in train])
     queries, _ = _index.sketch(model, sides, asked, labels)
-    for start in range(0, len(train), _index.PART):
-        part = slice(start, start + _index.PART)
-        sketches, odds = _index.sketch(model, sides, ids[part], [x.label for x in train[part]])
-        found.append(queries @ sketches.T * expit(-odds))
-    return np.hstack(found).tolist()
+    for start in range(0, len(train), _index.TEXTS_PER_PART):
+        part = slice(start, start + _index.TEXTS_PER_PART)
+        sketches, odds = _index.sketch(
+            model, sides, ids[part], [text.label for text in train[part]]
+        )
+        blocks.append(queries @ sketches.T * expit(-odds))
+    return np.hstack(blocks).tolist()
 
 
 def best_spans(
     folder: Path, train: list[data.Text], asked: list[Any], labels: list[int], rows: list[list[int]]
 ) -> list[list[str]]:
     """In each query's training texts, the span with most of the score at the variants."""
-    texts, shares, encoded = [train[row] for some in rows for row in some], {}, []
+    texts, shares, encoded = [train[row] for of_query in rows for row in of_query], {}, []
     for name in VARIANTS:
         model = bert.load(folder / name)
         sides, encoded = plain_projections(model), [model.tokenizer.encode(x.text) for x in texts]
         queries, _ = _index.sketch(model, sides, asked, labels)
         ids, classes = [x.ids for x in encoded], [x.label for x in texts]
         for place, factors in _sketches.factorize(model, sides, ids, classes):
-            part = expit(-factors.odds) * factors.shares(queries[place // TOP])
+            part = expit(-factors.log_odds) * factors.token_scores(queries[place // TOP])
             shares[place] = shares.get(place, 0) + part
-    found = []
+    marked = []
     for place, (text, tokens) in enumerate(zip(texts, encoded, strict=True)):
-        some = spans.enumerate_spans(text.text, tokens)
-        values = np.array([shares[place][x.start : x.end].sum() for x in some])
-        span = some[evidence.find_decisive(tokens, some, values)]
-        found.append(text.text[slice(*spans.characters(tokens, span))])
-    return [found[start : start + TOP] for start in range(0, len(found), TOP)]
+        text_spans = spans.enumerate_spans(text.text, tokens)
+        values = np.array([shares[place][x.start : x.end].sum() for x in text_spans])
+        span = text_spans[evidence.find_decisive(tokens, text_spans, values)]
+        marked.append(text.text[slice(*spans.characters(tokens, span))])
+    return [marked[start : start + TOP] for start in range(0, len(marked), TOP)]
 
 
 def best(scores: np.ndarray) -> list[list[int]]:
@@ -112,10 +118,12 @@ def best(scores: np.ndarray) -> list[list[int]]:
 
 def agree(queries: Sequence[str], answers: Sequence[Sequence[str]]) -> str:
     """The mean cosine of queries and their answers, with its standard error."""
-    texts = sorted({*queries, *(x for some in answers for x in some)})
+    texts = sorted({*queries, *(x for of_query in answers for x in of_query)})
     vectors = dict(zip(texts, minilm.embed(minilm.load_minilm(), texts), strict=True))
     pairs = zip(queries, answers, strict=True)
-    cosines = [np.mean([vectors[query] @ vectors[x] for x in some]) for query, some in pairs]
+    cosines = [
+        np.mean([vectors[query] @ vectors[x] for x in of_query]) for query, of_query in pairs
+    ]
     return f"{np.mean(cosines):.2f} ± {np.std(cosines) / len(cosines) ** 0.5:.2f}"
 
 
@@ -130,7 +138,8 @@ def main() -> None:
     host_memory.keep_freed_memory(1 / 8)
     corpus, generator = data.load_corpus(options.table), np.random.default_rng(0)
     train, test = (
-        [x[i] for i in generator.permutation(len(x))] for x in (corpus.train, corpus.test)
+        [split[i] for i in generator.permutation(len(split))]
+        for split in (corpus.train, corpus.test)
     )
     train, texts = train[: options.texts], [x.text for x in test[: options.queries]]
     folder = options.run / f"{Path(options.encoder).name}-{data.digest(train):.12}"
@@ -146,7 +155,7 @@ def main() -> None:
     ours = kept("index", lambda: by_index(explainer, texts))
     labels, encoded = ours["labels"], [explainer.model.tokenizer.encode(x) for x in texts]
     alone = [
-        explainer._alone(x, spans.find_span(x, *span))
+        keep_span(explainer.model, x, spans.find_span(x, *span))
         for x, span in zip(encoded, ours["asked"], strict=True)
     ]
     both = [*(x.ids for x in encoded), *alone], 2 * labels
@@ -177,15 +186,15 @@ def main() -> None:
     ]
     print(f"test accuracy {right.mean():.1%}\n\n| | Texts | Spans | Spans of other queries |")
     asked = [text[slice(*span)] for text, span in zip(texts, ours["asked"], strict=True)]
-    for name, (rows, found) in methods.items():
-        cells = [agree(texts, [[train[row].text for row in some] for some in rows]), "", ""]
-        if found:
+    for name, (rows, span_texts) in methods.items():
+        cells = [agree(texts, [[train[row].text for row in of_query] for of_query in rows]), "", ""]
+        if span_texts:
             mates = [
                 [j for j, y in enumerate(labels) if y == x and j != i] or [i]
                 for i, x in enumerate(labels)
             ]
-            others = [[x for j in some for x in found[j]] for some in mates]
-            cells[1:] = agree(asked, found), agree(asked, others)
+            others = [[x for j in of_query for x in span_texts[j]] for of_query in mates]
+            cells[1:] = agree(asked, span_texts), agree(asked, others)
         print(f"| {name} | {' | '.join(cells)} |")
 
 

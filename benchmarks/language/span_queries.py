@@ -46,18 +46,18 @@ def main():
     probabilities = classifier.predict(model, texts)
     for text, label in zip(texts, probabilities.argmax(1), strict=True):
         encoded = model.tokenizer.encode(text)
-        found = spans.enumerate_spans(text, encoded)
+        text_spans = spans.enumerate_spans(text, encoded)
         ids = np.pad(encoded.ids, (0, model.tokenizer.max_length - len(encoded.ids)))
         mask_id = model.tokenizer.mask_id
-        rows = spans.hide(ids, found, label, mask_id=mask_id)
+        rows = spans.hide(ids, text_spans, label, mask_id=mask_id)
         best = int(spans.span_importance(model.model, model.params, rows).argmax())
         hidden.append(spans.Hidden(*(field[best : best + 1] for field in rows)).examples())
-        alone.append(spans.keep(ids, found[best : best + 1], label, mask_id=mask_id))
-        first, last = spans.characters(encoded, found[best])
+        alone.append(spans.keep(ids, text_spans[best : best + 1], label, mask_id=mask_id))
+        first, last = spans.characters(encoded, text_spans[best])
         words.append(longer_words(text[first:last]))
     train = data.as_arrays(corpus.train, model.tokenizer)
     shared = np.array(
-        [[bool(each & longer_words(text.text)) for text in corpus.train] for each in words]
+        [[bool(asked & longer_words(text.text)) for text in corpus.train] for asked in words]
     )
     same = probabilities.argmax(1)[:, None] == train["label"]
     sure = probabilities.max(1) > 0.9
@@ -67,7 +67,9 @@ def main():
         ("importance", Importance(model.model), hidden),
         ("alone", Margin(model.model), alone),
     ):
-        queries = {key: np.concatenate([each[key] for each in examples]) for key in examples[0]}
+        queries = {
+            key: np.concatenate([example[key] for example in examples]) for key in examples[0]
+        }
         scores = directional_scores(
             Nll(model.model),
             model.params,

@@ -24,7 +24,7 @@ VOCABULARY, CLASSES, LENGTH = 8000, 2, 48
 
 
 def draw(number: int, seed: int) -> dict[str, np.ndarray]:
-    """Texts of random words, which take as long as others, by rising length."""
+    """Texts of random words, by rising length; they take as much time as real ones."""
     generator = np.random.default_rng(seed)
     ids = generator.integers(5, VOCABULARY, (number, LENGTH))
     lengths = np.sort(generator.integers(8, LENGTH + 1, number))
@@ -42,7 +42,7 @@ def build() -> tuple[Classifier, Any]:
 
 
 def torch_texts(texts: dict[str, np.ndarray]) -> Any:
-    """The same texts as a dataset of PyTorch."""
+    """Converts the texts of `draw` to a dataset of PyTorch."""
     torch = peers.require("torch")
     ids, labels = (torch.tensor(texts[name]).long() for name in ("ids", "label"))
     return torch.utils.data.TensorDataset(ids, labels)
@@ -120,9 +120,9 @@ def build_torch(model: Classifier, params: Any) -> Any:
 
     network, ids = Network().eval(), draw(8, 3)["ids"]
     with torch.no_grad():
-        found = network(torch.tensor(ids).long()).numpy()
+        logits = network(torch.tensor(ids).long()).numpy()
     expected: Any = model.apply({"params": params}, jnp.asarray(ids))
-    np.testing.assert_allclose(found, expected, rtol=1e-3, atol=1e-4)
+    np.testing.assert_allclose(logits, expected, rtol=1e-3, atol=1e-4)
     return network
 
 
@@ -131,10 +131,10 @@ def report(title: str, contenders: dict[str, Callable], train: int, turns: int, 
 
     On one core they equal the wall time if nothing else ran there.
     """
-    found: dict[str, np.ndarray] = {}
+    results: dict[str, np.ndarray] = {}
 
     def keep(name):
-        found[name] = np.asarray(contenders[name]()).reshape(-1)
+        results[name] = np.asarray(contenders[name]()).reshape(-1)
 
     runs = {name: functools.partial(keep, name) for name in contenders}
     times = alternate(runs, turns, clock=time.process_time)
@@ -144,7 +144,7 @@ def report(title: str, contenders: dict[str, Callable], train: int, turns: int, 
     for name, seconds in medians.items():
         agreement = ""
         if scores:
-            agreement = f"{stats.spearmanr(found[name], found[first])[0]:8.5f}"
+            agreement = f"{stats.spearmanr(results[name], results[first])[0]:8.5f}"
         print(
             f"{name:<42}{1000 * seconds / train:9.2f}{seconds / medians[first]:8.1f}x {agreement}",
             flush=True,

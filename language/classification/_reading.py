@@ -12,8 +12,8 @@ from ..config import Columns, LanguageRun
 from ..hub import minilm
 from ..texts import data, stored_columns, tokens
 
-LENGTHS = (48, 64, 96, 128, 192, 256)  # of texts, to choose from
-WHOLE = 0.95  # of the training texts are not cut, if the last length suffices
+LENGTHS = (48, 64, 96, 128, 192, 256)  # in tokens: the candidates for a default `max_length`
+WHOLE = 0.95  # share of the training texts that the default `max_length` should not truncate
 _NAMED = 30  # most classes that are listed
 
 
@@ -21,7 +21,7 @@ def columns(config: LanguageRun) -> Columns:
     """The columns of a run's table, with the rules by which it was read when the run began."""
     if not (config.folder / "config.json").exists():
         return config.columns
-    if _is_of_release(config):
+    if _is_of_early_release(config):
         return stored_columns.of_early_release((config.folder / data_digest.FILE).exists())
     begun = stored_columns.restore(run_folder.read_config(config.folder)["columns"])
     return dataclasses.replace(config.columns, rules=begun.rules)
@@ -29,25 +29,25 @@ def columns(config: LanguageRun) -> Columns:
 
 def make_tokenizer(config: LanguageRun, corpus: data.Corpus) -> tokens.Tokenizer:
     """The tokenizer of a run; its default length fits nearly all training texts."""
-    texts, all_scripts = [each.text for each in corpus.train], not _is_of_release(config)
+    texts, all_scripts = [text.text for text in corpus.train], not _is_of_early_release(config)
     if config.encoder == "minilm":
         vocabulary = minilm.load_minilm().tokenizer.vocabulary
     elif all_scripts:
         vocabulary = tokens.count_vocabulary(texts, size=config.vocabulary)
     else:
         words = (tokens.fold(word) for text in texts for word in tokens.WORDS.findall(text))
-        vocabulary = tokens._most_frequent(words, config.vocabulary)
+        vocabulary = tokens.most_frequent(words, config.vocabulary)
     of_length = functools.partial(tokens.Tokenizer, vocabulary, all_scripts=all_scripts)
     if config.max_length is not None:
         return of_length(config.max_length)
     encoded = map(of_length(LENGTHS[-1]).encode, texts)
-    return of_length(choose_length(len(each.ids) for each in encoded))
+    return of_length(choose_length(len(text.ids) for text in encoded))
 
 
 def choose_length(lengths: Iterable[int]) -> int:
     """The first of `LENGTHS` that nearly all texts fit, else the last."""
     needed = np.quantile(list(lengths), WHOLE, method="higher")
-    return next((each for each in LENGTHS if each >= needed), LENGTHS[-1])
+    return next((length for length in LENGTHS if length >= needed), LENGTHS[-1])
 
 
 def describe_classes(corpus: data.Corpus) -> str:
@@ -85,7 +85,7 @@ def describe(corpus: data.Corpus, ids: np.ndarray, tokenizer: tokens.Tokenizer) 
         )
 
 
-def _is_of_release(config: LanguageRun) -> bool:
+def _is_of_early_release(config: LanguageRun) -> bool:
     """Whether a release up to 0.2.0 began the run, whose classes and vocabulary must stay."""
     is_begun = (config.folder / "config.json").exists()
     return is_begun and "columns" not in run_folder.read_config(config.folder)

@@ -51,7 +51,22 @@ class TrainedClassifier(NamedTuple):
 def predict(
     trained: TrainedClassifier, texts: Sequence[str], *, batch_size: int = 64
 ) -> np.ndarray:
-    """Probabilities of the classes, [N, classes]."""
+    """Predicts the classes of texts with a packed classifier.
+
+    Args:
+        trained: the classifier, from `load`.
+        texts: N texts; one that is longer than in training is truncated.
+        batch_size: texts in a batch.
+
+    Returns:
+        [N, classes] probabilities, in the order of ``trained.classes``.
+
+    Example:
+        >>> from gossamer import language
+        >>> model = language.load("runs/reviews")
+        >>> probabilities = language.predict(model, ["The plot was dull."])
+        >>> model.classes[probabilities[0].argmax()]
+    """
     ids = trained.tokenizer.encode_all(texts)
     logits = predict_ids(trained.model, trained.params, ids, batch_size=batch_size)
     return np.asarray(jax.nn.softmax(logits))
@@ -97,7 +112,21 @@ def save(
 
 
 def load(path: str | os.PathLike) -> TrainedClassifier:
-    """Loads a classifier from its file or run folder, or raises ValueError."""
+    """Loads a packed text classifier, which `gossamer train language` writes.
+
+    A fine-tuned encoder of the hub is not packed; `Explainer` and `hub.bert.load` open that.
+
+    Args:
+        path: the run folder, or its file classifier.safetensors.
+
+    Raises:
+        ValueError: if there is no such classifier, or its file is damaged.
+
+    Example:
+        >>> from gossamer import language
+        >>> language.load("runs/reviews").classes
+        ('negative', 'positive')
+    """
     path, header, tensors = _read(path)
     with packing.refuse_damage(path, "classifier"):
         gradient_norms = tensors.pop("gradient_norms")

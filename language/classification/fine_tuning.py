@@ -25,8 +25,8 @@ RECORD = "training_texts.json"  # in the folder of the model
 
 def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> bert.PretrainedClassifier:
     """The encoder under a new head; its default length fits nearly all training texts."""
-    model = bert._with_new_head(config.encoder, corpus.classes, jax.random.key(config.seed))
-    lengths = map(len, model.tokenizer.encode_ids([x.text for x in corpus.train]))
+    model = bert.with_new_head(config.encoder, corpus.classes, jax.random.key(config.seed))
+    lengths = map(len, model.tokenizer.encode_ids([text.text for text in corpus.train]))
     length = config.max_length or min(_reading.choose_length(lengths), model.tokenizer.max_length)
     sizes = dataclasses.replace(model.network.config, dropout=config.model.dropout)
     network = model.network.clone(config=sizes)
@@ -38,16 +38,16 @@ def describe(model: bert.PretrainedClassifier, corpus: data.Corpus) -> Iterator[
     yield _reading.describe_classes(corpus)
     length = model.tokenizer.max_length
     longer = model.tokenizer.cut_to(model.network.config.max_length)
-    cut = sum(len(ids) > length for ids in longer.encode_ids([x.text for x in corpus.train]))
+    cut = sum(len(ids) > length for ids in longer.encode_ids([text.text for text in corpus.train]))
     yield from _reading.describe_cut(cut, len(corpus.train), length)
 
 
 def as_arrays(texts: list[data.Text], model: bert.PretrainedClassifier) -> dict[str, np.ndarray]:
     """Examples of `loss_function`, a text in each row."""
-    ids = model.tokenizer.encode_ids([x.text for x in texts])
+    ids = model.tokenizer.encode_ids([text.text for text in texts])
     rows = [[number] for number in range(len(ids))]
     batch = text_packing.lay_out(model.tokenizer, ids, rows, max(map(len, ids)))
-    return batch.rows | {"label": np.array([x.label for x in texts], np.int32)}
+    return batch.rows | {"label": np.array([text.label for text in texts], np.int32)}
 
 
 def loss_function(network: FirstTokenClassifier, masked: float, mask_id: int, end_id: int) -> Loss:
@@ -58,10 +58,10 @@ def loss_function(network: FirstTokenClassifier, masked: float, mask_id: int, en
         is_word = (batch["positions"] > 0) & (batch["ids"] != end_id)
         chosen = jax.random.bernoulli(mask_key, masked, is_word.shape) & is_word
         rows = batch | {"ids": jnp.where(chosen, mask_id, batch["ids"])}
-        found = network.apply(
+        token_logits = network.apply(
             {"params": params}, rows, deterministic=False, rngs={"dropout": dropout_key}
         )
-        logits = jnp.asarray(found)[:, 0]
+        logits = jnp.asarray(token_logits)[:, 0]
         losses = optax.softmax_cross_entropy_with_integer_labels(logits, batch["label"])
         return jnp.mean(losses), {"accuracy": jnp.mean(logits.argmax(-1) == batch["label"])}
 
@@ -70,16 +70,16 @@ def loss_function(network: FirstTokenClassifier, masked: float, mask_id: int, en
 
 def accuracy(model: bert.PretrainedClassifier, texts: list[data.Text]) -> float:
     """The share of texts whose label has the largest logit."""
-    found = bert.logits(model, [x.text for x in texts]).argmax(1)
-    return float(np.mean(found == [x.label for x in texts]))
+    predicted = bert.logits(model, [text.text for text in texts]).argmax(1)
+    return float(np.mean(predicted == [text.label for text in texts]))
 
 
 def save(
     run: Path, model: bert.PretrainedClassifier, name: str, corpus: data.Corpus, columns: Columns
 ) -> None:
-    """Atomically writes the model, with what finds its training texts again."""
+    """Atomically writes the model, with a record of where its training texts are."""
     record = {"corpus": name, "columns": cattrs.unstructure(columns)}
     record["texts"] = data.digest(corpus.train)
-    with whole_folder.draft(run / bert._MODEL) as draft:
-        bert._write(draft, model)
+    with whole_folder.draft(run / bert.MODEL_FOLDER) as draft:
+        bert.write_folder(draft, model)
         (draft / RECORD).write_text(json.dumps(record, indent=2) + "\n", encoding="utf-8")

@@ -32,7 +32,7 @@ class Predict:
     model: Classifier
 
     def __call__(self, params: Any, example: Example) -> jax.Array:
-        """See the class."""
+        """The logits [classes] of the example's text."""
         return jnp.asarray(self.model.apply({"params": params}, example["ids"]))
 
 
@@ -43,11 +43,11 @@ class Nll:
     model: Classifier
 
     def __call__(self, params: Any, example: Example) -> jax.Array:
-        """See the class."""
+        """-log p(label | text) of one example, []."""
         return self.of_logits(Predict(self.model)(params, example), example)
 
     def of_logits(self, logits: jax.Array, example: Example) -> jax.Array:
-        """The same from logits [classes]."""
+        """-log p(label) from the logits [classes] of an example."""
         return nll(logits, example)
 
 
@@ -58,7 +58,7 @@ class Removal:
     model: Classifier
 
     def __call__(self, params: Any, example: Example) -> jax.Array:
-        """See the class."""
+        """The loss of the example's text minus that of its masked copy, []."""
         losses = nll_rows(_both(self.model, params, example), example)
         return losses[0] - losses[1]
 
@@ -70,7 +70,7 @@ class Importance:
     model: Classifier
 
     def __call__(self, params: Any, example: Example) -> jax.Array:
-        """See the class."""
+        """The label's logit for the masked copy minus that for the whole text, []."""
         logits = _both(self.model, params, example)[:, example["label"]]
         return logits[1] - logits[0]
 
@@ -82,11 +82,11 @@ class Margin:
     model: Classifier
 
     def __call__(self, params: Any, example: Example) -> jax.Array:
-        """See the class."""
+        """The mean of the other logits minus the label's logit, []."""
         return self.of_logits(Predict(self.model)(params, example), example)
 
     def of_logits(self, logits: jax.Array, example: Example) -> jax.Array:
-        """The same from logits [classes]."""
+        """The negative margin of an example's label, from its logits [classes]."""
         label = logits[example["label"]]
         return (jnp.sum(logits) - label) / (logits.size - 1) - label
 
@@ -98,7 +98,7 @@ class TappedNll:
     model: Classifier
 
     def __call__(self, params: Any, taps: dict, example: Example) -> tuple[jax.Array, dict]:
-        """See `gossamer.core.attribution.kronecker`; a layer is named by its path."""
+        """The loss [] with `taps` added to the dense layers' outputs, and their inputs by path."""
         logits, inputs = tapped_logits(self.model, params, taps, example)
         return nll(logits, example), inputs
 
@@ -114,7 +114,7 @@ class TappedPredictions:
     model: Classifier
 
     def __call__(self, params: Any, taps: dict, example: Example) -> tuple[jax.Array, dict]:
-        """See `TappedNll`."""
+        """The weighted losses [classes] with `taps` added, and the dense layers' inputs by path."""
         logits, inputs = tapped_logits(self.model, params, taps, example)
         scores = jax.nn.log_softmax(logits)
         return -jax.lax.stop_gradient(jnp.exp(scores / 2)) * scores, inputs
@@ -126,7 +126,7 @@ def nll(logits: jax.Array, example: Example) -> jax.Array:
 
 
 def nll_rows(logits: jax.Array, example: Example) -> jax.Array:
-    """The same for rows of logits [rows, classes] of one label; [rows]."""
+    """-log p(label) of one example's label under each row of logits [rows, classes]; [rows]."""
     return -jax.nn.log_softmax(logits)[:, example["label"]]
 
 

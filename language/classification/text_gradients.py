@@ -37,12 +37,12 @@ class _Factors(NamedTuple):
     deltas: jax.Array  # D: [T, out]
 
     def square(self) -> jax.Array:
-        """Its squared norm."""
+        """The squared Frobenius norm of the gradient, <A A^T, D D^T>."""
         a, d = self
         return jnp.sum((a @ a.T if a.ndim == 2 else a[:, None] == a[None]) * (d @ d.T))
 
     def project(self, left: jax.Array, right: jax.Array) -> jax.Array:
-        """P^T A^T D R."""
+        """The sketch P^T (A^T D) R of the gradient, for the projections `left` P and `right` R."""
         a, d = self
         return (a @ left if a.ndim == 2 else left[a]).T @ (d @ right)
 
@@ -50,8 +50,8 @@ class _Factors(NamedTuple):
 def norms(loss: Nll | Margin, params: Any, examples: Example, blocks: Blocks) -> np.ndarray:
     """[N] per-example gradient norms; FloatingPointError if one is not finite."""
     label = f"{describe(loss)} norms"
-    found = blocks.map(functools.partial(_norms, loss), examples, params, label=label)
-    return check_finite(found, "norms of gradients")
+    lengths = blocks.map(functools.partial(_norms, loss), examples, params, label=label)
+    return check_finite(lengths, "norms of gradients")
 
 
 def sketches(
@@ -59,20 +59,20 @@ def sketches(
 ) -> np.ndarray:
     """[N, D] gradient sketches as by `sketch_gradients`; FloatingPointError if not finite."""
     projections = draw_projections(params, key, size)
-    found = fit_blocks(blocks, params, at_least=TOGETHER).map(
+    sketched = fit_blocks(blocks, params, at_least=TOGETHER).map(
         lambda block, params, _: _sketches(loss, block, params, projections),
         examples,
         params,
         key,  # for the fingerprint
         label=f"{describe(loss)} {size}",
     )
-    return check_finite(found, "sketches of gradients")
+    return check_finite(sketched, "sketches of gradients")
 
 
 @functools.partial(jax.jit, static_argnums=0)
 def _norms(loss: Nll | Margin, block: Example, params: Any) -> jax.Array:
     def square(example):
-        return sum(each.square() for each in _factor(loss, params, example))
+        return sum(factors.square() for factors in _factor(loss, params, example))
 
     return jnp.sqrt(jnp.maximum(jax.vmap(square)(block), 0))
 
@@ -81,7 +81,7 @@ def _norms(loss: Nll | Margin, block: Example, params: Any) -> jax.Array:
 def _sketches(loss: Nll | Margin, block: Example, params: Any, projections: Any) -> jax.Array:
     def sketch(example):
         pairs = zip(_factor(loss, params, example), projections, strict=True)
-        return jnp.concatenate([each.project(*sides).ravel() for each, sides in pairs])
+        return jnp.concatenate([factors.project(*sides).ravel() for factors, sides in pairs])
 
     return jax.vmap(sketch)(block)
 
@@ -101,7 +101,7 @@ def _factor(loss: Nll | Margin, params: Any, example: Example) -> list[_Factors]
     (whole, deltas), inputs = jax.grad(tapped, (0, 1), has_aux=True)(params, taps)
     gradients, ids = dict(named_leaves(whole)), example["ids"]
     embedded = gradients[POSITIONS][: len(ids)]  # a token is added to its position
-    found = {TOKENS: _Factors(ids, embedded), POSITIONS: _Factors(jnp.arange(len(ids)), embedded)}
-    found |= {f"{name}/kernel": _Factors(inputs[name], deltas[name]) for name in taps}
+    by_name = {TOKENS: _Factors(ids, embedded), POSITIONS: _Factors(jnp.arange(len(ids)), embedded)}
+    by_name |= {f"{name}/kernel": _Factors(inputs[name], deltas[name]) for name in taps}
     only_row = jnp.zeros(1, int)  # of biases and scales
-    return [found.get(name) or _Factors(only_row, x[None]) for name, x in gradients.items()]
+    return [by_name.get(name) or _Factors(only_row, x[None]) for name, x in gradients.items()]

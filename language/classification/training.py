@@ -64,7 +64,7 @@ def train(config: LanguageRun) -> Result:
         kept = run_folder.read_config(config.folder).get("max_length")
         config = dataclasses.replace(config, max_length=kept)
     config = runner.as_begun(config, config.folder)
-    if config._is_of_hub:
+    if config.has_hub_encoder:
         return _fine_tune(config)
     runner.check_run(config, config.folder)
     columns = _reading.columns(config)
@@ -81,22 +81,22 @@ def train(config: LanguageRun) -> Result:
     for remark in _reading.describe(corpus, examples["ids"], start.tokenizer):
         runner.console().out(visible(remark), highlight=False)
 
-    def validate(found: Model) -> dict[str, float]:
-        logits = classifier.predict_ids(start.model, found.params, held_out["ids"])
+    def validate(model: Model) -> dict[str, float]:
+        logits = classifier.predict_ids(start.model, model.params, held_out["ids"])
         return {"accuracy": float(np.mean(logits.argmax(1) == held_out["label"]))}
 
     loss = loss_function(start.model, config.masked, start.tokenizer.mask_id)
     task = _task(config, loss, start.params, examples, validate)
     add_learner_axis(config, start, folder)
-    found = runner.train(task, config, folder)
+    run = runner.train(task, config, folder)
     with progress.Amount(
         len(corpus.train), "lengths of gradients", console=runner.console()
     ) as amount:
         blocks = Blocks(
             config.batch_size, report=lambda done, of: amount.report(done), padding=TEXTS
         )
-        norms = text_gradients.norms(Nll(start.model), found.model.params, examples, blocks)
-    final = _one_learner(config, start, found)
+        norms = text_gradients.norms(Nll(start.model), run.model.params, examples, blocks)
+    final = _one_learner(config, start, run)
     trained = start._replace(
         params=final.params,
         variants=make_variants(config, start, final, examples),
@@ -104,38 +104,40 @@ def train(config: LanguageRun) -> Result:
     )
     runner.write_once(lambda: classifier.save(folder / classifier.PACKED, trained, columns))
     result = measure(trained, corpus.test or corpus.dev)
-    runner.write_result(folder / "result.json", result._asdict(), found.seconds)
+    runner.write_result(folder / "result.json", result._asdict(), run.seconds)
     return result
 
 
 def _fine_tune(config: LanguageRun) -> Result:
-    """`train` of an encoder of the hub; explanations of it need no variants."""
+    """Fine-tunes an encoder of the hub; its explanations need no variants, so none are made."""
     columns = _reading.columns(config)
     corpus = data.load_corpus(config.corpus, columns=columns)
     start = fine_tuning.initial_classifier(config, corpus)
     config = dataclasses.replace(config, max_length=start.tokenizer.max_length)
-    if config.peak_learning_rate == LanguageRun.peak_learning_rate:  # it would undo pretraining
+    if config.peak_learning_rate == LanguageRun.peak_learning_rate:
+        # The default is for training from scratch, and would undo the pretraining.  This rate is
+        # 4e-5 for BERT-base, within the range of 2e-5 to 5e-5 that BERT's paper recommends.
         config = dataclasses.replace(config, peak_learning_rate=0.03 / start.network.config.size)
     runner.check_run(config, config.folder)
     folder = runner.open_run(config, config.folder, _digest(corpus))
     if runner.is_new(folder):
-        run_folder.note_revisions(folder, bert._open(config.encoder)[0].describe_revisions())
+        run_folder.note_revisions(folder, bert.open_files(config.encoder)[0].describe_revisions())
     for remark in fine_tuning.describe(start, corpus):
         runner.console().out(visible(remark), highlight=False)
 
-    def accuracy(found: Model, texts: list[data.Text]) -> dict[str, float]:
-        return {"accuracy": fine_tuning.accuracy(start._replace(params=found.params), texts)}
+    def accuracy(model: Model, texts: list[data.Text]) -> dict[str, float]:
+        return {"accuracy": fine_tuning.accuracy(start._replace(params=model.params), texts)}
 
     special = start.tokenizer.mask_id, start.tokenizer.end_id
     loss = fine_tuning.loss_function(start.network, config.masked, *special)
     examples = fine_tuning.as_arrays(corpus.train, start)
     validate = functools.partial(accuracy, texts=corpus.dev or corpus.train)
-    found = runner.train(_task(config, loss, start.params, examples, validate), config, folder)
-    trained, name = start._replace(params=found.model.params), _find(config.corpus)
+    run = runner.train(_task(config, loss, start.params, examples, validate), config, folder)
+    trained, name = start._replace(params=run.model.params), _absolute_corpus(config.corpus)
     runner.write_once(lambda: fine_tuning.save(folder, trained, name, corpus, columns))
     tested = corpus.test or corpus.dev
-    result = Result(**accuracy(found.model, tested), majority=_majority(tested))
-    runner.write_result(folder / "result.json", result._asdict(), found.seconds)
+    result = Result(**accuracy(run.model, tested), majority=_majority(tested))
+    runner.write_result(folder / "result.json", result._asdict(), run.seconds)
     return result
 
 
@@ -159,7 +161,7 @@ def _task(
 def _digest(corpus: data.Corpus) -> data_digest.Digests:
     """Digests of a run's texts."""
     splits = {"training texts": corpus.train, "dev texts": corpus.dev, "test texts": corpus.test}
-    parts = {name: [(x.text, x.label) for x in texts] for name, texts in splits.items()}
+    parts = {name: [(text.text, text.label) for text in texts] for name, texts in splits.items()}
     return data_digest.digest({"classes": corpus.classes, **parts})
 
 
@@ -184,7 +186,7 @@ def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClass
         params,
         variants=[params],
         gradient_norms=norms,
-        corpus=_find(config.corpus),
+        corpus=_absolute_corpus(config.corpus),
         texts=data.digest(corpus.train),
     )
 
@@ -222,13 +224,13 @@ def _rule(config: LanguageRun, rate: optax.ScalarOrSchedule) -> optax.GradientTr
     )
 
 
-def _one_learner(config: LanguageRun, start: TrainedClassifier, found: Trained) -> loop.TrainState:
+def _one_learner(config: LanguageRun, start: TrainedClassifier, run: Trained) -> loop.TrainState:
     """A single learner's state to continue from: mean weights, and mean moments of Adam."""
 
     def is_adam(node: Any) -> bool:
         return isinstance(node, optax.ScaleByAdamState)
 
-    learned = next(filter(is_adam, jax.tree.leaves(found.state.opt_state, is_leaf=is_adam)))
+    learned = next(filter(is_adam, jax.tree.leaves(run.state.opt_state, is_leaf=is_adam)))
     mu, nu = learners.average((learned.mu, learned.nu))
     _, state = make_step(config, start, optax.constant_schedule(0.0))
     step = jnp.full_like(state.step, config.steps)
@@ -237,7 +239,7 @@ def _one_learner(config: LanguageRun, start: TrainedClassifier, found: Trained) 
         state.opt_state,
         is_leaf=is_adam,
     )
-    return state._replace(params=found.model.params, opt_state=opt_state, step=step)
+    return state._replace(params=run.model.params, opt_state=opt_state, step=step)
 
 
 def add_learner_axis(config: LanguageRun, start: TrainedClassifier, folder: Path) -> None:
@@ -249,8 +251,8 @@ def add_learner_axis(config: LanguageRun, start: TrainedClassifier, folder: Path
         step, state, metadata = checkpoint.restore(folder / "checkpoints", template) or (0, 0, 0)
         rows = jax.tree.map(lambda x: x[None], state)
         link = MixState(step=rows.step)
-        found = rows._replace(opt_state=(rows.opt_state, link))
-        checkpoint.save(folder / "checkpoints", step, found, metadata)
+        upgraded = rows._replace(opt_state=(rows.opt_state, link))
+        checkpoint.save(folder / "checkpoints", step, upgraded, metadata)
 
 
 def loss_function(model: Classifier, masked: float, mask_id: int) -> Callable[..., Any]:
@@ -307,17 +309,17 @@ class TextBatches(NumberedBatches):
                 f"`learners.number` must not exceed the {self._number} training texts, got "
                 f"{num_learners}."
             )
-        self._pass: tuple[int, np.ndarray] = (-1, np.arange(0))
+        self._epoch: tuple[int, np.ndarray] = (-1, np.arange(0))
 
     def load(self, number: int) -> Batch:
         """See `NumberedBatches.load`."""
-        around, place = divmod(number, self._number // self._size)
-        if self._pass[0] != around:
+        epoch, place = divmod(number, self._number // self._size)
+        if self._epoch[0] != epoch:
             generator = np.random.default_rng(self._seed)
-            orders = (generator.permutation(self._number) for _ in range(around + 1))
+            orders = (generator.permutation(self._number) for _ in range(epoch + 1))
             *_, order = orders
-            self._pass = around, order
-        rows = self._pass[1][place * self._size :][: self._size].reshape(self._learners, -1)
+            self._epoch = epoch, order
+        rows = self._epoch[1][place * self._size :][: self._size].reshape(self._learners, -1)
         return {name: leaf[rows] for name, leaf in self._examples.items()}
 
 
@@ -329,15 +331,16 @@ def draw_batches(examples: Batch, batch_size: int, *, seed: int) -> Iterator[Bat
 
 def measure(trained: TrainedClassifier, texts: list[data.Text]) -> Result:
     """Accuracy on texts."""
-    labels = np.array([each.label for each in texts])
-    found = classifier.predict(trained, [each.text for each in texts]).argmax(1)
-    return Result(float(np.mean(found == labels)), _majority(texts))
+    labels = np.array([text.label for text in texts])
+    predicted = classifier.predict(trained, [text.text for text in texts]).argmax(1)
+    return Result(float(np.mean(predicted == labels)), _majority(texts))
 
 
 def _majority(texts: list[data.Text]) -> float:
-    return float(np.bincount([each.label for each in texts]).max() / len(texts))
+    """The share of the largest class among texts: the accuracy of always guessing it."""
+    return float(np.bincount([text.label for text in texts]).max() / len(texts))
 
 
-def _find(corpus: str) -> str:
+def _absolute_corpus(corpus: str) -> str:
     """A corpus name that is independent of the working directory."""
     return corpus if corpus in data.CORPORA else str(Path(corpus).resolve())

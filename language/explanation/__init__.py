@@ -1,10 +1,12 @@
 """Explanations of a text classifier by the texts that it was trained on.
 
-    explain       which span of a text decides its class, and which training texts made it so
-    explain_all   the same for many texts
-    describe      an explanation for JSON
-
-`page` shows explanations in terminals and browsers.
+prediction     `explain` and `explain_all` for packed classifiers, by TracInF
+explainer      `Explainer` for classifiers of the hub, by influence functions from an index
+spans          spans of a text, how they are masked, and TracIn++ between them
+evidence       the ranking of training texts, and the span that is marked in each
+scores         the scores of a packed classifier's training texts, or of a shortlist
+suspects       labels that look wrong; `label_review` makes a table of them
+page           explanations in terminals and browsers
 """
 
 from .evidence import FLOOR as FLOOR

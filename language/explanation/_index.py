@@ -1,12 +1,21 @@
-"""Sketches of the gradients of all training texts, in a folder that later calls find again.
+"""The index: sketches of the gradients of all training texts, in a folder that is reused.
 
-A sample of the texts gives the projections of `_sketches`.  K-FAC misses that the tokens of a text,
-and the layers, agree: a few directions hold much of all sketches.  The sample gives those too, with
-their second moments s, and each is scaled by (1 + s / damping)^(-1/2).  So a product of sketches
-is, up to a constant, that of their gradients under the inverse of a damped Gauss-Newton matrix.
+A sketch is whitened in two stages, both fitted to a random sample of the training texts.
 
-Sketches are stored in eight bits, in parts of which one is in memory at a time.  The folder's name
-has a digest of weights, tokens and labels; every file is written whole, and a missing one is made.
+1. The projections of `_sketches` whiten each layer by K-FAC.
+2. K-FAC takes the tokens of a text, and the layers, for independent.  They are not, so a few
+   directions still hold much of every sketch.  These principal directions, with second moments s,
+   are each scaled by (1 + s / damping)^(-1/2).
+
+The inner product of two such sketches is then, up to a constant factor, g^T H^-1 g' for their
+gradients g and g' and a damped Gauss-Newton matrix H.
+
+The folder has these files.  Each is written atomically, and one that is missing or damaged is made
+again, so an interrupted call resumes.
+
+    basis.safetensors    "LAYER/P" and "LAYER/R" of stage 1, "directions" of stage 2
+    000000000.npy, ...   parts, named by their first text, with a record for each text: the int8
+                         "codes" of its sketch, their "scale", the sketch's "norm", the log "odds"
 
 References:
     S. Park et al., "TRAK: Attributing Model Behavior at Scale", 2023, arXiv:2303.14186.
@@ -29,43 +38,51 @@ from ..hub.bert import PretrainedClassifier
 from . import _sketches
 
 FORMAT = "gossamer-index-1"
-PART = 256  # texts of a file
-_MOST = 768  # texts of the sample, whose sketches are in memory together
+TEXTS_PER_PART = 256  # bounds the memory: one part is read or made at a time
+_MAX_SAMPLE_TEXTS = 768  # bounds the memory too: the sample's sketches are all held in float32
+_MIN_EIGENVALUE = 1e-6  # times the mean eigenvalue; a sample of low rank would divide by zero
+_MAX_CODE = 127  # of int8
+_MIN_SCALE = 1e-30  # a sketch of zeros would divide by zero
 
 
 class Recipe(NamedTuple):
-    """The sizes and dampings of an index."""
+    """The sizes and dampings of an index.
 
-    size: int  # a layer's sketch has size x size numbers
-    factor_damping: float = 3.0  # relative to the mean eigenvalue of a factor
-    directions: int = 128
-    damping: float = 1.0  # relative to the mean square of a sketch
-    sample: int = 16_384  # tokens
+    The defaults are our choice, and those with which docs/experiments/language.md measures the
+    index.  The name of an index's folder depends on the `repr` of its recipe: renaming this class
+    or a field would make all stored indexes outdated.
+    """
+
+    size: int  # k: a layer's sketch has k x k numbers
+    factor_damping: float = 3.0  # of stage 1, times the mean eigenvalue of a Kronecker factor
+    directions: int = 128  # number of principal directions that stage 2 scales down
+    damping: float = 1.0  # of stage 2, times the mean squared norm of a sketch
+    sample: int = 16_384  # tokens in the sample to which both stages are fitted
 
 
 class Index(NamedTuple):
-    """An index, of which the sketches stay on disk."""
+    """An open index of N training texts; their sketches, of D numbers each, stay on disk."""
 
-    projections: _sketches.Sides
-    directions: np.ndarray  # U [r, D]: a sketch x becomes x - U^T U x
-    parts: list[Path]
-    norms: np.ndarray  # [N] of the sketches
-    odds: np.ndarray  # [N] log odds of the labels
+    projections: _sketches.LayerPairs  # P and R of each dense layer
+    directions: np.ndarray  # U [r, D]: principal directions, row i of length sqrt(1 - its scale)
+    parts: list[Path]  # the files of the sketches, in the order of the texts
+    norms: np.ndarray  # [N] of the whitened sketches
+    log_odds: np.ndarray  # [N] of each text's label
 
-    def even_out(self, sketches: np.ndarray) -> np.ndarray:
-        """Sketches [..., D] with their leading directions scaled down."""
+    def whiten(self, sketches: np.ndarray) -> np.ndarray:
+        """Scales down the principal directions of sketches [..., D]: x - U^T U x, stage 2."""
         return sketches - sketches @ self.directions.T @ self.directions
 
-    def products(self, vectors: np.ndarray) -> np.ndarray:
-        """Of vectors [Q, D] with all stored sketches, [Q, N]."""
-        found = []
-        for path in self.parts:
-            part = _read(path)
-            if len(vectors) == 1:  # which converts the codes in small pieces
-                found.append(np.einsum("qd,nd->qn", vectors, part["codes"]) * part["scale"])
+    def products(self, queries: np.ndarray) -> np.ndarray:
+        """Inner products [Q, N] of whitened sketches [Q, D] with all stored sketches."""
+        products = []
+        for part in map(_read_part, self.parts):
+            if len(queries) == 1:  # einsum converts the codes to float in small pieces
+                unscaled = np.einsum("qd,nd->qn", queries, part["codes"])
             else:
-                found.append(vectors @ part["codes"].astype(np.float32).T * part["scale"])
-        return np.hstack(found)
+                unscaled = queries @ part["codes"].astype(np.float32).T
+            products.append(unscaled * part["scale"])
+        return np.hstack(products)
 
 
 def open_index(
@@ -77,114 +94,136 @@ def open_index(
     recipe: Recipe,
     report: Callable[[int, str], None],
 ) -> Index:
-    """Opens an index, and first makes what it lacks.
+    """Opens the index of some training texts, after making the files that it lacks.
 
     Args:
-        root: folder of indexes.
-        owner: names model and table; their index of other contents is removed.
+        root: the folder of all indexes.
+        owner: identifies the model and the table, by name.  An owner has one index: if its weights,
+            texts or labels have changed, the outdated one is removed.
         model: the classifier.
-        texts: the ids of each training text.
-        labels: the class of each.
-        recipe: of the index.
-        report: called with the number of finished texts and a remark, while there is work.
+        texts: the token ids of each training text.
+        labels: the class of each training text.
+        recipe: sizes and dampings.
+        report: called with the number of finished texts and a remark, only if there is work to do.
     """
     contents = model.params, np.concatenate(texts), np.array([[*map(len, texts)], labels])
-    prefix = hashlib.sha256(ascii(owner).encode()).hexdigest()[:16]
-    name = fingerprint(contents, f"{FORMAT} {recipe} {model.network!r} {PART}")[:16]
-    folder = root / f"index-{prefix}-{name}"
-    for outdated in set(root.glob(f"index-{prefix}-*")) - {folder}:
+    settings = f"{FORMAT} {recipe} {model.network!r} {TEXTS_PER_PART}"
+    prefix = f"index-{hashlib.sha256(ascii(owner).encode()).hexdigest():.16}"
+    folder = root / f"{prefix}-{fingerprint(contents, settings):.16}"
+    for outdated in set(root.glob(f"{prefix}-*")) - {folder}:
         report(0, "model or texts have changed")
         shutil.rmtree(outdated)
     folder.mkdir(parents=True, exist_ok=True)
+
+    basis_file = folder / "basis.safetensors"
+    parts = {start: folder / f"{start:09d}.npy" for start in range(0, len(texts), TEXTS_PER_PART)}
     with caching.one_at_a_time(folder, "makes the same index"):
-        return _complete(folder, model, texts, labels, recipe, report)
+        if not _is_readable(basis_file, safetensors.numpy.load_file):
+            report(0, "measuring the curvature")
+            for path in parts.values():  # sketches are of no use without their own basis
+                path.unlink(missing_ok=True)
+            basis = jax.tree.map(np.ascontiguousarray, _fit_basis(model, texts, labels, recipe))
+            whole_file.write_bytes(basis_file, safetensors.numpy.save(basis, {"format": FORMAT}))
 
+        basis = safetensors.numpy.load_file(basis_file)
+        directions = basis.pop("directions")
+        layers = {name.rpartition("/")[0] for name in basis}
+        projections = {layer: (basis[f"{layer}/P"], basis[f"{layer}/R"]) for layer in layers}
+        index = Index(
+            jax.device_put(projections), directions, [*parts.values()], np.zeros(0), np.zeros(0)
+        )
 
-def _complete(
-    folder: Path,
-    model: PretrainedClassifier,
-    texts: Sequence[np.ndarray],
-    labels: Sequence[int],
-    recipe: Recipe,
-    report: Callable[[int, str], None],
-) -> Index:
-    """The index in a folder, after making the files that are missing or damaged."""
-    parts = [folder / f"{start:09d}.npy" for start in range(0, len(texts), PART)]
-    if not _is_whole(path := folder / "basis.safetensors", safetensors.numpy.load_file):
-        report(0, "measuring the curvature")
-        for part in parts:
-            part.unlink(missing_ok=True)
-        tensors = jax.tree.map(np.ascontiguousarray, _fit_basis(model, texts, labels, recipe))
-        whole_file.write_bytes(path, safetensors.numpy.save(tensors, {"format": FORMAT}))
-    basis = safetensors.numpy.load_file(path)
-    directions = basis.pop("directions")
-    sides = {key[:-2]: (basis[f"{key[:-2]}/P"], basis[f"{key[:-2]}/R"]) for key in basis}
-    index = Index(jax.device_put(sides), directions, parts, np.zeros(0), np.zeros(0))
-    for number, path in enumerate(parts):
-        if not _is_whole(path, _read):
-            rows = slice(number * PART, min((number + 1) * PART, len(texts)))
-            with whole_file.draft(path) as draft, draft.open("wb") as file:
-                np.save(file, _make_part(model, index, texts[rows], labels[rows]))
-            report(rows.stop, "")
-    norms, odds = (np.hstack([_read(x)[name].copy() for x in parts]) for name in ("norm", "odds"))
-    return index._replace(norms=norms, odds=odds)
+        norms, log_odds = np.empty((2, len(texts)), np.float32)
+        for start, path in parts.items():
+            rows = slice(start, min(start + TEXTS_PER_PART, len(texts)))
+            if not _is_readable(path, _read_part):
+                with whole_file.draft(path) as draft, draft.open("wb") as file:
+                    np.save(file, _make_part(model, index, texts[rows], labels[rows]))
+                report(rows.stop, "")
+            part = _read_part(path)
+            norms[rows], log_odds[rows] = part["norm"], part["odds"]
+    return index._replace(norms=norms, log_odds=log_odds)
 
 
 def sketch(
     model: PretrainedClassifier,
-    projections: _sketches.Sides,
+    projections: _sketches.LayerPairs,
     texts: Sequence[np.ndarray],
     labels: Sequence[int],
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Sketches [N, D] and log odds [N]; FloatingPointError unless they are finite."""
+    """The sketches [N, D] of texts, before `Index.whiten`, and the log odds [N] of their labels.
+
+    Raises:
+        FloatingPointError: if a sketch is not finite.
+    """
     size = sum(p.shape[1] * r.shape[1] for p, r in projections.values())
-    sketches, odds = np.empty((len(texts), size), np.float32), np.empty(len(texts), np.float32)
-    for number, factors in _sketches.factorize(model, projections, texts, labels):
-        sketches[number], odds[number] = factors.sketch(), factors.odds
-    if not np.isfinite(sketches).all():
-        raise FloatingPointError(f"{model.name}: has gradients that are not finite.")
-    return sketches, odds
+    sketches = np.empty((len(texts), size), np.float32)
+    log_odds = np.empty(len(texts), np.float32)
+    for row, factors in _sketches.factorize(model, projections, texts, labels):
+        sketches[row], log_odds[row] = factors.sketch(), factors.log_odds
+    _sketches.check_finite(model, sketches)
+    return sketches, log_odds
 
 
 def _fit_basis(
     model: PretrainedClassifier, texts: Sequence[np.ndarray], labels: Sequence[int], recipe: Recipe
 ) -> dict[str, np.ndarray]:
-    order = np.random.default_rng(0).permutation(len(texts))
-    number = np.searchsorted(np.cumsum([len(texts[i]) for i in order]), recipe.sample)
-    order = order[: np.clip(number, recipe.directions, _MOST)]
-    sample = [texts[i] for i in order], [labels[i] for i in order]
-    sides = _sketches.fit_projections(
+    """Fits both stages of whitening to a sample; returns the tensors of basis.safetensors."""
+    shuffled = np.random.default_rng(0).permutation(len(texts))
+    sample_size = np.searchsorted(np.cumsum([len(texts[row]) for row in shuffled]), recipe.sample)
+    # The sketches of n texts span at most n directions, so long texts need more tokens.
+    rows = shuffled[: np.clip(sample_size, recipe.directions, _MAX_SAMPLE_TEXTS)]
+    sample = [texts[row] for row in rows], [labels[row] for row in rows]
+
+    projections = _sketches.fit_projections(
         model, *sample, size=recipe.size, damping=recipe.factor_damping
     )
-    sketches, _ = sketch(model, jax.device_put(sides), *sample)
-    values, vectors = np.linalg.eigh((sketches @ sketches.T).astype(np.float64))
-    typical = values.mean() or 1.0
-    values = np.maximum(values[::-1][: recipe.directions], 1e-6 * typical)
-    shrinking = 1 - (1 + values * len(texts) / len(order) / (recipe.damping * typical)) ** -0.5
-    weights = vectors[:, ::-1][:, : len(values)] * np.sqrt(shrinking / values)
-    found = {f"{key}/{side}": x for key in sides for side, x in zip("PR", sides[key], strict=True)}
-    return found | {"directions": weights.T.astype(np.float32) @ sketches}
+    sketches, _ = sketch(model, jax.device_put(projections), *sample)
+    basis = {"directions": _principal_directions(sketches, len(texts), recipe)}
+    for layer, pair in projections.items():
+        basis[f"{layer}/P"], basis[f"{layer}/R"] = pair
+    return basis
+
+
+def _principal_directions(sketches: np.ndarray, num_texts: int, recipe: Recipe) -> np.ndarray:
+    """`Index.directions` [r, D], from the sketches X [n, D] of a sample of `num_texts` texts."""
+    # X^T X is too large to decompose.  An eigenvector v of the n x n Gram matrix X X^T, with the
+    # eigenvalue e, gives the unit eigenvector X^T v / sqrt(e) of X^T X.
+    eigenvalues, eigenvectors = np.linalg.eigh((sketches @ sketches.T).astype(np.float64))
+    mean_square = eigenvalues.mean() or 1.0  # the mean squared norm of a sketch
+    largest = slice(None, -recipe.directions - 1, -1)  # eigh sorts in rising order
+    eigenvalues = np.maximum(eigenvalues[largest], _MIN_EIGENVALUE * mean_square)
+
+    second_moments = eigenvalues * num_texts / len(sketches)  # extrapolated to all texts
+    scales = (1 + second_moments / (recipe.damping * mean_square)) ** -0.5
+    # x - U^T U x scales a direction by `scales` if its row of U has the length sqrt(1 - scales).
+    coefficients = eigenvectors[:, largest] * np.sqrt((1 - scales) / eigenvalues)
+    return coefficients.T.astype(np.float32) @ sketches
 
 
 def _make_part(
     model: PretrainedClassifier, index: Index, texts: Sequence[np.ndarray], labels: Sequence[int]
 ) -> np.ndarray:
-    sketches, odds = sketch(model, index.projections, texts, labels)
-    sketches = index.even_out(sketches)
-    numbers = [(name, "<f4") for name in ("scale", "norm", "odds")]
-    part = np.empty(len(texts), [*numbers, ("codes", "i1", sketches.shape[1:])])
-    part["odds"], part["norm"] = odds, np.sqrt(np.vecdot(sketches, sketches))
-    part["scale"] = np.maximum(np.abs(sketches).max(1) / 127, 1e-30)
-    sketches /= part["scale"][:, None]
+    """The records of some training texts: their whitened sketches, quantized to int8."""
+    sketches, log_odds = sketch(model, index.projections, texts, labels)
+    sketches = index.whiten(sketches)
+    fields = [(name, "<f4") for name in ("scale", "norm", "odds")]
+    part = np.empty(len(texts), [*fields, ("codes", "i1", sketches.shape[1:])])
+    part["odds"] = log_odds
+    part["norm"] = np.sqrt(np.vecdot(sketches, sketches))
+    part["scale"] = np.maximum(np.abs(sketches).max(1) / _MAX_CODE, _MIN_SCALE)
+    sketches /= part["scale"][:, None]  # in place: the sketches of a part may take 300 MB
     part["codes"] = np.rint(sketches, out=sketches)
     return part
 
 
-def _read(path: Path) -> np.ndarray:
+def _read_part(path: Path) -> np.ndarray:
+    """Maps the records of a part into memory."""
     return np.asarray(np.load(path, mmap_mode="r"))
 
 
-def _is_whole(path: Path, read: Callable[[Path], object]) -> bool:
+def _is_readable(path: Path, read: Callable[[Path], object]) -> bool:
+    """Whether a file exists and is complete enough for `read` to open it."""
     try:
         read(path)
     except (FileNotFoundError, EOFError, ValueError, safetensors.SafetensorError):

@@ -1,17 +1,19 @@
 """Whitened sketches of the gradients of texts, token by token, without forming a gradient.
 
-The gradient of a dense layer is G = sum_t a_t d_t^T over the tokens of a text, with the inputs a_t
-(and a 1 for the bias) and the gradients d_t of the outputs.  K-FAC takes its second moment for the
-Kronecker product of A = E[a a^T] and S = E[d d^T].  With random P and R of k columns, for which
+The gradient of a dense layer is G = sum_t a_t d_t^T over the tokens t of a text.  The activation
+a_t is the layer's input, with a 1 appended for the bias; the delta d_t is the gradient of its
+output.  K-FAC approximates the second moment of G by the Kronecker product of the factors
+A = E[a a^T] and S = E[d d^T].  With random projections P and R of k columns, for which
 E[P P^T] = (A + damping)^-1 and E[R R^T] = (S + damping)^-1, the sketch
 
     P^T G R = sum_t (P^T a_t) (R^T d_t)^T
 
-has k x k numbers, and products of sketches are on average those of gradients under the inverse of
-K-FAC.  A text costs a forward and half a backward pass.  Embeddings and norms are left out.
+has k x k numbers.  The inner product of two sketches is, in expectation, g^T H^-1 g' for their
+gradients g and g' and K-FAC's matrix H.  A text costs a forward and half a backward pass, since no
+gradient of the weights is computed.  Embeddings and layer norms are left out.
 
-The gradients are those of the log odds of a class, log p / (1 - p).  That of the loss is -(1 - p)
-times it, and so vanishes for the texts that a fine-tuned classifier knows by heart.
+What is differentiated is the log odds of a class, log(p / (1 - p)).  The gradient of the loss is
+-(1 - p) times that gradient, and so vanishes for texts that a fine-tuned classifier has memorized.
 
 References:
     J. Martens, R. Grosse, "Optimizing Neural Networks with Kronecker-factored Approximate
@@ -34,24 +36,26 @@ from ..hub import text_packing
 from ..hub.bert import PretrainedClassifier
 from ..networks import FirstTokenClassifier
 
-Sides = dict[str, tuple[Any, Any]]  # by dense layer: something of its inputs, and of its outputs
+# By the name of a dense layer, a pair of arrays for its input side and its output side: the
+# activations and deltas (a, d), the Kronecker factors (A, S), or the projections (P, R).
+LayerPairs = dict[str, tuple[Any, Any]]
 
 
 class Factors(NamedTuple):
-    """The projected signals of one text."""
+    """The projected activations and deltas of one text of T tokens."""
 
-    inputs: np.ndarray  # [layers, T, k]
-    deltas: np.ndarray  # [layers, T, k]
-    odds: float  # log odds of its label
+    activations: np.ndarray  # [layers, T, k]: P^T a_t
+    deltas: np.ndarray  # [layers, T, k]: R^T d_t
+    log_odds: float  # of the text's label
 
     def sketch(self) -> np.ndarray:
-        """[layers * k * k]."""
-        return (self.inputs.mT @ self.deltas).ravel()
+        """The sketches P^T G R of all layers as one vector, [layers * k * k]."""
+        return (self.activations.mT @ self.deltas).ravel()
 
-    def shares(self, vector: np.ndarray) -> np.ndarray:
-        """What each token adds to the product of the sketch with a vector, [T]."""
-        layers, _, size = self.inputs.shape
-        return np.sum(self.inputs @ vector.reshape(layers, size, size) * self.deltas, (0, 2))
+    def token_scores(self, query: np.ndarray) -> np.ndarray:
+        """Splits the inner product of the sketch with a `query` sketch into its T tokens' terms."""
+        layers, _, size = self.activations.shape
+        return np.sum(self.activations @ query.reshape(layers, size, size) * self.deltas, (0, 2))
 
 
 def fit_projections(
@@ -61,86 +65,125 @@ def fit_projections(
     *,
     size: int,
     damping: float,
-) -> Sides:
-    """P [in + 1, size] and R [out, size] of each layer; `damping` is in mean eigenvalues."""
-    total: Any = None
+) -> LayerPairs:
+    """Estimates K-FAC's factors from a sample of texts, and draws projections that whiten them.
+
+    Args:
+        model: the classifier.
+        texts: the token ids of each text of the sample.
+        labels: the class of each text.
+        size: k, the number of columns of a projection.
+        damping: added to the diagonal of each factor, as a multiple of its mean eigenvalue.
+
+    Returns:
+        P [in + 1, size] and R [out, size] of each dense layer.
+    """
+    sums: Any = None  # of a a^T and of d d^T over all tokens, by layer
     for batch in text_packing.pack(model.tokenizer, texts):
         signals, _ = _signals(model.network, model.params, batch.rows, _targets(batch, labels))
-        if total is None:
-            total = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2, x.dtype), signals)
-        total = jax.block_until_ready({k: _add_moments(total[k], x) for k, x in signals.items()})
-    generator, found = np.random.default_rng(0), {}
+        if sums is None:
+            sums = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2, x.dtype), signals)
+        sums = {layer: _add_moments(sums[layer], pair) for layer, pair in signals.items()}
+        jax.block_until_ready(sums)  # or the signals of many batches would wait in memory
 
-    def whiten(moment: np.ndarray) -> np.ndarray:
-        typical = np.trace(moment) / len(moment) or 1.0
-        lower = scipy.linalg.cholesky(moment + damping * typical * np.eye(len(moment)), lower=True)
-        drawn = generator.standard_normal((len(moment), size)) / size**0.5
-        return scipy.linalg.solve_triangular(lower.T, drawn).astype(np.float32)
+    generator = np.random.default_rng(0)
 
-    for name in sorted(total):
-        inputs, deltas = (np.asarray(x, np.float64) for x in total.pop(name))
-        if not np.isfinite(np.trace(inputs) + np.trace(deltas)):
-            raise FloatingPointError(f"{model.name}: has gradients that are not finite.")
-        found[name] = whiten(inputs / max(inputs[-1, -1], 1)), whiten(deltas / len(texts))
-    return found
+    def draw_projection(factor: np.ndarray) -> np.ndarray:
+        # With factor + damping = L L^T and E[Z Z^T] = I, L^-T Z has the second moment (L L^T)^-1.
+        mean_eigenvalue = np.trace(factor) / len(factor) or 1.0
+        damped = factor + damping * mean_eigenvalue * np.eye(len(factor))
+        lower = scipy.linalg.cholesky(damped, lower=True)
+        gaussian = generator.standard_normal((len(factor), size)) / size**0.5
+        return scipy.linalg.solve_triangular(lower.T, gaussian).astype(np.float32)
+
+    projections = {}
+    for layer in sorted(sums):
+        activation_sum, delta_sum = (np.asarray(x, np.float64) for x in sums.pop(layer))
+        check_finite(model, np.trace(activation_sum) + np.trace(delta_sum))
+        # A is a mean over tokens, which the 1 of the bias has counted; S is a mean over texts.
+        num_tokens = max(activation_sum[-1, -1], 1)
+        projections[layer] = (
+            draw_projection(activation_sum / num_tokens),
+            draw_projection(delta_sum / len(texts)),
+        )
+    return projections
+
+
+def check_finite(model: PretrainedClassifier, values: np.ndarray) -> None:
+    """Raises FloatingPointError unless `values`, which stem from gradients, are all finite."""
+    if not np.isfinite(values).all():
+        raise FloatingPointError(f"{model.name}: has gradients that are not finite.")
 
 
 def factorize(
     model: PretrainedClassifier,
-    projections: Sides,
+    projections: LayerPairs,
     texts: Sequence[np.ndarray],
     labels: Sequence[int],
 ) -> Iterator[tuple[int, Factors]]:
-    """The place and the factors of each text, the longest first."""
+    """Yields the index in `texts` and the `Factors` of each text, in the order of their batches."""
     for batch in text_packing.pack(model.tokenizer, texts):
-        targets = _targets(batch, labels)
-        inputs, deltas, odds = jax.device_get(
-            _project(model.network, model.params, batch.rows, targets, projections)
+        activations, deltas, log_odds = jax.device_get(
+            _project(model.network, model.params, batch.rows, _targets(batch, labels), projections)
         )
-        for number, place in zip(batch.texts, batch.places, strict=True):
-            yield number, Factors(inputs[:, place], deltas[:, place], odds[place.start])
+        for index, tokens in zip(batch.texts, batch.places, strict=True):
+            yield index, Factors(activations[:, tokens], deltas[:, tokens], log_odds[tokens.start])
 
 
 def _targets(batch: text_packing.Packed, labels: Sequence[int]) -> np.ndarray:
     """The label of each text at its first token, and -1 elsewhere; [tokens]."""
     targets = np.full(batch.rows["ids"].size, -1, np.int32)
-    targets[batch.firsts] = [labels[number] for number in batch.texts]
+    targets[batch.firsts] = [labels[index] for index in batch.texts]
     return targets
 
 
 @jax.jit(static_argnums=0)
 def _signals(
     network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any], targets: jax.Array
-) -> tuple[Sides, jax.Array]:
-    """The a [tokens, in + 1] and d [tokens, out] of each layer, and the log odds [tokens]."""
+) -> tuple[LayerPairs, jax.Array]:
+    """Runs the forward and the backward pass of a batch of packed texts.
 
-    def total_odds(taps: Any) -> tuple[jax.Array, Any]:
+    Returns:
+        The activations [tokens, in + 1] and deltas [tokens, out] of each dense layer; and log odds
+        [tokens], which hold the log odds of a text's label at its first token.
+    """
+    num_tokens = len(targets)
+
+    def summed_log_odds(taps: Any) -> tuple[jax.Array, Any]:
         logits, sown = network.apply({"params": params, "taps": taps}, rows, mutable=["inputs"])
-        logits = jnp.reshape(logits, (len(targets), -1))
+        logits = jnp.reshape(logits, (num_tokens, -1))
         is_label = jax.nn.one_hot(jnp.maximum(targets, 0), logits.shape[1], dtype=bool)
-        odds = jnp.sum(logits, 1, where=is_label) - jax.nn.logsumexp(logits, 1, where=~is_label)
-        return jnp.sum(odds, where=targets >= 0), (sown["inputs"], odds)
+        log_odds = jnp.sum(logits, 1, where=is_label) - jax.nn.logsumexp(logits, 1, where=~is_label)
+        # Texts do not attend to each other, so the gradient of the sum gives each its own deltas.
+        return jnp.sum(log_odds, where=targets >= 0), (sown["inputs"], log_odds)
 
+    # A tap is a zero that is added to the output of a layer: its gradient is the layer's delta.
     taps = {
         name.removesuffix("kernel") + "y": jnp.zeros((*rows["ids"].shape, x.shape[1]), x.dtype)
         for name, x in named_leaves(params)
         if name.endswith("kernel")
     }
-    deltas, (inputs, odds) = jax.grad(total_odds, has_aux=True)(nest(taps))
-    deltas, found = dict(named_leaves(deltas)), {}
+    deltas, (inputs, log_odds) = jax.grad(summed_log_odds, has_aux=True)(nest(taps))
+    deltas = dict(named_leaves(deltas))
+
+    signals = {}
     for path, x in jax.tree.leaves_with_path(inputs):
-        x = jnp.pad(x.reshape(len(targets), -1), ((0, 0), (0, 1)), constant_values=1)
-        found[join(path[:-2])] = x, deltas[f"{join(path[:-2])}/y"].reshape(len(targets), -1)
-    return found, odds
+        layer = join(path[:-2])  # Flax stores what a layer sows at LAYER/x/0
+        activations = jnp.pad(x.reshape(num_tokens, -1), ((0, 0), (0, 1)), constant_values=1)
+        signals[layer] = activations, deltas[f"{layer}/y"].reshape(num_tokens, -1)
+    return signals, log_odds
 
 
 @jax.jit(donate_argnums=0)
 @precise
-def _add_moments(total: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any, Any]:
-    inputs, deltas = signals
-    inputs = jnp.where(jnp.any(deltas, 1, keepdims=True), inputs, 0)  # as of padding: no gradient
-    columns = jax.lax.optimization_barrier((inputs.T, deltas.T))  # sums along rows are the fastest
-    return total[0] + columns[0] @ inputs, total[1] + columns[1] @ deltas
+def _add_moments(sums: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any, Any]:
+    """Adds a a^T and d d^T of a batch's tokens to the two sums of one layer."""
+    activations, deltas = signals
+    # Tokens without a gradient, such as padding, are no part of G and must not count in A.
+    activations = jnp.where(jnp.any(deltas, 1, keepdims=True), activations, 0)
+    # The barrier makes XLA store the transposes: products that sum along rows are the fastest.
+    transposed = jax.lax.optimization_barrier((activations.T, deltas.T))
+    return sums[0] + transposed[0] @ activations, sums[1] + transposed[1] @ deltas
 
 
 @jax.jit(static_argnums=0)
@@ -149,9 +192,10 @@ def _project(
     params: Any,
     rows: Mapping[str, Any],
     targets: jax.Array,
-    projections: Sides,
+    projections: LayerPairs,
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
-    signals, odds = _signals(network, params, rows, targets)
+    """P^T a_t and R^T d_t, both [layers, tokens, k], and the log odds [tokens] of a batch."""
+    signals, log_odds = _signals(network, params, rows, targets)
     projected = jax.tree.map(precise(jnp.matmul), signals, projections)
-    inputs, deltas = zip(*projected.values(), strict=True)
-    return jnp.stack(inputs), jnp.stack(deltas), odds
+    activations, deltas = zip(*projected.values(), strict=True)
+    return jnp.stack(activations), jnp.stack(deltas), log_odds

@@ -15,29 +15,32 @@ from ..texts.data import Text
 
 
 def read(corpus: str | os.PathLike[str], classes: Sequence[str], columns: Columns) -> list[Text]:
-    """The training texts of a corpus; of a table all rows that it does not mark as dev or test."""
-    if (corpus := os.fspath(corpus)) in data.CORPORA:
-        found = data.load_corpus(corpus)
-        rows = [(x.name, x.text, found.classes[x.label]) for x in found.train]
+    """Reads the training texts of a named corpus or a table, labeled by indices into `classes`.
+
+    All labeled rows of a table count, except those that its column of splits marks as dev or test.
+    """
+    corpus = os.fspath(corpus)
+    if corpus in data.CORPORA:
+        loaded = data.load_corpus(corpus)
+        rows = [(name, text, loaded.classes[label]) for name, text, label in loaded.train]
     else:
         table, labels = label_names.open_labeled(corpus, columns)
-        splits = zip(table.column("split"), table.splits("text"), strict=True)
-        cells = zip(table.numbers, table.texts(), labels, splits, strict=True)
+        cells = zip(table.numbers, table.texts(), labels, table.held_out(), strict=True)
         rows = [
-            (f"line-{number}", text, label)
-            for number, text, label, (named, split) in cells
-            if label and (split == "train" or not named)
+            (f"line-{line}", text, label)
+            for line, text, label, is_held_out in cells
+            if label and not is_held_out
         ]
     if not rows:
         raise ValueError(
             f"{corpus}: has no labeled training texts; `--columns.split ''` takes all."
         )
-    numbers = _match(corpus, {label for _, _, label in rows}, classes)
-    return [Text(name, text, numbers[label]) for name, text, label in rows]
+    class_of = _match_labels(corpus, {label for _, _, label in rows}, classes)
+    return [Text(name, text, class_of[label]) for name, text, label in rows]
 
 
 def recall(model: str) -> tuple[str, list[Text]]:
-    """Corpus and texts of a model that `gossamer train language` wrote."""
+    """The corpus name and the training texts that `gossamer train language` noted for a model."""
     if not (path := Path(model) / RECORD).is_file():
         raise ValueError(f"{model}: give the table of its training texts, `--corpus train.csv`.")
     try:
@@ -51,17 +54,21 @@ def recall(model: str) -> tuple[str, list[Text]]:
     return corpus, train
 
 
-def _match(corpus: str, labels: set[str], classes: Sequence[str]) -> dict[str, int]:
-    """Labels are the names of the classes, in any letter case, or else their numbers from 0."""
-    numbers = [str(number) for number in range(len(classes))]
+def _match_labels(corpus: str, labels: set[str], classes: Sequence[str]) -> dict[str, int]:
+    """Maps the labels of a table to indices into the model's `classes`.
+
+    The first rule that fits all labels holds: they are the exact names of the classes, their names
+    in another spelling, or their numbers from 0.
+    """
+    numbers = map(str, range(len(classes)))
 
     def loosely(name: str) -> str:
-        return label_names._plain(unicodedata.normalize("NFC", name))
+        return label_names.fold_label(unicodedata.normalize("NFC", name))
 
     for spell, names in (str, classes), (loosely, classes), (loosely, numbers):
-        places = {spell(name): number for number, name in enumerate(names)}
-        if set(map(spell, labels)) <= set(places):
-            return {label: places[spell(label)] for label in labels}
+        index_of = {spell(name): index for index, name in enumerate(names)}
+        if set(map(spell, labels)) <= set(index_of):
+            return {label: index_of[spell(label)] for label in labels}
     raise ValueError(
         f"{corpus}: has the labels {sorted(labels)!s:.200}, and the model the classes "
         f"{list(classes)!s:.200}; give the labels in the order of those by `--classes`."

@@ -1,14 +1,22 @@
 """Explanations of a pretrained classifier by its training texts, from its final weights alone.
 
-The influence of a training text n on a query is, with the gradients g of log odds and the damped
-Gauss-Newton matrix H of the dense layers,
+The influence function of a training text n on a query is
 
-    (1 - p_n) g_query^T H^-1 g_n,
+    (1 - p_n) g_query^T H^-1 g_n.
 
-where p_n is the probability of its label; `_index` holds sketches of all H^(-1/2) g_n.  As in
-`prediction`, the query is the span that decides a class, with all other words masked, and texts
-rank by their influence over the length of their gradient.  The influence of a text is a sum over
-its tokens, and that of a span the sum over the span's.
+Here g is the gradient of the log odds of a text's label, and p_n the probability of that label, so
+that (1 - p_n) g_n is the negative gradient of the training loss.  H is the damped Gauss-Newton
+matrix of the dense layers.  `_index` holds a sketch of H^(-1/2) g_n for every training text.
+
+As in `prediction`, the query is the span that decides a class, with all other words masked, and
+texts rank by relative influence: their influence over the norm of their whitened loss gradient.
+The influence of a text is a sum over its tokens; a span gets the terms of its own tokens.
+
+References:
+    P. W. Koh, P. Liang, "Understanding Black-box Predictions via Influence Functions", 2017,
+        arXiv:1703.04730.
+    E. Barshan, M.-E. Brunet, G. K. Dziugaite, "RelatIF: Identifying Explanatory Training Samples
+        via Relative Influence", 2020, arXiv:2003.11630.
 """
 
 import contextlib
@@ -29,37 +37,56 @@ from ..config import Columns
 from ..hub import bert
 from ..texts import data
 from ..texts.data import Text
-from ..texts.tokens import Encoded, unread
+from ..texts.tokens import Encoded
 from . import _index, _sketches, _training_texts, spans
-from .evidence import Evidence, by_size, find_decisive, raise_norms, to_characters
-from .prediction import Explanation, _locate, _rank
+from .evidence import Evidence, make_evidence, raise_norms, rank
+from .prediction import Explanation, Question
 from .spans import Span
 
-_WORDS, _PHRASES = 24, 12  # of a text that are masked in turn, at most
+# Every span that is masked costs a forward pass, so these two bound the time of an explanation.
+# They are our choice; docs/experiments/language.md measures no others.
+_MAX_WORDS = 24  # single words of a text that are masked in turn
+_MAX_PHRASES = 12  # spans of several words that are masked in turn
+
+_MIN_NORM = 1e-300  # if the model is certain of most texts, even their median norm can be 0
 
 
 class Explainer:
-    """A classifier of BERT's family with an index of its training texts.
+    """Explains a classifier of BERT's family, such as RoBERTa, by the texts it was trained on.
 
-    The index is made at the first use, with progress on standard error; an interrupted one goes on.
+    It needs only the final weights and the training texts.  Its first use sketches the gradient of
+    every training text into an index on disk, with progress on standard error.  Later uses, in
+    other processes too, find the index there, and resume it if it was interrupted.
 
     Args:
-        model: a name on the hub, a folder of `save_pretrained`, or a result of `hub.bert.load`.
-        corpus: a table of the training texts, or the texts; None for those of a model that
-            `gossamer train language` wrote.  Labels are the model's classes, by name or number.
-        columns: of a table that has other names for them, or pairs of texts.
-        classes: names for those of the model, in the order of its logits.
-        folder: that keeps the index; by default one in the cache.
-        sketch_size: k; the index takes k x k bytes for each text and dense layer.
+        model: a name on the Hugging Face hub, a folder of `save_pretrained`, or a result of
+            `hub.bert.load`.
+        corpus: the path of a table of the training texts, or the texts themselves.  A model that
+            `gossamer train language` wrote knows its own.  The labels of a table are the model's
+            classes, by name or by number.
+        columns: the table's columns, if they have unusual names or hold pairs of texts.
+        classes: new names for the model's classes, in the order of its logits.
+        folder: where the index is kept; by default in the cache.
+        sketch_size: k, from 1 to 256; the index takes k x k bytes for each text and dense layer.
 
     Raises:
         ValueError: if model or table cannot be read, or do not fit each other.
+
+    Example:
+        >>> model = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
+        >>> explainer = Explainer(model, "reviews.csv")  # with the columns text and label
+        >>> explainer.model.classes
+        ('NEGATIVE', 'POSITIVE')
+
+        ``explainer.explain("A dull film.")`` then makes the index and returns an `Explanation`.
     """
 
     model: bert.PretrainedClassifier
+    """The classifier that is explained."""
     corpus: str
-    """The name of the training texts."""
+    """The path or name of the training texts; empty if the texts themselves were given."""
     train: Sequence[Text]
+    """The training texts, in the order of all scores."""
 
     def __init__(
         self,
@@ -92,8 +119,9 @@ class Explainer:
             self.corpus, self.train = "", corpus
         if not self.train:
             raise ValueError("`corpus` must have at least one text.")
-        self._check_labels([x.label for x in self.train])
-        self._ids = model.tokenizer.encode_ids([x.text for x in self.train])
+        self._labels = [text.label for text in self.train]
+        self._check_labels(self._labels)
+        self._ids = model.tokenizer.encode_ids([text.text for text in self.train])
         self._folder = cache_dir() / "indexes" if folder is None else Path(folder)
 
     def explain(
@@ -105,37 +133,36 @@ class Explainer:
         top: int = 5,
         longest: int = 4,
     ) -> Explanation:
-        """Explains the class of a text by spans of training texts; see `explanation.explain`."""
+        """Finds the span that decides a text's class, and training texts for and against it.
+
+        Args:
+            text: the text whose class is explained; of a pair, ``"first [SEP] second"``.
+            span: the span to explain, by its characters (from, to) or by its words as they stand in
+                the text; by default the span whose masking lowers the logit of the class most.
+            label: index of the class to explain; by default the predicted one.
+            top: number of supporting texts to return, and of opposing ones.
+            longest: maximum words in a span.
+        """
         if top < 1:
             raise ValueError(f"`top` must be at least 1, got {top}.")
-        encoded = self.model.tokenizer.encode(text)
-        if not (found := spans.enumerate_spans(text, encoded, longest=longest)):
-            raise ValueError(f"`text` must have at least one word, got {text!r:.40}.")
-        chosen = [] if span is None else [_locate(text, encoded, span)]
-        (logits,) = bert._logits_of_ids(self.model, [encoded.ids])
-        self._check_labels([label := int(logits.argmax()) if label is None else label])
-        importances = self._weigh_spans(encoded, found, chosen, logits[label], label)
-        values = np.array([*importances.values()])
-        (best,) = chosen or [[*importances][find_decisive(encoded, [*importances], values)]]
-        (query,) = self._sketch([self._alone(encoded, best)], [label])
+        question = self._ask(text, span, label, longest)
+        span_alone = keep_span(self.model, question.encoded, question.span)
+        (query,) = self._sketch([span_alone], [question.label])
         query /= np.linalg.norm(query) or 1
-        slopes = expit(-self._opened.odds.astype(float))
-        weights = slopes / np.maximum(raise_norms(slopes * self._opened.norms), 1e-300)
-        scores = weights * self._opened.products(query[None])[0]
-        same = np.array([encoded.ids.tobytes() == ids.tobytes() for ids in self._ids])
-        sides = [_rank(sign * scores, same)[:top].tolist() for sign in (1, -1)]
-        evidence = self._examine([*sides[0], *sides[1]], query, weights, scores, longest)
-        return Explanation(
-            text,
-            self.model.classes,
-            softmax(logits),
-            label,
-            to_characters(encoded, best, importances[best]),
-            by_size([to_characters(encoded, *pair) for pair in importances.items()]),
-            [evidence[row] for row in sides[0] if row in evidence],
-            [evidence[row] for row in sides[1] if row in evidence],
+
+        # 1 - p turns the gradient of a text's log odds into that of its loss.
+        residuals = expit(-self.index.log_odds.astype(float))
+        weights = residuals / np.maximum(raise_norms(residuals * self.index.norms), _MIN_NORM)
+        scores = weights * self.index.products(query[None])[0]
+
+        test_ids = question.encoded.ids.tobytes()
+        is_duplicate = np.array([ids.tobytes() == test_ids for ids in self._ids])
+        supporting, opposing = (rank(sign * scores, is_duplicate)[:top] for sign in (1, -1))
+        evidence = self._examine([*supporting, *opposing], query, weights, scores, longest)
+        return question.answer(
+            [evidence[row] for row in supporting if row in evidence],
+            [evidence[row] for row in opposing if row in evidence],
             scores,
-            unread(text, encoded),
         )
 
     def influence(self, texts: Sequence[str], labels: Sequence[int] | None = None) -> np.ndarray:
@@ -143,41 +170,45 @@ class Explainer:
 
         Args:
             texts: the queries.
-            labels: the class of each; by default the predicted one.
+            labels: the class of each query; by default the predicted one.
 
         Returns:
-            [texts, training texts], up to a positive factor.
+            [texts, training texts] influence functions, up to a common positive factor.  Unlike the
+            scores of `explain`, they are not divided by the norms of the training texts' gradients.
         """
         if labels is None:
-            labels = [int(x.argmax()) for x in bert.logits(self.model, texts)]
+            labels = [int(logits.argmax()) for logits in bert.logits(self.model, texts)]
         if isinstance(texts, str) or not 0 < len(texts) == len(labels):
             raise ValueError("`texts` must be a list of texts, with as many `labels`.")
         self._check_labels(labels)
         ids = self.model.tokenizer.encode_ids(texts)
-        groups = (slice(start, start + _index.PART) for start in range(0, len(ids), _index.PART))
-        products = [self._opened.products(self._sketch(ids[x], labels[x])) for x in groups]
-        return np.vstack(products) * expit(-self._opened.odds)
+        products = []
+        for start in range(0, len(ids), _index.TEXTS_PER_PART):  # bounds the sketches in memory
+            group = slice(start, start + _index.TEXTS_PER_PART)
+            products.append(self.index.products(self._sketch(ids[group], labels[group])))
+        return np.vstack(products) * expit(-self.index.log_odds)
 
     @functools.cached_property
-    def _opened(self) -> _index.Index:
-        labels = [x.label for x in self.train]
+    def index(self) -> _index.Index:
+        """The index of the training texts; the first access opens it, or makes it."""
         table = os.path.abspath(self.corpus) if self.corpus else data.digest(self.train)
         name = self.model.name
         owner = f"{os.path.abspath(name) if os.path.isdir(name) else name} {table}"
         with contextlib.ExitStack() as stack:
 
-            @functools.cache
+            @functools.cache  # begun by the first report, so that a finished index prints nothing
             def progress() -> Amount:
                 show(f"Making the index of the training texts, in {self._folder}", file=sys.stderr)
-                return stack.enter_context(Amount(len(labels), "texts"))
+                return stack.enter_context(Amount(len(self.train), "texts"))
 
             def report(done: int, remark: str) -> None:
                 progress().report(done, remark)
 
             index = _index.open_index(
-                self._folder, owner, self.model, self._ids, labels, self._recipe, report
+                self._folder, owner, self.model, self._ids, self._labels, self._recipe, report
             )
-        if (share := np.mean(index.odds > 0)) < 1 / len(self.model.classes):
+        # A model that does worse than chance on its training texts was not trained on these labels.
+        if (share := np.mean(index.log_odds > 0)) < 1 / len(self.model.classes):
             warnings.warn(
                 f"the model is sure of the labels of only {share:.0%} of the texts; are they its "
                 "training texts, with the classes in its order? `--classes` sets that.",
@@ -186,44 +217,62 @@ class Explainer:
         return index
 
     def _check_labels(self, labels: Sequence[int]) -> None:
-        if odd := [x for x in labels if x not in range(len(self.model.classes))]:
-            raise ValueError(
-                f"a label must be a number below {len(self.model.classes)} classes, got {odd[0]!r}."
-            )
-
-    def _mask(self, encoded: Encoded, *hidden: Span) -> np.ndarray:
-        ids, tokenizer = encoded.ids.copy(), self.model.tokenizer
-        for span in hidden:
-            ids[span.start : span.end] = tokenizer.mask_id
-        return np.where(tokenizer.is_special(encoded.ids), encoded.ids, ids)
-
-    def _alone(self, encoded: Encoded, span: Span) -> np.ndarray:
-        return self._mask(encoded, Span(0, span.start), Span(span.end, len(encoded.ids)))
+        for label in labels:
+            if label not in range(len(self.model.classes)):
+                raise ValueError(
+                    f"a label must be a number below {len(self.model.classes)} classes, got "
+                    f"{label!r}."
+                )
 
     def _sketch(self, texts: Sequence[np.ndarray], labels: Sequence[int]) -> np.ndarray:
-        sketches, _ = _index.sketch(self.model, self._opened.projections, texts, labels)
-        return self._opened.even_out(sketches)
+        """The whitened sketches [Q, D] of queries, given by their token ids and classes."""
+        sketches, _ = _index.sketch(self.model, self.index.projections, texts, labels)
+        return self.index.whiten(sketches)
 
-    def _weigh_spans(
-        self, encoded: Encoded, found: list[Span], chosen: list[Span], logit: float, label: int
-    ) -> dict[Span, float]:
-        """The importance of single words, and of the longer spans that they make promising."""
+    def _ask(
+        self, text: str, span: tuple[int, int] | str | None, label: int | None, longest: int
+    ) -> Question:
+        """Predicts the class of a text, and measures the importance of its most promising spans.
 
-        def measure(some: list[Span]) -> dict[Span, float]:
-            logits = bert._logits_of_ids(self.model, [self._mask(encoded, x) for x in some])
-            return dict(zip(some, logit - logits[:, label], strict=True))
+        Masking every span would take too long in a large model.  Single words are masked first, and
+        then those longer spans whose words were the most important.
+        """
+        encoded = self.model.tokenizer.encode(text)
+        text_spans = spans.enumerate_spans(text, encoded, longest=longest)
+        if not text_spans:
+            raise ValueError(f"`text` must have at least one word, got {text!r:.40}.")
+        requested = None if span is None else spans.locate(text, encoded, span)
+        (logits,) = bert.logits_of_ids(self.model, [encoded.ids])
+        label = int(logits.argmax()) if label is None else label
+        self._check_labels([label])
 
-        words = [x for x in found if encoded.words[x.start] == encoded.words[x.end - 1]]
-        phrases = sorted(set(found) - set(words))
-        if len(words) > _WORDS:  # those with the largest share in the text's own gradient
-            projections = self._opened.projections
+        def measure(tried: list[Span]) -> dict[Span, float]:
+            masked = [_mask(self.model, encoded, hidden) for hidden in tried]
+            drops = logits[label] - bert.logits_of_ids(self.model, masked)[:, label]
+            return dict(zip(tried, drops, strict=True))
+
+        word_of = encoded.words  # by token
+        words = [word for word in text_spans if word_of[word.start] == word_of[word.end - 1]]
+        phrases = sorted(set(text_spans) - set(words))
+        if len(words) > _MAX_WORDS:  # keep those that contribute most to the text's own gradient
+            projections = self.index.projections
             ((_, factors),) = _sketches.factorize(self.model, projections, [encoded.ids], [label])
-            shares = factors.shares(factors.sketch())
-            words = sorted(words, key=lambda x: -shares[x.start : x.end].sum())[:_WORDS]
-        known, by_token = measure(words), np.zeros(len(encoded.ids))
-        by_token[[x.start for x in known]] = [*known.values()]
-        phrases.sort(key=lambda x: -by_token[x.start : x.end].sum() / (x.end - x.start) ** 0.5)
-        return known | measure([*chosen, *phrases[:_PHRASES]])
+            token_scores = factors.token_scores(factors.sketch())
+            words.sort(key=lambda word: -_sum_over(token_scores, word))
+        importances = measure(words[:_MAX_WORDS])
+
+        by_token = np.zeros(len(encoded.ids))  # each word's importance, at its first token
+        for word, importance in importances.items():
+            by_token[word.start] = importance
+
+        def promise(phrase: Span) -> float:
+            # A plain sum would favor the longest phrases, and a mean the shortest.
+            return _sum_over(by_token, phrase) / (phrase.end - phrase.start) ** 0.5
+
+        phrases = sorted(phrases, key=promise, reverse=True)[:_MAX_PHRASES]
+        importances |= measure([requested, *phrases] if requested else phrases)
+        classes = self.model.classes
+        return Question(text, encoded, classes, softmax(logits), label, importances, requested)
 
     def _examine(
         self,
@@ -233,19 +282,46 @@ class Explainer:
         scores: np.ndarray,
         longest: int,
     ) -> dict[int, Evidence]:
-        """The spans of some training texts, by their row; texts without a word have none."""
-        texts, labels = [self._ids[x] for x in rows], [self.train[x].label for x in rows]
-        query, evidence = self._opened.even_out(query), {}
-        for place, factors in _sketches.factorize(
-            self.model, self._opened.projections, texts, labels
-        ):
-            row, text = rows[place], self.train[rows[place]]
+        """Splits the scores of some training texts among their spans.
+
+        Args:
+            rows: indices of the training texts to examine.
+            query: [D] the whitened sketch of the query.
+            weights: [N] factors that turn a product of sketches into relative influence.
+            scores: [N] relative influence of every training text.
+            longest: maximum words in a span.
+
+        Returns:
+            The evidence of each row, except those whose text has no word.
+        """
+        # The index has no single tokens, so the texts are sketched again, without stage 2 of the
+        # whitening W.  As W is symmetric, the query takes it instead: <q, W x> = <W q, x>.
+        query = self.index.whiten(query)
+        texts, labels = [self._ids[row] for row in rows], [self._labels[row] for row in rows]
+        evidence = {}
+        for at, factors in _sketches.factorize(self.model, self.index.projections, texts, labels):
+            row = rows[at]
+            text = self.train[row]
             encoded = self.model.tokenizer.encode(text.text)
-            if found := spans.enumerate_spans(text.text, encoded, longest=longest):
-                shares = weights[row] * factors.shares(query)
-                values = np.array([shares[x.start : x.end].sum() for x in found])
-                listed = [to_characters(encoded, *x) for x in zip(found, values, strict=True)]
-                best = listed[find_decisive(encoded, found, np.sign(scores[row]) * values)]
-                read = unread(text.text, encoded)
-                evidence[row] = Evidence(text, float(scores[row]), best, by_size(listed), read)
+            if text_spans := spans.enumerate_spans(text.text, encoded, longest=longest):
+                by_token = np.sign(scores[row]) * weights[row] * factors.token_scores(query)
+                strengths = np.array([_sum_over(by_token, span) for span in text_spans])
+                evidence[row] = make_evidence(text, scores[row], encoded, text_spans, strengths)
         return evidence
+
+
+def keep_span(model: bert.PretrainedClassifier, encoded: Encoded, span: Span) -> np.ndarray:
+    """The token ids of a text with all words outside a span masked."""
+    return _mask(model, encoded, Span(0, span.start), Span(span.end, len(encoded.ids)))
+
+
+def _mask(model: bert.PretrainedClassifier, encoded: Encoded, *hidden: Span) -> np.ndarray:
+    """The token ids of a text with some spans masked; [CLS] and [SEP] always stay."""
+    ids = encoded.ids.copy()
+    for span in hidden:
+        ids[span.start : span.end] = model.tokenizer.mask_id
+    return np.where(model.tokenizer.is_special(encoded.ids), encoded.ids, ids)
+
+
+def _sum_over(by_token: np.ndarray, span: Span) -> float:
+    return by_token[span.start : span.end].sum()

@@ -1,4 +1,4 @@
-"""The review of a table's labels: all rows with their judgments, to correct and train on."""
+"""The review of a table's labels, for `gossamer suspects`: conflicts, relabeling, the output."""
 
 import collections
 from collections.abc import Iterator, Sequence
@@ -11,9 +11,10 @@ from ..texts import data
 from ..texts.column_choice import Table
 from ..texts.data import Text
 from ..texts.label_names import open_labeled
-from .suspects import Suspicions, _count_words
+from .suspects import Suspicions, word_features
 
-_ADDED = ("suggested", "suspicion", "line", "relabeled_from", "conflicts_with")
+_ADDED_COLUMNS = ("suggested", "suspicion", "line", "relabeled_from", "conflicts_with")
+_NUM_SIMILAR = 2  # texts that are shown beside a suspect
 
 
 class Review(NamedTuple):
@@ -22,89 +23,121 @@ class Review(NamedTuple):
     table: Table
     classes: list[str]
     texts: list[Text]  # [N], named by their lines
-    rows: list[int]  # [N] of the table
+    rows: list[int]  # [N] index of each text in `table.rows`, which has unlabeled rows too
 
     def train(self) -> list[Text]:
         """The texts that a classifier is trained on."""
         splits = self.table.splits("text")
-        return [x for x, row in zip(self.texts, self.rows, strict=True) if splits[row] == "train"]
+        pairs = zip(self.texts, self.rows, strict=True)
+        return [text for text, row in pairs if splits[row] == "train"]
 
 
 def open_review(corpus: str, columns: Columns) -> Review:
-    """All rows of a table, or of a named corpus, whatever their split."""
+    """Reads all rows of a table, or of a named corpus, whatever their split."""
     if corpus in data.CORPORA:
-        header, cells = ["text", "label", "split"], [[*x[1:]] for x in data.CORPORA[corpus]()]
-        places = {name: place for place, name in enumerate(header)}
-        table = Table(corpus, header, [*range(1, len(cells) + 1)], cells, places)
+        cells = [[row.text, row.label, row.split] for row in data.CORPORA[corpus]()]
+        places = {"text": 0, "label": 1, "split": 2}
+        table = Table(corpus, list(places), [*range(1, len(cells) + 1)], cells, places)
         labels = table.column("label")
     else:
         table, labels = open_labeled(corpus, columns)
-    classes, rows = sorted({*labels} - {""}), [row for row, x in enumerate(labels) if x]
+    classes = sorted({*labels} - {""})
     if len(classes) < 2:
         raise ValueError(f"{corpus}: the texts must have at least two classes.")
-    numbers, words = {name: number for number, name in enumerate(classes)}, table.texts()
-    texts = [Text(str(table.numbers[row]), words[row], numbers[labels[row]]) for row in rows]
+    class_of = {name: index for index, name in enumerate(classes)}
+    rows = [row for row, label in enumerate(labels) if label]
+    contents = table.texts()
+    texts = [Text(str(table.numbers[row]), contents[row], class_of[labels[row]]) for row in rows]
     return Review(table, classes, texts, rows)
 
 
 def find_conflicts(texts: Sequence[Text]) -> list[list[Text]]:
-    """Groups of texts with several labels that are equal but for case and blanks."""
+    """Groups of texts that are equal but for case and blanks, yet differ in their labels."""
     groups = collections.defaultdict(list)
     for text in texts:
         groups[" ".join(text.text.casefold().split())].append(text)
     return [group for group in groups.values() if len({text.label for text in group}) > 1]
 
 
-def find_similar(texts: Sequence[Text], found: Suspicions, rows: np.ndarray) -> list[list[Text]]:
-    """For each of some texts, the two of its suggested class whose words are most like its own."""
-    counts, labels = _count_words(texts)[1], np.array([text.label for text in texts])
-
-    def nearest(row: int) -> list[Text]:
-        cosines = (counts @ counts[row].T).toarray()[:, 0] * (labels == found.suggested[row])
-        return [texts[i] for i in np.argsort(-cosines, kind="stable")[:2] if cosines[i] > 0]
-
-    return [nearest(row) for row in rows]
+def first_lines(group: Sequence[Text]) -> dict[int, str]:
+    """For each label in a group of conflicting texts, the first line that has it."""
+    return {text.label: text.name for text in reversed(group)}
 
 
-def choose_relabeled(review: Review, found: Suspicions, number: int, folds: int) -> set[int]:
-    """Which of the `number` most suspect texts get the suggested class.
+def find_similar(
+    texts: Sequence[Text], suspicions: Suspicions, rows: np.ndarray
+) -> list[list[Text]]:
+    """For each of the `rows` of `texts`, the texts of its suggested class most like it in words."""
+    _, tf_idf = word_features(texts)
+    labels = np.array([text.label for text in texts])
 
-    A rare class is too little known to be judged, so each keeps half of its texts, and `folds` at
-    least.  Rows that the table sets aside for evaluation keep their labels.
+    def most_similar(row: int) -> list[Text]:
+        cosines = (tf_idf @ tf_idf[row].T).toarray()[:, 0] * (labels == suspicions.suggested[row])
+        nearest = np.argsort(-cosines, kind="stable")[:_NUM_SIMILAR]
+        return [texts[other] for other in nearest if cosines[other] > 0]
+
+    return [most_similar(row) for row in rows]
+
+
+def choose_relabeled(review: Review, suspicions: Suspicions, number: int, folds: int) -> set[int]:
+    """Chooses which of the `number` most suspect texts get their suggested class.
+
+    Cross-validation knows a rare class too little to judge it, so each class keeps half of its
+    texts, and at least `folds`.  Rows that the table marks as dev or test keep their labels.
+
+    Returns:
+        Indices into `review.texts`.
     """
-    sizes = np.bincount([text.label for text in review.texts])
-    spare, chosen = np.minimum(sizes // 2, sizes - folds), set()
-    named, splits = review.table.column("split"), review.table.splits("text")
-    free = np.array([not named[row] or splits[row] == "train" for row in review.rows])
-    order = found.first(len(free))
-    for place in order[free[order]][:number]:
-        label = review.texts[place].label
-        if found.scores[place] > 0 and spare[label] > 0:
-            spare[label] -= 1
-            chosen.add(int(place))
-    return chosen
+    class_sizes = np.bincount([text.label for text in review.texts])
+    may_lose = np.minimum(class_sizes // 2, class_sizes - folds)  # texts, by class
+    is_held_out = np.array(review.table.held_out())[review.rows]
+    ranking = suspicions.first(len(review.texts))
+    relabeled = set()
+    for index in ranking[~is_held_out[ranking]][:number]:
+        label = review.texts[index].label
+        if suspicions.scores[index] > 0 and may_lose[label] > 0:
+            may_lose[label] -= 1
+            relabeled.add(int(index))
+    return relabeled
 
 
-def tabulate(review: Review, found: Suspicions, relabeled: set[int]) -> Iterator[list[str]]:
-    """The header, then all rows with all their cells, the most suspect first."""
-    table, classes = review.table, review.classes
-    # The judgments of an earlier review are replaced.
-    kept = len(table.header) - len(_ADDED) * (tuple(table.header[-len(_ADDED) :]) == _ADDED)
-    names = {name.lower() for name in table.header[:kept]}
-    header, *rows = (cells[:kept] for cells in (table.header, *table.rows))
-    if "split" not in table.places and "split" not in names:
+def tabulate(review: Review, suspicions: Suspicions, relabeled: set[int]) -> Iterator[list[str]]:
+    """Yields the reviewed table: its header, then every row with the columns of the review added.
+
+    The most suspect rows come first, and those without a label last.  `relabeled` holds the indices
+    into `review.texts` that get their suggested class.
+    """
+    table = review.table
+    width = len(table.header)
+    if tuple(table.header[-len(_ADDED_COLUMNS) :]) == _ADDED_COLUMNS:
+        width -= len(_ADDED_COLUMNS)  # the columns of an earlier review are replaced
+    header, *rows = (cells[:width] for cells in (table.header, *table.rows))
+    taken = {name.lower() for name in header}
+    if "split" not in table.places and "split" not in taken:
         for cells, split in zip((header, *rows), ("split", *table.splits("text")), strict=True):
             cells.append(split)
-    yield header + [f"review_{name}" if name in names else name for name in _ADDED]
-    rivals = {}
+    yield header + [f"review_{name}" if name in taken else name for name in _ADDED_COLUMNS]
+
+    conflicts = collections.defaultdict(str)  # by line: lines with its text and another label
     for group in find_conflicts(review.texts):
-        first = {text.label: text.name for text in reversed(group)}
-        rivals |= {x.name: " ".join(first[y] for y in first if y != x.label) for x in group}
-    for place in found.first(len(review.rows)):
-        cells, line = rows[review.rows[place]], review.texts[place].name
-        suggested, given = classes[found.suggested[place]], ""
-        if place in relabeled:
-            given, cells[table.places["label"]] = cells[table.places["label"]], suggested
-        yield [*cells, suggested, f"{found.scores[place]:.3f}", line, given, rivals.get(line, "")]
-    for row in sorted({*range(len(table.rows))} - {*review.rows}):
+        lines = first_lines(group)
+        for text in group:
+            conflicts[text.name] = " ".join(lines[label] for label in lines if label != text.label)
+
+    label_column = table.places["label"]
+    for index in suspicions.first(len(review.rows)):
+        cells, line = rows[review.rows[index]], review.texts[index].name
+        suggested = review.classes[suspicions.suggested[index]]
+        old_label = ""
+        if index in relabeled:
+            old_label, cells[label_column] = cells[label_column], suggested
+        yield [
+            *cells,
+            suggested,
+            f"{suspicions.scores[index]:.3f}",
+            line,
+            old_label,
+            conflicts[line],
+        ]
+    for row in sorted({*range(len(rows))} - {*review.rows}):
         yield [*rows[row], "", "", str(table.numbers[row]), "", ""]

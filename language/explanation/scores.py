@@ -1,8 +1,9 @@
-"""The relative influence of training texts on queries: of all of them, or of a shortlist.
+"""The relative influence of a packed classifier's training texts on queries.
 
-Scoring a text takes a derivative at each variant of the parameters.  For many queries and a large
-training set, sketches of all gradients are made once; by their products with that of a query a few
-texts are chosen, and these alone are scored.  The others get 0.
+Relative influence is TracInF divided by the norm of the training text's gradient.  It takes one
+derivative for each training text and each variant of the parameters.  `score_all` computes all of
+them.  `score_shortlist` is for many queries and large training sets: it sketches all gradients
+once, lets the sketches choose a few texts for each query, and scores only these.
 """
 
 import os
@@ -17,13 +18,18 @@ from ..classification import text_gradients
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Margin, Nll
 from ..texts.tokens import TEXTS
-from .evidence import mean_scores, raise_norms
+from .evidence import Examples as Examples
+from .evidence import mean_scores, raise_norms, select
 
-SIZE = 8  # of a sketch: each parameter matrix is projected to SIZE x SIZE
-Examples = dict[str, np.ndarray]
-Report = Callable[[int, int], None]
+# Each parameter matrix is sketched to SIZE x SIZE numbers.  The recall of a shortlist in
+# docs/experiments/language.md is measured with this size.
+SIZE = 8
+Report = Callable[[int, int], None]  # called with the amount of finished work and of all work
 Score = Callable[[list[Any], Examples, np.ndarray], np.ndarray]
-"""``(gradients at each variant, queries, [Q, N] texts to score in any case) -> [Q, N]``."""
+"""``score(gradients, queries, required)`` -> relative influence [Q, N] on Q queries.
+
+`gradients` are the queries' at each variant of the parameters; `required` [Q, N] marks training
+texts that must be scored even if a shortlist would miss them."""
 
 
 def score_all(
@@ -34,24 +40,32 @@ def score_all(
     block_size: int = 64,
     report: Report | None = None,
 ) -> Score:
-    """Scores every training text.
+    """Makes a `Score` function that scores every training text.
 
     Args:
         model: a trained classifier.
         examples: the texts it was trained on.
-        passes: how often the result will be called.
+        passes: how often the function will be called, for the total that is reported.
         block_size: texts in a batch.
-        report: called with the number of training texts that are scored and of all.
+        report: called with the numbers of finished and of all texts, over all passes and variants.
     """
-    number = len(model.gradient_norms)
-    finished = _Counter(number, passes * number * len(model.variants), report)
-    blocks = Blocks(block_size, report=finished, padding=TEXTS)
+    num_texts = len(model.gradient_norms)
+    total = passes * len(model.variants) * num_texts
+    earlier = 0  # texts of the finished walks through the training set
 
-    def score(vectors: list[Any], queries: Examples, wanted: np.ndarray) -> np.ndarray:
-        del queries, wanted
-        return mean_scores(Nll(model.model), model, vectors, examples, blocks) / raise_norms(
-            model.gradient_norms
-        )
+    def report_total(done: int, _: int) -> None:
+        nonlocal earlier
+        if report is not None:
+            report(earlier + done, total)
+        if done == num_texts:
+            earlier += done
+
+    blocks = Blocks(block_size, report=report_total, padding=TEXTS)
+
+    def score(gradients: list[Any], queries: Examples, required: np.ndarray) -> np.ndarray:
+        del queries, required
+        influence = mean_scores(Nll(model.model), model, gradients, examples, blocks)
+        return influence / raise_norms(model.gradient_norms)
 
     return score
 
@@ -65,45 +79,38 @@ def score_shortlist(
     journal: str | os.PathLike[str] | None = None,
     report: Report | None = None,
 ) -> Score:
-    """Sketches the training texts, and scores those few that matter to a query.
+    """Sketches the training texts, and makes a `Score` function that scores a few for each query.
+
+    Texts outside a query's shortlist get the score 0.
 
     Args:
         model: a trained classifier.
         examples: the texts it was trained on.
-        number: how many to score, half of them supporting and half opposing.
+        number: length of a shortlist; half of it are supporting texts and half opposing ones.
         block_size: texts in a batch.
         journal: folder that caches the sketches.
-        report: called with the number of training texts that are sketched and of all.
+        report: called with the numbers of sketched and of all training texts.
     """
-    key, blocks = jax.random.key(0), Blocks(block_size, padding=TEXTS)
-    kept = Blocks(block_size, journal=journal, report=report, padding=TEXTS)
-    sketches = text_gradients.sketches(Nll(model.model), model.params, examples, key, SIZE, kept)
-    lengths, half = raise_norms(model.gradient_norms), -(-number // 2)
+    key = jax.random.key(0)  # queries and training texts must share their projections
+    loss, blocks = Nll(model.model), Blocks(block_size, padding=TEXTS)
+    journaled = Blocks(block_size, journal=journal, report=report, padding=TEXTS)
+    sketches = text_gradients.sketches(loss, model.params, examples, key, SIZE, journaled)
+    norms = raise_norms(model.gradient_norms)
+    per_side = -(-number // 2)  # rounded up
 
-    def score(vectors: list[Any], queries: Examples, wanted: np.ndarray) -> np.ndarray:
-        asked = text_gradients.sketches(
+    def score(gradients: list[Any], queries: Examples, required: np.ndarray) -> np.ndarray:
+        query_sketches = text_gradients.sketches(
             Margin(model.model), model.params, queries, key, SIZE, blocks
         )
-        order = np.argsort(asked @ sketches.T / lengths, axis=1)
-        found = np.zeros(order.shape, np.float32)
-        for place, (row, always) in enumerate(zip(order, wanted, strict=True)):
-            chosen = np.unique([*row[:half], *row[-half:], *np.flatnonzero(always)])
-            few = {name: x[chosen] for name, x in examples.items()}
-            own = [jax.tree.map(lambda x, at=place: x[at : at + 1], tree) for tree in vectors]
-            exact = mean_scores(Nll(model.model), model, own, few, blocks)[0]
-            found[place, chosen] = exact / lengths[chosen]
-        return found
+        rankings = np.argsort(query_sketches @ sketches.T / norms, axis=1)  # most opposing first
+        scores = np.zeros(rankings.shape, np.float32)
+        for query, ranking in enumerate(rankings):
+            rows = np.unique(
+                [*ranking[:per_side], *ranking[-per_side:], *np.flatnonzero(required[query])]
+            )
+            gradient = select(gradients, slice(query, query + 1))
+            influence = mean_scores(loss, model, gradient, select(examples, rows), blocks)[0]
+            scores[query, rows] = influence / norms[rows]
+        return scores
 
     return score
-
-
-class _Counter:
-    """Progress over passes, each of which reports its own."""
-
-    def __init__(self, each: int, total: int, report: Report | None):
-        self._each, self._total, self._report, self._passes = each, total, report, 0
-
-    def __call__(self, done: int, of: int) -> None:
-        if self._report is not None:
-            self._report(self._passes * self._each + done, self._total)
-        self._passes += done == of

@@ -27,8 +27,9 @@ import numpy as np
 from ...core.attribution import Blocks, tracin_f
 from ..classification.losses import Importance, Removal
 from ..networks import Classifier
-from ..texts.tokens import SPECIAL, TEXTS, Encoded, fold
+from ..texts.tokens import TEXTS, Encoded, fold
 
+# English conjunctions and relative pronouns, at which `split_clauses` ends a clause.
 BREAKS = frozenset(
     "and or but yet so because although though while whereas however which who that".split()  # noqa: SIM905
 )
@@ -42,52 +43,56 @@ class Span(NamedTuple):
 
 
 class Hidden(NamedTuple):
-    """A text, or many, with a span hidden: the examples of `losses.Removal` and `Importance`."""
+    """S texts, each with and without a span: examples of `losses.Removal` and `Importance`."""
 
-    ids: np.ndarray  # [S, T]
-    masked: np.ndarray  # [S, T]
+    ids: np.ndarray  # [S, T] the whole texts
+    masked: np.ndarray  # [S, T] the same texts with [MASK] in the place of the span
     label: np.ndarray  # [S]
 
     def examples(self) -> dict[str, np.ndarray]:
-        """As the dict that the losses take."""
+        """The three arrays as the dict that the losses take."""
         return self._asdict()
 
 
 def enumerate_spans(
     text: str, encoded: Encoded, *, longest: int = 4, shortest: int = 1
 ) -> list[Span]:
-    """All runs of `shortest` to `longest` words; punctuation counts, but only inside a run."""
+    """Lists all spans of `shortest` to `longest` words of a text.
+
+    A punctuation mark counts as a word, but cannot begin or end a span.  No span crosses the [SEP]
+    between the two texts of a pair.
+    """
     if not 1 <= shortest <= longest:
         raise ValueError(f"`shortest` must be from 1 to `longest`, got {shortest} and {longest}.")
     units = _units(encoded)
-    solid = [_is_word(text, encoded, unit) for unit in units]
-    parting = [_text_of(text, encoded, unit) == SPECIAL[3] for unit in units]  # a pair
+    is_word = [_is_word(text, encoded, unit) for unit in units]
+    is_separator = [_text_of(text, encoded, unit) == "[SEP]" for unit in units]
     return [
         Span(units[first].start, units[last].end)
         for first in range(len(units))
         for last in range(first + shortest - 1, min(first + longest, len(units)))
-        if solid[first] and solid[last] and not any(parting[first:last])
+        if is_word[first] and is_word[last] and not any(is_separator[first:last])
     ]
 
 
 def split_clauses(text: str, encoded: Encoded) -> list[Span]:
     """The clauses of a text: what lies between punctuation and conjunctions."""
     clauses: list[Span] = []
-    goes_on = False
+    in_clause = False
     for unit in _units(encoded):
         word = _text_of(text, encoded, unit)
         if fold(word) in BREAKS or not _is_word(text, encoded, unit):
-            goes_on = False  # conjunctions and punctuation belong to no clause
-        elif goes_on:
+            in_clause = False  # conjunctions and punctuation belong to no clause
+        elif in_clause:
             clauses[-1] = Span(clauses[-1].start, unit.end)
         else:
-            clauses.append(Span(*unit))
-            goes_on = True
+            clauses.append(unit)
+            in_clause = True
     return clauses
 
 
 def find_span(encoded: Encoded, start: int, end: int) -> Span:
-    """The tokens that characters start ... end - 1 of the text touch, as whole words."""
+    """The span of all whole words that the characters start ... end - 1 of a text touch."""
     touched = {
         word
         for word, (first, last) in zip(encoded.words, encoded.offsets, strict=True)
@@ -102,13 +107,23 @@ def find_span(encoded: Encoded, start: int, end: int) -> Span:
     return Span(tokens[0], tokens[-1] + 1)
 
 
+def locate(text: str, encoded: Encoded, span: tuple[int, int] | str) -> Span:
+    """The tokens of a span that a user gives by characters (from, to), or by its words."""
+    if isinstance(span, str):
+        start = text.lower().find(span.lower())
+        if start < 0 or not span.strip():
+            raise ValueError(f"`span` must stand in the text, got {span!r}.")
+        span = (start, start + len(span))
+    return find_span(encoded, *span)
+
+
 def characters(encoded: Encoded, span: Span) -> tuple[int, int]:
     """Where a span stands in the text: its first character, and the one after its last."""
     return encoded.offsets[span.start][0], encoded.offsets[span.end - 1][1]
 
 
 def hide(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) -> Hidden:
-    """A text [T] beside itself with each span hidden."""
+    """Pairs the token ids [T] of a text with a copy for each span, in which that is masked."""
     rows = np.repeat(ids[None], len(spans), axis=0)
     masked = rows.copy()
     for row, span in zip(masked, spans, strict=True):
@@ -117,9 +132,12 @@ def hide(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) ->
 
 
 def keep(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) -> dict:
-    """Examples ``{"ids": [S, T], "label": [S]}`` of `losses.Margin`, one for each of S spans.
+    """Makes a copy of a padded text [T] for each of S spans, with all other words masked.
 
-    Each is the padded text [T] with all masked but the span and special tokens (below `mask_id`).
+    Padding and special tokens, whose ids are below `mask_id`, stay as they are.
+
+    Returns:
+        Examples ``{"ids": [S, T], "label": [S]}`` for `losses.Margin`.
     """
     rows = np.repeat(np.where(ids < mask_id, ids, mask_id)[None], len(spans), axis=0)
     for row, span in zip(rows, spans, strict=True):
@@ -130,11 +148,10 @@ def keep(ids: np.ndarray, spans: Sequence[Span], label: int, *, mask_id: int) ->
 def span_importance(
     model: Classifier, params: Any, hidden: Hidden, *, block_size: int = 64
 ) -> np.ndarray:
-    """imp(s) of each span, [S]; positive where the span supports the label."""
-    found = Blocks(block_size, padding=TEXTS).map(
+    """By how much masking each span lowers the label's logit, [S]: imp(s) of the module."""
+    return Blocks(block_size, padding=TEXTS).map(
         functools.partial(_importance, Importance(model)), hidden.examples(), params
     )
-    return found
 
 
 def span_influence(
@@ -176,7 +193,7 @@ def _units(encoded: Encoded) -> list[Span]:
     """The words and punctuation marks of a text as spans."""
     units: list[Span] = []
     for number, word in enumerate(encoded.words):
-        if word < 0:
+        if word < 0:  # [CLS] or the last [SEP]
             continue
         if units and encoded.words[number - 1] == word:
             units[-1] = Span(units[-1].start, number + 1)
@@ -191,6 +208,6 @@ def _text_of(text: str, encoded: Encoded, span: Span) -> str:
 
 
 def _is_word(text: str, encoded: Encoded, unit: Span) -> bool:
-    """Whether a unit has letters or digits."""
-    found = _text_of(text, encoded, unit)
-    return found[:1].isalnum() or found[:1] == "_"
+    """Whether a unit is a word, which begins with a letter, digit or _, or else punctuation."""
+    first = _text_of(text, encoded, unit)[:1]
+    return first.isalnum() or first == "_"

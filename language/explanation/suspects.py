@@ -25,6 +25,10 @@ from ..texts.data import Corpus, Text, as_arrays
 from ..texts.tokens import TEXTS, split_words
 from .evidence import raise_norms
 
+# Scaling features by s is the same as dividing the L2 penalty by s^2: the model of words gets a
+# tenth of scikit-learn's default.  docs/experiments/language.md measures no other value.
+_WORD_FEATURE_SCALE = np.sqrt(10)
+
 
 class Suspicions(NamedTuple):
     """Cross-validated judgments of the labels of N training texts."""
@@ -33,7 +37,7 @@ class Suspicions(NamedTuple):
     scores: np.ndarray  # [N] by how much it is more probable than the label, from -1 to 1
 
     def first(self, number: int) -> np.ndarray:
-        """Rows of the most suspect texts."""
+        """Indices of the `number` most suspect texts, the most suspect first."""
         return np.argsort(-self.scores, kind="stable")[:number]
 
 
@@ -49,44 +53,47 @@ def judge_labels(
 
     Args:
         train: texts with their labels.
-        encoder: of sentences, see `minilm.load_minilm`; None judges by words alone.
-        folds: from 2 to the number of texts.
-        seed: of the folds.
-        report: called with the number of fitted models and of all.
+        encoder: a sentence encoder, see `minilm.load_minilm`; None judges by words alone.
+        folds: of the cross-validation, from 2 to the number of texts.
+        seed: of the assignment of texts to folds.
+        report: called with the numbers of fitted and of all models.
 
     Example:
-        >>> found = judge_labels(corpus.train, encoder=load_minilm())
-        >>> [corpus.train[row].text for row in found.first(20)]
+        >>> suspicions = judge_labels(corpus.train, encoder=load_minilm())
+        >>> [corpus.train[row].text for row in suspicions.first(20)]
     """
     if not 2 <= folds <= len(train):
         raise ValueError(f"`folds` must be from 2 to {len(train)} training texts, got {folds}.")
     from sklearn.linear_model import LogisticRegression
 
     labels = np.array([text.label for text in train])
-    plain, counts = _count_words(train)
-    views = [np.sqrt(10) * counts]  # with larger features less regularization: a tenth
+    folded, tf_idf = word_features(train)
+    feature_sets = [_WORD_FEATURE_SCALE * tf_idf]
     if encoder is not None:
-        views.append(embed(encoder, [text.text for text in train]))
-    # Equal texts are in one fold, or they would judge each other.
-    _, group = np.unique(plain, return_inverse=True)
-    fold = np.random.default_rng(seed).permutation(group.max() + 1)[group] % folds
-    probabilities = np.zeros((len(train), labels.max() + 1))
-    for done, (features, number) in enumerate(itertools.product(views, range(folds))):
-        inside = fold == number
-        known = np.unique(labels[~inside])
-        if len(known) < 2:
+        feature_sets.append(embed(encoder, [text.text for text in train]))
+
+    # Equal texts share a fold, or they would judge each other.
+    _, group = np.unique(folded, return_inverse=True)
+    fold_of = np.random.default_rng(seed).permutation(group.max() + 1)[group] % folds
+
+    probabilities = np.zeros((len(train), labels.max() + 1))  # out of fold, mean of the models
+    for done, (features, fold) in enumerate(itertools.product(feature_sets, range(folds)), 1):
+        held_out = fold_of == fold
+        seen_classes = np.unique(labels[~held_out])  # a rare class may be held out entirely
+        if len(seen_classes) < 2:
             raise ValueError("`train` must hold several different texts of two classes or more.")
-        if inside.any():
+        if held_out.any():
             model = LogisticRegression(solver="saga", tol=1e-3, random_state=seed)
-            model.fit(features[~inside], labels[~inside])
-            found = model.predict_proba(features[inside]) / len(views)
-            probabilities[np.ix_(inside, known)] += found
+            model.fit(features[~held_out], labels[~held_out])
+            predicted = model.predict_proba(features[held_out])
+            probabilities[np.ix_(held_out, seen_classes)] += predicted / len(feature_sets)
         if report is not None:
-            report(done + 1, len(views) * folds)
-    rows = np.arange(len(train))
-    own = probabilities[rows, labels].copy()
-    probabilities[rows, labels] = -1
-    return Suspicions(probabilities.argmax(1), probabilities.max(1) - own)
+            report(done, len(feature_sets) * folds)
+
+    given = np.arange(len(train)), labels
+    of_label = probabilities[given]
+    probabilities[given] = -1  # so that the maximum is over the other classes
+    return Suspicions(probabilities.argmax(1), probabilities.max(1) - of_label)
 
 
 def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Sequence[Any]]:
@@ -96,9 +103,9 @@ def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Seq
     """
     classes = corpus.classes
     rows: list[Sequence[Any]] = [("text", "label", "split", "suggested", "suspicion")]
-    for place, row in enumerate(found.first(len(corpus.train))):
+    for rank, row in enumerate(found.first(len(corpus.train))):
         text, suggested = corpus.train[row], int(found.suggested[row])
-        label = suggested if place < relabel and found.scores[row] > 0 else text.label
+        label = suggested if rank < relabel and found.scores[row] > 0 else text.label
         score = f"{found.scores[row]:.3f}"
         rows.append((text.text, classes[label], "train", classes[suggested], score))
     for split, texts in (("dev", corpus.dev), ("test", corpus.test)):
@@ -109,28 +116,32 @@ def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Seq
 def find_evidence(
     model: TrainedClassifier, train: Sequence[Text], rows: np.ndarray, *, number: int = 2
 ) -> list[list[Text]]:
-    """For each of some training texts, those whose influence opposes its label most."""
-    return _find_opposing(model, train, [train[row] for row in rows], number)
+    """For each of the `rows` of `train`, up to `number` texts that oppose its label most."""
+    return find_opposing(model, train, [train[row] for row in rows], number)
 
 
-def _count_words(texts: Sequence[Text]) -> tuple[list[str], Any]:
-    """The folded texts, and the TF-IDF of their uni- and bigrams in sparse rows of length 1."""
+def word_features(texts: Sequence[Text]) -> tuple[list[str], Any]:
+    """The texts without case and accents, and their TF-IDF of words and bigrams, of unit norm."""
     from sklearn.feature_extraction.text import TfidfVectorizer
 
-    plain = [" ".join(split_words(text.text)) for text in texts]
-    return plain, TfidfVectorizer(ngram_range=(1, 2), token_pattern=r"\S+").fit_transform(plain)
+    folded = [" ".join(split_words(text.text)) for text in texts]
+    return folded, TfidfVectorizer(ngram_range=(1, 2), token_pattern=r"\S+").fit_transform(folded)
 
 
-def _find_opposing(
+def find_opposing(
     model: TrainedClassifier, train: Sequence[Text], suspects: Sequence[Text], number: int = 2
 ) -> list[list[Text]]:
+    """For each suspect, up to `number` training texts from which the model learned the opposite.
+
+    These have the most negative relative influence on the suspect's loss, at the final parameters.
+    """
     loss, blocks = Nll(model.model), Blocks(padding=TEXTS)
     examples = as_arrays(train, model.tokenizer)
-    vectors = example_gradients(loss, model.params, as_arrays(suspects, model.tokenizer))
-    scores = directional_scores(loss, model.params, vectors, examples, blocks=blocks)
+    gradients = example_gradients(loss, model.params, as_arrays(suspects, model.tokenizer))
+    scores = directional_scores(loss, model.params, gradients, examples, blocks=blocks)
     scores /= raise_norms(model.gradient_norms)
-    against = np.argsort(scores, axis=1, kind="stable")[:, :number]
+    lowest = np.argsort(scores, axis=1, kind="stable")[:, :number]
     return [
-        [train[row] for row, score in zip(found, each[found], strict=True) if score < 0]
-        for found, each in zip(against, scores, strict=True)
+        [train[row] for row in rows if scores[suspect, row] < 0]
+        for suspect, rows in enumerate(lowest)
     ]

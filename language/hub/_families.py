@@ -37,7 +37,7 @@ _OTHER_WAY = (
 
 
 class Family(NamedTuple):
-    """The names of one architecture."""
+    """What transformers calls the parts of one architecture, and its head's activation."""
 
     title: str  # begins the names of its classes
     prefix: str  # of the encoder's tensors in a classifier
@@ -76,8 +76,10 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstT
     keys = "num_hidden_layers", "hidden_size", "num_attention_heads", "intermediate_size"
     keys = ("n_layers", "dim", "n_heads", "hidden_dim") if kind == "distilbert" else keys
     keys += "max_position_embeddings", "vocab_size"
-    if odd := [key for key in keys if not isinstance(config.get(key), int) or config[key] < 1]:
-        raise ValueError(f"{name}: config.json lacks a positive `{odd[0]}`; save the model anew.")
+    if missing := [key for key in keys if not isinstance(config.get(key), int) or config[key] < 1]:
+        raise ValueError(
+            f"{name}: config.json lacks a positive `{missing[0]}`; save the model anew."
+        )
     layers, size, heads, hidden, length, vocabulary_size = map(config.__getitem__, keys)
     return FirstTokenClassifier(
         EncoderConfig(layers, size, heads, hidden, length - _first_position(config), 0.0),
@@ -92,46 +94,60 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstT
 def from_tensors(
     name: str, config: dict[str, Any], tensors: Mapping[str, np.ndarray], like: Any
 ) -> Any:
-    """Parameters in float32 from tensors that have their `plain_name`.
+    """Converts a checkpoint's tensors, keyed by their `plain_name`, to parameters in float32.
 
-    They get the shapes of `like`, whose arrays stand in for missing tensors.
+    `like` is the tree of the parameters.  Where it has a shape, the tensor is required; where it
+    has an array, that array is the default for a missing tensor.
     """
-    family = FAMILIES[config["model_type"]]
-    found = {}
+    params = {}
     for path, wanted in named_leaves(like):
-        source = _tensor_name(path, family)
-        if (x := tensors.get(plain_name(source, family))) is None:
+        source = _tensor_name(path, FAMILIES[config["model_type"]])
+        try:
+            x = read_parameter(path, config, tensors)
+        except KeyError:
             if isinstance(wanted, jax.ShapeDtypeStruct):
-                raise ValueError(f"{name}: has no tensor {source}; save the whole model anew.")
-            found[path] = wanted
+                raise ValueError(
+                    f"{name}: has no tensor {source}; save the whole model anew."
+                ) from None
+            params[path] = wanted
             continue
-        x = x[_first_position(config) :] if path == "encoder/positions" else x
-        x = x.T if path.endswith("kernel") else x
         if x.shape != wanted.shape or x.dtype.kind in "iu":
             raise ValueError(
                 f"{name}: {source} does not fit config.json, or is quantized; save the model anew, "
                 "in floats."
             )
-        found[path] = jax.device_put(x.astype(np.float32, copy=False))
-    return nest(found)
+        params[path] = jax.device_put(x.astype(np.float32, copy=False))
+    return nest(params)
+
+
+def read_parameter(
+    path: str, config: dict[str, Any], tensors: Mapping[str, np.ndarray]
+) -> np.ndarray:
+    """The parameter of a path such as "encoder/layer_0/query/kernel"; KeyError if it is missing."""
+    family = FAMILIES[config["model_type"]]
+    x = tensors[plain_name(_tensor_name(path, family), family)]
+    if path == "encoder/positions":
+        return x[_first_position(config) :]
+    return x.T if path.endswith("kernel") else x  # PyTorch stores [out, in]
 
 
 def to_tensors(config: dict[str, Any], params: Any) -> dict[str, np.ndarray]:
     """The `state_dict` of a classifier."""
-    found = {}
+    tensors = {}
     for path, x in named_leaves(jax.device_get(params)):
         x = np.pad(x, ((_first_position(config), 0), (0, 0))) if path == "encoder/positions" else x
         source = _tensor_name(path, FAMILIES[config["model_type"]])
-        found[source] = np.ascontiguousarray(x.T if path.endswith("kernel") else x)
-    return found
+        tensors[source] = np.ascontiguousarray(x.T if path.endswith("kernel") else x)
+    return tensors
 
 
 def _first_position(config: dict[str, Any]) -> int:
-    """RoBERTa counts the positions of a text from behind the id of padding."""
+    """The embedding row of a text's first position: 0, but in RoBERTa the padding id plus 1."""
     return config.get("pad_token_id", 1) + 1 if "roberta" in config["model_type"] else 0
 
 
 def _tensor_name(path: str, family: Family) -> str:
+    """What transformers calls the parameter of a path, in a classifier of the family."""
     *owner, leaf = path.split("/")
     kind = "bias" if leaf == "bias" else "weight"
     match owner:

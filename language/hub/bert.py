@@ -27,7 +27,7 @@ from ..networks import FirstTokenClassifier
 from . import _families, text_packing
 from ._tokenizer import PretrainedTokenizer
 
-_MODEL = "model"  # the folder of a run that holds its result
+MODEL_FOLDER = "model"  # the folder of a run that holds its result
 _EXCLUSIVE = "single_label_classification"
 _VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt", "added_tokens.json")
 
@@ -54,7 +54,7 @@ def load(name: str | os.PathLike[str]) -> PretrainedClassifier:
     Raises:
         ValueError: if there is none, it has another architecture, or it is no classifier of texts.
     """
-    files, config = _open(name)
+    files, config = open_files(name)
     config = config | _describe_adapted_head(files, config)
     labels = config.get("id2label") or {"0": "LABEL_0", "1": "LABEL_1"}
     network = _families.build_network(files.name, config, len(labels))
@@ -79,15 +79,16 @@ def logits(model: PretrainedClassifier, texts: Sequence[str]) -> np.ndarray:
     """Logits [N, classes] of texts; a pair is ``"first [SEP] second"``."""
     if isinstance(texts, str):
         raise TypeError("`texts` must be a list of texts, got one; write [text].")
-    return _logits_of_ids(model, model.tokenizer.encode_ids(texts))
+    return logits_of_ids(model, model.tokenizer.encode_ids(texts))
 
 
-def _logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> np.ndarray:
-    found = np.zeros((len(texts), len(model.classes)), np.float32)
+def logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> np.ndarray:
+    """Logits [N, classes] of texts that are given by their token ids, without padding."""
+    of_texts = np.zeros((len(texts), len(model.classes)), np.float32)
     for batch in text_packing.pack(model.tokenizer, texts):
         of_tokens = np.asarray(_apply(model.network, model.params, batch.rows))
-        found[batch.texts] = of_tokens.reshape(-1, len(model.classes))[batch.firsts]
-    return found
+        of_texts[batch.texts] = of_tokens.reshape(-1, len(model.classes))[batch.firsts]
+    return of_texts
 
 
 @jax.jit(static_argnums=0)
@@ -95,26 +96,36 @@ def _apply(network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any]) 
     return jnp.asarray(network.apply({"params": params}, rows))
 
 
-def _with_new_head(name: str, classes: Sequence[str], key: jax.Array) -> PretrainedClassifier:
-    """An encoder with a last layer at random, and the one before it unless it has that."""
-    files, config = _open(name)
+def with_new_head(name: str, classes: Sequence[str], key: jax.Array) -> PretrainedClassifier:
+    """Loads a pretrained encoder under a random head for new classes, to be fine-tuned.
+
+    The dense layer before the head (the pooler) is random too, unless the checkpoint has one.
+    """
+    files, config = open_files(name)
     network = _families.build_network(name, config, len(classes))
     like, head = _shapes(network), _families.FAMILIES[config["model_type"]].head
-    for layer, own in zip(("pooler", "head"), jax.random.split(key), strict=True):
+    for layer, layer_key in zip(("pooler", "head"), jax.random.split(key), strict=True):
         shape = like[layer]["kernel"].shape
-        like[layer] = {"kernel": 0.02 * jax.random.normal(own, shape), "bias": jnp.zeros(shape[1])}
+        kernel = 0.02 * jax.random.normal(layer_key, shape)  # BERT's `initializer_range`
+        like[layer] = {"kernel": kernel, "bias": jnp.zeros(shape[1])}
     tensors = {
-        k: x for k, x in _read_tensors(files, config).items() if k.rpartition(".")[0] != head
+        path: tensor
+        for path, tensor in _read_tensors(files, config).items()
+        if path.rpartition(".")[0] != head
     }
     params = _families.from_tensors(name, config, tensors, like)
     return PretrainedClassifier(network, params, _tokenizer(files, network), tuple(classes), name)
 
 
-def _write(folder: Path, model: PretrainedClassifier) -> None:
-    """Fills a folder for transformers: the files of the model's origin, with its own weights."""
-    files, config = _open(model.name)
+_with_new_head = with_new_head  # the name by which benchmarks/_harness calls it
+
+
+def write_folder(folder: Path, model: PretrainedClassifier) -> None:
+    """Saves a model as transformers does: its weights, and the other files of its origin."""
+    files, config = open_files(model.name)
     family = _families.FAMILIES[config["model_type"]]
-    config = {k: x for k, x in config.items() if not k.startswith(("_", "sbert", "finetuning"))}
+    outdated = "_", "sbert", "finetuning"  # settings that describe the origin, not this model
+    config = {key: value for key, value in config.items() if not key.startswith(outdated)}
     config |= {
         "architectures": [f"{family.title}ForSequenceClassification"],
         "problem_type": _EXCLUSIVE,
@@ -124,9 +135,9 @@ def _write(folder: Path, model: PretrainedClassifier) -> None:
         "torch_dtype": "float32",
     }
     config.pop("num_labels", None)
-    reading = files.read_json("tokenizer_config.json")
-    reading["model_max_length"] = model.tokenizer.max_length
-    for name, settings in {"config": config, "tokenizer_config": reading}.items():
+    tokenizer_config = files.read_json("tokenizer_config.json")
+    tokenizer_config["model_max_length"] = model.tokenizer.max_length
+    for name, settings in {"config": config, "tokenizer_config": tokenizer_config}.items():
         (folder / f"{name}.json").write_text(json.dumps(settings, indent=2) + "\n", "utf-8")
     for name in ("tokenizer.json",) if files.find("tokenizer.json") else _VOCABULARIES:
         if path := files.find(name):
@@ -135,12 +146,13 @@ def _write(folder: Path, model: PretrainedClassifier) -> None:
     (folder / WEIGHTS).write_bytes(safetensors.numpy.save(tensors, {"format": "pt"}))
 
 
-def _open(name: str | os.PathLike[str]) -> tuple[ModelFiles, dict[str, Any]]:
+def open_files(name: str | os.PathLike[str]) -> tuple[ModelFiles, dict[str, Any]]:
+    """The files of a model and its config.json; of a run folder, those of its finished model."""
     files = open_model(os.fspath(name))
     if "encoder" in files.read_json("config.json") and Path(name, "seed").exists():  # of a run
-        if not Path(name, _MODEL).is_dir():
+        if not Path(name, MODEL_FOLDER).is_dir():
             raise ValueError(f"{name}: the run has no finished model of an `--encoder` of the hub.")
-        files = open_model(Path(name, _MODEL))
+        files = open_model(Path(name, MODEL_FOLDER))
     if not (config := files.read_json("config.json")):
         raise files.lacks("config.json", "model")
     return files, config
@@ -164,11 +176,13 @@ def _describe_adapted_head(files: ModelFiles, config: dict[str, Any]) -> dict[st
 
 
 def _shapes(network: FirstTokenClassifier) -> Any:
+    """The tree of a network's parameters, with shapes in the place of arrays."""
     rows = dict.fromkeys(("ids", "positions", "segments"), np.zeros(1, np.int32))
     return jax.eval_shape(network.init, jax.random.key(0), rows)["params"]
 
 
 def _tokenizer(files: ModelFiles, network: FirstTokenClassifier) -> PretrainedTokenizer:
+    """The model's tokenizer; ValueError if it has more tokens than the network can embed."""
     tokenizer = PretrainedTokenizer(files, network.config.max_length)
     if tokenizer.size > network.vocabulary_size:
         raise files.lacks(f"embeddings for all {tokenizer.size:,} tokens of its tokenizer", "model")

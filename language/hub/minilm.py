@@ -1,14 +1,15 @@
 """The sentence encoder all-MiniLM-L6-v2 in JAX, with weights from the Hugging Face hub.
 
 Weights (safetensors) and vocabulary are downloaded once.  An embedding is the mean hidden state of
-a text, scaled to length 1, so that the product of two is their cosine.  BERT's embedding of the
-first segment is folded into the position embeddings.
+a text, scaled to length 1, so that the product of two is their cosine.  The weights are read as
+`bert` reads them, and the embedding of the first segment is folded into the position embeddings.
 
 References:
     N. Reimers, I. Gurevych, "Sentence-BERT: Sentence Embeddings using Siamese BERT-Networks", 2019,
         arXiv:1908.10084.
 """
 
+import dataclasses
 import functools
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -19,12 +20,13 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from ...core import hub
-from ...core.layers.torch_layers import dense, norm
+from ...core.trees import join
 from ..config import MINILM
 from ..networks import Encoder, pool
 from ..texts.tokens import Tokenizer
 from ._families import DENSE as DENSE
 from ._families import NORMS as NORMS
+from ._families import read_parameter
 
 FOLDER = "sentence-transformers/all-MiniLM-L6-v2"  # on the hub
 BUCKETS = (16, 32, 64, 128, 256)  # lengths to which texts are padded: each is compiled once
@@ -52,37 +54,31 @@ def load_minilm(max_length: int = 256) -> SentenceEncoder:
 
 
 def convert(tensors: dict[str, np.ndarray], layers: int) -> dict[str, Any]:
-    """Parameters of `networks.Encoder` from the tensors of a BERT in the naming of its release."""
-    tensor = tensors.__getitem__
-    segment = tensor("embeddings.token_type_embeddings.weight")[:1]
-    params: dict[str, Any] = {
-        "tokens": tensor("embeddings.word_embeddings.weight"),
-        "positions": tensor("embeddings.position_embeddings.weight") + segment,
-        "norm": norm(tensor, "embeddings.LayerNorm"),
-    }
-    for number in range(layers):
-        prefix = f"encoder.layer.{number}."
-        params[f"layer_{number}"] = {
-            **{name: dense(tensor, prefix + source) for name, source in DENSE.items()},
-            **{name: norm(tensor, prefix + source) for name, source in NORMS.items()},
-        }
+    """Parameters of `networks.Encoder` from the `state_dict` of a BERT without a head."""
+    encoder = Encoder(dataclasses.replace(MINILM, layers=layers), 1, num_segments=1)
+    like = jax.eval_shape(encoder.init, jax.random.key(0), np.ones(1, int))["params"]  # for paths
+    params = jax.tree.map_with_path(
+        lambda path, _: read_parameter(f"encoder/{join(path)}", {"model_type": "bert"}, tensors),
+        like,
+    )
+    params["positions"] = params["positions"] + params.pop("segments")[:1]
     return jax.tree.map(jnp.asarray, params)
 
 
 def embed(encoder: SentenceEncoder, texts: Sequence[str]) -> np.ndarray:
     """Embeddings of length 1 of texts, [N, size] float32."""
     encoded = [encoder.tokenizer.encode(text).ids for text in texts]
-    found = np.zeros((len(texts), encoder.model.config.size), np.float32)
+    embeddings = np.zeros((len(texts), encoder.model.config.size), np.float32)
     order = sorted(range(len(texts)), key=lambda number: len(encoded[number]))
     for start in range(0, len(order), ROWS):
         chosen = order[start : start + ROWS]
         longest = max(len(encoded[number]) for number in chosen)
-        ids = np.zeros((ROWS, next(b for b in BUCKETS if b >= longest)), np.int32)
+        ids = np.zeros((ROWS, next(bucket for bucket in BUCKETS if bucket >= longest)), np.int32)
         ids[:, 0] = encoder.tokenizer.start_id  # padding rows must not be empty
         for row, number in zip(ids, chosen, strict=False):
             row[: len(encoded[number])] = encoded[number]
-        found[chosen] = np.asarray(_embed(encoder.model, encoder.params, ids))[: len(chosen)]
-    return found
+        embeddings[chosen] = np.asarray(_embed(encoder.model, encoder.params, ids))[: len(chosen)]
+    return embeddings
 
 
 @jax.jit(static_argnums=0)

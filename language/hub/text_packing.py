@@ -7,30 +7,35 @@ import numpy as np
 
 from ._tokenizer import PretrainedTokenizer
 
-WIDTH, TOKENS = 128, 512  # of a row of short texts, and of a batch
+WIDTH = 128  # tokens of a row, if all remaining texts fit into one
+TOKENS = 512  # of a batch; for longer texts a row is a multiple of this wide
 
 
 class Packed(NamedTuple):
     """A batch of texts."""
 
     rows: dict[str, np.ndarray]  # "ids", "positions" and "segments", [rows, width] int32
-    texts: list[int]  # which ones, by their place among all
-    places: list[slice]  # of each in the flattened rows
+    texts: list[int]  # the index of each of its texts in the list that was packed
+    places: list[slice]  # the tokens of each text in the flattened rows
 
     @property
     def firsts(self) -> list[int]:
-        """Where each text's logits are."""
+        """The first token of each text in the flattened rows, where its logits are."""
         return [place.start for place in self.places]
 
 
 def pack(tokenizer: PretrainedTokenizer, texts: Sequence[np.ndarray]) -> Iterator[Packed]:
-    """Batches that hold every text once, the longest first; a last single row stays alone."""
-    waiting: dict[int, list[int]] = {}  # by length
+    """Packs texts, given by their token ids, into batches that hold every text once.
+
+    Each row is filled greedily, with the longest text that still fits.  If the first row of a batch
+    takes all remaining texts, the batch has that row alone.
+    """
+    waiting: dict[int, list[int]] = {}  # indices of the texts that are not packed yet, by length
     for number in reversed(range(len(texts))):
         waiting.setdefault(len(texts[number]), []).append(number)
 
     def fill(room: int) -> Iterator[int]:
-        while length := max((x for x in waiting if x <= room), default=0):
+        while length := max((size for size in waiting if size <= room), default=0):
             yield waiting[length].pop()
             room -= length
             if not waiting[length]:
@@ -50,13 +55,15 @@ def lay_out(
     rows: Sequence[Sequence[int]],
     width: int,
 ) -> Packed:
-    """The batch whose rows hold the texts of these numbers."""
+    """Makes a batch in which row i holds the texts of the indices `rows[i]`, side by side."""
     ids, positions, segments = np.zeros((3, len(rows) * width), np.int32)
     places = []
     for row, numbers in enumerate(rows):
         end = row * width
         for text in map(texts.__getitem__, numbers):
-            places.append(place := slice(end, end := end + len(text)))
+            place = slice(end, end + len(text))
+            places.append(place)
+            end = place.stop
             ids[place], positions[place] = text, np.arange(len(text))
             segments[place] = tokenizer.segments(text)
     arrays = {"ids": ids, "positions": positions, "segments": segments}

@@ -42,7 +42,7 @@ class Table(NamedTuple):
     rules: TableRules = CURRENT_RULES
 
     def column(self, role: str) -> list[str]:
-        """The cells of a role, empty if no column has it."""
+        """The cell of each row in the column of a role; "" for all if no column has the role."""
         if role not in self.places:
             return [""] * len(self.rows)
         cells = [row[self.places[role]] for row in self.rows]
@@ -55,7 +55,7 @@ class Table(NamedTuple):
         return [SEPARATOR.join(pair) if all(pair) else pair[0] for pair in pairs]
 
     def splits(self, role: str) -> list[str]:
-        """The split of each row; where none is named, the text of a role decides."""
+        """The split of each row; where none is named, a hash of the cell of `role` decides."""
         named = [_SPLITS.get(cell.lower(), cell.lower()) for cell in self.column("split")]
         known = ", ".join(records.SPLITS)
         faults = [
@@ -64,7 +64,13 @@ class Table(NamedTuple):
             if split and split not in records.SPLITS
         ]
         table_file.refuse(self.path, faults)
-        return [x or corpora.assign_split(y) for x, y in zip(named, self.column(role), strict=True)]
+        rows = zip(named, self.column(role), strict=True)
+        return [split or corpora.assign_split(text) for split, text in rows]
+
+    def held_out(self) -> list[bool]:
+        """Which rows of labeled texts the table itself marks as dev or test."""
+        rows = zip(self.column("split"), self.splits("text"), strict=True)
+        return [bool(cell) and split != "train" for cell, split in rows]
 
     def find_complete(self, *roles: str) -> list[bool]:
         """Which rows have a cell for each role; refuses a table in which none has."""
@@ -167,5 +173,5 @@ def _possible_names(role: str, names: Mapping[str, str | None]) -> tuple[str, ..
 
 
 def usual_names(role: str) -> tuple[str, ...]:
-    """Of the column of a role, the most usual first."""
+    """The names that the column of a role usually has, the most usual first."""
     return _USUAL.get(role, (role,))

@@ -19,16 +19,16 @@ def open_labeled(path: str | os.PathLike[str], columns: Columns) -> tuple[Table,
     if not columns.exact_labels:
         labels = _without_minus_one(table, _merge_spellings(table, labels), columns.no_label)
     if columns.no_label is not None:
-        no_label = _plain(columns.rules.clean(columns.no_label))
-        labels = ["" if _plain(label) == no_label else label for label in labels]
+        no_label = fold_label(columns.rules.clean(columns.no_label))
+        labels = ["" if fold_label(label) == no_label else label for label in labels]
     rows = zip(table.numbers, has_text, labels, strict=True)
     if unlabeled := [number for number, is_used, label in rows if is_used and not label]:
         table.tell_left_out("a label", unlabeled)
     return table, labels
 
 
-def _plain(label: str) -> str:
-    """A label in lower case, a whole number without its decimals."""
+def fold_label(label: str) -> str:
+    """The spelling by which labels are compared: lower case, and "1.0" as "1"."""
     return re.sub(r"^([+-]?\d+)[.,]00?$", r"\1", label.casefold())
 
 
@@ -36,7 +36,9 @@ def _merge_spellings(table: Table, labels: list[str]) -> list[str]:
     """Each label in the shortest spelling of its class, and of those the most frequent."""
     names: dict[str, str] = {}
     frequent = [label for label, _ in collections.Counter(labels).most_common()]
-    merged = {label: names.setdefault(_plain(label), label) for label in sorted(frequent, key=len)}
+    merged = {
+        label: names.setdefault(fold_label(label), label) for label in sorted(frequent, key=len)
+    }
     if changed := [f"{label!r} as {name!r}" for label, name in merged.items() if label != name]:
         table.tell(f"reads {', '.join(changed):.200}; `--columns.exact-labels` keeps them apart.")
     return [merged[label] for label in labels]
@@ -47,9 +49,9 @@ def _without_minus_one(table: Table, labels: list[str], no_label: str | None) ->
     if no_label is not None:
         return labels
     rows = zip(labels, table.splits("text"), strict=True)
-    trained = {_plain(label) for label, split in rows if label and split == "train"}
+    trained = {fold_label(label) for label, split in rows if label and split == "train"}
     if "-1" not in trained or not any(label.lstrip("+").isdigit() for label in trained):
-        return ["" if _plain(label) == "-1" else label for label in labels]
+        return ["" if fold_label(label) == "-1" else label for label in labels]
     if len(trained) > 2:
         table.tell("-1 is a class; if it means no label, add `--columns.no-label -1`.")
     return labels

@@ -33,11 +33,12 @@ WORDS = re.compile(r"\w+|[^\w\s]")
 LONGEST_WORD = 100  # characters; longer ones are [UNK]
 _HAN = r"\p{Unified_Ideograph}\uf900-\ufaff"
 _UNSPACED = _HAN + r"\p{Hiragana}\p{Katakana}\p{Thai}\p{Lao}\p{Khmer}\p{Myanmar}"
-_WITH_PIECES, _WHOLE = (
+# Patterns of a word or a punctuation mark: for a vocabulary with pieces, and one of whole words.
+BERT_WORDS, _WHOLE = (
     regex.compile(rf"(?V1)\[SEP\]|[[\w\p{{N}}]--[{single}]]+|\S\p{{M}}*")
     for single in (_HAN, _UNSPACED)
 )
-_SURROGATE = re.compile("[\ud800-\udfff]")
+SURROGATE = re.compile("[\ud800-\udfff]")  # Python reads a byte that is not UTF-8 as one
 
 
 class Encoded(NamedTuple):
@@ -68,7 +69,7 @@ class Tokenizer:
         self.max_length = max_length
         self.all_scripts = all_scripts
         has_pieces = any(piece.startswith("##") for piece in self.vocabulary)
-        self._words = (_WITH_PIECES if has_pieces else _WHOLE) if all_scripts else WORDS
+        self._words = (BERT_WORDS if has_pieces else _WHOLE) if all_scripts else WORDS
         self._numbers = {piece: number for number, piece in enumerate(self.vocabulary)}
         missing = [piece for piece in SPECIAL if piece not in self._numbers]
         if missing or self.vocabulary[0] != SPECIAL[0]:
@@ -105,18 +106,20 @@ class Tokenizer:
         """Texts as rows [N, length] int32, padded with 0; `max_length` by default."""
         rows = [self.encode(text).ids for text in texts]
         ids = np.zeros((len(rows), length or self.max_length), np.int32)
-        for row, found in zip(ids, rows, strict=True):
-            row[: len(found)] = found[: len(row)]
+        for row, text_ids in zip(ids, rows, strict=True):
+            row[: len(text_ids)] = text_ids[: len(row)]
         return ids
 
     def _pieces(self, word: str) -> list[tuple[int, int, int]]:
         """Id, start and end of each piece of a word."""
         plain = word if word == SPECIAL[3] else fold(word)
-        is_text = not _SURROGATE.match(plain)  # which stands for a byte that is not UTF-8
+        is_text = not SURROGATE.match(plain)  # which stands for a byte that is not UTF-8
         pieces = self._word_piece.tokenize(plain) if is_text else []
         # Offsets are those of the word as written, if folding kept its length.
         if len(pieces) < 2 or len(plain) != len(word):
-            return [(x.id, 0, len(word)) for x in pieces] or [(self.unknown_id, 0, len(word))]
+            return [(piece.id, 0, len(word)) for piece in pieces] or [
+                (self.unknown_id, 0, len(word))
+            ]
         ends = [0, *(len(plain.encode()[: piece.offsets[1]].decode()) for piece in pieces)]
         return [(piece.id, ends[place], ends[place + 1]) for place, piece in enumerate(pieces)]
 
@@ -130,7 +133,7 @@ def unread(text: str, encoded: Encoded) -> int | None:
 def fold(word: str) -> str:
     """A word in lower case and without accents."""
     decomposed = unicodedata.normalize("NFD", word.lower())
-    return "".join(x for x in decomposed if unicodedata.category(x) != "Mn")
+    return "".join(character for character in decomposed if unicodedata.category(character) != "Mn")
 
 
 def split_words(text: str) -> list[str]:
@@ -140,10 +143,11 @@ def split_words(text: str) -> list[str]:
 
 def count_vocabulary(texts: Iterable[str], *, size: int = 8000, min_count: int = 2) -> list[str]:
     """A vocabulary of at most `size` entries: the special ones and the most frequent words."""
-    return _most_frequent((word for text in texts for word in split_words(text)), size, min_count)
+    return most_frequent((word for text in texts for word in split_words(text)), size, min_count)
 
 
-def _most_frequent(words: Iterable[str], size: int, min_count: int = 2) -> list[str]:
+def most_frequent(words: Iterable[str], size: int, min_count: int = 2) -> list[str]:
+    """A vocabulary of at most `size`: the special tokens, then the words that occur most often."""
     counts = collections.Counter(words)
     frequent = sorted(
         (word for word in counts if counts[word] >= min_count),
@@ -161,4 +165,4 @@ def _cut(block: Any, length: int) -> Any:
 
 
 TEXTS = Padding(_lengths, _cut, widths=(16, 24, 32, 48, 64, 96, 128, 192, 256))
-"""Of examples as `losses` takes them: a block of short texts computes nothing for padding."""
+"""How examples of `losses` are padded, for `Blocks`, which then trims blocks of short texts."""

@@ -5,7 +5,7 @@ is compiled once.  Batch ``i`` is a function of the seed, so that a run resumes 
 would have seen.  Each epoch reshuffles all pairs; a bucket's last batch wraps around.
 
     source    [batch, T] int32, `END` after each text, then `PAD`
-    target    [batch, T] int32, likewise
+    target    [batch, T] int32, `END` after each translation, then `PAD`
 
 with a leading axis of learners in training, each with its own rows.
 """
@@ -20,7 +20,7 @@ from .byte_pairs import BytePairs, as_rows
 from .parallel import Pair
 
 Batch = dict[str, np.ndarray]
-SHORTEST = 16  # to which texts are padded in evaluation
+SHORTEST = 16  # tokens to which texts are padded at least, in evaluation
 
 
 class Encoded(NamedTuple):
@@ -51,7 +51,7 @@ def encode(pairs: Sequence[Pair], tokenizer: BytePairs, max_length: int) -> Enco
     for pair in pairs:
         both = [tokenizer.encode(text) for text in pair]
         if max(map(len, both)) <= max_length:
-            ids += [np.array(each, np.int32) for each in both]
+            ids += [np.array(side, np.int32) for side in both]
     if not ids:
         raise ValueError(
             f"`max_length` must leave some of the {len(pairs)} pairs, got {max_length} tokens; "
@@ -105,9 +105,9 @@ class TokenBatches(NumberedBatches):
 
     def load(self, number: int) -> Batch:
         """See `NumberedBatches.load`."""
-        around, place = divmod(number, self.batches_of_pass)
-        if self._pass[0] != around:
-            self._pass = around, self._plan(around)
+        epoch, place = divmod(number, self.batches_of_pass)
+        if self._pass[0] != epoch:
+            self._pass = epoch, self._plan(epoch)
         bucket, rows = self._pass[1][place]
         batch = self._encoded.take(rows.tolist(), int(self.bounds[bucket]))
         return {name: x.reshape(self._learners, -1, x.shape[-1]) for name, x in batch.items()}

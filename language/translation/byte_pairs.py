@@ -37,11 +37,13 @@ class BytePairs:
     """
 
     def __init__(self, characters: Sequence[str], merges: Sequence[Sequence[str]]):
-        if len(set(characters)) < len(characters) or any(len(each) != 1 for each in characters):
+        if len(set(characters)) < len(characters) or any(
+            len(character) != 1 for character in characters
+        ):
             raise ValueError(f"`characters` must be different single ones, got {characters!r}.")
         self.characters = tuple(characters)
         self.merges: tuple[Pair, ...] = tuple((first, second) for first, second in merges)
-        self.pieces = (*SPECIAL, *self.characters, *(x + y for x, y in self.merges))
+        self.pieces = (*SPECIAL, *self.characters, *(left + right for left, right in self.merges))
         # Backwards, so that a piece that two pairs give has the id of the first.
         numbers = {piece: number for number, piece in reversed([*enumerate(self.pieces)])}
         self._model = Tokenizer(models.BPE(numbers, list(self.merges), unk_token=SPECIAL[UNKNOWN]))
@@ -59,7 +61,7 @@ class BytePairs:
     def decode(self, ids: Iterable[int]) -> str:
         """The text of token ids up to `END`; a replacement character stands for `UNKNOWN`."""
         ended = itertools.takewhile(lambda number: number not in (PAD, END), ids)
-        return "".join("\ufffd" if x <= UNKNOWN else self.pieces[x] for x in ended)
+        return "".join("\ufffd" if token <= UNKNOWN else self.pieces[token] for token in ended)
 
 
 def learn(texts: Iterable[str], size: int) -> BytePairs:

@@ -120,7 +120,13 @@ def beam_search(
 
 
 def _choose(totals: jax.Array, ended: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array]:
-    """The best continuations [batch, beam, vocabulary]: their totals, parents and tokens."""
+    """Chooses the next beam from the log probabilities [batch, beam, vocabulary] of continuations.
+
+    A hypothesis that has `ended` keeps its slot, and continues with padding.
+
+    Returns:
+        The log probability, the parent's slot and the token of each choice, all [batch, beam].
+    """
     batch, beam, size = totals.shape
     stays = jnp.broadcast_to((jnp.arange(size) == PAD)[None, None], totals.shape)
     kept = jnp.where(stays, ENDED, 2 * IMPOSSIBLE)
@@ -134,7 +140,7 @@ def _choose(totals: jax.Array, ended: jax.Array) -> tuple[jax.Array, jax.Array, 
 
 
 def _rank(state: _State, alpha: float) -> Hypotheses:
-    """Hypotheses by their scores; those that were cut come last."""
+    """Sorts the final beam by length-penalized score; hypotheses that did not end come last."""
     lengths = jnp.sum(state.tokens != PAD, axis=-1)
     scores = state.log_probabilities / ((5.0 + lengths) / 6.0) ** alpha
     order = jnp.argsort(-jnp.where(state.ended, scores, scores + IMPOSSIBLE), axis=1)

@@ -79,7 +79,7 @@ def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool 
         batches=training_batches(config, encoded),
         num_steps=config.optimizer.steps,
         num_parts=config.optimizer.microbatches,
-        validate=lambda found: translator.score_tokens(model, found.params, held_out)._asdict(),
+        validate=lambda mean: translator.score_tokens(model, mean.params, held_out)._asdict(),
         validate_every=config.validate_every,
     )
     trained = runner.train(task, config, folder, show_progress=show_progress)
@@ -129,8 +129,8 @@ def find_vocabulary(config: TranslationConfig, text: ParallelText, folder: Path)
         whole_file.write_text(path, json.dumps(content, ensure_ascii=False) + "\n")
 
     runner.write_once(lambda: path.exists() or learn())
-    found = json.loads(path.read_text(encoding="utf-8"))
-    return BytePairs(found["characters"], found["merges"])
+    stored = json.loads(path.read_text(encoding="utf-8"))
+    return BytePairs(stored["characters"], stored["merges"])
 
 
 def score_run(
@@ -167,7 +167,7 @@ def score_run(
     ]
     tokens = translator.score_tokens(model.model, model.params, translator.encode_for(model, pairs))
     greedy, searched = (translator.score_texts(model, pairs, beam=size) for size in (1, beam))
-    found = {
+    result = {
         "data": text.name,
         "pairs": len(pairs),
         "left_out": len(text.test) - len(pairs),
@@ -177,7 +177,7 @@ def score_run(
         "parameters": sum(leaf.size for leaf in jax.tree.leaves(model.params)),
         "bytes": (folder / PACKED).stat().st_size,
     }
-    runner.write_result(folder / RESULT, found, seconds)
+    runner.write_result(folder / RESULT, result, seconds)
     runner.say(
         f"{text.name}, {len(pairs)} pairs: exact {100 * greedy.exact_match:.1f}% and BLEU "
         f"{greedy.bleu:.1f} greedily, exact {100 * searched.exact_match:.1f}% and BLEU "
@@ -199,7 +199,7 @@ def _load(data: DataConfig, folder: Path) -> ParallelText:
 
 
 def _stored_rules(folder: Path) -> TableRules:
-    """The rules that a run names; a release that stored none is told by what it did store."""
+    """The table rules of a run; if it stored none, its other files tell which release began it."""
     stored = run_folder.read_config(folder)["data"]
     if "table_rules" in stored:
         return TableRules(stored["table_rules"])

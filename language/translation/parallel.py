@@ -70,10 +70,10 @@ class Pairs(Sequence[Pair]):
         read_many = getattr(self._source, "__getitems__", None)  # several times as fast
         for start in range(0, len(self), BLOCK):
             numbers = range(start, min(start + BLOCK, len(self)))
-            found = (
+            block = (
                 read_many(list(numbers)) if read_many else map(self._source.__getitem__, numbers)
             )
-            yield from map(self._decode, found)
+            yield from map(self._decode, block)
 
     def _decode(self, record: Mapping[str, Any]) -> Pair:
         return Pair(*(records.decode(record[field]) for field in self._fields))
@@ -99,7 +99,7 @@ def load_parallel(
         targets: path of the translations, line by line.
         data_dir: folder of prepared data, by default in the cache.
         source_column: what a table calls its texts, if not as usual.
-        target_column: and their translations.
+        target_column: what a table calls their translations, if not as usual.
         rules: those of the release that began a run on the table.
 
     Returns:
@@ -156,7 +156,7 @@ def read_table(
     lines = table.read(
         path, ("source", "target"), names=names, option="--data.{}-column", rules=rules
     )
-    return _once([_Row(source, target, split) for _, (source, target), split in lines])
+    return _without_leaks([_Row(source, target, split) for _, (source, target), split in lines])
 
 
 def read_lines(sources: str | os.PathLike[str], targets: str | os.PathLike[str]) -> list[_Row]:
@@ -175,12 +175,18 @@ def read_lines(sources: str | os.PathLike[str], targets: str | os.PathLike[str])
             f"`targets` must have as many lines as the text it translates, got {len(texts[1])} in "
             f"{targets} and {len(texts[0])} in {sources}."
         )
-    pairs = ((x.strip(), y.strip()) for x, y in zip(*texts, strict=True))
-    return _once([_Row(x, y, corpora.assign_split(x)) for x, y in pairs if x and y])
+    pairs = ((source.strip(), target.strip()) for source, target in zip(*texts, strict=True))
+    return _without_leaks(
+        [
+            _Row(source, target, corpora.assign_split(source))
+            for source, target in pairs
+            if source and target
+        ]
+    )
 
 
-def _once(rows: list[_Row]) -> list[_Row]:
-    """Rows without those whose source stands in an earlier split: test, dev, train."""
+def _without_leaks(rows: list[_Row]) -> list[_Row]:
+    """Keeps each source text in one split only: in test before dev, in dev before train."""
     taken: dict[str, str] = {}
     for split in ("test", "dev", "train"):
         for row in rows:
@@ -193,5 +199,5 @@ def _wmt14(name: str, data_dir: str | os.PathLike[str] | None) -> ParallelText:
     source, _, target = name.removeprefix(WMT14).partition("-")
     languages = f"{source}-{target}" if target == "en" else f"{target}-{source}"
     splits = ("train", "validation", "test")
-    found = (Pairs(data.wmt14(languages, split, data_dir), (source, target)) for split in splits)
-    return ParallelText(name, *found)
+    pairs = (Pairs(data.wmt14(languages, split, data_dir), (source, target)) for split in splits)
+    return ParallelText(name, *pairs)

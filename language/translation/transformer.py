@@ -72,7 +72,7 @@ class DecoderLayer(nn.Module):
             source: result of `project`.
             valid: [batch, S] bool, the valid source positions.
             cache: keys and values of T positions, of which those before `position` are valid.
-            position: that of the first of `x`.
+            position: where in the text `x` begins.
             deterministic: turns dropout off.
 
         Returns:
@@ -82,18 +82,18 @@ class DecoderLayer(nn.Module):
         def drop(y):
             return self.drop(y, deterministic=deterministic)
 
-        own = self.attention.project(x)
+        keys_values = self.attention.project(x)
         if cache is not None:
-            own = jax.tree.map(
+            keys_values = jax.tree.map(
                 lambda old, new: jax.lax.dynamic_update_slice_in_dim(old, new, position, axis=1),
                 cache,
-                own,
+                keys_values,
             )
         written = position + jnp.arange(x.shape[1])[:, None]
-        visible = jnp.arange(own.keys.shape[1])[None] <= written
-        x = self.attention_norm(x + drop(self.attention(x, own, visible[None])))
+        visible = jnp.arange(keys_values.keys.shape[1])[None] <= written
+        x = self.attention_norm(x + drop(self.attention(x, keys_values, visible[None])))
         x = self.source_norm(x + drop(self.source_attention(x, source, valid[:, None])))
-        return self.output_norm(x + drop(self.feed_forward(x))), own
+        return self.output_norm(x + drop(self.feed_forward(x))), keys_values
 
 
 class Transformer(nn.Module):
@@ -129,11 +129,12 @@ class Transformer(nn.Module):
 
         Args:
             source: [batch, S] int, padded with `PAD`.
-            target: [batch, T] int, likewise.
+            target: [batch, T] int, padded with `PAD`.
             deterministic: turns dropout off; otherwise a ``dropout`` random key is needed.
 
         Returns:
-            [batch, T, vocabulary_size], at ``t`` those of ``target[:, t]`` given earlier tokens.
+            [batch, T, vocabulary_size], at ``t`` the logits for ``target[:, t]`` given the tokens
+            before it.
         """
         memory = self.read(source, deterministic=deterministic)
         earlier = jnp.pad(target[:, :-1], ((0, 0), (1, 0)), constant_values=START)
@@ -162,7 +163,7 @@ class Transformer(nn.Module):
             tokens: [batch, Q] int, `START` the first of a text.
             memory: result of `read`.
             cache: earlier keys and values, see `empty_cache`; None at the beginning of a text.
-            position: that of the first token.
+            position: where in the text `tokens` begin.
             deterministic: turns dropout off.
 
         Returns:

@@ -84,7 +84,7 @@ def translate(
                 f"got {len(ids)} in {text[:40]!r}; translate it sentence by sentence."
             )
     order = sorted(range(len(texts)), key=lambda number: len(encoded[number]))
-    found: dict[int, Translation] = {}
+    translations: dict[int, Translation] = {}
     for start in range(0, len(order), ROWS):
         chosen = order[start : start + ROWS]
         length = padded_length(len(encoded[chosen[-1]]))
@@ -108,8 +108,8 @@ def translate(
             best.ended[:, 0].tolist(),
             strict=False,
         ):
-            found[number] = Translation(translator.tokenizer.decode(ids), nats, ended)
-    return [found[number] for number in range(len(texts))]
+            translations[number] = Translation(translator.tokenizer.decode(ids), nats, ended)
+    return [translations[number] for number in range(len(texts))]
 
 
 def score_tokens(model: Transformer, params: Any, encoded: Encoded) -> TokenScore:
@@ -119,6 +119,7 @@ def score_tokens(model: Transformer, params: Any, encoded: Encoded) -> TokenScor
         target = np.where(np.arange(ROWS)[:, None] < len(chosen), batch["target"], PAD)
         totals += np.asarray(_measure(model, params, batch["source"], target), float)
     nats, right, number = totals.tolist()
+    # exp overflows above 709, which a diverged model can reach.
     return TokenScore(nats / number, math.exp(min(nats / number, 700.0)), right / number)
 
 
@@ -127,8 +128,8 @@ def score_texts(
 ) -> TextScore:
     """Translates texts and compares them with their references."""
     references = [pair.target for pair in pairs]
-    found = translate(translator, [pair.source for pair in pairs], beam=beam, alpha=alpha)
-    texts = [each.text for each in found]
+    translations = translate(translator, [pair.source for pair in pairs], beam=beam, alpha=alpha)
+    texts = [translation.text for translation in translations]
     same = [text == reference for text, reference in zip(texts, references, strict=True)]
     return TextScore(float(np.mean(same)), bleu(references, texts))
 
@@ -156,17 +157,17 @@ def load(path: str | os.PathLike[str]) -> Translator:
     path = path / PACKED if path.is_dir() else path
 
     def build(header: dict[str, str], params: dict[str, Any]) -> Translator:
-        found = Translator(
+        translator = Translator(
             cattrs.structure(json.loads(header["config"]), TransformerConfig),
             BytePairs(json.loads(header["characters"]), json.loads(header["merges"])),
             int(header["max_length"]),
             params,
         )
-        packing.check_layers(params, found.config.layers)
+        packing.check_layers(params, translator.config.layers)
         ids = jax.ShapeDtypeStruct((1, 2), jnp.int32)
-        like = jax.eval_shape(found.model.init, jax.random.key(0), ids, ids)
+        like = jax.eval_shape(translator.model.init, jax.random.key(0), ids, ids)
         packing.check_like(params, like["params"])
-        return found
+        return translator
 
     remedy = "train it by `gossamer train translation`"
     return packing.read(path, (FORMAT,), "translator", remedy, build)
@@ -176,7 +177,7 @@ def load(path: str | os.PathLike[str]) -> Translator:
 def _measure(
     model: Transformer, params: Any, source: jax.Array, target: jax.Array
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
-    """Nats, right tokens, tokens."""
+    """Sums over a batch: -log p of the target tokens, the correct ones, and all of them."""
     apply: Callable[..., Any] = model.apply
     nats, _, right = token_measures(apply({"params": params}, source, target), target)
     return jnp.sum(nats), jnp.sum(right), jnp.sum(target != PAD)

@@ -60,7 +60,7 @@ def test_a_run_is_explained_by_texts_with_the_deciding_word(run):
 
 @pytest.mark.slow
 def test_an_index_goes_on_and_follows_model_and_table(run, tmp_path, monkeypatch):
-    monkeypatch.setattr(_index, "PART", 128)
+    monkeypatch.setattr(_index, "TEXTS_PER_PART", 128)
     model, table = bert.load(run), shutil.copy(run.parent / "texts.tsv", tmp_path)
 
     def ask(model):

@@ -41,10 +41,12 @@ def test_sketches_are_projected_gradients_of_the_log_odds(model):
             for name, (p, r) in sorted(sides.items())
         ]
         assert len(formed) == 8
-        np.testing.assert_allclose(factors.odds, value, atol=1e-4)  # 1 - p cancels
+        np.testing.assert_allclose(factors.log_odds, value, atol=1e-4)  # 1 - p cancels
         np.testing.assert_allclose(factors.sketch(), np.ravel(formed), atol=1e-4)
         vector = np.random.default_rng(0).normal(size=np.size(formed))
-        np.testing.assert_allclose(factors.shares(vector).sum(), factors.sketch() @ vector, 1e-5)
+        np.testing.assert_allclose(
+            factors.token_scores(vector).sum(), factors.sketch() @ vector, 1e-5
+        )
 
 
 def test_projections_whiten_the_inputs_of_a_layer(model):
@@ -73,6 +75,6 @@ def test_the_index_gives_products_under_the_damped_second_moment(model, tmp_path
     x = _index.sketch(model, index.projections, texts, LABELS)[0].astype(float)
     damping = 0.3 * np.mean(np.sum(x**2, 1))
     wanted = x @ np.linalg.solve(np.eye(x.shape[1]) + x.T @ x / damping, x.T)
-    found = index.products(index.even_out(x))
+    found = index.products(index.whiten(x))
     np.testing.assert_allclose(found, wanted, atol=0.01 * wanted.max())  # of eight bits
     np.testing.assert_allclose(index.norms**2, np.diag(wanted), rtol=1e-4)

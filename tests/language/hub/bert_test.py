@@ -32,7 +32,7 @@ def test_logits_are_those_of_transformers_and_so_are_the_written_tensors(kind, t
     model = bert.load(folder)
     assert model.classes == ("no", "yes")
     np.testing.assert_allclose(bert.logits(model, TEXTS), LOGITS[kind], atol=ROUNDING)
-    bert._write(tmp_path, model)
+    bert.write_folder(tmp_path, model)
     given, written = (
         safetensors.numpy.load_file(x / "model.safetensors") for x in (folder, tmp_path)
     )
@@ -81,7 +81,7 @@ def test_an_encoder_of_an_early_release_gets_a_new_head(tmp_path, key):
         for name, x in tensors.items()
     }
     safetensors.numpy.save_file(early, folder / "model.safetensors")
-    params = bert._with_new_head(str(folder), "vwxyz", key).params
+    params = bert.with_new_head(str(folder), "vwxyz", key).params
     assert params["head"]["kernel"].shape == (checkpoints.SIZE, 5)
     np.testing.assert_array_equal(params["pooler"]["kernel"].T, early["pooler.dense.weight"])
     np.testing.assert_array_equal(
