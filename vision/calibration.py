@@ -99,14 +99,15 @@ def estimate(
     Returns:
         The collection "batch_stats": "mean" and "var" for each channel of each batch norm.
     """
-    found = []
+    per_batch = []
     for batch in itertools.islice(batches, number):
         rows = jax.tree.map(lambda x: x.reshape(-1, *x.shape[2:]), batch)
-        found.append(_of_batch(config, num_classes, variables, rows))
-    return jax.tree.map(_pool, *found, is_leaf=lambda x: isinstance(x, dict) and "mean" in x)
+        per_batch.append(_of_batch(config, num_classes, variables, rows))
+    return jax.tree.map(_pool, *per_batch, is_leaf=lambda x: isinstance(x, dict) and "mean" in x)
 
 
 def _pool(*norms: dict[str, jax.Array]) -> dict[str, jax.Array]:
+    """Pools the statistics of one batch norm over batches, by the law of total variance."""
     means = jnp.stack([norm["mean"] for norm in norms])
     variances = jnp.stack([norm["var"] for norm in norms])
     return {"mean": jnp.mean(means, 0), "var": jnp.mean(variances, 0) + jnp.var(means, 0)}
@@ -114,6 +115,7 @@ def _pool(*norms: dict[str, jax.Array]) -> dict[str, jax.Array]:
 
 @functools.partial(jax.jit, static_argnums=(0, 1))
 def _of_batch(config: VisionConfig, num_classes: int, variables: Any, batch: recipe.Batch) -> Any:
+    """The batch norm statistics of one batch, from a forward pass in training mode."""
     network = create_network(config.network, num_classes)
     _, (_, statistics) = recipe.loss_function(config, network)(variables, batch, jax.random.key(0))
     return statistics

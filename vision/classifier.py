@@ -103,21 +103,44 @@ def save(path: str | os.PathLike, classifier: Classifier) -> None:
 
 
 def load(path: str | os.PathLike) -> Classifier:
-    """Loads a packed classifier, or raises ValueError."""
+    """Loads a packed image classifier, which `gossamer train vision` writes.
+
+    Args:
+        path: the file classifier.safetensors of a run folder.
+
+    Returns:
+        The classifier; ``classifier.network.apply(classifier.variables, images)`` gives the logits
+        of images that are standardized by ``classifier.scale``.
+
+    Raises:
+        ValueError: if there is no such classifier, or its file is damaged.
+
+    Example:
+        >>> from gossamer import vision
+        >>> from gossamer.vision import classifier, config
+        >>> run = config.VisionConfig(network=config.NetworkConfig("resnet6", width=0.125))
+        >>> data, network = vision.open_data("fashion"), vision.create("resnet6", width=0.125)
+        >>> shapes = jax.eval_shape(network.init, jax.random.key(0), jnp.zeros((1, 32, 32, 1)))
+        >>> untrained = jax.tree.map(lambda x: np.zeros(x.shape, x.dtype), shapes)
+        >>> model = classifier.Classifier(run, data.class_names, data.scale, untrained)
+        >>> classifier.save("classifier.safetensors", model)  # as a training does at its end
+        >>> vision.load("classifier.safetensors").class_names[:2]
+        ('T-shirt/top', 'trouser')
+    """
 
     def build(header: dict[str, str], variables: dict[str, Any]) -> Classifier:
-        found = Classifier(
+        classifier = Classifier(
             cattrs.structure(json.loads(header["config"]), VisionConfig),
             tuple(json.loads(header["classes"])),
             cattrs.structure(json.loads(header["scale"]), Scale),
             variables,
         )
-        size = found.config.data.size
-        images = jax.ShapeDtypeStruct((1, size, size, len(found.scale.mean)), "float32")
-        like = jax.eval_shape(found.network.init, jax.random.key(0), images)
+        size = classifier.config.data.size
+        images = jax.ShapeDtypeStruct((1, size, size, len(classifier.scale.mean)), "float32")
+        like = jax.eval_shape(classifier.network.init, jax.random.key(0), images)
         for part in ("params", "batch_stats"):
             packing.check_like(variables.get(part, {}), like.get(part, {}))
-        return found
+        return classifier
 
     remedy = "`gossamer train vision` with its run folder packs it"
     return packing.read(path, [FORMAT], "classifier", remedy, build)

@@ -97,9 +97,9 @@ def open_data(
 
     Args:
         name: "fashion" (bundled), "cifar10", "cifar100", "fashion_mnist", "imagenet2012", or the
-            path of a folder, see `folder`.
-        data_dir: folder of prepared data; by default that of `data_folder.default_data_dir`.
-        on_error: see `folder`.
+            path of a folder with images in ``train/CLASS/`` and ``test/CLASS/``, or in ``CLASS/``.
+        data_dir: folder of prepared data; by default in the cache.
+        on_error: whether a corrupt image in a folder is an error, or is skipped with a warning.
 
     Raises:
         ValueError: if there is none of that name, or it cannot be prepared.
@@ -114,8 +114,8 @@ def open_data(
     if name in NAMED:
         test, scale = NAMED[name]
         splits = {"train": "train", "test": test}
-        found = records.open_named(name, splits, data_dir or default_data_dir())
-        return _gather(name, found, scale)
+        opened = records.open_named(name, splits, data_dir or default_data_dir())
+        return _gather(name, opened, scale)
     if pathlib.Path(name).is_dir():
         return folder(name, data_dir=data_dir, on_error=on_error)
     raise ValueError(
@@ -164,10 +164,10 @@ def folder(
     """
     if on_error not in ("raise", "skip"):
         raise ValueError(f"`on_error` must be 'raise' or 'skip', got {on_error!r}.")
-    found = records.open_folder(path, data_dir or default_data_dir(), on_error)
-    return _gather(pathlib.Path(path).resolve().name, found, IMAGENET_SCALE)
+    opened = records.open_folder(path, data_dir or default_data_dir(), on_error)
+    return _gather(pathlib.Path(path).resolve().name, opened, IMAGENET_SCALE)
 
 
-def _gather(name: str, found: records.Opened, scale: Scale) -> ImageData:
-    train, test = (Images(*found.splits[split]) for split in ("train", "test"))
-    return ImageData(name, train, test, found.class_names, scale)
+def _gather(name: str, opened: records.Opened, scale: Scale) -> ImageData:
+    train, test = (Images(*opened.splits[split]) for split in ("train", "test"))
+    return ImageData(name, train, test, opened.class_names, scale)

@@ -99,8 +99,8 @@ def digest(data: ImageData) -> data_digest.Digests:
     """Digests of a run's data: classes, labels, and some of the pixels."""
     parts: dict[str, Any] = {"classes": data.class_names}
     for name, images in (("training images", data.train), ("images for tests", data.test)):
-        some = range(0, len(images), max(1, len(images) // DIGESTED))
-        parts |= {f"labels of {name}": images.labels, name: map(images.read, some)}
+        sampled = range(0, len(images), max(1, len(images) // DIGESTED))
+        parts |= {f"labels of {name}": images.labels, name: map(images.read, sampled)}
     return data_digest.digest(parts)
 
 
@@ -136,8 +136,8 @@ def _draw(config: VisionConfig, data: ImageData, *, calibrates: bool) -> tuple[d
     variables, statistics = calibration.draw_variables(network, jax.random.key(config.seed), images)
     policy = named_policy(config.network.quantize)
     if policy is not None and calibrates:
-        found = _sample(config, data)
-        variables[CLIPS] = calibration.calibrate(network, policy, variables["params"], found)
+        batches = _sample(config, data)
+        variables[CLIPS] = calibration.calibrate(network, policy, variables["params"], batches)
     return variables, statistics
 
 
@@ -193,7 +193,7 @@ def score_run(folder: str | Path, data: ImageData | None = None, seconds: float 
         data_digest.tell(folder, digest(data))
     score = classifier.evaluate(model, data)
     low, high = _interval(score)
-    found = {
+    result = {
         "network": config.network.name,
         "data": data.name,
         "images": score.number,
@@ -204,7 +204,7 @@ def score_run(folder: str | Path, data: ImageData | None = None, seconds: float 
         "top5": score.top5,
         "bytes": path.stat().st_size,
     }
-    runner.write_result(Path(folder) / RESULT, found, seconds)
+    runner.write_result(Path(folder) / RESULT, result, seconds)
     runner.say(
         f"{data.name}: accuracy {100 * score.accuracy:.1f}% ({100 * low:.1f} to {100 * high:.1f}, "
         f"{score.number} images), loss {score.loss:.3f}; {path.stat().st_size / 1e6:.2f} MB"

@@ -89,7 +89,7 @@ def batches(
 def learner_batches(
     data: ImageData, *, num_learners: int, **options: Any
 ) -> Callable[[int, int], Batch]:
-    """The same batches by random access, ``(learner, step) -> batch``; see `batches`."""
+    """Training batches by random access, ``(learner, step) -> batch``; options as in `batches`."""
     plan, load = _prepare(data, num_learners=num_learners, **options)
     return LearnerRows(lambda number: load(number, plan[number]))
 
@@ -165,6 +165,7 @@ def evaluation_batches(
 def _change(
     image: np.ndarray, size: int, changes: Changes, generator: np.random.Generator
 ) -> np.ndarray:
+    """Augments a training image: a random shift or crop to `size`, and perhaps a flip."""
     if max(image.shape[:2]) <= size:
         image = augmentation.shift(image, size, changes.padding, generator)
     else:
@@ -173,12 +174,14 @@ def _change(
 
 
 def _place(image: np.ndarray, size: int) -> np.ndarray:
+    """Brings an evaluation image to `size`: a small one is framed, a large one center-cropped."""
     if max(image.shape[:2]) <= size:
         return augmentation.shift(image, size, 0, None)
     return augmentation.center(image, size)
 
 
 def _finish(data: ImageData, images: np.ndarray, labels: np.ndarray) -> Batch:
+    """A batch of standardized images and one-hot targets."""
     targets = np.eye(len(data.class_names), dtype=np.float32)[labels]
     return {
         "images": augmentation.normalize(images, data.scale.mean, data.scale.std),

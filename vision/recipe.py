@@ -34,19 +34,19 @@ STATISTICS_DECAY = 0.9
 def schedule(config: OptimizerConfig, rate: float = 1.0) -> optax.Schedule:
     """The learning rate by step, times `rate`."""
     peak, steps = rate * config.learning_rate, config.steps
-    first = round(config.warmup * steps)
+    warmup_steps = round(config.warmup * steps)
     if config.schedule == "cosine":
-        fall = optax.cosine_decay_schedule(peak, max(steps - first, 1))
+        fall = optax.cosine_decay_schedule(peak, max(steps - warmup_steps, 1))
     elif config.schedule == "constant":
         fall = optax.constant_schedule(peak)
     else:
-        falls = {max(round(part * steps) - first, 0): 0.1 for part in (0.5, 0.75)}
+        falls = {max(round(part * steps) - warmup_steps, 0): 0.1 for part in (0.5, 0.75)}
         fall = optax.piecewise_constant_schedule(peak, falls)
-    if not first:
+    if not warmup_steps:
         return fall
     # The first step has a rate above zero.
-    rise = optax.linear_schedule(peak / first, peak, max(first - 1, 1))
-    return optax.join_schedules([rise, fall], [first])
+    rise = optax.linear_schedule(peak / warmup_steps, peak, max(warmup_steps - 1, 1))
+    return optax.join_schedules([rise, fall], [warmup_steps])
 
 
 def optimizer(
@@ -94,7 +94,7 @@ def loss_function(config: VisionConfig, network: Network) -> Callable[..., Any]:
     def loss(variables: Any, batch: Batch, key: jax.Array):
         used = quantize_variables(policy, variables)
         sites = {CLIPS: sites_of(used)} if policy is not None else {}
-        logits, found = network.apply(
+        logits, mutated = network.apply(
             {"params": used["params"], **sites},
             batch["images"],
             train=True,
@@ -104,6 +104,6 @@ def loss_function(config: VisionConfig, network: Network) -> Callable[..., Any]:
         targets = optax.smooth_labels(batch["targets"], config.optimizer.label_smoothing)
         value = jnp.mean(optax.softmax_cross_entropy(logits, targets))
         right = jnp.argmax(logits, axis=-1) == jnp.argmax(batch["targets"], axis=-1)
-        return value, ({"accuracy": jnp.mean(right)}, found.get(STATISTICS, {}))
+        return value, ({"accuracy": jnp.mean(right)}, mutated.get(STATISTICS, {}))
 
     return loss

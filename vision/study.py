@@ -33,26 +33,26 @@ def run(study: StudyConfig, folder: str | Path, *, part: tuple[int, int] = (1, 1
     if not 1 <= index <= total:
         raise ValueError(f"`part` must be K of N with 1 <= K <= N, got {index} of {total}.")
     images = functools.cache(lambda: open_data(study.data_name))
-    for each in study.runs()[index - 1 :: total]:
-        where = Path(folder) / each.name
-        if not _is_finished(each, where):
+    for setting in study.runs()[index - 1 :: total]:
+        where = Path(folder) / setting.name
+        if not _is_finished(setting, where):
             if processes.is_first():
                 show(f"\n{where}")
             try:
-                experiment.train(each.config, where, data=images())
+                experiment.train(setting.config, where, data=images())
             except FloatingPointError as error:
                 if processes.is_first():
                     whole_file.write_text(where / DIVERGED, f"{error}\n")
                 processes.wait("the run diverged")
         if study.slices and processes.is_first() and (where / experiment.RESULT).exists():
             study_results.measure(where, experiment.PACKED, images())
-        yield _row(each, where)
+        yield _row(setting, where)
 
 
 def finished(study: StudyConfig, folder: str | Path) -> list[Row]:
     """The finished runs of a grid, over all its parts."""
-    places = [(each, Path(folder) / each.name) for each in study.runs()]
-    return [_row(each, where) for each, where in places if _is_finished(each, where)]
+    places = [(setting, Path(folder) / setting.name) for setting in study.runs()]
+    return [_row(setting, where) for setting, where in places if _is_finished(setting, where)]
 
 
 def num_classes(study: StudyConfig) -> int:
@@ -66,21 +66,21 @@ def _count_classes(data: str) -> int:
     return known.get(data) or len(open_data(data).class_names)
 
 
-def _is_finished(each: Run, where: Path) -> bool:
+def _is_finished(setting: Run, where: Path) -> bool:
     """Whether a run has ended, well or not; the folder of another one is refused."""
     if not ((where / experiment.RESULT).exists() or (where / DIVERGED).exists()):
         return False
-    runner.check_run(each.config, where)
+    runner.check_run(setting.config, where)
     return True
 
 
-def _row(each: Run, where: Path) -> Row:
-    config = each.config
+def _row(setting: Run, where: Path) -> Row:
+    config = setting.config
     return Row(
-        CATALOG[each.network].title,
+        CATALOG[setting.network].title,
         config.data.batch_size,
         config.optimizer.learning_rate,
-        METHODS[each.method].title,
-        each.seed,
+        METHODS[setting.method].title,
+        setting.seed,
         read_result(where),
     )

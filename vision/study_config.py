@@ -195,7 +195,7 @@ class Run(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Of its folder."""
+        """The name of the run's folder, such as resnet18-dpsgd-b4-r1-s0."""
         parts = (self.network, self.method, f"b{self.batch}", f"r{self.rate:g}", f"s{self.seed}")
         return "-".join(parts)
 

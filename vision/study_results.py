@@ -61,19 +61,19 @@ def measure(
     params = model.variables["params"]
     positions = np.linspace(-reach, reach, points)
 
-    total = len(data.test)  # those of a folder are sorted by class
+    total = len(data.test)  # sampled evenly, since the images of a folder are sorted by class
     chosen = np.linspace(0, total, min(total, NUMBER), endpoint=False).astype(int)
-    some = Images(lambda index: data.test.read(chosen[index]), data.test.labels[chosen])
+    subset = Images(lambda index: data.test.read(chosen[index]), data.test.labels[chosen])
 
     def loss(params):
         moved = model._replace(variables=model.variables | {"params": params})
-        return classifier.evaluate(moved, replace(data, test=some)).loss
+        return classifier.evaluate(moved, replace(data, test=subset)).loss
 
     direction = filter_direction(jax.random.key(0), params)
     losses = slice_loss(loss, params, direction, positions.tolist())
-    found = {"positions": positions.tolist(), "losses": losses.tolist()}
-    whole_file.write_text(path, json.dumps(found))
-    return found
+    curve = {"positions": positions.tolist(), "losses": losses.tolist()}
+    whole_file.write_text(path, json.dumps(curve))
+    return curve
 
 
 RESULT = "result.json"
@@ -113,15 +113,15 @@ def read_result(folder: str | Path) -> RunResult:
     folder = Path(folder)
     log = metrics.read_log(folder)
     path = folder / RESULT
-    found: dict[str, Any] = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
-    if found.get("loss") is None:
+    stored: dict[str, Any] = json.loads(path.read_text(encoding="utf-8")) if path.exists() else {}
+    if stored.get("loss") is None:
         return RunResult(math.nan, math.nan, log)
     losses = [row["loss"] for row in log if row.get("loss") is not None]
     last = losses[-max(len(losses) // 10, 1) :]
     loss = float(np.mean(last)) if last else math.nan
     path = folder / SLICE
-    around = json.loads(path.read_text(encoding="utf-8")) if path.exists() else None
-    return RunResult(loss, found["accuracy"], log, around)
+    loss_slice = json.loads(path.read_text(encoding="utf-8")) if path.exists() else None
+    return RunResult(loss, stored["accuracy"], log, loss_slice)
 
 
 def gather(rows: Sequence[Row], num_classes: int) -> dict[tuple[str, int, float], dict[str, Cell]]:
@@ -131,8 +131,10 @@ def gather(rows: Sequence[Row], num_classes: int) -> dict[tuple[str, int, float]
         groups[row[:4]].append(row.result)
     table: dict[Any, dict[str, Cell]] = defaultdict(dict)
     for (*setting, method), results in groups.items():
-        losses = [math.inf if math.isnan(x.train_loss) else x.train_loss for x in results]
-        accuracies = [x.accuracy for x in results if not math.isnan(x.accuracy)]
+        losses = [
+            math.inf if math.isnan(result.train_loss) else result.train_loss for result in results
+        ]
+        accuracies = [result.accuracy for result in results if not math.isnan(result.accuracy)]
         converged = sum(loss < math.log(num_classes) / 2 for loss in losses)
         accuracy = float(np.mean(accuracies)) if accuracies else math.nan
         table[tuple(setting)][method] = Cell(
@@ -146,8 +148,8 @@ def table(rows: Sequence[Row], num_classes: int) -> str:
     cells = gather(rows, num_classes)
     methods = list(dict.fromkeys(row.method for row in rows))
     lines: list[tuple[str, ...]] = [("network", "batch", "rate", *methods)]
-    for (network, batch, rate), found in cells.items():
-        shown = [_show(found.get(method)) for method in methods]
+    for (network, batch, rate), by_method in cells.items():
+        shown = [_show(by_method.get(method)) for method in methods]
         lines.append((network, str(batch), f"{rate:g}", *shown))
     return text_table.align(lines, right=range(1, 3 + len(methods)))
 
@@ -165,12 +167,12 @@ def _show(cell: Cell | None) -> str:
 def compare(rows: Sequence[Row], num_classes: int, method: str, baseline: str) -> str:
     """In which settings a method does better, and where it does not, in plain words."""
     better, worse = [], []
-    ladder = len({row[:3] for row in rows}) > len({row[:2] for row in rows})  # of rates
-    for (network, batch, rate), found in gather(rows, num_classes).items():
-        if method in found and baseline in found:
-            ours, theirs = (found[name].accuracy for name in (method, baseline))
+    has_several_rates = len({row[:3] for row in rows}) > len({row[:2] for row in rows})  # of rates
+    for (network, batch, rate), by_method in gather(rows, num_classes).items():
+        if method in by_method and baseline in by_method:
+            ours, theirs = (by_method[name].accuracy for name in (method, baseline))
             wins = not math.isnan(ours) and (math.isnan(theirs) or ours > theirs)
-            setting = f"{network} at {batch}" + (f" (rate {rate:g})" if ladder else "")
+            setting = f"{network} at {batch}" + (f" (rate {rate:g})" if has_several_rates else "")
             (better if wins else worse).append(setting)
     return (
         f"{method} is more accurate than {baseline} in {len(better)} of "
@@ -192,9 +194,9 @@ def draw(rows: Sequence[Row], num_classes: int, path: str | os.PathLike[str]) ->
     for axis, network in zip(axes, networks, strict=False):
         for method in methods:
             points = sorted(
-                (batch, 100 * found[method].accuracy)
-                for (name, batch, _), found in cells.items()
-                if name == network and method in found
+                (batch, 100 * by_method[method].accuracy)
+                for (name, batch, _), by_method in cells.items()
+                if name == network and method in by_method
             )
             axis.plot(*zip(*points, strict=True), marker="o", markersize=3, label=method)
         axis.set_xscale("log", base=2)
@@ -224,8 +226,10 @@ def draw_rates(rows: Sequence[Row], path: str | os.PathLike[str]) -> bool:
 
 def draw_slices(rows: Sequence[Row], path: str | os.PathLike[str]) -> bool:
     """The loss around each model; false, without a file, if no run measured it."""
-    found = [(row, row.result.slice) for row in rows]
-    lines = [(row, each["positions"], each["losses"]) for row, each in found if each is not None]
+    slices = [(row, row.result.slice) for row in rows]
+    lines = [
+        (row, curve["positions"], curve["losses"]) for row, curve in slices if curve is not None
+    ]
     xlabel = "distance, in lengths of the weights"
     return _draw_lines(lines, path, xlabel=xlabel, ylabel="loss", yscale="log")
 

@@ -39,14 +39,14 @@ def main():
             print(f"\n{folder}", flush=True)
             experiment.train(run.config, folder)
         data = open_data(run.config.data.name)
-        found = checkpoint.restore(
+        restored = checkpoint.restore(
             folder / "checkpoints", experiment.initial_state(run.config, data)
         )
-        assert found is not None, folder
+        assert restored is not None, folder
         cells = []
         for number in NUMBERS:
             config = replace(run.config, statistics_images=number * run.config.data.batch_size)
-            score = classifier.evaluate(experiment.averaged(config, data, found[1]), data)
+            score = classifier.evaluate(experiment.averaged(config, data, restored[1]), data)
             cells.append(f"{score.loss:.3f}, {100 * score.accuracy:.1f}%")
         table.add_row(run.name, *cells)
         Console().print(table)

@@ -66,13 +66,13 @@ def measure(name, options):
     for warm_up in contenders.values():
         warm_up()
     contenders["matmul"] = time_matmul
-    times = {each: [] for each in contenders}
+    times = {who: [] for who in contenders}
     for _ in range(options.repeats):
-        for each, run in contenders.items():
-            times[each].append(run())
+        for who, run in contenders.items():
+            times[who].append(run())
     versions = {peer.close() for peer in peers.values()}
-    medians = {each: statistics.median(seconds) for each, seconds in times.items()}
-    layout = min(LAYOUTS, key=lambda each: medians[each])
+    medians = {who: statistics.median(seconds) for who, seconds in times.items()}
+    layout = min(LAYOUTS, key=medians.__getitem__)
     rate = 2 * 2048**3 / medians["matmul"]
     return {
         "network": name,
@@ -80,7 +80,7 @@ def measure(name, options):
         "size": options.size,
         "torch": versions.pop(),
         "gossamer_images_per_s": round(options.batch / medians["gossamer"], 1),
-        "torch_images_per_s": {each: round(options.batch / medians[each], 1) for each in LAYOUTS},
+        "torch_images_per_s": {who: round(options.batch / medians[who], 1) for who in LAYOUTS},
         "ratio_to_faster": round(medians[layout] / medians["gossamer"], 2),
         "over_floor": round(medians["gossamer"] / (flops / rate), 2),
         "matmul_gflops": round(rate / 1e9, 1),
@@ -105,7 +105,7 @@ class Peer:
             raise SystemExit(f"no torch and torchvision in {options.torch_python}.")
 
     def read(self) -> str:
-        """Its next line."""
+        """The next line that the process prints."""
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
@@ -142,15 +142,15 @@ def make_step(name, options):
 
     def loss(params, images, key):
         rngs = {"dropout": key}
-        logits, found = network.apply(
+        logits, batch_stats = network.apply(
             {"params": params}, images, train=True, mutable=["batch_stats"], rngs=rngs
         )
-        return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean(), found
+        return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean(), batch_stats
 
     def update(params, state, images, key):
-        gradients, found = jax.grad(loss, has_aux=True)(params, images, key)
+        gradients, batch_stats = jax.grad(loss, has_aux=True)(params, images, key)
         updates, state = optimizer.update(gradients, state)
-        return optax.apply_updates(params, updates), state, found
+        return optax.apply_updates(params, updates), state, batch_stats
 
     key = jax.random.key(1)
     compiled = jax.jit(update, donate_argnums=(0, 1))
@@ -160,8 +160,8 @@ def make_step(name, options):
 
     def step():
         start = time.perf_counter()
-        params, opt_state, found = compiled(*state, images, key)
-        jax.block_until_ready((params, found))
+        params, opt_state, batch_stats = compiled(*state, images, key)
+        jax.block_until_ready((params, batch_stats))
         state[:] = params, opt_state
         return time.perf_counter() - start
 

@@ -104,7 +104,7 @@ def create(
     dtype: Literal["float32", "bfloat16"] = "float32",
     policy: Policy | None = None,
 ) -> Network:
-    """A network by its name, as a flax module.
+    """Creates a convolutional network of the catalog, such as "resnet18", as a Flax module.
 
     Args:
         name: one of `CATALOG`: CIFAR forms for images of 32 x 32, ImageNet forms for 224 x 224;

@@ -27,11 +27,17 @@ _NAMES = {
 
 
 def from_torch(state: Mapping[str, Any], variables: Any) -> Any:
-    """Variables of a network from the state of the same network in PyTorch.
+    """Converts the weights of a torchvision or pytorch-cifar network for its twin from `create`.
 
     Args:
         state: a ``state_dict()`` of array-likes; "num_batches_tracked" is ignored.
         variables: "params" and "batch_stats" of the network, by arrays or shapes.
+
+    Returns:
+        `variables` with the values of `state`.
+
+    Raises:
+        ValueError: if names or shapes differ between the two networks.
 
     Example:
         >>> state = {name: x.numpy() for name, x in torchvision_model.state_dict().items()}
