@@ -63,10 +63,10 @@ def tracin(
         >>> from gossamer.core import attribution
         >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
         >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
-        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> queries = {"x": jnp.array([[1.0, 1.0]]), "y": jnp.array([3.0])}
         >>> checkpoints = [jnp.zeros(2), jnp.array([0.5, 1.0])]
         >>> attribution.tracin(loss, checkpoints, train, queries, weights=[0.5, 0.25]).tolist()
-        [[1.8125, 0.0]]
+        [[1.6875, 3.375]]
     """
     total, number = None, 0
     for number, params in enumerate(checkpoints, start=1):
@@ -125,7 +125,7 @@ def tracin_f(
         >>> from gossamer.core import attribution
         >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
         >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
-        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> queries = {"x": jnp.array([[1.0, 1.0]]), "y": jnp.array([3.0])}
         >>> variants = attribution.noisy_variants(jnp.array([0.5, 1.0]), jax.random.key(0))
         >>> attribution.tracin_f(loss, variants, train, queries).shape
         (1, 2)

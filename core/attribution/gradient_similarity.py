@@ -54,9 +54,9 @@ def gradient_dot(
         >>> from gossamer.core import attribution
         >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
         >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
-        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
+        >>> queries = {"x": jnp.array([[3.0, 4.0]]), "y": jnp.array([1.0])}
         >>> attribution.gradient_dot(loss, jnp.zeros(2), train, queries).tolist()
-        [[3.0, 0.0]]
+        [[3.0, 8.0]]
     """
     vectors = example_gradients(query_loss or loss, params, queries)
     return directional_scores(loss, params, vectors, train, engine=engine, blocks=blocks)
@@ -98,9 +98,9 @@ def gradient_cosine(
         >>> from gossamer.core import attribution
         >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
         >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
-        >>> queries = {"x": jnp.array([[1.0, 0.0]]), "y": jnp.array([3.0])}
-        >>> attribution.gradient_cosine(loss, jnp.zeros(2), train, queries).tolist()
-        [[1.0, 0.0]]
+        >>> queries = {"x": jnp.array([[3.0, 4.0]]), "y": jnp.array([1.0])}
+        >>> attribution.gradient_cosine(loss, jnp.zeros(2), train, queries).round(2)
+        array([[0.6, 0.8]], dtype=float32)
     """
     query_loss = query_loss or loss
     dots = gradient_dot(
