@@ -102,8 +102,8 @@ def examine(
     evidence = []
     for candidate in chosen:
         row, encoded, text_spans = candidates[candidate]
-        span_strengths = strengths[owners == candidate]
-        evidence.append(make_evidence(train[row], scores[row], encoded, text_spans, span_strengths))
+        score, span_strengths = float(scores[row]), strengths[owners == candidate]
+        evidence.append(make_evidence(train[row], score, encoded, text_spans, span_strengths))
     return evidence
 
 
