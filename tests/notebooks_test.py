@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.core import hub
-
 pytestmark = pytest.mark.checkout
 
-NOTEBOOKS = sorted((Path(__file__).parents[1] / "notebooks").glob("*.ipynb"))
+FOLDER = Path(__file__).parents[1] / "notebooks"
+NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
+WHISPER = FOLDER / "whisper.ipynb"  # which `speech/whisper_notebook_test` runs
 
 LONG_LOOPS = {"spins", "whisper"}  # worth the time that optimized machine code takes to compile
 
@@ -55,15 +55,10 @@ def test_the_first_cell_installs_what_the_user_names(tmp_path):
     assert run(wheel.name).stdout == "7\n"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_runs(path, tmp_path, needs_hub):
-    if path.stem == "whisper":
-        with needs_hub():
-            hub.download("openai/whisper-tiny", "model.safetensors")
+def assert_runs(path, folder):
     run = subprocess.run(
         [sys.executable, "-c", read_code(path)],
-        cwd=tmp_path,
+        cwd=folder,
         env={
             **os.environ,
             "MPLBACKEND": "Agg",
@@ -73,3 +68,9 @@ def test_notebook_runs(path, tmp_path, needs_hub):
         text=True,
     )
     assert run.returncode == 0, run.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", sorted({*NOTEBOOKS} - {WHISPER}), ids=lambda path: path.stem)
+def test_notebook_runs(path, tmp_path):
+    assert_runs(path, tmp_path)
