@@ -68,10 +68,17 @@ def list_examples():
                     has_text = isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef)
                     if has_text and ">>>" in (text := ast.get_docstring(node) or ""):
                         name = f"{module}.{getattr(node, 'name', '')}".rstrip(".")
-                        is_slow = name.endswith(SLOW) or "_temperature(" in text
-                        yield pytest.param(
-                            module, text, id=name, marks=[pytest.mark.slow] * is_slow
-                        )
+                        marks = [pytest.mark.slow] * (name.endswith(SLOW) or is_simulation(text))
+                        yield pytest.param(module, text, id=name, marks=marks)
+
+
+def is_simulation(text):
+    """Its long loops are worth the time that optimized machine code takes to compile."""
+    return "_temperature(" in text
+
+
+EXAMPLES = list(list_examples())
+SIMULATIONS = [example for example in EXAMPLES if is_simulation(example.values[1])]
 
 
 class Checker(doctest.OutputChecker):
@@ -93,10 +100,21 @@ def look_up(name, module, request):
     return {"jax": jax, "jnp": jnp, "np": np, "optax": optax}[name]
 
 
-@pytest.mark.filterwarnings("ignore:.*the order remembers")  # advice that depends on the draw
-@pytest.mark.parametrize(("module", "text"), list(list_examples()))
+@pytest.mark.parametrize(("module", "text"), [x for x in EXAMPLES if x not in SIMULATIONS])
 def test_example_runs(module, text, request, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    run_example(module, text, request)
+
+
+@pytest.mark.usefixtures("optimized_code")
+@pytest.mark.filterwarnings("ignore:.*the order remembers")  # advice that depends on the draw
+@pytest.mark.parametrize(("module", "text"), SIMULATIONS)
+def test_simulation_runs(module, text, request, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run_example(module, text, request)
+
+
+def run_example(module, text, request):
     names = Names(vars(importlib.import_module(f"gossamer.{module}")))
     test = doctest.DocTestParser().get_doctest(text, {}, module, None, None)
     assert "+SKIP" not in text
