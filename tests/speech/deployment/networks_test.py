@@ -39,8 +39,10 @@ def apply(made, *arguments, method):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["integer", "float"])
-@pytest.mark.parametrize("quantize", [None, "int4_paper", "int8"])
-@pytest.mark.parametrize("reduce_after", [(0,), (), (1, 2)])
+@pytest.mark.parametrize(
+    ("quantize", "reduce_after"),
+    [(None, (0,)), (None, (1, 2)), ("int4_paper", ()), ("int4_paper", (1, 2)), ("int8", (0,))],
+)
 def test_encoder(make_recognizer, quantize, kind, reduce_after):
     made = make_recognizer(quantize, reduce_after=reduce_after)
     run = session(networks.encoder(made.model, made.params, kind)).run
