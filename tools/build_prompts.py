@@ -143,12 +143,12 @@ def cut(words: Sequence[WordTime], start: float, end: float) -> list[Piece]:
 def find_families(texts: Sequence[set[str]]) -> list[str]:
     """The first transcript of each recording's family, from the transcripts that it contains."""
     families: list[set[str]] = []
-    for own in texts:
-        related = [family for family in families if family & own]
-        families = [family for family in families if not family & own]
-        families.append(own.union(*related))
+    for contained in texts:
+        related = [family for family in families if family & contained]
+        families = [family for family in families if not family & contained]
+        families.append(contained.union(*related))
     first = {text: min(family) for family in families for text in family}
-    return [first[min(own)] for own in texts]
+    return [first[min(contained)] for contained in texts]
 
 
 def choose_split(text: str, salt: int) -> str:

@@ -39,14 +39,14 @@ def main(arguments: list[str]) -> int:
 
 def find_pip() -> list[str]:
     """The command of a pip that installs into this environment."""
-    own = [sys.executable, "-m", "pip", *QUIET]
+    this_pip = [sys.executable, "-m", "pip", *QUIET]
     if importlib.util.find_spec("pip"):
-        return own
+        return this_pip
     maker = f"{sys.base_prefix}/bin/python{sys.version_info.major}.{sys.version_info.minor}"
     if Path(maker).exists() and run(maker, "-c", HAS_PIP, stderr=subprocess.DEVNULL):
         return [maker, "-m", "pip", *QUIET, "--python", sys.executable]
     run(sys.executable, "-m", "ensurepip")
-    return own
+    return this_pip
 
 
 def run(*command: str, **options: Any) -> bool:
@@ -57,13 +57,13 @@ def run(*command: str, **options: Any) -> bool:
 def configured(pip: list[str]) -> list[str]:
     """The options that pip's configuration sets, of those that uv has by the same name."""
     listed = subprocess.run([*pip, "config", "list"], capture_output=True, text=True, check=True)
-    found: dict[str, list[str]] = {}
+    settings: dict[str, list[str]] = {}
     for section in SECTIONS:
         for line in listed.stdout.splitlines():
             name, _, value = line.partition("=")
             if name.startswith(f"{section}."):
-                found[name.removeprefix(f"{section}.")] = ast.literal_eval(value).split()
-    return [f"--{name}={value}" for name in SHARED for value in found.get(name, ())]
+                settings[name.removeprefix(f"{section}.")] = ast.literal_eval(value).split()
+    return [f"--{name}={value}" for name in SHARED for value in settings.get(name, ())]
 
 
 if __name__ == "__main__":

@@ -102,13 +102,13 @@ def main() -> bool:
                     flush=True,
                 )
         run(name, killed, folder, None, options.steps)
-        found = compare(whole, killed)
+        differences = compare(whole, killed)
         print(
             f"{name:16}{seconds:6.1f} s alone, killed after {moments}: "
-            + ("the same" if not found else "; ".join(found)),
+            + ("the same" if not differences else "; ".join(differences)),
             flush=True,
         )
-        failed += [name] * bool(found)
+        failed += [name] * bool(differences)
     print(f"{len(options.commands) - len(failed)} of {len(options.commands)} as if nothing was")
     return bool(failed)
 
@@ -164,19 +164,19 @@ def compare(whole: Path, killed: Path) -> list[str]:
         {str(p.relative_to(place)) for p in place.rglob("*") if p.is_file()}
         for place in (whole, killed)
     ]
-    plain = [{name for name in each if not CHECKPOINTS.search(name)} for each in names]
-    found = [f"{name} is missing" for name in sorted(plain[0] - plain[1])]
-    found += [f"{name} is left over" for name in sorted(plain[1] - plain[0])]
-    found += [
+    plain = [{name for name in listing if not CHECKPOINTS.search(name)} for listing in names]
+    differences = [f"{name} is missing" for name in sorted(plain[0] - plain[1])]
+    differences += [f"{name} is left over" for name in sorted(plain[1] - plain[0])]
+    differences += [
         f"{name} differs"
         for name in sorted(plain[0] & plain[1])
         if content(whole / name, whole) != content(killed / name, killed)
     ]
     kept = [
-        {Path(name).parent for name in each if name.endswith("_CHECKPOINT_METADATA")}
-        for each in names
+        {Path(name).parent for name in listing if name.endswith("_CHECKPOINT_METADATA")}
+        for listing in names
     ]
-    return found + ["other checkpoints"] * (kept[0] != kept[1])
+    return differences + ["other checkpoints"] * (kept[0] != kept[1])
 
 
 def content(path: Path, place: Path):

@@ -90,8 +90,8 @@ def train(folder: Path, options: argparse.Namespace) -> bool:
             done.set()
             killer.join()
         advance(num_updates)  # All are to be there at the end.
-        found = run.snapshot()
-    return report(found, folder, kills, data, start, key, batches)
+        snapshot = run.snapshot()
+    return report(snapshot, folder, kills, data, start, key, batches)
 
 
 def make_params(data, key):
@@ -162,23 +162,25 @@ def kill(folder, options, kills, done):
             kills.append(learner)
 
 
-def report(found, folder, kills, data, start, key, batches) -> bool:
+def report(snapshot, folder, kills, data, start, key, batches) -> bool:
     """Prints what the run was, and whether its log holds all of it."""
-    trace = found.trace
+    trace = snapshot.trace
     applied = int(trace.applies.sum())
     begun = sum(len(path.read_text().split()) for path in folder.glob("*.steps"))
     replayed, _ = simulation.replay(trace, make_gradient(), OPTIMIZER, start, key, batches=batches)
-    pairs = zip(jax.tree.leaves(found.state.params), jax.tree.leaves(replayed.params), strict=True)
+    pairs = zip(
+        jax.tree.leaves(snapshot.state.params), jax.tree.leaves(replayed.params), strict=True
+    )
     difference = max(float(jnp.max(jnp.abs(x - y) / jnp.max(jnp.abs(y)))) for x, y in pairs)
     answered, settled = int((trace.answers != NOBODY).sum()), int(trace.settles.sum())
-    model = learners.average(found.state.params)
+    model = learners.average(snapshot.state.params)
     images = np.stack([read(data.test, i) for i in range(len(data.test))])
     logits = jax.nn.relu(images @ model["in"]) @ model["out"]
     accuracy = float(np.mean(np.argmax(logits, axis=-1) == data.test.labels))
     returned = int((trace.pulls != NOBODY).sum())
     print(
         f"\n{trace.time[-1] / 60:.1f} min, {applied} updates, {len(kills)} kills, "
-        f"{sum(map(len, found.failures.values()))} deaths noticed, {returned} returns\n"
+        f"{sum(map(len, snapshot.failures.values()))} deaths noticed, {returned} returns\n"
         f"gradients begun and never applied: {begun - applied}\n"
         f"exchanges answered {answered}, of which the asker took its half {settled}\n"
         f"updates by learner: {np.bincount(trace.learner[trace.applies])}\n"

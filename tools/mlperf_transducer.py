@@ -68,7 +68,7 @@ def main() -> None:
         after, _ = network.prediction(labels, state)
         logits = network.joint(encoded, torch.cat([start, after], 1))
         decoder = decoders.ScriptGreedyDecoder(28, torch.jit.script(network))
-        found = decoder(inputs, featurizer.get_seq_len(length))[2][0]
+        decoded_labels = decoder(inputs, featurizer.get_seq_len(length))[2][0]
     prefix = "audio_preprocessor.featurizer."
     state = network.state_dict() | {
         prefix + "fb": featurizer.fb,
@@ -81,9 +81,9 @@ def main() -> None:
         features=extracted[0].T.numpy(),
         labels=labels.numpy(),
         logits=logits.numpy(),
-        found=found,
+        found=decoded_labels,
     )
-    print(f"{encoded.shape[1]} frames, {lengths.tolist()}; found {found}")
+    print(f"{encoded.shape[1]} frames, {lengths.tolist()}; found {decoded_labels}")
 
 
 if __name__ == "__main__":

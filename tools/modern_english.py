@@ -53,7 +53,9 @@ def count_words(number: int, spoken: lexicon.Lexicon) -> list[Entry]:
     words = [word for word in wordfreq.top_n_list("en", 4 * number) if is_written(word, spoken)]
     often = {word: wordfreq.word_frequency(word, "en") for word in words[:number]}
     scale = (1 - END) / sum(often.values())
-    probs = {"<s>": 1e-99, "</s>": END} | {word: scale * one for word, one in often.items()}
+    probs = {"<s>": 1e-99, "</s>": END} | {
+        word: scale * frequency for word, frequency in often.items()
+    }
     return [(math.log10(prob), (word,), 0.0) for word, prob in probs.items()]
 
 

@@ -49,8 +49,8 @@ class Place(NamedTuple):
     def tests(self) -> list[Path]:
         """The tests that mirror the module: gossip_test.py and, by subject, gossip_*_test.py."""
         folder, stem = Path("tests") / self.module.parent, self.module.stem
-        found = sorted((ROOT / folder).glob(f"{stem}_*_test.py"))
-        names = [stem, *(path.name.removesuffix("_test.py") for path in found)]
+        split_test_files = sorted((ROOT / folder).glob(f"{stem}_*_test.py"))
+        names = [stem, *(path.name.removesuffix("_test.py") for path in split_test_files)]
         others = {path.stem for path in (ROOT / self.module.parent).glob("*.py")} - {stem}
         tests = [folder / f"{name}_test.py" for name in names if name not in others]
         return [test for test in tests if (ROOT / test).exists()]

@@ -110,16 +110,16 @@ def compare(folder: pathlib.Path) -> int:
         shapes = jax.eval_shape(network.init, jax.random.key(0), images)
         variables = torch_weights.from_torch(state, shapes)
         number = sum(x.size for x in jax.tree.leaves(variables["params"]))
-        found = {"evaluation": jax.jit(network.apply)(variables, images)}
+        logits_by_mode = {"evaluation": jax.jit(network.apply)(variables, images)}
         if "training" in arrays:
 
             def train(variables, images, network=network):
                 return network.apply(variables, images, train=True, mutable=["batch_stats"])[0]
 
-            found["training"] = jax.jit(train)(variables, images)
+            logits_by_mode["training"] = jax.jit(train)(variables, images)
         differences = {
             mode: float(np.max(np.abs(x - arrays[mode])) / np.max(np.abs(arrays[mode])))
-            for mode, x in found.items()
+            for mode, x in logits_by_mode.items()
         }
         status |= any(not x < TOLERANCE for x in differences.values())
         row = {"network": path.stem, "parameters": number, **differences}

@@ -48,7 +48,7 @@ def influence(
     sample = set(np.random.default_rng(0).permutation(len(train))[:most].tolist())
     loading = {"dataloader_kwargs": peers.require("kronfluence.utils.dataset").DataLoaderKwargs()}
     loading["dataloader_kwargs"].collate_fn = collate
-    task, seconds, found = _task(torch, library), {}, []
+    task, seconds, scores_by_damping = _task(torch, library), {}, []
     model = transformers.AutoModelForSequenceClassification.from_pretrained(name)
     with tempfile.TemporaryDirectory() as folder:
         model = library.prepare_model(model, task)
@@ -70,7 +70,7 @@ def influence(
                 "query_gradient_accumulation_steps": together // 5,
             }
             analyzer.compute_pairwise_scores(
-                f"scores{len(found)}",
+                f"scores{len(scores_by_damping)}",
                 "factors",
                 queries,
                 [train[i] for i in order],
@@ -79,10 +79,12 @@ def influence(
                 score_args=arguments.ScoreArguments(**options),
                 **loading,
             )
-            scores = analyzer.load_pairwise_scores(f"scores{len(found)}")["all_modules"].numpy()
-            found.append((damping, scores[:, np.argsort(order)]))
+            scores = analyzer.load_pairwise_scores(f"scores{len(scores_by_damping)}")[
+                "all_modules"
+            ].numpy()
+            scores_by_damping.append((damping, scores[:, np.argsort(order)]))
             seconds["scores"] = time.perf_counter() - began
-    return found, seconds
+    return scores_by_damping, seconds
 
 
 def _task(torch: Any, library: Any) -> Any:

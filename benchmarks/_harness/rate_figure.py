@@ -21,9 +21,9 @@ def draw(rows: Sequence[Row], measures: Mapping[str, str]) -> Figure:
         for panel, (measure, label) in zip(line, measures.items(), strict=True):
             for method in dict.fromkeys(row[1] for row in rows):
                 points = sorted(
-                    (rate, found[measure])
-                    for where, name, rate, found in rows
-                    if (where, name) == (setting, method) and found is not None
+                    (rate, metrics[measure])
+                    for where, name, rate, metrics in rows
+                    if (where, name) == (setting, method) and metrics is not None
                 )
                 if points:
                     panel.plot(*zip(*points, strict=True), "o-", markersize=4, label=method)

@@ -36,8 +36,8 @@ class Learners:
 
     def step(self, number: int) -> float:
         """Takes a step; returns the loss of this process's first learner."""
-        found = self._step(self._state, self._place(self._draw(number)))
-        self._state, metrics = jax.block_until_ready(found)
+        stepped = self._step(self._state, self._place(self._draw(number)))
+        self._state, metrics = jax.block_until_ready(stepped)
         return float(np.ravel(processes.local(metrics["loss"]))[0])
 
     def accuracy(self, rows: task.Batch) -> float:
@@ -50,13 +50,13 @@ def train_asynchronously(
 ) -> Iterator[float]:
     """Accuracies of learners in threads, by updates per learner and the rows to score then."""
     threads, state = open_runtime(runtime.Threads, method, table, number, max(stops), seed)
-    found = []
+    snapshots = []
     with threads:
         threads.start(state)
         for stop in stops:
             threads.advance(number * stop)
-            found.append(threads.snapshot().state.params)
-    return map(_accuracy, found, stops.values())
+            snapshots.append(threads.snapshot().state.params)
+    return map(_accuracy, snapshots, stops.values())
 
 
 def open_runtime(

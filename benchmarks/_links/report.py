@@ -78,10 +78,12 @@ def tabulate(results: Results, settings: Sequence[Setting]) -> Iterator[str]:
         step = results.get(step_name(method, setting), {}).get("step")
         if not _is_known(results, method, setting):
             return f"({step:.2f})" if step else ""
-        times, found = curve(results, method, setting)
-        return f"{'' if _reaches(results, found[-1]) else 'over '}{times[-1]:,.0f} ({step:.2f})"
+        times, accuracies = curve(results, method, setting)
+        return (
+            f"{'' if _reaches(results, accuracies[-1]) else 'over '}{times[-1]:,.0f} ({step:.2f})"
+        )
 
-    numbers = sorted({each.number for each in settings})
+    numbers = sorted({setting.number for setting in settings})
     tables: list[Any] = [("Learners", numbers, accuracies), ("Processes", settings, seconds)]
     for head, columns, cell in tables:
         yield f"\n| {head} | {' | '.join(map(str, columns))} |\n|---{'|---' * len(columns)}|"

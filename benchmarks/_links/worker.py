@@ -61,7 +61,7 @@ def run(job: Job) -> Any:
             start(index, __name__, json.dumps([job, hosts, index, str(result)]))
             for index in range(job.number if is_spread else 1)
         ]
-        while (codes := {each.poll() for each in workers}) != {0}:
+        while (codes := {worker.poll() for worker in workers}) != {0}:
             if any(codes):
                 raise ValueError(f"a process of {job.method} failed, see above.")
             time.sleep(0.2)
@@ -142,13 +142,13 @@ def _work(fields: list[Any], hosts: list[str], index: int, result: str) -> None:
     else:
         jax.config.update("jax_num_cpu_devices", job.number)
     if not job.links:
-        found = [list(_train(job, index, seed)) for seed in range(SEEDS)]
+        measurements = [list(_train(job, index, seed)) for seed in range(SEEDS)]
     elif engine == "ray":
-        found = list(_time_actors(job, hosts, Path(result).with_name("delay")))
+        measurements = list(_time_actors(job, hosts, Path(result).with_name("delay")))
     else:
-        found = list(_time(job, hosts[index], index))
+        measurements = list(_time(job, hosts[index], index))
     if index == 0:
-        Path(result).write_text(json.dumps(found))
+        Path(result).write_text(json.dumps(measurements))
 
 
 if __name__ == "__main__":

@@ -30,9 +30,9 @@ def _images(name: Any, n: int) -> Program:
     def start(key: jax.Array) -> tuple[Any, ...]:
         images = jax.random.normal(key, (ROWS, 32, 32, 3))
         targets = jax.nn.one_hot(jax.random.randint(key, (ROWS,), 0, CLASSES), CLASSES)
-        found = network.init(key, images, train=False)
+        variables = network.init(key, images, train=False)
         batch = {"images": images, "targets": targets}
-        return {"params": found["params"]}, batch, found["batch_stats"]
+        return {"params": variables["params"]}, batch, variables["batch_stats"]
 
     return step(recipe.loss_function(config, network), start, n, statistics_decay=0.9)
 

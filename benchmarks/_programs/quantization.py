@@ -67,8 +67,8 @@ def _round(n: int) -> Program:
 def _distill(n: int) -> Program:
     def loss(changes: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, Any]:
         codes, x, exact = batch
-        found = quantization.deployed(_apply)(distillation._change(codes, changes), x)
-        return _divergence.divergence([exact], [found], logits=True), {}
+        quantized_logits = quantization.deployed(_apply)(distillation._change(codes, changes), x)
+        return _divergence.divergence([exact], [quantized_logits], logits=True), {}
 
     def start(key: jax.Array) -> tuple[Any, ...]:
         params, x = _draw(key)

@@ -29,8 +29,8 @@ def _draw(key: jax.Array) -> dict[str, jax.Array]:
         layers[f"{part}.embed_positions"] = FRAMES, SIZE
     layers["decoder.embed_tokens"] = TOKENS, SIZE
     params, keys = {}, jax.random.split(key, len(layers))
-    for own, (name, shape) in zip(keys, layers.items(), strict=True):
-        params[f"{name}.weight"] = 0.05 * jax.random.normal(own, shape) + ("norm" in name)
+    for layer_key, (name, shape) in zip(keys, layers.items(), strict=True):
+        params[f"{name}.weight"] = 0.05 * jax.random.normal(layer_key, shape) + ("norm" in name)
         if "embed" not in name:
             params[f"{name}.bias"] = jnp.zeros(shape[0])
     return params

@@ -172,7 +172,7 @@ def operations(audit: Audit, params: Any) -> tuple[Operation, ...]:
         ValueError: if a product lies in a loop of unknown length.
     """
     shapes = {name: tuple(leaf.shape) for name, leaf in named_leaves(params)}
-    found: dict[Any, Operation] = {}
+    merged: dict[Any, Operation] = {}
     for product in audit.products:
         if product.kind == "lookup":
             continue
@@ -184,8 +184,8 @@ def operations(audit: Audit, params: Any) -> tuple[Operation, ...]:
         inputs, weights = map(math.prod, product.shapes)
         shape = shapes.get(product.name, product.shapes[1])
         key = product.name if product.name in shapes else product  # without a mark: on its own
-        same = found.get(key, Operation(product.name, runs=0.0))
-        found[key] = same._replace(
+        same = merged.get(key, Operation(product.name, runs=0.0))
+        merged[key] = same._replace(
             macs=same.macs + product.macs,
             weights=math.prod(shape),
             inputs=same.inputs + inputs * product.count,
@@ -194,7 +194,7 @@ def operations(audit: Audit, params: Any) -> tuple[Operation, ...]:
             weight_bits=product.weight_bits,
             input_bits=product.activation_bits,
         )
-    return tuple(found.values())
+    return tuple(merged.values())
 
 
 def latency(accelerator: Accelerator, stages: Iterable[Stage]) -> Latency:
@@ -214,8 +214,8 @@ def latency(accelerator: Accelerator, stages: Iterable[Stage]) -> Latency:
         >>> codes = product._replace(weight_bits=4, input_bits=4)
         >>> in_float.total / latency(machine, [Stage("layer", (codes,))]).total
     """
-    found = [seconds for _, seconds in breakdown(accelerator, stages)]
-    return Latency(*map(sum, zip(*found, strict=True)))
+    stage_latencies = [seconds for _, seconds in breakdown(accelerator, stages)]
+    return Latency(*map(sum, zip(*stage_latencies, strict=True)))
 
 
 def breakdown(accelerator: Accelerator, stages: Iterable[Stage]) -> Iterator[tuple[str, Latency]]:

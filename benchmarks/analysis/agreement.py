@@ -48,9 +48,9 @@ def bm25_scores(queries: Sequence[str], train: Sequence[str]) -> np.ndarray:
     scores = np.zeros((len(queries), len(train)))
     for row, query in zip(scores, queries, strict=True):
         for word in split_words(query):
-            found = postings.get(word)
-            if found is not None:
-                rows, counts = np.array(found).T
+            occurrences = postings.get(word)
+            if occurrences is not None:
+                rows, counts = np.array(occurrences).T
                 rarity = np.log(1 + (len(train) - len(rows) + 0.5) / (len(rows) + 0.5))
                 row[rows] += rarity * counts * (K1 + 1) / (counts + penalty[rows])
     return scores
@@ -132,8 +132,8 @@ def compare(
     Returns:
         Measures by name; "BM25", "cosine" and "chance" are always there.
     """
-    labels = [np.array([each.label for each in texts]) for texts in (queries, train)]
-    texts = [[each.text for each in group] for group in (queries, train)]
+    labels = [np.array([example.label for example in texts]) for texts in (queries, train)]
+    texts = [[example.text for example in group] for group in (queries, train)]
     everything = {
         **methods,
         "BM25": sign_by_label(bm25_scores(*texts), *labels),

@@ -107,11 +107,15 @@ def break_even(cluster: Cluster, workload: Workload, rate: float) -> float:
     It is the bytes saved over the seconds added: compression, messages, and what the computation
     would have hidden.  The cluster's own link bandwidth does not matter.
     """
-    found = step_time(cluster._replace(link_bandwidth=1.0), workload, "scalecom", rate)
+    compressed_step = step_time(cluster._replace(link_bandwidth=1.0), workload, "scalecom", rate)
     (few, dense), (many, compressed) = (
         _sent(cluster.num_learners, workload, scheme, rate) for scheme in ("dense", "scalecom")
     )
-    added = found.compression + (many - few) * cluster.latency + cluster.overlap * found.compute
+    added = (
+        compressed_step.compression
+        + (many - few) * cluster.latency
+        + cluster.overlap * compressed_step.compute
+    )
     return max(dense - compressed, 0.0) / added
 
 

@@ -38,7 +38,7 @@ def encode(recognizer: Path, utterances: Utterances) -> Frames:
     model = packed_hybrid.read(recognizer / hybrid_folder.PACKED)
     words = sorted({word for text in utterances.texts for word in text.split()})
     spoken = pronunciations.of_run(recognizer, None, words)
-    found = []
+    examples = []
     with Amount(len(utterances), "recordings encoded", console=runner.console()) as amount:
         for utterance in utterances:
             amount.advance(1)
@@ -49,11 +49,13 @@ def encode(recognizer: Path, utterances: Utterances) -> Frames:
             scores = log_softmax(model.layers.dense("states", hidden)) - model.log_priors
             graph = state_graph.build(utterance.text.split(), spoken, model.tying)
             if (path := alignment.follow([scores], graph)) is not None:
-                found.append((hidden.astype(np.float16), graph.pdfs[path.states], utterance.text))
-    if not found:
+                examples.append(
+                    (hidden.astype(np.float16), graph.pdfs[path.states], utterance.text)
+                )
+    if not examples:
         raise ValueError("Each split must hold a recording that is as long as its text needs.")
-    hidden, states, texts = zip(*found, strict=True)
-    lengths = np.array([len(each) for each in states])
+    hidden, states, texts = zip(*examples, strict=True)
+    lengths = np.array([len(sequence) for sequence in states])
     return Frames(np.concatenate(hidden), np.concatenate(states), lengths, np.array(texts))
 
 

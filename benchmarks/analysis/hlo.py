@@ -55,7 +55,7 @@ class Computation(NamedTuple):
     @property
     def shapes(self) -> dict[str, str]:
         """The shape of each instruction by its name."""
-        return {one.name: one.shape for one in self.instructions}
+        return {instruction.name: instruction.shape for instruction in self.instructions}
 
     def chains(self, part: str = "") -> set[str]:
         """Which asynchronous collectives a fusion on TPU has a part of.
@@ -66,11 +66,16 @@ class Computation(NamedTuple):
         Returns:
             The chain ids.
         """
-        targets = (find(r'custom_call_target="(\w+)"', one.rest) for one in self.instructions)
+        targets = (
+            find(r'custom_call_target="(\w+)"', instruction.rest)
+            for instruction in self.instructions
+        )
         if part and f"AsyncCollective{part}" not in targets:
             return set()
-        found = (find(r'chain_id="?(\w+)', one.rest) for one in self.instructions)
-        return {chain for chain in found if chain is not None}
+        chain_ids = (
+            find(r'chain_id="?(\w+)', instruction.rest) for instruction in self.instructions
+        )
+        return {chain for chain in chain_ids if chain is not None}
 
 
 class Program(NamedTuple):
@@ -103,8 +108,8 @@ def read(compiled: Any) -> Program:
             current = []
             computations[head[2]] = Computation(current)
             entry = head[2] if head[1] else entry
-        elif found := _LINE.match(line):
-            current.append(Instruction(*found.groups()))
+        elif match := _LINE.match(line):
+            current.append(Instruction(*match.groups()))
     if entry is None:
         raise ValueError("`compiled` must be a compiled program or its text, got none of them.")
     partitions = int(find(r"num_partitions=(\d+)", text) or 1)
@@ -128,8 +133,8 @@ def dimensions(shape: str) -> list[int]:
 
 def find(pattern: str, text: str) -> Any:
     """The first group of the first match, or None."""
-    found = re.search(pattern, text)
-    return found[1] if found else None
+    match = re.search(pattern, text)
+    return match[1] if match else None
 
 
 def _sizes(printed: str) -> list[int]:

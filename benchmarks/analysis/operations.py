@@ -115,8 +115,8 @@ def encoder_stages(model: Transducer, scenario: Scenario) -> tuple[Stage, ...]:
         raise ValueError(f"`seconds` must be at least those of a frame, got {scenario.seconds}.")
     features, paddings = jnp.zeros((1, frames, scenario.num_features)), jnp.zeros((1, frames))
     variables = _variables(model, features[:, :1], paddings[:, :1], jnp.zeros((1, 1), jnp.int32))
-    found = _operations(model, variables, "encode", features, paddings)
-    return tuple(Stage(operation.name, (operation,)) for operation in found)
+    encoder_operations = _operations(model, variables, "encode", features, paddings)
+    return tuple(Stage(operation.name, (operation,)) for operation in encoder_operations)
 
 
 def search_parts(
@@ -144,9 +144,11 @@ def search_parts(
     predict = _operations(model, variables, "predict_step", token, model.initial_state(1))
     for name, lm in language_models.items():
         variables = _variables(lm, token[None])
-        found = _operations(lm, variables, "step", token, lm.initial_state(1), prefix=f"{name}/")
+        lm_operations = _operations(
+            lm, variables, "step", token, lm.initial_state(1), prefix=f"{name}/"
+        )
         weighing = Operation(f"{name}/score", elementwise=(LOG_SOFTMAX + WEIGHT) * size)
-        predict = (*predict, *found, weighing)
+        predict = (*predict, *lm_operations, weighing)
     return Parts((merging, *join, scoring), predict, size, model.config.reduction)
 
 
@@ -202,7 +204,7 @@ def _operations(
     policy, params = model.policy or Policy(), variables["params"]
     transform = fake_quantize(policy)
     codes = jax.eval_shape(lambda params: transform.codes(params, transform.init(params)), params)
-    found = audit(
+    products = audit(
         functools.partial(model.apply, method=method),
         variables | {"params": codes},
         *arguments,
@@ -212,7 +214,7 @@ def _operations(
     )
     return tuple(
         _with_elements(operation)._replace(name=prefix + operation.name)
-        for operation in accelerator.operations(found, params)
+        for operation in accelerator.operations(products, params)
     )
 
 

@@ -108,18 +108,24 @@ def _find_flights(program: hlo.Program, name: str, flops: Flops) -> Iterator[Fli
         keys = {instruction.name} | _chains(program, instruction, "Start")
         end = next((ends[key] for key in keys if key in ends), start + 1)
         between = slice(start + 1, end)
-        for found in traffic.count_instruction(program, instruction, shapes):
-            operations = sum(_computes(program, one) for one in instructions[between])
-            for one in found.collectives:
-                yield Flight(one.kind, one.sent, one.times, operations, sum(costs[between]))
+        for counted in traffic.count_instruction(program, instruction, shapes):
+            operations = sum(_computes(program, other) for other in instructions[between])
+            for collective in counted.collectives:
+                yield Flight(
+                    collective.kind,
+                    collective.sent,
+                    collective.times,
+                    operations,
+                    sum(costs[between]),
+                )
 
 
 def _find_ends(program: hlo.Program, instructions: list[hlo.Instruction]) -> dict[str, int]:
     """Where collectives end, by the name of what started them or their chain of fusions."""
     ends = {}
-    for position, one in enumerate(instructions):
-        started = one.operands[:1] if one.kind.endswith("-done") else []
-        for key in (*started, *_chains(program, one, "Done")):
+    for position, instruction in enumerate(instructions):
+        started = instruction.operands[:1] if instruction.kind.endswith("-done") else []
+        for key in (*started, *_chains(program, instruction, "Done")):
             ends[key] = position
     return ends
 
@@ -161,7 +167,7 @@ def _times(program: hlo.Program, instruction: hlo.Instruction) -> float:
     # XLA for TPU does not print the count. The loops of JAX go on while a counter is below a bound,
     # and those of `jax.lax.scan` count from 0.
     condition = program.computations[hlo.find(r"condition=%([\w.\-]+)", instruction.rest)]
-    constants = {one.name: one.rest for one in condition.instructions if one.kind == "constant"}
+    constants = {line.name: line.rest for line in condition.instructions if line.kind == "constant"}
     last = condition.instructions[-1]
     bounds = [constants[name] for name in last.operands if name in constants]
     if last.kind != "compare" or "direction=LT" not in last.rest or len(bounds) != 1:
@@ -194,7 +200,7 @@ def _count_convolution(instruction: hlo.Instruction, shapes: dict[str, str]) -> 
     meetings = 1
     for axis in (label for label in out if label.isdigit()):
         options = {"stride": "1", "pad": "0_0", "lhs_dilate": "1", "rhs_dilate": "1"}
-        options |= {name: each.split("x")[int(axis)] for name, each in windows}
+        options |= {name: sizes.split("x")[int(axis)] for name, sizes in windows}
         stride, dilated, spread = (int(options[name]) for name in _SPACINGS)
         before = int(options["pad"].partition("_")[0])
         positions = [

@@ -112,7 +112,7 @@ def evaluate(layers: Layers, frames: Frames, search: word_search.WordSearch) -> 
     if not loss < math.log(scores.shape[1]) / 2:
         return {"loss": loss} if math.isfinite(loss) else {}
     recordings = np.split(scores - search.model.log_priors, np.cumsum(frames.lengths)[:-1])
-    heard = [each.text for each in word_search.decode(search, recordings)]
+    heard = [transcript.text for transcript in word_search.decode(search, recordings)]
     return {"loss": loss, "wer": word_error.word_error_rate(frames.texts.tolist(), heard).rate}
 
 

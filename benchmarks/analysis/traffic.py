@@ -63,9 +63,9 @@ def measure(compiled: Any) -> Traffic:
         >>> measure(step.lower(state, batch).compile()).mean
     """
     program = hlo.read(compiled)
-    found = _count(program, program.entry)
-    collectives = tuple(one for one in found.collectives if one.payload)
-    return found._replace(collectives=collectives)
+    total = _count(program, program.entry)
+    collectives = tuple(collective for collective in total.collectives if collective.payload)
+    return total._replace(collectives=collectives)
 
 
 def predict(topology: Topology, num_bytes: float) -> float:
@@ -132,9 +132,9 @@ def count_instruction(
                 )
             yield _scale(body, instruction.trip_count)
     elif kind == "conditional":
-        found = [_count(program, name) for name in called]
-        likely = _sum([_scale(branch, 1 / len(found)) for branch in found])
-        yield likely._replace(most=max(branch.most for branch in found))
+        branches = [_count(program, name) for name in called]
+        likely = _sum([_scale(branch, 1 / len(branches)) for branch in branches])
+        yield likely._replace(most=max(branch.most for branch in branches))
     elif kind.removesuffix("-start") in _KINDS:
         yield _measure_collective(instruction, shapes, program.num_devices)
     elif called:
@@ -166,7 +166,9 @@ def _measure_collective(instruction: hlo.Instruction, shapes, num_devices: int) 
 
 
 def _scale(traffic: Traffic, times: float) -> Traffic:
-    collectives = tuple(one._replace(times=one.times * times) for one in traffic.collectives)
+    collectives = tuple(
+        collective._replace(times=collective.times * times) for collective in traffic.collectives
+    )
     return Traffic(traffic.mean * times, traffic.most * times, collectives)
 
 
@@ -174,5 +176,5 @@ def _sum(parts: list[Traffic]) -> Traffic:
     return Traffic(
         sum(part.mean for part in parts),
         sum(part.most for part in parts),
-        tuple(one for part in parts for one in part.collectives),
+        tuple(collective for part in parts for collective in part.collectives),
     )

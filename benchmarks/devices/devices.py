@@ -30,17 +30,17 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=5)
     options = parser.parse_args()
     builders, cpu = _programs.choose(options.programs), jax.devices("cpu")[0]
-    own = jax.local_devices()[: 2 ** int(np.log2(jax.local_device_count()))]
-    n = len(own) if len(own) > 1 else 4
-    print(f"{len(own)} x {own[0].device_kind}, {n} learners")
-    if own[0].platform == "cpu":
+    local_devices = jax.local_devices()[: 2 ** int(np.log2(jax.local_device_count()))]
+    n = len(local_devices) if len(local_devices) > 1 else 4
+    print(f"{len(local_devices)} x {local_devices[0].device_kind}, {n} learners")
+    if local_devices[0].platform == "cpu":
         print("JAX finds no accelerator (see BUILD.md), so the CPU is compared with itself.")
     print(f"{'':24}{'difference':>11}{'CPU, ms':>10}{'device, ms':>12}")
     failed = []
     for name, build in builders.items():
         print(f"{name:24}", end="", flush=True)
         try:
-            difference, *seconds = compare(build(n), n, cpu, own, options.turns)
+            difference, *seconds = compare(build(n), n, cpu, local_devices, options.turns)
             print(f"{difference:11.0e}{1e3 * seconds[0]:10.2f}{1e3 * seconds[1]:12.2f}")
         except (NotImplementedError, jax.errors.JaxRuntimeError) as error:
             failed.append(name)
@@ -77,11 +77,11 @@ def bind(program: Program, arguments: Any, n: int, devices: list[Any]) -> Callab
     return lambda: function(*placed)
 
 
-def measure_difference(right: Any, found: Any) -> float:
+def measure_difference(right: Any, actual: Any) -> float:
     """The largest relative distance of two arrays; tiny ones are measured by the larger ones."""
     pairs = [
         [np.asarray(x).astype(complex) for x in pair]
-        for pair in zip(jax.tree.leaves(right), jax.tree.leaves(found), strict=True)
+        for pair in zip(jax.tree.leaves(right), jax.tree.leaves(actual), strict=True)
     ]
     sizes = np.array([np.linalg.norm(x[np.isfinite(x)]) for x, _ in pairs])
     distances = [np.linalg.norm(x[x != y] - y[x != y]) for x, y in pairs]

@@ -153,8 +153,10 @@ def build_trainer(train, optimize, noise=0.0, *, every=0) -> Callable:
         optimizer = optimize(
             optax.sgd(lambda step: run.step_size * jnp.minimum(1.0, (step + 1) / run.warmup))
         )
-        one = loop.train_step(objective, optimizer, axis_name="learner", diagnostics=diagnostics)
-        step = learners.parallelize(one, LEARNERS)
+        learner_step = loop.train_step(
+            objective, optimizer, axis_name="learner", diagnostics=diagnostics
+        )
+        step = learners.parallelize(learner_step, LEARNERS)
         params = init_params(jax.lax.select(run.fresh, keys[0], jax.random.key(0)))
         state = loop.init_state(params, optimizer, keys[1], num_learners=LEARNERS)
 

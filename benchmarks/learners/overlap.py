@@ -77,11 +77,12 @@ def main():
         if not name.startswith(options.rows or ""):
             continue
         start = time.perf_counter()
-        found = overlap.measure(compile_step(model, row, devices))
+        schedule = overlap.measure(compile_step(model, row, devices))
         seconds = time.perf_counter() - start
-        operations = sum(x.times * x.sent * x.operations for x in found.flights) / found.sent
+        operations = sum(x.times * x.sent * x.operations for x in schedule.flights) / schedule.sent
         print(
-            f"{name:40}{found.sent / 4 / sum(sizes):7.2f}{operations:12.1f}{found.share:14.2f}"
+            f"{name:40}{schedule.sent / 4 / sum(sizes):7.2f}"
+            f"{operations:12.1f}{schedule.share:14.2f}"
             f"{seconds:11.0f} s",
             flush=True,
         )

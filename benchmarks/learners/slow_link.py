@@ -38,9 +38,9 @@ def time(
     """The times of steps that are missing."""
     for number, name in itertools.product(options.processes, options.methods):
         links = {
-            key: (each.megabits, each.delay)
-            for each in settings
-            if each.number == number and (key := report.step_name(name, each)) not in results
+            key: (setting.megabits, setting.delay)
+            for setting in settings
+            if setting.number == number and (key := report.step_name(name, setting)) not in results
         }
         if links:
             job = worker.Job(options.table, name, number, links=tuple(links.values()))
@@ -75,12 +75,12 @@ def main() -> None:
     settings = [Setting(n, megabits) for n in options.processes for megabits in options.megabits]
     slow = [Setting(min(options.processes), max(options.megabits), options.delay)]
     slow = slow if options.delay else []
-    for found in itertools.chain(
+    for measurement in itertools.chain(
         train(options, results) if options.table and options.only != "time" else (),
         time(options, results, settings + slow) if options.only != "accuracy" else (),
     ):
-        print(found, file=sys.stderr)
-        results |= found
+        print(measurement, file=sys.stderr)
+        results |= measurement
         lines = (json.dumps({key: results[key]})[1:-1] for key in sorted(results))
         whole_file.write_text(path, "{\n" + ",\n".join(lines) + "\n}\n")
     print(*report.tabulate(results, settings + slow), sep="\n")

@@ -88,12 +88,12 @@ START = jnp.zeros((N, DIM))
 
 def simulated(scheme) -> dict[int, Curve]:
     """By factor; schemes with a barrier run as much longer as they are slower."""
-    found = {}
+    curves = {}
     for factor in FACTORS:
         paces = stragglers.straggler(N, factor, mean=MEAN, variation=0.1)
         horizon = SECONDS * (factor if isinstance(scheme, Synchronous) else 1)
-        found[factor] = curve(simulation.simulate(scheme, paces, horizon=horizon, link=LINK))
-    return found
+        curves[factor] = curve(simulation.simulate(scheme, paces, horizon=horizon, link=LINK))
+    return curves
 
 
 def real(run) -> dict[int, Curve]:
@@ -159,8 +159,8 @@ def padded(trace: Trace, length: int = 4096) -> Trace:
     return trace._replace(**columns)
 
 
-def time_to_target(found: Curve) -> str:
-    times, losses, _ = found
+def time_to_target(loss_curve: Curve) -> str:
+    times, losses, _ = loss_curve
     reached = np.flatnonzero(losses <= TARGET)
     return f"{times[reached[0]]:.2f}" if len(reached) else f"> {times[-1]:.0f}"
 
@@ -169,8 +169,10 @@ def report(curves: dict[str, dict[int, Curve]]) -> str:
     head = ["", *(f"updates/s, {s}x" for s in FACTORS), *(f"s to loss, {s}x" for s in FACTORS)]
     rows = [head]
     for name, by_factor in curves.items():
-        rates = [f"{found[2]:.1f}" for found in by_factor.values()]
-        rows.append([name, *rates, *(time_to_target(found) for found in by_factor.values())])
+        rates = [f"{loss_curve[2]:.1f}" for loss_curve in by_factor.values()]
+        rows.append(
+            [name, *rates, *(time_to_target(loss_curve) for loss_curve in by_factor.values())]
+        )
     rows.append(["law, without barrier", *(f"{(N - 1 + 1 / s) / MEAN:.1f}" for s in FACTORS)])
     rows.append(["law, with barrier", *(f"{N / s / MEAN:.1f}" for s in FACTORS)])
     rows[-2:] = [row + [""] * (len(head) - len(row)) for row in rows[-2:]]

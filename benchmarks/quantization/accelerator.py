@@ -126,11 +126,11 @@ def split(machine: Accelerator, networks: dict[str, Network], scenario: Scenario
     for part in ("encoder", "search", "search, density ratio", "all, density ratio"):
         totals = []
         for name, network in networks.items():
-            found = latency(machine, part_stages(network, part, scenario))
-            totals.append(found.total)
-            milliseconds = [1e3 * x / scenario.seconds for x in (*found, found.total)]
+            part_latency = latency(machine, part_stages(network, part, scenario))
+            totals.append(part_latency.total)
+            milliseconds = [1e3 * x / scenario.seconds for x in (*part_latency, part_latency.total)]
             cells = (f"{x:.2f}" for x in milliseconds)
-            yield f"{part}, {name}", *cells, f"{totals[0] / found.total:.2f}"
+            yield f"{part}, {name}", *cells, f"{totals[0] / part_latency.total:.2f}"
 
 
 def part_stages(network: Network, part: str, scenario: Scenario) -> tuple[Stage, ...]:
@@ -172,8 +172,10 @@ def list_operations(machine: Accelerator, networks: dict[str, Network], scenario
         "microseconds for 1 s of audio",
         *(f"{name}, {column}" for name in networks for column in ("compute", "memory", "rest")),
     )
-    found = [list(breakdown(machine, network.stages(scenario))) for network in networks.values()]
-    for cells in zip(*found, strict=True):
+    breakdowns = [
+        list(breakdown(machine, network.stages(scenario))) for network in networks.values()
+    ]
+    for cells in zip(*breakdowns, strict=True):
         times = (f"{1e6 * x / scenario.seconds:.1f}" for _, seconds in cells for x in seconds)
         yield cells[0][0], *times
 
@@ -281,7 +283,7 @@ def draw(
     }
     start = [0.0] * len(bars)
     for field, color in kinds.items():
-        shares = [getattr(found, field) / found.total for found in bars.values()]
+        shares = [getattr(bar_latency, field) / bar_latency.total for bar_latency in bars.values()]
         right.bar(range(len(bars)), shares, bottom=start, color=color, label=_words(field))
         start = [a + b for a, b in zip(start, shares, strict=True)]
     right.set_xticks(range(len(bars)), labels=[name.split("\n")[1] for name in bars], fontsize=8)

@@ -75,7 +75,7 @@ def compare_products(inputs: int, outputs: int, copies: int, rounds: int) -> Non
         print(f"{kind:16}{row}", flush=True)
     for bits in (4, 8):
         codes = (np.asarray(draw_codes(inputs, outputs, bits).codes) for _ in range(copies))
-        packed = [library.pack(each, bits) for each in codes]
+        packed = [library.pack(matrix, bits) for matrix in codes]
         row = ""
         for rows in ROWS:
             x = RANDOM.integers(-7, 8, (rows, inputs)).astype(np.float32)

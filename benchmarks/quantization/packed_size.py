@@ -71,8 +71,8 @@ def write(deployed) -> int:
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "packed.safetensors"
         save_file(tensors, path, metadata={"codes": str(codes)})
-        found = dict(named_leaves(unpack_tree(load_file(path), codes)))
-        assert all((found[key] == x).all() for key, x in named_leaves(deployed))
+        unpacked = dict(named_leaves(unpack_tree(load_file(path), codes)))
+        assert all((unpacked[key] == x).all() for key, x in named_leaves(deployed))
         return path.stat().st_size
 
 

@@ -74,10 +74,10 @@ def main() -> None:
     labels = np.array([row["label"] == "positive" for row in rows if row["split"] == "dev"])
 
     def classify(function: Callable[..., Any], params: Any) -> np.ndarray:
-        function, found = jax.jit(function), []
+        function, predictions = jax.jit(function), []
         for batch in as_batches(tested, max(map(len, tested))):
-            found.append(function(params, batch).argmax(-1))
-        return np.concatenate(found)[: len(tested)]
+            predictions.append(function(params, batch).argmax(-1))
+        return np.concatenate(predictions)[: len(tested)]
 
     start = time.perf_counter()
     small = quantize_pretrained(
@@ -89,8 +89,11 @@ def main() -> None:
     exact = classify(apply, params)
     print(f"float    {np.mean(exact == labels):.1%} of {len(labels)} right")
     for name, network in ("rounded", small), ("trained", trained):
-        found = classify(network.apply, network.params)
-        print(f"{name}  {np.mean(found == labels):.1%}, {np.sum(found != exact)} answers changed")
+        predicted = classify(network.apply, network.params)
+        print(
+            f"{name}  {np.mean(predicted == labels):.1%}, "
+            f"{np.sum(predicted != exact)} answers changed"
+        )
 
 
 def as_batches(texts: list[list[int]], length: int) -> list[np.ndarray]:

@@ -93,10 +93,10 @@ def run_ours(text: str, options: argparse.Namespace) -> None:
         trained = distill(small, params, batches, run, steps=options.steps)
         print(f"training: {time.perf_counter() - start:.0f} s")
         networks["trained"] = trained.apply, trained.params
-    found = {name: perplexity(apply, own, tested) for name, (apply, own) in networks.items()}
+    perplexities = {name: perplexity(apply, own, tested) for name, (apply, own) in networks.items()}
     print(f"{path.stat().st_size / 1e6:.1f} MB")
-    for name, value in found.items():
-        print(f"{name:16}{value:8.2f}{value / found['float'] - 1:+8.1%}")
+    for name, value in perplexities.items():
+        print(f"{name:16}{value:8.2f}{value / perplexities['float'] - 1:+8.1%}")
 
 
 def perplexity(apply: Callable[..., Any], params: Any, windows: list[np.ndarray]) -> float:

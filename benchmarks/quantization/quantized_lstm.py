@@ -140,8 +140,8 @@ def audit_ours(params, inputs, expected) -> None:
     """Prints the audit of our layers in 4 bits, and how far their outputs are from float."""
     _, variables = quantized(FOUR_BITS, params, inputs)
     codes = {**variables, "params": fake_quantize(FOUR_BITS).codes(params, {})}
-    found = audit(Stack(FOUR_BITS).apply, codes, inputs, policy=FOUR_BITS, params=params)
-    print(table(found))
+    products = audit(Stack(FOUR_BITS).apply, codes, inputs, policy=FOUR_BITS, params=params)
+    print(table(products))
     for bits, policy in ((4, FOUR_BITS), (8, EIGHT_BITS)):
         apply, variables = quantized(policy, params, inputs)
         error = deviation(jax.jit(apply)(variables, inputs), expected)

@@ -64,8 +64,8 @@ def main() -> None:
         for name, seconds in alternate(contenders, options.turns).items():
             rates.setdefault(name, []).append(number / statistics.median(seconds) / 1e9)
     print(f"{'rows':36}" + "".join(f"{rows:8}" for rows in LAYERS))
-    for name, found in rates.items():
-        print(f"{name:36}" + "".join(f"{rate:8.1f}" for rate in found))
+    for name, rates_by_rows in rates.items():
+        print(f"{name:36}" + "".join(f"{rate:8.1f}" for rate in rates_by_rows))
 
 
 def draw(rows: int) -> Inputs:

@@ -102,9 +102,11 @@ def read_one(params, language_models, frames: np.ndarray, beam: int) -> tuple[in
         if pending:
             tokens, states = zip(*_padded(list(pending.values()), beam), strict=True)
             state = jax.tree.map(lambda *rows: np.stack(rows), *states)
-            found = jax.device_get(_predict(params, language_models, np.asarray(tokens), state))
+            predicted_rows = jax.device_get(
+                _predict(params, language_models, np.asarray(tokens), state)
+            )
             for row, labels in enumerate(pending):
-                memory[labels] = jax.tree.map(lambda leaf, row=row: leaf[row], found)
+                memory[labels] = jax.tree.map(lambda leaf, row=row: leaf[row], predicted_rows)
         rows = _padded([(step - len(labels), memory[labels][0]) for labels in hypotheses], beam)
         log_probs = np.asarray(
             _join(params, frames[[t for t, _ in rows]], np.stack([vector for _, vector in rows]))
@@ -180,7 +182,7 @@ def report(params, models: FusedModels | None, encoded: jax.Array, beam: int, ro
     decode = build(batch, beam).lower(params, encoded, models).compile()
     compiling = time.perf_counter() - start
     memory = decode.memory_analysis()
-    found = jax.device_get(decode(params, encoded, models))
+    decoded = jax.device_get(decode(params, encoded, models))
     ours = statistics.median(measure(decode, params, encoded, models) for _ in range(rounds))
     line = (
         f"compiling {compiling:.1f} s, temporary "
@@ -193,7 +195,7 @@ def report(params, models: FusedModels | None, encoded: jax.Array, beam: int, ro
     few = min(batch, 4)
     expected = [read_one(params, models, frames[row], beam) for row in range(few)]
     for row, labels in enumerate(expected):
-        ours_row = found.labels[row, 0][found.label_paddings[row, 0] == 0]
+        ours_row = decoded.labels[row, 0][decoded.label_paddings[row, 0] == 0]
         if ours_row.tolist() != list(labels):
             raise AssertionError(f"the searches disagree in utterance {row}")
     start = time.perf_counter()

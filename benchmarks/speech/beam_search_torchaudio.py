@@ -75,8 +75,10 @@ def check(network, params, encoded):
     for label in (0, 3, 7, 3):
         token = (label - 1) % beam_search.VOCABULARY
         expected, state = model.apply(params, jnp.array([label]), state, method="predict_step")
-        found, _, theirs = network.predict(torch.tensor([[token]]), None, theirs)
-        logits = network.join(torch.tensor(np.asarray(vector)), None, found, None)[0][0, 0, 0]
+        predicted_by_torch, _, theirs = network.predict(torch.tensor([[token]]), None, theirs)
+        logits = network.join(torch.tensor(np.asarray(vector)), None, predicted_by_torch, None)[0][
+            0, 0, 0
+        ]
         expected = np.roll(model.apply(params, vector[0, 0], expected[0], method="join"), -1)
         np.testing.assert_allclose(logits.numpy(), expected, rtol=1e-3, atol=1e-3)
 
@@ -112,7 +114,7 @@ def main():
         def run(batch, ours=ours):
             return jax.device_get(ours[batch](params, speech[:batch], None))
 
-        readings, found = read(), run(32)
+        readings, decoded = read(), run(32)
         contenders = {
             "torchaudio": read,
             "one": functools.partial(run, 1),
@@ -125,15 +127,15 @@ def main():
             for name in contenders
         }
         rows = range(options.utterances)
-        labels = [found.labels[row, 0][found.label_paddings[row, 0] == 0] for row in rows]
+        labels = [decoded.labels[row, 0][decoded.label_paddings[row, 0] == 0] for row in rows]
         apart = word_error_rate(
             [" ".join(str(label) for label in row) for row in labels],
             [" ".join(str(token + 1) for token in reading) for reading in readings],
         )
-        peer, one, many = factors.values()
+        peer, single, many = factors.values()
         print(
             f"beam {beam}: real-time factor {peer:.3g} of torchaudio, "
-            f"{one:.2g} for one utterance ({peer / one:.0f} times), "
+            f"{single:.2g} for one utterance ({peer / single:.0f} times), "
             f"{many:.2g} for 32 ({peer / many:.0f} times); "
             f"labels that differ {100 * apart.rate:.1f}%",
             flush=True,

@@ -64,10 +64,10 @@ def report(folder: Path, model: Hybrid, chosen, peer, seconds: float) -> None:
     waveforms = [utterance.waveform for utterance in chosen]
     hybrid.align(model, waveforms, texts, spoken)  # compiles
     start = time.perf_counter()
-    found = hybrid.align(model, waveforms, texts, spoken)
+    alignments = hybrid.align(model, waveforms, texts, spoken)
     factor = (time.perf_counter() - start) / seconds
     starts, ends = [], []
-    for utterance, aligned in zip(chosen, found, strict=True):
+    for utterance, aligned in zip(chosen, alignments, strict=True):
         theirs = peer[utterance.name]
         if aligned is None or [word.label for word in aligned[1]] != [word for *_, word in theirs]:
             continue

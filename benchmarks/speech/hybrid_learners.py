@@ -73,14 +73,13 @@ def main():
     for number, batch, rate, seed, method in grid:
         config = configure(study.run, METHODS[method], number, batch, rate, seed, options.steps)
         name = f"{method.replace(' ', '-')}-{number}-{batch}-{rate:g}-{seed}-{options.steps}"
-        found = study.train(config, options.folder / options.run.name / name)
+        metrics = study.train(config, options.folder / options.run.name / name)
         shown = f"{'diverged':>8}"
-        if found is not None:
-            shown = (
-                f"{found['loss']:8.3f}{100 * found['frame_error']:12.1f}%{100 * found['wer']:8.1f}%"
-            )
+        if metrics is not None:
+            shown = f"{metrics['loss']:8.3f}{100 * metrics['frame_error']:12.1f}%"
+            shown += f"{100 * metrics['wer']:8.1f}%"
         print(f"{number:8}{batch:7}{rate:11g}{seed:6}  {method:16}{shown}", flush=True)
-        rows.append((f"{number} learners, {batch} x batch", method, rate, found))
+        rows.append((f"{number} learners, {batch} x batch", method, rate, metrics))
     if options.figure:
         rate_figure.draw(rows, MEASURES).savefig(options.figure, dpi=130)
 
@@ -158,8 +157,8 @@ class Study:
                 losses.append(-frames[np.arange(len(frames)), targets])
                 wrong.append(frames.argmax(axis=1) != targets)
         search = WordSearch(trained, self.graph)
-        found = word_search.decode(search, [frames - priors for frames in scores])
-        texts = [heard.text for heard in found]
+        transcripts = word_search.decode(search, [frames - priors for frames in scores])
+        texts = [heard.text for heard in transcripts]
         return {
             "loss": float(np.concatenate(losses).mean()),
             "frame_error": float(np.concatenate(wrong).mean()),

@@ -33,7 +33,7 @@ def main() -> None:
     search = word_search.open_run(folders[0], model=models[0])
     spoken = corpus.manifest(options.list, sample_rate=models[0].data.sample_rate).test
     searches = (dataclasses.replace(search, model=model) for model in models)
-    readers = (functools.partial(word_search.transcribe, each) for each in searches)
+    readers = (functools.partial(word_search.transcribe, variant) for variant in searches)
     results = (evaluation.evaluate_reader(read, spoken, timed=False) for read in readers)
     print_differences(spoken.texts, zip(options.models, results, strict=True))
 

@@ -53,17 +53,17 @@ def main() -> None:
     spoken = corpus.manifest(options.list, sample_rate=model.data.sample_rate).test
     heard, seconds = {name: [] for name in layers}, dict.fromkeys(layers, 0.0)
     for utterance in spoken:
-        for name, own in layers.items():
+        for name, timed_layers in layers.items():
             start = time.perf_counter()
-            changed = dataclasses.replace(search, model=model._replace(layers=own))
+            changed = dataclasses.replace(search, model=model._replace(layers=timed_layers))
             heard[name].append(word_search.transcribe_words(changed, utterance.waveform)[0].text)
             seconds[name] += time.perf_counter() - start
     lengths = np.array([len(text.split()) for text in spoken.texts])
     wrong = {name: wrong_words(spoken.texts, texts) for name, texts in heard.items()}
     print(f"{spoken.seconds.sum():.0f} s of speech, {lengths.sum()} words")
-    for name, own in layers.items():
+    for name, timed_layers in layers.items():
         print(
-            f"{name}: products {own.seconds:.1f} s, in all {seconds[name]:.1f} s, "
+            f"{name}: products {timed_layers.seconds:.1f} s, in all {seconds[name]:.1f} s, "
             f"{wrong[name].sum() / lengths.sum():.2%} wrong, "
             f"{difference(wrong[name] - wrong['float32'], lengths)}"
         )

@@ -52,12 +52,12 @@ def main() -> None:
     def score(title: str, variant: hybrid.Hybrid) -> tuple[str, evaluation.Evaluation]:
         with tempfile.TemporaryDirectory() as folder:
             hybrid.save(path := Path(folder) / hybrid_folder.PACKED, variant)
-            own = dataclasses.replace(search, model=packed_hybrid.read(path))
-        read = functools.partial(word_search.transcribe, own)
+            variant_search = dataclasses.replace(search, model=packed_hybrid.read(path))
+        read = functools.partial(word_search.transcribe, variant_search)
         title += f", {zeros(variant):.0%} of the codes 0"
         return title, evaluation.evaluate_reader(read, spoken, timed=False)
 
-    print_differences(spoken.texts, (score(*each) for each in variants(data)))
+    print_differences(spoken.texts, (score(*variant) for variant in variants(data)))
 
 
 def variants(data: corpus.Corpus) -> Iterator[tuple[str, hybrid.Hybrid]]:

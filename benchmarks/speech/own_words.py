@@ -54,8 +54,8 @@ def main() -> None:
                 recognizer = gossamer.speech.load(options.model, boost=boost, **kinds[kind], **beam)
                 counts = np.zeros((2, 2), int)  # errors and words: of the others, of the listed
                 for row in said:
-                    found = recognizer.transcribe(options.list.parent / row["audio"]).text
-                    for word, heard in align(normalize(row["text"]), normalize(found)):
+                    hypothesis = recognizer.transcribe(options.list.parent / row["audio"]).text
+                    for word, heard in align(normalize(row["text"]), normalize(hypothesis)):
                         counts[int(word in listed)] += word != heard, word is not None
                 print(
                     f"{kind}, boost {boost:g}: listed {counts[1, 0]} of {counts[1, 1]}, "

@@ -53,7 +53,7 @@ def main():
             )
             for split in (prompts.dev, prompts.test)
         )
-        heard = [found.text for found in (*dev.transcripts, *test.transcripts)]
+        heard = [transcript.text for transcript in (*dev.transcripts, *test.transcripts)]
         errors = wrong_words(references, heard)
         first = errors if first is None else first
         rate = test.errors
@@ -69,8 +69,10 @@ def main():
 
 def fuse(pair, weights, length_reward) -> FusedModels:
     """The density ratio of two language models."""
-    found = [language_model.load(path) for path in pair]
-    models, params = (tuple(getattr(lm, part) for lm in found) for part in ("model", "params"))
+    loaded_models = [language_model.load(path) for path in pair]
+    models, params = (
+        tuple(getattr(lm, part) for lm in loaded_models) for part in ("model", "params")
+    )
     return FusedModels(models, params, tuple(weights), length_reward)
 
 

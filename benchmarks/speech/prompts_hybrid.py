@@ -55,26 +55,26 @@ def main():
                 search, errors = word_search.tune(
                     search,
                     [utterance.waveform for utterance in prompts.dev],
-                    lambda found: error_rate(prompts.dev, found),
+                    lambda transcripts: error_rate(prompts.dev, transcripts),
                     SCALES,
                 )
-                found = evaluation.evaluate_reader(
+                scored = evaluation.evaluate_reader(
                     lambda waveforms, search=search: word_search.transcribe(search, waveforms),
                     prompts.test,
                 )
-                interval = f"{100 * found.errors.low:.1f} to {100 * found.errors.high:.1f}"
+                interval = f"{100 * scored.errors.low:.1f} to {100 * scored.errors.high:.1f}"
                 print(
                     f"{folder.name:20}{name:>10}{order:>3}"
                     f"{grams.perplexity(prompts.test.texts).value:>12.1f}"
                     f"{search.acoustic_scale:>7g}{100 * min(errors):>7.1f}"
-                    f"{100 * found.errors.rate:>13.1f}{interval:>15}"
-                    f"{len(graph.automaton.sources):>12}{found.real_time_factor:>8.4f}",
+                    f"{100 * scored.errors.rate:>13.1f}{interval:>15}"
+                    f"{len(graph.automaton.sources):>12}{scored.real_time_factor:>8.4f}",
                     flush=True,
                 )
 
 
-def error_rate(utterances, found) -> float:
-    texts = [heard.text for heard in found]
+def error_rate(utterances, transcripts) -> float:
+    texts = [heard.text for heard in transcripts]
     return word_error.word_error_rate(utterances.texts, texts).rate
 
 

@@ -64,7 +64,7 @@ def print_differences(references: Sequence[str], results: Iterable[tuple[str, Ev
     lengths = np.array([len(text.split()) for text in references])
     wrong = []
     for title, (errors, heard, _) in results:
-        wrong.append(wrong_words(references, [one.text for one in heard]))
+        wrong.append(wrong_words(references, [transcript.text for transcript in heard]))
         print(
             f"{title}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "
             f"words wrong, {difference(wrong[-1] - wrong[0], lengths)}",
@@ -87,13 +87,13 @@ def difference(change: np.ndarray, lengths: np.ndarray) -> str:
 
 def find_model(name: str) -> Recognizer:
     """A run, or several that read together."""
-    return recognizer.combine([transducer.find_recognizer(each) for each in name.split("+")])
+    return recognizer.combine([transducer.find_recognizer(member) for member in name.split("+")])
 
 
 def count_errors(model: Recognizer, utterances: list[corpus.Utterance]) -> np.ndarray:
     """Wrong words of each utterance."""
     read = recognizer.transcribe(model, [utterance.waveform for utterance in utterances])
-    return wrong_words([each.text for each in utterances], [heard.text for heard in read])
+    return wrong_words([utterance.text for utterance in utterances], [heard.text for heard in read])
 
 
 def wrong_words(references: Sequence[str], texts: Sequence[str]) -> np.ndarray:

@@ -86,12 +86,12 @@ def main() -> None:
 def configure(run: Run, options: argparse.Namespace) -> SpeechConfig:
     """The preset `english` with a smaller network and the run's change."""
     fields = cattrs.unstructure(CONFIGS["english"].config)
-    own = {
+    run_fields = {
         "data": {"corpus": str(options.synthetic if run.change == "synthetic" else options.list)},
         "label_noise": {"alternatives": str(options.folder / "nbest.jsonl")},
         "optimizer": {"steps": run.steps},
     }
-    for part in (PLAIN, own, *CHANGES[run.change]):
+    for part in (PLAIN, run_fields, *CHANGES[run.change]):
         merge(fields, part)
     return cattrs.structure(fields | {"seed": run.seed, "validate_every": run.steps}, SpeechConfig)
 
@@ -111,7 +111,9 @@ def count_errors(run: Run, data: Corpus, options: argparse.Namespace) -> np.ndar
     """Wrong words of each development and test recording."""
     model, held_out = train(run, data, options), [*data.dev, *data.test]
     heard = evaluation.evaluate(model, held_out, timed=False).transcripts
-    return wrong_words([each.text for each in held_out], [each.text for each in heard])
+    return wrong_words(
+        [utterance.text for utterance in held_out], [transcript.text for transcript in heard]
+    )
 
 
 def print_table(data: Corpus, steps: int, seeds: list[int]) -> None:
@@ -127,8 +129,8 @@ def print_table(data: Corpus, steps: int, seeds: list[int]) -> None:
             errors, plain = np.swapaxes(pairs, 0, 1)
             rates = 100 * errors.sum(axis=1) / lengths.sum()
             more = "" if change == "plain" else difference(np.mean(errors - plain, axis=0), lengths)
-            each = ", ".join(f"{rate:.1f}" for rate in rates)
-            print(f"{change:12}{each:>22}{rates.mean():7.1f}{more:>24}")
+            rates_by_seed = ", ".join(f"{rate:.1f}" for rate in rates)
+            print(f"{change:12}{rates_by_seed:>22}{rates.mean():7.1f}{more:>24}")
 
 
 if __name__ == "__main__":

@@ -53,9 +53,9 @@ def main() -> None:
         result = runner.open_run(config, options.run / name, digests) / "result.json"
         if not result.exists():
             runner.write_result(result, measure(config, recordings, result.parent))
-        found = json.loads(result.read_text(encoding="utf-8"))
-        loss = f"{found['loss']:.3f}" if "loss" in found else "diverged"
-        errors = f"{found['wer']:.1%}" if "wer" in found else "-"
+        metrics = json.loads(result.read_text(encoding="utf-8"))
+        loss = f"{metrics['loss']:.3f}" if "loss" in metrics else "diverged"
+        errors = f"{metrics['wer']:.1%}" if "wer" in metrics else "-"
         print(f"{name:40}{loss:>9}{errors:>8}", flush=True)
 
 

@@ -28,8 +28,8 @@ def main() -> None:
     parser.add_argument("--split", default="test", choices=("dev", "test"))
     options = parser.parse_args()
     models = [find_recognizer(name) for name in options.models]
-    own = {} if options.greedy else bundled.shipped_search(bundled.ENGLISH)
-    search = SearchOptions(**own)
+    bundled_search = {} if options.greedy else bundled.shipped_search(bundled.ENGLISH)
+    search = SearchOptions(**bundled_search)
     fused = search.load_models(models[0].vocabulary)
     data = corpus.manifest(options.list, sample_rate=models[0].config.data.sample_rate)
     spoken = getattr(data, options.split)

@@ -67,9 +67,10 @@ def main() -> None:
     rows = [{name: chosen[name] for name in row} for row in ROWS]
     errors = np.array([[study.errors(row, seed, "test") for row in rows] for seed in SEEDS])
     words = study.words("test")
-    for row, own in zip(rows, errors.swapaxes(0, 1), strict=True):
-        rates = ", ".join(f"{x:.1%}" for x in own.sum(axis=1) / words.sum())
-        print(f"{name_of(row):30}{rates:>22}{difference((own - errors[:, 0]).mean(0), words):>24}")
+    for row, row_errors in zip(rows, errors.swapaxes(0, 1), strict=True):
+        rates = ", ".join(f"{x:.1%}" for x in row_errors.sum(axis=1) / words.sum())
+        change = difference((row_errors - errors[:, 0]).mean(0), words)
+        print(f"{name_of(row):30}{rates:>22}{change:>24}")
 
 
 def name_of(changes: dict[str, float]) -> str:
@@ -107,7 +108,7 @@ class Study:
         """The folder of a finished run."""
         fraction = changes.get("length", 0.0)
         length = {"drop_fraction": fraction, "insert_fraction": fraction, "drop_run": 3}
-        own = {
+        run_fields = {
             "seed": seed,
             "augmentation": {"length_perturb": length | {"probability": 0.7 * bool(fraction)}},
             "label_noise": {
@@ -122,11 +123,11 @@ class Study:
             early = self._run("early", {"optimizer": {"steps": 25}})
             words = f"--corpus={self.list}", f"--output={self.nbest}", "--beam=4", "--number=4"
             alternatives.main([str(early), *words])
-        return self._run(f"{name_of(changes)}-{seed}", own)
+        return self._run(f"{name_of(changes)}-{seed}", run_fields)
 
-    def _run(self, name: str, own: dict) -> Path:
+    def _run(self, name: str, run_fields: dict) -> Path:
         fields = cattrs.unstructure(WhisperRun(run=self.folder / name))
-        for part in (PLAIN, {"data": {"corpus": str(self.list)}}, own):
+        for part in (PLAIN, {"data": {"corpus": str(self.list)}}, run_fields):
             merge(fields, part)
         folder = whisper.train(cattrs.structure(fields, WhisperRun))
         shutil.rmtree(folder / "checkpoints", ignore_errors=True)  # 450 MB
