@@ -40,9 +40,9 @@ def main() -> None:
     parser.add_argument(
         "--systems",
         nargs="+",
-        choices=SYSTEMS,
-        default=["4", *SYSTEMS[3::3], SYSTEMS[4]],
-        help="bits of ours, with full windows, or peers; all are compared with the first",
+        choices=[*SYSTEMS, "english"],
+        default=["4", "32-full", "whisper.cpp", "faster-whisper"],
+        help="bits of our Whisper, peers, or our default model; all are compared with the first",
     )
     parser.add_argument("--ct2", help="folder of the model for faster-whisper")
     parser.add_argument("--ggml", help="file of the model for whisper.cpp")
@@ -119,6 +119,9 @@ def open_system(system: str, options: argparse.Namespace) -> Transcribe:
             options.ggml, n_threads=cores, language="en", **quiet
         )
         return lambda x: " ".join(segment.text for segment in cpp.transcribe(x))
+    if system == "english":
+        bundled = gossamer.speech.load(system)
+        return lambda x: bundled.transcribe(x, RATE).text
     bits, _, full = system.partition("-")
     windows: dict = {"full_windows": True, "vad": False} if full else {}
     ours = gossamer.speech.load(
