@@ -39,17 +39,18 @@ def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
 def _score(
     model: str, corpus: str, rows: list[tuple[Any, dict[str, Any]]], options: dict[str, Any]
 ) -> int:
+    """Transcribes rows of a manifest, each given with its columns, and prints the errors."""
     recognizer = api.load(model, **options)
-    rate = recognizer._family.sample_rate
+    rate = recognizer.sample_rate
     pairs, seconds, elapsed = [], 0.0, 0.0
     for row, columns in rows:
         samples = audio.read(row.path, rate, start=row.start, end=row.end, channel=row.channel)
         start = time.perf_counter()
-        found = recognizer.transcribe(samples, rate)
+        transcription = recognizer.transcribe(samples, rate)
         elapsed, seconds = elapsed + time.perf_counter() - start, seconds + len(samples) / rate
-        language = columns.get("language") or options.get("language") or found.language or "en"
-        language = "en" if options.get("translate") else str(language)
-        pairs.append([normalize(text, language) for text in (columns["text"], found.text)])
+        language = columns.get("language") or options.get("language") or transcription.language
+        language = "en" if options.get("translate") else str(language or "en")
+        pairs.append([normalize(text, language) for text in (columns["text"], transcription.text)])
     errors = word_error_rate(*zip(*pairs, strict=True))
     show(
         f"{corpus}: {len(rows)} recordings, {seconds / 60:.1f} minutes, {errors.words} words",
@@ -69,15 +70,16 @@ def warn_of_numbers(corpus: str) -> None:
         texts = [
             str(x.get("text")) for _, x in manifest_file._open(Path(corpus)) if isinstance(x, dict)
         ]
-    if found := re.search(r"[$\u00a3\u20ac]\d+|\d[\d,.]*\d|\d%", "\n".join(texts)):
+    if number := re.search(r"[$\u00a3\u20ac]\d+|\d[\d,.]*\d|\d%", "\n".join(texts)):
         warnings.warn(
-            f"{corpus}: numbers such as {found[0]} are compared digit by digit; `--normalizer "
+            f"{corpus}: numbers such as {number[0]} are compared digit by digit; `--normalizer "
             "whisper` compares them as numbers.",
             stacklevel=2,
         )
 
 
 def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
+    """The test rows of a manifest with their columns; all rows, if it names no splits."""
     rows, untranscribed = [], []
     for number, columns in manifest_file._open(path):
         if manifest_file.lacks_text(columns):

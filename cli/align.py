@@ -11,10 +11,6 @@ from ..core.guards.texts import one_word, show
 from ..speech.config import hybrid_folder
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    import numpy as np
-
     from ..speech.api import Alignment
 
 DESCRIPTION = """Force-align a transcript to audio: times of words and, with a hybrid model, phones.
@@ -56,48 +52,47 @@ class Arguments:
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(Arguments, prog="gossamer align", description=DESCRIPTION, args=words)
-    from ..speech import api, audio
+    from ..speech import api
+    from ..speech.pipeline.terminal import Progress
     from ..speech.text import spell_digits
-    from ..speech.transcriber.terminal import Progress
 
-    text, name = _read(arguments.text), str(arguments.audio)
+    text = _read(arguments.text)
     if arguments.spell_digits:
         text = spell_digits(text)
-    model, progress = api.load(str(arguments.run)), Progress(is_shown=True)
-
-    def read() -> "Iterator[np.ndarray]":
-        rate, samples = model._family.sample_rate, 0
-        for block in audio.stream(arguments.audio, rate, audio_stream=arguments.audio_stream):
-            progress.show(samples / rate)
-            samples += len(block)
-            yield block
-
-    progress.begin(name)
+    recognizer, progress = api.load(str(arguments.run)), Progress(is_shown=True)
+    progress.begin(str(arguments.audio))
     try:
-        found = model._align(name, read(), text, arguments.channel, arguments.lexicon)
+        aligned = recognizer.align(
+            arguments.audio,
+            text,
+            channel=arguments.channel,
+            lexicon=arguments.lexicon,
+            audio_stream=arguments.audio_stream,
+            progress=progress.show,
+        )
     finally:
         progress.clear()
-    show(_format(arguments, found), end="")
+    show(_format(arguments, aligned), end="")
     return 0
 
 
-def _format(arguments: Arguments, found: "Alignment") -> str:
+def _format(arguments: Arguments, aligned: "Alignment") -> str:
     from ..speech.graphs.hmm import alignment, textgrid
 
-    if arguments.phones and not found.phones:
+    if arguments.phones and not aligned.phones:
         raise ValueError(f"{arguments.run} aligns no phones; take a hybrid.")
     if arguments.format == "textgrid":
-        tiers = {"words": found.words, "phones": found.phones}
+        tiers = {"words": aligned.words, "phones": aligned.phones}
         return textgrid.format_tiers(
             {
-                name: [alignment.Segment(*x[:3], word=0) for x in tier]
+                name: [alignment.Segment(*unit[:3], word=0) for unit in tier]
                 for name, tier in tiers.items()
             },
-            found.seconds,
+            aligned.seconds,
         )
     name = one_word(arguments.audio.stem)
     lines = []
-    for unit in found.phones if arguments.phones else found.words:
+    for unit in aligned.phones if arguments.phones else aligned.words:
         line = f"{name} 1 {unit.start:.3f} {unit.end - unit.start:.3f} {unit.text}"
         if arguments.confidence:
             line += f" {unit.confidence:.3f}"

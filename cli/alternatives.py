@@ -61,7 +61,7 @@ def main(words: list[str]) -> int:
     from rich.progress import Progress, TextColumn
 
     from ..core.files import whole_file
-    from ..speech._families import is_whisper
+    from ..speech.families import is_whisper
     from ..speech.jobs import alternatives
 
     whole_file.check_folder(arguments.output)
@@ -83,7 +83,7 @@ def main(words: list[str]) -> int:
 
 
 def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
-    """From utterances to their n-best lists, and the corpus as a new run splits it."""
+    """A function from utterances to their n-best lists, and the corpus as a new run splits it."""
     from ..core.files.table_rules import CURRENT_RULES
     from ..speech.decoding import recognizer
     from ..speech.jobs import transducer
@@ -106,13 +106,15 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
         cached=True,
     )
     corpus = training_data.load_corpus(dataclasses.replace(model.config, data=data))
-    return lambda some: read([x.waveform for x in some]), corpus
+    return lambda utterances: read([utterance.waveform for utterance in utterances]), corpus
 
 
 def _open_whisper(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
+    """A function from utterances to Whisper's n-best lists, and the corpus with written texts."""
     from ..speech.config.whisper import WhisperData
     from ..speech.decoding.options import WhisperOptions
     from ..speech.hub.whisper_files import open_checkpoint
+    from ..speech.pipeline.pipeline import Pipeline
     from ..speech.training.whisper import written_corpus
     from ..speech.whisper.recognizer import Whisper
     from ..speech.whisper.tokens import Tokens
@@ -122,10 +124,11 @@ def _open_whisper(name: str, arguments: Arguments) -> tuple[Callable[..., Any], 
     corpus = written_corpus.load(
         WhisperData(arguments.corpus), Tokens(open_checkpoint(name))
     ).corpus
-    model = Whisper(name, WhisperOptions(), arguments.beam, None)
+    engine = Whisper(name, WhisperOptions(), arguments.beam, None).engine()
+    pipeline = Pipeline(engine, nbest=arguments.number)
 
-    def read(some: list[Any]) -> list[Any]:
-        heard = model.transcribe_all((x.waveform for x in some), arguments.number)
-        return [x.transcripts for x in heard]
+    def read(utterances: list[Any]) -> list[Any]:
+        results = pipeline.read_whole(utterance.waveform for utterance in utterances)
+        return [result.transcripts for result in results]
 
     return read, corpus

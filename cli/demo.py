@@ -45,7 +45,7 @@ def main(words: list[str]) -> int:
 
 
 def _compare(bits: int) -> None:
-    """Shows the size, speed and transcripts of Whisper in so many bits."""
+    """Shows the size, speed and transcripts of Whisper with weights of the given bits."""
     import jax
 
     from ..speech import api

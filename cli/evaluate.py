@@ -11,7 +11,7 @@ import tyro
 
 from ..core.guards.texts import show
 from ..speech.config import hybrid_folder, whisper_folder
-from .search import _for_family, _ModelOptions, parse_search
+from .search import ModelOptions, load_options, parse_search
 
 if TYPE_CHECKING:
     from ..speech.config.run import SpeechConfig
@@ -50,7 +50,7 @@ SCALES = (0.05, 0.1, 0.15, 0.2, 0.3, 0.4, 0.6, 0.8)  # what `--tune` tries for a
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Arguments(_ModelOptions):
+class Arguments(ModelOptions):
     """Model and options."""
 
     run: Annotated[str, tyro.conf.Positional]
@@ -83,16 +83,16 @@ def _parse(words: list[str]) -> Arguments:
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = parse_search(_parse, words, lambda x: x.run)
+    arguments = parse_search(_parse, words, lambda parsed: parsed.run)
     arguments.check()
     if (Path(arguments.run) / "classifier.safetensors").exists():
         return _evaluate_classifier(arguments)
     if (Path(arguments.run) / "translator.safetensors").exists():
         return _evaluate_translator(arguments, words)
-    from ..speech._families import is_whisper
+    from ..speech.families import is_whisper
     from . import _evaluate_written
 
-    options = _for_family(arguments, arguments.run, words)
+    options = load_options(arguments, arguments.run, words)
     if whisper_folder.is_run(arguments.run) and not (arguments.tune or arguments.sclite):
         from ..speech.jobs import whisper_report
 
@@ -205,7 +205,7 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
         search, errors = word_search.tune(
             search,
             [utterance.waveform for utterance in corpus.dev],
-            lambda found: word_error.word_error_rate(texts, [one.text for one in found]).rate,
+            lambda best: word_error.word_error_rate(texts, [row.text for row in best]).rate,
             SCALES,
         )
         show(f"{'acoustic_scale':>16}{'dev WER, %':>11}")
@@ -288,12 +288,12 @@ def _tune(
     from ..speech.jobs import evaluation
 
     def score(columns: list[str], models: "FusedModels | None") -> float:
-        found = evaluation.evaluate(
+        result = evaluation.evaluate(
             model, corpus.dev, timed=False, beam=arguments.beam, language_models=models
         )
         row = "".join(f"{column:>16}" for column in columns)
-        show(f"{row}{100 * found.errors.rate:>11.1f}")
-        return found.errors.rate
+        show(f"{row}{100 * result.errors.rate:>11.1f}")
+        return result.errors.rate
 
     def error(**weights: float) -> float:
         tried = dataclasses.replace(arguments, **weights)

@@ -45,7 +45,7 @@ class Arguments:
     arithmetic: Literal["integer", "blockwise", "float"] = "integer"
     """Quantized matrix products: exact integers, ONNX Runtime's 4-bit weights, or float32."""
     model_arithmetic: Literal["integer", "blockwise", "float"] | None = None
-    """The same for language models; `blockwise` is faster for those that exceed the CPU cache."""
+    """Arithmetic of language models; `blockwise` is faster for those that exceed the CPU cache."""
     language_model: Path | None = None
     """Language model for shallow fusion: a `train language-model` run folder or packed file."""
     language_weight: float = 0.3

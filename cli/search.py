@@ -23,11 +23,13 @@ def parse_search(
         words: of the command line; `--beam 1` asks for greedy search, with no language model.
         model: returns the model name of parsed options.
     """
-    plain = parse(words)
-    if not (own := bundled.shipped_search(model(plain))):
-        return plain
-    found = parse([*(f"--{name.replace('_', '-')}={x}" for name, x in own.items()), *words])
-    return found if found.beam > 1 else plain
+    parsed = parse(words)
+    if not (defaults := bundled.shipped_search(model(parsed))):
+        return parsed
+    # Of an option that stands twice, the last one counts.
+    default_words = [f"--{name.replace('_', '-')}={value}" for name, value in defaults.items()]
+    with_defaults = parse([*default_words, *words])
+    return with_defaults if with_defaults.beam > 1 else parsed
 
 
 def check_transducer(graph: GraphOptions, name: str) -> None:
@@ -46,41 +48,57 @@ def check_hybrid(options: SearchOptions, name: str) -> None:
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class _ModelOptions(SearchOptions, WhisperOptions, BiasOptions):
-    """Those of all families."""
+class ModelOptions(SearchOptions, WhisperOptions, BiasOptions):
+    """The decoding options of all families of recognizers."""
 
     graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
 
 
-def _for_family(options: _ModelOptions, model: str | Path, words: list[str]) -> dict[str, Any]:
-    """The options for `speech.load` that a command line gives; refuses those of other families."""
-    from ..speech._families import is_whisper
+def load_options(options: ModelOptions, model: str | Path, words: list[str]) -> dict[str, Any]:
+    """The keyword arguments of `speech.load` that a command line gives.
 
-    def changed(kind: Any, source: Any = options) -> dict[str, Any]:
-        fields = (x for x in dataclasses.fields(kind) if getattr(source, x.name) != x.default)
-        return {field.name: getattr(source, field.name) for field in fields}
+    Args:
+        options: the parsed command line.
+        model: name or folder of the recognizer.
+        words: the command line before parsing, which tells `--beam 1` from no `--beam`.
 
-    given = changed(SearchOptions)
+    Raises:
+        ValueError: if an option belongs to another family than the model's.
+    """
+    from ..speech.families import is_whisper
+
+    search, whisper = _changed(SearchOptions, options), _changed(WhisperOptions, options)
+    bias, graph = _changed(BiasOptions, options), _changed(GraphOptions, options.graph)
     if any(word.partition("=")[0] == "--beam" for word in words):
-        given["beam"] = options.beam
+        search["beam"] = options.beam
+
     if is_whisper(model):
-        if others := [
-            *(set(given) - {"beam"}),
-            *(f"graph.{x}" for x in changed(GraphOptions, options.graph)),
-        ]:
+        if foreign := [*(set(search) - {"beam"}), *(f"graph.{name}" for name in graph)]:
             raise ValueError(
-                f"{model} is Whisper, which has no `--{others[0].replace('_', '-')}`; your "
+                f"{model} is Whisper, which has no `--{foreign[0].replace('_', '-')}`; your "
                 "texts and n-grams go to `--domain`."
             )
-        return given | changed(WhisperOptions) | changed(BiasOptions)
-    for name in changed(WhisperOptions):
+        return search | whisper | bias
+    for name in whisper:
         raise ValueError(
             f"`--{name.replace('_', '-')}` is for Whisper; add `--pretrained openai/whisper-base`."
         )
     if hybrid_folder.find(model) is not None:
         check_hybrid(options, str(model))
-        return changed(GraphOptions, options.graph) | changed(BiasOptions)
+        if "beam" in graph:
+            graph["graph_beam"] = graph.pop("beam")
+        return graph | bias
     check_transducer(options.graph, str(model))
-    if options.beam > 1:  # then those of a bundled search are among them
-        given = {x.name: getattr(options, x.name) for x in dataclasses.fields(SearchOptions)}
-    return given | changed(BiasOptions)
+    if options.beam > 1:  # give all, or a bundled model's defaults would replace unchanged ones
+        names = [field.name for field in dataclasses.fields(SearchOptions)]
+        search = {name: getattr(options, name) for name in names}
+    return search | bias
+
+
+def _changed(options_class: Any, options: object) -> dict[str, Any]:
+    """The fields of a dataclass whose values in `options` differ from their defaults."""
+    return {
+        field.name: getattr(options, field.name)
+        for field in dataclasses.fields(options_class)
+        if getattr(options, field.name) != field.default
+    }

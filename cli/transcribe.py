@@ -5,14 +5,19 @@ import os
 import statistics
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
 from ..core.guards.texts import show
 from ..speech.config import bundled, hybrid_folder
-from ..speech.transcriber.options import Options
-from .search import _for_family, _ModelOptions, parse_search
+from ..speech.pipeline.options import Options
+from .search import ModelOptions, load_options, parse_search
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from ..speech.pipeline.engine import Piece, Result
 
 DESCRIPTION = """Transcribe audio files, or folders of them, as text, subtitles, tables or JSON.
 
@@ -33,7 +38,7 @@ _EXAMPLE = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Arguments(_ModelOptions, Options):
+class Arguments(ModelOptions, Options):
     """Audio, model and output."""
 
     audio: Annotated[tuple[Path, ...], tyro.conf.Positional]
@@ -87,7 +92,7 @@ def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    arguments = parse_search(_parse, words, lambda x: "" if x.run else x.model)
+    arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
     if arguments.example:
         arguments = dataclasses.replace(arguments, audio=(_EXAMPLE, *arguments.audio))
     if not arguments.audio:
@@ -96,31 +101,32 @@ def main(words: list[str]) -> int:
         )
     arguments.check()
     from ..speech import api
-    from ..speech.transcriber import batch
+    from ..speech.pipeline import batch
 
     name = arguments.run or arguments.model
-    options = _for_family(arguments, name, words)
+    options = load_options(arguments, name, words)
     _check(arguments)
-    model = api.load(name, runtime=arguments.runtime, **options)
-    engine = model._family.engine(
-        arguments.nbest, arguments.part_seconds if arguments.stream else None
-    )
-    if arguments.run or arguments.pretrained or not sys.stderr.isatty():
-        return batch.run(arguments.audio, engine, arguments, prefix="gossamer: ")
+    engine = api.load(name, runtime=arguments.runtime, **options).engine
+    if arguments.stream and engine.start_stream is not None:
+        engine.start_stream(arguments.part_seconds)  # refuses a model or step that cannot stream
+
     confidences = []
 
-    def note(pieces: Any) -> Any:
-        found = engine.transcribe(pieces)
-        confidences.extend(
-            x.confidence for heard in found for x in heard.words if x.confidence is not None
-        )
-        return found
+    def note_confidences(pieces: "Sequence[Piece]", nbest: int) -> "list[Result]":
+        results = engine.transcribe(pieces, nbest)
+        for result in results:
+            known = (word.confidence for word in result.words if word.confidence is not None)
+            confidences.extend(known)
+        return results
 
+    # A person who chose no model is told of a better one, if the default is unsure.
+    may_advise = not (arguments.run or arguments.pretrained) and sys.stderr.isatty()
     status = batch.run(
         arguments.audio,
-        dataclasses.replace(engine, transcribe=note),
+        dataclasses.replace(engine, transcribe=note_confidences) if may_advise else engine,
         arguments,
         prefix="gossamer: ",
+        part_seconds=arguments.part_seconds,
     )
     if confidences and statistics.fmean(confidences) < _UNSURE:
         show(

@@ -72,12 +72,12 @@ KEPT = {
         "quantization_study"),
     ("speech", "speech.networks"): ("calibration", "language_model", "layers", "lstm", "policies",
         "transducer"),
+    ("speech", "speech.pipeline"): ("terminal",),
     ("speech", "speech.reports"): ("figures", "prompt_card", "quantization_figures", "report",
         "summary"),
     ("speech", "speech.scoring"): ("alternations", "sclite_report", "word_error", "word_mapping"),
     ("speech", "speech.training"): ("batch_plan", "batch_reading", "label_noise", "lattice",
         "loader", "perturbation", "recipe", "training_data", "transducer_loss", "warm_start"),
-    ("speech", "speech.transcriber"): ("terminal",),
     ("speech.corpora", "speech.audio"): ("containers", "sphere"),
     ("speech.corpora", "speech.corpora.synthetic"): ("splicing", "synthesis", "synthetic_corpus",
         "telephone", "voices"),
@@ -98,6 +98,8 @@ KEPT = {
     ("speech.networks", "core.layers"): ("native_recurrence", "recurrence"),
     ("speech.networks", "speech.hub"): ("whisper_constants",),
     ("speech.scoring", "speech.jobs"): ("evaluation",),
+    ("speech.transcriber", "speech.pipeline"): ("batch", "formats", "inputs", "main", "options",
+        "terminal"),
 }
 # fmt: on
 

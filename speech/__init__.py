@@ -1,4 +1,4 @@
-"""Speech recognition with transducers and hybrid models."""
+"""Speech recognition with Whisper, transducers and hybrid models; `load` opens any of them."""
 
 import lazy_loader
 

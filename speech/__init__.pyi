@@ -1,8 +1,12 @@
 from . import audio as audio
+from .api import Alignment as Alignment
+from .api import Alternative as Alternative
 from .api import SpeechRecognizer as SpeechRecognizer
 from .api import Transcription as Transcription
 from .api import load as load
 from .decoding import beam_search as beam_search
 from .decoding import greedy_decode as greedy_decode
+from .pipeline.formats import Segment as Segment
 from .scoring.word_error import word_error_rate as word_error_rate
 from .training.transducer_loss import joint_transducer_loss as joint_transducer_loss
+from .transcript import Word as Word

@@ -13,103 +13,129 @@ from . import _written
 from .decoding.biasing import fold
 from .graphs import pronunciations
 from .graphs.hmm import alignment, state_graph, tying
+from .graphs.lexicon import Lexicon
+from .pipeline.engine import Aligned, Engine
+from .pipeline.pipeline import Pipeline
 from .runtime.array_layers import log_softmax
 from .runtime.packed_hybrid import FRAME_SECONDS, PackedHybrid
-from .transcriber._pipeline import Engine, Pipeline
 from .transcriber.transcriber import Transcriber
 from .transcript import Word
 
-Aligned = tuple[list[Word], list[Word]] | None  # words and phones; None if the text is too long
+_MAX_VARIANTS = 8  # pronunciations of one reading; they multiply with each word of a long number
 
 
 def by_hybrid(
     model: PackedHybrid, folder: Path, blocks: Iterable[np.ndarray], text: str, lexicon: str | None
 ) -> Aligned:
-    """The Viterbi path, which chooses among readings; confidences are posteriors of its phones."""
-    units = _split(text, model.data.language)
-    spoken = pronunciations.of_run(
-        folder, lexicon, [x for _, said in units for y in said for x in y.split()]
-    )
-    variants = {
-        label: [
-            *dict.fromkeys(
-                sum(each, ())
-                for reading in readings
-                for each in itertools.islice(
-                    itertools.product(*(spoken[x] for x in reading.split())), 8
-                )
-            )
-        ]
-        for label, readings in dict(units).items()
-    }
-    labels, names = [label for label, _ in units], model.tying.phones
-    owners = np.zeros((model.tying.num_pdfs, len(names)), np.float32)
-    for number, name in enumerate(names):
-        owners[[pdf for tree in model.tying.trees[name] for pdf in tying.leaves(tree)], number] = 1
-    posteriors = []
+    """Aligns words and phones by the Viterbi path, which also chooses how numbers were read.
 
-    def note(parts: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
-        for part in parts:
-            posteriors.append(np.exp(log_softmax(part + model.log_priors)) @ owners)
+    A confidence is the geometric mean, over the frames, of the posterior of the aligned phone.
+    """
+    units = _split(text, model.data.language)
+    labels = [label for label, _ in units]
+    spoken_words = " ".join(reading for _, readings in units for reading in readings).split()
+    known = pronunciations.of_run(folder, lexicon, spoken_words)
+    variants = {label: _pronounce(readings, known) for label, readings in dict(units).items()}
+    graph = state_graph.build(labels, variants, model.tying)
+
+    phone_names = model.tying.phones
+    pdf_to_phone = np.zeros((model.tying.num_pdfs, len(phone_names)), np.float32)
+    for phone, name in enumerate(phone_names):
+        for tree in model.tying.trees[name]:
+            pdf_to_phone[list(tying.leaves(tree)), phone] = 1
+    posteriors = []  # [frames, phones] of each part of the recording
+
+    def log_likelihoods() -> Iterator[np.ndarray]:
+        for part in model.read_parts(blocks):
+            posteriors.append(np.exp(log_softmax(part + model.log_priors)) @ pdf_to_phone)
             yield part
 
-    graph = state_graph.build(labels, variants, model.tying)
-    if (path := alignment.follow(note(model.read_parts(blocks)), graph)) is None:
+    path = alignment.follow(log_likelihoods(), graph)
+    if path is None:
         return None
-    phones = np.array([names.index(slot.phone) for slot in graph.phones])[graph.slots[path.states]]
-    logs = np.log(np.concatenate(posteriors)[np.arange(len(phones)), phones] + 1e-10)
+    slot_phones = np.array([phone_names.index(slot.phone) for slot in graph.phones])
+    phones = slot_phones[graph.slots[path.states]]  # [frames]
+    log_posteriors = np.log(np.concatenate(posteriors)[np.arange(len(phones)), phones] + 1e-10)
 
-    def as_word(x: alignment.Segment) -> Word:
-        frames = slice(round(x.start / FRAME_SECONDS), round(x.end / FRAME_SECONDS))
-        return Word(x.label, x.start, x.end, math.exp(logs[frames].mean()))
+    def with_confidence(segment: alignment.Segment) -> Word:
+        frames = slice(round(segment.start / FRAME_SECONDS), round(segment.end / FRAME_SECONDS))
+        confidence = math.exp(log_posteriors[frames].mean())
+        return Word(segment.label, segment.start, segment.end, confidence)
 
-    of_phones, of_words = alignment.segments(path, graph, labels, frame_seconds=FRAME_SECONDS)
-    return [*map(as_word, of_words)], [*map(as_word, of_phones)]
+    phone_spans, word_spans = alignment.segments(path, graph, labels, frame_seconds=FRAME_SECONDS)
+    return list(map(with_confidence, word_spans)), list(map(with_confidence, phone_spans))
 
 
-def by_transducer(transcriber: Transcriber, blocks: Iterable[np.ndarray], text: str) -> Aligned:
-    """The Viterbi path of the likeliest readings."""
+def by_transducer(
+    transcriber: Transcriber, blocks: Iterable[np.ndarray], text: str, lexicon: str | None
+) -> Aligned:
+    """Aligns words by the Viterbi path of a transducer; a number gets its likeliest reading."""
+    _refuse_lexicon(lexicon)
     units = _split(text, transcriber.manifest.get("language", "en"))
-    if (found := transcriber.align(blocks, " ".join(said[0] for _, said in units))) is None:
+    spoken_words = transcriber.align(blocks, " ".join(readings[0] for _, readings in units))
+    if spoken_words is None:
         return None
-    words, rest = [], iter(found)
-    for label, said in units:
-        own = [*itertools.islice(rest, len(said[0].split()))]
-        confidence = statistics.fmean(word.confidence or 0.0 for word in own)
-        words.append(Word(label, own[0].start, own[-1].end, confidence))
+    words, remaining = [], iter(spoken_words)
+    for label, readings in units:
+        parts = [next(remaining) for _ in readings[0].split()]
+        confidence = statistics.fmean(part.confidence or 0.0 for part in parts)
+        words.append(Word(label, parts[0].start, parts[-1].end, confidence))
     return words, []
 
 
-def by_transcript(engine: Engine, blocks: Iterable[np.ndarray], text: str) -> Aligned:
-    """The times of the recognized words that match; the others share the time between those."""
+def by_transcript(
+    engine: Engine, blocks: Iterable[np.ndarray], text: str, lexicon: str | None
+) -> Aligned:
+    """Aligns words by transcribing the audio, and matching both texts by their edit distance.
+
+    A word that was recognized gets its time. A run of other words shares the time of what was
+    recognized in their place, with the confidence 0.
+    """
+    _refuse_lexicon(lexicon)
     written = [word for word in text.split() if fold(word).strip()]
     if not written:
         raise ValueError("`text` must hold at least one word.")
-    heard = [word for part in Pipeline(engine).read(blocks) for word in part.words]
-    if not heard:
+    recognized = [word for result in Pipeline(engine).read(blocks) for word in result.words]
+    if not recognized:
         return None
-    keys = [
-        ["".join(fold(x).split()) or "-" for x in each]
-        for each in (written, [x.text for x in heard])
-    ]
+
+    def key(word: str) -> str:
+        return "".join(fold(word).split()) or "-"  # never empty, which marks a gap
+
+    pairs = kaldialign.align([*map(key, written)], [key(word.text) for word in recognized], "")
     words: list[Word] = []
-    labels, found = iter(written), iter(heard)
-    for is_match, group in itertools.groupby(
-        kaldialign.align(keys[0], keys[1], ""), lambda pair: pair[0] == pair[1]
-    ):
-        pairs = [*group]
-        own, times = [next(labels) for x, _ in pairs if x], [next(found) for _, x in pairs if x]
+    next_written, next_recognized = iter(written), iter(recognized)
+    for is_match, group in itertools.groupby(pairs, lambda pair: pair[0] == pair[1]):
+        run = list(group)
+        labels = [next(next_written) for written_key, _ in run if written_key]
+        timed = [next(next_recognized) for _, recognized_key in run if recognized_key]
         if is_match:
-            words += [time._replace(text=label) for label, time in zip(own, times, strict=True)]
+            words += [word._replace(text=label) for label, word in zip(labels, timed, strict=True)]
             continue
-        last = words[-1].end if words else heard[0].start
-        start, end = (times[0].start, times[-1].end) if times else (last, last)
-        bounds = np.linspace(start, end, len(own) + 1).tolist()
-        words += [Word(label, bounds[x], bounds[x + 1], 0.0) for x, label in enumerate(own)]
+        if timed:
+            start, end = timed[0].start, timed[-1].end
+        else:
+            start = end = words[-1].end if words else recognized[0].start
+        bounds = np.linspace(start, end, len(labels) + 1).tolist()
+        words += [Word(label, bounds[n], bounds[n + 1], 0.0) for n, label in enumerate(labels)]
     return words, []
+
+
+def _pronounce(readings: list[str], lexicon: Lexicon) -> list[tuple[str, ...]]:
+    """The distinct phone sequences of some readings, each of one or more words."""
+    variants = []
+    for reading in readings:
+        combinations = itertools.product(*(lexicon[word] for word in reading.split()))
+        variants += [sum(words, ()) for words in itertools.islice(combinations, _MAX_VARIANTS)]
+    return list(dict.fromkeys(variants))
 
 
 def _split(text: str, language: str) -> list[_written.Unit]:
     if not (units := _written.split(text, language)):
         raise ValueError("`text` must hold at least one word.")
     return units
+
+
+def _refuse_lexicon(lexicon: str | None) -> None:
+    if lexicon is not None:
+        raise ValueError("only hybrids align phones; leave out `lexicon`.")

@@ -11,7 +11,7 @@ _NUMBER = re.compile(
     r"(?<!\w)(?P<currency>[$\u00a3\u20ac])?(?P<whole>[0-9]{1,3}(?:,[0-9]{3}){1,4}|[0-9]{1,15})"
     r"(?:\.(?P<fraction>[0-9]+))?(?P<suffix>%|st|nd|rd|th)?(?!\w)"
 )
-_UNITS = {"$": ("dollar", "cent"), "\u00a3": ("pound", "pence"), "\u20ac": ("euro", "cent")}
+_UNITS = {"$": ("dollar", "cents"), "\u00a3": ("pound", "pence"), "\u20ac": ("euro", "cents")}
 
 Unit = tuple[str, list[str]]
 """A word or a number, and its readings as normalized texts, the likeliest first."""
@@ -19,37 +19,47 @@ Unit = tuple[str, list[str]]
 
 def split(text: str, language: str) -> list[Unit]:
     """The normalized words of a text, and in English its numbers as they are written."""
-    units, done = [], 0
-    for number in [*(_NUMBER.finditer(text) if language == "en" else ()), None]:
-        before = text[done : number.start() if number else None]
-        units += [(word, [word]) for word in normalize(before, language=language).split()]
-        if number:
-            units.append((number[0], [*dict.fromkeys(map(normalize, _read(number)))]))
-            done = number.end()
+    units, position = [], 0
+
+    def add_words(passage: str) -> None:
+        units.extend((word, [word]) for word in normalize(passage, language=language).split())
+
+    for number in _NUMBER.finditer(text) if language == "en" else ():
+        add_words(text[position : number.start()])
+        units.append((number[0], list(dict.fromkeys(map(normalize, _read(number))))))
+        position = number.end()
+    add_words(text[position:])
     return units
 
 
 def _read(number: re.Match[str]) -> Iterator[str]:
+    """The ways to say a number, the likeliest first; `normalize` spells the digits that remain."""
     currency, whole, fraction, suffix = number.group("currency", "whole", "fraction", "suffix")
-    value, is_bare = int(whole.replace(",", "")), number[0].isdecimal()
-    cardinal = num2words(value, to="ordinal" if suffix not in (None, "%") else "cardinal")
-    wholes = [
-        cardinal.replace(" and ", " "),
-        cardinal,
-        re.sub("^one (?=hun|tho|mil)", "a ", cardinal),
+    value = int(whole.replace(",", ""))
+    spelled = num2words(value, to="cardinal" if suffix in (None, "%") else "ordinal")
+    # 105: "one hundred five", "one hundred and five", "a hundred and five"
+    readings = [
+        spelled.replace(" and ", " "),
+        spelled,
+        re.sub("^one (?=hun|tho|mil)", "a ", spelled),
     ]
     if 1100 <= value <= 9999 and "," not in whole and not suffix:
-        wholes.insert(0 if value < 2100 else 3, num2words(value, to="year"))
-    if is_bare:  # `normalize` spells digits
-        digits = [whole, whole.replace("0", " oh ")]
-        yield from digits + wholes if whole[0] == "0" or len(whole) > 4 else wholes + digits
+        # In pairs, as "nineteen eighty"; that comes first where it may be a year.
+        readings.insert(0 if value < 2100 else len(readings), num2words(value, to="year"))
+
+    if number[0].isdecimal():
+        digit_by_digit = [whole, whole.replace("0", " oh ")]
+        is_code = whole[0] == "0" or len(whole) > 4  # such as a telephone number
+        yield from digit_by_digit + readings if is_code else readings + digit_by_digit
         return
-    unit, small = _UNITS.get(currency, ("percent" if suffix == "%" else "", ""))
-    unit += "s" * (bool(currency) and value != 1)
-    for said in wholes:
-        if currency and len(fraction or "") == 2:
+
+    unit, subunit = _UNITS.get(currency, ("percent" if suffix == "%" else "", ""))
+    if currency and value != 1:
+        unit += "s"
+    for reading in readings:
+        if currency and len(fraction or "") == 2:  # a price
             cents = num2words(int(fraction)) if int(fraction) else ""
-            yield f"{said} {unit}" + f" and {cents} {small}{'s' * (small == 'cent')}" * bool(cents)
-            yield f"{said} {cents}"
+            yield f"{reading} {unit} and {cents} {subunit}" if cents else f"{reading} {unit}"
+            yield f"{reading} {cents}"
         else:
-            yield f"{said} {f'point {fraction}' if fraction else ''} {unit}"
+            yield f"{reading} point {fraction} {unit}" if fraction else f"{reading} {unit}"

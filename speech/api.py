@@ -4,31 +4,64 @@ import dataclasses
 import os
 import statistics
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, BinaryIO, Literal, get_args
 
 import numpy as np
 
-from . import _families
-from .audio import reading
-from .transcriber import batch, formats
-from .transcriber._pipeline import Pipeline
-from .transcriber.formats import Segment
-from .transcript import Word, join_texts
+from ..core.files import whole_file
+from . import families
+from .audio import channel_choice, reading
+from .pipeline import formats, inputs
+from .pipeline.engine import Engine, Result
+from .pipeline.formats import Recording, Segment
+from .pipeline.options import Format, Options
+from .pipeline.pipeline import Pipeline, Source
+from .transcript import Transcript, Word, join_pieces, join_texts
 
-_FITTING = 0.15  # mean confidence of aligned words below which a text is another one
+_MIN_ALIGNED_CONFIDENCE = 0.15  # a lower mean over the words suggests the text of another recording
 
-Audio = str | os.PathLike[str] | np.ndarray
-"""A file, or ``[samples]`` or ``[samples, channels]``: floats in [-1, 1], int16 or int32."""
+Audio = str | os.PathLike[str] | BinaryIO | np.ndarray
+"""A path, a file that is open in binary mode, or an array ``[samples]`` or ``[samples, channels]``
+of floats in [-1, 1], int16 or int32."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Alternative:
+    """An entry of an n-best list: one possible text of a whole channel."""
+
+    text: str
+    score: float  # log probability, with the language models; it compares entries of one list
+    channel: int  # counted from 1
 
 
 @dataclasses.dataclass(frozen=True)
 class Transcription:
-    """The transcript of a recording."""
+    """The transcript of a recording.
 
-    segments: list[Segment]  # of all channels, by time
-    language: str | None = None  # code of that of most words, if the model detects it
+    Attributes:
+        segments: the phrases of all channels, ordered by their start.
+        language: code of the language of most words, if the model detects languages.
+        path: the recording's file; "samples" for an array, "file" for a file without a name.
+        alternatives: the n-best list of each channel in turn, best first; see `nbest` of
+            `SpeechRecognizer.transcribe`.
+
+    Example:
+        >>> words = [Word("Good", 0.5, 0.8), Word("morning.", 0.8, 1.4)]
+        >>> transcription = Transcription([Segment(channel=1, start=0.5, words=words)])
+        >>> print(transcription.format("srt").strip())
+        1
+        00:00:00,500 --> 00:00:01,400
+        Good morning.
+    """
+
+    segments: list[Segment]
+    language: str | None = None
+    path: Path = dataclasses.field(default=Path("samples"), compare=False)
+    alternatives: list[Alternative] = dataclasses.field(
+        default_factory=list, compare=False, repr=False
+    )
 
     @property
     def text(self) -> str:
@@ -40,38 +73,172 @@ class Transcription:
         """All words with their start, end and confidence."""
         return [word for segment in self.segments for word in segment.words]
 
+    def format(
+        self, format: Format, *, line_length: int = 42, lines: int = 2, wrap: bool = True
+    ) -> str:
+        """The transcript as `gossamer transcribe --format` writes it.
+
+        Args:
+            format: `txt`, subtitles (`srt`, `vtt`), a table of segments (`tsv`), a JSON object
+                (`jsonl`), or words for sclite (`ctm`).
+            line_length: most characters in a line of subtitles.
+            lines: most lines of a subtitle.
+            wrap: if False, each subtitle is a whole segment on one line.
+
+        Raises:
+            ValueError: if there is no such format, or a size is below 1.
+        """
+        if format not in get_args(Format):
+            raise ValueError(
+                f"`format` must be one of {', '.join(get_args(Format))}, got {format!r}."
+            )
+        options = Options(format=format, line_length=line_length, lines=lines, wrap=wrap)
+        options.check_output()
+        return formats.HEADS.get(format, "") + "".join(formats.render(self._recording(), options))
+
+    def write(
+        self, path: str | os.PathLike[str], format: Format | None = None, **subtitle_options: Any
+    ) -> None:
+        """Writes the transcript to a file in UTF-8, which appears only when it is complete.
+
+        Args:
+            path: of the file, in a folder that exists.
+            format: as for the method `format`; by default the suffix of `path`.
+            **subtitle_options: `line_length`, `lines` and `wrap` of the method `format`.
+        """
+        suffix: Any = Path(path).suffix.removeprefix(".").lower()
+        whole_file.write_text(path, self.format(format or suffix, **subtitle_options))
+
+    def _recording(self) -> Recording:
+        """The transcript as the formats take it."""
+        # The pipeline's own results also know silent channels and where pieces end. They are used
+        # unless the segments were made or changed by hand.
+        original = vars(self).get("_original")
+        if original is not None and formats.collect(original) == (self.segments, self.language):
+            return original
+        channels: dict[int, list[Result]] = {}
+        for segment in self.segments:
+            transcripts = [Transcript(segment.text, [], 0.0)]
+            result = Result(
+                transcripts, segment.words, self.language, segment.channel, segment.start
+            )
+            channels.setdefault(segment.channel, []).append(result)
+        return Recording(self.path, self.path.stem, [channels[key] for key in sorted(channels)])
+
 
 @dataclasses.dataclass(frozen=True)
 class Alignment:
     """Word and phone times of a known text."""
 
     words: list[Word]
-    phones: list[Word]  # only hybrids have them
-    seconds: float  # of the recording
+    phones: list[Word]  # empty unless the model is a hybrid
+    seconds: float  # length of the recording
 
 
 class SpeechRecognizer:
-    """A recognizer with its decoding options; see `load`."""
+    """A recognizer with its decoding options, as `load` returns it.
 
-    def __init__(self, family: _families.Family, *, vad: bool = True):
-        self._family, self._vad = family, vad
+    Attributes:
+        engine: the model as the pipeline sees it, a `pipeline.engine.Engine`.
+        sample_rate: the model's own rate in Hz; audio of other rates is resampled.
+
+    Example:
+        >>> from importlib.resources import files
+        >>> recording = files("gossamer.speech") / "prompts/auth-thankyou.flac"
+        >>> recognizer = load("prompts")
+        >>> [word.text for word in recognizer.transcribe(recording).words]
+        ['thank', 'you']
+    """
+
+    def __init__(self, family: Engine, *, vad: bool = True):
+        self.engine, self.sample_rate, self._vad = family, family.sample_rate, vad
 
     def transcribe(
-        self, audio: Audio, sample_rate: int | None = None, *, channel: int | None = None
+        self,
+        audio: Audio,
+        sample_rate: int | None = None,
+        *,
+        channel: int | None = None,
+        language: str | None = None,
+        nbest: int = 1,
+        audio_stream: int | None = None,
     ) -> Transcription:
         """Transcribes a recording of any length.
 
         Args:
-            audio: a file, or samples.
-            sample_rate: of an array, in Hz; it is resampled as needed.
-            channel: 1-based; by default each channel that is no copy of another, separately.
+            audio: a path, a binary file (read from its current position), or samples.
+            sample_rate: of an array of samples, in Hz.
+            channel: counted from 1; by default each channel that is no copy of another, separately.
+            language: for Whisper, the code or English name of the language of this recording; by
+                default the one given to `load`, else it is detected.
+            nbest: length of the n-best lists in `Transcription.alternatives`. For Whisper and
+                transducers it must not exceed the `beam` given to `load`.
+            audio_stream: of a video, counted from 1; by default the one that players choose.
 
         Raises:
-            ValueError: if the audio cannot be read.
+            ValueError: if the audio cannot be read, or the model cannot obey an option.
         """
-        name, blocks = self._open(audio, sample_rate)
-        channels = batch._read_channels(blocks, name, self._pipeline(), channel)
-        return Transcription(*formats._collect(formats.Recording(Path(name), name, channels)))
+        pipeline = Pipeline(self.engine, vad=self._vad, nbest=nbest, language=language)
+        (recording,) = pipeline.read_all([self._open(audio, sample_rate, audio_stream)], channel)
+        return _as_transcription(recording, nbest)
+
+    def transcribe_all(
+        self,
+        recordings: Iterable[Audio] | str | os.PathLike[str],
+        sample_rate: int | None = None,
+        *,
+        channel: int | None = None,
+        language: str | None = None,
+        nbest: int = 1,
+        audio_stream: int | None = None,
+        on_error: Callable[[Exception], object] | None = None,
+    ) -> Iterator[Transcription]:
+        """Transcribes many recordings, and yields their transcripts in order as they are done.
+
+        Whisper decodes pieces of several recordings in one batch, which is faster than a loop over
+        `transcribe`. Only a few recordings are open at a time.
+
+        Args:
+            recordings: paths, binary files or arrays; or a folder. A folder stands for all
+                recordings below it, sorted by path.
+            sample_rate: of the arrays among them, in Hz.
+            channel: counted from 1; by default each channel that is no copy of another, separately.
+            language: for Whisper, the language of all these recordings.
+            nbest: length of the n-best lists in `Transcription.alternatives`.
+            audio_stream: of videos, counted from 1; by default the one that players choose.
+            on_error: is given the error of an unreadable recording, which is then skipped. By
+                default the error is raised, after the transcripts before it.
+
+        Raises:
+            ValueError: if a recording cannot be read, a folder holds none, or the model cannot obey
+                an option.
+        """
+        if isinstance(recordings, str | os.PathLike):
+            recordings = [recordings]
+        elif isinstance(recordings, np.ndarray) or hasattr(recordings, "read"):
+            raise ValueError(
+                "`recordings` must be a list or a folder; give one recording to `transcribe`."
+            )
+        pipeline = Pipeline(self.engine, vad=self._vad, nbest=nbest, language=language)
+
+        def sources() -> Iterator[Source]:
+            for audio in recordings:
+                if isinstance(audio, str | os.PathLike):
+                    for path, name in inputs.find([Path(audio)]):
+                        yield dataclasses.replace(self._open(path, None, audio_stream), name=name)
+                else:
+                    yield self._open(audio, sample_rate, audio_stream)
+
+        def transcriptions() -> Iterator[Transcription]:
+            for recording in pipeline.read_all(sources(), channel):
+                try:
+                    yield _as_transcription(recording, nbest)
+                except (ValueError, OSError) as error:
+                    if on_error is None:
+                        raise
+                    on_error(error)
+
+        return transcriptions()
 
     def align(
         self,
@@ -81,64 +248,98 @@ class SpeechRecognizer:
         *,
         channel: int | None = None,
         lexicon: str | None = None,
+        audio_stream: int | None = None,
+        progress: Callable[[float], object] | None = None,
     ) -> Alignment:
-        """Force-aligns a text as it is written, and warns if it does not fit.
+        """Finds the time of each word of a known text (forced alignment); warns if it fits badly.
 
         Args:
-            audio: a file, or samples.
-            text: the transcript.
-            sample_rate: of an array, in Hz.
-            channel: 1-based; required for multichannel audio.
-            lexicon: of a hybrid: `cmu`, `graphemic` or a file; by default its own.
+            audio: a path, a binary file, or samples.
+            text: the transcript as it is written, with capitals, punctuation and numbers.
+            sample_rate: of an array of samples, in Hz.
+            channel: counted from 1; required for multichannel audio.
+            lexicon: for a hybrid: `cmu`, `graphemic` or a file; by default the model's own.
+            audio_stream: of a video, counted from 1; by default the one that players choose.
+            progress: is told, again and again, how many seconds of audio have been read.
 
         Raises:
-            ValueError: if the audio cannot be read, or the text does not fit it.
+            ValueError: if the audio cannot be read, or the text does not fit it at all.
         """
-        return self._align(*self._open(audio, sample_rate), text, channel, lexicon)
+        source = self._open(audio, sample_rate, audio_stream)
+        blocks = channel_choice.take_one(source.blocks, source.path, channel)
+        num_samples = 0
 
-    def stream(self, blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[Segment]:
+        def counted_blocks() -> Iterator[np.ndarray]:
+            nonlocal num_samples
+            for block in blocks:
+                if progress is not None:
+                    progress(num_samples / self.sample_rate)
+                num_samples += len(block)
+                yield block
+
+        if self.engine.align is not None:
+            aligned = self.engine.align(counted_blocks(), text, lexicon)
+        else:
+            from . import _aligning
+
+            aligned = _aligning.by_transcript(self.engine, counted_blocks(), text, lexicon)
+        seconds = num_samples / self.sample_rate
+        if aligned is None:
+            raise ValueError(
+                f"{source.path}: its {seconds:.2f} s do not fit the {len(text.split())} words; is "
+                "it the right text?"
+            )
+        words, phones = aligned
+        confidence = statistics.fmean(word.confidence or 0.0 for word in words)
+        if confidence < _MIN_ALIGNED_CONFIDENCE:
+            warnings.warn(
+                f"{source.path}: the text does not fit the audio (mean confidence "
+                f"{confidence:.2f}); is it the right text?",
+                stacklevel=2,
+            )
+        return Alignment(words, phones, seconds)
+
+    def stream(
+        self, blocks: Iterable[np.ndarray], sample_rate: int, *, language: str | None = None
+    ) -> Iterator[Segment]:
         """Transcribes live audio, and yields the final segments of an utterance at each pause.
 
         Args:
             blocks: samples of one channel as they arrive, in blocks of any size.
             sample_rate: of the samples, in Hz.
+            language: for Whisper, the code or English name of the language of this stream.
         """
-        converted = reading._convert_samples(blocks, sample_rate, self._family.sample_rate)
-        (mono,) = batch._split_channels(converted, "samples", None, is_one=True).values()
-        yield from formats.segments(formats.Recording(Path(), "", [self._pipeline().follow(mono)]))
+        pipeline = Pipeline(self.engine, vad=self._vad, language=language)
+        converted = reading.convert_samples(blocks, sample_rate, self.sample_rate)
+        results = pipeline.follow(channel_choice.take_one(converted, "samples", None))
+        yield from formats.segments(Recording(Path(), "", [results]))
 
-    def _pipeline(self) -> Pipeline:
-        return Pipeline(self._family.engine(1, None), vad=self._vad)
-
-    def _open(self, audio: Audio, sample_rate: int | None) -> tuple[str, Iterator[np.ndarray]]:
+    def _open(self, audio: Any, sample_rate: int | None, audio_stream: int | None) -> Source:
+        """A recording of any kind, whose samples are read and checked on demand."""
         if isinstance(audio, str | os.PathLike):
-            return os.fspath(audio), reading.stream(audio, self._family.sample_rate)
-        return "samples", reading._convert_samples([audio], sample_rate, self._family.sample_rate)
+            path = Path(audio)
+            blocks = reading.stream(path, self.sample_rate, audio_stream=audio_stream)
+        elif hasattr(audio, "read"):
+            name = getattr(audio, "name", None)  # a number for pipes and temporary files
+            path = Path(name if isinstance(name, str) else "file")
+            blocks = inputs.read_file(audio, str(path), self.sample_rate, audio_stream)
+        else:
+            path = Path("samples")
+            blocks = reading.convert_samples([audio], sample_rate, self.sample_rate)
+        return Source(path, path.stem, blocks)
 
-    def _align(
-        self,
-        name: str,
-        blocks: Iterator[np.ndarray],
-        text: str,
-        channel: int | None,
-        lexicon: str | None,
-    ) -> Alignment:
-        (mono,), sizes = batch._split_channels(blocks, name, channel, is_one=True).values(), []
-        found = self._family.align((sizes.append(len(x)) or x for x in mono), text, lexicon)
-        seconds = sum(sizes) / self._family.sample_rate
-        if found is None:
-            raise ValueError(
-                f"{name}: its {seconds:.2f} s do not fit the {len(text.split())} words; is it the "
-                "right text?"
-            )
-        confidence = statistics.fmean(word.confidence or 0.0 for word in found[0])
-        if confidence < _FITTING:
-            warnings.warn(
-                f"{name}: the text does not fit the audio (mean confidence {confidence:.2f}); "
-                "is it the right text?",
-                stacklevel=3,
-            )
-        return Alignment(*found, seconds)
+
+def _as_transcription(recording: Recording, nbest: int) -> Transcription:
+    """Decodes all of a recording."""
+    recording = formats.complete(recording)
+    alternatives = []
+    for results in map(list, recording.channels):
+        for text, _, score in join_pieces([result.transcripts for result in results], nbest):
+            alternatives.append(Alternative(text, float(score), results[0].channel))
+    transcription = Transcription(*formats.collect(recording), recording.path, alternatives)
+    # No field, so that `dataclasses.asdict` and `replace` see only what users do.
+    vars(transcription)["_original"] = recording
+    return transcription
 
 
 def load(
@@ -155,17 +356,22 @@ def load(
             Face hub (`openai/whisper-base`) or its folder, a run folder, a packed transducer, or an
             export.
         runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, JAX for Whisper.
-        vad: whether only what a voice activity detector takes for speech is transcribed.
-        **options: the fields of `decoding.options.BiasOptions`, where `words` may be a list; and
-            for Whisper `beam` and those of `decoding.options.WhisperOptions`, for a hybrid of
-            `decoding.options.GraphOptions`, for a transducer of `decoding.options.SearchOptions`.
+        vad: whether to transcribe only what a voice activity detector takes for speech.
+        **options: decoding options, named as in `gossamer transcribe --help`. Every model takes
+            hotwords: `words` (a list or a file), `domain` and `boost`. Whisper takes `beam`,
+            `bits`, `language`, `translate` and `full_windows`. A transducer takes `beam`,
+            `language_model`, `language_weight`, `source_model`, `source_weight`, `length_reward`
+            and `combine`. A hybrid, such as `english`, takes `arpa`, `acoustic_scale`, `rescore`
+            and `graph_beam`, the pruning threshold of its search in nats (14 by default).
 
     Raises:
         ValueError: if there is no such model, or it has no such option.
 
     Example:
-        >>> recognizer = load()
-        >>> print(recognizer.transcribe("greeting.flac").text)
+        >>> from importlib.resources import files
+        >>> recording = files("gossamer.speech") / "prompts/agent-pass.flac"
+        >>> load().transcribe(recording).text
+        'please enter your password followed by the pound key'
     """
     name = model if isinstance(model, str) else Path(model)
-    return SpeechRecognizer(_families.open_model(name, runtime, options), vad=vad)
+    return SpeechRecognizer(families.open_model(name, runtime, options), vad=vad)

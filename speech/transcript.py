@@ -33,12 +33,12 @@ class EmittedWord(NamedTuple):
 
 
 class Word(NamedTuple):
-    """A word that was recognized."""
+    """A word that was recognized or aligned, with its times in the recording."""
 
     text: str
     start: float  # s
     end: float  # s
-    confidence: float | None = None  # probability of its characters; None if unknown
+    confidence: float | None = None  # from 0 to 1, as its model estimates it; None if unknown
 
 
 def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
@@ -97,7 +97,7 @@ def join_words(
     """Groups emitted characters into words, each ending with the frame of its last character.
 
     Args:
-        labels: as in `join_characters`.
+        labels: each character with its emission time in seconds.
         frame_seconds: duration of an encoder frame.
         log_probs: of each character given its prefix; their sum is the word's.
     """
@@ -113,7 +113,7 @@ def join_words(
 
 
 def is_unspaced(character: str) -> bool:
-    """Whether it is of a script without spaces: Chinese, Japanese, Thai, Lao, Khmer, Burmese."""
+    """Whether a character's script has no spaces: Chinese, Japanese, Thai, Lao, Khmer, Burmese."""
     return bool(_UNSPACED.match(character))
 
 

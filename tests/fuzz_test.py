@@ -35,9 +35,9 @@ from gossamer.speech.corpora import alternatives, fisher, manifest_file, sclite
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.graphs import arpa, decoding_graph, graph_decoding, lexicon
 from gossamer.speech.jobs import language_model
+from gossamer.speech.pipeline import batch
 from gossamer.speech.runtime import packed_hybrid, packed_transducer
 from gossamer.speech.scoring import word_mapping
-from gossamer.speech.transcriber import batch
 from gossamer.speech.transcriber.transcriber import Search
 from gossamer.vision import classifier as image_classifier
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from gossamer.speech.corpora.corpus import telephone_prompts
 from gossamer.speech.scoring.word_error import word_error_rate
-from gossamer.speech.transcriber.transcriber import Search, Transcriber
+from gossamer.speech.transcriber.transcriber import MODELS, Search, Transcriber
 
 PRUNES = (math.inf, 8.0, 6.0, 5.0, 4.0)
 
@@ -53,19 +53,14 @@ def main():
     transcriber = Transcriber(options.exported)
     encoded = [transcriber.encode(utterance.waveform) for utterance in utterances]
     duration = sum(len(x.waveform) / x.sample_rate for x in utterances)
-    networks: dict[str, Any] = {
-        "joiner": transcriber._joiner,
-        "predictor": transcriber._predictor,
-        **transcriber._models,
-    }
+    names = [name for name in ("joiner", "predictor", *MODELS) if name in transcriber.networks]
+    networks = {name: transcriber.networks[name] for name in names}
     heading = "".join(f"{f'{name}: /s, rows, ms':>26}" for name in networks)
     print(f"{'prune':>6}{'WER, %':>8}{'same':>6}{heading}{'Python, ms':>12}")
     unpruned: list[tuple[int, ...]] = []
     for prune in PRUNES:
-        counted = {name: Counted(network) for name, network in networks.items()}
-        transcriber._joiner = counted["joiner"]  # type: ignore[assignment]
-        transcriber._predictor = counted["predictor"]  # type: ignore[assignment]
-        transcriber._models = {name: counted[name] for name in transcriber._models}  # type: ignore
+        counted: dict[str, Any] = {name: Counted(network) for name, network in networks.items()}
+        transcriber = transcriber.replace(**counted)
         search = Search(beam=options.beam, prune=prune)
         start = time.perf_counter()
         found = [transcriber.search(x, search)[0] for x in encoded]

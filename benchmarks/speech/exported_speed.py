@@ -156,8 +156,8 @@ def time_encoder(transcriber: Transcriber, waveforms: list[np.ndarray], rounds: 
 def time_parts(transcriber: Transcriber, waveforms: list[np.ndarray], rounds: int) -> float:
     def run():
         for waveform in waveforms:
-            state = EncoderState(transcriber._encoder, transcriber.manifest)
-            features = transcriber._front_end.stream()
+            state = EncoderState(transcriber.networks["encoder"], transcriber.manifest)
+            features = transcriber.front_end.stream()
             frames = features.feed(waveform)
             for start in range(0, len(frames), PART):
                 state.run(frames[start : start + PART], is_last=False)

@@ -34,7 +34,7 @@ def main() -> None:
     options = parser.parse_args()
     lines = (x for _, x in open_list(options.list) if isinstance(x, dict))
     rows = [x for x in lines if x["split"] == options.split and len(x["text"].split()) >= 10]
-    normalize, general = EnglishTextNormalizer(), biasing._general_unigrams()
+    normalize, general = EnglishTextNormalizer(), biasing.general_unigrams()
     common = {*sorted(general, key=lambda word: -general[word])[:10_000]}
     said = rows[::2][:: max(1, len(rows) // 2 // (options.most or len(rows)))][: options.most]
     rare = {

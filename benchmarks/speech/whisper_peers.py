@@ -26,7 +26,7 @@ import gossamer
 from gossamer.benchmarks._harness import peers, plain_errors
 from gossamer.speech import audio
 from gossamer.speech.corpora.list_formats import open_list
-from gossamer.speech.transcriber._pipeline import Piece
+from gossamer.speech.pipeline.engine import Piece
 
 RATE = 16_000
 SYSTEMS = ("4", "8", "32", "32-full", "faster-whisper", "faster-whisper-batched", "whisper.cpp")
@@ -129,7 +129,7 @@ def open_system(system: str, options: argparse.Namespace) -> Transcribe:
     )
     noise = np.random.default_rng(0).normal(0, 0.01, 27 * RATE).astype(np.float32)
     for seconds in (2, 5, 7, 10, 13, 17, 22, 27):  # each window is compiled once
-        ours._family.engine(1, None).transcribe([Piece(noise[: seconds * RATE], {})])
+        ours.engine.transcribe([Piece(noise[: seconds * RATE])], 1)
     return lambda x: ours.transcribe(x, RATE).text
 
 

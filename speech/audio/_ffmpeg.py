@@ -38,11 +38,11 @@ def decode(path: pathlib.Path, target: BinaryIO, audio_stream: int | None) -> No
     picture = ["-map", "0:v:0?", "-map", stream, "-c", "copy", "-t", "0.1", "-f", "null", "-"]
     run = _run(path, "error", *sound, "-f", "au", "-", *picture, stdout=target)
     lines = run.stderr.decode(errors="replace").strip().splitlines()
-    said = _ORIGIN.sub("", (lines or ["no sound"])[0]).split(f"{path.name}: ")[-1].rstrip(".")
+    message = _ORIGIN.sub("", (lines or ["no sound"])[0]).split(f"{path.name}: ")[-1].rstrip(".")
     if run.returncode or not target.tell():
-        raise ValueError(f"ffmpeg says: {said:.200}; convert it to FLAC or WAV")
+        raise ValueError(f"ffmpeg says: {message:.200}; convert it to FLAC or WAV")
     if lines:
-        warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {said:.200}.", stacklevel=2)
+        warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {message:.200}.", stacklevel=2)
 
 
 def _choose_stream(path: pathlib.Path, asked: int | None) -> int:

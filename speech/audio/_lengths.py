@@ -32,14 +32,14 @@ def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
         return "before its last page" if "lacks an end-of-stream" in file.extra_info else None
     if file.format == "NIST":
         count = sphere.read_header(path).get("sample_count")
-        promised, found = count if isinstance(count, int) else 0, file.frames
+        promised, present = count if isinstance(count, int) else 0, file.frames
     elif file.format == "MP3":
-        promised, found = _measure_mp3(path)
+        promised, present = _measure_mp3(path)
     elif corrected := _CORRECTED.search(file.extra_info):
-        promised, found = map(int, corrected.groups())
+        promised, present = map(int, corrected.groups())
     else:
-        _, promised, found = find_wave_data(path)
-    return f"after {100 * found // promised}%" if found < promised < UNKNOWN else None
+        _, promised, present = find_wave_data(path)
+    return f"after {100 * present // promised}%" if present < promised < UNKNOWN else None
 
 
 def _measure_mp3(path: pathlib.Path) -> tuple[int, int]:

@@ -104,9 +104,9 @@ def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.So
     file = stack.enter_context(soundfile.SoundFile(name))
     if cut := _lengths.describe_cut(path, file):
         warnings.warn(f"{path}: is cut off {cut}.", stacklevel=4)
-    start, _, found = _lengths.find_wave_data(path)
-    if file.frames == 0 and 0 < found < UNKNOWN:
-        return stack.enter_context(soundfile.SoundFile(_with_length(path, start, found)))
+    start, _, data_bytes = _lengths.find_wave_data(path)
+    if file.frames == 0 and 0 < data_bytes < UNKNOWN:
+        return stack.enter_context(soundfile.SoundFile(_with_length(path, start, data_bytes)))
     if file.frames > MOST_FRAMES or not file.seekable():
         return stack.enter_context(Sequential(name))
     return file

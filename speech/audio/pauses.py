@@ -86,21 +86,22 @@ def split_stream(
 def _until_pause(
     pieces: Iterable[np.ndarray], sample_rate: int, min_seconds: float
 ) -> Iterator[np.ndarray]:
-    """Ends after half a second that is 20 dB below the mean so far."""
+    """Passes on pieces for `min_seconds`, and then until half a second is 20 dB below the mean."""
     length, quiet, energy = 0, 0, 0.0
     for piece in pieces:
         yield piece
         length += len(piece)
-        own = float(np.square(piece).sum())
-        energy += own
-        quiet = quiet + len(piece) if own * length <= 0.01 * energy * len(piece) else 0
+        piece_energy = float(np.square(piece).sum())
+        energy += piece_energy
+        is_quiet = piece_energy * length <= 0.01 * energy * len(piece)
+        quiet = quiet + len(piece) if is_quiet else 0
         seconds = length / sample_rate
         if seconds >= 2 * min_seconds or (seconds >= min_seconds and quiet >= sample_rate / 2):
             return
 
 
 def _find_pause(waveform: np.ndarray, frame: int) -> int:
-    """The sample in the quietest part of the second half."""
+    """The sample in the quietest ten frames, of `frame` samples each, of the second half."""
     start = len(waveform) // 2
     window = np.asarray(waveform[start:], np.float32)
     energy = np.square(window[: len(window) // frame * frame]).reshape(-1, frame).mean(axis=1)

@@ -18,7 +18,7 @@ from .containers import AudioError as AudioError
 
 MAX_SECONDS = 3600.0
 LOUDEST = 8.0  # in units of full scale; larger float samples were never scaled to [-1, 1]
-_CHANNELS = 32  # an array with more is transposed
+_MAX_CHANNELS = 32  # an array with more is probably [channels, samples]
 
 
 def read(
@@ -70,7 +70,12 @@ def read(
 def stream(
     path: str | os.PathLike[str], sample_rate: int, *, audio_stream: int | None = None
 ) -> Iterator[np.ndarray]:
-    """Reads a recording of any length and channel count in blocks; arguments as in `read`.
+    """Reads a recording of any length and channel count in blocks.
+
+    Args:
+        path: a file of any format that libsndfile or an installed ffmpeg reads.
+        sample_rate: Hz of the result; others are resampled.
+        audio_stream: 1-based index, as in a video; by default the one that players choose.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
@@ -109,7 +114,7 @@ def convert(
         ``[samples, channels]`` float32 in [-1, 1].
 
     Raises:
-        AudioError: as `stream`.
+        AudioError: if the sound is damaged, empty or of an impossible sample rate.
     """
     low, high = limits.SAMPLE_RATES
     if not low <= file.samplerate <= high:
@@ -132,10 +137,17 @@ def convert(
         )
 
 
-def _convert_samples(
+def convert_samples(
     blocks: Iterable[np.ndarray], given_rate: int | None, sample_rate: int
 ) -> Iterator[np.ndarray]:
-    """Converts user arrays (float or signed integer) to blocks like those of `stream`."""
+    """Checks a user's arrays of samples, and resamples them from `given_rate` to `sample_rate`.
+
+    Yields:
+        ``[samples, channels]`` float32 in [-1, 1].
+
+    Raises:
+        AudioError: if the rate is missing, or an array has the wrong shape, type or range.
+    """
     low, high = limits.SAMPLE_RATES
     if given_rate is None or not low <= given_rate <= high:
         raise AudioError(
@@ -144,7 +156,7 @@ def _convert_samples(
 
     def check(block: np.ndarray) -> np.ndarray:
         block = np.asarray(block)
-        if block.ndim not in (1, 2) or (block.ndim == 2 and not 1 <= block.shape[1] <= _CHANNELS):
+        if not (block.ndim == 1 or (block.ndim == 2 and 0 < block.shape[1] <= _MAX_CHANNELS)):
             raise AudioError(
                 f"samples must be [samples] or [samples, channels], got {block.shape}."
             )
@@ -159,7 +171,8 @@ def _convert_samples(
     checked = map(check, blocks)
     if given_rate != sample_rate:
         checked = _resample(pathlib.Path("samples"), checked, given_rate, sample_rate)
-    return (np.clip(block, -1.0, 1.0) for block in checked)
+    for block in checked:
+        yield np.clip(block, -1.0, 1.0)
 
 
 def _read_finite(

@@ -1,4 +1,4 @@
-"""Shallow fusion with a user's words and domain, for any search that spells its hypotheses.
+"""Shallow fusion with a user's hotwords and domain, for any search that spells its hypotheses.
 
 A listed word or phrase earns a bonus.  A word w of the domain earns its density ratio
 
@@ -29,87 +29,123 @@ from ..graphs import arpa, ngram, spelling
 from ..graphs.ngram import SPECIAL, NGram
 from ..transcript import Word
 
-_BONUS = 6.0  # nats, of a listed entry of `_FULL` characters or more; shorter ones are confusable
-_FULL = 7
-_SHARE, _WEIGHT = 0.3, 0.5  # of the domain, and of the ratio's logarithm
-_RAREST = -14.0  # log probability of a word that general English lacks
+# The strengths were chosen on development recordings, see docs/experiments/whisper.md.
+_BONUS = 6.0  # nats that a listed entry earns, and the most that a word of the domain does
+_FULL_BONUS_CHARACTERS = 7  # a shorter entry is easily confused, and earns less in proportion
+_SHARE = 0.3  # of the domain in its mixture with general English, s above
+_WEIGHT = 0.5  # of the logarithm of the density ratio
+_UNKNOWN_LOG_PROB = -14.0  # of a word that general English lacks
 
 
 class Bias:
-    """Scores texts piece by piece; a state is the end of the folded text, "" at the start."""
+    """Scores a growing text for its hotwords and its domain.
+
+    A search keeps a state with each hypothesis, "" at the start, and calls `advance` with the text
+    of each token. The state is the last few words of the text, folded.
+
+    Args:
+        entries: hotwords and phrases, as they are to be written.
+        domain: n-grams of the domain's words.
+        boost: multiplies all bonuses.
+    """
 
     def __init__(self, entries: Sequence[str], domain: NGram | None = None, boost: float = 1.0):
         if not 0 < boost < math.inf:
             raise ValueError(f"`boost` must be positive, got {boost}.")
-        self._entries = {" ".join(fold(entry).split()): entry for entry in entries}
         self.entries, self.domain, self.boost = entries, domain, boost
-        self._bonus = {key: _BONUS * min(1, len(key) / _FULL) for key in self._entries}
-        expected = dict(self._bonus)
+        self._spellings = {_key(entry): entry for entry in entries}
+        self._bonuses = {
+            key: _BONUS * min(1, len(key) / _FULL_BONUS_CHARACTERS) for key in self._spellings
+        }
+
+        # Each prefix of a word earns its share of what the best word that it begins is expected to.
+        expected = dict(self._bonuses)
         if domain is not None:
-            self._general = _general_unigrams()
+            self._general = general_unigrams()
             for word, log_prob in _unigrams(domain).items():
-                expected[word] = expected.get(word, 0) + self._ratio(word, log_prob)
-        self._ahead: dict[str, float] = {}
+                expected[word] = expected.get(word, 0) + self._density_ratio(word, log_prob)
+        self._advances: dict[str, float] = {}
         for key, bonus in expected.items():
-            for end in range(1, len(key) + 1):
-                self._ahead[key[:end]] = max(self._ahead.get(key[:end], 0), bonus * end / len(key))
-        self._kept = max([domain.order if domain else 1, *(x.count(" ") + 1 for x in self._bonus)])
+            for length in range(1, len(key) + 1):
+                prefix, share = key[:length], bonus * length / len(key)
+                self._advances[prefix] = max(self._advances.get(prefix, 0), share)
+
+        entry_words = (len(key.split(" ")) for key in self._bonuses)
+        self._state_words = max([domain.order if domain else 1, *entry_words])
         self.advance = functools.lru_cache(1 << 16)(self._advance)
 
     def _advance(self, state: str, text: str) -> tuple[str, float]:
         """The state after more text, and what that adds to the score; a line break is the end."""
-        gain = -self._potential(state)
+        gain = -self._paid_in_advance(state)
         for character in fold(text):
             if character != " ":
                 state += character
-            elif state[-1:] not in ("", " "):
-                gain += self._complete(state.split())
-                state = " ".join(state.split()[-self._kept :]) + " "
-        return state, self.boost * (gain + (0 if text == "\n" else self._potential(state)))
+            elif state and not state.endswith(" "):  # the space completes a word
+                gain += self._word_bonus(state.split())
+                state = " ".join(state.split()[-self._state_words :]) + " "
+        if text != "\n":
+            gain += self._paid_in_advance(state)
+        return state, self.boost * gain
 
     def respell(self, words: list[Word]) -> list[Word]:
-        """With the capitals and accents that the list has."""
-        words, keys = list(words), [" ".join(fold(word.text).split()) for word in words]
+        """Gives recognized hotwords the capitals and accents that they have in the list."""
+        words, keys = list(words), [_key(word.text) for word in words]
         for first in range(len(words)):
-            for end in range(first + 1, min(first + self._kept, len(words)) + 1):
-                listed = self._entries.get(" ".join(keys[first:end]), "")
-                if len(listed.split()) == end - first and not (
-                    listed.islower() and listed.isascii()
-                ):
-                    for place, own in enumerate(listed.split(), first):
-                        text = re.sub(
-                            r"\w(.*\w)?", lambda _, x=own: x.strip(".,!?"), words[place].text
-                        )
-                        words[place] = words[place]._replace(text=text)
+            for end in range(first + 1, min(first + self._state_words, len(words)) + 1):
+                entry = self._spellings.get(" ".join(keys[first:end]), "")
+                is_plain = entry.islower() and entry.isascii()  # then a sentence's capital stays
+                if is_plain or len(entry.split()) != end - first:
+                    continue
+                for index, listed in enumerate(entry.split(), first):
+                    words[index] = _respell(words[index], listed)
         return words
 
-    def _potential(self, state: str) -> float:
-        words = state.split(" ")
-        return max(self._ahead.get(" ".join(words[x:]), 0) for x in range(len(words)))
+    def _paid_in_advance(self, state: str) -> float:
+        """What the unfinished word or phrase at the end of a state has earned so far."""
+        return max(self._advances.get(tail, 0) for tail in _tails(state.split(" ")))
 
-    def _complete(self, words: list[str]) -> float:
-        """The gain of the last word."""
-        gain = max(self._bonus.get(" ".join(words[x:]), 0) for x in range(len(words)))
-        if (domain := self.domain) is None:
-            return gain
-        log_prob = domain.score([" ".join(words)])[0][-2] if words[-1] in domain.ids else -math.inf
-        return gain + self._ratio(words[-1], log_prob)
+    def _word_bonus(self, words: list[str]) -> float:
+        """What the last word earns: as the end of an entry, and as a word of the domain."""
+        bonus = max(self._bonuses.get(tail, 0) for tail in _tails(words))
+        if self.domain is None:
+            return bonus
+        log_prob = -math.inf
+        if words[-1] in self.domain.ids:
+            log_prob = self.domain.score([" ".join(words)])[0][-2]  # the last is the sentence's end
+        return bonus + self._density_ratio(words[-1], log_prob)
 
-    def _ratio(self, word: str, log_prob: float) -> float:
-        ratio = math.exp(log_prob - self._general.get(word, _RAREST))
+    def _density_ratio(self, word: str, log_prob: float) -> float:
+        """The bonus of a word that has `log_prob` in the domain; the module gives the formula."""
+        ratio = math.exp(log_prob - self._general.get(word, _UNKNOWN_LOG_PROB))
         return min(_BONUS, _WEIGHT * math.log(1 - _SHARE + _SHARE * ratio))
 
 
 def fold(text: str) -> str:
     """Lower case without accents; all but letters, digits and apostrophes become spaces."""
-    plain = re.sub(
-        "[\u0300-\u036f]", "", unicodedata.normalize("NFKD", text.lower().replace("\u2019", "'"))
+    decomposed = unicodedata.normalize("NFKD", text.lower().replace("\u2019", "'"))
+    return "".join(
+        character if character == "'" or unicodedata.category(character)[0] in "LMN" else " "
+        for character in re.sub("[\u0300-\u036f]", "", decomposed)
     )
-    return "".join(x if x == "'" or unicodedata.category(x)[0] in "LMN" else " " for x in plain)
+
+
+def _key(text: str) -> str:
+    """A folded text with single spaces."""
+    return " ".join(fold(text).split())
+
+
+def _tails(words: list[str]) -> list[str]:
+    """All phrases that end with the last word."""
+    return [" ".join(words[first:]) for first in range(len(words))]
+
+
+def _respell(word: Word, listed: str) -> Word:
+    """Replaces the letters of a word, and keeps the punctuation around them."""
+    return word._replace(text=re.sub(r"\w(.*\w)?", lambda _: listed.strip(".,!?"), word.text))
 
 
 def read_words(words: str | Path | Sequence[str] | None) -> list[str]:
-    """The entries of a file, one on each line, or those given."""
+    """Hotwords from a file with one entry on each line, or from a list; blank ones are dropped."""
     lines = table_file.read_text(words).splitlines() if isinstance(words, str | Path) else words
     entries = [" ".join(line.split()) for line in lines or () if fold(line).strip()]
     if words is not None and not entries:
@@ -119,21 +155,26 @@ def read_words(words: str | Path | Sequence[str] | None) -> list[str]:
 
 def read_domain(path: str | Path | None) -> NGram | None:
     """The n-grams of an ARPA file, or those of a text with a sentence on each line."""
-    if path is None or spelling.is_arpa(path):
-        model = None if path is None else arpa.read_arpa(path)
-        if model and sum(fold(x) == x for x in model.words) < len(model.words) / 2 - len(SPECIAL):
-            raise ValueError(
-                f"{path}: its words must be in lower case; `gossamer train ngram` makes such."
-            )
-        return model
-    return ngram.train([" ".join(fold(line).split()) for line in read_words(Path(path))], order=3)
+    if path is None:
+        return None
+    if not spelling.is_arpa(path):
+        return ngram.train([_key(line) for line in read_words(Path(path))], order=3)
+    model = arpa.read_arpa(path)
+    num_folded = sum(fold(word) == word for word in model.words)
+    if num_folded < len(model.words) / 2 - len(SPECIAL):
+        raise ValueError(
+            f"{path}: its words must be in lower case; `gossamer train ngram` makes such."
+        )
+    return model
 
 
 def _unigrams(model: NGram) -> dict[str, float]:
+    """The log probability of each word without a history."""
     log_probs: np.ndarray = model.log_probs[1 + len(SPECIAL) : model.offsets[2]]
     return dict(zip(model.words[len(SPECIAL) :], log_probs.tolist(), strict=True))
 
 
 @functools.cache
-def _general_unigrams() -> dict[str, float]:
+def general_unigrams() -> dict[str, float]:
+    """The log probability of each word in general English, by the bundled n-grams."""
     return _unigrams(arpa.read_arpa(bundled.shipped_search(bundled.ENGLISH)["language_model"]))

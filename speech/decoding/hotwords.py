@@ -1,4 +1,4 @@
-"""A user's words and domain in the searches of hybrids and transducers; see `biasing`."""
+"""A user's hotwords and domain in the searches of hybrids and transducers; see `biasing`."""
 
 import dataclasses
 from collections.abc import Sequence
@@ -15,52 +15,58 @@ from ..text import normalize
 from .biasing import Bias
 from .word_search import WordSearch
 
-# Chosen on development recordings.
-_WORD_BONUS, _DOMAIN_BONUS = 4.2, 0.6  # nats for each word of a second graph
-_USUAL, _LONG = 44, 200  # words of the list that they were chosen with, and of a long one
-_WORD_SHARE, _DOMAIN_SHARE = 0.1, 0.4  # odds in a mixture of n-grams
+# Chosen on development recordings, see docs/experiments/whisper.md.
+_LIST_BONUS, _DOMAIN_BONUS = 4.2, 0.6  # nats for each word of an added graph
+_TUNED_LIST_WORDS = 44  # length of the list that these were chosen with
+_LONG_LIST_WORDS = 200  # a longer list is not compensated further for its length
+_FULL_BONUS_PHONES = 6  # a shorter word is easily confused, and earns less in proportion
+_LIST_ODDS, _DOMAIN_ODDS = 0.1, 0.4  # against the model's own n-grams, in a mixture
 
 
 def add_to_graph(search: WordSearch, folder: Path, bias: Bias) -> WordSearch:
-    """A hybrid's search that may change to small graphs of the own words at any word boundary."""
+    """Adds small graphs of the hotwords and the domain to a hybrid's search.
+
+    Args:
+        search: the hybrid with its decoding graph.
+        folder: of its run, whose lexicon and letter-to-sound rules pronounce the words.
+        bias: the hotwords and the domain.
+    """
     graph = search.graph
-    for model, is_list in _models(bias, search.model.data.language):
+    for model, is_list in _ngram_models(bias, search.model.data.language):
         words = model.words[len(SPECIAL) :]
-        own = decoding_graph.build(
-            pronunciations.of_run(folder, None, words), model, search.model.tying
-        )
-        # Short words are confusable.
-        lengths = np.array([len(own.lexicon[word][0]) for word in own.words])
-        bonus = (
-            _WORD_BONUS * np.minimum(1, lengths / 6)
-            if is_list
-            else np.full(len(words), _DOMAIN_BONUS)
-        )
-        evened = is_list * np.log(
-            min(len(words), _LONG) / _USUAL
-        )  # a word's cost grows with the list
-        graph = _splice(graph, own, bias.boost * bonus + evened)
+        lexicon = pronunciations.of_run(folder, None, words)
+        added = decoding_graph.build(lexicon, model, search.model.tying)
+        if is_list:
+            num_phones = np.array([len(added.lexicon[word][0]) for word in added.words])
+            bonuses = bias.boost * (_LIST_BONUS * np.minimum(1, num_phones / _FULL_BONUS_PHONES))
+            # A word of a list of n costs log(n) in its n-grams, which this gives back.
+            bonuses += np.log(min(len(words), _LONG_LIST_WORDS) / _TUNED_LIST_WORDS)
+        else:
+            bonuses = np.full(len(words), bias.boost * _DOMAIN_BONUS)
+        graph = _splice(graph, added, bonuses)
     return dataclasses.replace(search, graph=graph)
 
 
 def mix_ngrams(path: Path, bias: Bias, language: str) -> NGram:
-    """The n-grams of a file, interpolated with the own words."""
-    models = _models(bias, language)
-    odds = np.array(
-        [1, *(bias.boost * (_WORD_SHARE if is_list else _DOMAIN_SHARE) for _, is_list in models)]
-    )
-    return mixing.mix([arpa.read_arpa(path), *(model for model, _ in models)], odds / odds.sum())
+    """Interpolates the n-grams of an ARPA file with n-grams of the hotwords and the domain."""
+    models, odds = [], [1.0]
+    for model, is_list in _ngram_models(bias, language):
+        models.append(model)
+        odds.append(bias.boost * (_LIST_ODDS if is_list else _DOMAIN_ODDS))
+    return mixing.mix([arpa.read_arpa(path), *models], np.array(odds) / np.sum(odds))
 
 
 class BiasNetwork:
-    """A `Bias` as a language model of one search over characters, for the weight -1.
+    """A `Bias` in the form of a character language model, for one beam search of a transducer.
 
-    A search evaluates models of negative weight for every hypothesis, as gains need it.
+    Its outputs are costs, the negated bonuses, and its weight is -1. The search evaluates a model
+    of negative weight for every hypothesis, before it prunes; a bonus needs that. The state of a
+    network is an array, so the states of the bias are numbered as they come up.
     """
 
     def __init__(self, bias: Bias, characters: Sequence[str]):
-        self._bias, self._characters = bias, ("", *characters)
-        self._numbers, self._states = {"": 0}, [""]
+        self._bias, self._characters = bias, ("", *characters)  # the label 0 is the blank
+        self._states, self._state_numbers = [""], {"": 0}
         self.inputs = {"tokens": ["rows"], "state": ["rows", 1]}
         self.outputs = {"costs": ["rows", len(self._characters)]}
 
@@ -69,43 +75,57 @@ class BiasNetwork:
         advance, costs, numbers = self._bias.advance, [], []
         for token, (number,) in zip(inputs["tokens"], inputs["state"], strict=True):
             state, _ = advance(self._states[int(number)], self._characters[token])
-            if self._numbers.setdefault(state, len(self._states)) == len(self._states):
+            if state not in self._state_numbers:
+                self._state_numbers[state] = len(self._states)
                 self._states.append(state)
-            numbers.append([self._numbers[state]])
+            numbers.append([self._state_numbers[state]])
             costs.append([-advance(state, character)[1] for character in self._characters])
         return [np.array(costs, np.float32), np.array(numbers, np.float32)]
 
 
-def _models(bias: Bias, language: str) -> list[tuple[NGram, bool]]:
-    """The n-grams of the list and of the domain, and whether each is the list."""
+def _ngram_models(bias: Bias, language: str) -> list[tuple[NGram, bool]]:
+    """N-grams of the list of hotwords and of the domain, each with whether it is the list."""
     entries = [*filter(None, (normalize(entry, language=language) for entry in bias.entries))]
     if bias.entries and not entries:
         raise ValueError(f"`words` must be in the recognizer's language, {language}, but none is.")
-    found = [(ngram.train(entries, order=3), True)] if entries else []
-    return found + ([(bias.domain, False)] if bias.domain else [])
+    models = [(ngram.train(entries, order=3), True)] if entries else []
+    if bias.domain:
+        models.append((bias.domain, False))
+    return models
 
 
-def _splice(graph: DecodingGraph, own: DecodingGraph, bonus: np.ndarray) -> DecodingGraph:
-    """A graph of any sequence of sentences of two; `bonus` is that of each word of the second."""
-    known = graph.lexicon.pronunciations
-    spoken = Lexicon(
-        {**known, **{x: tuple(dict.fromkeys(known.get(x, ()) + own.lexicon[x])) for x in own.words}}
-    )
-    numbers = {word: number for number, word in enumerate(spoken.pronunciations, start=1)}
-    first, second, offset = graph.automaton, own.automaton, len(graph.automaton.finals)
-    moved = (
-        second.sources + offset,
-        second.targets + offset,
+def _splice(graph: DecodingGraph, added: DecodingGraph, bonuses: np.ndarray) -> DecodingGraph:
+    """Joins two graphs, so that a path may change to the other wherever a sentence may end.
+
+    Args:
+        graph: the model's own.
+        added: a small one, whose states are numbered after those of `graph`.
+        bonuses: in nats, taken off the cost of each word of `added`.
+    """
+    variants = dict(graph.lexicon.pronunciations)
+    for word in added.words:
+        variants[word] = tuple(dict.fromkeys(variants.get(word, ()) + added.lexicon[word]))
+    lexicon = Lexicon(variants)
+    word_ids = {word: number for number, word in enumerate(lexicon.pronunciations, start=1)}
+
+    # Arcs are columns of source, target, input, output and cost.
+    first, second = graph.automaton, added.automaton
+    second_start = len(first.finals)
+    renumbered_arcs = (
+        second.sources + second_start,
+        second.targets + second_start,
         np.where(second.inputs, second.inputs + 2 * len(graph.states), NOTHING),
-        np.array([NOTHING, *map(numbers.__getitem__, own.words)])[second.outputs],
-        second.costs - np.append(0, bonus)[second.outputs],
+        np.array([NOTHING, *(word_ids[word] for word in added.words)])[second.outputs],
+        second.costs - np.append(0, bonuses)[second.outputs],
     )
+    # From each final state an empty arc leads to the start of the other graph, at the final cost.
     finals = np.concatenate([first.finals, second.finals])
     ends = np.flatnonzero(np.isfinite(finals))
-    nothing = np.zeros(len(ends))
-    across = ends, np.where(ends < offset, offset, 0), nothing, nothing, finals[ends]
-    arcs = [*map(np.column_stack, (first[:5], moved, across)), [[0, offset, NOTHING, NOTHING, 0.0]]]
-    states = np.concatenate([graph.states, own.states])
-    return dataclasses.replace(
-        graph, automaton=Automaton.of(np.concatenate(arcs), finals), states=states, lexicon=spoken
-    )
+    other_starts, nothing = np.where(ends < second_start, second_start, 0), np.zeros(len(ends))
+    crossing_arcs = ends, other_starts, nothing, nothing, finals[ends]
+    entry_arc = [0, second_start, NOTHING, NOTHING, 0.0]  # a path may also begin in `added`
+
+    tables = map(np.column_stack, (first[:5], renumbered_arcs, crossing_arcs))
+    automaton = Automaton.of(np.concatenate([*tables, [entry_arc]]), finals)
+    states = np.concatenate([graph.states, added.states])
+    return dataclasses.replace(graph, automaton=automaton, states=states, lexicon=lexicon)

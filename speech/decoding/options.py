@@ -22,12 +22,12 @@ class SearchOptions:
     """Language model for shallow fusion: a run folder of `gossamer train language-model`, its
     packed file, or n-grams of words (.arpa, .arpa.gz)."""
     language_weight: float = 0.3
-    """Weight of its log probability."""
+    """Weight of the language model's log probability."""
     source_model: Path | None = None
     """Language model of the recognizer's training transcripts, whose score is subtracted (density
     ratio); needs `--language-model`."""
     source_weight: float = 0.2
-    """Weight of its log probability."""
+    """Weight of the source model's log probability."""
     length_reward: float = 0.0
     """Score added per character, since language models prefer short texts."""
     combine: tuple[str, ...] = ()
@@ -90,7 +90,7 @@ class SearchOptions:
         return recognizer.combine([model, *partners])
 
     def weigh(self, language_models: "FusedModels") -> "FusedModels":
-        """The same models with the weights of these options."""
+        """Gives language models the weights and the length reward of these options."""
         weights = (self.language_weight, -self.source_weight)[: len(language_models.models)]
         return dataclasses.replace(
             language_models, weights=weights, length_reward=self.length_reward
@@ -137,7 +137,8 @@ class GraphOptions:
     acoustic_scale: float | None = None
     """Weight of the acoustic log-likelihoods; by default 0.2, or the value set at export."""
     beam: float | None = None
-    """Beam: largest score difference to the best path, in nats; 14 by default."""
+    """Pruning threshold: largest score difference to the best path, in nats; 14 by default. It is
+    `graph_beam` in `speech.load`."""
     rescore: Path | None = None
     """N-gram language model, too large for a graph, that rescores the 20 best hypotheses."""
 
@@ -155,18 +156,18 @@ class GraphOptions:
         from . import word_search
 
         rescorer = None if self.rescore is None else read_arpa(self.rescore)
-        found = word_search.open_run(folder, language_model=self.arpa, model=model)
+        search = word_search.open_run(folder, language_model=self.arpa, model=model)
         options = {"acoustic_scale": self.acoustic_scale, "beam": self.beam, "rescorer": rescorer}
         given = {name: value for name, value in options.items() if value is not None}
-        return dataclasses.replace(found, **given)
+        return dataclasses.replace(search, **given)
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class BiasOptions:
-    """One's own words, for a recognizer of any family; its vocabulary stays."""
+    """Hotwords and a domain, for a recognizer of any family; all other words stay possible."""
 
     words: Path | None = None
-    """File of names, products and terms to prefer, a word or phrase on each line."""
+    """File of hotwords (names, products and terms to prefer), a word or phrase on each line."""
     domain: Path | None = None
     """Text of your domain, a sentence on each line, or its n-grams (.arpa, .arpa.gz)."""
     boost: float = 1.0

@@ -67,11 +67,11 @@ def sites_of(quantizer: Quantizer, clips: Params, shape: tuple[int, ...]) -> lis
         )
     *leading, _, size = shape
     ends = jnp.broadcast_to(jnp.array([[-HUGE], [HUGE]], jnp.float32), (*leading, 2, size))
-    found = quantizer.codes(clips, ends)
-    codes = np.asarray(found.codes).reshape(-1, 2, size)[:, :, 0].astype(int)
-    scales = np.broadcast_to(np.asarray(found.scale, np.float32).reshape(-1), (len(codes),))
+    quantized = quantizer.codes(clips, ends)
+    codes = np.asarray(quantized.codes).reshape(-1, 2, size)[:, :, 0].astype(int)
+    scales = np.broadcast_to(np.asarray(quantized.scale, np.float32).reshape(-1), (len(codes),))
     return [
-        Site(scale, int(low), int(high), found.max_abs_code)
+        Site(scale, int(low), int(high), quantized.max_abs_code)
         for scale, (low, high) in zip(scales, codes, strict=True)
     ]
 
@@ -179,13 +179,15 @@ def _product_of_codes(graph: Graph, arithmetic: Arithmetic, x: Codes, weight: Qu
     total = ""
     for part, name, scale_x in zip(np.split(codes, len(scales)), names, scales, strict=True):
         if arithmetic == "integer":
-            found = _integer(graph, x._replace(name=name), part, scale_x, scale, weight.bits, None)
+            product = _integer(
+                graph, x._replace(name=name), part, scale_x, scale, weight.bits, None
+            )
         elif arithmetic == "blockwise":
-            found = _blockwise(graph, name, part, scale_x * scale, weight.bits)
+            product = _blockwise(graph, name, part, scale_x * scale, weight.bits)
         else:
-            found = graph.add("MatMul", name, graph.constant(part.astype(np.float32)))
-            found = graph.add("Mul", found, graph.constant(scale_x * scale))
-        total = graph.add("Add", total, found) if total else found
+            product = graph.add("MatMul", name, graph.constant(part.astype(np.float32)))
+            product = graph.add("Mul", product, graph.constant(scale_x * scale))
+        total = graph.add("Add", total, product) if total else product
     return total
 
 

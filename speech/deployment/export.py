@@ -31,9 +31,9 @@ CODE = (
     "core/files/whole_file.py",
     "core/guards",
     "speech/__init__.py",
-    "speech/_cues.py",
     "speech/audio",
     "speech/corpora/__init__.py",  # for the old paths of modules
+    "speech/pipeline",
     "speech/text.py",
     "speech/transcript.py",
     "speech/transcriber",
@@ -47,7 +47,7 @@ START = '''"""Transcribes audio: python {name} recording.wav"""
 import sys
 from pathlib import Path
 
-from gossamer.speech.transcriber.main import main
+from gossamer.speech.pipeline.main import main
 
 sys.exit(main(Path(__file__).parent, sys.argv[1:]))
 '''

@@ -71,7 +71,7 @@ def export(
             hybrid.save(part / PACKED, rounded)
         lexicon.write(part / LEXICON, spoken)
         decoding_graph.write(part / GRAPH, graph, small=True)
-    return {each.name: each.stat().st_size for each in sorted(path.iterdir())}
+    return {file.name: file.stat().st_size for file in sorted(path.iterdir())}
 
 
 def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
@@ -99,6 +99,6 @@ def _draw_rows(utterances: Utterances) -> tuple[np.ndarray, np.ndarray]:
     shares = utterances.seconds / utterances.seconds.sum()
     order = np.random.default_rng(0).choice(len(utterances), number, replace=False, p=shares)
     chosen = (utterances[int(index)] for index in order)
-    rows = [read_features(each.waveform, each.sample_rate)[:length] for each in chosen]
+    rows = [read_features(row.waveform, row.sample_rate)[:length] for row in chosen]
     features = np.stack([np.pad(row, [(0, length - len(row)), (0, 0)]) for row in rows])
     return features, np.array([np.arange(length) >= len(row) for row in rows], np.float32)

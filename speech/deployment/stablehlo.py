@@ -53,8 +53,8 @@ def export(
 
     def read(waveform: jax.Array, paddings: jax.Array):
         static = (source.model, source.config.data, beam, nbest)
-        found = recognizer.decode(*static, source.params, language_models, waveform, paddings)
-        return tuple(found)
+        decoded = recognizer.decode(*static, source.params, language_models, waveform, paddings)
+        return tuple(decoded)
 
     length = round(seconds * source.config.data.sample_rate)
     shape = jax.ShapeDtypeStruct((batch, length), jnp.float32)

@@ -1,7 +1,6 @@
 """Word errors of a finished run of Whisper, beside those of the model that it started from."""
 
 import dataclasses
-import itertools
 import json
 import math
 from collections.abc import Iterable
@@ -18,12 +17,13 @@ from ..config.whisper_folder import MODEL
 from ..corpora.corpus import Utterance, Utterances
 from ..decoding.options import WhisperOptions
 from ..hub.whisper_files import open_checkpoint
+from ..pipeline.engine import Result
+from ..pipeline.pipeline import Pipeline
 from ..reports import summary
 from ..scoring import word_error
 from ..scoring.whisper_normalizer import normalize
 from ..training.training_data import is_same_list
 from ..training.whisper import written_corpus
-from ..transcriber._pipeline import Heard
 from ..transcript import Transcript
 from ..whisper.recognizer import Whisper
 from ..whisper.tokens import Tokens
@@ -32,14 +32,14 @@ from . import evaluation, run_report
 _LOSS = "The loss is the cross-entropy of a token of the text in nats: 0 if every token is certain."
 
 
-def transcribe(model: str | Path, utterances: Iterable[Utterance], **options: Any) -> list[Heard]:
+def transcribe(model: str | Path, utterances: Iterable[Utterance], **options: Any) -> list[Result]:
     """What `gossamer transcribe` makes of each recording; `options` are `WhisperOptions`."""
-    recognizer = Whisper(model, WhisperOptions(**options), 1, None)
-    return recognizer.transcribe_all(x.waveform for x in utterances)
+    engine = Whisper(model, WhisperOptions(**options), beam=1, bias=None).engine()
+    return Pipeline(engine).read_whole(utterance.waveform for utterance in utterances)
 
 
 def is_own_corpus(folder: Path, corpus: str | None) -> bool:
-    """Whether an option leaves a run with the list that it was trained on."""
+    """Whether `--corpus` is absent, or names the manifest that the run was trained on."""
     return corpus is None or is_same_list(run_folder.read_config(folder)["data"]["corpus"], corpus)
 
 
@@ -85,15 +85,15 @@ def score(folder: Path, command: str) -> None:
 def _evaluate(
     model: str | Path, utterances: Utterances, languages: list[str], bits: int
 ) -> evaluation.Evaluation:
-    """With the language given, so that a gain is not merely that of naming it."""
-    found: dict[int, Transcript] = {}
-    order = sorted(range(len(languages)), key=languages.__getitem__)
-    for language, group in itertools.groupby(order, languages.__getitem__):
-        members = [*group]
-        own = map(utterances.__getitem__, members)
-        heard = transcribe(model, own, bits=bits, language=language or None)
-        for index, (best, *_) in zip(members, (x.transcripts for x in heard), strict=True):
-            found[index] = best._replace(text=normalize(best.text, language))
-    transcripts = [found[index] for index in range(len(found))]
-    errors = word_error.word_error_rate(utterances.texts, [x.text for x in transcripts])
+    """Scores a model that is told each language, so that detecting it better is no gain."""
+    by_index: dict[int, Transcript] = {}
+    for language in sorted(set(languages)):
+        indices = [index for index, spoken in enumerate(languages) if spoken == language]
+        group = (utterances[index] for index in indices)
+        results = transcribe(model, group, bits=bits, language=language or None)
+        for index, result in zip(indices, results, strict=True):
+            best = result.transcripts[0]
+            by_index[index] = best._replace(text=normalize(best.text, language))
+    transcripts = [by_index[index] for index in range(len(languages))]
+    errors = word_error.word_error_rate(utterances.texts, [best.text for best in transcripts])
     return evaluation.Evaluation(errors, transcripts, math.nan)

@@ -1,5 +1,4 @@
-"""Speech recognition without JAX: NumPy, ONNX Runtime and soundfile only.
+"""A transducer's features and searches on the host, with networks in NumPy or ONNX Runtime.
 
-This package and the `speech` modules it imports are copied into each export, so that an exported
-folder is self-contained.
+Each export holds a copy of this package and of `speech.pipeline`, so neither may import JAX.
 """

@@ -100,14 +100,15 @@ class BeamSearch:
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
         """The best sequences; before the end, those that the beam holds."""
-        found = sorted(self._complete or self._held(), key=_loss)
+        ranked = sorted(self._complete or self._held(), key=_loss)
         return [
-            Hypothesis(one.prefix.labels(), list(one.frames), one.score) for one in found[:nbest]
+            Hypothesis(path.prefix.labels(), list(path.frames), path.score)
+            for path in ranked[:nbest]
         ]
 
     def _held(self) -> list[_Complete]:
         held = zip(self._scores.tolist(), self._prefixes, self._emitted, strict=True)
-        return [_Complete(*one) for one in held]
+        return [_Complete(*fields) for fields in held]
 
     def _advance(self, length: int | None) -> None:
         """One step of the alignment length."""
@@ -126,8 +127,8 @@ class BeamSearch:
             is_closed |= lengths == length
             is_last = frames == length - 1
             for k in np.flatnonzero(is_last):
-                found = _Complete(float(scores[k, 0]), prefixes[k], emitted[k])
-                self._complete = sorted([*self._complete, found], key=_loss)[: self._nbest]
+                ended = _Complete(float(scores[k, 0]), prefixes[k], emitted[k])
+                self._complete = sorted([*self._complete, ended], key=_loss)[: self._nbest]
             scores[is_last, 0] = -math.inf
         scores[is_closed, 1:] = -math.inf
         index = {prefix: k for k, prefix in enumerate(prefixes)}
@@ -182,10 +183,10 @@ class BeamSearch:
             kept = np.arange(len(flat))
             if len(flat) > self._beam:
                 kept = np.argpartition(flat, -self._beam)[-self._beam :]
-            found = flat[kept]
-            best = max([*(one.score for one in self._complete[:1]), float(found.max())])
-            is_kept = (found > -math.inf) & (found >= best - self._prune)
-            kept = kept[np.argsort(-found, kind="stable")][: int(is_kept.sum())]
+            kept_scores = flat[kept]
+            best = max([*(path.score for path in self._complete[:1]), float(kept_scores.max())])
+            is_kept = (kept_scores > -math.inf) & (kept_scores >= best - self._prune)
+            kept = kept[np.argsort(-kept_scores, kind="stable")][: int(is_kept.sum())]
             if not self._models or not self._ask(kept // scores.shape[1], kept, rows, parents):
                 return total, is_later, kept
 
@@ -223,8 +224,8 @@ class BeamSearch:
                 table.catch_up(rows)
 
 
-def _loss(one: _Complete) -> float:
-    return -one.score
+def _loss(path: _Complete) -> float:
+    return -path.score
 
 
 def _add(left: float, right: float) -> float:

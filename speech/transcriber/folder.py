@@ -37,11 +37,11 @@ def read(folder: str | os.PathLike) -> dict[str, Any]:
         ) from None
     except ValueError:
         raise ExportError(f"{path}: damaged; export the recognizer again.") from None
-    found = manifest.get("format") if isinstance(manifest, dict) else None
-    if found != FORMAT:
+    written = manifest.get("format") if isinstance(manifest, dict) else None
+    if written != FORMAT:
         raise ExportError(
-            f"{path}: format {found!r}, expected {FORMAT!r}; export the recognizer again with this "
-            "version of gossamer."
+            f"{path}: format {written!r}, expected {FORMAT!r}; export the recognizer again with "
+            "this version of gossamer."
         )
     if not isinstance(manifest.get("files"), dict):
         raise ExportError(f"{path}: damaged; export the recognizer again.")

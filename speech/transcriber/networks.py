@@ -15,12 +15,12 @@ class Runnable(Protocol):
 
     @property
     def inputs(self) -> Mapping[str, Sequence[Any]]:
-        """The shape of each; dynamic dimensions are named."""
+        """The shape of each input by its name; dynamic dimensions are named."""
         ...
 
     @property
     def outputs(self) -> Mapping[str, Sequence[Any]]:
-        """As `inputs`."""
+        """The shape of each output by its name, in the order of the results."""
         ...
 
     def __call__(self, **inputs: np.ndarray) -> Sequence[Any]:

@@ -38,11 +38,11 @@ class Prefix:
 
     def labels(self) -> list[int]:
         """The sequence."""
-        found, prefix = [], self
+        labels, prefix = [], self
         while prefix.parent is not None:
-            found.append(prefix.label)
+            labels.append(prefix.label)
             prefix = prefix.parent
-        return found[::-1]
+        return labels[::-1]
 
 
 class Table:

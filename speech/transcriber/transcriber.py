@@ -1,4 +1,4 @@
-"""An exported recognizer, for whole recordings or streams."""
+"""A transducer that searches on the host, for whole recordings or streams."""
 
 import itertools
 import os
@@ -19,7 +19,7 @@ from .greedy import GreedySearch, Hypothesis
 from .networks import Network, Runnable, StepNetwork
 
 MODELS = ("external", "source")
-_MOST_CHARACTERS = 40  # per second of speech
+_MAX_CHARACTERS_PER_SECOND = 40  # a denser text cannot have been spoken
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class Search:
 
 
 class Transcriber:
-    """Transcribes audio.
+    """A transducer whose networks run in ONNX Runtime or, if built by `of`, in NumPy.
 
     Args:
         path: a folder written by `gossamer export`.
@@ -97,15 +97,29 @@ class Transcriber:
     def _hold(
         self, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
     ) -> None:
-        self.manifest = manifest
-        self._front_end = front_end
-        self._bias: Callable[[], Runnable] | None = None  # makes costs of labels for a search
-        self._vocabulary = Vocabulary(tuple(manifest["vocabulary"]))
+        self.manifest, self.front_end, self.networks = manifest, front_end, dict(networks)
+        self.vocabulary = Vocabulary(tuple(manifest["vocabulary"]))
+        self._make_bias: Callable[[], Runnable] | None = None
         self._encoder, self._joiner = networks["encoder"], networks["joiner"]
         self._predictor = StepNetwork(networks["predictor"])
-        self._models = {
-            name: StepNetwork(networks[name]) for name in MODELS if name in manifest["weights"]
+        self._language_models = {
+            name: StepNetwork(network) for name, network in networks.items() if name in MODELS
         }
+
+    def replace(
+        self, *, make_bias: Callable[[], Runnable] | None = None, **networks: Runnable
+    ) -> "Transcriber":
+        """A copy of the recognizer with other or further networks.
+
+        Args:
+            make_bias: makes, for each beam search, a network like a language model, whose outputs
+                are subtracted from the scores of labels; see `decoding.hotwords.BiasNetwork`.
+            **networks: `encoder`, `predictor`, `joiner`, or the language models `external` and
+                `source`. A further language model needs its weight in `Search`.
+        """
+        copy = self.of(self.manifest, self.front_end, self.networks | networks)
+        copy._make_bias = make_bias or self._make_bias
+        return copy
 
     @property
     def sample_rate(self) -> int:
@@ -120,7 +134,7 @@ class Transcriber:
     @property
     def is_streaming(self) -> bool:
         """Whether it supports streaming."""
-        return self._front_end.is_running and not self.manifest["bidirectional"]
+        return self.front_end.is_running and not self.manifest["bidirectional"]
 
     def transcribe(
         self,
@@ -144,23 +158,23 @@ class Transcriber:
         parts = []
         for start, end in itertools.pairwise(cuts):
             encoded = self.encode(waveform[start:end])
-            found = self.search(encoded, search)
+            hypotheses = self.search(encoded, search)
             offset = start / self.sample_rate
-            parts.append([self.transcript(hypothesis, offset) for hypothesis in found])
+            parts.append([self.transcript(hypothesis, offset) for hypothesis in hypotheses])
         return join_pieces(parts, search.nbest)
 
     def encode(self, waveform: np.ndarray) -> np.ndarray:
         """Encoder vectors of a whole recording, ``[frames, E]``."""
-        frames = self._front_end.stream().feed(waveform, is_last=True)
+        frames = self.front_end.stream().feed(waveform, is_last=True)
         if not len(frames):
             return np.zeros((0, self.manifest["joiner_size"]), np.float32)
         return EncoderState(self._encoder, self.manifest).run(frames, is_last=True)
 
     def search(self, encoded: np.ndarray, search: Search) -> list[Hypothesis]:
         """The best label sequences of encoder vectors."""
-        found = self.start(search)
-        found.feed(encoded, is_last=True)
-        return found.best(search.nbest)
+        decoder = self.start(search)
+        decoder.feed(encoded, is_last=True)
+        return decoder.best(search.nbest)
 
     def start(self, search: Search) -> GreedySearch | BeamSearch:
         """A new search, to be fed encoder vectors."""
@@ -203,46 +217,48 @@ class Transcriber:
         Returns:
             None if the text does not fit the recording.
         """
-        labels, seconds = self._vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
+        labels, seconds = self.vocabulary.encode(text).tolist(), self.manifest["frame_seconds"]
         parts, times = [], []
         for first, piece in pauses.split(
             blocks, self.sample_rate, max_seconds=self.longest_seconds
         ):
             parts.append(self.encode(piece))
-            times += [first / self.sample_rate + seconds * x for x in range(len(parts[-1]))]
+            times += [first / self.sample_rate + seconds * n for n in range(len(parts[-1]))]
         encoded, predicted = np.concatenate(parts), forced.predict(self._predictor, labels)
-        fits = len(labels) <= _MOST_CHARACTERS * seconds * len(encoded)
+        fits = len(labels) <= _MAX_CHARACTERS_PER_SECOND * seconds * len(encoded)
         frames = forced.align(self._joiner, encoded, predicted, labels) if fits else None
         if frames is None:
             return None
-        log_probs = self._score(encoded, Hypothesis(labels, frames, 0.0))
+        log_probs = self.score_labels(encoded, Hypothesis(labels, frames, 0.0))
         return join_words(
             [*zip(text, np.take(times, frames).tolist(), strict=True)], seconds, log_probs
         )
 
-    def _score(self, encoded: np.ndarray, found: Hypothesis) -> list[float]:
+    def score_labels(self, encoded: np.ndarray, hypothesis: Hypothesis) -> list[float]:
         """The log probability of each label at its frame, without language models."""
-        if not found.labels:
+        if not hypothesis.labels:
             return []
-        predicted = forced.predict(self._predictor, found.labels[:-1])
-        (log_probs,) = self._joiner(encoded=encoded[found.frames], predicted=predicted)
-        return log_probs[np.arange(len(predicted)), found.labels].tolist()
+        predicted = forced.predict(self._predictor, hypothesis.labels[:-1])
+        (log_probs,) = self._joiner(encoded=encoded[hypothesis.frames], predicted=predicted)
+        return log_probs[np.arange(len(predicted)), hypothesis.labels].tolist()
 
     def _fused(self, search: Search) -> tuple[Fused, ...]:
+        """The language models and the bias of a beam search, with their signed weights."""
         weights = self.manifest["weights"]
         chosen = {
             "external": _chosen(search.external_weight, weights.get("external", 0.0)),
             "source": -_chosen(search.source_weight, weights.get("source", 0.0)),
         }
-        fused = [Fused(network, chosen[name]) for name, network in self._models.items()]
-        fused += [Fused(StepNetwork(self._bias()), -1.0)] if self._bias else []
+        fused = [Fused(network, chosen[name]) for name, network in self._language_models.items()]
+        if self._make_bias is not None:
+            fused.append(Fused(StepNetwork(self._make_bias()), -1.0))
         return tuple(model for model in fused if model.weight)
 
     def transcript(self, hypothesis: Hypothesis, offset: float = 0.0) -> Transcript:
         """The text of a label sequence, `offset` seconds after the beginning."""
         seconds = self.manifest["frame_seconds"]
         times = [offset + seconds * frame for frame in hypothesis.frames]
-        return Transcript(*self._vocabulary.spell(hypothesis.labels, times), hypothesis.score)
+        return Transcript(*self.vocabulary.spell(hypothesis.labels, times), hypothesis.score)
 
 
 class EncoderState:
@@ -281,7 +297,7 @@ class Stream:
                 f"{part_seconds}."
             )
         self._transcriber, self._group, self._part = transcriber, group, number * group
-        self._features = transcriber._front_end.stream()
+        self._features = transcriber.front_end.stream()
         self._encoder = EncoderState(transcriber._encoder, manifest)
         self._search = transcriber.start(search)
         # The first chunk also fills each layer's look-ahead buffer.

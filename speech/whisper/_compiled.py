@@ -34,17 +34,17 @@ def load(
     inputs: Sequence[Any],
     donate: Sequence[int] = (),
 ) -> Callable[..., Any]:
-    """A function, compiled for the shapes of some inputs and the first device.
+    """Compiles a function for the shapes of some inputs and the first device, or loads that.
 
     A file that is missing, damaged or of another machine or version is made anew.  Where JAX's
     own persistent cache is on, that keeps new programs instead.
 
     Args:
-        root: has a folder of files for each user.
+        root: the cache of programs, with a folder for each user.
         name: tells this function from all others of the folder, with everything that it depends on
             but the shapes of its inputs and the source of gossamer.
-        function: returns arrays in lists.
-        inputs: arrays in lists, or their shapes.
+        function: what to compile; it must return arrays in (nested) lists, which JSON can outline.
+        inputs: its arguments, arrays in (nested) lists; only their shapes and types count.
         donate: positions of the inputs whose memory it may reuse.
     """
 
@@ -61,7 +61,7 @@ def load(
     # A program from JAX's cache loses its code if it is serialized again.
     if jax.config.values["jax_compilation_cache_dir"]:
         return compile_anew()
-    with caching.one_at_a_time(folder):
+    with caching.one_at_a_time(folder):  # another process may write it while this one waits
         if not (program := _read(path, key, tree)):
             program = compile_anew()
             _write(path, key, program)
@@ -84,6 +84,7 @@ def _read(path: Path, key: bytes, inputs: Any) -> jax.stages.Compiled | None:
 
 
 def _write(path: Path, key: bytes, compiled: jax.stages.Compiled) -> None:
+    """Stores a program, readable by this user only."""
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
     with contextlib.suppress(*_FAILURES):
         program, _, outputs = serialize_executable.serialize(compiled)
@@ -95,6 +96,7 @@ def _write(path: Path, key: bytes, compiled: jax.stages.Compiled) -> None:
 
 
 def _sign(key: bytes, content: bytes) -> bytes:
+    """The checksum by which a damaged file, or one of another program, is told."""
     return hashlib.sha256(key + content).hexdigest().encode()
 
 

@@ -14,7 +14,7 @@ from . import _languages
 
 
 class Generation(NamedTuple):
-    """The settings of one checkpoint."""
+    """The decoding settings of one checkpoint."""
 
     language: str | None  # the code that it names, which need not exist; None to detect it
     translates: bool  # into English
@@ -55,6 +55,6 @@ def read(checkpoint: Checkpoint, languages: Mapping[str, int], translate_token: 
 def _read_language(written: Any) -> str | None:
     """The code of a setting `language`; a list has one for each recording of a batch."""
     if isinstance(written, list):
-        codes = {_read_language(each) for each in written}
+        codes = set(map(_read_language, written))
         return codes.pop() if len(codes) == 1 else None
     return None if written is None else _languages.find_code(str(written))

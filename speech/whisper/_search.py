@@ -1,7 +1,9 @@
 """Beam search of Whisper's decoder on the host, for a batch of windows.
 
-The cache of keys and values is never reordered: the hypotheses of a beam append to one cache, and
-each sees the slots of its own ancestors.
+Each step feeds one token per hypothesis, whose keys and values take the next free slots of the
+window's cache: ``slot = position * beam + rank``. The cache is never reordered or copied when
+hypotheses are pruned. Instead, a hypothesis lists the slots of its own tokens, and attention is
+masked to those.
 """
 
 from collections.abc import Sequence
@@ -11,59 +13,77 @@ import numpy as np
 
 from ..decoding.biasing import Bias
 from ..hub.whisper import KeysValues
-from .programs import LENGTH, LONGEST, Programs
+from .programs import FULL_WINDOW, LENGTH, Programs
 from .tokens import Tokens
 
-_MARGIN = 12.0  # nats below the best token within which others are tried
-_BIASED = 64  # tokens that are tried for each hypothesis, with a bias
+# Rules of thumb, which no benchmark varies.
+_TOKEN_MARGIN = 12.0  # nats below the likeliest next token, within which others are tried
+_BIASED_CANDIDATES = 64  # next tokens tried with hotwords, whose bonus can lift an unlikely one
+_MIN_LOOP_COPIES = 3  # of a sequence of tokens, to count as a loop
+_MIN_LOOP_TOKENS = 15  # in all copies together, so that "no, no, no" is none
 
 
 class Hypothesis(NamedTuple):
-    """A text so far."""
+    """A text that the search has produced so far."""
 
     slots: tuple[int, ...]  # in the cache, of the prefix and all tokens that the decoder has seen
-    tokens: tuple[int, ...] = ()
-    log_probs: tuple[float, ...] = ()  # of each token
-    score: float = 0.0  # with the bias
-    bias: str = ""  # its state
-    is_cut: bool = False  # by a loop or the limit of its length, not by the end token
+    tokens: tuple[int, ...] = ()  # without the prefix
+    log_probs: tuple[float, ...] = ()  # of each token, the one that ended the text included
+    score: float = 0.0  # sum of the log probabilities and the bonuses of hotwords
+    bias_state: str = ""  # see `Bias.advance`
+    is_cut: bool = False  # it was ended by a loop or the limit of its length, not by the end token
 
     @property
-    def mean(self) -> float:
-        """The score for each token, by which finished ones are ranked."""
+    def mean_score(self) -> float:
+        """The score per token, which ranks finished texts without favoring short ones."""
         return self.score / (len(self.tokens) + 1)
 
 
 class Decoder:
-    """The decoder of some windows; `frames` counts those of each, 0 for a filling row."""
+    """Steps Whisper's decoder for a batch of windows, and keeps its cache.
+
+    Args:
+        programs: the compiled network.
+        memories: keys and values of cross-attention for each window, from `Programs.encode`.
+        frames: encoder frames of each window; 0 for a row that only fills the batch.
+        beam: hypotheses per window.
+    """
 
     def __init__(
         self, programs: Programs, memories: Sequence[KeysValues], frames: Sequence[int], beam: int
     ):
         self._programs, self.beam = programs, beam
         self._memory, self._cache = programs.start(memories, beam)
-        self._audible = np.arange(LONGEST) < np.reshape(frames, (-1, 1, 1))
-        self._queries: list[np.ndarray] = []
+        self._audible = np.arange(FULL_WINDOW) < np.reshape(frames, (-1, 1, 1))
+        self._queries: list[np.ndarray] = []  # of each step, [batch, beam, layers, heads, 64]
 
     @property
     def position(self) -> int:
-        """That of the next token."""
+        """Position of the next token in the text."""
         return len(self._queries)
 
     def step(
         self, rows: Sequence[Sequence[tuple[int, Sequence[int]]]], penalties: np.ndarray
     ) -> np.ndarray:
-        """Log probabilities ``[batch, beam, vocabulary]`` after tokens with their ancestors."""
-        batch, first = len(self._audible), self.position * self.beam
+        """Feeds a token to each hypothesis.
+
+        Args:
+            rows: for each window and each of its hypotheses, the token and the slots of the tokens
+                before it. A window that is done has no hypotheses.
+            penalties: ``[vocabulary]``, added to the logits.
+
+        Returns:
+            Log probabilities of the next tokens, ``[batch, beam, vocabulary]``.
+        """
+        batch, first_slot = len(self._audible), self.position * self.beam
         tokens = np.zeros((batch, self.beam), np.int32)
-        visible, audible = (
-            np.zeros((batch, self.beam, self.beam * LENGTH), bool),
-            np.zeros_like(self._audible),
-        )
+        visible = np.zeros((batch, self.beam, self.beam * LENGTH), bool)  # masks self-attention
+        audible = np.zeros_like(self._audible)  # masks cross-attention
         for window, row in enumerate(rows):
-            for place, (token, slots) in enumerate(row):
-                tokens[window, place], audible[window] = token, self._audible[window]
-                visible[window, place, [*slots, first + place]] = True
+            for rank, (token, slots) in enumerate(row):
+                tokens[window, rank] = token
+                visible[window, rank, [*slots, first_slot + rank]] = True
+                audible[window] = self._audible[window]
         log_probs, self._cache, queries = self._programs.step(
             self._cache, self._memory, tokens, np.int32(self.position), visible, audible, penalties
         )
@@ -71,8 +91,9 @@ class Decoder:
         return np.asarray(log_probs)
 
     def queries(self, window: int, slots: Sequence[int]) -> np.ndarray:
-        """Those of cross-attention at some slots, ``[slots, layers, heads, 64]``."""
-        return np.stack([self._queries[x // self.beam][window, x % self.beam] for x in slots])
+        """Cross-attention queries at the given cache slots, ``[slots, layers, heads, 64]``."""
+        places = (divmod(slot, self.beam) for slot in slots)
+        return np.stack([self._queries[position][window, rank] for position, rank in places])
 
 
 def search(
@@ -82,86 +103,111 @@ def search(
     limits: Sequence[int],
     bias: Bias | None,
 ) -> list[list[Hypothesis]]:
-    """The finished hypotheses of each window, the best first.
+    """Decodes each window until it has as many finished hypotheses as the beam is wide.
 
     Args:
-        decoder: has seen the first token of the prefixes.
+        decoder: it must have seen the first token of the prefixes, and no other.
         tokens: the vocabulary.
-        prefixes: of each window, of one length.
-        limits: the most tokens of each.
-        bias: toward some words.
+        prefixes: the tokens before the text of each window; all have the same length.
+        limits: the most tokens of the text of each window.
+        bias: hotwords, whose bonuses are added to the scores.
+
+    Returns:
+        The finished hypotheses of each window, best first; those that were cut off come last.
     """
     penalties, beam = tokens.penalties(), decoder.beam
+
+    def prefix_slots() -> tuple[int, ...]:
+        return tuple(range(0, decoder.position * beam, beam))  # a prefix always has the rank 0
+
+    # The last token of the prefix is fed by the loop below, since it predicts the text.
     for position in range(1, len(prefixes[0]) - 1):
-        decoder.step(
-            [[(x[position], range(0, position * beam, beam))] for x in prefixes], penalties
-        )
-    live = [[Hypothesis(tuple(range(0, decoder.position * beam, beam)))] for _ in prefixes]
+        decoder.step([[(prefix[position], prefix_slots())] for prefix in prefixes], penalties)
+    active = [[Hypothesis(prefix_slots())] for _ in prefixes]
     finished: list[list[Hypothesis]] = [[] for _ in prefixes]
-    of_next_token = tokens.penalties(is_first=True)
-    while any(live):
-        first = decoder.position * beam
+
+    step_penalties = tokens.penalties(is_first=True)
+    while any(active):
+        first_slot = decoder.position * beam
         rows = [
-            [(x.tokens[-1] if x.tokens else prefixes[0][-1], x.slots) for x in each]
-            for each in live
+            [((hypothesis.tokens or prefix)[-1], hypothesis.slots) for hypothesis in hypotheses]
+            for prefix, hypotheses in zip(prefixes, active, strict=True)
         ]
-        log_probs = decoder.step(rows, of_next_token)
-        of_next_token = penalties
-        for window, done in enumerate(finished):
-            extended = [
-                longer
-                for place, one in enumerate(live[window])
-                for longer in _extend(
-                    one, first + place, log_probs[window, place], beam, tokens, bias
-                )
-            ]
-            live[window] = []
-            for one in sorted(extended, key=lambda x: -x.score):
-                if one.tokens[-1] == tokens.end:
-                    done.append(one._replace(tokens=one.tokens[:-1]))
-                elif len(one.tokens) > limits[window] or find_loop(one.tokens):
-                    done.append(one._replace(tokens=one.tokens[:-1], is_cut=True))
-                else:
-                    live[window].append(one)
-                if len(live[window]) == beam or len(done) >= beam:
-                    break
-            if len(done) >= beam:
-                live[window] = []
-    return [sorted(done, key=lambda x: (x.is_cut, -x.mean)) for done in finished]
+        log_probs = decoder.step(rows, step_penalties)
+        step_penalties = penalties
+        for window, limit in enumerate(limits):
+            candidates = []
+            for rank, hypothesis in enumerate(active[window]):
+                fed = hypothesis._replace(slots=(*hypothesis.slots, first_slot + rank))
+                candidates += _extend(fed, log_probs[window, rank], beam, tokens, bias)
+            active[window] = _select(candidates, finished[window], beam, tokens.end, limit)
+    return [sorted(texts, key=lambda text: (text.is_cut, -text.mean_score)) for texts in finished]
 
 
 def find_loop(tokens: Sequence[int]) -> int:
-    """The period of a loop at the end of a text, or 0: three copies or more, of 15 tokens."""
-    for period in range(1, len(tokens) // 3 + 1):
-        if tokens[-1] == tokens[-1 - period]:
-            length = max(15, 3 * period)
+    """The period of a sequence that repeats itself at the end of a text, or 0 if there is none."""
+    for period in range(1, len(tokens) // _MIN_LOOP_COPIES + 1):
+        if tokens[-1] == tokens[-1 - period]:  # a quick test first
+            length = max(_MIN_LOOP_TOKENS, _MIN_LOOP_COPIES * period)
+            # A tail has the period if it equals itself, shifted by the period.
             if length <= len(tokens) and tokens[-length:-period] == tokens[period - length :]:
                 return period
     return 0
 
 
 def _extend(
-    one: Hypothesis, slot: int, log_probs: np.ndarray, beam: int, tokens: Tokens, bias: Bias | None
+    hypothesis: Hypothesis, log_probs: np.ndarray, beam: int, tokens: Tokens, bias: Bias | None
 ) -> list[Hypothesis]:
-    """A hypothesis with each of its best next tokens."""
-    best = int(log_probs.argmax())
-    if not np.isfinite(log_probs[best]):
+    """Continues a hypothesis with each of its best next tokens, given ``[vocabulary]`` log_probs.
+
+    There are up to ``beam + 1``, so that the beam stays full if one of them is the end token.
+    """
+    likeliest = int(log_probs.argmax())
+    if not np.isfinite(log_probs[likeliest]):
         raise FloatingPointError("Whisper's outputs are not finite; its weights are damaged.")
-    tried = [best]
+    next_tokens = [likeliest]
     if beam > 1 or bias:
-        near = np.flatnonzero(log_probs > log_probs[best] - _MARGIN)
-        tried = near[np.argsort(-log_probs[near])[: _BIASED if bias else beam + 1]].tolist()
-    options = []
-    for token in tried:
-        state, gain = bias.advance(one.bias, tokens.spell(token)) if bias else ("", 0.0)
-        options.append((float(log_probs[token]) + gain, token, state))
+        plausible = np.flatnonzero(log_probs > log_probs[likeliest] - _TOKEN_MARGIN)
+        ranked = plausible[np.argsort(-log_probs[plausible])]
+        next_tokens = ranked[: _BIASED_CANDIDATES if bias else beam + 1].tolist()
+
+    steps = []
+    for token in next_tokens:
+        state, bonus = "", 0.0
+        if bias:
+            state, bonus = bias.advance(hypothesis.bias_state, tokens.spell(token))
+        steps.append((float(log_probs[token]) + bonus, token, state))
     return [
         Hypothesis(
-            (*one.slots, slot),
-            (*one.tokens, x),
-            (*one.log_probs, float(log_probs[x])),
-            one.score + gain,
+            hypothesis.slots,
+            (*hypothesis.tokens, token),
+            (*hypothesis.log_probs, float(log_probs[token])),
+            hypothesis.score + gain,
             state,
         )
-        for gain, x, state in sorted(options, reverse=True)[: beam + 1]
+        for gain, token, state in sorted(steps, reverse=True)[: beam + 1]
     ]
+
+
+def _select(
+    candidates: list[Hypothesis], finished: list[Hypothesis], beam: int, end: int, limit: int
+) -> list[Hypothesis]:
+    """Returns the best candidates that go on, and appends those that end to `finished`.
+
+    A text ends with the token `end`, in a loop, or beyond `limit` tokens. Once `beam` texts have
+    ended, none goes on.
+    """
+    active = []
+    for candidate in sorted(candidates, key=lambda candidate: -candidate.score):
+        text = candidate.tokens
+        if text[-1] == end:
+            finished.append(candidate._replace(tokens=text[:-1]))
+        elif len(text) > limit or find_loop(text):
+            finished.append(candidate._replace(tokens=text[:-1], is_cut=True))
+        else:
+            active.append(candidate)
+        if len(finished) >= beam:
+            return []
+        if len(active) == beam:
+            break
+    return active

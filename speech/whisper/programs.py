@@ -15,15 +15,21 @@ from ..hub import whisper
 from ..hub.whisper import KeysValues
 from . import _compiled
 
-LONGEST = 1500  # encoder frames of 20 ms
-LENGTH = 448  # tokens of a text, with its prefix
+FULL_WINDOW = 1500  # encoder frames of 20 ms in the 30 s that Whisper was trained on
+LENGTH = 448  # most tokens of a text with its prefix: the size of Whisper's table of positions
 
 
 class Programs:
-    """Runs parameters of so many bits; each shape is compiled once, and kept in `folder`."""
+    """Whisper's network, compiled for each shape of its inputs when that first comes up.
+
+    Args:
+        params: from `quantized_weights.load`.
+        bits: of these weights: 4, 8 or 32.
+        folder: keeps the compiled programs for later processes.
+    """
 
     def __init__(self, params: Any, bits: int, folder: Path):
-        self.filters = params["encoder.conv1.weight"].shape[1]
+        self.filters = params["encoder.conv1.weight"].shape[1]  # mel filters of the features
         leaves, self._tree = jax.tree.flatten(params)
         self._leaves = jax.device_put(leaves)  # a flat list is passed faster
         self._bits, self._folder = bits, folder
@@ -31,19 +37,22 @@ class Programs:
         self._programs: dict[Any, Callable[..., Any]] = {}
 
     def encode(self, features: np.ndarray) -> KeysValues:
-        """The memory of one window ``[frames, filters]``, padded to `LONGEST` for one decoder."""
+        """Encodes one window ``[2 frames, filters]`` into its memory.
+
+        The memory holds the keys and values of each layer's cross-attention. It is padded to the
+        full window, so that one compiled decoder serves windows of all lengths.
+        """
 
         def encode(params: Any, features: jax.Array) -> KeysValues:
-            memory = whisper.remember(
-                params, whisper.encode(params, features, self._dtype), self._dtype
-            )
-            missing = [(0, 0), (0, 0), (0, LONGEST - len(features[0]) // 2), (0, 0)]
-            return jax.tree.map(lambda x: jnp.pad(x, missing), memory)
+            encoded = whisper.encode(params, features, self._dtype)
+            memory = whisper.remember(params, encoded, self._dtype)
+            padding = [(0, 0), (0, 0), (0, FULL_WINDOW - len(features[0]) // 2), (0, 0)]
+            return jax.tree.map(lambda x: jnp.pad(x, padding), memory)
 
         return self._run(encode, len(features), features[None])
 
     def start(self, memories: Sequence[KeysValues], beam: int) -> tuple[KeysValues, KeysValues]:
-        """The memories of some windows as one batch, and an empty cache."""
+        """Joins the memories of windows to a batch, and makes an empty cache of self-attention."""
 
         def join(_: Any, memories: list[KeysValues]) -> KeysValues:
             return jax.tree.map(lambda *rows: jnp.concatenate(rows), *memories)
@@ -57,34 +66,49 @@ class Programs:
         return memory, self._run(empty, (batch, beam))
 
     def step(self, cache: KeysValues, memory: KeysValues, tokens: np.ndarray, *others: Any) -> Any:
-        """Log probabilities, cache and queries after a token ``[batch, beam]`` of each hypothesis.
+        """Runs the decoder on one token of each hypothesis.
 
-        The other inputs are the tokens' position, `visible` and `audible` of `whisper.decode`,
-        and penalties ``[vocabulary]``.
+        Args:
+            cache: keys and values of self-attention; it is consumed.
+            memory: keys and values of cross-attention.
+            tokens: ``[batch, beam]``.
+            *others: the tokens' position in the text; the masks ``visible`` of cache slots and
+                ``audible`` of encoder frames; and penalties ``[vocabulary]`` for the logits.
+
+        Returns:
+            Log probabilities ``[batch, beam, vocabulary]``, the new cache, and the queries of
+            cross-attention.
         """
 
         def step(params: Any, cache: KeysValues, memory: KeysValues, *inputs: jax.Array) -> Any:
             tokens, position, visible, audible, penalties = inputs
-            positions, start = jnp.full(tokens.shape, position), position * tokens.shape[1]
-            found = whisper.decode(
-                params, tokens, positions, cache, visible, memory, audible, start
+            positions, first_slot = jnp.full(tokens.shape, position), position * tokens.shape[1]
+            logits, cache, queries = whisper.decode(
+                params, tokens, positions, cache, visible, memory, audible, first_slot
             )
-            return [jax.nn.log_softmax(found.logits + penalties[None, None]), *found[1:]]
+            return [jax.nn.log_softmax(logits + penalties[None, None]), cache, queries]
 
         return self._run(step, tokens.shape, cache, memory, tokens, *others, donate=(1,))
 
     def _run(
         self, function: Callable[..., Any], size: Any, *inputs: Any, donate: Sequence[int] = ()
     ) -> Any:
-        """Calls a function of the parameters; `size` stands for the shapes of its inputs."""
+        """Calls ``function(params, *inputs)``, compiled at the first call with this `size`.
+
+        Args:
+            function: its name tells it from the others.
+            size: any hashable value that determines the shapes of the inputs.
+            *inputs: arrays, or lists of them.
+            donate: positions of the function's arguments whose memory its results may reuse.
+        """
         key = function.__name__, size
         if key not in self._programs:
             name = f"{key} {self._bits} {calls.register()} {self._tree}"
-            taking = function if self._bits == 32 else deployed(function)
+            on_stored_weights = function if self._bits == 32 else deployed(function)
 
             @functools.wraps(function, updated=())
             def flat(leaves: list[Any], *inputs: Any) -> Any:
-                return taking(self._tree.unflatten(leaves), *inputs)
+                return on_stored_weights(self._tree.unflatten(leaves), *inputs)
 
             self._programs[key] = _compiled.load(
                 self._folder, name, flat, (self._leaves, *inputs), donate

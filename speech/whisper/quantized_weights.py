@@ -22,9 +22,23 @@ from ..hub.whisper_files import Checkpoint
 from .tokens import Tokens
 
 _PROMPTS = Path(__file__).parents[1] / "prompts"
-_BATCHES, _FRAMES, _TOKENS = 40, 1000, 160  # of calibration; frames and tokens of each batch
-_BYTES = 0.55  # for each weight in 4 bits; the most sensitive matrices fill that up with 8
-_POSITIONS = r".*embed_positions.*"
+
+# The calibration data.
+_BATCHES = 40
+_FRAMES = 1000  # of features in a batch, 10 s
+_SAMPLES = 150 * _FRAMES  # most samples of speech in a batch, which leaves 0.6 s of silence
+_TOKENS = 160  # in a batch, of several texts in a row
+_PROMPT_CHARACTERS = range(21, 70)  # length of the prompts that are used, two in each batch
+_SPEEDS = 0.8, 1.4  # range of the factor by which the speech is stretched
+_LANGUAGES = 30  # how many of Whisper's languages, from its first on, stand before texts
+_TRANSLATED_SHARE = 0.1  # of these texts
+
+# The size of a 4-bit model. What its codes and scales leave of it buys 8 bits for the most
+# sensitive matrices.
+_BYTES_PER_WEIGHT = 0.55
+_SPARE_BYTES = 1e6
+_POSITIONS = r".*embed_positions.*"  # tables of positions, which stay in float16
+
 # The code that decides how weights are rounded: its digest is the version of the quantizer.
 _QUANTIZER = "core/quantization/pretrained", "speech/whisper/quantized_weights.py"
 
@@ -35,7 +49,14 @@ def cache_folder() -> Path:
 
 
 def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = False) -> Any:
-    """The parameters for `deployed` functions; if `lean`, few matrices get 8 bits in place of 4."""
+    """Loads a checkpoint's parameters, and quantizes them unless the cache has that.
+
+    Args:
+        checkpoint: the model.
+        tokens: its vocabulary, for the calibration texts.
+        bits: 4 or 8, which give parameters for `deployed` functions; or 32.
+        lean: with 4 bits, spend no extra bytes on giving sensitive matrices 8.
+    """
     if bits == 32:
         return {name: np.asarray(x, np.float32) for name, x in checkpoint.load_params().items()}
     if bits == 4 and checkpoint.packed:
@@ -49,13 +70,14 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
     bound = cache_entries.read_bound()
     caching.check_writable(folder)
     with caching.one_at_a_time(folder, f"quantizes {checkpoint.name}"):
+        # Another process may have done it while this one waited.
         if (params := _read_cached(folder / name)) is not None:
             return params
         whole_file.write_text(folder / cache_entries.ORIGIN, checkpoint.name)
-        small = _quantize(checkpoint, tokens, bits, lean=lean)
-        small.save(folder / name)
+        network = _quantize(checkpoint, tokens, bits, lean=lean)
+        network.save(folder / name)
     cache_entries.keep_within(cache_dir(), bound, folder)
-    return small.params
+    return network.params
 
 
 def _read_cached(path: Path) -> Any:
@@ -72,6 +94,7 @@ def _read_cached(path: Path) -> Any:
 def _quantize(
     checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool
 ) -> PretrainedNetwork:
+    """Quantizes a checkpoint after training, calibrated on the bundled recordings."""
     from ...core.quantization import quantize_pretrained
 
     params = load(checkpoint, tokens, 32)
@@ -82,69 +105,94 @@ def _quantize(
         f"{checkpoint.name}: quantizing to {bits} bits, once; this takes minutes.", file=sys.stderr
     )
     batches = _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1])
-    size = sum(x.nbytes if x.dtype == np.float16 else _BYTES * x.size for x in params.values())
-    options = {"keep": _POSITIONS, "max_bytes": int(size + 1e6) if bits == 4 and not lean else None}
-    return quantize_pretrained(whisper.apply_packed, params, batches, weight_bits=bits, **options)
+    max_bytes = None
+    if bits == 4 and not lean:
+        sizes = (
+            x.nbytes if x.dtype == np.float16 else _BYTES_PER_WEIGHT * x.size
+            for x in params.values()
+        )
+        max_bytes = int(sum(sizes) + _SPARE_BYTES)
+    return quantize_pretrained(
+        whisper.apply_packed,
+        params,
+        batches,
+        weight_bits=bits,
+        keep=_POSITIONS,
+        max_bytes=max_bytes,
+    )
 
 
 def read(path: Path) -> dict[str, Any]:
-    """The parameters in a file of a run."""
+    """Reads the quantized parameters that a fine-tuning run has stored."""
     return weight_file.read(path, "train anew in another folder").leaves
 
 
 def write(path: Path, params: dict[str, Any]) -> None:
-    """Atomically writes what `read` loads."""
+    """Atomically writes the quantized parameters of a fine-tuning run."""
     weight_file.write(path, weight_file.Contents(params, {}, {}))
 
 
 def _calibration_batches(tokens: Tokens, filters: int) -> Iterator[tuple[np.ndarray, ...]]:
-    """Features, tokens and positions from the bundled prompts.
+    """Yields features, tokens and positions for `whisper.apply_packed`, from the bundled prompts.
 
-    These are one English voice on a telephone.  So that the codes suit others, the audio is varied,
-    and most texts have other language tokens and are partly random.
+    The prompts are one English voice on a telephone. So that the quantized model also suits other
+    speech, the audio is distorted, and all texts of a batch but the first have the tokens of other
+    languages and are partly random.
     """
     random = np.random.default_rng(0)
     rows = [
         row
         for _, row in table_file.read(_PROMPTS / "transcripts.tsv", ["text"])
-        if row["split"] == "train" and 20 < len(row["text"]) < 70
+        if row["split"] == "train" and len(row["text"]) in _PROMPT_CHARACTERS
     ]
     for _ in range(_BATCHES):
-        chosen = random.choice(np.array(rows), 2, replace=False)
-        rate = int(whisper_mel.RATE * random.uniform(0.8, 1.4))  # another pitch and tempo
-        speech = np.concatenate([_read_prompt(row, rate) for row in chosen])
-        features = whisper_mel.window(_vary(speech[: 150 * _FRAMES], random), _FRAMES, filters)
-        sentences = "".join(f" {x['text'].capitalize()}." for x in chosen)
-        said = np.array(tokens.encode(sentences))
-        texts = [[*tokens.prefix("en"), *said]]
+        prompts = random.choice(np.array(rows), 2, replace=False)
+        rate = int(whisper_mel.RATE * random.uniform(*_SPEEDS))  # another pitch and tempo
+        speech = np.concatenate([_read_prompt(row, rate) for row in prompts])
+        features = whisper_mel.window(_distort(speech[:_SAMPLES], random), _FRAMES, filters)
+
+        sentences = "".join(f" {row['text'].capitalize()}." for row in prompts)
+        spoken = np.array(tokens.encode(sentences))
+        texts = [[*tokens.prefix("en"), *spoken]]
         while sum(map(len, texts)) < _TOKENS:
-            language = random.choice([*tokens.languages][:30] or ["en"])
-            others = (tokens.end * random.random(len(said)) ** 3).astype(int)  # frequent ones first
-            mixed = np.where(random.random(len(said)) < random.random(), others, said)
-            texts.append([*tokens.prefix(language, translate=random.random() < 0.1), *mixed])
+            language = random.choice([*tokens.languages][:_LANGUAGES] or ["en"])
+            # The cube favors low ids, which are the frequent tokens.
+            random_tokens = (tokens.end * random.random(len(spoken)) ** 3).astype(int)
+            is_replaced = random.random(len(spoken)) < random.random()
+            prefix = tokens.prefix(language, translate=random.random() < _TRANSLATED_SHARE)
+            texts.append([*prefix, *np.where(is_replaced, random_tokens, spoken)])
         positions = np.concatenate([np.arange(len(text)) for text in texts])
         yield features[None], np.concatenate(texts)[None, :_TOKENS], positions[None, :_TOKENS]
 
 
 def _read_prompt(row: dict[str, str], rate: int) -> np.ndarray:
-    times = {name: float(row[name]) for name in ("start", "end")}
-    return audio.read(
-        _PROMPTS / f"{row['name']}.flac", rate, start=times["start"], end=times["end"]
-    )
+    path = _PROMPTS / f"{row['name']}.flac"
+    return audio.read(path, rate, start=float(row["start"]), end=float(row["end"]))
 
 
-def _vary(speech: np.ndarray, random: np.random.Generator) -> np.ndarray:
-    """With high frequencies, a room, noise of any color, and another level."""
+def _distort(speech: np.ndarray, random: np.random.Generator) -> np.ndarray:
+    """Adds high frequencies, noise and reverberation to telephone speech, at random levels."""
+    spectrum = np.fft.rfft(speech)
+    frequencies = np.linspace(0.01, 1, len(spectrum))  # 1 is half the sample rate
 
-    def scaled(x: np.ndarray, low: float, high: float) -> np.ndarray:  # decibels below the speech
-        return x / x.std() * speech.std() * 10 ** (-random.uniform(low, high) / 20)
-
-    number = len(speech) // 2 + 1
-    frequencies = np.linspace(0.01, 1, number)
-    mirrored = np.fft.rfft(speech)[::-1] + np.fft.rfft(np.abs(speech)) * (frequencies > 0.5)
+    # A telephone has nothing in the upper half. The mirrored spectrum fills it, and so do the
+    # harmonics of the rectified speech.
+    harmonics = np.fft.rfft(np.abs(speech)) * (frequencies > 0.5)
+    treble = (spectrum[::-1] + harmonics) * frequencies**2
+    # From white noise (exponent 0) to brown noise (exponent -1).
     noise = np.fft.rfft(random.normal(size=len(speech))) * frequencies ** -random.uniform(0, 1)
+    # A room's response is half a second of noise, which decays within 200 to 1500 samples.
     room = random.normal(size=8000) * np.exp(-np.arange(8000) / random.uniform(200, 1500))
-    echo = np.fft.rfft(speech) * np.fft.rfft(room, len(speech))
-    parts = (mirrored * frequencies**2, 10, 40), (noise, 5, 50), (echo, 3, 30)
-    mixed = speech + sum(scaled(np.fft.irfft(x, len(speech)), *levels) for x, *levels in parts)
-    return mixed / np.abs(mixed).max() * 10 ** -random.uniform(0, 1.2)
+    reverberation = spectrum * np.fft.rfft(room, len(speech))
+
+    def below_speech(added_spectrum: np.ndarray, min_db: float, max_db: float) -> np.ndarray:
+        added = np.fft.irfft(added_spectrum, len(speech))
+        return added / added.std() * speech.std() * 10 ** (-random.uniform(min_db, max_db) / 20)
+
+    mixed = speech + (
+        below_speech(treble, 10, 40)
+        + below_speech(noise, 5, 50)
+        + below_speech(reverberation, 3, 30)
+    )
+    peak = 10 ** -random.uniform(0, 1.2)  # 0 to 24 dB below full scale
+    return mixed / np.abs(mixed).max() * peak

@@ -1,15 +1,22 @@
-"""From pieces of speech to words: Whisper's windows, its language, and guards against loops.
+"""Whisper as an engine of the pipeline: its windows, its language, and guards against its failures.
 
-The encoder sees a piece and some seconds of silence, not the 30 s that it was trained on.  A result
-that looks wrong is made again with the full window, and one that loops or passes over speech
-even then in two halves.
+Whisper was trained on windows of 30 s, and most of its time goes into encoding them. Here the
+encoder sees only a piece of speech and a little silence. Where the result looks wrong, the piece is
+decoded again:
+
+    doubtful   unlikely, empty, repetitive or broken     again, with the full window
+    broken     it loops, or skips seconds of sound       if that does not help, in two halves
+
+References:
+    A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
+        arXiv:2212.04356.
 """
 
 import dataclasses
-import functools
 import math
 import warnings
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
 import jax
@@ -19,33 +26,59 @@ from ...core.kernels import calls
 from ..audio import pauses
 from ..decoding import biasing
 from ..decoding.options import WhisperOptions
-from ..features.whisper_mel import RATE, window
+from ..features import whisper_mel
+from ..features.whisper_mel import RATE
 from ..hub.whisper_files import open_checkpoint
-from ..transcriber._pipeline import Engine, Heard, Piece, Pipeline, ahead
-from ..transcript import Transcript, Word, join_pieces, join_texts
+from ..pipeline.engine import Context, Engine, Piece, Result, join_results
+from ..transcript import Transcript, Word, join_texts
 from . import _search, _timing, quantized_weights
-from .programs import LENGTH, LONGEST, Programs
+from .programs import FULL_WINDOW, LENGTH, Programs
 from .tokens import Tokens
 
-MAX_SECONDS = 28.0  # of a piece
-_FRAME = 0.02  # s
-_WINDOWS = (300, 400, 500, 640, 800, 1000, 1250, LONGEST)  # frames; each is compiled once
-_SILENCE = 2.0  # s, at least, after a piece in a window that is not full
-_DOUBTFUL = -1.0  # mean log probability of tokens
-_SWITCH = 0.9  # probability of another language, from which a recording changes to it
-_SKIPPED = 3.0  # s of sound for one token, from which speech was passed over
-_HASTY = 0.1  # s for each word, below which a copy of a passage was not spoken
+_FRAME_SECONDS = 0.02  # of the encoder; it joins two frames of features
+
+# The windows were chosen on development recordings, see docs/experiments/whisper.md.
+_WINDOWS = (300, 400, 500, 640, 800, 1000, 1250, FULL_WINDOW)  # frames; each is compiled once
+_MIN_SILENCE_SECONDS = 2.0  # after the piece, in its window
+MAX_SECONDS = 28.0  # of a piece: the full window, less that silence
+
+# These two are the paper's (section 4.5).
+_MIN_MEAN_LOG_PROB = -1.0  # nats per token; a text below it is unlikely
+_NO_SPEECH_PROBABILITY = 0.6  # above it, an unlikely text is dropped
+
+# The guard against skipped speech was made for a video of three everyday recordings.
+_MAX_TOKEN_SECONDS = 3.0  # a token that covers more sound has skipped speech
+
+# The rest are rules of thumb, which no benchmark varies.
+_SPLIT_AT_ONCE_SECONDS = 12.0  # a longer broken piece is halved without trying the full window
+_MIN_SPLIT_SECONDS = 4.0  # a shorter piece is never halved
+_MAX_FIRST_HALF = 0.7  # of a piece; it is cut at the best pause between half of this and this
+_MIN_WORD_SECONDS = 0.1  # on average; a repetition of shorter words was not spoken
+_MIN_LOOP_WORD_SECONDS = 1.5 * _FRAME_SECONDS  # in a loop, words of one frame were not spoken
+_SWITCH_PROBABILITY = 0.9  # of another language, above which a recording changes to it
+_MAX_TOKENS_PER_SECOND = 24  # of a piece, with one second to spare; a longer text is cut off
+_MAX_TOKENS = LENGTH - 8  # leaves room for the prefix
+_CPU_BATCH, _ACCELERATOR_BATCH = 4, 16  # pieces of a greedy search; a beam search takes a quarter
 
 
 @dataclasses.dataclass(frozen=True)
 class _Attempt:
-    heard: Heard
-    is_broken: bool  # it loops, or passes over speech
-    is_doubtful: bool
+    """One decoding of a piece, and how far it can be trusted."""
+
+    result: Result
+    is_broken: bool  # it loops, or skips speech
+    is_doubtful: bool  # it is broken, unlikely or empty, or had unspoken repetitions
 
 
 class Whisper:
-    """A checkpoint with its search."""
+    """A Whisper checkpoint with its search; the first use of 4 or 8 bits quantizes it.
+
+    Args:
+        name: on the Hugging Face hub, or a folder.
+        options: bits, language, task and windows.
+        beam: beam width; 1 is greedy search.
+        bias: hotwords that the search prefers.
+    """
 
     def __init__(
         self, name: str | Path, options: WhisperOptions, beam: int, bias: biasing.Bias | None
@@ -53,143 +86,206 @@ class Whisper:
         if options.bits not in (4, 8, 32):
             raise ValueError(f"`bits` must be 4, 8 or 32, got {options.bits}.")
         checkpoint = open_checkpoint(name)
-        self._options, self._tokens = options, Tokens(checkpoint)
-        if options.translate and not self._tokens.languages:
+        self._tokens = tokens = Tokens(checkpoint)
+        if options.translate and not tokens.languages:
             raise ValueError(
                 f"{name} knows English only; to translate, take a model without `.en`."
             )
-        self._translates = options.translate or self._tokens.translates
-        named = options.language
-        self._language = self._tokens.find_language(named) if named else self._tokens.language
-        self.beam, self._bias = beam, bias
+        self._translates = options.translate or tokens.translates
+        self._language = (
+            tokens.find_language(options.language) if options.language else tokens.language
+        )
+        self._full_windows, self._beam, self._bias = options.full_windows, beam, bias
+
         bits, is_cpu = options.bits, jax.default_backend() == "cpu"
-        if bits < 32 and is_cpu and not calls.register():  # XLA would unpack them for each token
+        if bits < 32 and is_cpu and not calls.register():  # XLA would unpack weights for each token
             warnings.warn(
                 f"without native kernels {name} runs in 32 bits; install gossamer with a C++ "
                 "compiler.",
                 stacklevel=2,
             )
             bits = 32
-        params = quantized_weights.load(checkpoint, self._tokens, bits)
+        params = quantized_weights.load(checkpoint, tokens, bits)
         self._programs = Programs(params, bits, quantized_weights.cache_folder() / "programs")
-        rows = 4 if is_cpu else 16
-        self.batch = rows if self.beam == 1 else rows // 4
+        greedy_batch = _CPU_BATCH if is_cpu else _ACCELERATOR_BATCH
+        self._batch_size = greedy_batch if beam == 1 else greedy_batch // 4
 
-    def engine(self, nbest: int = 1) -> Engine:
-        """What a pipeline needs of it."""
-        transcribe = functools.partial(self.transcribe, nbest=nbest)
-        return Engine(RATE, MAX_SECONDS, transcribe, self.batch)
+    def engine(self) -> Engine:
+        """This recognizer as the pipeline takes it."""
+        return Engine(
+            RATE,
+            MAX_SECONDS,
+            self.transcribe,
+            batch_size=self._batch_size,
+            max_nbest=self._beam,
+            find_language=self._tokens.find_language,
+        )
 
-    def transcribe_all(self, waveforms: Iterable[np.ndarray], nbest: int = 1) -> list[Heard]:
-        """What `gossamer transcribe` makes of each of some recordings, which share batches."""
-        pipeline = Pipeline(self.engine(nbest))
-        return [
-            Heard(
-                join_pieces([part.transcripts for part in parts], nbest),
-                [word for part in parts for word in part.words],
-                getattr(parts[-1], "language", None),
-            )
-            for parts in map(list, ahead((pipeline.read([x]) for x in waveforms), self.batch))
-        ]
-
-    def transcribe(self, pieces: Sequence[Piece], nbest: int = 1) -> list[Heard]:
-        """What is said in up to `batch` pieces of at most `MAX_SECONDS`."""
-        frames = [self._choose_window(piece) for piece in pieces]
-        found = []
-        for piece, size, one in zip(pieces, frames, self._attempt(pieces, frames), strict=True):
+    def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        """Decodes a batch of pieces, and once more each piece whose result looks wrong."""
+        windows = [self._choose_window(piece) for piece in pieces]
+        attempts = self._attempt(pieces, windows)
+        results = []
+        for piece, window, attempt in zip(pieces, windows, attempts, strict=True):
             seconds = len(piece.waveform) / RATE
-            if one.is_doubtful and size < LONGEST and not (one.is_broken and seconds > 12):
-                (one,) = self._attempt([piece], [LONGEST])
-            heard = self._in_halves(piece, nbest) if one.is_broken and seconds > 4 else one.heard
-            found.append(dataclasses.replace(heard, transcripts=heard.transcripts[:nbest]))
-        return found
+            split_at_once = attempt.is_broken and seconds > _SPLIT_AT_ONCE_SECONDS
+            if attempt.is_doubtful and window < FULL_WINDOW and not split_at_once:
+                (attempt,) = self._attempt([piece], [FULL_WINDOW])
+            result = attempt.result
+            if attempt.is_broken and seconds > _MIN_SPLIT_SECONDS:
+                result = self._decode_halves(piece, nbest)
+            results.append(dataclasses.replace(result, transcripts=result.transcripts[:nbest]))
+        return results
 
     def _choose_window(self, piece: Piece) -> int:
-        seconds = math.inf if self._options.full_windows else len(piece.waveform) / RATE + _SILENCE
-        return next((x for x in _WINDOWS if x * _FRAME >= seconds), LONGEST)
+        """The frames of the shortest window that holds a piece and the silence after it."""
+        if self._full_windows:
+            return FULL_WINDOW
+        seconds = len(piece.waveform) / RATE + _MIN_SILENCE_SECONDS
+        return next((size for size in _WINDOWS if size * _FRAME_SECONDS >= seconds), FULL_WINDOW)
 
-    def _in_halves(self, piece: Piece, nbest: int) -> Heard:
-        cut = pauses.cut(piece.waveform, RATE, max_seconds=0.7 * len(piece.waveform) / RATE)[1]
-        halves = (Piece(x, piece.context) for x in np.split(piece.waveform, [cut]))
-        first, second = (self.transcribe([half], nbest)[0] for half in halves)
-        second = second.after(cut / RATE)
-        transcripts = join_pieces([first.transcripts, second.transcripts], nbest)
-        return Heard(transcripts, first.words + second.words, first.language)
+    def _decode_halves(self, piece: Piece, nbest: int) -> Result:
+        """Cuts a piece at a pause near its middle, and decodes both parts with all guards."""
+        max_seconds = _MAX_FIRST_HALF * len(piece.waveform) / RATE
+        cut = pauses.cut(piece.waveform, RATE, max_seconds=max_seconds)[1]
+        (first,) = self.transcribe([Piece(piece.waveform[:cut], piece.context)], nbest)
+        (second,) = self.transcribe([Piece(piece.waveform[cut:], piece.context)], nbest)
+        joined = join_results([first, second.after(cut / RATE)], nbest)
+        return dataclasses.replace(joined, language=first.language)
 
-    def _attempt(self, pieces: Sequence[Piece], frames: Sequence[int]) -> list[_Attempt]:
+    def _attempt(self, pieces: Sequence[Piece], windows: Sequence[int]) -> list[_Attempt]:
+        """Encodes each piece in a window of the given frames, and decodes all as one batch."""
         programs, tokens = self._programs, self._tokens
         features = [
-            window(x.waveform, 2 * n, programs.filters) for x, n in zip(pieces, frames, strict=True)
+            whisper_mel.window(piece.waveform, 2 * window, programs.filters)
+            for piece, window in zip(pieces, windows, strict=True)
         ]
-        memories = [programs.encode(each) for each in features]
-        filling = self.batch - len(pieces) if len(pieces) > 1 else 0
+        memories = [programs.encode(window_features) for window_features in features]
+        # The decoder is compiled for one piece and for a full batch. Rows without frames fill up.
+        padding = self._batch_size - len(pieces) if len(pieces) > 1 else 0
         decoder = _search.Decoder(
-            programs, memories + memories[:1] * filling, [*frames] + [0] * filling, self.beam
+            programs, memories + memories[:1] * padding, [*windows] + [0] * padding, self._beam
         )
-        first = decoder.step(
-            [[(tokens.start, ())]] * len(pieces), np.zeros(tokens.size, np.float32)
-        )
+
+        # After the start token Whisper predicts the language, or that there is no speech.
+        no_penalties = np.zeros(tokens.size, np.float32)
+        first_log_probs = decoder.step([[(tokens.start, ())]] * len(pieces), no_penalties)[:, 0]
         languages = [
-            self._choose_language(piece, row[0]) for piece, row in zip(pieces, first, strict=False)
+            self._choose_language(piece.context, first_log_probs[row])
+            for row, piece in enumerate(pieces)
         ]
-        prefixes = [tokens.prefix(x, translate=self._translates) for x in languages]
-        limits = [min(LENGTH - 8, 24 + 24 * len(piece.waveform) // RATE) for piece in pieces]
+        prefixes = [tokens.prefix(language, translate=self._translates) for language in languages]
+        limits = [
+            min(_MAX_TOKENS, _MAX_TOKENS_PER_SECOND * (len(piece.waveform) + RATE) // RATE)
+            for piece in pieces
+        ]
+        beams = _search.search(decoder, tokens, prefixes, limits, self._bias)
+
         attempts = []
-        for row, found in enumerate(_search.search(decoder, tokens, prefixes, limits, self._bias)):
-            best, spoken = found[0], max(1, math.ceil(len(pieces[row].waveform) / RATE / _FRAME))
-            queries = decoder.queries(row, best.slots[len(prefixes[0]) - 1 :])
-            starts = _timing.find_starts(queries, memories[row], tokens.alignment_heads, spoken)
-            is_sound, is_loud = _timing.find_sound(features[row][: 2 * spoken])
-            words = self._place_words(best, starts, is_loud)
-            longest = max(part.sum() for part in np.split(is_sound, starts[1:])) * _FRAME
-            is_broken = best.is_cut or bool(words and longest > _SKIPPED)
-            kept, repeats = drop_repeats(words, best.is_cut)
-            is_unlikely = bool(np.mean(best.log_probs) < _DOUBTFUL)
-            if is_unlikely and first[row, 0, tokens.no_speech] > math.log(0.6):
-                kept = []
-            kept = self._bias.respell(kept) if self._bias else kept
-            others = [Transcript(tokens.decode(x.tokens).strip(), [], x.score) for x in found[1:]]
-            heard = Heard([_as_transcript(kept, best.score), *others], kept, languages[row])
+        for row, hypotheses in enumerate(beams):
+            frames = max(1, math.ceil(len(pieces[row].waveform) / RATE / _FRAME_SECONDS))
+            # The last token of the prefix predicts the first of the text.
+            queries = decoder.queries(row, hypotheses[0].slots[len(prefixes[row]) - 1 :])
+            starts = _timing.find_starts(queries, memories[row], tokens.alignment_heads, frames)
+            is_silent = first_log_probs[row, tokens.no_speech] > math.log(_NO_SPEECH_PROBABILITY)
+            audible_features = features[row][: 2 * frames]
             attempts.append(
-                _Attempt(heard, is_broken, is_broken or repeats or is_unlikely or not kept)
+                self._judge(hypotheses, starts, audible_features, languages[row], is_silent)
             )
         return attempts
 
-    def _choose_language(self, piece: Piece, log_probs: np.ndarray) -> str:
-        """The one asked for; else the likeliest, if it is the first or sure."""
-        if self._language:
-            return self._language
-        probs = np.exp(log_probs[[*self._tokens.languages.values()]].astype(float))
-        if "language" not in piece.context or probs.max() > _SWITCH * probs.sum():
-            piece.context["language"] = [*self._tokens.languages][probs.argmax()]
-        return piece.context["language"]
+    def _judge(
+        self,
+        hypotheses: list[_search.Hypothesis],
+        starts: np.ndarray,
+        features: np.ndarray,
+        language: str,
+        is_silent: bool,
+    ) -> _Attempt:
+        """Makes timed words of the best hypothesis, drops hallucinations, and notes its faults.
+
+        Args:
+            hypotheses: of one piece, best first.
+            starts: the encoder frame at which each token of the best begins, and then its end.
+            features: ``[2 frames, filters]`` of the piece, without the rest of its window.
+            language: the code in which it was decoded.
+            is_silent: whether Whisper predicts that there is no speech.
+        """
+        best, *others = hypotheses
+        is_sound, is_loud = _timing.find_sound(features)
+        words = self._place_words(best, starts, is_loud)
+        most_frames = max(token_frames.sum() for token_frames in np.split(is_sound, starts[1:]))
+        skips_speech = bool(words and most_frames * _FRAME_SECONDS > _MAX_TOKEN_SECONDS)
+        is_unlikely = bool(np.mean(best.log_probs) < _MIN_MEAN_LOG_PROB)
+
+        words, had_repeats = drop_repeats(words, loops=best.is_cut)
+        if is_unlikely and is_silent:
+            words = []
+        if self._bias:
+            words = self._bias.respell(words)
+
+        transcripts = [_as_transcript(words, best.score)]
+        for other in others:
+            transcripts.append(
+                Transcript(self._tokens.decode(other.tokens).strip(), [], other.score)
+            )
+        is_broken = best.is_cut or skips_speech
+        is_doubtful = is_broken or had_repeats or is_unlikely or not words
+        return _Attempt(Result(transcripts, words, language), is_broken, is_doubtful)
+
+    def _choose_language(self, context: Context, log_probs: np.ndarray) -> str:
+        """The requested language, else the detected one.
+
+        A recording changes its language only if Whisper is sure, since a few words are often
+        mistaken. `log_probs` are ``[vocabulary]``, after the start token.
+        """
+        if requested := context.language or self._language:
+            return requested
+        languages = self._tokens.languages
+        probs = np.exp(log_probs[list(languages.values())].astype(float))
+        if context.detected_language is None or probs.max() > _SWITCH_PROBABILITY * probs.sum():
+            context.detected_language = list(languages)[int(probs.argmax())]
+        return context.detected_language
 
     def _place_words(
-        self, best: _search.Hypothesis, starts: np.ndarray, is_loud: np.ndarray
+        self, hypothesis: _search.Hypothesis, starts: np.ndarray, is_loud: np.ndarray
     ) -> list[Word]:
+        """Words with times; a confidence is the geometric mean over tokens, without punctuation."""
         words = []
-        for text, first, spoken, end in self._tokens.split_words(best.tokens):
+        for text, first, spoken_end, end in self._tokens.split_words(hypothesis.tokens):
             start, stop = _timing.trim(int(starts[first]), int(starts[end]), is_loud)
-            confidence = math.exp(np.mean(best.log_probs[first:spoken]))
-            words.append(Word(text, start * _FRAME, stop * _FRAME, confidence))
+            confidence = math.exp(np.mean(hypothesis.log_probs[first:spoken_end]))
+            words.append(Word(text, start * _FRAME_SECONDS, stop * _FRAME_SECONDS, confidence))
         return words
 
 
 def drop_repeats(words: list[Word], loops: bool) -> tuple[list[Word], bool]:
-    """Without copies of a passage for which there was no time, and whether it has any copies.
+    """Removes hallucinated repetitions; returns the other words, and whether there were any.
 
-    Alignment is monotonic, so a passage that is spoken once and written twice gets its frames once.
+    Alignment is monotonic, so a phrase that was spoken once and decoded twice has almost no
+    duration in one copy. A real repetition has a normal duration, and stays.
+
+    Args:
+        words: of one piece, with their times.
+        loops: whether the search was cut off in a loop.
     """
-    keys = [biasing.fold(word.text).strip() for word in words]
-    triples = [tuple(keys[x : x + 3]) for x in range(len(keys) - 2)]
-    copies = [x for x, triple in enumerate(triples) if triples.count(triple) > 1]
-    hasty = {
-        y for x in copies for y in range(x, x + 3) if words[x + 2].end - words[x].start < 3 * _HASTY
-    }
-    kept = [word for place, word in enumerate(words) if place not in hasty]
-    return [x for x in kept if not loops or x.end - x.start > 1.5 * _FRAME], bool(hasty)
+    texts = [biasing.fold(word.text).strip() for word in words]
+    trigrams = list(zip(texts, texts[1:], texts[2:], strict=False))
+    counts = Counter(trigrams)
+
+    unspoken = set()
+    for first, trigram in enumerate(trigrams):
+        seconds = words[first + 2].end - words[first].start
+        if counts[trigram] > 1 and seconds < 3 * _MIN_WORD_SECONDS:
+            unspoken.update(range(first, first + 3))
+
+    kept = [word for index, word in enumerate(words) if index not in unspoken]
+    if loops:  # the tail of a decoding loop is squeezed into single frames
+        kept = [word for word in kept if word.end - word.start > _MIN_LOOP_WORD_SECONDS]
+    return kept, bool(unspoken)
 
 
 def _as_transcript(words: list[Word], score: float) -> Transcript:
-    labels = [(x, word.start) for word in words for x in f" {word.text}"][1:]
-    return Transcript(join_texts(word.text for word in words), labels, score)
+    """A transcript in which each character has the start of its word as its time."""
+    labels = [(character, word.start) for word in words for character in f" {word.text}"]
+    return Transcript(join_texts(word.text for word in words), labels[1:], score)

@@ -1,5 +1,6 @@
 """Whisper's vocabulary: its special tokens, and the words that text tokens make."""
 
+import itertools
 import re
 import unicodedata
 from collections.abc import Sequence
@@ -10,36 +11,56 @@ from ..hub.whisper_files import Checkpoint
 from ..transcript import is_unspaced
 from . import _generation, _languages
 
+_ENGLISH_VOCABULARY = 51_864  # tokens of the `.en` models; multilingual ones have more
+_MAX_CHARACTER_TOKENS = 8  # bytes that are no character after this many tokens are dropped
+
 
 class Tokens:
-    """The tokens of one checkpoint."""
+    """The vocabulary of one checkpoint, and its settings that name tokens.
+
+    The ids run: text, end, start, languages, tasks and other special tokens, timestamps.
+
+    Attributes:
+        size: number of tokens.
+        start: id of the token that begins the prefix of every text.
+        end: id of the token that ends a text.
+        no_speech: id of the token that follows `start` if the audio has no speech.
+        languages: the id of each language by its code; empty for an English-only model.
+        translates: whether the checkpoint's own task is translation into English.
+        alignment_heads: layer and index of the decoder's heads whose attention gives word times.
+    """
 
     def __init__(self, checkpoint: Checkpoint):
-        self.tokenizer = checkpoint.load_tokenizer()
+        self.tokenizer, self._name = checkpoint.load_tokenizer(), checkpoint.name
         config = checkpoint.read_json("config.json")
         settings = config | checkpoint.read_json("generation_config.json")
         self.size = config["vocab_size"]
+
         names = "endoftext", "startoftranscript", "translate", "transcribe", "notimestamps"
-        found = [self.tokenizer.token_to_id(f"<|{name}|>") or 0 for name in names]
-        if not all(found) or found[-1] >= self.size:
+        special = [self.tokenizer.token_to_id(f"<|{name}|>") or 0 for name in names]
+        if not all(special) or special[-1] >= self.size:
             raise ValueError(
                 f"{checkpoint.name}: its tokenizer is not that of this model; save both anew."
             )
-        self.end, self.start, self._translate, self._transcribe, self._no_timestamps = found
+        self.end, self.start, self._translate, self._transcribe, self._no_timestamps = special
+        self.no_speech = self._no_timestamps - 1  # by position, since its name differs by version
         self._spelled = {self.end: "\n"}
-        self.no_speech = self._no_timestamps - 1
-        is_multilingual = settings.get("is_multilingual", self.size > 51_864)
-        between = range(self.start + 1, self._translate) if is_multilingual else ()
-        self.languages = {str(self.tokenizer.id_to_token(x))[2:-2]: x for x in between}
-        self._name = checkpoint.name
+
+        self.languages: dict[str, int] = {}
+        if settings.get("is_multilingual", self.size > _ENGLISH_VOCABULARY):
+            for token in range(self.start + 1, self._translate):
+                self.languages[str(self.tokenizer.id_to_token(token)).strip("<|>")] = token
         self._generation = _generation.read(checkpoint, self.languages, self._translate)
         self.translates = self._generation.translates
+
+        # A distilled model may list its teacher's heads. Without a usable list, all heads of the
+        # upper half of the layers are taken.
         layers, heads = config["decoder_layers"], config["decoder_attention_heads"]
-        upper = [(layer, head) for layer in range(layers // 2, layers) for head in range(heads)]
-        named = (
-            settings.get("alignment_heads") or upper
-        )  # distilled models may name their teacher's
-        self.alignment_heads = named if all(x < layers and y < heads for x, y in named) else upper
+        listed = settings.get("alignment_heads")
+        if listed and all(layer < layers and head < heads for layer, head in listed):
+            self.alignment_heads = listed
+        else:
+            self.alignment_heads = list(itertools.product(range(layers // 2, layers), range(heads)))
 
     @property
     def language(self) -> str | None:
@@ -66,13 +87,17 @@ class Tokens:
         return code
 
     def prefix(self, language: str, *, translate: bool = False) -> list[int]:
-        """The tokens before a text without timestamps."""
+        """The tokens that ask for a text: start, language, task, and "no timestamps"."""
         task = self._translate if translate else self._transcribe
-        middle = [self.languages[language], task] if self.languages else []
-        return [self.start, *middle, self._no_timestamps]
+        language_and_task = [self.languages[language], task] if self.languages else []
+        return [self.start, *language_and_task, self._no_timestamps]
 
     def penalties(self, *, is_first: bool = False) -> np.ndarray:
-        """``[vocabulary]``, minus infinity for tokens that a text must not have, or begin with."""
+        """What is added to the logits, ``[vocabulary]``: minus infinity for forbidden tokens.
+
+        Args:
+            is_first: whether it is for the first token of a text, where more are forbidden.
+        """
         suppressed = self._generation.suppressed
         if is_first:
             suppressed = suppressed + self._generation.suppressed_first
@@ -87,29 +112,38 @@ class Tokens:
         return self.tokenizer.encode(text, add_special_tokens=False).ids
 
     def decode(self, tokens: Sequence[int]) -> str:
-        """Their text."""
+        """The text of some tokens."""
         return self.tokenizer.decode(list(tokens))
 
     def spell(self, token: int) -> str:
-        """The text of one token; a line break for the end."""
+        """The text of one token; the end token gives a line break, as `Bias` expects."""
         if token not in self._spelled:
             self._spelled[token] = self.decode([token])
         return self._spelled[token]
 
     def split_words(self, tokens: Sequence[int]) -> list[tuple[str, int, int, int]]:
-        """Each word's text, its first token, the first of its punctuation, and the next one."""
+        """Groups tokens into words; punctuation stays with the word before it.
+
+        In scripts without spaces, each token that spells whole characters is a word.
+
+        Returns:
+            For each word its text and three indices of `tokens`: where it begins, where its
+            trailing punctuation begins, and where it ends.
+        """
         words, first = [], 0
         for end in range(1, len(tokens) + 1):
             text = self.decode(tokens[first:end])
-            if text.endswith("\ufffd") and end < min(len(tokens), first + 8):  # part of a character
+            # Tokens are bytes, and may end within a character. Then the next ones complete it.
+            if text.endswith("\ufffd") and end < min(len(tokens), first + _MAX_CHARACTER_TOKENS):
                 continue
             text = re.sub(r"\s+", " ", text.replace("\ufffd", ""))
-            is_spoken = any(unicodedata.category(x)[0] in "LN" for x in text)
-            before, start, spoken, _ = words[-1] if words else ("", first, first, first)
-            opens = is_spoken and is_unspaced(text[0]) and is_unspaced(before[-1:])
-            if not words or opens or text.startswith(" ") or before.endswith(" "):
+            is_spoken = any(unicodedata.category(character)[0] in "LN" for character in text)
+            previous, start, spoken_end, _ = words[-1] if words else ("", first, first, first)
+            after_space = text.startswith(" ") or previous.endswith(" ")
+            needs_no_space = is_spoken and is_unspaced(text[0]) and is_unspaced(previous[-1:])
+            if not words or after_space or needs_no_space:
                 words.append((text, first, end, end))
             else:
-                words[-1] = before + text, start, end if is_spoken else spoken, end
+                words[-1] = previous + text, start, end if is_spoken else spoken_end, end
             first = end
-        return [(text.strip(), *places) for text, *places in words if text.strip()]
+        return [(text.strip(), *indices) for text, *indices in words if text.strip()]

@@ -1,7 +1,10 @@
 """The front door of speech, for every family of recognizers."""
 
+import dataclasses
+import io
 import itertools
 import json
+import shutil
 
 import numpy as np
 import pytest
@@ -11,6 +14,8 @@ import soxr
 import gossamer
 from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.pipeline.engine import Engine, Result
+from gossamer.speech.transcript import Transcript, Word
 
 PATH = PROMPTS / "agent-pass.flac"
 TEXT = "please enter your password followed by the pound key"
@@ -109,7 +114,10 @@ def test_audio_that_would_be_misread_is_refused(prompts, audio, rate, message):
     [
         ("englsh", {}, r"nor a bundled model of that name \(english, english-transducer"),
         ("hybrid", {"length_reward": 1}, "no option `length_reward`; it takes arpa"),
-        ("hybrid", {"beam": 0}, "`beam` must be positive"),
+        ("hybrid", {"graph_beam": 0}, "`beam` must be positive"),
+        ("hybrid", {"graph_beam": 9, "beam": 9}, "leave out `beam`"),
+        ("hybrid", {"nbest": 3}, "give it to `transcribe`"),
+        ("prompts", {"graph_beam": 9}, "no option `graph_beam`"),
         ("prompts", {"beam": 0}, "at least 1"),
         ("prompts", {"runtime": "torch"}, "auto, jax or onnx"),
     ],
@@ -134,6 +142,140 @@ def test_the_command_gives_the_same_words(capsys):
     segments = json.loads(capsys.readouterr().out)["segments"]
     printed = [x["confidence"] for segment in segments for x in segment["words"]]
     assert printed == [round(word.confidence, 3) for word in found.words]
+
+
+def test_beam_of_a_hybrid_is_its_threshold_with_a_warning():
+    with pytest.warns(UserWarning, match="write `graph_beam`") as caught:
+        old = gossamer.speech.load("hybrid", beam=9)
+    assert caught[0].filename == __file__
+    new = gossamer.speech.load("hybrid", graph_beam=9)
+    assert old.engine.prepare().beam == new.engine.prepare().beam == 9
+
+
+@pytest.fixture(scope="module")
+def call(tmp_path_factory):
+    """Two sides that speak in turn, and a silent third channel."""
+    path = tmp_path_factory.mktemp("call") / "call.wav"
+    sides = [np.pad(SAMPLES, (0, 4 * RATE)), np.pad(SAMPLES, (4 * RATE, 0))]
+    soundfile.write(path, np.stack([*sides, 0 * sides[0]], axis=1), RATE)
+    return path
+
+
+@pytest.mark.parametrize("form", ["txt", "srt", "vtt", "tsv", "jsonl", "ctm"])
+def test_python_writes_what_the_command_does(prompts, call, form, tmp_path, capsys):
+    command = ["transcribe", "--pretrained=prompts", "--line-length=20", f"--format={form}"]
+    assert main([*command, str(call)]) == 0
+    printed, transcription = capsys.readouterr().out, prompts.transcribe(call)
+    assert transcription.format(form, line_length=20) == printed
+    transcription.write(tmp_path / f"call.{form}", line_length=20)
+    assert (tmp_path / f"call.{form}").read_text() == printed
+
+
+def test_corrected_words_reach_the_subtitles(prompts):
+    transcription = prompts.transcribe(PATH)
+    words = transcription.segments[0].words
+    words[0] = words[0]._replace(text="Kindly")
+    assert "Kindly" in transcription.format("srt")
+    assert dataclasses.replace(transcription, segments=[]).format("vtt") == "WEBVTT\n\n"
+
+
+def test_bad_formats_write_nothing(prompts, tmp_path):
+    transcription = prompts.transcribe(PATH)
+    with pytest.raises(ValueError, match=r"one of txt, srt.*got 'docx'"):
+        transcription.write(tmp_path / "a.docx")
+    with pytest.raises(ValueError, match="at least 1"):
+        transcription.write(tmp_path / "a.srt", lines=0)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(("name", "options"), [("prompts", {"beam": 4}), ("hybrid", {})])
+def test_nbest_lists_are_those_of_the_command(name, options, call, capsys):
+    flags = [f"--{option}={value}" for option, value in options.items()]
+    assert main(["transcribe", f"--pretrained={name}", *flags, "--nbest=3", str(call)]) == 0
+    transcription = gossamer.speech.load(name, **options).transcribe(call, nbest=3)
+    lines = [f"{entry.score:.2f}\t{entry.text}" for entry in transcription.alternatives]
+    assert lines == capsys.readouterr().out.splitlines()
+    assert {entry.channel for entry in transcription.alternatives} == {1, 2, 3}
+    assert transcription.text.startswith(transcription.alternatives[0].text)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"nbest": 0}, "at least 1"),
+        ({"nbest": 3}, "load the model with `beam=8`"),
+        ({"language": "de"}, "only one language"),
+        ({"channel": 2}, "there is no 2"),
+    ],
+)
+def test_bad_options_of_a_call_are_refused(prompts, options, message):
+    with pytest.raises(ValueError, match=message):
+        prompts.transcribe(PATH, **options)
+
+
+def test_file_objects(prompts):
+    expected = prompts.transcribe(PATH)
+    assert prompts.transcribe(io.BytesIO(PATH.read_bytes())) == expected
+    with PATH.open("rb") as file:
+        assert prompts.transcribe(file).format("jsonl") == expected.format("jsonl")
+        assert not file.closed
+    for file, message in (
+        (io.StringIO("RIFF"), "file: is open as text"),
+        (io.BytesIO(b"no audio"), "file: not readable"),
+        (io.BytesIO(), "file: not readable"),
+    ):
+        with pytest.raises(ValueError, match=message):
+            prompts.transcribe(file)
+
+
+@pytest.fixture
+def toy():
+    """A family of three lines, which says its language; and the sizes of its batches."""
+    sizes = []
+
+    def transcribe(pieces, nbest):
+        sizes.append(len(pieces))
+        texts = [piece.context.language or "none" for piece in pieces]
+        return [Result([Transcript(text, [], 0.0)], [Word(text, 0, 1, 1)]) for text in texts]
+
+    engine = Engine(RATE, 12.0, transcribe, batch_size=4, find_language=str.lower)
+    return gossamer.speech.SpeechRecognizer(engine, vad=False), sizes
+
+
+def test_a_language_holds_for_one_call(toy):
+    recognizer, _ = toy
+    assert recognizer.transcribe(PATH, language="DE").text == "de"
+    assert recognizer.transcribe(PATH).text == "none"
+    assert [x.text for x in recognizer.stream([SAMPLES], RATE, language="IT")] == ["it"]
+    assert recognizer.align(PATH, "None!").words == [Word("None!", 0, 1, 1)]
+
+
+def test_many_recordings_share_batches_and_keep_their_order(toy, tmp_path):
+    recognizer, sizes = toy
+    for name in ("b.flac", "a.flac"):
+        shutil.copy(PATH, tmp_path / name)
+    transcriptions = recognizer.transcribe_all(
+        [tmp_path, SAMPLES, io.BytesIO(PATH.read_bytes())], RATE
+    )
+    assert [x.path.name for x in transcriptions] == ["a.flac", "b.flac", "samples", "file"]
+    assert sizes == [4]
+    endless = recognizer.transcribe_all(itertools.repeat(SAMPLES), RATE)
+    assert next(endless).text == "none"
+
+
+def test_an_unreadable_recording_among_many(toy, tmp_path):
+    recognizer, _ = toy
+    recordings, errors = [PATH, "absent.wav", SAMPLES, PATH], []
+    assert len(list(recognizer.transcribe_all(recordings, on_error=errors.append))) == 2
+    assert ["absent.wav" in str(errors[0]), "`sample_rate`" in str(errors[1])] == [True, True]
+    transcriptions = recognizer.transcribe_all(recordings)
+    assert next(transcriptions).path == PATH
+    with pytest.raises(ValueError, match=r"absent\.wav"):
+        next(transcriptions)
+    with pytest.raises(ValueError, match="holds no recordings"):
+        list(recognizer.transcribe_all(tmp_path))
+    with pytest.raises(ValueError, match="give one recording to `transcribe`"):
+        recognizer.transcribe_all(SAMPLES, RATE)
 
 
 @pytest.mark.slow

@@ -15,8 +15,8 @@ import gossamer
 from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub import whisper
+from gossamer.speech.pipeline.engine import Result
 from gossamer.speech.text import normalize as plain
-from gossamer.speech.transcriber._pipeline import Heard
 from gossamer.speech.transcript import Transcript, Word
 from gossamer.speech.whisper import quantized_weights, recognizer
 
@@ -75,6 +75,13 @@ def test_words_have_capitals_times_and_confidences(tiny):
     assert found.text[0] + found.text[-1] == "P."
     np.testing.assert_allclose([word.start for word in found.words], STARTS, atol=0.25)
     assert all(0.2 < word.confidence <= 1 for word in found.words)
+
+
+def test_a_language_holds_for_one_call(tiny):
+    assert tiny.transcribe(PATH, language="German").language == "de"
+    assert tiny.transcribe(PATH).language == "en"
+    with pytest.raises(ValueError, match="not 'Klingon'"):
+        tiny.transcribe(PATH, language="Klingon")
 
 
 def test_no_words_without_speech(tiny, no_speech):
@@ -166,7 +173,7 @@ def test_a_number_in_digits_is_scored_as_its_words(
     def write_price(self, pieces, nbest):
         text = "Thank you. $25. Thank you."
         words = [Word(word, 0.0, 0.1, 1.0) for word in text.split()]
-        return [Heard([Transcript(text, [], 0.0)], words, "en") for _ in pieces]
+        return [Result([Transcript(text, [], 0.0)], words, "en") for _ in pieces]
 
     monkeypatch.setattr(recognizer.Whisper, "transcribe", write_price)
     soundfile.write(tmp_path / "price.wav", prompt("auth-thankyou"), 8000)

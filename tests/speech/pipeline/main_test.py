@@ -6,7 +6,7 @@ import pytest
 import soundfile
 
 from gossamer.speech.deployment.export import export
-from gossamer.speech.transcriber.main import main, read
+from gossamer.speech.pipeline.main import main, read
 from gossamer.speech.transcriber.transcriber import Search, Transcriber
 
 

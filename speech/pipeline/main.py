@@ -9,10 +9,10 @@ from typing import Any, get_args
 from ...core.guards.texts import show
 from ...core.interruption import closed_pipe
 from .. import audio
+from ..transcriber.transcriber import Search, Transcriber
 from ..transcript import Transcript, join_pieces
-from . import batch, inputs, terminal
+from . import batch, inputs, terminal, transducer
 from .options import Format, Options
-from .transcriber import Search, Transcriber
 
 
 @closed_pipe()
@@ -31,8 +31,9 @@ def main(folder: Path, words: list[str]) -> int:
         transcriber = Transcriber(folder, threads=arguments["threads"])
         search = Search(**_select(Search, arguments))
         options = Options(**_select(Options, arguments))
-        reader = batch.open_transducer(transcriber, search, stream=options.stream)
-        return batch.run(arguments["audio"], batch._as_engine(reader), options)
+        if options.stream:
+            transcriber.stream(search)  # refuses a model that cannot stream
+        return batch.run(arguments["audio"], transducer.make_engine(transcriber, search), options)
     except BrokenPipeError:
         raise
     except (ValueError, OSError) as error:
@@ -97,7 +98,7 @@ def _parser(name: str) -> argparse.ArgumentParser:
     parser.add_argument("--external-weight", type=float, help="weight of the external LM")
     parser.add_argument("--source-weight", type=float, help="weight of the source LM")
     parser.add_argument("--length-reward", type=float, help="score added per character")
-    parser.add_argument("--prune", type=float, help="drop hypotheses so many nats below the best")
+    parser.add_argument("--prune", type=float, help="pruning threshold, in nats below the best")
     parser.add_argument("--threads", type=int, default=1, help="processor cores")
     parser.add_argument("--line-length", type=int, help="most characters in a line of subtitles")
     parser.add_argument("--lines", type=int, help="most lines of a subtitle")

@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.speech.transcriber import formats
+from gossamer.speech.pipeline import formats
 from gossamer.speech.transcript import Word
 
 TEXT = (

@@ -3,26 +3,26 @@ import threading
 import numpy as np
 import pytest
 
-from gossamer.speech.transcriber import _pipeline
-from gossamer.speech.transcriber._pipeline import Engine, Heard, Pipeline
+from gossamer.speech.pipeline.engine import Engine, Result
+from gossamer.speech.pipeline.pipeline import Pipeline, mark_stalls
 from gossamer.speech.transcript import Transcript
 
 ENGINE = Engine(
     8000,
     12.0,
-    lambda pieces: [Heard([Transcript(str(len(x.waveform)), [], 0)], []) for x in pieces],
+    lambda pieces, nbest: [Result([Transcript(str(len(x.waveform)), [], 0)], []) for x in pieces],
 )
 
 
 def test_the_last_words_come_while_the_sender_stalls(prompt, monkeypatch):
-    monkeypatch.setattr(_pipeline, "_STALL", 0.05)
+    monkeypatch.setattr("gossamer.speech.pipeline.pipeline._STALL_SECONDS", 0.05)
     samples, is_over = prompt("auth-thankyou"), threading.Event()
 
     def send():
         yield samples
         is_over.wait()
 
-    part = next(Pipeline(ENGINE).follow(_pipeline.mark_stalls(send())))
+    part = next(Pipeline(ENGINE).follow(mark_stalls(send())))
     is_over.set()
     assert part.transcripts[0].text == str(len(samples))
 
@@ -35,12 +35,12 @@ def test_a_silent_channel_is_not_read_to_its_end_at_once():
 
 
 def test_a_piece_that_fails_does_not_take_its_batch_along():
-    def transcribe(pieces):
+    def transcribe(pieces, nbest):
         if any(len(piece.waveform) == 13 for piece in pieces):
             raise ValueError("unlucky")
-        return ENGINE.transcribe(pieces)
+        return ENGINE.transcribe(pieces, nbest)
 
-    pipeline = Pipeline(Engine(8000, 12.0, transcribe, batch=4), vad=False)
+    pipeline = Pipeline(Engine(8000, 12.0, transcribe, batch_size=4), vad=False)
     bad, good = (pipeline.read([np.ones(size, np.float32)]) for size in (13, 7))
     with pytest.raises(ValueError, match="unlucky"):
         list(bad)

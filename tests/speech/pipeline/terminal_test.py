@@ -4,7 +4,7 @@ from pathlib import Path
 
 import numpy as np
 
-from gossamer.speech.transcriber import terminal
+from gossamer.speech.pipeline import terminal
 from gossamer.speech.transcript import Transcript
 
 EMITTED = [("h", 0.5), ("i", 0.6), (" ", 0.7), ("y", 1.25), ("o", 1.3), ("u", 1.3)]

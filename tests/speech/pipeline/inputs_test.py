@@ -9,7 +9,7 @@ import soundfile
 
 from gossamer.speech import audio
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.transcriber import inputs
+from gossamer.speech.pipeline import inputs
 
 TONE = (0.5 * np.sin(2 * np.pi * 440 * np.arange(24000) / 8000)).astype(np.float32)
 SPEECH = audio.read(PROMPTS / "vm-savefolder.flac", 8000)

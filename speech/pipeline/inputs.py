@@ -26,6 +26,11 @@ END = 1 << 40  # bytes: the length reported for a pipe
 KEPT = 1 << 17  # bytes of a pipe that can be read again
 NEAR = 1 << 16  # bytes that are skipped by reading
 
+# Input without a header must look like speech in its first second of sound.
+_MIN_LEVEL = 0.01  # mean magnitude of a block that counts as sound; full scale is 1
+_MAX_BYTE_OVERLAP = 0.6  # share that the histograms of low and high bytes may have in common
+_LOUD_LEVEL = 0.25  # mean magnitude above which noise is taken for misread bytes
+
 
 class Input(NamedTuple):
     """A recording."""
@@ -36,22 +41,22 @@ class Input(NamedTuple):
 
 def find(paths: Iterable[Path]) -> list[Input]:
     """Expands folders to their recordings, sorted; raises `ValueError` if one holds none."""
-    found = []
+    files = []  # each with its path below the folder that was searched
     for path in paths:
         if not path.is_dir():
-            found.append((path, Path(path.name)))
+            files.append((path, Path(path.name)))
             continue
         inside = sorted(file for file in path.rglob("*") if file.suffix.lower() in SUFFIXES)
         if not inside:
             raise ValueError(
                 f"{path}: holds no recordings, files such as .wav, .flac or .mp3; correct the path."
             )
-        found += [(file, file.relative_to(path)) for file in inside]
-    # Of a.wav and a.flac each keeps its suffix.
-    number = Counter(name.with_suffix("") for _, name in found)
+        files += [(file, file.relative_to(path)) for file in inside]
+    # A name loses its suffix, unless that tells it from another, as with a.wav and a.flac.
+    counts = Counter(name.with_suffix("") for _, name in files)
     return [
-        Input(path, str(name if number[name.with_suffix("")] > 1 else name.with_suffix("")))
-        for path, name in found
+        Input(path, str(name if counts[name.with_suffix("")] > 1 else name.with_suffix("")))
+        for path, name in files
     ]
 
 
@@ -65,7 +70,7 @@ def read(
         sample_rate: of the result, in Hz.
         stream: yield standard input as it arrives; needs raw samples or a self-describing format.
         raw: standard input holds raw 16-bit samples at this rate.
-        audio_stream: see `audio.read`.
+        audio_stream: of a video, counted from 1; by default the one that players choose.
 
     Yields:
         ``[samples, channels]`` float32 in [-1, 1].
@@ -76,18 +81,32 @@ def read(
     if path != STANDARD_INPUT:
         yield from audio.stream(path, sample_rate, audio_stream=audio_stream)
     elif raw:
-        yield from _as_columns(terminal.raw_samples(_open_input()))
+        yield from (samples[:, None] for samples in terminal.raw_samples(_open_input()))
     elif stream:
         yield from _follow(_open_input(), sample_rate)
     else:
-        with tempfile.NamedTemporaryFile() as copy:
-            shutil.copyfileobj(sys.stdin.buffer, copy)
-            copy.flush()
-            try:
-                yield from audio.stream(copy.name, sample_rate, audio_stream=audio_stream)
-            except audio.AudioError as error:
-                message = str(error).replace(copy.name, "standard input")
-                raise audio.AudioError(f"{message} Raw samples need `--raw`.") from None
+        try:
+            yield from read_file(sys.stdin.buffer, "standard input", sample_rate, audio_stream)
+        except audio.AudioError as error:
+            raise audio.AudioError(f"{error} Raw samples need `--raw`.") from None
+
+
+def read_file(
+    file: BinaryIO, name: str, sample_rate: int, audio_stream: int | None
+) -> Iterator[np.ndarray]:
+    """Reads the rest of an open file as blocks ``[samples, channels]``; errors call it `name`.
+
+    It is copied to a temporary file first, since decoders seek, and ffmpeg needs a path.
+    """
+    if not isinstance(file.read(0), bytes):
+        raise audio.AudioError(f"{name}: is open as text; open it with the mode 'rb'.")
+    with tempfile.NamedTemporaryFile() as copy:
+        shutil.copyfileobj(file, copy)
+        copy.flush()
+        try:
+            yield from audio.stream(copy.name, sample_rate, audio_stream=audio_stream)
+        except audio.AudioError as error:
+            raise audio.AudioError(str(error).replace(copy.name, name)) from None
 
 
 class Pipe:
@@ -101,29 +120,30 @@ class Pipe:
         self.head = file.read(64)
         # Some programs cannot know the length of a WAV file and write 0.
         self._kept = self.head.replace(b"data\0\0\0\0", b"data\xff\xff\xff\xff")
-        self._first = self._place = 0  # of what is kept, and where to read
+        self._kept_from = 0  # offset in the pipe of the first byte that is kept
+        self._position = 0
 
     def seek(self, offset: int, whence: int = 0) -> int:
         """See `io.IOBase.seek`."""
-        self._place = offset + (0, self._place, END)[whence]
-        return self._place
+        self._position = offset + (0, self._position, END)[whence]
+        return self._position
 
     def tell(self) -> int:
         """See `io.IOBase.tell`."""
-        return self._place
+        return self._position
 
     def read(self, size: int) -> bytes:
         """See `io.RawIOBase.read`."""
-        missing = self._place + size - self._first - len(self._kept)
-        if missing > size + NEAR:
+        missing = self._position + size - self._kept_from - len(self._kept)
+        if missing > size + NEAR:  # a seek far ahead, as to the end, finds nothing
             return b""
         if missing > 0:
             self._kept += self._file.read(missing)
-        start = self._place - self._first
+        start = self._position - self._kept_from
         piece = self._kept[start : start + size]
-        self._place += len(piece)
+        self._position += len(piece)
         surplus = max(0, len(self._kept) - KEPT)
-        self._kept, self._first = self._kept[surplus:], self._first + surplus
+        self._kept, self._kept_from = self._kept[surplus:], self._kept_from + surplus
         return piece
 
 
@@ -136,6 +156,7 @@ def _open_input() -> BinaryIO:
 
 
 def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
+    """Reads a pipe as it fills: a format that is known by its header, or else raw samples."""
     pipe: Any = Pipe(file)
     if pipe.head.startswith(HEADERS) or pipe.head[4:8] == b"ftyp":
         try:
@@ -148,16 +169,12 @@ def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
                 "`--stream`, or convert it to WAV, FLAC or Ogg."
             ) from None
         return
-    heard = np.zeros(0, np.float32)
+    sound_so_far = np.zeros(0, np.float32)
     for samples in terminal.raw_samples(file, pipe.head):
-        if len(heard) < sample_rate and np.abs(samples).mean() > 0.01:  # one second suffices
-            heard = np.concatenate([heard, samples])
-            _check_speech(heard)
+        if len(sound_so_far) < sample_rate and np.abs(samples).mean() > _MIN_LEVEL:
+            sound_so_far = np.concatenate([sound_so_far, samples])
+            _check_speech(sound_so_far)
         yield samples[:, None]
-
-
-def _as_columns(blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
-    return (block[:, None] for block in blocks)
 
 
 def _check_speech(samples: np.ndarray) -> None:
@@ -167,10 +184,11 @@ def _check_speech(samples: np.ndarray) -> None:
     float samples look loud and noisy.
     """
     content = (samples * 32768).astype("<i2").view(np.uint8)
-    lower, upper = (np.bincount(content[place::2], minlength=256) for place in (0, 1))
-    is_alike = np.minimum(lower, upper).sum() > 0.6 * len(samples)
+    lower, upper = (np.bincount(content[byte::2], minlength=256) for byte in (0, 1))
+    is_alike = np.minimum(lower, upper).sum() > _MAX_BYTE_OVERLAP * len(samples)
     level = np.abs(samples).mean()
-    if is_alike or (level > 0.25 and np.abs(np.diff(samples)).mean() > level):
+    is_loud_noise = level > _LOUD_LEVEL and np.abs(np.diff(samples)).mean() > level
+    if is_alike or is_loud_noise:
         raise audio.AudioError(
             "standard input: neither WAV, FLAC nor Ogg, and no speech if taken for raw samples of "
             "16 bits; convert it, or add `--raw` if that is what it holds."

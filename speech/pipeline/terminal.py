@@ -83,7 +83,7 @@ class Progress:
         self._name = texts.one_line(name)
 
     def show(self, seconds: float) -> None:
-        """Shows how much of it was processed."""
+        """Shows how much of the current recording was processed."""
         self._print(f"{self._name}, {seconds / 60:.0f} min")
 
     def clear(self) -> None:
@@ -104,7 +104,7 @@ def format_line(
     named: bool,
     channel: int | None = None,
 ) -> str:
-    """One line of results.
+    """Formats one hypothesis as a line, of JSON or of columns with tabs between them.
 
     Args:
         path: of the recording.
@@ -128,6 +128,6 @@ def format_line(
 
 
 def _draw(text: str) -> None:
-    """Writes to standard error, escapes too."""
+    """Writes to standard error as it is, since `texts.show` would disarm the escape codes."""
     sys.stderr.write(text)
     sys.stderr.flush()

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 import soundfile
 
-from gossamer.speech.transcriber import batch
-from gossamer.speech.transcriber.options import Options
+from gossamer.speech.pipeline import batch
+from gossamer.speech.pipeline.options import Options
 from gossamer.speech.transcript import Transcript, Word
 
 longest = []

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from gossamer.core.files import table_file
-from gossamer.speech.transcriber import formats
-from gossamer.speech.transcriber.formats import Part, Recording
+from gossamer.speech.pipeline import formats
+from gossamer.speech.pipeline.formats import Part, Recording
 from gossamer.speech.transcript import Transcript, Word
 
 

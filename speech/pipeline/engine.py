@@ -1,0 +1,109 @@
+"""The interface between the pipeline and a recognizer: pieces of speech in, results out.
+
+A family of recognizers supplies an `Engine`, of which three fields are required. Reading, voice
+activity detection, cutting, batching, streaming by utterance and all output formats come from the
+pipeline. `speech.families` registers the families.
+"""
+
+import dataclasses
+import math
+from collections.abc import Callable, Iterable, Sequence
+
+import numpy as np
+
+from ..transcript import Transcript, Word, join_pieces
+from .terminal import Follower
+
+Aligned = tuple[list[Word], list[Word]] | None
+"""The words and the phones of a known text, with their times; None if the text does not fit."""
+
+
+@dataclasses.dataclass
+class Context:
+    """What the pieces of one channel share. An engine may update it from piece to piece."""
+
+    language: str | None = None  # the code that the caller asked for
+    detected_language: str | None = None  # the code that the engine chose for the last piece
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Piece:
+    """Speech that is short enough for one pass of a recognizer."""
+
+    waveform: np.ndarray  # [samples] float32 in [-1, 1], at the engine's sample rate
+    context: Context = dataclasses.field(default_factory=Context)
+
+
+@dataclasses.dataclass(frozen=True)
+class Result:
+    """What was said in one piece.
+
+    An engine counts times from the start of the piece, and leaves `channel` and `start` alone. The
+    pipeline sets them, and shifts all times to those of the recording.
+    """
+
+    transcripts: list[Transcript]  # the n-best list, best first; never empty
+    words: list[Word]  # the words of the best transcript
+    language: str | None = None  # its code, if the engine detects languages
+    channel: int = 1  # counted from 1
+    start: float = 0.0  # s, where the piece begins
+
+    def after(self, seconds: float) -> "Result":
+        """The result with all its times shifted by `seconds`."""
+        return dataclasses.replace(
+            self,
+            transcripts=[transcript.after(seconds) for transcript in self.transcripts],
+            words=[
+                word._replace(start=seconds + word.start, end=seconds + word.end)
+                for word in self.words
+            ],
+            start=seconds + self.start,
+        )
+
+
+def join_results(results: Sequence[Result], nbest: int) -> Result:
+    """Concatenates the results of consecutive pieces; the language is that of the last one."""
+    transcripts = join_pieces([result.transcripts for result in results], nbest)
+    words = [word for result in results for word in result.words]
+    return Result(transcripts, words, results[-1].language)
+
+
+@dataclasses.dataclass(frozen=True)
+class Engine:
+    """A loaded recognizer with its search.
+
+    Attributes:
+        sample_rate: of the audio that it takes, in Hz.
+        max_seconds: length of the longest piece that it takes.
+        transcribe: given up to `batch_size` pieces and the length of n-best lists, returns a result
+            for each piece.
+        batch_size: number of pieces that it decodes together.
+        max_nbest: length of the longest n-best list, usually the beam width.
+        prepare: loads what only transcription needs; it is called before each run of a pipeline.
+        find_language: returns the code of a language as a user writes it, or raises `ValueError`.
+            None if the recognizer has only one language.
+        start_stream: starts incremental decoding of an utterance, in steps of the given seconds.
+            None if the recognizer needs whole utterances.
+        frame_seconds: duration of an encoder frame, by which a streamed word outlasts its last
+            label.
+        align: given the blocks of a channel, a text and optionally a lexicon, finds the times of
+            the text. If None, the text is matched with a transcript.
+    """
+
+    sample_rate: int
+    max_seconds: float
+    transcribe: Callable[[Sequence[Piece], int], list[Result]]
+    batch_size: int = 1
+    max_nbest: float = math.inf
+    prepare: Callable[[], object] = lambda: None
+    find_language: Callable[[str], str] | None = None
+    start_stream: Callable[[float], Follower] | None = None
+    frame_seconds: float = 0.0
+    align: Callable[[Iterable[np.ndarray], str, str | None], Aligned] | None = None
+
+
+def one_by_one(
+    transcribe: Callable[[np.ndarray, int], Result],
+) -> Callable[[Sequence[Piece], int], list[Result]]:
+    """Makes `Engine.transcribe` from a function of one waveform and the length of n-best lists."""
+    return lambda pieces, nbest: [transcribe(piece.waveform, nbest) for piece in pieces]

@@ -1,0 +1,308 @@
+"""Transcript formats, written incrementally.
+
+Each format is a function that takes a recording and yields text as soon as it is known. Formats
+with times merge the channels of a call; the others give one channel after the other.
+"""
+
+import heapq
+import html
+import math
+import operator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ...core.guards import texts
+from ..transcript import Transcript, Word, join_pieces, join_texts
+from . import _cues, terminal
+from .engine import Result
+from .options import Options
+
+PAUSE = 0.6  # s without a word that end a segment
+LONGEST = 80  # characters of a segment, at most
+
+_start = operator.attrgetter("start")
+
+
+class Part(NamedTuple):
+    """An `engine.Result` as programs of earlier releases know it; the formats take either."""
+
+    channel: int  # counted from 1
+    start: float  # s
+    transcripts: list[Transcript]  # the best first
+    words: list[Word]  # of the best transcript
+
+
+class Recording(NamedTuple):
+    """A recording that is being transcribed."""
+
+    path: Path
+    name: str  # tells it from others in tables of many recordings
+    channels: Sequence[Iterable[Result]]  # the results of each, by time; reading them decodes them
+
+
+class Segment(NamedTuple):
+    """Some words of one channel without a pause between them."""
+
+    channel: int  # counted from 1
+    start: float  # s
+    words: list[Word]
+
+    @property
+    def end(self) -> float:
+        """When the last word ends, in seconds."""
+        return self.words[-1].end
+
+    @property
+    def text(self) -> str:
+        """The words, with spaces between them where their script has any."""
+        return join_texts(word.text for word in self.words)
+
+
+def render(recording: Recording, options: Options, *, is_named: bool = False) -> Iterator[str]:
+    """Writes a recording in the format that `options` ask for, without the head of its file.
+
+    Args:
+        recording: what to write.
+        options: the format and its sizes.
+        is_named: whether lines of plain text begin with the recording's path.
+    """
+    if options.is_listed:
+        return listed(recording, times=options.times, nbest=options.nbest, is_named=is_named)
+    if options.format == "txt" and options.stream and not options.one_line:
+        return _line_per_utterance(recording, is_named=is_named)
+    if options.format == "txt":
+        return plain(recording, is_named=is_named)
+    write = FORMATS[options.format]
+    if options.format in SUBTITLES:
+        return write(
+            recording, line_length=options.line_length, lines=options.lines, wrap=options.wrap
+        )
+    return write(recording)
+
+
+def complete(recording: Recording) -> Recording:
+    """Decodes all channels into lists, which can be read again.
+
+    The channels advance together, since audio that one of them has yet to read stays in memory.
+    """
+    channels: dict[int, list[Result]] = {}
+    for result in heapq.merge(*recording.channels, key=_start):
+        channels.setdefault(result.channel, []).append(result)
+    return recording._replace(channels=list(channels.values()))
+
+
+def collect(recording: Recording) -> tuple[list[Segment], str | None]:
+    """All segments in time order, and the language of most words if the recognizer detects it."""
+    results = list(heapq.merge(*recording.channels, key=_start))
+    # A `Part` has no language.
+    votes = Counter(getattr(result, "language", None) for result in results for _ in result.words)
+    spoken = [segment for segment in _split(results) if segment.words]
+    return sorted(spoken, key=_start), max(votes, key=votes.__getitem__, default=None)
+
+
+def segments(recording: Recording) -> Iterator[Segment]:
+    """The segments of all channels in time order, each as soon as it is known."""
+    merged = heapq.merge(*map(_split, recording.channels), key=_start)
+    return (segment for segment in merged if segment.words)
+
+
+def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
+    """A line of text for each channel, after the path and a tab if `is_named`."""
+    head = f"{texts.one_line(recording.path)}\t" if is_named else ""
+    has_text = False  # on the current line
+    for result in _by_channel(recording):
+        if result is None:
+            yield "\n" if has_text else f"{head}\n"
+            has_text = False
+        elif text := result.transcripts[0].text:
+            yield f" {text}" if has_text else head + text
+            has_text = True
+
+
+def _line_per_utterance(recording: Recording, *, is_named: bool) -> Iterator[str]:
+    """Plain text of a stream, for a program that reads it line by line."""
+    for result in recording.channels[0]:
+        if result.transcripts[0].text:
+            yield from plain(recording._replace(channels=[[result]]), is_named=is_named)
+
+
+def listed(
+    recording: Recording, *, times: bool, nbest: int, is_named: bool = False
+) -> Iterator[str]:
+    """The n-best list of each channel, with a line of `terminal.format_line` per hypothesis."""
+    nbest_lists: list[list[Transcript]] = []  # of the pieces of the current channel
+    channel = None
+    for result in _by_channel(recording):
+        if result is not None:
+            nbest_lists.append(result.transcripts)
+            channel = result.channel if len(recording.channels) > 1 else None
+            continue
+        for transcript in join_pieces(nbest_lists, nbest):
+            options = {"times": times, "scored": nbest > 1, "named": is_named}
+            line = terminal.format_line(recording.path, transcript, **options, channel=channel)
+            yield f"{line}\n"
+        nbest_lists = []
+
+
+def srt(
+    recording: Recording, *, line_length: int = 42, lines: int = 2, wrap: bool = True
+) -> Iterator[str]:
+    """SubRip subtitles, of at most `lines` lines of `line_length` characters.
+
+    Without `wrap`, each subtitle is a whole segment on one line.
+    """
+    cues = _subtitles(recording, "Channel {}:", line_length, lines, wrap=wrap)
+    for number, (segment, text) in enumerate(cues, start=1):
+        times = f"{_clock(segment.start, ',')} --> {_clock(segment.end, ',')}"
+        yield f"{number}\n{times}\n{text.replace('-->', '->')}\n\n"  # SubRip has no escapes
+
+
+def vtt(
+    recording: Recording, *, line_length: int = 42, lines: int = 2, wrap: bool = True
+) -> Iterator[str]:
+    """WebVTT subtitles, with a voice for each of several channels.
+
+    Each has at most `lines` lines of `line_length` characters; without `wrap`, it is a whole
+    segment on one line.
+    """
+    for segment, text in _subtitles(recording, "", line_length, lines, wrap=wrap):
+        voice = f"<v Channel {segment.channel}>" if len(recording.channels) > 1 else ""
+        times = f"{_clock(segment.start)} --> {_clock(segment.end)}"
+        yield f"{times}\n{voice}{html.escape(text, quote=False)}\n\n"
+
+
+def tsv(recording: Recording) -> Iterator[str]:
+    """A row for each segment: start and end in milliseconds, text, channel and path."""
+    for segment in segments(recording):
+        times = round(1000 * segment.start), round(1000 * segment.end)
+        yield texts.format_tsv([(*times, segment.text, segment.channel, str(recording.path))])
+
+
+def jsonl(recording: Recording) -> Iterator[str]:
+    """A line of JSON for the recording, with its segments and words."""
+    all_segments, language = collect(recording)
+    line = {
+        "audio": str(recording.path),
+        "text": join_texts(segment.text for segment in all_segments),
+        **({"language": language} if language else {}),
+        **_confidence([word for segment in all_segments for word in segment.words]),
+        "segments": [
+            {
+                "channel": segment.channel,
+                **_times(segment),
+                "text": segment.text,
+                "words": [
+                    {"word": word.text, **_times(word), **_confidence([word])}
+                    for word in segment.words
+                ],
+            }
+            for segment in all_segments
+        ],
+    }
+    yield texts.as_json(line) + "\n"
+
+
+def ctm(recording: Recording) -> Iterator[str]:
+    """Words as sclite reads them: recording, channel, start, duration, text, confidence."""
+    name = texts.one_word(recording.name)
+    for result in filter(None, _by_channel(recording)):
+        for word in result.words:
+            confidence = "" if word.confidence is None else f" {word.confidence:.3f}"
+            times = f"{word.start:.3f} {word.end - word.start:.3f}"
+            yield f"{name} {result.channel} {times} {word.text}{confidence}\n"
+
+
+FORMATS: dict[str, Callable[..., Iterator[str]]] = {
+    "srt": srt,
+    "vtt": vtt,
+    "tsv": tsv,
+    "jsonl": jsonl,
+    "ctm": ctm,
+}
+HEADS = {"vtt": "WEBVTT\n\n", "tsv": "start\tend\ttext\tchannel\taudio\n"}  # begin a file
+SUBTITLES = ("srt", "vtt")  # formats whose file holds only one recording
+
+
+def _subtitles(
+    recording: Recording, label: str, line_length: int, lines: int, *, wrap: bool
+) -> Iterator[tuple[Segment, str]]:
+    """The cues of all channels in time order, each with its text.
+
+    If there are several channels, a text begins with `label`, whose ``{}`` becomes the number.
+    """
+    if len(recording.channels) == 1:
+        label = ""
+
+    def wrapped_cues(results: Iterable[Result]) -> Iterator[tuple[Segment, str]]:
+        for sentence in _split(results, max_characters=math.inf):
+            head = label.format(sentence.channel)
+            for words, text in _cues.cut(sentence.words, head, line_length, lines):
+                start = words[0].start if words else sentence.start
+                yield Segment(sentence.channel, start, words), text
+
+    def one_line_cues(results: Iterable[Result]) -> Iterator[tuple[Segment, str]]:
+        for segment in _split(results):
+            head = label.format(segment.channel)
+            yield segment, f"{head} {segment.text}" if head else segment.text
+
+    channels = map(wrapped_cues if wrap else one_line_cues, recording.channels)
+    merged = heapq.merge(*channels, key=lambda cue: cue[0].start)
+    return ((segment, text) for segment, text in merged if segment.words)
+
+
+def _by_channel(recording: Recording) -> Iterator[Result | None]:
+    """The results of one channel after the other, with None at the end of each channel.
+
+    Channels are decoded together: results of the first are yielded at once, the others buffered.
+    """
+    buffered: dict[int, list[Result]] = {}
+    first_channel = None
+    for result in heapq.merge(*recording.channels, key=_start):
+        first_channel = first_channel or result.channel
+        if result.channel == first_channel:
+            yield result
+        else:
+            buffered.setdefault(result.channel, []).append(result)
+    yield None
+    for channel in sorted(buffered):
+        yield from buffered[channel]
+        yield None
+
+
+def _split(results: Iterable[Result], max_characters: float = LONGEST) -> Iterator[Segment]:
+    """Divides the words of each result into segments, at pauses, sentences and the length limit.
+
+    An empty segment marks the start of each result. It lets a merge by time go on with the other
+    channels while this one is silent.
+    """
+    for result in results:
+        yield Segment(result.channel, result.start, [])
+        words: list[Word] = []
+        for word in result.words:
+            characters = sum(len(earlier.text) + 1 for earlier in words) + len(word.text)
+            if words and (_cues.ends(words, word, PAUSE) or characters > max_characters):
+                yield Segment(result.channel, words[0].start, words)
+                words = []
+            words.append(word)
+        if words:
+            yield Segment(result.channel, words[0].start, words)
+
+
+def _clock(seconds: float, point: str = ".") -> str:
+    """A time as ``HH:MM:SS.mmm``, with `point` before the milliseconds."""
+    minutes, milliseconds = divmod(round(1000 * seconds), 60_000)
+    hours, minutes = divmod(minutes, 60)
+    whole, milliseconds = divmod(milliseconds, 1000)
+    return f"{hours:02}:{minutes:02}:{whole:02}{point}{milliseconds:03}"
+
+
+def _times(span: Segment | Word) -> dict[str, float]:
+    return {"start": round(span.start, 3), "end": round(span.end, 3)}
+
+
+def _confidence(words: list[Word]) -> dict[str, Any]:
+    """The mean word confidence, if the search reports any."""
+    known = [word.confidence for word in words if word.confidence is not None]
+    return {"confidence": round(sum(known) / len(known), 3)} if known else {}

@@ -1,0 +1,248 @@
+"""From the samples of recordings to the results of an engine.
+
+A recording is split into channels, a channel into utterances by a voice activity detector, and an
+utterance into pieces that the engine can take. Everything is lazy, so that memory stays bounded:
+audio is read only when a result is asked for. To fill the engine's batches, a few pieces and
+recordings are read ahead, and all pieces wait in one queue.
+"""
+
+import collections
+import dataclasses
+import itertools
+import queue
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, TypeVar
+
+import numpy as np
+
+from ..audio import channel_choice, pauses, voice_activity
+from ..transcript import Transcript, join_words
+from . import terminal
+from .engine import Context, Engine, Piece, Result, join_results
+from .formats import Recording
+
+Item = TypeVar("Item")
+
+# Time without speech that ends an utterance. In a live stream the listener waits for it.
+_PAUSE_SECONDS = 2.0
+_LIVE_PAUSE_SECONDS = 0.6
+_STALL_SECONDS = 1.0  # time without any samples that ends a live utterance
+_MAX_WAITING_BLOCKS = 2000  # received from a live sender but not yet decoded
+_SILENCE = Result([Transcript("", [], 0.0)], [])
+
+
+@dataclasses.dataclass(frozen=True)
+class Source:
+    """A recording that has not been read yet."""
+
+    path: Path  # shown in messages and tables
+    name: str  # names its file of results, and its rows in CTM
+    blocks: Iterator[np.ndarray]  # [samples, channels] each, at the engine's sample rate
+
+
+@dataclasses.dataclass(eq=False)
+class _Job:
+    """A piece in the queue."""
+
+    piece: Piece
+    start: float  # s, in its recording
+    result: Result | None = None  # None until its batch has been decoded
+
+
+class Pipeline:
+    """Transcribes recordings with one engine; pieces of different recordings share batches.
+
+    Args:
+        engine: the recognizer.
+        vad: whether to transcribe only what a voice activity detector takes for speech.
+        nbest: length of the n-best list of each piece.
+        language: code or name of the spoken language; by default the engine decides.
+        progress: is told how many seconds of the current channel are done.
+
+    Raises:
+        ValueError: if the engine cannot give that many hypotheses, or lacks the language.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        *,
+        vad: bool = True,
+        nbest: int = 1,
+        language: str | None = None,
+        progress: Callable[[float], object] | None = None,
+    ):
+        if nbest < 1:
+            raise ValueError(f"`nbest` must be at least 1, got {nbest}.")
+        if nbest > engine.max_nbest:
+            raise ValueError(
+                f"`nbest` must not exceed the beam of {engine.max_nbest}, got {nbest}; load the "
+                f"model with `beam={max(8, nbest)}`."
+            )
+        if language is not None:
+            if engine.find_language is None:
+                raise ValueError(
+                    "this model has only one language; leave out `language`, or load "
+                    "openai/whisper-base."
+                )
+            language = engine.find_language(language)
+        engine.prepare()
+        self._engine, self._vad, self._nbest = engine, vad, nbest
+        self._language, self._progress = language, progress
+        self._queue: list[_Job] = []
+
+    def read_all(self, sources: Iterable[Source], channel: int | None) -> Iterator[Recording]:
+        """Transcribes recordings, in their order.
+
+        An unreadable recording raises its error when its results are read, so that the caller can
+        go on with the next one.
+
+        Args:
+            sources: the recordings.
+            channel: counted from 1; None takes each channel that is no copy of another.
+        """
+
+        def start(source: Source) -> Recording:
+            try:
+                blocks = source.blocks
+                if channel is None:
+                    blocks = channel_choice.merge_copies(blocks, self._engine.sample_rate)
+                channels = channel_choice.split(blocks, source.path, channel)
+                results = [self.read(samples, number) for number, samples in channels.items()]
+            except (ValueError, OSError) as error:
+                results = [_raise_when_read(error)]
+            return Recording(source.path, source.name, results)
+
+        return _prefetch(map(start, sources), self._engine.batch_size - 1)
+
+    def read_whole(self, waveforms: Iterable[np.ndarray]) -> list[Result]:
+        """Transcribes waveforms ``[samples]`` of any length, and returns one result for each."""
+        started = (self.read([waveform]) for waveform in waveforms)
+        channels = _prefetch(started, self._engine.batch_size)
+        return [join_results(list(results), self._nbest) for results in channels]
+
+    def read(self, blocks: Iterable[np.ndarray], channel: int = 1) -> Iterator[Result]:
+        """Transcribes one channel, given as blocks ``[samples]``, and yields a result per piece.
+
+        The first result is empty, so that formats also learn of a channel without speech.
+        """
+        context = Context(self._language)
+        utterances = [(0, blocks)]
+        if self._vad:
+            utterances = voice_activity.utterances(blocks, self._engine.sample_rate, _PAUSE_SECONDS)
+        jobs = itertools.chain.from_iterable(
+            self._submit(samples, first_sample, context) for first_sample, samples in utterances
+        )
+        # This queues the first pieces at once, where they can join another recording's batch.
+        jobs = _prefetch(jobs, self._engine.batch_size - 1)
+        results = (self._finish(job, channel) for job in jobs)
+        return itertools.chain([dataclasses.replace(_SILENCE, channel=channel)], results)
+
+    def follow(
+        self, blocks: Iterable[np.ndarray], channel: int = 1, part_seconds: float | None = None
+    ) -> Iterator[Result]:
+        """Transcribes a live channel, and yields the results of each utterance when it ends.
+
+        Args:
+            blocks: the samples as they arrive, ``[samples]`` each.
+            channel: the number that the results get.
+            part_seconds: if given, an engine that can stream decodes in steps of this length, and
+                shows partial results on standard error.
+        """
+        engine, rate = self._engine, self._engine.sample_rate
+        context = Context(self._language)
+        if self._vad:
+            utterances = voice_activity.utterances(blocks, rate, _LIVE_PAUSE_SECONDS)
+        else:
+            short_blocks = itertools.chain.from_iterable(map(terminal.pieces, blocks))
+            utterances = pauses.split_stream(short_blocks, rate)
+
+        for first_sample, samples in utterances:
+            if part_seconds is None or engine.start_stream is None:
+                for job in self._submit(samples, first_sample, context):
+                    yield self._finish(job, channel)
+            else:
+                start = first_sample / rate
+                best = terminal.follow(engine.start_stream(part_seconds), samples, rate, start)
+                words = join_words(best.labels, engine.frame_seconds)
+                yield Result([best], words, channel=channel).after(start)
+
+    def _submit(
+        self, utterance: Iterable[np.ndarray], first_sample: int, context: Context
+    ) -> Iterator[_Job]:
+        """Cuts an utterance into pieces, and queues each as it is yielded."""
+        rate, max_seconds = self._engine.sample_rate, self._engine.max_seconds
+        for offset, waveform in pauses.split(utterance, rate, max_seconds=max_seconds):
+            job = _Job(Piece(waveform, context), (first_sample + offset) / rate)
+            if len(waveform):
+                self._queue.append(job)
+            else:
+                job.result = _SILENCE
+            yield job
+
+    def _finish(self, job: _Job, channel: int) -> Result:
+        """Decodes batches from the front of the queue until `job` has its result."""
+        if self._progress is not None:
+            self._progress(job.start)
+        while job.result is None:
+            batch = self._queue[: self._engine.batch_size]
+            try:
+                results = self._engine.transcribe([member.piece for member in batch], self._nbest)
+            except BaseException:
+                # Only this job fails. The rest of its batch stays queued, and is decoded again.
+                self._queue.remove(job)
+                raise
+            for member, result in zip(batch, results, strict=True):
+                member.result = result
+            del self._queue[: len(batch)]
+        return dataclasses.replace(job.result.after(job.start), channel=channel)
+
+
+def mark_stalls(blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
+    """Passes on live blocks, and inserts `voice_activity.STALL` when none has come for a second.
+
+    Reading a pipe blocks, so a thread does it. Its errors are raised here.
+    """
+    received: queue.Queue[Any] = queue.Queue(maxsize=_MAX_WAITING_BLOCKS)
+
+    def receive() -> None:
+        try:
+            for block in blocks:
+                received.put(block)
+            received.put(None)
+        except Exception as error:
+            received.put(error)
+
+    threading.Thread(target=receive, daemon=True).start()
+    while True:
+        try:
+            item = received.get(timeout=_STALL_SECONDS)
+        except queue.Empty:
+            yield voice_activity.STALL
+            item = received.get()
+        if item is None:
+            return
+        if isinstance(item, Exception):
+            raise item
+        yield item
+
+
+def _prefetch(items: Iterator[Item], number: int) -> Iterator[Item]:
+    """Prefetches `number` items of an iterator; the first are read before this returns."""
+    ready = collections.deque(itertools.islice(items, number))
+
+    def rest() -> Iterator[Item]:
+        for item in items:
+            ready.append(item)
+            yield ready.popleft()
+        yield from ready
+
+    return rest()
+
+
+def _raise_when_read(error: Exception) -> Iterator[Result]:
+    """An iterator that raises `error` in place of its first result."""
+    yield from ()
+    raise error

@@ -1,0 +1,34 @@
+"""The engine of a transducer that searches on the host, with networks in NumPy or ONNX."""
+
+import dataclasses
+
+import numpy as np
+
+from ..transcriber.transcriber import Search, Transcriber
+from ..transcript import join_words
+from .engine import Engine, Result, one_by_one
+from .terminal import Follower
+
+
+def make_engine(transcriber: Transcriber, search: Search) -> Engine:
+    """Wraps a transducer and its decoding options for the pipeline."""
+    frame_seconds = transcriber.manifest["frame_seconds"]
+
+    def transcribe(waveform: np.ndarray, nbest: int) -> Result:
+        encoded = transcriber.encode(waveform)
+        hypotheses = transcriber.search(encoded, dataclasses.replace(search, nbest=nbest))
+        transcripts = [transcriber.transcript(hypothesis) for hypothesis in hypotheses]
+        log_probs = transcriber.score_labels(encoded, hypotheses[0])
+        return Result(transcripts, join_words(transcripts[0].labels, frame_seconds, log_probs))
+
+    def start_stream(part_seconds: float) -> Follower:
+        return transcriber.stream(search, part_seconds=part_seconds)
+
+    return Engine(
+        transcriber.sample_rate,
+        transcriber.longest_seconds,
+        one_by_one(transcribe),
+        max_nbest=search.beam,
+        start_stream=start_stream if transcriber.is_streaming else None,
+        frame_seconds=frame_seconds,
+    )
