@@ -50,7 +50,10 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         for name, model in models.items():
             heard = {
-                beam: [found.text for found in recognizer.transcribe(model, waveforms, beam=beam)]
+                beam: [
+                    transcript.text
+                    for transcript in recognizer.transcribe(model, waveforms, beam=beam)
+                ]
                 for beam in (1, options.beam)
             }
             rates = [100 * word_error_rate(references, texts).rate for texts in heard.values()]
@@ -67,9 +70,9 @@ def main():
                 row, same = "", ""
                 for beam, texts in heard.items():
                     search = Search(beam=beam, prune=math.inf)
-                    found = [transcriber.transcribe(x, search)[0].text for x in waveforms]
-                    row += f"{100 * word_error_rate(references, found).rate:8.1f}"
-                    same += f"{sum(a == b for a, b in zip(texts, found, strict=True)):8}"
+                    exported_texts = [transcriber.transcribe(x, search)[0].text for x in waveforms]
+                    row += f"{100 * word_error_rate(references, exported_texts).rate:8.1f}"
+                    same += f"{sum(a == b for a, b in zip(texts, exported_texts, strict=True)):8}"
                 seconds, memory = min(start(path) for _ in range(STARTS))
                 size = sum(sizes.values()) / 1e6
                 print(f"{f'{name} {kind}':22}{row}{same}{size:8.2f}", end="")
@@ -85,13 +88,13 @@ def pair(word: str) -> tuple[str, str]:
 def start(path: Path) -> tuple[float, int]:
     """Seconds that a program takes to read a recording, and the bytes that it takes at most."""
     # By a small process between: a child counts the memory of the process that it is split from.
-    found = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-c", LAUNCHER, sys.executable, os.fspath(path), os.fspath(RECORDING)],
         capture_output=True,
         text=True,
         check=True,
     )
-    seconds, kilobytes = found.stdout.split()
+    seconds, kilobytes = process.stdout.split()
     return float(seconds), 1024 * int(kilobytes)
 
 

@@ -62,8 +62,8 @@ def main() -> None:
 def read_split(name: str, split: str, minutes: float = 60) -> Utterances:
     """Every so many recordings of a split, as fit into the minutes."""
     tokens = Tokens(open_checkpoint("openai/whisper-tiny"))
-    found = getattr(written_corpus.load(WhisperData(name, "en"), tokens).corpus, split)
-    return found[:: 1 + int(found.seconds.sum() / 60 / minutes)]
+    utterances = getattr(written_corpus.load(WhisperData(name, "en"), tokens).corpus, split)
+    return utterances[:: 1 + int(utterances.seconds.sum() / 60 / minutes)]
 
 
 def transcribe(
