@@ -36,11 +36,11 @@ class Counted:
     def __call__(self, *inputs: Any, **named: Any) -> Any:
         """Runs the network."""
         start = time.perf_counter()
-        found = self._network(*inputs, **named)
+        outputs = self._network(*inputs, **named)
         self.seconds += time.perf_counter() - start
         self.calls += 1
         self.rows += len(next(iter([*inputs, *named.values()])))
-        return found
+        return outputs
 
 
 def main():
@@ -63,16 +63,16 @@ def main():
         transcriber = transcriber.replace(**counted)
         search = Search(beam=options.beam, prune=prune)
         start = time.perf_counter()
-        found = [transcriber.search(x, search)[0] for x in encoded]
+        hypotheses = [transcriber.search(x, search)[0] for x in encoded]
         seconds = time.perf_counter() - start
-        labels = [tuple(one.labels) for one in found]
+        labels = [tuple(best.labels) for best in hypotheses]
         unpruned = unpruned or labels
-        texts = [transcriber.transcript(one).text for one in found]
+        texts = [transcriber.transcript(best).text for best in hypotheses]
         row = ""
-        for one in counted.values():
-            seconds -= one.seconds
-            row += f"{one.calls / duration:10.1f}{one.rows / one.calls:8.1f}"
-            row += f"{1e3 * one.seconds / duration:8.2f}"
+        for counter in counted.values():
+            seconds -= counter.seconds
+            row += f"{counter.calls / duration:10.1f}{counter.rows / counter.calls:8.1f}"
+            row += f"{1e3 * counter.seconds / duration:8.2f}"
         same = sum(a == b for a, b in zip(labels, unpruned, strict=True))
         wrong = word_error_rate([x.text for x in utterances], texts).rate
         row += f"{1e3 * seconds / duration:12.2f}"

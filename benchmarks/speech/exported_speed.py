@@ -111,15 +111,15 @@ def enlarge(small: Recognizer, config: transducer_config.TransducerConfig) -> Re
         variables["clips"] = jax.tree_util.tree_map_with_path(
             lambda path, clip: jnp.full_like(clip, bounds[path[-1].key]), variables["clips"]
         )
-    found = deploy_variables(large.model.policy, variables)
+    deployed = deploy_variables(large.model.policy, variables)
     text = jnp.zeros((1, 2), jnp.int32)
     like = shapes(large.model, jnp.zeros((1, 8, 240)), jnp.zeros((1, 8)), text)
     names = ("embedding", "predictor", "predictor_projection", "output")
     small_params = {name: small.params["params"][name] for name in names}
-    found["params"] |= widen(small_params, like)
-    if "clips" in found:
-        found["clips"] |= {n: c for n, c in small.params["clips"].items() if n in names}
-    return large._replace(params=found)
+    deployed["params"] |= widen(small_params, like)
+    if "clips" in deployed:
+        deployed["clips"] |= {n: c for n, c in small.params["clips"].items() if n in names}
+    return large._replace(params=deployed)
 
 
 def enlarge_model(small: TrainedLanguageModel, preset: str) -> TrainedLanguageModel:
@@ -202,8 +202,8 @@ def time_xla(
     paddings = [(np.arange(frames)[None] >= len(x)).astype(np.float32) for x in vectors]
     trained = list(fusion.models().values())
     fused = FusedModels(
-        tuple(one.model for one in trained),
-        tuple(one.params for one in trained),
+        tuple(lm.model for lm in trained),
+        tuple(lm.params for lm in trained),
         weights=(fusion.external_weight, -fusion.source_weight),
         length_reward=fusion.length_reward,
     )
@@ -260,7 +260,7 @@ def main():
     for kind, runs in models.items():
         if missing := recognizers.keys() - runs.keys():
             parser.error(f"--{kind} lacks the runs of {', '.join(sorted(missing))}")
-    found = {name: transducer.find_recognizer(run) for name, run in recognizers.items()}
+    small_recognizers = {name: transducer.find_recognizer(run) for name, run in recognizers.items()}
     trained = {
         kind: {name: language_model.load(runs[name]) for name in recognizers}
         for kind, runs in models.items()
@@ -274,7 +274,7 @@ def main():
     print(f"{'':28}{'MB':>8}{'encoder':>9}{'in parts':>9}", end="")
     print("".join(f"{f'beam {beam}':>9}" for beam in options.beams))
     with tempfile.TemporaryDirectory() as folder:
-        for name, small in found.items():
+        for name, small in small_recognizers.items():
             vectors = encode(small, waveforms)
             fusion = Fusion(
                 enlarge_model(trained["external"][name], "external"),

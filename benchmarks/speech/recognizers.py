@@ -86,9 +86,11 @@ def _open_ours(options: argparse.Namespace) -> tuple[int, Read]:
 def open_transducer(name: str) -> tuple[Transcriber, Search]:
     """A run or a bundled transducer, with its bundled decoding options, if any."""
     find = packed_recognizer.run_file if Path(name).is_dir() else packed_recognizer.shipped_file
-    own = SearchOptions(**bundled.shipped_search(name))
-    transducer = packed_transducer.read(find(name), own.weighted_paths, own.length_reward)
-    return transducer, Search(beam=own.beam, prune=math.inf)
+    bundled_search = SearchOptions(**bundled.shipped_search(name))
+    transducer = packed_transducer.read(
+        find(name), bundled_search.weighted_paths, bundled_search.length_reward
+    )
+    return transducer, Search(beam=bundled_search.beam, prune=math.inf)
 
 
 def _open_transformer(options: argparse.Namespace) -> tuple[int, Read]:

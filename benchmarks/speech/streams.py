@@ -40,7 +40,7 @@ def main() -> None:
     transducer, search = open_transducer(options.model)
     rate = transducer.sample_rate
     spoken = getattr(corpus.manifest(options.list, sample_rate=rate), options.split)
-    followed = (follow(transducer.stream(search), each.waveform, rate) for each in spoken)
+    followed = (follow(transducer.stream(search), utterance.waveform, rate) for utterance in spoken)
     texts, computing, first, end = zip(*followed, strict=True)
     errors = word_error_rate(spoken.texts, texts)
     factor = sum(computing) / spoken.seconds.sum()

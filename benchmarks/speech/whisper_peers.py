@@ -109,8 +109,10 @@ def open_system(system: str, options: argparse.Namespace) -> Transcribe:
 
         def transcribe(x: np.ndarray) -> str:
             is_short = len(x) <= 30 * RATE or system.endswith("batched")
-            found, _ = model.transcribe(x, language="en", beam_size=1, without_timestamps=is_short)
-            return " ".join(segment.text for segment in found)
+            segments, _ = model.transcribe(
+                x, language="en", beam_size=1, without_timestamps=is_short
+            )
+            return " ".join(segment.text for segment in segments)
 
         return transcribe
     if system == "whisper.cpp":
@@ -141,8 +143,8 @@ def report(rows: list, texts: dict[str, list[str]], seconds: dict[str, float]) -
     duration = sum(len(row[3]) for row in rows) / RATE
     print(f"{len(rows)} recordings, {words.sum()} words, {duration / 60:.1f} minutes")
     draws, first = np.random.default_rng(0).integers(len(rows), size=(2000, len(rows))), None
-    for system, found in texts.items():
-        pairs = zip(references, found, strict=True)
+    for system, hypotheses in texts.items():
+        pairs = zip(references, hypotheses, strict=True)
         scores = [gossamer.speech.word_error_rate([a], [normalize(b)]) for a, b in pairs]
         errors = np.array([score.rate for score in scores]) * words
         first = errors if first is None else first
