@@ -126,7 +126,7 @@ def main(words: list[str]) -> int:
 
 
 def _solve_electric(arguments: Arguments, material, fields: np.ndarray):
-    """The study, and the functions that write its tables and its report."""
+    """Solves in electric fields; returns the study and its writers of tables and report."""
     from ..physics.excitons import report, study
     from ..physics.excitons.line_shapes import Spot, thermal_broadening
     from ..physics.excitons.solver import Basis
@@ -138,7 +138,7 @@ def _solve_electric(arguments: Arguments, material, fields: np.ndarray):
     basis = Basis(radial=arguments.radial, angular=arguments.angular).check()
     axes = _choose_axes(arguments, material, arguments.field, "V/um")
     show(_estimate(material, fields, axes), file=sys.stderr)
-    found = study.run_study(
+    solved = study.run_study(
         material,
         fields,
         broadening=broadening,
@@ -147,7 +147,7 @@ def _solve_electric(arguments: Arguments, material, fields: np.ndarray):
         basis=basis,
         spot=None if width is None else Spot(width, np.inf if radius is None else radius),
     )
-    return found._replace(axes=axes), study.write_tables, report.write_figures
+    return solved._replace(axes=axes), study.write_tables, report.write_figures
 
 
 def _estimate(material, fields: np.ndarray, axes) -> str:
@@ -156,18 +156,19 @@ def _estimate(material, fields: np.ndarray, axes) -> str:
 
     lower, upper, _ = map(np.asarray, two_level(material, fields))
     ends = (
-        f"{lower[at]:.1f} and {upper[at]:.1f} meV at {axes.field(fields[at]):g} {axes.field_unit}"
-        for at in sorted({0, len(fields) - 1})
+        f"{lower[end]:.1f} and {upper[end]:.1f} meV at {axes.field(fields[end]):g} "
+        f"{axes.field_unit}"
+        for end in sorted({0, len(fields) - 1})
     )
     return f"first estimate, 2p and 2s alone, from the band gap: {', '.join(ends)}"
 
 
 def _solve_magnetic(arguments: Arguments, material, fields: np.ndarray):
-    """As `_solve_electric`."""
+    """Solves in magnetic fields; returns the study and the writers of its table and report."""
     from ..physics.excitons.magnetic import report, study
     from ..physics.excitons.solver import Basis
 
-    found = study.run_study(
+    solved = study.run_study(
         material,
         fields,
         electron_mass=arguments.electron_mass,
@@ -176,11 +177,11 @@ def _solve_magnetic(arguments: Arguments, material, fields: np.ndarray):
         basis=Basis(radial=arguments.radial, angular=arguments.angular),
     )
     axes = _choose_axes(arguments, material, arguments.magnetic_field or "", "T")
-    return found._replace(axes=axes), study.write_table, report.write_report
+    return solved._replace(axes=axes), study.write_table, report.write_report
 
 
 def _choose_axes(arguments: Arguments, material, text: str, unit: str):
-    """Fields in the unit in which `text` gives them."""
+    """The axes of the figures, with fields in the unit that the option's `text` has."""
     from ..physics.panels import Axes
 
     _, given = split_unit(text, unit)
@@ -246,10 +247,10 @@ def _choose(arguments: Arguments):
 
 def _describe(sets) -> str:
     lines = [f"{'set':<14}{'mass':>7}{'r0 nm':>8}{'kappa':>7}{'gap meV':>9}  tag: source"]
-    for name, each in sets.items():
-        gap = f"{each.band_gap:.0f}" if each.band_gap else "-"
+    for name, material in sets.items():
+        gap = f"{material.band_gap:.0f}" if material.band_gap else "-"
         lines.append(
-            f"{name:<14}{each.reduced_mass:>7g}{each.screening_length:>8g}{each.dielectric:>7g}"
-            f"{gap:>9}  {each.tag}: {each.source}"
+            f"{name:<14}{material.reduced_mass:>7g}{material.screening_length:>8g}{material.dielectric:>7g}"
+            f"{gap:>9}  {material.tag}: {material.source}"
         )
     return "\n".join(lines)

@@ -170,7 +170,8 @@ def _set_up(arguments: Arguments, start: "Material") -> "Setup":
 
     words = [part for word in arguments.lines for part in word.split("=")]
     names = {
-        name: _read_energy("--lines", x) for name, x in zip(words[::2], words[1::2], strict=False)
+        name: _read_energy("--lines", energy)
+        for name, energy in zip(words[::2], words[1::2], strict=False)
     }
     if 2 * len(names) != len(words):
         raise ValueError(
@@ -179,7 +180,7 @@ def _set_up(arguments: Arguments, start: "Material") -> "Setup":
         )
     window = None
     if arguments.window:
-        window = tuple(_read_energy("--window", each) for each in arguments.window)
+        window = tuple(_read_energy("--window", end) for end in arguments.window)
     return Setup(arguments.kind, window, names, _find_stack(arguments, start))  # pyright: ignore[reportArgumentType]
 
 
@@ -196,7 +197,7 @@ def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
             "A stack on silicon needs `--oxide`, such as 285 or 90 nm; `--substrate` names another."
         )
     if not start.name.endswith("/hBN"):
-        films = [each or 0.0 for each in films]
+        films = [thickness or 0.0 for thickness in films]
     oxide = arguments.oxide or 0.0
     return Stack(films[0], films[1], oxide, substrate, arguments.bare_reference, arguments.aperture)
 

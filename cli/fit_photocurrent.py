@@ -104,7 +104,7 @@ def main(words: list[str]) -> int:
         show(f"note: {note}", file=sys.stderr)
     with warnings.catch_warnings(record=True) as caught, Console(stderr=True).status("Fitting ..."):
         warnings.simplefilter("always", UserWarning)
-        found = fit_photocurrent(
+        fit = fit_photocurrent(
             material,
             energy,
             bias,
@@ -115,16 +115,16 @@ def main(words: list[str]) -> int:
             spot=None if width is None else Spot(width, math.inf if radius is None else radius),
         )
     folder.mkdir(parents=True, exist_ok=True)
-    figure = map_report.write(found, folder, arguments.vector)
+    figure = map_report.write(fit, folder, arguments.vector)
     for warning in caught:
         show(f"note: {warning.message}", file=sys.stderr)
-    show(text_table.align(map_report.tabulate(found), right=(1, 2)))
+    show(text_table.align(map_report.tabulate(fit), right=(1, 2)))
     show(
         f"The field per volt is for {material.name} with a reduced mass of "
         f"{float(material.reduced_mass):g}; a mass 10% larger makes it 5% larger."
     )
     show(figure)
-    return 0 if math.isfinite(found.errors["field_per_volt"]) else 1
+    return 0 if math.isfinite(fit.errors["field_per_volt"]) else 1
 
 
 def _choose(arguments: Arguments):
@@ -155,4 +155,4 @@ def _parse_biases(text: str) -> list[float]:
             f"`--bias` must be START:STOP:STEP in V, with whole steps, as `--bias=-2:2:0.1`; got "
             f"{text!r:.80}."
         )
-    return [start + (stop - start) * at / round(steps) for at in range(round(steps) + 1)]
+    return [start + (stop - start) * index / round(steps) for index in range(round(steps) + 1)]

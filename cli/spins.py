@@ -117,7 +117,7 @@ def main(words: list[str]) -> int:
     parts = study.list_parts(magnet, settings)
     config = {"magnet": magnet, "settings": settings}
     folder = run_folder.open_run(folder, config, seed=settings.seed)
-    found = study.read_parts(folder)
+    finished = study.read_parts(folder)
     failed: dict[str, ValueError] = {}
     if magnet.anisotropy > 0:
         estimate = estimates.random_phase(magnet.model(settings.sizes[0]))
@@ -127,13 +127,13 @@ def main(words: list[str]) -> int:
         progress.Amount(len(parts), "parts") as amount,
     ):
         for number, (name, compute) in enumerate(parts.items(), start=1):
-            if name not in found:
+            if name not in finished:
                 try:
-                    found[name] = study.run_part(name, compute, settings.seed)
-                    study.write_part(folder, name, found[name])
+                    finished[name] = study.run_part(name, compute, settings.seed)
+                    study.write_part(folder, name, finished[name])
                 except ValueError as error:
                     failed[name] = error
-            amount.report(number, _remark(name, found.get(name)))
+            amount.report(number, _remark(name, finished.get(name)))
             if stop.received and number < len(parts):
                 show(
                     f"Received {stop.received.name}: stopped after part {number} of {len(parts)}, "
@@ -141,7 +141,7 @@ def main(words: list[str]) -> int:
                     file=sys.stderr,
                 )
                 return 128 + stop.received
-    ordered = {name: found[name] for name in parts if name in found}
+    ordered = {name: finished[name] for name in parts if name in finished}
     study.write_tables(ordered, folder)
     if arguments.export:
         textures.write_pictures(ordered, folder / "textures", arguments.export)
@@ -196,8 +196,8 @@ def _describe(magnets) -> str:
     from ..core.files.text_table import align
 
     rows = [["set", "lattice", "J meV", "K meV", "K bulk", "J_perp", "moment", "tag: source"]]
-    for name, each in magnets.items():
-        numbers = (each.exchange, each.anisotropy, each.bulk_anisotropy, each.interlayer)
-        cells = ["" if x is None else f"{x:g}" for x in (*numbers, each.moment)]
-        rows.append([name, each.kind, *cells, f"{each.tag}: {each.source}"])
+    for name, magnet in magnets.items():
+        numbers = (magnet.exchange, magnet.anisotropy, magnet.bulk_anisotropy, magnet.interlayer)
+        cells = ["" if number is None else f"{number:g}" for number in (*numbers, magnet.moment)]
+        rows.append([name, magnet.kind, *cells, f"{magnet.tag}: {magnet.source}"])
     return align(rows, right=range(2, 7))

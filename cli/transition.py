@@ -96,8 +96,10 @@ def main(words: list[str]) -> int:
         saved = f"; the same command continues from {folder}" * (folder is not None)
         show(f"Received {stop.args[0].name}: stopped{saved}.", file=sys.stderr)
         return 128 + stop.args[0]
-    found = scan.transition
-    period, small, large = (" x ".join(map(str, each)) for each in (found.period, *found.sizes))
+    transition = scan.transition
+    period, small, large = (
+        " x ".join(map(str, cells)) for cells in (transition.period, *transition.sizes)
+    )
     facts["Order repeats after"] = f"{period} cells"
     show(f"order repeats after {period} cells")
     kind = "crossover" if scan.kind == "crossover" else "transition"
@@ -156,8 +158,8 @@ def _change(crystal: "Crystal", arguments: Arguments) -> "Crystal":
         changes["cubic"] = given + arguments.cubic
     if arguments.biquadratic:
         across = [
-            crystal.positions[x.target] + x.cell - crystal.positions[x.source]
-            for x in crystal.bonds
+            crystal.positions[bond.target] + bond.cell - crystal.positions[bond.source]
+            for bond in crystal.bonds
         ]
         distances = np.linalg.norm(across @ crystal.cell, axis=1)
         added = [

@@ -32,10 +32,10 @@ def print_series() -> None:
     print("\nBinding energies (meV), 2s-2p distance (meV), |psi_1s(0)|^2 (nm^-2), polarizability")
     materials = stack(list(MATERIALS.values()))
     basis = Basis(radial=36, angular=3, rotation=0.0)
-    spectra = jax.vmap(lambda one: solve_exciton(one, states=SERIES, steps=1, basis=basis))(
-        materials
-    )
-    alphas = jax.vmap(lambda one: polarizability(one, basis=basis))(materials)
+    spectra = jax.vmap(
+        lambda material: solve_exciton(material, states=SERIES, steps=1, basis=basis)
+    )(materials)
+    alphas = jax.vmap(lambda material: polarizability(material, basis=basis))(materials)
     print_row("set", *SERIES, "2s-2p", "density", "alpha, eV (m/V)^2")
     for place, name in enumerate(MATERIALS):
         energies = spectra.energies[place]
@@ -138,10 +138,10 @@ def print_convergence() -> None:
     print_row("radial", "angular", "1s", "2p", "Gamma 2p", "2s", "S of 1s", "S of 2p")
     best = solve_exciton(TUNGSTEN, 3.0, basis=Basis(radial=40, angular=16, decay=1.25))
     for radial, angular in ((12, 12), (16, 12), (20, 12), (24, 12), (28, 12), (28, 6), (28, 8)):
-        one = solve_exciton(TUNGSTEN, 3.0, basis=Basis(radial, angular, decay=1.25))
-        errors = jnp.abs(one.energies - best.energies)
-        width = jnp.abs(one["2p"].width - best["2p"].width)
-        strengths = jnp.abs(one.amplitudes**2 - best.amplitudes**2) / best.ground_density
+        spectrum = solve_exciton(TUNGSTEN, 3.0, basis=Basis(radial, angular, decay=1.25))
+        errors = jnp.abs(spectrum.energies - best.energies)
+        width = jnp.abs(spectrum["2p"].width - best["2p"].width)
+        strengths = jnp.abs(spectrum.amplitudes**2 - best.amplitudes**2) / best.ground_density
         values = (errors[0], errors[1], width, errors[2], *strengths[:2])
         print_row(radial, angular, *(f"{float(value):.1e}" for value in values))
 

@@ -134,7 +134,9 @@ def time_batch(num: int = 1000) -> None:
     @jax.jit
     def series(materials):
         return jax.vmap(
-            lambda one: solve_exciton(one, states=states, steps=1, basis=SMALL._replace(radial=28))
+            lambda material: solve_exciton(
+                material, states=states, steps=1, basis=SMALL._replace(radial=28)
+            )
         )(materials).energies
 
     jax.block_until_ready(series(many))

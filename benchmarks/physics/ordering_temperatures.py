@@ -48,14 +48,14 @@ def main():
         if not files:
             raise ValueError(f"{folder / 'MC'} has no .mcin file.")
         measured, simulated = published(folder)
-        found = crystals.transition_temperature(
+        transition = crystals.transition_temperature(
             crystals.read(files[0]),
             key=jax.random.key(0),
             sites=options.sites,
             measurements=options.measurements,
         )
         print(
-            f"| {name} | {found.temperature:.1f} +- {found.error:.1f} | {simulated:g} | "
+            f"| {name} | {transition.temperature:.1f} +- {transition.error:.1f} | {simulated:g} | "
             f"{measured:g} |",
             flush=True,
         )

@@ -60,7 +60,7 @@ def laboratory(current, generator):
     return shifted * power + slow + (generator.random(current.shape) < 0.002)
 
 
-NOISES = {each.__name__: each for each in (white, strong, laboratory)}
+NOISES = {noise.__name__: noise for noise in (white, strong, laboratory)}
 
 
 def main(repetitions: str = "100", *names: str) -> None:
@@ -70,15 +70,18 @@ def main(repetitions: str = "100", *names: str) -> None:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # of spikes, and of noise that is correlated
             maps = (
-                NOISES[name](current, np.random.default_rng(x)) for x in range(int(repetitions))
+                NOISES[name](current, np.random.default_rng(seed))
+                for seed in range(int(repetitions))
             )
-            fits = [fit_photocurrent(START, ENERGY, BIAS, each) for each in maps]
+            fits = [fit_photocurrent(START, ENERGY, BIAS, noisy) for noisy in maps]
         for key, true in truth.items():
             values, errors = np.array([(getattr(fit, key), fit.errors[key]) for fit in fits]).T
-            one, two = (np.mean(np.abs(values - true) < times * errors) for times in (1, 2))
+            within_one, within_two = (
+                np.mean(np.abs(values - true) < times * errors) for times in (1, 2)
+            )
             print(
                 f"{name:12}{key:14}{true:7.4f} {values.mean():7.4f} {values.std(ddof=1):8.4f} "
-                f"{np.median(errors):7.4f} {one:11.0%} {two:5.0%}"
+                f"{np.median(errors):7.4f} {within_one:11.0%} {within_two:5.0%}"
                 + f"  ({np.isinf(errors).sum()} without errors)"
                 * bool(np.isinf(errors).any()),
                 flush=True,

@@ -11,14 +11,17 @@ from .magnetic.levels import Level as Level
 from .magnetic.levels import solve_magnetoexciton as solve_magnetoexciton
 from .materials import Material as Material
 from .materials import find as find
-from .solver import DEFAULT_STATES as DEFAULT_STATES
-from .solver import LETTERS as LETTERS
-from .solver import TOLERANCE as TOLERANCE
 from .solver import Basis as Basis
 from .solver import Spectrum as Spectrum
 from .solver import State as State
-from .solver import parse_state as parse_state
 from .solver import solve_exciton as solve_exciton
 from .spectra import absorption as absorption
 from .spectra import free_step as free_step
 from .spectra import photocurrent as photocurrent
+
+# isort: split
+# Kept for programs of earlier releases, outside the reference.
+from .solver import DEFAULT_STATES as DEFAULT_STATES
+from .solver import LETTERS as LETTERS
+from .solver import TOLERANCE as TOLERANCE
+from .solver import parse_state as parse_state

@@ -29,8 +29,8 @@ from .hamiltonian import Basis
 from .line_shapes import Profile, Spot, abrupt_junction
 from .materials import Material
 
-_ROUGH = Basis(radial=16, angular=7)
-_MISFIT = 1.5  # warned of
+_ROUGH = Basis(radial=16, angular=7)  # for the search and the first fit
+_MISFIT = 1.5  # a larger `PhotocurrentFit.misfit` is warned of
 _LOOSE = 0.15  # relative error beyond which a fit is far from linear
 
 
@@ -44,7 +44,7 @@ class PhotocurrentFit(NamedTuple):
     broadening: float  # homogeneous half width at half maximum, meV
     disorder: float  # standard deviation of the band gap, meV
     lifetime: float  # ps, of excitons that are not ionized
-    errors: dict[str, float]  # standard errors of these, band_gap and dielectric, unless held
+    errors: dict[str, float]  # by name: of the numbers above, band_gap and dielectric, unless held
     photon_energy: np.ndarray  # [num], meV, ascending: those that were fitted
     bias: np.ndarray  # [num_bias], V, ascending
     current: np.ndarray  # [num_bias, num]: as measured; NaN where missing or a spike
@@ -89,6 +89,17 @@ def fit_photocurrent(
     Warns:
         UserWarning: of points left out, of a model that misses the map, and of a map that shows
             no effect of the field; then errors are infinite.
+
+    Example:
+        >>> from gossamer.physics.excitons import Basis, find, photocurrent, solve_exciton
+        >>> material, basis = find("WSe2/hBN"), Basis(radial=20, angular=7)
+        >>> energy, bias = np.arange(1820.0, 1875.0), np.array([0.0, 0.5, 1.0, 1.5, 2.0])
+        >>> with jax.enable_x64(True):  # a simulated map with 1.2 V/um per V
+        ...     current = photocurrent(solve_exciton(material, 1.2 * bias, basis=basis), energy)
+        >>> current = np.asarray(current) + np.random.default_rng(0).normal(0, 2e-6, (5, 55))
+        >>> known = {"zero_field_bias": 0.0, "dielectric": 4.5, "basis": basis}
+        >>> round(fit_photocurrent(material, energy, bias, current, **known).field_per_volt, 1)
+        1.2
     """
     with jax.enable_x64(True):
         basis = (Basis() if basis is None else basis).check()
@@ -142,8 +153,13 @@ def _crop(measured: Map, window: tuple[float, float]) -> Map:
     return part
 
 
-def _collect(found: Round, model: Model) -> PhotocurrentFit:
-    parameters, measured, deviations = found.parameters, found.measured, dict(found.errors)
+def _collect(last_round: Round, model: Model) -> PhotocurrentFit:
+    """The user's result from the last round of a fit, with disorder and lifetime in their units."""
+    parameters, measured, deviations = (
+        last_round.parameters,
+        last_round.measured,
+        dict(last_round.errors),
+    )
     disorder, lifetime = parameters.variance**0.5, float(np.exp(parameters.log_lifetime))
     deviations["disorder"] = (parameters.variance + deviations.pop("variance")) ** 0.5 - disorder
     deviations["lifetime"] = lifetime * deviations.pop("log_lifetime")
@@ -165,12 +181,13 @@ def _collect(found: Round, model: Model) -> PhotocurrentFit:
         photon_energy=measured.photon_energy,
         bias=measured.bias,
         current=np.where(measured.is_measured, measured.current, np.nan),
-        fitted=found.fitted,
-        misfit=measured.misfit(found.fitted),
+        fitted=last_round.fitted,
+        misfit=measured.misfit(last_round.fitted),
     )
 
 
 def _omissions(num_bias: int, given: Map, used: Map) -> Iterator[str]:
+    """Notes on the spectra and the points that the fit left out."""
     if empty := num_bias - len(given.bias):
         yield f"{empty} of {num_bias} spectra are constant or nearly empty, and were left out."
     given = given.within(*used.photon_energy[[0, -1]])
@@ -179,6 +196,7 @@ def _omissions(num_bias: int, given: Map, used: Map) -> Iterator[str]:
 
 
 def _doubts(fit: PhotocurrentFit, model: Model, is_settled: bool) -> Iterator[str]:
+    """Notes on whatever makes a fit less reliable than its errors say."""
     if not is_settled:
         yield "The fit did not settle; hold `dielectric` or `zero_field_bias`, if you know them."
     if fit.misfit > _MISFIT:

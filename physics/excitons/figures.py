@@ -20,7 +20,7 @@ _COLORS = {"1s": INK, "2p": WARM, "2s": COOL}
 def draw_maps(study: Study) -> "Figure":
     """Absorption and photocurrent over photon energy and field; 1s below, the rest above.
 
-    Of one field, curves over the photon energy.
+    A study of a single field gets curves against the photon energy instead.
     """
     if len(study.fields) == 1:
         return _draw_curves(study)

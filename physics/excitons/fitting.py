@@ -26,18 +26,24 @@ PLAUSIBLE = {  # for monolayer semiconductors
     "dielectric": (1.0, 20.0),
     "p_shift": (-50.0, 50.0),
 }
-FIXED = {  # what is free by itself, in this order, up to these errors: meV, or shares of the value
+FIXED = {  # `choose_free` frees these in turn while errors stay below: meV, or shares of the value
     "band_gap": 50.0,
     "dielectric": 0.2,
     "screening_length": 0.2,
     "reduced_mass": 0.2,
     "p_shift": 5.0,
 }
-LOWEST = {"dielectric": 0.0, "band_gap": 0.0}  # log 1 is vacuum
+LOWEST = {"dielectric": 0.0, "band_gap": 0.0}  # bounds of what is varied; log kappa = 0 is vacuum
 
 
 class Line(NamedTuple):
-    """A measured line."""
+    """A measured line of an exciton, as `fit_material` takes it.
+
+    Example:
+        >>> from gossamer.physics.excitons import Line
+        >>> Line("2s", 1852.6, error=0.3)
+        Line(state='2s', photon_energy=1852.6, field=0.0, error=0.3)
+    """
 
     state: str  # 1s, 2p, ...: its name at zero field
     photon_energy: float  # meV
@@ -68,16 +74,23 @@ def fit_material(
         start: a guess; what is not free stays as it is there.  If it has no band gap, a free one
             starts where the lines put it.
         lines: at least as many as free parameters.
-        free: names of parameters, of `FREE`.
-        basis: see `Basis`.
-        steps: see `solve_exciton`.
+        free: the parameters to fit, among "band_gap", "reduced_mass", "screening_length",
+            "dielectric" and "p_shift".
+        basis: the `Basis` of the exciton; by default one that suits the lines.
+        steps: from zero field to the largest, along which states are followed.
+
+    Returns:
+        A `Fit` with the `material`, the `errors` of its free parameters, and the `residuals`.
 
     Warns:
         UserWarning: if a fitted parameter is none of a monolayer semiconductor.
 
     Example:
+        >>> from gossamer.physics.excitons import Line, find, fit_material
         >>> lines = [Line("1s", 1728.6), Line("2s", 1852.6), Line("3s", 1873.9)]
-        >>> fit_material(find("WSe2/hBN"), lines, free=("band_gap", "reduced_mass"))
+        >>> fit = fit_material(find("WSe2/hBN"), lines, free=("band_gap", "reduced_mass"))
+        >>> round(fit.material.band_gap), round(fit.material.reduced_mass, 2)
+        (1890, 0.2)
     """
     unknown = [name for name in free if name not in FREE]
     if unknown or not free:
@@ -108,14 +121,14 @@ def fit_material(
         computed, slopes = solve(_replace(start, free, values))
         return (computed - measured) / errors, slopes[:, columns] / errors[:, None]
 
-    found = least_squares(
+    solution = least_squares(
         lambda values: linearize(values)[0],
         _values(start, free),
         jac=lambda values: linearize(values)[1],  # pyright: ignore[reportArgumentType]
         x_scale="jac",
         bounds=([LOWEST.get(name, -np.inf) for name in free], np.inf),
     )
-    material = _replace(start, free, found.x)
+    material = _replace(start, free, solution.x)
     for name, (least, most) in PLAUSIBLE.items():
         if name in free and not least <= float(getattr(material, name)) <= most:
             warnings.warn(
@@ -123,7 +136,7 @@ def fit_material(
                 f"{least:g} to {most:g}: check names and units of the lines, or fit less.",
                 stacklevel=2,
             )
-    unbounded = found.x - np.linalg.lstsq(found.jac, found.fun, rcond=None)[0]
+    unbounded = solution.x - np.linalg.lstsq(solution.jac, solution.fun, rcond=None)[0]
     if (
         dict(zip(free, unbounded, strict=True)).get("dielectric", 0) < -1e-3
         and float(material.dielectric) < 1.001
@@ -135,25 +148,26 @@ def fit_material(
         )
     deviations = {
         name: float(error * _slope(material, name))
-        for name, error in zip(free, _deviations(found.jac), strict=True)
+        for name, error in zip(free, _deviations(solution.jac), strict=True)
     }
-    return Fit(material, deviations, found.fun * errors, found.nfev)
+    return Fit(material, deviations, solution.fun * errors, solution.nfev)
 
 
 def choose_free(
     start: Material, lines: Sequence[Line], *, basis: Basis | None = None, steps: int = 8
 ) -> tuple[str, ...]:
-    """The parameters that lines fix together, in the order and within the errors of `FIXED`.
+    """The parameters that the lines determine together, tried in the order of `FIXED`.
 
-    Arguments are those of `fit_material`, near whose `start` the answer holds.
+    A parameter is freed if all errors then stay within the limits of `FIXED`.  The errors are
+    linearized at `start`; the arguments mean what they do in `fit_material`.
     """
     _, slopes = _solver(start, lines, basis, steps)(start)
     slopes = slopes / np.array([line.error for line in lines])[:, None]
     free: tuple[str, ...] = ()
     for name in FIXED:
         tried = (*free, name)
-        errors = _deviations(slopes[:, [FREE.index(each) for each in tried]])
-        if len(tried) <= len(lines) and all(errors < [FIXED[each] for each in tried]):
+        errors = _deviations(slopes[:, [FREE.index(parameter) for parameter in tried]])
+        if len(tried) <= len(lines) and all(errors < [FIXED[parameter] for parameter in tried]):
             free = tried
     return free or ("band_gap",)
 
@@ -161,9 +175,10 @@ def choose_free(
 def _solver(
     start: Material, lines: Sequence[Line], basis: Basis | None, steps: int
 ) -> Callable[[Material], tuple[np.ndarray, np.ndarray]]:
-    """Gives photon energies of lines, ``[num_lines]``, and their slopes, ``[num_lines, num_free]``.
+    """Makes a function from a material to the photon energies of the lines and their slopes.
 
-    Slopes are those to what the fit varies, of all parameters in `FREE`.
+    Energies are ``[num_lines]``.  Slopes are ``[num_lines, len(FREE)]``, with respect to what the
+    fit varies: the logarithms of the `POSITIVE` parameters, and the others themselves.
     """
     states = tuple(dict.fromkeys(line.state for line in lines))
     fields, rows = np.unique([float(line.field) for line in lines], return_inverse=True)
@@ -218,7 +233,7 @@ def _deviations(slopes: np.ndarray) -> np.ndarray:
 
 
 def remember_last(function: Callable[[np.ndarray], Any]) -> Callable[[np.ndarray], Any]:
-    """`function`, which is not called again for the values that it was called for last."""
+    """Caches the last result of a function of an array: SciPy asks for value and slopes apart."""
     known: list[Any] = [None, None]
 
     def call(values: np.ndarray) -> Any:
@@ -250,4 +265,5 @@ def _replace(start: Material, free: Sequence[str], values: np.ndarray) -> Materi
 
 
 def _slope(material: Material, name: str) -> float:
+    """The derivative of a parameter by what the fit varies, its logarithm or itself."""
     return float(getattr(material, name)) if name in POSITIVE else 1.0

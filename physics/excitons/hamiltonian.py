@@ -25,10 +25,16 @@ from . import laguerre
 
 
 class Basis(NamedTuple):
-    """The functions of a calculation; hashable, never traced.
+    """The polar Laguerre functions in which an exciton is solved; hashable, never traced.
 
     The default serves the lowest five levels of any material to 1e-3 meV, and fields that ionize
-    the ground state within 0.1 ps.
+    the ground state within 0.1 ps.  A rotation into the complex plane gives ionization widths, and
+    needs float64.
+
+    Example:
+        >>> from gossamer.physics.excitons import Basis
+        >>> finer = Basis(radial=40, angular=16)  # for `solve_exciton(..., basis=finer)`
+        >>> quick = Basis(angular=2, rotation=0.0)  # bound s and p states, in float32 too
     """
 
     radial: int = 28  # functions in each channel
@@ -65,7 +71,7 @@ class Hamiltonian(NamedTuple):
     decay: jax.Array  # lam, complex if rotated, 1 / a*
 
     def matrix(self, force: jax.Array) -> jax.Array:
-        """All of it in a force f in E* / a*: ``[M N, M N]``, symmetric."""
+        """The whole symmetric matrix ``[M N, M N]`` under a force f, which is in E* / a*."""
         return _blocks(self.channels, 0) + force * self.position()
 
     def position(self) -> jax.Array:

@@ -33,7 +33,7 @@ WEIGHTS = _STEP * NODES * np.exp(-NODES)
 
 
 def keldysh_potential(r: ArrayLike, material: Material) -> jax.Array:
-    """Energy of an electron and a hole at a distance.
+    """The Rytova-Keldysh potential: the energy of an electron and a hole in a polarizable sheet.
 
     Args:
         r: distance, nm, any shape; positive, or complex with a positive real part.

@@ -1,9 +1,9 @@
 """Following states from zero field up, in steps small enough to recognize them.
 
-A state at the next field is that with the largest overlap.  Where levels cross, the outcome
-depends on the steps, so these do not depend on the fields that are asked for: from each rung of a
-ladder the next one is tried, and half the way where a state changed too much.  A field that is
-asked for is reached from the rung below it, and nothing follows from it.
+From one field to the next, a state's name passes to the state with the largest overlap.  Where
+levels cross, the outcome depends on the steps, so the steps must not depend on the fields that the
+user asks for.  They form a ladder of their own: a step is halved if a state changes too much, and
+doubled if all change little.  A requested field is solved from the rung below it, and is no rung.
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from collections.abc import Callable
 import jax
 import numpy as np
 
-KEPT = 0.8  # of each state, squared overlap, from one rung to the next
+KEPT = 0.8  # least squared overlap of each state with itself, from one rung to the next
 HALVINGS = 8  # of the first step, at most
 
 Found = dict[str, jax.Array]  # leaves [1, ...], with "coefficients" and "continuity"
@@ -26,18 +26,18 @@ def climb(
     """Solves an exciton at some fields.
 
     Args:
-        solve: from a field and the coefficients of states at a lower one.
+        solve: solves at one field, given the coefficients of the states at a lower one.
         nowhere: the coefficients to give at zero field.
         fields: ``[num]``, at least 0, in any order.
         first_step: of the ladder, in the unit of the fields.
 
     Returns:
-        What `solve` finds, ``[num, ...]``; "continuity" is the least on the way.
+        What `solve` finds, ``[num, ...]``; "continuity" is the smallest overlap up to each field.
     """
-    pending, found = sorted(set(fields.tolist())), {}
+    pending, by_field = sorted(set(fields.tolist())), {}
     below, rung, step = 0.0, solve(0.0, nowhere), first_step
     if pending[0] == 0:
-        found[pending.pop(0)] = rung
+        by_field[pending.pop(0)] = rung
     kept = np.ones(rung["continuity"].shape)
     while pending:
         above = solve(below + step, rung["coefficients"])
@@ -49,14 +49,16 @@ def climb(
             continue
         while pending and pending[0] <= below + step:
             field = pending.pop(0)
-            one = solve(field, rung["coefficients"])
-            least = np.minimum(kept, one["continuity"])
-            found[field] = one | {"continuity": least}
+            solved = solve(field, rung["coefficients"])
+            least = np.minimum(kept, solved["continuity"])
+            by_field[field] = solved | {"continuity": least}
         kept, rung, below = np.minimum(kept, change), above, below + step
         if lowest < KEPT:
             step = first_step  # what is lost needs no small steps
         elif lowest > 0.5 * (1 + KEPT):
             step *= 2
     # Joined by NumPy: JAX would compile a program for each leaf and each number of fields.
-    joined = jax.tree.map(lambda *leaves: np.concatenate(leaves), *map(found.get, fields.tolist()))
+    joined = jax.tree.map(
+        lambda *leaves: np.concatenate(leaves), *map(by_field.get, fields.tolist())
+    )
     return jax.device_put(joined)

@@ -49,13 +49,14 @@ class Tables(NamedTuple):
 @functools.lru_cache(maxsize=4)
 def tabulate(radial: int, angular: int) -> Tables:
     """The matrices of a basis of `radial` functions in each of `angular` channels."""
-    pairs = zip(range(angular - 1), range(1, angular), strict=True)
     laplace = np.empty((len(NODES), angular, radial, radial))
     for m in range(angular):
         laplace[:, m] = _exponential(radial, m)
     return Tables(
         kinetic=np.stack([_kinetic(radial, m) for m in range(angular)]),
-        position=np.reshape([_position(radial, *pair) for pair in pairs], (-1, radial, radial)),
+        position=np.reshape(
+            [_position(radial, m) for m in range(angular - 1)], (-1, radial, radial)
+        ),
         origin=np.sqrt(np.arange(radial) + 1.0) / np.sqrt(2 * np.pi),
         laplace=laplace,
     )
@@ -87,8 +88,12 @@ def superpose(coefficients: jax.Array, x: jax.Array, angle: jax.Array) -> tuple[
         outer = jnp.sum(jnp.abs(terms[radial - radial // 4 :]), axis=0)
         return (sums[0] + jnp.sum(terms, axis=0), sums[1] + outer), None
 
-    each = [_recurrence(radial, m) for m in range(angular)]
-    channels = coefficients, np.arange(angular), jax.tree.map(lambda *x: np.stack(x), *each)
+    recurrences = [_recurrence(radial, m) for m in range(angular)]
+    channels = (
+        coefficients,
+        np.arange(angular),
+        jax.tree.map(lambda *leaves: np.stack(leaves), *recurrences),
+    )
     zero = jnp.zeros_like(x, jnp.result_type(coefficients, x, angle))
     return jax.lax.scan(add_channel, (zero, zero.real), channels)[0]
 
@@ -138,12 +143,12 @@ def _kinetic(radial: int, m: int) -> np.ndarray:
     return 0.5 * lowered @ lowered.T
 
 
-def _position(radial: int, m: int, above: int) -> np.ndarray:
+def _position(radial: int, m: int) -> np.ndarray:
     """L_n^(a) = L_n^(a+2) - 2 L_n-1^(a+2) + L_n-2^(a+2), and <cos m|cos|cos(m + 1)>."""
     angular = np.sqrt(0.5) if m == 0 else 0.5
     differences = np.eye(radial) - 2 * np.eye(radial, k=-1) + np.eye(radial, k=-2)
     rows, columns = np.nonzero(differences)
-    scale = np.exp(_log_norms(radial, m)[rows] - _log_norms(radial, above)[columns])
+    scale = np.exp(_log_norms(radial, m)[rows] - _log_norms(radial, m + 1)[columns])
     differences[rows, columns] *= angular * scale
     return differences
 

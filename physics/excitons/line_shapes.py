@@ -113,7 +113,7 @@ def abrupt_junction(
 
 
 class Spot(NamedTuple):
-    """Light on a junction, as of `abrupt_junction`."""
+    """A spot of light centered on a p-n junction; `abrupt_junction` gives the fields it sees."""
 
     width: float  # nm, from the peak of the field to the end of the depletion
     radius: float = np.inf  # 1 / e^2, nm

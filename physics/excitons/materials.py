@@ -92,13 +92,25 @@ def _restore(words: tuple[str, str, str], numbers: tuple[Any, ...]) -> Material:
 
 
 jax.tree_util.register_pytree_node(
-    Material, lambda each: (each.numbers(), (each.name, each.source, each.tag)), _restore
+    Material,
+    lambda material: (material.numbers(), (material.name, material.source, material.tag)),
+    _restore,
 )
 
 
 def find(name: str) -> Material:
-    """A published set by its name, such as ``WSe2/hBN``, in any letter case."""
-    known = {each.lower(): material for each, material in MATERIALS.items()}
+    """A published `Material` by its name, such as ``WSe2/hBN``, in any letter case.
+
+    A name is a formula (MoS2, MoSe2, MoTe2, WS2, WSe2) and its surroundings (hBN, SiO2, vacuum).
+    Only the sets in hBN have a band gap.
+
+    Example:
+        >>> from gossamer.physics.excitons import find
+        >>> material = find("WSe2/hBN")
+        >>> material.reduced_mass, material.band_gap  # electron masses, meV
+        (0.2, 1890.0)
+    """
+    known = {key.lower(): material for key, material in MATERIALS.items()}
     if name.lower() not in known:
         raise ValueError(
             f"`material` must be one of {', '.join(MATERIALS)}; got {name!r}. "
@@ -111,12 +123,14 @@ def stack(materials: "list[Material] | tuple[Material, ...]") -> Material:
     """Several materials as one, with arrays ``[len(materials)]``, for `jax.vmap`."""
     if not materials:
         raise ValueError("`materials` must hold at least one material, got none.")
-    nameless = [dataclasses.replace(each, name="", source="", tag="user") for each in materials]
+    nameless = [
+        dataclasses.replace(material, name="", source="", tag="user") for material in materials
+    ]
     return jax.tree.map(lambda *values: np.asarray(values, np.float64), *nameless)
 
 
 def check_energy(name: str, value: Any) -> None:
-    """Refuses a photon energy that no semiconductor has, and eV would explain."""
+    """Refuses photon energies below 50 meV, which were probably meant in eV; traced ones pass."""
     if isinstance(value, Tracer):
         return
     numbers = np.asarray(value, np.float64)

@@ -80,7 +80,7 @@ def _eigensystem_jvp(primals, tangents):
 
 
 def after(earlier: jax.Array, matrices: jax.Array) -> jax.Array:
-    """The matrices, unchanged, once an array that was computed before is there.
+    """Returns `matrices` unchanged, but makes them depend on `earlier`, to order two computations.
 
     A program must not decompose two batches of matrices at once: on a CPU, jaxlib 0.10 hands out
     the matrices of each to the same threads, which may all wait for each other for ever.
@@ -132,13 +132,13 @@ def follow(
         overlaps = jax.lax.stop_gradient(previous.conj() @ vectors / lengths)
         places = _match(jnp.abs(overlaps) ** 2)
         kept = jnp.take_along_axis(overlaps, places[:, None], axis=1)
-        found = vectors[:, places].T * jnp.where(kept.real < 0, -1.0, 1.0)
-        cut = jax.lax.stop_gradient(found) * inner
+        tracked = vectors[:, places].T * jnp.where(kept.real < 0, -1.0, 1.0)
+        cut = jax.lax.stop_gradient(tracked) * inner
         fewer = jnp.sum((cut @ jax.lax.stop_gradient(matrix)) * cut, 1) / jnp.sum(cut**2, 1)
-        return jax.lax.stop_gradient(found), Followed(
+        return jax.lax.stop_gradient(tracked), Followed(
             energies=energies,
             amplitudes=hamiltonian.origin @ vectors[: len(hamiltonian.origin)],
-            vectors=found,
+            vectors=tracked,
             places=places,
             continuity=jnp.abs(kept[:, 0]) ** 2,
             truncation=jnp.abs(fewer - jax.lax.stop_gradient(energies)[places]),

@@ -2,10 +2,10 @@
 
     H = -(hbar^2 / 2 mu) lap + V(r) + e F x
 
-One verb solves it: a basis of polar Laguerre functions, rotated into the complex plane, gives the
-energies, ionization widths, oscillator strengths and wave functions of the Rydberg states, and with
-the same numbers the whole spectrum (see `spectra`).  Energies count from the band gap,
-in meV; lengths are in nm, fields in V/um, times in ps.
+`solve_exciton` diagonalizes it in a basis of polar Laguerre functions that are rotated into the
+complex plane (complex scaling).  That gives the energies, ionization widths, oscillator strengths
+and wave functions of the Rydberg states, and the poles of the whole spectrum (see `spectra`).
+Energies count from the band gap, in meV; lengths are in nm, fields in V/um, times in ps.
 
 Results are pytrees of arrays: `jax.vmap` runs over fields and materials, `jax.grad` gives the
 derivatives with respect to mass, screening, dielectric constant and field.
@@ -37,11 +37,11 @@ from .materials import Material
 LETTERS = "spdfghiklmnoqrtuvwxyz"  # of the angular momentum, in the order of spectroscopy
 DEFAULT_STATES = ("1s", "2p", "2s")
 TOLERANCE = 0.1  # meV: states less converged are warned about
-FIRST_STEP = 0.002  # of the ladder of fields, E* / a*
+FIRST_STEP = 0.002  # first step of the fields along which states are followed, E* / a*
 
 
 class State(NamedTuple):
-    """One state at every field of a spectrum, each of the shape of its fields.
+    """One exciton state at every field of a spectrum; each array has the shape of these fields.
 
     Squared overlaps of ionized states are complex.  Over all states, the continuum included, their
     real parts add up to 1, though a single one may lie outside 0 to 1.
@@ -53,7 +53,7 @@ class State(NamedTuple):
     character: jax.Array  # [..., M]: weights of the angular momenta 0, 1, ...; their sum is 1
     composition: jax.Array  # [..., num_states]: Re <followed state without a field|this one>^2
     convergence: jax.Array  # meV: estimated error of the basis
-    continuity: jax.Array  # the least that a step from zero field on left of the state, to 1
+    continuity: jax.Array  # smallest squared overlap of the state across a step in field, 0 to 1
 
     @property
     def lifetime(self) -> jax.Array:
@@ -145,9 +145,10 @@ def solve_exciton(
 ) -> Spectrum:
     """Energies, widths and strengths of the states of an exciton in a field.
 
-    Followed states carry their names from zero field on: each is the state at the next field with
-    the smallest angle to it, in steps as small as that needs (see `ladder`).  Traced values, as
-    under `jax.vmap` or `jax.grad`, cannot choose them: then a path has `steps` fields.
+    A field mixes the states, so they are named at zero field and *followed* from there: at each
+    step in field a name passes to the state with the largest overlap, and the steps shrink where
+    that is ambiguous.  Traced values, as under `jax.vmap` or `jax.grad`, cannot adapt the steps;
+    then there are `steps` equal ones.
 
     Args:
         material: parameters; scalars, or traced scalars.
@@ -179,33 +180,33 @@ def solve_exciton(
     shape = field.shape
     if isinstance(field, Tracer):
 
-        def alone(one):
-            path = one * jnp.linspace(0.0, 1.0, steps + 1)[1:]
+        def alone(strength):
+            path = strength * jnp.linspace(0.0, 1.0, steps + 1)[1:]
             return jax.tree.map(lambda leaf: leaf[-1], _solve(material, path, labels, basis))
 
-        found = jax.vmap(alone)(field.reshape(-1))
+        solved = jax.vmap(alone)(field.reshape(-1))
         sign = jnp.ones(field.size, field.dtype)
     else:
-        wanted = np.abs(np.asarray(field).reshape(-1))
-        if not np.isfinite(wanted).all():
+        magnitudes = np.abs(np.asarray(field).reshape(-1))
+        if not np.isfinite(magnitudes).all():
             raise ValueError(f"`field` must be finite, got {field}.")
-        if any(isinstance(number, Tracer) for number in material.numbers()) or not wanted.size:
-            path = np.union1d(wanted, np.linspace(0.0, wanted.max(initial=0.0), steps + 1))
-            found = _solve(material, jnp.asarray(path, field.dtype), labels, basis)
-            found = jax.tree.map(lambda leaf: leaf[np.searchsorted(path, wanted)], found)
+        if any(isinstance(number, Tracer) for number in material.numbers()) or not magnitudes.size:
+            path = np.union1d(magnitudes, np.linspace(0.0, magnitudes.max(initial=0.0), steps + 1))
+            solved = _solve(material, jnp.asarray(path, field.dtype), labels, basis)
+            solved = jax.tree.map(lambda leaf: leaf[np.searchsorted(path, magnitudes)], solved)
         else:
 
-            def solve(one: float, below: jax.Array) -> ladder.Found:
-                return _solve(material, jnp.asarray([one], field.dtype), labels, basis, below)
+            def solve(strength: float, below: jax.Array) -> ladder.Found:
+                return _solve(material, jnp.asarray([strength], field.dtype), labels, basis, below)
 
             unit = float(scales(material).to_reduced_field(jnp.ones(())))
-            kind = jnp.result_type(field, 1j) if basis.rotation else field.dtype
-            nowhere = jnp.zeros((1, len(labels), basis.angular, basis.radial), kind)
-            found = ladder.climb(solve, nowhere, wanted, FIRST_STEP / unit)
+            dtype = jnp.result_type(field, 1j) if basis.rotation else field.dtype
+            no_states = jnp.zeros((1, len(labels), basis.angular, basis.radial), dtype)
+            solved = ladder.climb(solve, no_states, magnitudes, FIRST_STEP / unit)
         sign = jnp.where(field.reshape(-1) < 0, -1.0, 1.0).astype(field.dtype)
-    found = jax.tree.map(lambda leaf: leaf.reshape(shape + leaf.shape[1:]), _mirror(found, sign))
+    solved = jax.tree.map(lambda leaf: leaf.reshape(shape + leaf.shape[1:]), _mirror(solved, sign))
     gap = jnp.broadcast_to(jnp.asarray(material.band_gap, field.dtype), shape)
-    spectrum = Spectrum(field=field, band_gap=gap, **found, states=states, basis=basis)
+    spectrum = Spectrum(field=field, band_gap=gap, **solved, states=states, basis=basis)
     _warn(spectrum)
     return spectrum
 
@@ -262,9 +263,10 @@ def _wavefunction(
 def _solve(
     material: Material, path: jax.Array, labels, basis: Basis, below: jax.Array | None = None
 ) -> dict[str, jax.Array]:
-    """Fields of a `Spectrum` on a path, leaves ``[num_fields, ...]``.
+    """Solves along a `path` of fields; returns the arrays of a `Spectrum`, ``[num_fields, ...]``.
 
-    States are followed from zero field, or from coefficients `below` at a lower one, if not 0.
+    States are followed from zero field, or from their coefficients `below` at a lower field if
+    these are given and not zero.
     """
     shared = basis._replace(rotation=float(basis.rotation > 0))  # one program for all angles
     return _solve_rotated(material, path, labels, shared, float(basis.rotation), below)
@@ -323,18 +325,18 @@ def _solve_rotated(
 
 
 @jax.jit
-def _mirror(found: dict[str, jax.Array], sign: jax.Array) -> dict[str, jax.Array]:
+def _mirror(solved: dict[str, jax.Array], sign: jax.Array) -> dict[str, jax.Array]:
     """States in the opposite field where `sign` ``[num_fields]`` is -1: x becomes -x."""
-    odd = jnp.arange(found["coefficients"].shape[2]) % 2 == 1
+    odd = jnp.arange(solved["coefficients"].shape[2]) % 2 == 1
     flips = jnp.where(odd[None, :], sign[:, None], 1.0)[:, None, :, None]
-    return found | {
-        "coefficients": found["coefficients"] * flips,
-        "dipoles": found["dipoles"] * sign[:, None, None],
+    return solved | {
+        "coefficients": solved["coefficients"] * flips,
+        "dipoles": solved["dipoles"] * sign[:, None, None],
     }
 
 
 def _warn(spectrum: Spectrum) -> None:
-    """Warns of states that are not converged or not themselves any more, unless traced."""
+    """Warns of states that are not converged or could not be followed; silent while tracing."""
     leaves = (spectrum.field, spectrum.convergence, spectrum.continuity)
     if any(isinstance(leaf, Tracer) for leaf in leaves) or not np.size(spectrum.field):
         return
@@ -342,17 +344,17 @@ def _warn(spectrum: Spectrum) -> None:
     for place, name in enumerate(spectrum.states):
         error = np.asarray(spectrum.convergence)[..., place].reshape(-1)
         if not error.max() < TOLERANCE:
-            at = fields[np.argmax(error)]
+            field = fields[np.argmax(error)]
             warnings.warn(
-                f"{name} is converged to {error.max():.2g} meV only, at {at:g} V/um; raise "
+                f"{name} is converged to {error.max():.2g} meV only, at {field:g} V/um; raise "
                 "`radial` or `angular` of `basis` (`--radial`, `--angular`).",
                 stacklevel=3,
             )
         kept = np.asarray(spectrum.continuity)[..., place].reshape(-1)
         if not kept.min() > 0.5:
-            at = fields[np.argmin(kept)]
+            field = fields[np.argmin(kept)]
             warnings.warn(
-                f"{name} cannot be followed to {at:g} V/um: a step keeps only {kept.min():.0%} of "
-                "it, however small. Treat it as ionized there.",
+                f"{name} cannot be followed to {field:g} V/um: a step keeps only {kept.min():.0%} "
+                "of it, however small. Treat it as ionized there.",
                 stacklevel=3,
             )

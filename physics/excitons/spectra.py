@@ -13,7 +13,7 @@ the absorption is A times a dipole moment of the band edges.  Without attraction
 step of height mu / (2 pi hbar^2).  A static disorder that shifts all levels together folds it with
 a Gaussian, which turns each pole into a Faddeeva function.
 
-Photocurrent of excitons: absorption times the share of them that comes apart.
+The photocurrent is the absorption times the share of the excitons that the field ionizes.
 
 An exciton in state k is ionized by the field at the rate Gamma_k / hbar and lost at the rate
 1 / tau, so that the share
@@ -30,7 +30,7 @@ continuum stand out in photocurrent though their oscillator strength does not ri
 the top of the barrier, at -2 sqrt(a e F) of an attraction -a / r, gives no current: widths of the
 basis, which high Rydberg states have without a field too, do not count there.
 
-The Faddeeva function w(z) = exp(-z^2) erfc(-i z), the Lorentzian folded with a Gaussian.
+The Faddeeva function w(z) = exp(-z^2) erfc(-i z), a Lorentzian folded with a Gaussian, is computed
 
     w(z) = (i / pi) int exp(-t^2) / (z - t) dt,    Im z > 0,
 
@@ -79,8 +79,8 @@ def wofz(z: jax.Array) -> jax.Array:
     return 2.0 * series / below**2 + (1.0 / np.sqrt(np.pi)) / below
 
 
-DEEP = 3.0  # times the barrier: from there nothing tunnels in a time that matters
-DARK = (1.0, 1.6, 2.5)  # energies where nothing is absorbed, over the highest such one
+DEEP = 3.0  # depths of the barrier below the gap, from which no exciton tunnels out in time
+DARK = (1.0, 1.6, 2.5)  # multiples of `Spectrum.dark_below` at which the background is read
 
 
 def absorption(
@@ -90,7 +90,10 @@ def absorption(
     broadening: ArrayLike = 2.0,
     disorder: ArrayLike = 0.0,
 ) -> jax.Array:
-    """The absorption of a solved exciton.
+    """The absorption spectrum of a solved exciton: bound states, resonances and the continuum.
+
+    It is the density of electron-hole states at zero distance, per spin and valley; the measured
+    absorption is proportional to it.  `free_step` gives its height without attraction.
 
     Args:
         spectrum: from `solve_exciton`, with rotation; fields of shape ``[...]``.
@@ -104,9 +107,12 @@ def absorption(
         ``[..., num]``, nm^-2 meV^-1.
 
     Example:
+        >>> from gossamer.physics.excitons import Basis, absorption, find, solve_exciton
+        >>> energy = np.arange(1700.0, 1900.0)  # meV
         >>> with jax.enable_x64(True):
-        ...     spectrum = solve_exciton(find("WSe2/hBN"), field=[0.0, 2.0, 4.0])
-        ...     absorption(spectrum, jnp.linspace(1700.0, 1900.0, 400))
+        ...     spectrum = solve_exciton(find("WSe2/hBN"), 2.0, basis=Basis(radial=20, angular=7))
+        ...     round(energy[np.argmax(absorption(spectrum, energy))], -1).item()  # 1s is strongest
+        1730.0
     """
     return sum_poles(spectrum, spectrum.strengths, photon_energy, broadening, disorder)
 
@@ -118,7 +124,10 @@ def sum_poles(
     broadening: ArrayLike,
     disorder: ArrayLike,
 ) -> jax.Array:
-    """The spectrum of given strengths ``[..., num_poles]``; arguments as of `absorption`."""
+    """Sums the poles of a spectrum with given `strengths` ``[..., num_poles]`` to ``[..., num]``.
+
+    `photon_energy` ``[num]``, the half width `broadening` and the Gaussian `disorder` are in meV.
+    """
     check_positive("broadening", broadening)
     if not isinstance(disorder, Tracer) and np.any(np.asarray(disorder) < 0):
         raise ValueError(f"`disorder` must be at least 0, in meV, got {disorder}.")
@@ -139,19 +148,16 @@ def _sum_poles(
 ) -> jax.Array:
     rank = spectrum.field.ndim
 
-    def along(values, axis):
-        return jnp.expand_dims(values, axis)
-
-    energy = photon_energy.reshape((1,) * rank + (-1,)) - along(spectrum.band_gap, -1)
+    energy = photon_energy.reshape((1,) * rank + (-1,)) - spectrum.band_gap[..., None]
     # Poles above the real axis, which too few channels leave high in the continuum, would gain.
     poles = jax.lax.complex(jnp.real(spectrum.poles), jnp.minimum(jnp.imag(spectrum.poles), 0.0))
-    detuning = along(energy + 1j * jnp.asarray(broadening), -1) - along(poles, -2)
+    detuning = (energy + 1j * jnp.asarray(broadening))[..., None] - poles[..., None, :]
     dark = _background(spectrum, strengths, energy)
     if disorder is None:
-        return -dark - jnp.imag(jnp.sum(along(strengths, -2) / detuning, axis=-1)) / np.pi
+        return -dark - jnp.imag(jnp.sum(strengths[..., None, :] / detuning, axis=-1)) / np.pi
     # int N(g) / (z - g) dg = -i sqrt(pi/2) w(z / (sqrt 2 sigma)) / sigma.
     profile = jnp.sqrt(np.pi / 2) / disorder * wofz(detuning / (np.sqrt(2.0) * disorder))
-    return -dark + jnp.real(jnp.sum(along(strengths, -2) * profile, axis=-1)) / np.pi
+    return -dark + jnp.real(jnp.sum(strengths[..., None, :] * profile, axis=-1)) / np.pi
 
 
 def _background(spectrum: Spectrum, strengths: jax.Array, energy: jax.Array) -> jax.Array:
@@ -169,7 +175,16 @@ def _background(spectrum: Spectrum, strengths: jax.Array, energy: jax.Array) -> 
 
 
 def free_step(material: Material) -> jax.Array:
-    """Height of the absorption of free pairs, mu / (2 pi hbar^2), nm^-2 meV^-1."""
+    """The absorption of free electron-hole pairs above the gap, mu / (2 pi hbar^2), nm^-2 meV^-1.
+
+    Without attraction and field the absorption of a layer is a step of this height, which makes it
+    a natural unit for `absorption` and `photocurrent`.
+
+    Example:
+        >>> from gossamer.physics.excitons import find, free_step
+        >>> f"{free_step(find('WSe2/hBN')):.2e}"
+        '4.18e-04'
+    """
     return 1.0 / (2.0 * np.pi * hbar_squared_over_mass(material))
 
 
@@ -187,7 +202,10 @@ def photocurrent(
     broadening: ArrayLike = 2.0,
     disorder: ArrayLike = 0.0,
 ) -> jax.Array:
-    """The photocurrent of a solved exciton, in the model of this module.
+    """The photocurrent of a solved exciton: the part of its absorption that the field ionizes.
+
+    A state of ionization width Gamma contributes the share Gamma / (Gamma + hbar / lifetime).  This
+    is a simple model of ours, without relaxation between states or the collection of carriers.
 
     Args:
         spectrum: from `solve_exciton`, with rotation; fields of shape ``[...]``.
@@ -198,6 +216,14 @@ def photocurrent(
 
     Returns:
         ``[..., num]``, nm^-2 meV^-1: the part of the absorption that becomes current.
+
+    Example:
+        >>> from gossamer.physics.excitons import Basis, find, photocurrent, solve_exciton
+        >>> with jax.enable_x64(True):
+        ...     spectrum = solve_exciton(find("WSe2/hBN"), 2.0, basis=Basis(radial=20, angular=7))
+        ...     at_1s, at_2s = photocurrent(spectrum, jnp.array([1728.5, 1854.0]))
+        ...     bool(at_2s > 100 * abs(at_1s))  # 2 V/um ionize 2s, but not 1s
+        True
     """
     check_positive("lifetime", lifetime)
     current = sum_poles(spectrum, _convert(spectrum, lifetime), photon_energy, broadening, disorder)

@@ -43,8 +43,8 @@ class Study(NamedTuple):
     fields: np.ndarray  # [num_fields], V/um, ascending
     spectrum: Spectrum  # of shape [num_fields]
     photon_energy: np.ndarray  # [num], meV
-    absorption: np.ndarray  # [num_fields, num], in units of the step of free pairs
-    photocurrent: np.ndarray  # [num_fields, num], likewise
+    absorption: np.ndarray  # [num_fields, num], in units of `free_step`
+    photocurrent: np.ndarray  # [num_fields, num], in units of `free_step`
     two_levels: TwoLevels  # each [num_fields]
     polarizability: float  # of 1s, meV / (V/um)^2
     waves: tuple[Wave, ...]
@@ -73,8 +73,8 @@ def run_study(
 ) -> Study:
     """Solves a material over ascending fields in V/um; float64 must be on.
 
-    Broadening, disorder and life time are those of a `Study`, in its units.  With a `spot` on a
-    junction the fields are those at its center, and spectra are averages.
+    `broadening` is a half width and `disorder` a standard deviation, both in meV; `lifetime` is in
+    ps.  With a `spot` of light on a junction, `fields` are peak fields and spectra are averages.
     """
     fields = asked = np.asarray(fields, np.float64)
     if spot:
@@ -83,14 +83,14 @@ def run_study(
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         spectrum = solve_exciton(material, fields, states=FOLLOWED, basis=basis)
-    notes = tuple(str(each.message) for each in caught if each.category is UserWarning)
+    notes = tuple(str(warning.message) for warning in caught if warning.category is UserWarning)
     energies = _window(material, spectrum)
     lines = {"broadening": broadening, "disorder": disorder}
     absorbed, current = [], []
     for place in range(len(fields)):  # One field at a time keeps [num, num_poles] small.
-        one = _take(spectrum, place)
-        absorbed.append(absorption(one, energies, **lines))
-        current.append(photocurrent(one, energies, lifetime=lifetime, **lines))
+        at_field = _take(spectrum, place)
+        absorbed.append(absorption(at_field, energies, **lines))
+        current.append(photocurrent(at_field, energies, lifetime=lifetime, **lines))
     step = float(free_step(material))
     spectra = np.stack([absorbed, current], 1) / step  # [num_fields, 2, num]
     if spot:
@@ -146,7 +146,7 @@ def write_tables(study: Study, folder: str | os.PathLike[str]) -> None:
 
 
 def _take(spectrum: Spectrum, places: int | np.ndarray) -> Spectrum:
-    """Some of its fields, indexed by NumPy: JAX would compile a program for each leaf."""
+    """The spectrum at some of its fields, indexed by NumPy: JAX would compile for each leaf."""
     return jax.device_put(jax.tree.map(lambda leaf: np.asarray(leaf)[places], spectrum))
 
 
@@ -167,8 +167,8 @@ def _picture(material: Material, fields: np.ndarray, basis: Basis) -> Iterator[W
         solved = solve_exciton(
             material, chosen, states=PICTURED, basis=basis._replace(rotation=0.2)
         )
-    for at, field in enumerate(chosen):
-        spectrum = _take(solved, at)
+    for index, field in enumerate(chosen):
+        spectrum = _take(solved, index)
         for state in PICTURED:
             extent = (4.0 if state == "1s" else 16.0) * length
             x = np.linspace(-extent, extent, 121)

@@ -1,12 +1,12 @@
 from .model.fields import energy as energy
 from .model.lattice import Lattice as Lattice
+from .model.materials import Magnet as Magnet
 from .model.materials import find as find
 from .model.model import Convention as Convention
 from .model.model import SpinModel as SpinModel
 from .model.model import to_model_energies as to_model_energies
 from .observables.configurations import write_spins as write_spins
 from .observables.curie import curie_temperature as curie_temperature
-from .observables.curie import default_sampler as default_sampler
 from .observables.curie import scan as scan
 from .observables.estimates import magnon_energy as magnon_energy
 from .observables.estimates import mean_field as mean_field
@@ -30,3 +30,7 @@ from .samplers.sweeps import metropolis as metropolis
 from .samplers.sweeps import over_relaxation as over_relaxation
 from .samplers.tempering import tempering as tempering
 from .study.textures import draw_spins as draw_spins
+
+# isort: split
+# Kept for programs of earlier releases, outside the reference.
+from .observables.curie import default_sampler as default_sampler

@@ -12,7 +12,7 @@ References:
 
 import numpy as np
 
-_BANDS = 60
+_BANDS = 60  # of photon energies that the second jackknife leaves out in turn, at most
 
 
 def standard_errors(
@@ -36,14 +36,14 @@ def standard_errors(
     def jackknife(groups: list) -> np.ndarray:
         """The variance by one Gauss-Newton step without each of the groups."""
         moves = [
-            np.linalg.solve(curvature - _square(slopes[each]), scores[each].sum(axis=(0, 1)))
-            for each in groups
+            np.linalg.solve(curvature - _square(slopes[group]), scores[group].sum(axis=(0, 1)))
+            for group in groups
         ]
         return (len(groups) - 1) * np.var(moves, axis=0)
 
     num_bias, num = residuals.shape
-    spectra = [np.s_[at : at + 1] for at in range(num_bias)]
-    bands = [np.s_[:, each] for each in np.array_split(np.arange(num), min(_BANDS, num))]
+    spectra = [np.s_[row : row + 1] for row in range(num_bias)]
+    bands = [np.s_[:, band] for band in np.array_split(np.arange(num), min(_BANDS, num))]
     excess = sum(np.maximum(jackknife(groups) - independent, 0) for groups in (spectra, bands))
     return prior * np.sqrt(independent + excess)
 

@@ -17,10 +17,10 @@ from scipy.ndimage import median_filter
 
 from ..materials import check_energy
 
-FEWEST = 4, 20  # biases, photon energies
-LINEAR = 4  # parameters of each spectrum
-_RIDGE = 1e-6  # squared: a thousandth of the step of free pairs is nothing
-_SPIKE = 6.0  # times the noise
+FEWEST = 4, 20  # biases and photon energies that a map must have
+LINEAR = 4  # linear parameters of each spectrum: absorption, photocurrent, offset and slope
+_RIDGE = 1e-6  # squared: shapes below a thousandth of the absorption of free pairs count as 0
+_SPIKE = 6.0  # times the noise by which a point must stand out to be dropped
 
 
 class Map(NamedTuple):
@@ -47,7 +47,10 @@ class Map(NamedTuple):
         return np.vander((energy - energy.mean()) / np.ptp(energy), 2)
 
     def project(self, spectra: np.ndarray) -> np.ndarray:
-        """The best sums of ``[num_bias, num, k]`` and a background, ``[num_bias, num]``."""
+        """Fits each spectrum by `k` shapes ``[num_bias, num, k]`` and a straight background.
+
+        Returns the fitted map, ``[num_bias, num]``.
+        """
         line = np.broadcast_to(self.backgrounds(), (*self.current.shape, 2))
         columns = np.concatenate([spectra, line], axis=-1)
         rows = (columns * self.is_measured[..., None]).swapaxes(1, 2)
@@ -62,13 +65,13 @@ class Map(NamedTuple):
         return (self.current - fitted) * self.is_measured / self.noise[:, None]
 
     def reweigh(self, fitted: np.ndarray) -> "Map":
-        """With the scatter about a fit as its noise, which is what misfit spectra deserve too."""
+        """The map with each spectrum's scatter about a fit as its noise, so misfits weigh less."""
         squares = np.sum((self.current - fitted) ** 2 * self.is_measured, axis=1)
         noise = np.sqrt(squares / np.maximum(self.is_measured.sum(axis=1) - LINEAR, 1))
         return self._replace(noise=np.maximum(noise, _least_noise(self.current)))
 
     def misfit(self, fitted: np.ndarray) -> float:
-        """The scatter about a fit over that from point to point."""
+        """The scatter about a fit, divided by the scatter between neighboring points."""
         rows = zip(self.current - fitted, self.is_measured, strict=True)
         steps = [np.std(np.diff(left[known])) / np.sqrt(2) for left, known in rows]
         ratios = self.reweigh(fitted).noise / np.maximum(steps, _least_noise(self.current))
@@ -81,27 +84,34 @@ class Map(NamedTuple):
         shape = np.linalg.svd(values - values @ line @ line.T, full_matrices=False)[2][0]
         shape *= np.sqrt(len(shape))
         rigid = self.project(np.broadcast_to(shape[:, None], (*values.shape, 1)))
-        ours, others = (np.sum(self.residuals(each) ** 2) for each in (fitted, rigid))
+        chi_squared, rigid_chi_squared = (
+            np.sum(self.residuals(model) ** 2) for model in (fitted, rigid)
+        )
         num_bias, num = values.shape
-        variance = ours / (self.is_measured.sum() - LINEAR * num_bias)
+        variance = chi_squared / (self.is_measured.sum() - LINEAR * num_bias)
         # Each parameter takes 1 from chi squared, give or take the root of 2.
-        return (others - ours) / variance + num - num_bias > 3 * np.sqrt(2 * (num + num_bias))
+        return (rigid_chi_squared - chi_squared) / variance + num - num_bias > 3 * np.sqrt(
+            2 * (num + num_bias)
+        )
 
     def despike(self, fitted: np.ndarray) -> "Map":
-        """Without single points that stand far out of both the fit and their neighbors."""
-        left = self.residuals(fitted)
-        rough = np.abs(left - median_filter(left, (1, 5), mode="mirror"))
-        typical = np.maximum(_scatter(left), _least_noise(self.current) / self.noise)
-        local = 1.4826 * median_filter(
-            np.abs(left), (1, 15), mode="mirror"
-        )  # noise of bright lines
-        is_spike = np.minimum(rough, np.abs(left)) > _SPIKE * np.maximum(typical[:, None], local)
+        """The map without single points that stand far out of both the fit and their neighbors."""
+        residuals = self.residuals(fitted)
+        rough = np.abs(residuals - median_filter(residuals, (1, 5), mode="mirror"))
+        typical = np.maximum(_scatter(residuals), _least_noise(self.current) / self.noise)
+        # Bright lines have more noise than the rest of their spectrum.
+        local = 1.4826 * median_filter(np.abs(residuals), (1, 15), mode="mirror")
+        is_spike = np.minimum(rough, np.abs(residuals)) > _SPIKE * np.maximum(
+            typical[:, None], local
+        )
         return self._replace(is_measured=self.is_measured & ~is_spike)
 
 
 def prepare(photon_energy: ArrayLike, bias: ArrayLike, current: ArrayLike) -> Map:
     """Checks and sorts a map, without its empty or flat spectra; see `fit_photocurrent`."""
-    energy, bias, current = (np.asarray(x, np.float64) for x in (photon_energy, bias, current))
+    energy, bias, current = (
+        np.asarray(array, np.float64) for array in (photon_energy, bias, current)
+    )
     if energy.ndim != 1 or bias.ndim != 1 or current.shape != (bias.size, energy.size):
         raise ValueError(
             f"`current` must have a row for each `bias` and a column for each `photon_energy`; got "
@@ -114,9 +124,9 @@ def prepare(photon_energy: ArrayLike, bias: ArrayLike, current: ArrayLike) -> Ma
     energy, bias, current = energy[columns], bias[rows], current[np.ix_(rows, columns)]
     known = np.isfinite(current)
     useful = [
-        at
-        for at, row in enumerate(current)
-        if known[at].sum() >= FEWEST[1] and np.ptp(row[known[at]])
+        index
+        for index, row in enumerate(current)
+        if known[index].sum() >= FEWEST[1] and np.ptp(row[known[index]])
     ]
     if len(set(bias[useful])) < FEWEST[0]:
         raise ValueError(
@@ -124,20 +134,20 @@ def prepare(photon_energy: ArrayLike, bias: ArrayLike, current: ArrayLike) -> Ma
             f"{FEWEST[1]} points and not constant; got {len(set(bias[useful]))}."
         )
     filled = np.stack(
-        [np.interp(energy, energy[known[at]], current[at, known[at]]) for at in useful]
+        [np.interp(energy, energy[known[index]], current[index, known[index]]) for index in useful]
     )
-    noise = [_scatter(np.diff(current[at, known[at]], 2)) / np.sqrt(6) for at in useful]
+    noise = [_scatter(np.diff(current[index, known[index]], 2)) / np.sqrt(6) for index in useful]
     # No start explains a spectrum better than this, however smooth it is.
     noise = np.maximum(noise, 0.03 * _scatter(filled - np.median(filled, axis=1, keepdims=True)))
     return Map(energy, bias[useful], filled, known[useful], np.maximum(noise, _least_noise(filled)))
 
 
 def _scatter(values: np.ndarray) -> np.ndarray:
-    """The standard deviation about 0 along the last axis, by the median, which spikes leave."""
+    """A standard deviation about 0 along the last axis, from the median so as to ignore spikes."""
     return 1.4826 * np.median(np.abs(values), axis=-1)
 
 
 def _least_noise(current: np.ndarray) -> np.ndarray:
-    """Of each spectrum, as the model is interpolated: ``[num_bias]``."""
+    """A floor for the noise of each spectrum, ``[num_bias]``: the model's interpolation error."""
     heights = np.ptp(median_filter(current, (1, 3)), axis=1)
     return 2e-3 * np.maximum(heights, 1e-3 * np.ptp(current, axis=1).max())

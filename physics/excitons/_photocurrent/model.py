@@ -1,7 +1,8 @@
 """Spectra of absorption and photocurrent for any parameters near an anchor, in milliseconds.
 
-They are those of `spectra`, summed over the poles at a ladder of fields and interpolated between
-its rungs.  The ladder is scaled by the binding energy B of 2s, which makes it fit any material:
+An anchor is a set of parameters at which the exciton is solved exactly (see `poles`).  The sums
+over poles of `spectra` are taken at a ladder of fields, and interpolated between its rungs.
+The ladder is scaled by the binding energy B of 2s, which makes it fit any material:
 2s ionizes near the field B^2 / 3 in reduced units.
 """
 
@@ -53,7 +54,7 @@ class Exciton(NamedTuple):
 
     @property
     def binding(self) -> float:
-        """B, meV."""
+        """The binding energy B of 2s, meV."""
         return -self.levels.bright
 
     @property
@@ -67,7 +68,7 @@ class Exciton(NamedTuple):
         return np.array([(self.levels.ground + self.levels.dark) / 2, 0.7 * self.binding])
 
     def p_shift(self, splitting: float) -> float:
-        """What must be added to p states for 2s to lie so far above 2p, meV."""
+        """The shift of the p states in meV that puts 2s by `splitting` meV above 2p."""
         return self.levels.bright - self.levels.dark - splitting
 
 
@@ -77,15 +78,15 @@ class Model(NamedTuple):
     material: Material
     profile: Profile  # shares of the peak field that the light sees
     basis: Basis
-    stride: int  # every so many of `RUNGS` are solved
-    coarseness: int  # of the lattice of anchors
+    stride: int  # the exciton is solved at every `stride`-th of the `RUNGS`
+    coarseness: int  # multiplies the distances between anchors
 
     def exciton(self, dielectric: float) -> Exciton:
         """The material in other surroundings."""
         mass = float(self.material.reduced_mass)
         energy, length = HARTREE * mass / dielectric**2, BOHR * dielectric / mass
         screening = float(self.material.screening_length) / (dielectric * length)
-        levels = poles.Levels(*(energy * each for each in poles.levels(self.basis, screening)))
+        levels = poles.Levels(*(energy * level for level in poles.levels(self.basis, screening)))
         return Exciton(energy, energy / length, screening, levels)
 
     def anchor(self, parameters: Parameters, last: poles.Anchor | None = None) -> poles.Anchor:
@@ -120,8 +121,8 @@ class Model(NamedTuple):
 
         Args:
             parameters: of the exciton and its lines.
-            anchor: near them.
-            span: see `span`.
+            anchor: the nearby parameters at which the exciton is solved.
+            span: the range of energies to tabulate, as the method `span` gives it.
             fields: their peaks if there is a profile, V/um, ``[num_fields]``.
             photon_energy: meV, ``[num]``.
         """
@@ -141,12 +142,12 @@ class Model(NamedTuple):
         # Spectra are even in the field.
         ends = (1, np.zeros(table.shape[1:])), "not-a-knot"
         spline = CubicSpline(rungs, table, bc_type=ends)  # pyright: ignore[reportArgumentType]
-        found = spline(np.minimum(seen / exciton.field, rungs[-1]))
+        at_fields = spline(np.minimum(seen / exciton.field, rungs[-1]))
         # The root has a cusp at zero field, which would catch a fit whose zero is at a bias.
         seen = seen * -np.expm1(-((seen / (_ROUNDED * exciton.ionizing_field)) ** 2))
         barrier = 2 * np.sqrt(COULOMB / parameters.dielectric * seen)[..., None]
-        found[..., 1] *= expit(2 * ((energy + DEEP * barrier) / parameters.broadening + 1))
-        return np.tensordot(self.profile.weights, found, (0, 1))
+        at_fields[..., 1] *= expit(2 * ((energy + DEEP * barrier) / parameters.broadening + 1))
+        return np.tensordot(self.profile.weights, at_fields, (0, 1))
 
 
 @functools.lru_cache(maxsize=4)

@@ -62,12 +62,12 @@ def solve(anchor: Anchor, force: float) -> tuple[np.ndarray, np.ndarray]:
     amplitudes = origin @ vectors[: len(origin)]
     gaps = energies[None, :] - energies[:, None]
     gaps[np.abs(gaps) < 1e-12] = np.inf
-    found = [(energies, amplitudes**2)]
+    rows = [(energies, amplitudes**2)]
     for other, other_origin in others:  # The functions of the basis follow the screening too.
         change = vectors.T @ (other - matrix) @ vectors
         growth = amplitudes @ (change / gaps) + (other_origin - origin) @ vectors[: len(origin)]
-        found.append((np.diagonal(change) / _CHANGE, 2 * amplitudes * growth / _CHANGE))
-    energies, strengths = np.stack(found, axis=1)
+        rows.append((np.diagonal(change) / _CHANGE, 2 * amplitudes * growth / _CHANGE))
+    energies, strengths = np.stack(rows, axis=1)
     return energies, strengths
 
 

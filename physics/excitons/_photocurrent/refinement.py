@@ -10,7 +10,7 @@ from . import errors, maps, poles
 from .maps import Map
 from .model import Model, Parameters
 
-_ROUNDS = 8  # anchors of a basis, at most
+_ROUNDS = 8  # fits in one basis, each about a new anchor, at most
 _NARROWEST = 0.008  # half width, over the binding energy of 2s
 
 
@@ -27,17 +27,17 @@ def converge(
     measured: Map, model: Model, parameters: Parameters, free: list[str], is_cropping: bool
 ) -> tuple[Round, bool]:
     """Fits about ever nearer anchors; also says whether the last fit stayed at its anchor."""
-    anchor, found = model.anchor(parameters), None
+    anchor, result = model.anchor(parameters), None
     for _ in range(_ROUNDS):
         window = parameters.band_gap + model.exciton(parameters.dielectric).window
         part = measured.within(*window) if is_cropping else measured
-        found = _refine(part, model, anchor, parameters, free)
-        last, parameters = anchor, found.parameters
+        result = _refine(part, model, anchor, parameters, free)
+        last, parameters = anchor, result.parameters
         anchor = model.anchor(parameters, last)
         if anchor == last:
-            return found, True
-    assert found is not None
-    return found, False
+            return result, True
+    assert result is not None
+    return result, False
 
 
 def _refine(
@@ -46,7 +46,9 @@ def _refine(
     """Least squares about an anchor, with the noise that the start leaves."""
     span = model.span(start, measured.photon_energy)
     places = [Parameters._fields.index(name) for name in free]
-    center, prior, low, high = (np.array(each)[places] for each in _limits(measured, model, start))
+    center, prior, low, high = (
+        np.array(column)[places] for column in _limits(measured, model, start)
+    )
 
     origin = center - prior  # SciPy's first step is as long as its start, which must not be 0.
 
@@ -63,7 +65,7 @@ def _refine(
     def residuals(values: np.ndarray) -> np.ndarray:
         return np.append(measured.residuals(measured.project(spectra(unpack(values)))), values - 1)
 
-    found = least_squares(
+    solution = least_squares(
         residuals,
         (np.clip(np.array(start)[places], low, high) - origin) / prior,
         bounds=((low - origin) / prior, (high - origin) / prior),
@@ -72,12 +74,12 @@ def _refine(
         max_nfev=20,
     )
     shape, points = measured.current.shape, measured.is_measured.sum()
-    left = found.fun[: -len(free)].reshape(shape)
+    weighted = solution.fun[: -len(free)].reshape(shape)
     # A map without noise is still no better than the interpolation, which its weights know.
-    freedom = min(points - maps.LINEAR * shape[0] - len(free), 2 * np.sum(left**2)) / points
-    slopes = found.jac[: -len(free)].reshape(*shape, -1) / prior
-    deviations = errors.standard_errors(slopes, left, prior, freedom)
-    parameters = unpack(found.x)
+    freedom = min(points - maps.LINEAR * shape[0] - len(free), 2 * np.sum(weighted**2)) / points
+    slopes = solution.jac[: -len(free)].reshape(*shape, -1) / prior
+    deviations = errors.standard_errors(slopes, weighted, prior, freedom)
+    parameters = unpack(solution.x)
     named = dict(zip(free, deviations.tolist(), strict=True))
     return Round(parameters, measured, measured.project(spectra(parameters)), named)
 

@@ -25,9 +25,9 @@ def find_start(measured: Map, model: Model, zero_field_bias: float | None) -> Pa
     splitting = levels.bright - levels.dark - float(model.material.p_shift)
     reach = (levels.bright - levels.ground) / 2
     gaps = [
-        each
-        for each in gap + np.arange(-reach, reach, binding / 20)
-        if _shows_both(measured.photon_energy - each, levels.dark, levels.bright)
+        trial_gap
+        for trial_gap in gap + np.arange(-reach, reach, binding / 20)
+        if _shows_both(measured.photon_energy - trial_gap, levels.dark, levels.bright)
     ]
     if not gaps:
         low, high = measured.photon_energy[[0, -1]]
@@ -42,21 +42,21 @@ def find_start(measured: Map, model: Model, zero_field_bias: float | None) -> Pa
     seen = slopes[:, None] * np.abs(measured.bias - zeros[:, None])
     nearest = np.searchsorted((fields[1:] + fields[:-1]) / 2, seen)  # [num_calibrations, num_bias]
     offsets = np.linspace(exciton.window[0], exciton.window[1], 200)
-    found = []
+    candidates = []
     for width in binding * np.array(_WIDTHS):
         start = Parameters(1.0, splitting, 0.0, 0.0, dielectric, width, 0.0, 0.0)
         near = model.anchor(start), model.span(start, offsets)
         spline = make_interp_spline(
             offsets, model.spectra(start, *near, fields, offsets), 1, axis=1
         )
-        for each in gaps:
-            part = measured.within(*(each + exciton.window))
-            left = _unexplained(part, spline(part.photon_energy - each))
-            shares = left[np.arange(len(part.bias)), nearest].sum(axis=1)
+        for trial_gap in gaps:
+            part = measured.within(*(trial_gap + exciton.window))
+            unexplained = _unexplained(part, spline(part.photon_energy - trial_gap))
+            shares = unexplained[np.arange(len(part.bias)), nearest].sum(axis=1)
             best = np.argmin(shares)
             changes = {"field_per_volt": slopes[best], "zero_field_bias": zeros[best]}
-            found.append((shares[best], start._replace(band_gap=each, **changes)))
-    return min(found)[1]
+            candidates.append((shares[best], start._replace(band_gap=trial_gap, **changes)))
+    return min(candidates)[1]
 
 
 def _shows_both(energy: np.ndarray, dark: float, bright: float) -> bool:
@@ -71,14 +71,15 @@ def _calibrations(
     """Fields per volt and biases of zero field to try, each ``[num_calibrations]``."""
     shares = np.union1d(np.linspace(-2, 3, 21), np.linspace(-0.5, 1.5, 65))
     zeros = bias[0] + np.ptp(bias) * shares if zero_field_bias is None else [zero_field_bias]
-    peaks, zeros = (each.ravel() for each in np.meshgrid(fields[2:], zeros))
+    peaks, zeros = (grid.ravel() for grid in np.meshgrid(fields[2:], zeros))
     return peaks / np.maximum(zeros - bias[0], bias[-1] - zeros), zeros
 
 
 def _unexplained(measured: Map, spectra: np.ndarray) -> np.ndarray:
-    """What ``[num_fields, num, 2]`` leave of each spectrum, ``[num_bias, num_fields]``.
+    """The misfit of each measured spectrum at each trial field, ``[num_bias, num_fields]``.
 
-    The unit is the squared sum of all that straight backgrounds leave.
+    `spectra` ``[num_fields, num, 2]`` are absorption and photocurrent.  The misfit is a sum of
+    squares, as a share of what straight backgrounds alone leave of the whole map.
     """
     line = np.linalg.qr(measured.backgrounds())[0]
     values = measured.current / measured.noise[:, None]

@@ -22,12 +22,14 @@ def split_title(title: str) -> tuple[str, tuple[str, float] | None]:
     """Splits a column title into its name and its unit, as (base unit, factor) or None."""
     text = title.replace("µ", "u").replace("μ", "u").replace("Å", "A").replace("_per_", "/")
     text = re.sub(r"\s*(?:·|\s|\*)\s*(cm|m|um|nm)(?:\^?-1|⁻¹)", r"/\1", text, flags=re.IGNORECASE)
-    known = [(name, kind, x) for kind in ("meV", "nm", "V/um") for name, x in UNITS[kind].items()]
-    for name, kind, factor in sorted(known, key=lambda each: -len(each[0])):
+    known = [
+        (name, kind, size) for kind in ("meV", "nm", "V/um") for name, size in UNITS[kind].items()
+    ]
+    for name, kind, factor in sorted(known, key=lambda entry: -len(entry[0])):
         is_exact = name == "A" or (name.startswith("MV") and "mV/" in text)  # milli is not mega
         flags = 0 if is_exact else re.IGNORECASE
-        if found := re.search(rf"(?:^|[^A-Za-z]){re.escape(name)}[)\].\s]*$", text, flags):
-            return text[: found.start() + found[0][0].isalnum()].rstrip("([/_ "), (kind, factor)
+        if match := re.search(rf"(?:^|[^A-Za-z]){re.escape(name)}[)\].\s]*$", text, flags):
+            return text[: match.start() + match[0][0].isalnum()].rstrip("([/_ "), (kind, factor)
     return text.strip(), None
 
 

@@ -82,7 +82,7 @@ def read_map(
     column: str | None = None,
     bias: Sequence[float] | None = None,
 ) -> PhotocurrentMap:
-    """Reads a map of photocurrent, as ``gossamer fit-photocurrent`` does.
+    r"""Reads a map of photocurrent, as ``gossamer fit-photocurrent`` does.
 
     Args:
         path: a file of text, xlsx, Parquet or JSON Lines. It holds a matrix with biases and photon
@@ -98,6 +98,15 @@ def read_map(
 
     Raises:
         ValueError: if the file is damaged or ambiguous; the message names the line and the remedy.
+
+    Example:
+        >>> from pathlib import Path
+        >>> from gossamer.physics.excitons import read_map
+        >>> rows = ["bias (V),energy (eV),photocurrent", "0,1.8,1", "0,1.9,2", "1,1.8,3", "1,1.9,4"]
+        >>> _ = Path("map.csv").write_text("\n".join(rows))
+        >>> measured = read_map("map.csv")
+        >>> measured.photon_energy.tolist(), measured.current.tolist()  # meV; a row for each bias
+        ([1800.0, 1900.0], [[1.0, 2.0], [3.0, 4.0]])
     """
     cells = find_table(path, states=False, when_empty=_NO_MAP)
     # Where 1,850 could be either, it has a decimal comma: instruments do not group thousands.
@@ -146,41 +155,48 @@ def _kind(label: str) -> str:
 
 
 def _unit(label: str) -> str:
-    found = _UNIT.search(label)
-    return found[1].lower() if found else ""
+    match = _UNIT.search(label)
+    return match[1].lower() if match else ""
 
 
 def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_Axis], np.ndarray]:
-    """Both coordinates and the current of each row."""
+    """The two axes and the current of a table that has one point in each row."""
     if len(names) < 3:
         raise ValueError("has one spectrum only; a map has three columns, or one for each bias.")
     kinds = [*map(_kind, names)]
-    varying = [at for at, each in enumerate(table.values.T) if len(np.unique(each)) > 1]
-    energies, biases = ([at for at in varying if kinds[at] == x] for x in ("energy", "bias"))
+    varying = [index for index, values in enumerate(table.values.T) if len(np.unique(values)) > 1]
+    energies, biases = (
+        [index for index in varying if kinds[index] == kind] for kind in ("energy", "bias")
+    )
     if len(biases) > 1:
-        listed = ", ".join(repr(names[at]) for at in biases)
+        listed = ", ".join(repr(names[index]) for index in biases)
         raise ValueError(f"has several columns of voltages that vary, {listed}; leave one of them.")
-    others = [at for at in range(len(names)) if at not in energies + biases]
+    others = [index for index in range(len(names)) if index not in energies + biases]
     if column is not None:
         wanted = fold_name(column)
-        found = [
-            at for at in others if wanted in (fold_name(names[at]), str(table.columns[at] + 1))
+        currents = [
+            index
+            for index in others
+            if wanted in (fold_name(names[index]), str(table.columns[index] + 1))
         ]
     else:
-        found = [at for at in others if kinds[at] == "current"]
-        found = found or (others[-1:] if len(names) == 3 else others)
-    if len(found) != 1:
+        currents = [index for index in others if kinds[index] == "current"]
+        currents = currents or (others[-1:] if len(names) == 3 else others)
+    if len(currents) != 1:
         listed = ", ".join(
-            repr(names[at]) if names[at] else str(table.columns[at] + 1) for at in others[:8]
+            repr(names[index]) if names[index] else str(table.columns[index] + 1)
+            for index in others[:8]
         )
         raise ValueError(f"`--column` must name the column of the current, one of {listed}.")
-    places = [*energies[:1], *biases, *(at for at in others if at not in found)][:2]
+    places = [*energies[:1], *biases, *(index for index in others if index not in currents)][:2]
     _check_filled(table.values[:, places], table.lines)
-    return [_Axis(names[at], table.values[:, at]) for at in places], table.values[:, found[0]]
+    return [_Axis(names[index], table.values[:, index]) for index in places], table.values[
+        :, currents[0]
+    ]
 
 
 def _matrix(table: _Table) -> tuple[list[_Axis], np.ndarray]:
-    """As `_points`, of a matrix whose first row is an axis, or has one above it."""
+    """The two axes and the current, point by point, of a matrix with axes in its margins."""
     values, lines, num = table.values, table.lines, table.values.shape[1] - 1
     for cells in reversed(table.titles):
         ticks = [tick for cell in cells[-num:] if (tick := _TICK.fullmatch(cell))]
@@ -199,7 +215,7 @@ def _matrix(table: _Table) -> tuple[list[_Axis], np.ndarray]:
 
 
 def _spectra(table: _Table, bias: Sequence[float]) -> tuple[list[_Axis], np.ndarray]:
-    """As `_points`, of photon energies in the first column and a spectrum in each other one."""
+    """The two axes and the current, point by point, of columns of spectra at the given biases."""
     first = int(_begins_with_axis(table.values))  # which `bias` replaces
     values = table.values[first:]
     if values.shape[1] - 1 != len(bias):
@@ -215,7 +231,7 @@ def _read_ticks(ticks: list[re.Match[str]]) -> _Axis:
     values = np.array([float(tick["number"].replace(",", ".")) for tick in ticks])
     units = [(tick["unit"] or "").lower() for tick in ticks]
     if {*units} <= {"v", "mv"}:
-        return _Axis("bias (V)", values / [1000 if each == "mv" else 1 for each in units])
+        return _Axis("bias (V)", values / [1000 if unit == "mv" else 1 for unit in units])
     if len({*units}) > 1:
         raise ValueError("its columns are named in different units; use one for all.")
     return _Axis(units[0], values)
@@ -265,12 +281,12 @@ def _interpret(
         ):
             continue
         named = unit.lower() if unit else energy.unit("energy")
-        for each in [named] if named else _TO_MEV:
-            mev = _TO_MEV[each](energy.values)
+        for trial_unit in [named] if named else _TO_MEV:
+            mev = _TO_MEV[trial_unit](energy.values)
             if _is_plausible(mev, near) or (named and _kind(energy.label) == "energy"):
-                readings.append((mev, bias, "" if named else each))
+                readings.append((mev, bias, "" if named else trial_unit))
     if len(readings) != 1:
-        ranges = " and ".join(f"{x.values.min():g} to {x.values.max():g}" for x in axes)
+        ranges = " and ".join(f"{axis.values.min():g} to {axis.values.max():g}" for axis in axes)
         place, remedy = "", "give a photon energy `near` the lines"
         if near is not None:
             place, remedy = f" near {near:.0f} meV", "check `--unit`, `--material` and `--band-gap`"
@@ -301,7 +317,9 @@ def _arrange(
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Points on their grid; those measured more than once are averaged."""
     tried = itertools.product(_levels(energy), _levels(bias))
-    fitting = (pair for pair in tried if math.prod(x.max() + 1 for x in pair) <= 2 * len(current))
+    fitting = (
+        pair for pair in tried if math.prod(axis.max() + 1 for axis in pair) <= 2 * len(current)
+    )
     columns, rows = next(fitting, (None, None))
     if columns is None or rows is None:
         raise ValueError(
@@ -316,13 +334,14 @@ def _arrange(
     if missing := np.count_nonzero(counts == 0):
         notes.append(f"{missing} of {counts.size} points of the map are missing")
     energy, bias = (
-        np.bincount(at, x) / np.bincount(at) for at, x in ((columns, energy), (rows, bias))
+        np.bincount(places, values) / np.bincount(places)
+        for places, values in ((columns, energy), (rows, bias))
     )
     return energy, bias, sums / np.where(counts, counts, np.nan)
 
 
 def _levels(values: np.ndarray) -> Iterator[np.ndarray]:
-    """Numbers the values that differ; then those that differ by more than a meter's last digits."""
+    """Yields ways to number the grid lines of values: exactly, then ignoring a meter's jitter."""
     different, places = np.unique(values, return_inverse=True)
     yield places
     gaps = np.diff(different)

@@ -36,7 +36,7 @@ _NO_NUMBERS = (
 
 
 class Measured(NamedTuple):
-    """What a file holds: lines or spectra."""
+    """What a file of measurements holds: either `lines` or `spectra`; the other list is empty."""
 
     lines: list[Line]
     spectra: list[Spectrum]
@@ -105,12 +105,14 @@ def _interpret(
 ) -> Measured:
     """Lines if there is a column of states, else spectra."""
     cells = list(zip(*table.rows, strict=True))
-    of_states = [index for index, each in enumerate(cells) if any(map(STATE.fullmatch, each))]
+    of_states = [
+        index for index, column_cells in enumerate(cells) if any(map(STATE.fullmatch, column_cells))
+    ]
     if len(of_states) > 1:
         raise ValueError(f"{table.path}: has several columns of states; leave one of them.")
     values = {
-        index: np.array([to_number(cell, mark) for cell in each])
-        for index, each in enumerate(cells)
+        index: np.array([to_number(cell, mark) for cell in column_cells])
+        for index, column_cells in enumerate(cells)
         if index not in of_states
     }
     kinds = {index: kind_of(table.header[index]) if table.header else None for index in values}

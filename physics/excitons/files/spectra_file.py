@@ -20,7 +20,7 @@ def read_spectra(
     column: str | None = None,
     reference: str | os.PathLike[str] | None = None,
 ) -> Measured:
-    """Reads measured spectra, or a table of lines, as ``gossamer fit-exciton`` does.
+    r"""Reads measured spectra, or a table of lines, as ``gossamer fit-exciton`` does.
 
     Args:
         path: a file of text, xlsx, Parquet or JSON Lines. Spectra have a column of photon energies
@@ -38,6 +38,13 @@ def read_spectra(
 
     Raises:
         ValueError: if a file is damaged or ambiguous; the message names the line and the remedy.
+
+    Example:
+        >>> from pathlib import Path
+        >>> from gossamer.physics.excitons import read_spectra
+        >>> _ = Path("lines.csv").write_text("state,energy (eV)\n1s,1.725\n2s,1.85\n")
+        >>> [(line.state, line.photon_energy) for line in read_spectra("lines.csv").lines]
+        [('1s', 1725.0), ('2s', 1850.0)]
     """
     if decimal not in (None, ".", ","):
         raise ValueError(f"`decimal` must be '.' or ',', got {decimal!r}.")

@@ -40,7 +40,7 @@ G_FACTOR = -4.0
 
 
 class Level(NamedTuple):
-    """A state at magnetic fields of a shape ``[...]``, as all its arrays are."""
+    """One exciton state in a magnetic field; each array has the shape of the fields."""
 
     sigma_plus: jax.Array  # meV, from the band gap: in the valley that absorbs sigma+
     sigma_minus: jax.Array  # meV, in the other valley
@@ -78,34 +78,38 @@ def solve_magnetoexciton(
         basis: its rotation is not used.
 
     Returns:
-        A `Level` by name.  States that turn have two names: 2p+ of m = 1 and 2p- of m = -1.
+        A `Level` by name.  States of angular momentum have two: 2p+ (m = 1) and 2p- (m = -1).
 
     Warns:
         UserWarning: if a state is not converged to 0.1 meV.
 
     Example:
+        >>> from gossamer.physics.excitons import find, solve_magnetoexciton
         >>> with jax.enable_x64(True):
-        ...     levels = solve_magnetoexciton(find("WSe2/hBN"), [0.0, 65.0])
-        ...     levels["2s"].sigma_plus, levels["2p+"].radius
+        ...     levels = solve_magnetoexciton(find("WSe2/hBN"), [0.0, 65.0])  # T
+        ...     np.asarray(levels["2s"].energy).round(1)  # meV from the band gap
+        array([-37.4, -20.6])
     """
     if jnp.result_type(float) != jnp.float64:
         raise ValueError("Diamagnetic shifts need float64: call it under `jax.enable_x64(True)`.")
     basis = Basis() if basis is None else basis
-    turns = {}  # of each name: m and the number of radial nodes
+    quantum_numbers = {}  # of each name: m and the number of radial nodes
     for name in states:
         m, nodes = parse_state(name, basis)
-        turns |= {f"{name}+": (m, nodes), f"{name}-": (-m, nodes)} if m else {name: (0, nodes)}
-    if not turns:
+        quantum_numbers |= (
+            {f"{name}+": (m, nodes), f"{name}-": (-m, nodes)} if m else {name: (0, nodes)}
+        )
+    if not quantum_numbers:
         raise ValueError("`states` must name at least one state, got none.")
-    channels = max(2, *(m + 1 for m, _ in turns.values()))
+    channels = max(2, *(m + 1 for m, _ in quantum_numbers.values()))
     basis = basis._replace(rotation=0.0, angular=channels).check()
     field = jnp.asarray(magnetic_field, float)
     if not isinstance(field, Tracer) and not np.isfinite(field).all():
         raise ValueError(f"`magnetic_field` must be finite, in T, got {magnetic_field}.")
     terms = _orbital_moment(material, electron_mass), g_factor, p_splitting
-    found = _solve(material, field.reshape(-1), *terms, tuple(turns.values()), basis)
-    found = jax.tree.map(lambda leaf: leaf.reshape(field.shape), found)
-    levels = dict(zip(turns, found, strict=True))
+    solved = _solve(material, field.reshape(-1), *terms, tuple(quantum_numbers.values()), basis)
+    solved = jax.tree.map(lambda leaf: leaf.reshape(field.shape), solved)
+    levels = dict(zip(quantum_numbers, solved, strict=True))
     _warn(levels)
     return levels
 
@@ -121,9 +125,9 @@ def _solve(
     squares = jnp.asarray(np.stack(squares)) * (units.length / whole.decay) ** 2  # nm^2
     inner = basis.radial - basis.radial // 4
 
-    def solve(one: jax.Array) -> tuple[jax.Array, ...]:
+    def solve(tesla: jax.Array) -> tuple[jax.Array, ...]:
         """Energies, errors, radii, each [M, N], and amplitudes at the origin, [N]."""
-        shift = diamagnetic_coefficient(material) * one**2 / units.energy
+        shift = diamagnetic_coefficient(material) * tesla**2 / units.energy
         matrices = whole.channels + shift * squares
         energies, vectors = jnp.linalg.eigh(matrices)
         cut = jax.lax.stop_gradient(matrices[:, :inner, :inner])

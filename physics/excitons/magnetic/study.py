@@ -32,18 +32,20 @@ class Study(NamedTuple):
 
 
 def run_study(material: Material, fields: np.ndarray, **options: Any) -> Study:
-    """Solves a material over ascending fields in T; options are those of `solve_magnetoexciton`."""
+    """Solves a material over ascending fields in T; `options` go to `solve_magnetoexciton`."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        found = solve_magnetoexciton(material, np.append(0.0, fields), **options)
+        levels = solve_magnetoexciton(material, np.append(0.0, fields), **options)
     options.pop("basis", None)
     return Study(
         material=material,
         fields=fields,
-        levels={name: jax.tree.map(lambda leaf: leaf[1:], each) for name, each in found.items()},
-        field_free={name: jax.tree.map(lambda leaf: leaf[0], each) for name, each in found.items()},
+        levels={name: jax.tree.map(lambda leaf: leaf[1:], level) for name, level in levels.items()},
+        field_free={
+            name: jax.tree.map(lambda leaf: leaf[0], level) for name, level in levels.items()
+        },
         options=options,
-        notes=tuple(str(each.message) for each in caught if each.category is UserWarning),
+        notes=tuple(str(note.message) for note in caught if note.category is UserWarning),
     )
 
 

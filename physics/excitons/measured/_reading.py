@@ -45,16 +45,27 @@ _STACK_MISFIT = 1.5  # a stack may leave this multiple of the residuals of free 
 
 
 class Spectrum(NamedTuple):
-    """One measured spectrum."""
+    """One measured spectrum, as `read_spectra` gives it and `study_spectra` takes it.
+
+    Example:
+        >>> from gossamer.physics.excitons.measured import Spectrum
+        >>> energy = np.arange(1700.0, 1750.0)  # meV
+        >>> spectrum = Spectrum(0.0, energy, 1 / (9 + (energy - 1725) ** 2), "absorption")
+    """
 
     field: float  # V/um
     photon_energy: np.ndarray  # [num], meV, ascending
     values: np.ndarray  # [num], in any unit
-    name: str  # of what was measured; absorption and photocurrent have symmetric lines
+    name: str  # what was measured, such as "absorption", "reflectance" or "PL"
 
 
 class Setup(NamedTuple):
-    """What the user knows of measured spectra beyond their numbers; all of it is optional."""
+    """What the user knows of measured spectra beyond their numbers; all of it is optional.
+
+    Example:
+        >>> from gossamer.physics.excitons.measured import Setup
+        >>> setup = Setup(kind="luminescence", window=(1650.0, 1900.0), names={"1s": 1725.0})
+    """
 
     kind: Kind | None = None  # by default guessed from the spectrum's name, or else its shape
     window: tuple[float, float] | None = None  # meV; by default around the material's lines
@@ -129,10 +140,11 @@ def _predict_series(start: Material, field: float) -> tuple[_naming.Series, tupl
     # A set without a band gap is placed by the known 1s of its formula, if there is one.
     gap = float(start.band_gap) or (landmarks.ground - energies[0] if landmarks else 0.0)
     splitting = landmarks.splitting if landmarks else None
-    states = dict(zip(names, zip(gap + energies, strengths, strict=True), strict=True))
+    lines = zip(gap + energies, strengths, strict=True)
+    series = _naming.Series(dict(zip(names, lines, strict=True)), splitting, is_placed=bool(gap))
     ground = gap + energies[0]
     window = ground - _MARGIN_BELOW, max(gap, ground + (splitting or 0.0)) + _MARGIN_ABOVE
-    return _naming.Series(states, splitting, bool(gap)), window if gap else (0.0, np.inf)
+    return series, window if gap else (0.0, np.inf)
 
 
 def _check_names(names: Mapping[str, float], series: _naming.Series) -> dict[str, float]:

@@ -45,7 +45,14 @@ _WEIGHTS = np.array([5, 8, 5, 5, 8, 5]) / 36  # of these rings, s- and p-polariz
 
 @dataclasses.dataclass(frozen=True)
 class Stack:
-    """The films around a monolayer, from above; thicknesses in nm, None where unknown."""
+    """The films around a monolayer, from above; thicknesses in nm, None where unknown.
+
+    With a stack in its `Setup`, a reflectance contrast is fitted by transfer matrices.
+
+    Example:
+        >>> from gossamer.physics.excitons.measured import Setup, Stack
+        >>> setup = Setup(stack=Stack(top_hbn=10.0, bottom_hbn=None, oxide=285.0))
+    """
 
     top_hbn: float | None = 0.0
     bottom_hbn: float | None = 0.0

@@ -81,6 +81,17 @@ def study_spectra(
 
     Returns:
         The study, and the lines that were named and set aside: trions, B excitons and 4s.
+
+    Example:
+        >>> from gossamer.physics.excitons import find
+        >>> from gossamer.physics.excitons.measured import Spectrum, study_spectra
+        >>> energy = np.arange(1690.0, 1880.0)  # meV
+        >>> values = 9 / (9 + (energy - 1725) ** 2) + 0.9 / (9 + (energy - 1850) ** 2)
+        >>> values += np.random.default_rng(0).normal(0, 0.003, len(energy))
+        >>> with jax.enable_x64(True):
+        ...     study, _ = study_spectra(find("WSe2/hBN"), [Spectrum(0, energy, values, "OD")])
+        >>> [(line.state, round(line.photon_energy)) for line in study.lines]
+        [('1s', 1725), ('2s', 1850)]
     """
     readings = _read(spectra, start, setup or Setup())
     lines = [line for reading in readings for line in reading.namings[0]]

@@ -65,8 +65,8 @@ def transform_dipoles(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
             k = k[np.linalg.norm(k, axis=1) < 2 * REACH * eta]
             far = _sum_bulk(k, across, eta) if goes_on.all() else _sum_layer(k, across, eta, basis)
             total[place] += far / volume
-        own = np.arange(len(places))  # a moment does not feel the smooth part of its own field
-        total[:, own, own] += 4 * eta**3 / (3 * np.sqrt(np.pi)) * np.eye(3)
+        sites = np.arange(len(places))  # a moment does not feel the smooth part of its own field
+        total[:, sites, sites] += 4 * eta**3 / (3 * np.sqrt(np.pi)) * np.eye(3)
     strength = DIPOLE * np.outer(crystal.moments, crystal.moments)
     return (strength[:, :, None, None] * total).transpose(0, 1, 3, 2, 4)
 

@@ -39,7 +39,7 @@ def isolate(crystal: Crystal) -> Crystal:
     """
     bonds = (*crystal.bonds, *crystal.biquadratic)
     reached = _follow_bonds(bonds, len(crystal.positions))
-    loops = np.array([reached[each.source] + each.cell - reached[each.target] for each in bonds])
+    loops = np.array([reached[bond.source] + bond.cell - reached[bond.target] for bond in bonds])
     if np.linalg.matrix_rank(loops) == sum(crystal.dimensions):
         return crystal
     # Euclid's algorithm on columns, until the loops have as few of them as their rank.
@@ -59,7 +59,9 @@ def free_axes(crystal: Crystal) -> np.ndarray:
         return np.zeros((0, 3))
     matrices = np.array([*(bond.exchange for bond in crystal.bonds), *crystal.anisotropy])
     generators = np.cross(np.eye(3)[:, None], np.eye(3)[None])
-    changes = np.array([(each @ matrices - matrices @ each).ravel() for each in generators])
+    changes = np.array(
+        [(generator @ matrices - matrices @ generator).ravel() for generator in generators]
+    )
     changes = changes / np.abs(matrices).max()
     if has_field(crystal):
         assert crystal.field is not None

@@ -20,14 +20,14 @@ from ._symmetry import has_field
 from .crystal import Bond, Crystal
 from .order import find_order, list_cells
 
-MOST_COLORS = 16  # that are looked for in this way
-PHASE = 0.4  # of a wave at the first cell, where no site of usual periods has a node
+MOST_COLORS = 16  # the largest m for which colors (c . n) mod m are sought
+PHASE = 0.4  # radians, of the starting wave at the first cell: usual periods get no site on a node
 
 
 class Dipoles(NamedTuple):
     """The couplings D of dipoles as R R - shift, see `_sweeps`."""
 
-    root: jax.Array  # [q along three vectors, sites of a cell, components, the same two], R(q)
+    root: jax.Array  # R(q): [q along three vectors, sites, components, sites, components]
     shift: jax.Array  # [], meV
     places: jax.Array  # [cells along three vectors, sites of a cell], in storage
 
@@ -54,8 +54,8 @@ def find_colors(crystal: Crystal, size: Sequence[int]) -> np.ndarray:
         ValueError: if a site is coupled to its own image in the next block.
     """
     bonds = (*crystal.bonds, *crystal.biquadratic)
-    own = {bond.cell for bond in bonds if bond.source == bond.target}
-    steps = np.array(sorted(own), int).reshape(-1, 3)
+    to_own_kind = {bond.cell for bond in bonds if bond.source == bond.target}
+    steps = np.array(sorted(to_own_kind), int).reshape(-1, 3)
     if not (steps % np.array(size)).any(1).all():
         raise ValueError(
             f"a block of {' x '.join(map(str, size))} cells is too small: sites see their own "
@@ -84,7 +84,7 @@ def find_places(crystal: Crystal, size: Sequence[int]) -> np.ndarray:
 
 
 def store(crystal: Crystal, size: Sequence[int], vectors: np.ndarray) -> np.ndarray:
-    """Vectors ``[..., cells, sites of a cell, 3]`` as they are stored."""
+    """Reorders vectors ``[..., cells, sites of a cell, 3]`` to ``[..., sites, components]``."""
     flat = vectors.reshape(*vectors.shape[:-3], -1, 3)
     return flat[..., np.argsort(find_places(crystal, size), axis=None), 2 * crystal.ising :]
 
@@ -143,19 +143,23 @@ def make_tables(crystal: Crystal, size: Sequence[int], modes: np.ndarray) -> Tab
 def _list_neighbors(
     crystal: Crystal, size: Sequence[int], bonds: Sequence[Bond]
 ) -> tuple[jax.Array, np.ndarray]:
-    """Places as `Tables.neighbors`, and couplings ``[sites of a cell, bonds, ...]``."""
+    """Where the neighbors along `bonds` are stored, and their couplings.
+
+    Returns:
+        Places ``[colors, bonds, sites of a color]``; couplings ``[sites of a cell, bonds, ...]``.
+    """
     sites, places = len(crystal.positions), find_places(crystal, size).reshape(*size, -1)
     colors = find_colors(crystal, size)
     cells = list_cells(size)[np.argsort(colors, kind="stable")].reshape(colors.max() + 1, -1, 3)
-    own = [[bond for bond in bonds if bond.source == site] for site in range(sites)]
-    most = max(map(len, own))
+    bonds_of_site = [[bond for bond in bonds if bond.source == site] for site in range(sites)]
+    most = max(map(len, bonds_of_site))
     neighbors = np.zeros((sites, len(cells), most, cells.shape[1]), np.int32)
     couplings = np.zeros((sites, most, *np.shape(bonds[0].exchange)))  # zero where a site has fewer
     for site in range(sites):
-        for rung, bond in enumerate(own[site]):
+        for index, bond in enumerate(bonds_of_site[site]):
             there = np.moveaxis((cells + bond.cell) % size, -1, 0)
-            neighbors[site, :, rung] = places[*there, bond.target]
-            couplings[site, rung] = bond.exchange
+            neighbors[site, :, index] = places[*there, bond.target]
+            couplings[site, index] = bond.exchange
     return jnp.asarray(neighbors.reshape(-1, most, cells.shape[1])), couplings
 
 

@@ -25,7 +25,12 @@ ROUNDING = 2e-3  # meV, and part of the largest coupling, by which two ends of a
 
 
 class Bond(NamedTuple):
-    """A coupling from a site in cell 0 to a site in another cell."""
+    """A coupling - S J S' from a site in cell 0 of a crystal to a site in any cell.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import Bond
+        >>> bond = Bond(source=0, target=0, cell=(1, 0, 0), exchange=5.0 * np.eye(3))  # meV
+    """
 
     source: int
     target: int
@@ -34,7 +39,13 @@ class Bond(NamedTuple):
 
 
 class Shell(NamedTuple):
-    """The coupling of all neighbors at one distance."""
+    """The coupling to all neighbors at one distance, as `with_shells` takes it.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import Shell, with_shells
+        >>> first, second = Shell(4.5, dmi=0.2), Shell(-0.4)  # meV
+        >>> layer = with_shells("triangular", [first, second])
+    """
 
     exchange: float  # J, meV
     axis: float = 0.0  # added for the z components, meV
@@ -43,7 +54,9 @@ class Shell(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Crystal:
-    """A periodic magnet.
+    """A periodic magnet of unit spins with any couplings between pairs, each counted once.
+
+    `read` makes one from the file of another program, and `with_shells` one of a simple layer.
 
     Args:
         cell: ``[3, 3]``, lattice vectors as rows, nm.
@@ -64,7 +77,11 @@ class Crystal:
         ising: whether spins are (0, 0, +-1), so that only the z components of all terms count.
 
     Example:
-        >>> with_shells("honeycomb", [Shell(6.5), Shell(1.3)], axis=0.5)
+        >>> from gossamer.physics.spins.crystals import Bond, Crystal, join_ends
+        >>> steps = [(1, 0, 0), (0, 1, 0), (0, 0, 1)]  # simple cubic
+        >>> bonds = join_ends([Bond(0, 0, step, 10.0 * np.eye(3)) for step in steps])
+        >>> Crystal(0.3 * np.eye(3), np.zeros((1, 3)), bonds, np.zeros((1, 3, 3))).shells()
+        [(0.3, 3, 10.0)]
     """
 
     cell: np.ndarray
@@ -130,33 +147,41 @@ class Crystal:
 
     def shells(self) -> list[tuple[float, int, float]]:
         """Distance in nm, number of bonds of the cell, and mean J in meV, by distance."""
-        found: dict[float, list[float]] = {}
+        by_distance: dict[float, list[float]] = {}
         for bond in self.bonds:
             across = self.positions[bond.target] + bond.cell - self.positions[bond.source]
             distance = round(float(np.linalg.norm(across @ self.cell)), 4)
-            found.setdefault(distance, []).append(float(np.trace(bond.exchange)) / 3)
-        return [(r, len(each) // 2, float(np.mean(each))) for r, each in sorted(found.items())]
+            by_distance.setdefault(distance, []).append(float(np.trace(bond.exchange)) / 3)
+        return [
+            (r, len(couplings) // 2, float(np.mean(couplings)))
+            for r, couplings in sorted(by_distance.items())
+        ]
 
 
 def join_ends(bonds: Sequence[Bond]) -> tuple[Bond, ...]:
-    """Bonds from both ends, of a list that may name each pair once or from both.
+    """Lists every pair from both its ends, as `Crystal` needs it; `bonds` may name one or both.
 
     Bonds between the same ends in the same cell are added.
 
     Raises:
         ValueError: if both ends of a pair are there and differ.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import Bond, join_ends
+        >>> [bond[:3] for bond in join_ends([Bond(0, 1, (1, 0, 0), np.eye(3))])]
+        [(0, 1, (1, 0, 0)), (1, 0, (-1, 0, 0))]
     """
-    found: dict[tuple, np.ndarray] = {}
+    summed: dict[tuple, np.ndarray] = {}
     for source, target, cell, exchange in bonds:
         if source == target and not any(cell):
             raise ValueError(f"site {source} is coupled to itself; give it as an anisotropy.")
         key = (source, target, tuple(int(step) for step in cell))
-        found[key] = found.get(key, 0.0) + np.asarray(exchange, np.float64)
-    largest = max((float(np.abs(each).max()) for each in found.values()), default=0.0)
+        summed[key] = summed.get(key, 0.0) + np.asarray(exchange, np.float64)
+    largest = max((float(np.abs(matrix).max()) for matrix in summed.values()), default=0.0)
     joined = {}
-    for (source, target, cell), exchange in found.items():
+    for (source, target, cell), exchange in summed.items():
         back = (target, source, tuple(-step for step in cell))
-        there = found.get(back, exchange.T).T
+        there = summed.get(back, exchange.T).T
         if np.abs(there - exchange).max() > ROUNDING * (1 + largest):
             raise ValueError(
                 f"the coupling of sites {source} and {target} in cell {cell} is not that of the "
@@ -185,6 +210,12 @@ def with_shells(
         shells: the couplings of first neighbors, of second ones, and so on.
         axis: K, meV, an easy axis out of the plane for K > 0.
         constant: length of the lattice vectors, nm.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import Shell, with_shells
+        >>> layer = with_shells("square", [Shell(6.0), Shell(-1.0)], axis=0.5, constant=0.3)
+        >>> layer.shells()  # distance in nm, bonds of a cell, J in meV
+        [(0.3, 2, 6.0), (0.4243, 2, -1.0)]
     """
     if kind not in BASIS:
         raise ValueError(f"`kind` must be one of {', '.join(BASIS)}; got {kind!r}.")
@@ -211,7 +242,10 @@ def cross_matrix(vector: np.ndarray) -> np.ndarray:
 
 
 def _neighbors(cell: np.ndarray, positions: np.ndarray, number: int):
-    """Pairs in the plane within so many distances: sites, cell, vector in nm, rank of distance."""
+    """Yields the pairs of the `number` nearest shells in the plane.
+
+    Each is its two sites, the cell of the second, their vector in nm, and the index of the shell.
+    """
     reach = range(-number - 1, number + 2)
     pairs = []
     for source, target in itertools.product(range(len(positions)), repeat=2):

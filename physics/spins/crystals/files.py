@@ -38,12 +38,17 @@ def read(
     """Reads the couplings of a crystal; warns of what it sets aside or has to assume.
 
     Args:
-        path: a file of one of the programs above.
+        path: exchange.out of TB2J, a unit cell file or `input` of VAMPIRE, a parameter file of
+            mcsolver, a .mcin of ESpinS, or inpsd.dat of UppASD; the contents tell which.
         materials: the material file of VAMPIRE; by default the one of a file `input` that lies
             beside `path` and names it.
 
     Raises:
-        ValueError: if it is none, or holds what a `Crystal` has not; the message names the cause.
+        ValueError: if it is no such file, or has a term that a `Crystal` lacks; it says which.
+
+    Example:
+        >>> from gossamer.physics.spins.crystals import read
+        >>> read("TB2J_results/exchange.out").shells()  # distance in nm, bonds of a cell, J in meV
     """
     text = "\n".join(read_text(path).splitlines())
     limits.check_digits(path, text)

@@ -33,9 +33,8 @@ def list_couplings(crystal: Crystal) -> list[list[Any]]:
     for bond in _once(crystal.bonds):
         pairs[bond[:3]] = [_distance(crystal, bond), *bond.exchange.ravel().tolist(), 0.0]
     for bond in _once(crystal.biquadratic):
-        pairs.setdefault(bond[:3], [_distance(crystal, bond), *[0.0] * 10])[-1] = float(
-            bond.exchange
-        )
+        row = pairs.setdefault(bond[:3], [_distance(crystal, bond), *[0.0] * 10])
+        row[-1] = float(bond.exchange)
     head = ["source", "target", "cell_a", "cell_b", "cell_c", "distance_nm"]
     head += [f"J{a}{b}_meV" for a in "xyz" for b in "xyz"] + ["B_meV"]
     rows = [[source, target, *cell, *values] for (source, target, cell), values in pairs.items()]

@@ -73,7 +73,9 @@ class Bands:
 
 
 def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
-    """The magnons of the ground state; without `moments` those of spins S = 1.
+    """Magnon bands of a crystal, by linear spin-wave theory around its classical ground state.
+
+    Spins have the length S = moment / 2, or S = 1 if the crystal has no `moments`.
 
     Args:
         crystal: the spins and their couplings.
@@ -87,7 +89,10 @@ def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
         UserWarning: if the state is unstable, as a spiral whose period is not a whole number.
 
     Example:
-        >>> magnon_bands(read("exchange.out")).energies.min()  # the gap, meV
+        >>> from gossamer.physics.spins.crystals import Shell, magnon_bands, with_shells
+        >>> bands = magnon_bands(with_shells("square", [Shell(10.0)], axis=0.5))
+        >>> round(float(bands.energies.min()), 3)  # the gap, 2 K / S, meV
+        1.0
     """
     if crystal.ising:
         raise ValueError("Ising spins do not tilt, and have no magnons.")
@@ -184,14 +189,14 @@ def _list_conventional(basis: np.ndarray) -> dict[tuple[str, int], np.ndarray]:
     """Cells of right angles or 120 degrees in a lattice, by shape and number of lattice points."""
     rank = len(basis)
     steps = np.array(
-        [x for x in itertools.product((0, 1, -1, 2, -2, 3, -3), repeat=rank) if any(x)]
+        [step for step in itertools.product((0, 1, -1, 2, -2, 3, -3), repeat=rank) if any(step)]
     )
     steps = steps[np.lexsort((-np.abs(steps) @ 4 ** np.arange(rank)[::-1], np.abs(steps).sum(1)))]
     vectors = steps @ basis
     lengths = np.linalg.norm(vectors, axis=1)
     cosines = vectors @ vectors.T / np.outer(lengths, lengths)
     is_right, is_equal = np.abs(cosines) < _CLOSE, np.abs(lengths / lengths[:, None] - 1) < _CLOSE
-    found = {}
+    cells = {}
     for a, b in np.argwhere(is_right | (is_equal & (np.abs(cosines + 0.5) < _CLOSE))):
         for rows in (
             [[a, b]]
@@ -205,8 +210,8 @@ def _list_conventional(basis: np.ndarray) -> dict[tuple[str, int], np.ndarray]:
                 ]
             points = round(abs(np.linalg.det(steps[rows])))
             if points == 1 or _is_centered(steps[rows], points):
-                found.setdefault((shape, points), vectors[rows])
-    return found
+                cells.setdefault((shape, points), vectors[rows])
+    return cells
 
 
 def _is_centered(rows: np.ndarray, points: int) -> bool:

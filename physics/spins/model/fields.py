@@ -16,7 +16,7 @@ from .model import SpinModel, is_zero
 def local_field(
     model: SpinModel, surrounded: jax.Array, color: int, axis_name: str | None = None
 ) -> jax.Array:
-    """H of all spins of a color, without dipoles; for `surrounded` see `halo.surround`.
+    """The field h on all spins of a color, without dipoles; `surrounded` is of `halo.surround`.
 
     Returns:
         ``[components, depth, rows, cells]``, meV.
@@ -48,7 +48,7 @@ def local_field(
 
 
 def fields(model: SpinModel, spins: jax.Array, axis_name: str | None = None) -> jax.Array:
-    """H of all spins, with dipoles, ``[components, colors, depth, rows, cells]``, meV."""
+    """The field h on all spins, with dipoles, ``[components, colors, depth, rows, cells]``, meV."""
     surrounded = surround(spins, model.lattice, axis_name)
     colors = range(model.lattice.shape[0])
     field = jnp.stack([local_field(model, surrounded, color, axis_name) for color in colors], 1)
@@ -58,7 +58,19 @@ def fields(model: SpinModel, spins: jax.Array, axis_name: str | None = None) -> 
 
 
 def energy(model: SpinModel, spins: jax.Array) -> jax.Array:
-    """The energy of spins ``[components, colors, depth, rows, cells]``, meV."""
+    """The total energy in meV of one configuration of spins.
+
+    Args:
+        model: the lattice and its couplings.
+        spins: ``[components, colors, depth, rows, cells]``, as in the `State` of a sampler.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, energy
+        >>> model = SpinModel(Lattice("square", (4, 4)), exchange=1.0, spin="ising")
+        >>> all_up = jnp.ones((1, *model.lattice.shape))
+        >>> float(jax.jit(energy)(model, all_up))  # 32 bonds
+        -32.0
+    """
     zeeman = model.zeeman()[:, None, None, None, None]
     pairs = fields(model, spins) - zeeman
     total = -jnp.sum(spins * (0.5 * pairs + zeeman))

@@ -33,12 +33,11 @@ def surround(values: jax.Array, lattice: Lattice, axis_name: str | None = None) 
             below = above = jnp.zeros_like(values[..., :1, :, :])
         values = jnp.concatenate([below, values, above], -3)
     before, after = _edge_rows(values, axis_name)
+    first, last = _is_edge(axis_name)
     if lattice.periodic[1]:
-        first, last = _is_edge(axis_name)
         before = jnp.where(first, jnp.roll(before, twist_rows, -1), before)
         after = jnp.where(last, jnp.roll(after, -twist_rows, -1), after)
     else:
-        first, last = _is_edge(axis_name)
         before = jnp.where(first, jnp.zeros_like(before), before)
         after = jnp.where(last, jnp.zeros_like(after), after)
     values = jnp.concatenate([before, values, after], -2)

@@ -58,8 +58,8 @@ class Lattice:
 
     Args:
         kind: triangular (the metal atoms of a 2H or 1T layer), honeycomb, or square.
-        size: unit cells along a1 and a2.  Along a1 a multiple of the number of colors (3, 2 and,
-            for the honeycomb, any), along a2 too if periodic.
+        size: unit cells along the lattice vectors a1 and a2.  Along a1, and along a2 if that is
+            periodic, a multiple of 3 for the triangular lattice and of 2 for the square one.
         layers: number of layers, any.
         stacking: AA, one above the other, or AB: over the hollow sites; on the honeycomb as in
             graphite, one of two sublattices over the other one.
@@ -152,7 +152,7 @@ class Lattice:
     @property
     def coordination(self) -> int:
         """Neighbors of a site in its layer."""
-        return {"triangular": 6, "honeycomb": 3, "square": 4}[self.kind]
+        return len(IN_PLANE[self.kind])
 
     @property
     def twists(self) -> tuple[int, int]:
@@ -239,7 +239,7 @@ class Lattice:
                     yield Bond(to, (dl, dj, cells), di, (0.0, 0.0, float(dl)), True)
 
     def _stacked(self, color: int):
-        """(own sublattice to shear from, di, dj) of what a site sees across."""
+        """The neighbors of a color in an adjacent layer, each as (sublattice, di, dj)."""
         if not self._alternates:
             return [(color, 0, 0)]
         sublattice, parity = divmod(color, 2)

@@ -45,10 +45,15 @@ LAWS: tuple[Law, ...] = ("constant", "surface")
 
 @dataclasses.dataclass(frozen=True)
 class Magnet:
-    """A layered magnet.
+    """The parameters of a layered magnet, from which `model` makes films of any thickness.
+
+    Energies are in meV, for unit spins and with each bond counted once.
 
     Example:
-        >>> find("VSe2").model(24, layers=3, law="surface")
+        >>> from gossamer.physics.spins import Magnet
+        >>> magnet = Magnet(exchange=10.0, anisotropy=1.0, bulk_anisotropy=0.0)
+        >>> magnet.model(24, layers=4, law="surface").anisotropy
+        0.25
     """
 
     exchange: float  # J, meV
@@ -87,7 +92,7 @@ class Magnet:
         return (self.moment_of(layers) / self.moment) ** 2
 
     def switching_field(self, layers: int = 1) -> float:
-        """2 |K(N)| / mu in T, at which a single domain turns over without heat; law of surfaces."""
+        """The field 2 |K(N)| / mu in T that reverses a single domain at 0 K; K(N) of surfaces."""
         moment = self.moment_of(layers) * BOHR_MAGNETON
         return 2 * abs(self.anisotropy_of(layers, "surface")) / moment
 
@@ -112,7 +117,14 @@ class Magnet:
 
 
 def find(name: str) -> Magnet:
-    """A set by its name, such as VSe2."""
+    """A bundled `Magnet` by its name: "VSe2", "VSe2/plane" or "CrI3".
+
+    Example:
+        >>> from gossamer.physics.spins import find
+        >>> film = find("VSe2").model(24, layers=2)  # 24 x 24 cells
+        >>> film.exchange, film.lattice.num_sites
+        (36.1, 1152)
+    """
     if name not in MAGNETS:
         raise ValueError(
             f"`material` must be one of {', '.join(MAGNETS)}; got {name!r}. "

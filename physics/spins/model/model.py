@@ -48,6 +48,11 @@ _NUMBERS = (
 class SpinModel:
     """Spins on a lattice and their couplings; a pytree of its parameters.
 
+        H = - J sum_<ij> (Sx Sx + Sy Sy + lambda Sz Sz) - J_perp sum S . S - K sum Sz^2
+            - mu B . sum S + D sum_<ij> (z x r_ij) . (S_i x S_j)
+
+    Spins are unit vectors, and each bond counts once.
+
     Args:
         lattice: where the spins are.
         exchange: J, meV, one number or ``[layers]``.
@@ -121,7 +126,7 @@ class SpinModel:
         return self.replace(lattice=dataclasses.replace(self.lattice, size=pair))
 
     def zeeman(self) -> jax.Array:
-        """Mu B, ``[components]``, meV."""
+        """The moment times the field, mu B, ``[components]``, meV."""
         field = jnp.asarray(self.field, jnp.float32)
         if field.ndim == 0:
             field = field * jnp.array([0.0, 0.0, 1.0])
@@ -194,6 +199,11 @@ class Convention:
         length: of the spins S in the exchange; 1 for unit spins.
         sign: -1 if J > 0 is ferromagnetic, +1 if it is antiferromagnetic.
         anisotropy_sign: -1 if A > 0 is an easy axis, +1 if it is an easy plane.
+
+    Example:
+        >>> from gossamer.physics.spins import Convention, to_model_energies
+        >>> to_model_energies(1.0, convention=Convention(bonds="twice", length=1.5)).exchange
+        4.5
     """
 
     bonds: Sum = "once"

@@ -50,13 +50,13 @@ def find_pattern(model: SpinModel, component: Component = "z") -> np.ndarray | N
 
 def stagger(model: SpinModel) -> np.ndarray:
     """The signs for Sx, Sy and Sz, ``[3, colors, depth, 1, 1]``; 1 where couplings compete."""
-    found = [find_pattern(model, "plane"), find_pattern(model, "z")]
-    plane, axis = (model.lattice.occupied * 1 if each is None else each for each in found)
+    patterns = [find_pattern(model, "plane"), find_pattern(model, "z")]
+    plane, axis = (model.lattice.occupied * 1 if signs is None else signs for signs in patterns)
     return np.stack([plane, plane, axis])[..., None, None]
 
 
 def mirror(model: SpinModel, component: Component = "z") -> SpinModel:
-    """The ferromagnet with the same energies and transition; see `find_pattern`.
+    """The ferromagnet that has the same energies and transition as a collinear `model`.
 
     Raises:
         ValueError: if couplings compete.

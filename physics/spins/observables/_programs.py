@@ -16,9 +16,12 @@ _kept: dict[Hashable, Callable[..., Any]] = {}  # the last one used is the last 
 
 
 def keep(program: Callable[..., Any], model: SpinModel, *settings: Hashable) -> Callable[..., Any]:
-    """The first program that came with this model and these settings, on which alone it depends."""
+    """Returns the cached program of an equal model and settings; caches `program` if none is.
+
+    The program must depend on nothing else.  The last eight are kept.
+    """
     leaves, structure = jax.tree.flatten(model)
-    key = structure, settings, tuple((np.shape(x), *np.ravel(x).tolist()) for x in leaves)
+    key = structure, settings, tuple((np.shape(leaf), *np.ravel(leaf).tolist()) for leaf in leaves)
     _kept[key] = _kept.pop(key, program)
     if len(_kept) > _MOST:
         del _kept[next(iter(_kept))]

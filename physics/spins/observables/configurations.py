@@ -60,7 +60,9 @@ def write_spins(path: str | os.PathLike[str], lattice: Lattice, spins: Any) -> N
         spins: ``[components, colors, depth, rows, cells]``, as in the `State` of a sampler.
 
     Example:
-        >>> write_spins("spins.vtk", model.lattice, state.spins)
+        >>> from gossamer.physics.spins import Lattice, write_spins
+        >>> lattice = Lattice("triangular", (6, 6))
+        >>> write_spins("spins.vtk", lattice, np.ones((1, *lattice.shape)))  # Ising spins, all up
     """
     formats = {".ovf": _to_ovf, ".omf": _to_ovf, ".vtk": _to_vtk}
     ending = Path(path).suffix.lower()

@@ -26,8 +26,8 @@ from .crossing import fit_crossing
 from .estimates import mean_field
 from .observables import Averages, Snapshot, average, ordered_component
 
-ATTEMPTS = 8  # at temperatures around the transition
-INDEPENDENT = 12  # configurations in a run, at least
+ATTEMPTS = 8  # times that the temperatures are simulated, and moved if the curves do not cross
+INDEPENDENT = 12  # independent configurations that a run must hold, or it is warned of
 _BLOCK = 50  # measurements of a compiled program, at most
 
 MakeSampler = Callable[[SpinModel], Sampler]
@@ -43,8 +43,10 @@ class Scan(NamedTuple):
 
     def values(self, name: str) -> tuple[np.ndarray, np.ndarray]:
         """An average and its error at each temperature, such as ``values("binder")``."""
-        found = [getattr(each, name) for each in self.averages]
-        return np.array([x.value for x in found]), np.array([x.error for x in found])
+        estimates = [getattr(averages, name) for averages in self.averages]
+        return np.array([estimate.value for estimate in estimates]), np.array(
+            [estimate.error for estimate in estimates]
+        )
 
 
 class Curie(NamedTuple):
@@ -58,7 +60,12 @@ class Curie(NamedTuple):
 
 
 def default_sampler(model: SpinModel) -> Sampler:
-    """Clusters where the model has them, else a heat bath; over-relaxation for vectors."""
+    """The sampler that `scan` and `curie_temperature` use unless they are given another.
+
+    Ising spins get Swendsen-Wang clusters, or a heat bath in a field.  Vector spins get a heat
+    bath and over-relaxation, and clusters too if they have an anisotropy but neither a field nor a
+    Dzyaloshinskii-Moriya interaction.
+    """
     clusters = is_zero(model.field) and is_zero(model.dmi)
     if model.spin == "ising":
         return swendsen_wang(model) if clusters else heat_bath(model)
@@ -80,7 +87,7 @@ def scan(
     make: MakeSampler = default_sampler,
     start: str = "order",
 ) -> Scan:
-    """Averages over temperatures, all of them at once.
+    """Thermal averages of a magnet at several temperatures, which are simulated side by side.
 
     Args:
         model: what to sample.
@@ -88,14 +95,25 @@ def scan(
         key: random key.
         measurements: of each replica.
         sweeps: steps of the sampler between two measurements.
-        discard: measurements before them that do not count.
+        discard: further measurements at the start, for equilibration, that do not count.
         replicas: independent runs at each temperature.
         make: makes the sampler of a model.
-        start: of the runs: up, plane or random; "order", as the couplings ask for; "both", by turns
-            in order and at random.
+        start: the first spins: "up", "plane", "random"; "order", the pattern that the couplings
+            favor; or "both", every other replica ordered and the others random.
+
+    Returns:
+        A `Scan`, whose ``values(name)`` gives a field of `Averages` with its errors.
 
     Warns:
         UserWarning: where the runs are so short that they depend on their start.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, heat_bath, scan
+        >>> model = SpinModel(Lattice("square", (4, 4)), spin="ising")
+        >>> averages = scan(model, [15.0, 60.0], key=jax.random.key(0), make=heat_bath)
+        >>> (cold, hot), errors = averages.values("magnetization")
+        >>> bool(cold > 0.9 > hot)
+        True
     """
     run = _compile(model, make, discard + measurements, sweeps)
     return _scan(make(model), run, temperatures, key, discard, replicas, start)
@@ -132,22 +150,28 @@ def _scan(sampler: Sampler, run: _Run, temperatures, key, discard, replicas, sta
     states = runs.start(sampler, first, temperatures, replicas, start)
     series = jax.tree.map(lambda leaf: leaf[:, :, discard:], run(second, states))
     temperatures = np.atleast_1d(np.asarray(temperatures, np.float64))
-    found = tuple(
-        average(sampler.model, jax.tree.map(lambda leaf, at=place: leaf[at], series), float(each))
-        for place, each in enumerate(temperatures)
+    averages = tuple(
+        average(
+            sampler.model, jax.tree.map(lambda leaf, at=place: leaf[at], series), float(temperature)
+        )
+        for place, temperature in enumerate(temperatures)
     )
-    _warn_if_short(found, series.energy[0].size)
-    return Scan(sampler.model, temperatures, found)
+    _warn_if_short(averages, series.energy[0].size)
+    return Scan(sampler.model, temperatures, averages)
 
 
-def _warn_if_short(averages: tuple[Averages, ...], number: int) -> None:
-    slow = [each for each in averages if number < INDEPENDENT * 2 * each.autocorrelation_time]
+def _warn_if_short(averages: tuple[Averages, ...], num_measurements: int) -> None:
+    slow = [
+        point
+        for point in averages
+        if num_measurements < INDEPENDENT * 2 * point.autocorrelation_time
+    ]
     if slow:
-        worst = max(slow, key=lambda each: each.autocorrelation_time)
+        worst = max(slow, key=lambda point: point.autocorrelation_time)
         warnings.warn(
             f"at {worst.temperature:.4g} K the order remembers {worst.autocorrelation_time:.0f} of "
-            f"{number} measurements: averages there are not those of equilibrium. Give more "
-            "`measurements`, or `sweeps` between them.",
+            f"{num_measurements} measurements: averages there are not those of equilibrium. Give "
+            "more `measurements`, or `sweeps` between them.",
             stacklevel=4,
         )
 
@@ -165,7 +189,9 @@ def curie_temperature(
     replicas: int = 4,
     make: MakeSampler = default_sampler,
 ) -> Curie:
-    """The temperature at which the Binder cumulants of several sizes cross.
+    """The Curie or Neel temperature of a film: where Binder cumulants of several sizes cross.
+
+    The model's order must be collinear; `crystals.transition_temperature` takes any other.
 
     Args:
         model: its lattice is resized to each of the sizes.
@@ -174,11 +200,12 @@ def curie_temperature(
         temperatures: K; by default `num` of them within `width` of where the smallest lattice
             seems to order, and moved where the curves do not cross.
         num: number of temperatures of the default.
-        width: of the default, relative.
-        measurements: of each replica and temperature; see `scan`.
-        sweeps: see `scan`.
-        replicas: see `scan`.
-        make: see `scan`.
+        width: how far these reach to either side, as a share of the one in the middle.
+        measurements: of each replica at each temperature.
+        sweeps: steps of the sampler between two measurements.
+        replicas: independent runs at each temperature.
+        make: makes the sampler of a model; by default clusters, heat bath and over-relaxation, as
+            far as the model allows them.
 
     Returns:
         A `Curie`; its error is statistical and knows nothing of what larger sizes would change.
@@ -191,7 +218,11 @@ def curie_temperature(
         UserWarning: if the model orders at no temperature, or runs are too short; see `scan`.
 
     Example:
-        >>> curie_temperature(SpinModel(Lattice(), spin="ising"), key=jax.random.key(0))
+        >>> from gossamer.physics.spins import Lattice, SpinModel, curie_temperature, heat_bath
+        >>> model = SpinModel(Lattice("square"), exchange=1.0, spin="ising")
+        >>> quick = {"sizes": (4, 8), "temperatures": [21, 24, 27, 30, 33], "make": heat_bath}
+        >>> curie = curie_temperature(model, key=jax.random.key(0), **quick)
+        >>> curie.temperature, curie.error  # K; Onsager's exact value is 26.3 K
     """
     if len(sizes) < 2 or list(sizes) != sorted(set(sizes)):
         raise ValueError(f"`sizes` must be at least two rising numbers, got {list(sizes)}.")
@@ -200,8 +231,8 @@ def curie_temperature(
     models = [model.resized(size) for size in sizes]
     given = temperatures is not None
     discard = max(measurements // 4, 20)
-    samplers = [make(each) for each in models]
-    compiled = [_compile(each, make, discard + measurements, sweeps) for each in models]
+    samplers = [make(resized) for resized in models]
+    compiled = [_compile(resized, make, discard + measurements, sweeps) for resized in models]
     if temperatures is None:
         center = locate(models[0], key=jax.random.fold_in(key, len(sizes)), make=make)
         temperatures = center * np.linspace(1 - width, 1 + width, num)
@@ -222,8 +253,8 @@ def curie_temperature(
         )
         if given or attempt == ATTEMPTS - 1 or _crosses(scans[-2], scans[-1]):
             break
-        below = np.mean(scans[-2].values("binder")[0] < scans[-1].values("binder")[0])
-        temperatures = temperatures * (1 + width if below > 0.5 else 1 - width)
+        share_below = np.mean(scans[-2].values("binder")[0] < scans[-1].values("binder")[0])
+        temperatures = temperatures * (1 + width if share_below > 0.5 else 1 - width)
     crossings, height = {}, 0.0
     for (small, low), (large, high) in itertools.pairwise(zip(sizes, scans, strict=True)):
         crossing, error, height = cross(low, high)
@@ -235,15 +266,15 @@ def curie_temperature(
 def locate(
     model: SpinModel, *, key: jax.Array, make: MakeSampler = default_sampler, level: float = 0.72
 ) -> float:
-    """Where a small lattice seems to order: U at `level` of its largest value; K, to about 5%."""
+    """Estimates in K, to about 5%, where a small lattice's Binder cumulant is `level` of 2/3."""
     top = mean_field(model)
     low, high = 0.2 * top, 1.05 * top
     for stage in jax.random.split(key):  # of the shape of the later scans, whose program it shares
         grid = np.linspace(low, high, 9)
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "at .* the order remembers")  # these runs only aim
-            found = scan(model, grid[1:-1], key=stage, measurements=70, discard=80, make=make)
-        ordered = np.flatnonzero(found.values("binder")[0] > level * 2 / 3)
+            coarse = scan(model, grid[1:-1], key=stage, measurements=70, discard=80, make=make)
+        ordered = np.flatnonzero(coarse.values("binder")[0] > level * 2 / 3)
         place = ordered[-1] + 1 if len(ordered) else 0
         low, high = grid[place : place + 2]
     return float(low + high) / 2
@@ -265,20 +296,20 @@ def cross(low: Scan, high: Scan, *, draws: int = 400) -> tuple[float, float, flo
     """
     del draws
     temperatures = low.temperatures
-    pairs = [each.values("binder") for each in (low, high)]
-    found = fit_crossing(temperatures, *np.stack(pairs, axis=1))
+    pairs = [curve.values("binder") for curve in (low, high)]
+    crossing = fit_crossing(temperatures, *np.stack(pairs, axis=1))
     ends = f"between {temperatures[0]:.4g} and {temperatures[-1]:.4g} K"
-    if found is None:
+    if crossing is None:
         raise ValueError(
             f"the Binder cumulants do not cross {ends}; give other `temperatures`, larger `sizes`, "
             "or more `measurements`."
         )
-    if not found.error < (temperatures[-1] - temperatures[0]) / 2:
+    if not crossing.error < (temperatures[-1] - temperatures[0]) / 2:
         raise ValueError(
             f"the Binder cumulants are too noisy to tell where they cross {ends}; give more "
             "`measurements`."
         )
-    return found
+    return crossing
 
 
 def _crosses(low: Scan, high: Scan) -> bool:

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-WINDOW = 6.0
-NUM_BLOCKS = 24
+WINDOW = 6.0  # autocorrelation times up to which the correlation is summed (Sokal)
+NUM_BLOCKS = 24  # of the jackknife, over all replicas
 
 
 class Estimate(NamedTuple):
@@ -29,7 +29,7 @@ class Estimate(NamedTuple):
 
 
 def integrated_time(series: np.ndarray) -> float:
-    """Tau of a series, in its steps.
+    """The integrated autocorrelation time tau of a series, in its steps.
 
     Args:
         series: ``[num]``, or ``[replicas, num]`` of independent runs.
@@ -69,11 +69,11 @@ def jackknife(function: Callable[[list], np.ndarray], *series: np.ndarray) -> Es
     Returns:
         The function of all means; the error is that of leaving out one block after the other.
     """
-    blocks = [_blocks(np.atleast_2d(each)) for each in series]
-    total = float(function([each.mean() for each in blocks]))
+    blocks = [_blocks(np.atleast_2d(values)) for values in series]
+    total = float(function([means.mean() for means in blocks]))
     num = len(blocks[0])
     left_out = np.array(
-        [function([np.delete(each, place).mean() for each in blocks]) for place in range(num)],
+        [function([np.delete(means, place).mean() for means in blocks]) for place in range(num)],
         np.float64,
     )
     error = np.sqrt((num - 1) * np.mean((left_out - left_out.mean()) ** 2))
@@ -83,5 +83,5 @@ def jackknife(function: Callable[[list], np.ndarray], *series: np.ndarray) -> Es
 def _blocks(series: np.ndarray) -> np.ndarray:
     """Means of blocks, ``[num_blocks]``; what does not fill a block is left out."""
     replicas, num = series.shape
-    each = max(1, min(num, -(-NUM_BLOCKS // replicas)))
-    return series[:, : num // each * each].reshape(replicas * each, -1).mean(1)
+    per_replica = max(1, min(num, -(-NUM_BLOCKS // replicas)))
+    return series[:, : num // per_replica * per_replica].reshape(replicas * per_replica, -1).mean(1)

@@ -27,10 +27,15 @@ ISING = {  # kT / J of the exact solutions
 
 
 def mean_field(model: SpinModel) -> float:
-    """Mean-field Curie temperature of the strongest layer with its neighbors, K.
+    """The Curie temperature of a film's strongest layer in mean field, K; an overestimate.
 
-    kT = J_0 <z^2>, with the average over a free spin with the anisotropy K: 1/3 without it, and 1
-    in the limit of Ising spins.
+    kT = J_0 <Sz^2>, where J_0 sums J over all neighbors.  The average is over a single spin with
+    the anisotropy K: 1/3 without it, and 1 in the limit of Ising spins.
+
+    Example:
+        >>> from gossamer.physics.spins import find, mean_field
+        >>> round(mean_field(find("VSe2").model(24)))  # Monte Carlo gives 472 K
+        849
     """
     exchange = np.max(np.abs(np.asarray(model.exchange)))
     total = model.lattice.coordination * exchange * max(abs(float(model.exchange_anisotropy)), 1.0)
@@ -48,11 +53,18 @@ def mean_field(model: SpinModel) -> float:
 
 
 def random_phase(model: SpinModel, points: int = 96) -> float:
-    """Curie temperature of one layer in the random phase approximation, K.
+    """The Curie temperature of one layer in the random phase approximation, K.
+
+    It is good for a weak anisotropy, and too high for a strong one.
 
     Args:
         model: vector spins with an easy axis.
         points: wave vectors along each axis.
+
+    Example:
+        >>> from gossamer.physics.spins import find, random_phase
+        >>> round(random_phase(find("VSe2").model(24)))  # Monte Carlo gives 472 K
+        524
     """
     model = mirror(model)
     gap = 2 * float(np.mean(np.asarray(model.anisotropy)))
@@ -74,9 +86,16 @@ def random_phase(model: SpinModel, points: int = 96) -> float:
 
 
 def torelli_olsen(model: SpinModel) -> float:
-    """The fit of Torelli and Olsen for one layer with an easy axis, K.
+    """The Curie temperature of one layer with an easy axis, by Torelli and Olsen's formula, K.
+
+    The formula is a fit to Monte Carlo simulations (2D Materials 6, 015028, 2019).
 
     An anisotropic exchange counts as z J (lambda - 1) / 2 in K, which has the same magnon gap.
+
+    Example:
+        >>> from gossamer.physics.spins import find, torelli_olsen
+        >>> round(torelli_olsen(find("VSe2").model(24)))  # Monte Carlo gives 472 K
+        365
     """
     model, lattice = mirror(model), model.lattice
     exchange = float(np.mean(np.asarray(model.exchange)))
@@ -96,6 +115,12 @@ def magnon_energy(model: SpinModel, wave_vector: np.ndarray) -> np.ndarray:
     Args:
         model: a ferromagnet, magnetized along z; the field is that along z.
         wave_vector: ``[..., 2]``, 1 / nm.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, magnon_energy
+        >>> model = SpinModel(Lattice("square"), exchange=10.0, anisotropy=0.5)
+        >>> float(magnon_energy(model, np.zeros(2)))  # the gap, 2 K
+        1.0
     """
     lattice = model.lattice
     if lattice.kind == "honeycomb":
@@ -105,7 +130,9 @@ def magnon_energy(model: SpinModel, wave_vector: np.ndarray) -> np.ndarray:
     cost = np.sum(scale - np.cos(np.asarray(wave_vector) @ steps.T), -1)
     field = np.asarray(model.field, np.float64)
     along = float(field if field.ndim == 0 else field[2])
-    exchange, axis = (float(np.mean(np.asarray(x))) for x in (model.exchange, model.anisotropy))
+    exchange, axis = (
+        float(np.mean(np.asarray(value))) for value in (model.exchange, model.anisotropy)
+    )
     if exchange < 0:
         raise ValueError(
             f"`magnon_energy` takes a ferromagnet, got an exchange of {exchange:g} meV."

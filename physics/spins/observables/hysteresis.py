@@ -52,7 +52,10 @@ def hysteresis(
     direction: Sequence[float] = (0.0, 0.0, 1.0),
     make: Callable[[SpinModel], Sampler] = small_steps,
 ) -> Loop:
-    """A hysteresis loop at a temperature.
+    """Simulates a hysteresis loop: the field goes from +amplitude to -amplitude and back.
+
+    The coercivity depends on the sweep rate, and is far above that of real flakes with their edges
+    and defects; only its trends are meaningful.
 
     Args:
         model: its field is replaced.
@@ -64,6 +67,12 @@ def hysteresis(
         replicas: independent loops.
         direction: of the field.
         make: makes the sampler of a model; `small_steps`, or `llg` with a time step.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, hysteresis
+        >>> model = SpinModel(Lattice("square", (4, 4)), spin="ising")
+        >>> loop = hysteresis(model, 10.0, key=jax.random.key(0), amplitude=60.0, steps=5)
+        >>> loop.coercivity, loop.remanence  # T, and the share of the full magnetization
     """
     if not amplitude > 0:
         raise ValueError(f"`amplitude` must be positive, in T, got {amplitude}.")
@@ -85,8 +94,8 @@ def hysteresis(
     visited = np.concatenate([np.full(_SETTLING, amplitude), fields]).astype(np.float32)
     along, layers = program(key, np.float32(temperature), visited, steps)
     along, layers = np.asarray(along, np.float64)[_SETTLING:].T, np.asarray(layers)[_SETTLING:]
-    each = np.array([coercivity(fields, one) for one in along])
-    known = each[np.isfinite(each)]
+    coercivities = np.array([coercivity(fields, replica) for replica in along])
+    known = coercivities[np.isfinite(coercivities)]
     spread = np.std(known, ddof=1) / np.sqrt(len(known)) if len(known) > 1 else np.nan
     return Loop(
         temperature=temperature,
@@ -103,7 +112,11 @@ def hysteresis(
 def _compile(
     model: SpinModel, make: Callable[[SpinModel], Sampler], axis: np.ndarray, replicas: int
 ) -> Callable[..., tuple[jax.Array, jax.Array]]:
-    """Magnetizations [fields, replicas] and [fields, layers] of key, temperature, fields, steps."""
+    """Makes a jitted function of key, temperature, fields and steps that runs the loops.
+
+    It returns the magnetization along the field, ``[fields, replicas]``, and that of each layer
+    along z, ``[fields, layers]``.
+    """
     direction = axis.astype(np.float32)
 
     def visit(steps: jax.Array, states: Any, visitor: tuple[jax.Array, jax.Array]) -> Any:
@@ -149,7 +162,7 @@ def _crossing(fields: np.ndarray, values: np.ndarray) -> float:
     changes = np.flatnonzero(np.sign(values[:-1]) * np.sign(values[1:]) <= 0)
     if not len(changes):
         return float("nan")
-    at = changes[0]
-    step = values[at] - values[at + 1]
-    part = values[at] / step if step else 0.5
-    return float(fields[at] + part * (fields[at + 1] - fields[at]))
+    before = changes[0]
+    step = values[before] - values[before + 1]
+    part = values[before] / step if step else 0.5
+    return float(fields[before] + part * (fields[before + 1] - fields[before]))

@@ -15,7 +15,7 @@ layers or sublattices it is the staggered magnetization.
 The helicity modulus is the stiffness against a twist of the xy components along x; at a transition
 of Kosterlitz and Thouless it jumps to 2 kT / pi.
 
-Magnetic circular dichroism of a film, from the magnetization of its layers.
+The magnetic circular dichroism of a film follows from the magnetization of its layers.
 
 Left and right circular light are absorbed differently by a magnetized layer.  In a film of thin,
 weakly absorbing layers the difference over the sum adds up to
@@ -77,7 +77,19 @@ class Averages(NamedTuple):
 
 @precise
 def snapshot(model: SpinModel, spins: jax.Array) -> Snapshot:
-    """Measures a configuration ``[components, colors, depth, rows, cells]``."""
+    """Measures energy, magnetization and other observables of one configuration of spins.
+
+    Args:
+        model: the lattice and its couplings.
+        spins: ``[components, colors, depth, rows, cells]``, as in the `State` of a sampler.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, snapshot
+        >>> model = SpinModel(Lattice("square", (4, 4)), exchange=1.0, spin="ising")
+        >>> all_up = jnp.ones((1, *model.lattice.shape))
+        >>> float(jax.jit(lambda spins: snapshot(model, spins))(all_up).energy)  # meV per spin
+        -2.0
+    """
     lattice = model.lattice
     number = lattice.num_sites
     if model.spin == "ising":
@@ -113,7 +125,7 @@ def layer_magnetizations(lattice: Lattice, values: jax.Array) -> jax.Array:
 def average(
     model: SpinModel, series: Snapshot, temperature: float, *, component: Component | None = None
 ) -> Averages:
-    """Averages a run.
+    """Thermal averages of a run's snapshots, with errors that account for autocorrelation.
 
     Args:
         model: what was sampled.
@@ -125,6 +137,17 @@ def average(
 
     Returns:
         `Averages`; errors are those of blocks longer than the autocorrelation time.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, average, heat_bath, snapshot
+        >>> model = SpinModel(Lattice("square", (4, 4)), spin="ising")
+        >>> sampler = heat_bath(model)
+        >>> def measure(state, key):
+        ...     state, _ = sampler.step(key, state)
+        ...     return state, snapshot(model, state.spins)
+        >>> state = sampler.init(jax.random.key(0), temperature=20.0, start="up")
+        >>> _, series = jax.lax.scan(measure, state, jax.random.split(jax.random.key(1), 200))
+        >>> average(model, series, 20.0).magnetization  # with its error
     """
     component = ordered_component(model) if component is None else component
     kept = {"z": (2,), "plane": (0, 1), "all": (0, 1, 2)}[component]
@@ -154,11 +177,15 @@ def average(
         temperature=temperature,
         energy=estimate(e),
         magnetization=estimate(m),
-        susceptibility=jackknife(lambda x: number * moment / kt * variance(x), squares, m),
-        specific_heat=jackknife(lambda x: number / kt**2 * variance(x), offset**2, offset),
+        susceptibility=jackknife(
+            lambda moments: number * moment / kt * variance(moments), squares, m
+        ),
+        specific_heat=jackknife(
+            lambda moments: number / kt**2 * variance(moments), offset**2, offset
+        ),
         binder=jackknife(binder, squares, squares**2),
         correlation_length=jackknife(length, squares, power),
-        helicity=jackknife(lambda x: x[0] - x[1], stiff, current),
+        helicity=jackknife(lambda moments: moments[0] - moments[1], stiff, current),
         autocorrelation_time=estimate(m).autocorrelation_time,
     )
 
@@ -207,13 +234,20 @@ def _twist(model: SpinModel, spins: jax.Array) -> tuple[jax.Array, jax.Array]:
 def dichroism(
     layers: np.ndarray, *, spacing: float = 0.61, depth: float = np.inf, full: float = 1.0
 ) -> np.ndarray:
-    """The signal of a film.
+    """The magnetic circular dichroism of a film: its layers' mean mz, weighted by the light.
+
+    Layer l, counted from the side of the light, has a weight exp(-2 l spacing / depth).
 
     Args:
         layers: mz of each layer, ``[..., layers]``, the first one facing the light.
         spacing: of layers, nm.
         depth: delta, nm; infinity weighs all layers alike.
         full: signal of a fully magnetized film.
+
+    Example:
+        >>> from gossamer.physics.spins import dichroism
+        >>> round(float(dichroism(np.array([1.0, -1.0]), depth=10.0)), 3)  # opposite layers
+        0.061
     """
     if not (depth > 0 and spacing > 0):
         raise ValueError(f"`depth` and `spacing` must be positive, in nm, got {depth}, {spacing}.")

@@ -35,7 +35,7 @@ def start(
     temperatures = jnp.atleast_1d(jnp.asarray(temperatures, jnp.float32))
     starts = ("order", "random") if how == "both" else (how,)
 
-    def one(how: str, key: jax.Array, temperature: Any) -> Any:
+    def init_one(how: str, key: jax.Array, temperature: Any) -> Any:
         state = sampler.init(key, temperature, _ordered(sampler.model) if how == "order" else how)
         if how != "order" or not isinstance(state, State):
             return state
@@ -43,16 +43,16 @@ def start(
         return state._replace(spins=state.spins * signs)
 
     def in_turn(key: jax.Array, is_even: jax.Array, temperature: jax.Array) -> Any:
-        even, odd = (one(each, key, temperature) for each in (starts[0], starts[-1]))
+        even, odd = (init_one(how, key, temperature) for how in (starts[0], starts[-1]))
         return jax.tree.map(functools.partial(jnp.where, is_even), even, odd)
 
     def begin(key: jax.Array, temperatures: jax.Array) -> Any:
         keys = jax.random.split(key, (len(temperatures), replicas))
-        each = jax.vmap(jax.vmap(in_turn, (0, 0, None)), (0, None, 0))
-        return each(keys, np.arange(replicas) % 2 == 0, temperatures)
+        init_all = jax.vmap(jax.vmap(in_turn, (0, 0, None)), (0, None, 0))
+        return init_all(keys, np.arange(replicas) % 2 == 0, temperatures)
 
     lowest = temperatures.min()
-    jax.eval_shape(lambda: one(starts[0], key, lowest))  # complains where an argument is wrong
+    jax.eval_shape(lambda: init_one(starts[0], key, lowest))  # complains where an argument is wrong
     return run_once(begin, key, temperatures)
 
 
@@ -70,10 +70,12 @@ def advance(
         leaves of the `Snapshot` have the shape ``[num, replicas, measurements, ...]``.
     """
 
-    def one(key: jax.Array, state: Any) -> tuple[Any, Snapshot]:
+    def run_one(key: jax.Array, state: Any) -> tuple[Any, Snapshot]:
         def measure(state: Any, key: jax.Array):
             state, _ = jax.lax.scan(
-                lambda carry, each: sampler.step(each, carry), state, jax.random.split(key, sweeps)
+                lambda carry, subkey: sampler.step(subkey, carry),
+                state,
+                jax.random.split(key, sweeps),
             )
             return state, snapshot(sampler.model, state.spins)
 
@@ -82,6 +84,6 @@ def advance(
     @functools.partial(jax.jit, donate_argnums=1)
     def run(key: jax.Array, states: Any) -> tuple[Any, Snapshot]:
         shape = states.temperature.shape
-        return jax.vmap(jax.vmap(one))(jax.random.split(key, shape), states)
+        return jax.vmap(jax.vmap(run_one))(jax.random.split(key, shape), states)
 
     return run

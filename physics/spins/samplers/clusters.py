@@ -37,6 +37,7 @@ from .sampler import (
     check_local,
     inverse_temperature,
     make_init,
+    three_uniforms,
     threefry,
     words,
 )
@@ -45,7 +46,9 @@ Axis = Literal["z", "plane", "any"]
 
 
 def wolff(model: SpinModel, *, clusters: int = 1, axis: Axis = "z") -> Sampler:
-    """Wolff: reflects the cluster of a random spin, a fixed number of times in a step.
+    """The cluster algorithm of Wolff: a step reflects the cluster of a random spin.
+
+    Clusters decorrelate a magnet near its transition much faster than updates of single spins.
 
     Args:
         model: without field, Dzyaloshinskii-Moriya interaction and dipoles, which a reflection
@@ -57,33 +60,56 @@ def wolff(model: SpinModel, *, clusters: int = 1, axis: Axis = "z") -> Sampler:
     Returns:
         A sampler; `info.acceptance` is the part of the spins that was reflected.  Ergodic for Ising
         spins, and for isotropic ones with axis "any"; else `chain` it with a heat bath.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, wolff
+        >>> sampler = wolff(SpinModel(Lattice("square", (4, 4)), spin="ising"))
+        >>> state = sampler.init(jax.random.key(0), temperature=26.0)
+        >>> state, info = jax.jit(sampler.step)(jax.random.key(1), state)
     """
     if clusters < 1:
         raise ValueError(f"`clusters` must be at least 1, got {clusters}.")
-    sampler = _reflecting(model, axis, "wolff")
+    draw_clusters = _reflecting(model, axis, "wolff")
 
     def step(key: jax.Array, state: State) -> tuple[State, Info]:
-        def one(carry, each):
-            draw, place = jax.random.split(each)
-            labels, mirrored = sampler(draw, carry)
+        def reflect_one(carry, subkey):
+            draw, place = jax.random.split(subkey)
+            labels, mirrored = draw_clusters(draw, carry)
             sites = np.flatnonzero(_occupied(model))
             chosen = jnp.asarray(sites)[jax.random.randint(place, (), 0, len(sites))]
             inside = labels == labels.ravel()[chosen]
             return _reflect(model, carry, mirrored, inside)
 
-        state, infos = jax.lax.scan(one, state, jax.random.split(key, clusters))
+        state, infos = jax.lax.scan(reflect_one, state, jax.random.split(key, clusters))
         return state, jax.tree.map(jnp.sum, infos)
 
     return Sampler(make_init(model), step, model, _ergodic(model, axis))
 
 
 def swendsen_wang(model: SpinModel, *, axis: Axis = "z") -> Sampler:
-    """Swendsen and Wang: reflects every cluster with probability one half; see `wolff`."""
-    sampler = _reflecting(model, axis, "swendsen_wang")
+    """The cluster algorithm of Swendsen and Wang: each cluster is reflected with probability 1/2.
+
+    Args:
+        model: without field, Dzyaloshinskii-Moriya interaction and dipoles, which a reflection
+            would change.
+        axis: the spin component that is reflected: "z"; "plane" for a random axis in the plane;
+            "any" for a random one, of isotropic exchange without anisotropy.
+
+    Returns:
+        A sampler.  It is ergodic for Ising spins, and for isotropic ones with axis "any"; else
+        `chain` it with a heat bath.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, swendsen_wang
+        >>> sampler = swendsen_wang(SpinModel(Lattice("square", (4, 4)), spin="ising"))
+        >>> state = sampler.init(jax.random.key(0), temperature=26.0)
+        >>> state, info = jax.jit(sampler.step)(jax.random.key(1), state)
+    """
+    draw_clusters = _reflecting(model, axis, "swendsen_wang")
 
     def step(key: jax.Array, state: State) -> tuple[State, Info]:
         draw, flips = jax.random.split(key)
-        labels, mirrored = sampler(draw, state)
+        labels, mirrored = draw_clusters(draw, state)
         seed = words(flips)
         bits, _ = threefry(seed, labels.astype(jnp.uint32), jnp.zeros_like(labels, jnp.uint32))
         return _reflect(model, state, mirrored, (bits >> np.uint32(31)) == 1)
@@ -92,7 +118,7 @@ def swendsen_wang(model: SpinModel, *, axis: Axis = "z") -> Sampler:
 
 
 def _reflecting(model: SpinModel, axis: Axis, name: str):
-    """``(key, state) -> (labels, mirrored spins)`` for a model that allows it."""
+    """Checks a model, and makes ``(key, state) -> (cluster labels, all spins reflected)``."""
     _check(model, axis, name)
     neighbor_ids = _neighbor_ids(model.lattice)
 
@@ -121,8 +147,7 @@ def _set_bonds(model, axis, seed, along, state, neighbor_ids) -> list[list[jax.A
             pulls.append(pull if kept is None else jnp.where(kept, pull, 0.0))
     # All bonds in one array: one kernel to compile instead of one for each.
     low, high = np.stack(ends, 1)
-    bits, _ = threefry(seed, jnp.asarray(low), jnp.asarray(high))
-    uniform = (bits >> np.uint32(8)).astype(jnp.float32) * np.float32(2**-24)
+    uniform = three_uniforms(*threefry(seed, jnp.asarray(low), jnp.asarray(high)))[0]
     pull = 2 * inverse_temperature(state) * jnp.stack(pulls)
     are_set = iter(jax.lax.optimization_barrier(uniform < -jnp.expm1(-jnp.maximum(pull, 0.0))))
     return [[next(are_set) for _ in bonds] for bonds in lattice.bonds]

@@ -26,12 +26,21 @@ from .sampler import Info, Sampler, State, circle, make_init, threefry, words
 
 
 def llg(model: SpinModel, *, time_step: float = 1e-3, damping: Any = 0.1) -> Sampler:
-    """Landau-Lifshitz-Gilbert dynamics at the temperature of the state, one time step a step.
+    """Stochastic Landau-Lifshitz-Gilbert dynamics, as a sampler whose step is one step in time.
+
+    The noise has the temperature of the state.  Unlike the Monte Carlo samplers it takes a model
+    with dipoles.  Averages have an error proportional to the time step.
 
     Args:
         model: vector spins.
         time_step: ps.
-        damping: alpha, of Gilbert.
+        damping: Gilbert's alpha.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, llg
+        >>> sampler = llg(SpinModel(Lattice("square", (4, 4)), field=1.0), time_step=0.01)
+        >>> state = sampler.init(jax.random.key(0), temperature=1.0, start="plane")
+        >>> state, _ = jax.jit(sampler.step)(jax.random.key(1), state)  # precesses for 0.01 ps
     """
     if model.spin == "ising":
         raise ValueError("`llg` needs vector spins; Ising spins have no precession.")
@@ -60,9 +69,8 @@ def llg(model: SpinModel, *, time_step: float = 1e-3, damping: Any = 0.1) -> Sam
         second = slope(guess, field(guess) + noise)
         new = spins + 0.5 * time_step * (first + second)
         length = jnp.sqrt(jnp.sum(new * new, 0))
-        return state._replace(spins=new / jnp.where(length > 0, length, 1.0)[None]), Info(
-            jnp.ones(())
-        )
+        new = new / jnp.where(length > 0, length, 1.0)[None]  # An empty layer has zero spins.
+        return state._replace(spins=new), Info(jnp.ones(()))
 
     return Sampler(make_init(model), step, model)
 

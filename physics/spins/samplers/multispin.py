@@ -40,7 +40,7 @@ class PackedState(NamedTuple):
 
 
 def multispin_metropolis(model: SpinModel) -> Sampler:
-    """Metropolis of 32 replicas at once.
+    """Metropolis for 32 independent replicas of an Ising model at once, one in each bit of a word.
 
     Args:
         model: Ising spins with one exchange, no field, periodic in the plane; layers must be
@@ -48,6 +48,15 @@ def multispin_metropolis(model: SpinModel) -> Sampler:
 
     Returns:
         A sampler with `PackedState`; `unpack` gives the spins.  `info.acceptance` is not counted.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, multispin_metropolis
+        >>> from gossamer.physics.spins.samplers.multispin import unpack
+        >>> sampler = multispin_metropolis(SpinModel(Lattice("square", (4, 4)), spin="ising"))
+        >>> state = sampler.init(jax.random.key(0), temperature=26.0)
+        >>> state, _ = sampler.step(jax.random.key(1), state)
+        >>> len(unpack(state.bits))
+        32
     """
     _check(model)
     lattice = model.lattice
@@ -85,8 +94,8 @@ def multispin_metropolis(model: SpinModel) -> Sampler:
 
 def unpack(bits: jax.Array) -> jax.Array:
     """Spins ``[32, 1, colors, depth, rows, cells]`` of +-1, one configuration a replica."""
-    each = (bits[None] >> jnp.arange(REPLICAS, dtype=jnp.uint32)[:, None, None, None, None]) & 1
-    return 2.0 * each[:, None].astype(jnp.float32) - 1.0
+    is_up = (bits[None] >> jnp.arange(REPLICAS, dtype=jnp.uint32)[:, None, None, None, None]) & 1
+    return 2.0 * is_up[:, None].astype(jnp.float32) - 1.0
 
 
 def magnetization(bits: jax.Array) -> jax.Array:
@@ -107,14 +116,14 @@ def _draw(seed: jax.Array, color: int, shape: tuple[int, ...]) -> list[jax.Array
     site = jax.lax.iota(jnp.uint32, int(np.prod(shape))).reshape(shape)
     a, b = threefry(seed, site, jnp.full(shape, 2 * color, jnp.uint32))
     c, d = threefry(seed, site, jnp.full(shape, 2 * color + 1, jnp.uint32))
-    found = []
+    outputs = []
     for _ in range(BITS):
-        found.append(rotate(a + d, 7) + a)
+        outputs.append(rotate(a + d, 7) + a)
         shifted = b << np.uint32(9)
         c, d = c ^ a, d ^ b
         b, a = b ^ c, a ^ d
         c, d = c ^ shifted, rotate(d, 11)
-    return found
+    return outputs
 
 
 def _decide(draws: list[jax.Array], thresholds: list[jax.Array]) -> list[jax.Array]:
@@ -152,8 +161,8 @@ def _equal(digits: list[jax.Array], number: int) -> jax.Array:
 
 def _at_most(digits: list[jax.Array], number: int) -> jax.Array:
     result = jnp.zeros_like(digits[0])
-    for each in range(number + 1):
-        result = result | _equal(digits, each)
+    for count in range(number + 1):
+        result = result | _equal(digits, count)
     return result
 
 

@@ -7,7 +7,7 @@
 temperatures and replicas.  `chain` takes one step of each of several samplers, such as a heat bath
 and four over-relaxations.
 
-Random numbers for every site as a function of the key and the site's index.
+The random numbers of a site are a function of the key and the site's index alone.
 
 Threefry (Salmon et al. 2011) turns a key and a counter into 64 random bits.  `jax.random` runs it
 as a loop over arrays in memory; written out it becomes part of the loop over sites that needs the
@@ -94,7 +94,7 @@ def _polynomial(t: jax.Array, coefficients: tuple[float, ...]) -> jax.Array:
 
 
 class State(NamedTuple):
-    """A configuration and its temperature."""
+    """A configuration of spins and its temperature: what the `step` of a sampler carries on."""
 
     spins: jax.Array  # [components, colors, depth, rows, cells], unit vectors; Ising: +-1
     temperature: jax.Array  # [], K
@@ -107,7 +107,18 @@ class Info(NamedTuple):
 
 
 class Sampler(NamedTuple):
-    """A pair of pure functions, and what they sample."""
+    """A Monte Carlo update or a dynamics of spins, as a pair of pure functions.
+
+    `heat_bath`, `metropolis` and others make one.  `step` may be jitted, scanned, and mapped by
+    `jax.vmap` over states of many temperatures.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, heat_bath
+        >>> sampler = heat_bath(SpinModel(Lattice("square", (4, 4)), spin="ising"))
+        >>> keys, temperatures = jax.random.split(jax.random.key(0), 2), jnp.array([20.0, 30.0])
+        >>> states = jax.vmap(sampler.init)(keys, temperatures)
+        >>> states, info = jax.jit(jax.vmap(sampler.step))(keys, states)
+    """
 
     init: Callable[..., Any]  # (key, temperature, start="random") -> state
     step: Callable[[jax.Array, Any], tuple[Any, Info]]  # (key, state) -> (state, info)
@@ -157,8 +168,8 @@ def direction_in_field(height: jax.Array, turns: jax.Array, field: jax.Array) ->
     Around h the cosine c has the density exp(h c); the frame is that of Duff et al. 2017.
 
     Args:
-        height: uniform in [0, 1).
-        turns: likewise, the angle around the field.
+        height: uniform in [0, 1); it decides the angle to the field.
+        turns: uniform in [0, 1); the angle around the field, in turns.
         field: h / kT, ``[3, ...]``.
     """
     x, y, z = field
@@ -220,10 +231,16 @@ def require_ergodic(sampler: Sampler) -> None:
 
 
 def chain(*samplers: Sampler) -> Sampler:
-    """One step of each of several samplers of a model, in order.
+    """A sampler that takes one step of each of several samplers of a model, in order.
 
     Returns:
         A sampler; its `info` is that of the first one.  It is ergodic if one of them is.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, chain, heat_bath, over_relaxation
+        >>> model = SpinModel(Lattice("square", (4, 4)), anisotropy=0.1)
+        >>> over_relaxation(model).ergodic, chain(heat_bath(model), over_relaxation(model)).ergodic
+        (False, True)
     """
     if not samplers:
         raise ValueError("`samplers` must hold at least one sampler, got none.")
@@ -240,13 +257,20 @@ def chain(*samplers: Sampler) -> Sampler:
 
 
 def repeat(sampler: Sampler, times: int) -> Sampler:
-    """`times` steps as one, in a compiled loop."""
+    """A sampler whose step is `times` steps of another, in a compiled loop; `info` is their mean.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, heat_bath, repeat
+        >>> sampler = heat_bath(SpinModel(Lattice("square", (4, 4)), spin="ising"))
+        >>> state = sampler.init(jax.random.key(0), temperature=20.0)
+        >>> state, info = repeat(sampler, 100).step(jax.random.key(1), state)
+    """
     if times < 1:
         raise ValueError(f"`times` must be at least 1, got {times}.")
 
     def step(key: jax.Array, state: Any) -> tuple[Any, Info]:
-        def once(carry, each):
-            return sampler.step(each, carry)
+        def once(carry, subkey):
+            return sampler.step(subkey, carry)
 
         state, infos = jax.lax.scan(once, state, jax.random.split(key, times))
         return state, jax.tree.map(jnp.mean, infos)

@@ -19,17 +19,18 @@ ROWS = State(*_SPECS)
 
 
 def spread(make: Callable[..., Sampler], model: SpinModel, mesh: Mesh) -> Sampler:
-    """A sampler whose rows live on the devices of a mesh.
+    """A sampler whose lattice is divided by rows among the devices of a mesh.
 
     Args:
         make: `metropolis`, `heat_bath` or `over_relaxation`, or a function with the keyword
             `axis_name` that chains them.
-        model: its rows must be a multiple of the devices.
+        model: its size along a2 must be a multiple of the number of devices.
         mesh: with one axis named "rows".
 
     Example:
-        >>> mesh = jax.make_mesh((8,), ("rows",))
-        >>> sampler = spread(heat_bath, model, mesh)
+        >>> from gossamer.physics.spins import Lattice, SpinModel, heat_bath, spread
+        >>> model = SpinModel(Lattice("square", (8, 4 * jax.device_count())))
+        >>> sampler = spread(heat_bath, model, jax.make_mesh((jax.device_count(),), ("rows",)))
     """
     if tuple(mesh.axis_names) != ("rows",):
         raise ValueError(f"`mesh` must have one axis, 'rows', got {mesh.axis_names}.")
@@ -39,14 +40,14 @@ def spread(make: Callable[..., Sampler], model: SpinModel, mesh: Mesh) -> Sample
             f"`size` along a2 must be a multiple of the {num} devices, got {model.lattice.size[1]}."
         )
     local = make(model, axis_name="rows")
-    sharding = jax.tree.map(lambda each: NamedSharding(mesh, each), ROWS)
+    sharding = jax.tree.map(lambda spec: NamedSharding(mesh, spec), ROWS)
 
     def init(key: jax.Array, temperature, start: str = "random") -> State:
         return jax.device_put(local.init(key, temperature, start), sharding)
 
     whole: Any = P()
     step = jax.shard_map(
-        lambda key, state: local.step(key, state),
+        local.step,
         mesh=mesh,
         in_specs=(P(), ROWS),
         out_specs=(ROWS, Info(whole)),

@@ -5,7 +5,7 @@
                       anisotropy accepts or refuses it
     over_relaxation   a mirror image around the field, of the same exchange energy; not ergodic
 
-None takes a model with dipoles, for which `dynamics` is.  `axis_name` is a mesh axis over which
+None of them takes a model with dipoles; `llg` does.  `axis_name` is a mesh axis over which
 rows are spread, see `sharding`.
 
 References:
@@ -46,13 +46,20 @@ Rule = Callable[..., tuple[jax.Array, jax.Array]]
 def metropolis(
     model: SpinModel, *, width: float | None = None, axis_name: str | None = None
 ) -> Sampler:
-    """Metropolis: proposes one new direction for each spin in a sweep.
+    """The Metropolis sampler: a step proposes one new direction for each spin.
 
     Args:
         model: what to sample.
         width: how far a proposal goes: a vector of this length in a random direction is added and
             the sum normalized.  None proposes any direction.  Ising spins flip.
         axis_name: mesh axis over which rows are spread, see `sharding`.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, metropolis
+        >>> sampler = metropolis(SpinModel(Lattice("square", (4, 4)), spin="ising"))
+        >>> state = sampler.init(jax.random.key(0), temperature=26.0)
+        >>> state, info = jax.jit(sampler.step)(jax.random.key(1), state)
+        >>> info.acceptance  # the share of the proposals that were taken
     """
     if width is not None and not width > 0:
         raise ValueError(f"`width` must be positive, got {width}.")
@@ -72,19 +79,37 @@ def metropolis(
 
 
 def heat_bath(model: SpinModel, *, axis_name: str | None = None) -> Sampler:
-    """Heat bath: draws each spin anew in the field of its neighbors.
+    """The heat-bath sampler: a step draws each spin anew in the field of its neighbors.
+
+    Args:
+        model: what to sample.
+        axis_name: mesh axis over which rows are divided; `spread` sets it.
 
     Example:
-        >>> sampler = heat_bath(SpinModel(Lattice(), exchange=36.1, anisotropy=3.6))
+        >>> from gossamer.physics.spins import Lattice, SpinModel, heat_bath
+        >>> sampler = heat_bath(SpinModel(Lattice(size=(6, 6)), exchange=36.1, anisotropy=3.6))
         >>> state = sampler.init(jax.random.key(0), temperature=300.0)
-        >>> state, info = sampler.step(jax.random.key(1), state)
+        >>> state, info = jax.jit(sampler.step)(jax.random.key(1), state)
     """
     rule = _thermal_flip if model.spin == "ising" else _thermal_direction
     return _sweep(model, rule, "heat_bath", axis_name)
 
 
 def over_relaxation(model: SpinModel, *, axis_name: str | None = None) -> Sampler:
-    """Mirrors each vector spin at the field of its neighbors; not ergodic, so `chain` it."""
+    """Over-relaxation: a step reflects each vector spin about the field of its neighbors.
+
+    That keeps the exchange energy and decorrelates spins quickly.  It is not ergodic by itself, so
+    `chain` it with a heat bath.
+
+    Args:
+        model: vector spins.
+        axis_name: mesh axis over which rows are divided; `spread` sets it.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, chain, heat_bath, repeat
+        >>> model = SpinModel(Lattice("square", (4, 4)), anisotropy=0.1)
+        >>> sampler = chain(heat_bath(model), repeat(over_relaxation(model), 4))
+    """
     if model.spin == "ising":
         raise ValueError("`over_relaxation` needs vector spins; take `heat_bath` or `wolff`.")
 

@@ -32,7 +32,7 @@ class TemperedState(NamedTuple):
 
 
 def tempering(sampler: Sampler) -> Sampler:
-    """Runs a sampler at many temperatures with swaps.
+    """Parallel tempering: runs a sampler at many temperatures, which neighboring replicas swap.
 
     Args:
         sampler: of one configuration; it must be ergodic.
@@ -40,6 +40,13 @@ def tempering(sampler: Sampler) -> Sampler:
     Returns:
         A sampler whose `init` takes rising temperatures ``[num_temperatures]`` and makes a
         `TemperedState`; `info.acceptance` is the part of the swaps that were taken.
+
+    Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel, heat_bath, tempering
+        >>> sampler = tempering(heat_bath(SpinModel(Lattice("square", (4, 4)), spin="ising")))
+        >>> state = sampler.init(jax.random.key(0), [20.0, 25.0, 30.0])  # K
+        >>> state, info = jax.jit(sampler.step)(jax.random.key(1), state)
+        >>> state.order  # the replica at each temperature
     """
     require_ergodic(sampler)
 
@@ -52,9 +59,8 @@ def tempering(sampler: Sampler) -> Sampler:
                 f"{temperature}."
             )
         keys = jax.random.split(key, len(temperatures))
-        replicas = jax.vmap(lambda key, each: sampler.init(key, each, start))(
-            keys, jnp.asarray(temperatures)
-        )
+        init_each = jax.vmap(lambda key, temperature: sampler.init(key, temperature, start))
+        replicas = init_each(keys, jnp.asarray(temperatures))
         order = jnp.arange(len(temperatures), dtype=jnp.int32)
         return TemperedState(replicas, order, jnp.zeros((), jnp.int32))
 

@@ -34,20 +34,20 @@ def draw_curie(parts: dict[str, Part]) -> "Figure":
     varies = any(part.get("weight", 1) != 1 for part in parts.values())
     figure, panels = make_panels((9.5, 4.2), 1, 2 + varies, width_ratios=(2.2, 1, 1)[: 2 + varies])
     for law in _LAWS:
-        found = _curie(parts, law)
-        if not found:
+        films = _curie(parts, law)
+        if not films:
             continue
-        layers = [part["layers"] for part in found]
+        layers = [part["layers"] for part in films]
         style = {"color": _COLORS[law], "marker": "o"}
         panels[0].errorbar(
-            layers, [part["temperature"] for part in found],
-            yerr=[part["error"] for part in found], capsize=3, label=_LABELS[law], **style,
+            layers, [part["temperature"] for part in films],
+            yerr=[part["error"] for part in films], capsize=3, label=_LABELS[law], **style,
         )  # fmt: skip
-        panels[1].plot(layers, [part["anisotropy"] for part in found], **style)
+        panels[1].plot(layers, [part["anisotropy"] for part in films], **style)
         if varies:
-            constant = [part["temperature"] / part["weight"] for part in found]
+            constant = [part["temperature"] / part["weight"] for part in films]
             panels[0].plot(layers, constant, color=_COLORS[law], linestyle="--", linewidth=1)
-            panels[2].plot(layers, [part["moment"] for part in found], color=INK, marker="o")
+            panels[2].plot(layers, [part["moment"] for part in films], color=INK, marker="o")
     counts = sorted({part["layers"] for law in _LAWS for part in _curie(parts, law)})
     if varies:
         panels[0].plot([], color=GRAY, linestyle="--", linewidth=1, label="with a constant moment")
@@ -65,8 +65,8 @@ def draw_curie(parts: dict[str, Part]) -> "Figure":
 
 def draw_binder(parts: dict[str, Part]) -> "Figure":
     """Binder cumulants of two sizes, for the thinnest and the thickest film."""
-    found = _curie(parts, "constant")
-    shown = found[:1] + (found[-1:] if len(found) > 1 else [])
+    films = _curie(parts, "constant")
+    shown = films[:1] + (films[-1:] if len(films) > 1 else [])
     figure, grid = make_panels((9.5, 4.0), 1, max(len(shown), 1))
     for panel, part in zip(np.atleast_1d(grid), shown, strict=False):
         temperatures = part["temperatures"]
@@ -159,13 +159,13 @@ def draw_textures(parts: dict[str, Part]) -> "Figure":
 
 
 def _curie(parts: dict[str, Part], law: str) -> list[Part]:
-    """The parts of a law by layers; the monolayer is the same under both."""
-    found = [
+    """The parts with Curie temperatures under a law, by layers; a monolayer serves both laws."""
+    films = [
         part for name, part in parts.items()
         if name.startswith("curie-") and (part["law"] == law or part["layers"] == 1)
     ]  # fmt: skip
-    alone = law != "constant" and not any(part["law"] == law for part in found)
-    return [] if alone else sorted(found, key=lambda part: part["layers"])
+    alone = law != "constant" and not any(part["law"] == law for part in films)
+    return [] if alone else sorted(films, key=lambda part: part["layers"])
 
 
 def _legend(panel: Any, fontsize: int = 9, **place: Any) -> None:

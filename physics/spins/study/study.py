@@ -6,11 +6,11 @@ was stopped computes what is missing and ends with the same bits.
 """
 
 import dataclasses
-import functools
 import json
 import warnings
 import zlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +30,8 @@ from ..samplers.sampler import repeat
 from ..samplers.sweeps import heat_bath
 
 Part = dict[str, Any]  # JSON
-ROOM = 300.0  # K
+ROOM = 300.0  # K, room temperature
+_CURVES = ("magnetization", "energy", "specific_heat", "susceptibility", "binder", "helicity")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -57,25 +58,27 @@ def list_parts(magnet: Magnet, settings: Settings) -> dict[str, Callable[[jax.Ar
         one_law = count == 1 or magnet.bulk_anisotropy in (None, magnet.anisotropy)
         for law in LAWS[:1] if one_law else LAWS:
             if magnet.anisotropy_of(count, law) > 0:
-                parts[f"curie-{law}-{count}"] = _bind(_curie, magnet, settings, count, law)
+                parts[f"curie-{law}-{count}"] = partial(_curie, magnet, settings, count, law)
     for name, sign in (("axis", 1), ("plane", -1)):
-        parts[f"order-{name}"] = _bind(_order, magnet, settings, sign)
+        parts[f"order-{name}"] = partial(_order, magnet, settings, sign)
     for count in _few(settings.layers):
         if magnet.anisotropy_of(count, "surface") > 0:
-            parts[f"loop-layers-{count}"] = _bind(_loop, magnet, settings, count, 1.0, 1)
+            parts[f"loop-layers-{count}"] = partial(_loop, magnet, settings, count, 1.0, 1)
     first = settings.layers[0]
     if magnet.anisotropy_of(first, "surface") > 0:
         for factor in (0.5, 0.75, 1.25):
-            parts[f"loop-temperature-{factor:g}"] = _bind(_loop, magnet, settings, first, factor, 1)
+            parts[f"loop-temperature-{factor:g}"] = partial(
+                _loop, magnet, settings, first, factor, 1
+            )
         for faster in (4, 16):
-            parts[f"loop-rate-{faster}"] = _bind(_loop, magnet, settings, first, 1.0, faster)
+            parts[f"loop-rate-{faster}"] = partial(_loop, magnet, settings, first, 1.0, faster)
     size = 2 * settings.sizes[-1]
     for name, sign in (("axis", 1), ("plane", -1)):
-        parts[f"quench-{name}"] = _bind(_quench, _signed(magnet, size, sign), (0.15, 0.4, 0.7))
+        parts[f"quench-{name}"] = partial(_quench, _signed(magnet, size, sign), (0.15, 0.4, 0.7))
     film = next((count for count in settings.layers if count > 1), None)
     if film:
         model = magnet.model(size, layers=film, law="surface")
-        parts["quench-film"] = _bind(_quench, model, (0.15,))
+        parts["quench-film"] = partial(_quench, model, (0.15,))
     return parts
 
 
@@ -85,7 +88,7 @@ def run_part(name: str, compute: Callable[[jax.Array], Part], seed: int) -> Part
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         part = compute(key)
-    notes = [str(each.message) for each in caught if each.category is UserWarning]
+    notes = [str(warning.message) for warning in caught if warning.category is UserWarning]
     return json.loads(json.dumps(part | {"notes": notes}))
 
 
@@ -142,7 +145,11 @@ def _check_bulk(magnet: Magnet) -> None:
 
 
 def loop_temperature(magnet: Magnet, settings: Settings) -> float:
-    """That of the settings, K; by default room temperature, if the monolayer orders well above."""
+    """The temperature of the hysteresis loops, K: the one that the settings give, if they do.
+
+    The default is room temperature, or 0.6 times the monolayer's estimated Curie temperature if
+    that is lower.
+    """
     if settings.temperature is not None:
         return settings.temperature
     model = magnet.model(settings.sizes[0])
@@ -151,18 +158,14 @@ def loop_temperature(magnet: Magnet, settings: Settings) -> float:
     return min(ROOM, float(f"{0.6 * estimate:.2g}"))
 
 
-def _bind(function: Callable[..., Part], *arguments: Any) -> Callable[[jax.Array], Part]:
-    return lambda key: function(*arguments, key)
-
-
 def _few(layers: Sequence[int]) -> list[int]:
-    """The first, a middle and the last."""
+    """The first, a middle and the last of the numbers of layers."""
     return sorted({layers[0], layers[len(layers) // 2], layers[-1]})
 
 
 def _curie(magnet: Magnet, settings: Settings, count: int, law: Law, key: jax.Array) -> Part:
     model = magnet.model(settings.sizes[0], layers=count, law=law)
-    found = curie_temperature(
+    curie = curie_temperature(
         model,
         key=key,
         sizes=settings.sizes,
@@ -177,17 +180,17 @@ def _curie(magnet: Magnet, settings: Settings, count: int, law: Law, key: jax.Ar
         "anisotropy": magnet.anisotropy_of(count, law),
         "moment": magnet.moment_of(count),
         "weight": magnet.weight_of(count),
-        "temperature": found.temperature,
-        "error": found.error,
-        "binder_at_crossing": found.binder,
-        "temperatures": found.scans[0].temperatures.tolist(),
+        "temperature": curie.temperature,
+        "error": curie.error,
+        "binder_at_crossing": curie.binder,
+        "temperatures": curie.scans[0].temperatures.tolist(),
         "sizes": list(settings.sizes),
         "estimates": {"mean field": mean_field(model), "random phase": random_phase(model)},
     }
     if count == 1:
         part["estimates"]["Torelli and Olsen"] = torelli_olsen(model)
     for name in ("binder", "magnetization"):
-        pairs = [each.values(name) for each in found.scans]
+        pairs = [lattice_scan.values(name) for lattice_scan in curie.scans]
         part[name] = [value.tolist() for value, _ in pairs]
         part[f"{name}_error"] = [error.tolist() for _, error in pairs]
     return part
@@ -198,7 +201,7 @@ def _order(magnet: Magnet, settings: Settings, sign: int, key: jax.Array) -> Par
     model = _signed(magnet, settings.sizes[-1], sign)
     top = mean_field(model.replace(anisotropy=abs(float(model.anisotropy))))
     temperatures = top * np.linspace(0.08, 0.98, 14)
-    run = functools.partial(
+    run = partial(
         scan,
         model,
         measurements=settings.measurements,
@@ -206,12 +209,11 @@ def _order(magnet: Magnet, settings: Settings, sign: int, key: jax.Array) -> Par
         replicas=settings.replicas,
     )
     halves = zip(np.split(temperatures, 2), jax.random.split(key), strict=True)
-    cold, warm = (run(half, key=each) for half, each in halves)  # by the program of `_curie`
-    found = Scan(model, temperatures, cold.averages + warm.averages)
+    cold, warm = (run(half, key=subkey) for half, subkey in halves)  # by the program of `_curie`
+    whole = Scan(model, temperatures, cold.averages + warm.averages)
     part: Part = {"temperatures": temperatures.tolist(), "anisotropy": float(model.anisotropy)}
-    names = ("magnetization", "energy", "specific_heat", "susceptibility", "binder", "helicity")
-    for name in names:
-        values, errors = found.values(name)
+    for name in _CURVES:
+        values, errors = whole.values(name)
         part[name], part[f"{name}_error"] = values.tolist(), errors.tolist()
     return part
 
@@ -235,26 +237,26 @@ def _loop(
         )
         for wider in ((1,) if settings.amplitude else (1, 2, 3, 4))
     )
-    found = next(loops)
-    while not _closes(found) and (wider := next(loops, None)):
-        found = wider
-    if not _closes(found):
+    loop = next(loops)
+    while not _closes(loop) and (wider := next(loops, None)):
+        loop = wider
+    if not _closes(loop):
         warnings.warn(
-            f"a loop up to {found.field[0]:.3g} T does not close: the spins do not turn over in "
+            f"a loop up to {loop.field[0]:.3g} T does not close: the spins do not turn over in "
             "time. Give a larger `--amplitude`, or more `--loop-steps`.",
             stacklevel=1,
         )
-    signal = dichroism(found.layers, spacing=magnet.spacing, depth=settings.depth)
+    signal = dichroism(loop.layers, spacing=magnet.spacing, depth=settings.depth)
     return {
         "layers": count,
-        "temperature": found.temperature,
-        "rate": found.rate,
-        "field": found.field.tolist(),
-        "magnetization": found.magnetization.mean(0).tolist(),
+        "temperature": loop.temperature,
+        "rate": loop.rate,
+        "field": loop.field.tolist(),
+        "magnetization": loop.magnetization.mean(0).tolist(),
         "dichroism": signal.tolist(),
-        "coercivity": found.coercivity if np.isfinite(found.coercivity) else None,
-        "error": found.error if np.isfinite(found.error) else None,
-        "remanence": found.remanence,
+        "coercivity": loop.coercivity if np.isfinite(loop.coercivity) else None,
+        "error": loop.error if np.isfinite(loop.error) else None,
+        "remanence": loop.remanence,
     }
 
 
@@ -275,10 +277,10 @@ def _quench(model: SpinModel, shares: Sequence[float], key: jax.Array) -> Part:
         return repeat(sampler, 60).step(steps, sampler.init(start, temperature))[0].spins
 
     temperatures = top * np.array(shares)
-    found = run_once(jax.vmap(quench), jax.random.split(key, len(shares)), temperatures)
+    quenched = run_once(jax.vmap(quench), jax.random.split(key, len(shares)), temperatures)
     pictures = [
         {"temperature": temperature, "spins": spins.round(5).tolist()}
-        for temperature, spins in zip(temperatures, np.asarray(found, np.float64), strict=True)
+        for temperature, spins in zip(temperatures, np.asarray(quenched, np.float64), strict=True)
     ]
     return {"pictures": pictures, "lattice": dataclasses.asdict(model.lattice)}
 
@@ -289,7 +291,7 @@ def _signed(magnet: Magnet, size: int, sign: int) -> SpinModel:
 
 
 def name_transition(parts: dict[str, Part]) -> str:
-    """Whose temperature it is: that of Curie, of N\u00e9el where order is antiferromagnetic."""
+    """What to call the ordering temperature of a study: "Curie", "Néel", or both."""
     orders = {
         part.get("order", "ferromagnetic")
         for name, part in parts.items()
@@ -309,12 +311,11 @@ def write_tables(parts: dict[str, Part], folder: Path) -> None:
     ]  # fmt: skip
     head = ["law", "layers", "anisotropy_meV", "curie_K", "error_K", "binder", "moment_muB"]
     whole_file.write_table(folder / "curie.csv", [head, *rows])
-    names = ("magnetization", "energy", "specific_heat", "susceptibility", "binder", "helicity")
     rows = []
     for kind in ("axis", "plane"):
         part = parts.get(f"order-{kind}", {"temperatures": []})
         for place, temperature in enumerate(part["temperatures"]):
-            rows.append([f"easy {kind}", temperature, *(part[name][place] for name in names)])
+            rows.append([f"easy {kind}", temperature, *(part[name][place] for name in _CURVES)])
     head = ["easy", "temperature_K", "magnetization", "energy_meV", "specific_heat_k"]
     head += ["susceptibility_per_T", "binder", "helicity_meV"]
     whole_file.write_table(folder / "order.csv", [head, *rows])

@@ -35,14 +35,14 @@ class Picture(NamedTuple):
 
 def list_pictures(parts: dict[str, Part]) -> dict[str, Picture]:
     """The configurations of a study, by names such as axis-156K."""
-    found = {}
+    pictures = {}
     for kind, title in (("axis", "easy axis, "), ("plane", "easy plane, "), ("film", "")):
         part = parts.get(f"quench-{kind}", {"pictures": []})
-        for each in part["pictures"]:
-            lattice, temperature = Lattice(**part["lattice"]), f"{each['temperature']:.3g}"
-            picture = Picture(lattice, each["spins"], f"{title}{temperature} K")
-            found[f"{kind}-{temperature}K"] = picture
-    return found
+        for stored in part["pictures"]:
+            lattice, temperature = Lattice(**part["lattice"]), f"{stored['temperature']:.3g}"
+            picture = Picture(lattice, stored["spins"], f"{title}{temperature} K")
+            pictures[f"{kind}-{temperature}K"] = picture
+    return pictures
 
 
 def write_pictures(parts: dict[str, Part], folder: Path, formats: Sequence[str]) -> None:
@@ -54,7 +54,7 @@ def write_pictures(parts: dict[str, Part], folder: Path, formats: Sequence[str])
 
 
 def draw_spins(lattice: Lattice, spins: Any, title: str = "") -> "Figure":
-    """A picture of each layer of a configuration.
+    """Draws each layer of a configuration: up is white, down black, and hues lie in the plane.
 
     Args:
         lattice: of the model.
@@ -62,14 +62,17 @@ def draw_spins(lattice: Lattice, spins: Any, title: str = "") -> "Figure":
         title: of all layers.
 
     Example:
-        >>> draw_spins(model.lattice, state.spins).savefig("spins.png")
+        >>> from gossamer.physics.spins import Lattice, draw_spins
+        >>> lattice = Lattice("triangular", (6, 6))
+        >>> spins = np.random.default_rng(0).choice([-1.0, 1.0], (1, *lattice.shape))
+        >>> draw_spins(lattice, spins).savefig("spins.png")
     """
     return draw_pictures([Picture(lattice, spins, title)])
 
 
 def draw_pictures(pictures: Sequence[Picture]) -> "Figure":
     """Each layer of each configuration, three in a row, beside the key of the colors."""
-    layers = [(each, layer) for each in pictures for layer in range(each.lattice.layers)]
+    layers = [(picture, layer) for picture in pictures for layer in range(picture.lattice.layers)]
     columns = min(max(len(layers), 1), _COLUMNS)
     rows = max(-(-len(layers) // columns), 1)
     figure, grid = make_panels(

@@ -74,6 +74,6 @@ def upper_bound(crystal: Crystal) -> float:
     of a spin's biquadratic exchange and of the field.
     """
     biquadratic = sum(abs(float(bond.exchange)) for bond in crystal.biquadratic)
-    biquadratic /= len(crystal.positions)
+    biquadratic /= len(crystal.positions)  # for each spin
     further = (biquadratic + np.linalg.norm(zeeman(crystal), axis=1).max()) / BOLTZMANN
     return (1 if crystal.ising else 3) * mean_field(crystal) + float(further)

@@ -203,7 +203,7 @@ def _exchange(blocks: dict[str, Block], atoms: Atoms) -> list[Bond]:
 def _vectors(
     blocks: dict[str, Block], name: str, atoms: Atoms
 ) -> Iterator[tuple[str, np.ndarray, list[str]]]:
-    """Of each row of NAME_frac or NAME_cart: its label if any, Cartesian vector and other words."""
+    """Yields the label, Cartesian vector and further words of each row of NAME_frac or _cart."""
     for kind, basis in (("frac", atoms.cell), ("cart", np.eye(3))):
         for row in blocks[f"{name}_{kind}"].rows if f"{name}_{kind}" in blocks else ():
             label, *words = split(row) if row[0].isalpha() else ["", *split(row)]
@@ -232,7 +232,7 @@ def _anisotropy(blocks: dict[str, Block], atoms: Atoms) -> np.ndarray:
         for site, row in enumerate(block.rows):
             named = dict(re.findall(r"(\w+)\s*=\s*([^,\s]*)", row))
             values = [[named[f"a{min(a, b)}{max(a, b)}"] for b in AXES] for a in AXES]
-            energy[site] += block.energy * np.array([numbers(each, 3) for each in values])
+            energy[site] += block.energy * np.array([numbers(words, 3) for words in values])
     return -energy * atoms.moments[:, None, None] ** 2
 
 

@@ -61,7 +61,7 @@ def read(text: str, remarks: list[str]) -> Crystal:
     lengths = np.array([orbital.length for orbital in orbitals])
     pairs = [_pair(row) for row in _counted(lines, "bond", below["bonds"], remarks)]
     named = [orbital.anisotropy for orbital in orbitals] + [pair[3] for pair in pairs]
-    if model == "heisenberg" and len({tuple(each)[:3] for each in named if each}) > 1:
+    if model == "heisenberg" and len({tuple(names)[:3] for names in named if names}) > 1:
         remarks.append(
             "its lines name x, y and z in different orders. The names count here; mcsolver takes "
             "the numbers in their order."
@@ -78,7 +78,8 @@ def read(text: str, remarks: list[str]) -> Crystal:
         for bond in _without_repetitions(bonds)
     ]
     anisotropy = [
-        -BOLTZMANN * each.length**2 * _matrix({} if ising else each.anisotropy) for each in orbitals
+        -BOLTZMANN * orbital.length**2 * _matrix({} if ising else orbital.anisotropy)
+        for orbital in orbitals
     ]
     positions = np.array([orbital.position for orbital in orbitals])
     alpha = number(below["dipole"][0].split()[-1]) if "dipole" in below else 0.0
@@ -154,14 +155,14 @@ def _matrix(values: dict[str, float]) -> np.ndarray:
 
 def _without_repetitions(bonds: list[Bond]) -> list[Bond]:
     """Each pair once: mcsolver skips a bond that it has already, and adds one that differs."""
-    found: dict[tuple, np.ndarray] = {}
+    pairs: dict[tuple, np.ndarray] = {}
     for source, target, (i, j, k), matrix in bonds:
         key, back = (source, target, (i, j, k)), (target, source, (-i, -j, -k))
-        if back in found:
+        if back in pairs:
             key, matrix = back, matrix.T
-        if key not in found or not np.allclose(found[key], matrix, rtol=0, atol=1e-5):
-            found[key] = found.get(key, 0.0) + matrix
-    return [Bond(a, b, cell, matrix) for (a, b, cell), matrix in found.items()]
+        if key not in pairs or not np.allclose(pairs[key], matrix, rtol=0, atol=1e-5):
+            pairs[key] = pairs.get(key, 0.0) + matrix
+    return [Bond(a, b, cell, matrix) for (a, b, cell), matrix in pairs.items()]
 
 
 def _moment_per_spin(alpha: float, ising: bool, remarks: list[str]) -> float:

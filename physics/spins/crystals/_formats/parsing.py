@@ -61,7 +61,7 @@ def number(word: str) -> float:
 
 
 def split(line: str) -> list[str]:
-    """The words of Fortran, which commas separate too, unless they are decimal ones."""
+    """Splits a line of Fortran input at spaces and at commas, unless these are decimal marks."""
     words = line.split()
     if "." not in line and all(word.count(",") == 1 for word in words if "," in word):
         words = [re.sub(r"(?<=\d),(?=\d)", ".", word) for word in words]
@@ -77,7 +77,7 @@ def integer(word: str) -> int:
 
 
 def numbers(words: Sequence[str], length: int) -> np.ndarray:
-    """The first so many words of a row as numbers."""
+    """The first `length` words of a row as numbers."""
     if len(words) < length:
         raise ValueError(f"a line ends early: {' '.join(words)!r:.80} is not {length} numbers.")
     return np.array([number(word) for word in words[:length]])
@@ -89,7 +89,7 @@ def steps(words: Sequence[str]) -> tuple[int, int, int]:
 
 
 def direction(vector: np.ndarray) -> np.ndarray:
-    """The unit vector."""
+    """The unit vector along an axis that a file gives."""
     if not vector.any():
         raise ValueError("an axis of it has no length; give it a direction.")
     return vector / np.linalg.norm(vector)

@@ -91,9 +91,9 @@ def is_lopsided(matrices: np.ndarray, axis: np.ndarray) -> bool:
 
 
 def _cut(text: str, heading: str) -> tuple[str, str]:
-    if not (found := re.search(heading, text, re.MULTILINE)):
+    if not (match := re.search(heading, text, re.MULTILINE)):
         raise KeyError(re.findall("[A-Z][a-z]+", heading)[0])
-    return text[: found.start()], text[found.end() :]
+    return text[: match.start()], text[match.end() :]
 
 
 def _words(line: str) -> list[str]:
@@ -151,7 +151,11 @@ def _pairs(lines: Iterator[str]) -> Pairs:
 
 
 def _physical(pairs: Pairs, moments: np.ndarray, remarks: list[str]) -> Pairs:
-    """The couplings of a file that does not say that it was merged, as TB2J 0.9 never does."""
+    """Keeps what is physical in the couplings of a file that does not say it was merged.
+
+    TB2J 0.9 never says so.  If J_ani looks like that of a single spin direction, it is dropped,
+    along with the part of the DMI that lies along the moments.
+    """
     matrices = pairs.anisotropic
     if np.abs(np.trace(matrices, axis1=1, axis2=2)).max() <= 2 * DIGIT:
         return pairs  # merging moves the trace to J_iso

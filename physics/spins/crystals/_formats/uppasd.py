@@ -36,7 +36,7 @@ from .parsing import (
 )
 
 INPUT = "inpsd.dat"
-REACH = 0.1  # in the units of `cell`: so far a vector may end from its site
+REACH = 0.1  # in the units of `cell`: how far from a site the vector of a coupling may end
 FILES = ("posfile", "momfile", "exchange", "dm", "pd", "bq", "anisotropy")
 REFUSED = {  # unless they are off; all other keywords steer a run or its output
     *("do_ralloy", "do_cluster", "ea_model", "rdm_model", "random_anisotropy"),  # disorder
@@ -77,7 +77,7 @@ class Lattice(NamedTuple):
 
     cell: np.ndarray  # [3, 3]
     given: np.ndarray  # [sites, 3], in lattice vectors
-    positions: np.ndarray  # [sites, 3], the same moved into the cell
+    positions: np.ndarray  # [sites, 3], in lattice vectors, moved into the cell
     types: np.ndarray  # [sites]
     moments: np.ndarray  # [sites], Bohr magnetons
 
@@ -157,10 +157,10 @@ def _site(word: str, sites: int) -> int:
 
 def _by_site(given: Input, name: str, sites: int, columns: int) -> np.ndarray:
     """The numbers after the site of a file that has a row for each, ``[sites, columns]``."""
-    found = {_site(row[0], sites): numbers(row[1:], columns) for row in given.rows(name)}
-    if len(found) < sites or not found:
-        raise ValueError(f"its {name} has rows for {len(found)} of {sites} sites; give all.")
-    return np.array([found[site] for site in range(sites)])
+    rows = {_site(row[0], sites): numbers(row[1:], columns) for row in given.rows(name)}
+    if len(rows) < sites or not rows:
+        raise ValueError(f"its {name} has rows for {len(rows)} of {sites} sites; give all.")
+    return np.array([rows[site] for site in range(sites)])
 
 
 def _lattice(given: Input) -> Lattice:
@@ -189,25 +189,25 @@ def _length(given: Input, remarks: list[str]) -> float:
 
 def _symmetries(given: Input, kind: int) -> np.ndarray:
     """The operations of `sym` for a type of sites, ``[operations, 3, 3]``, on columns."""
-    signs = [np.diag(each) for each in itertools.product((1.0, -1.0), repeat=3)]
+    signs = [np.diag(diagonal) for diagonal in itertools.product((1.0, -1.0), repeat=3)]
     turns = np.array([np.eye(3)[list(order)] for order in itertools.permutations(range(3))])
-    c, s = 0.5, 0.75**0.5
+    cubic = np.array([sign @ turn for sign in signs for turn in turns])
+    c, s = 0.5, 0.75**0.5  # cosine and sine of 60 degrees
     match sym := integer(given.word("sym", "0")):
         case 0:
             return np.eye(3)[None]
         case 1:
-            return np.array([sign @ turn for sign in signs for turn in turns])
-        case 2:
-            operations = np.array([sign @ turn for sign in signs for turn in turns])
-            return operations[operations[:, 2, 2] == 1]
+            return cubic
+        case 2:  # those that keep z
+            return cubic[cubic[:, 2, 2] == 1]
         case 3:
             sixth = np.array([[c, -s, 0], [s, c, 0], [0, 0, 1]])
             return np.array([sign @ turn for sign in signs for turn in (np.eye(3), sixth, sixth.T)])
         case 4 | 5:  # from a file: one list for all types, or one for each and transposed
-            rows, found = iter(given.rows("sym.mat")), []
+            rows, matrix_rows = iter(given.rows("sym.mat")), []
             for _ in range(1 if sym == 4 else max(kind, 1)):
-                found = [numbers(next(rows), 3) for _ in range(3 * integer(next(rows)[0]))]
-            operations = np.reshape(found, (-1, 3, 3))
+                matrix_rows = [numbers(next(rows), 3) for _ in range(3 * integer(next(rows)[0]))]
+            operations = np.reshape(matrix_rows, (-1, 3, 3))
             return operations if sym == 4 else operations.swapaxes(1, 2)
     raise ValueError(f"`sym` must be 0 to 5, got {sym}.")
 
@@ -253,7 +253,7 @@ def _pairs(given: Input, name: str, lattice: Lattice, remarks: list[str]) -> lis
         kind: np.eye(3)[None] if name in ("dm", "pd") else _symmetries(given, int(kind))
         for kind in set(types)
     }
-    found, lost = {}, 0
+    couplings, lost = {}, 0
     adds = given.is_on("map_multiple")  # else, of shells that meet, the first counts
     for kind, other, vector, coupling in shells.values():
         sources = np.flatnonzero(types == kind)
@@ -261,11 +261,11 @@ def _pairs(given: Input, name: str, lattice: Lattice, remarks: list[str]) -> lis
         ends = _ends(lattice, sources, targets, operations[kind] @ vector @ inverse)
         lost += not ends and bool(np.any(coupling)) and np.linalg.norm(vector) > REACH
         for key in ends:
-            if key not in found or adds:
-                found[key] = found.get(key, 0.0) + given.energy * coupling
+            if key not in couplings or adds:
+                couplings[key] = couplings.get(key, 0.0) + given.energy * coupling
     if lost:
         remarks.append(f"as in UppASD, {lost} rows of `{name}` that end at no site are left out.")
-    return _from_both_ends(found, name, lattice.moments, remarks)
+    return _from_both_ends(couplings, name, lattice.moments, remarks)
 
 
 def _ends(
@@ -285,13 +285,15 @@ def _ends(
     return sorted({(source, target, tuple(cell)) for source, target, *cell in rows})
 
 
-def _from_both_ends(found: dict, name: str, moments: np.ndarray, remarks: list[str]) -> list[Bond]:
+def _from_both_ends(
+    couplings: dict, name: str, moments: np.ndarray, remarks: list[str]
+) -> list[Bond]:
     """Each pair with the sum of its two terms, one of which may be missing or differ."""
     bonds, uneven = {}, 0
-    largest = max((np.abs(value).max() for value in found.values()), default=0.0)
-    for (source, target, (i, j, k)), value in found.items():
+    largest = max((np.abs(value).max() for value in couplings.values()), default=0.0)
+    for (source, target, (i, j, k)), value in couplings.items():
         back = (target, source, (-i, -j, -k))
-        other = np.transpose(found.get(back, 0 * value))
+        other = np.transpose(couplings.get(back, 0 * value))
         uneven += np.abs(value - other).max() > ROUNDING * (1 + largest)
         # UppASD divides by the moments as given and multiplies by their lengths.
         sign = np.sign(moments[source] * moments[target]) ** (2 if name == "bq" else 1)
@@ -308,13 +310,13 @@ def _from_both_ends(found: dict, name: str, moments: np.ndarray, remarks: list[s
 def _within_boundaries(
     given: Input, lists: list[list[Bond]], remarks: list[str]
 ) -> list[list[Bond]]:
-    """Without the pairs that leave a film of one cell."""
+    """The lists of bonds without those that cross an open boundary of a film one cell thick."""
     cells = numbers(given.values.get("ncell", ["1"] * 3), 3)
     for axis, boundary in enumerate(given.values.get("bc", [])[:3]):
-        if boundary.lower() == "p" or not any(bond.cell[axis] for each in lists for bond in each):
+        if boundary.lower() == "p" or not any(bond.cell[axis] for bonds in lists for bond in bonds):
             continue
         if cells[axis] == 1:
-            lists = [[bond for bond in each if not bond.cell[axis]] for each in lists]
+            lists = [[bond for bond in bonds if not bond.cell[axis]] for bonds in lists]
         else:
             remarks.append(
                 f"its open boundary after {cells[axis]:.0f} cells along vector {axis + 1} is left "

@@ -81,21 +81,21 @@ def read(
     settings = read_settings(text) if _is_input(text) else _settings_beside(path)
     if materials is None and MATERIAL_FILE in settings:
         materials = path.parent / settings[MATERIAL_FILE]
-    found = _materials(materials, remarks)
+    by_kind = _materials(materials, remarks)
     if not _is_input(text):
         cell = _unit_cell(text, remarks)
     elif CELL_FILE in settings:
         cell = _unit_cell(read_named(path.parent / settings[CELL_FILE]), remarks)
     else:
-        cell = _built_in(settings, found, remarks)
-    sites, kinds, blocks = cell if materials is None else _magnetic(cell, found, remarks)
-    known = [found[kind] for kind in kinds if found]
+        cell = _built_in(settings, by_kind, remarks)
+    sites, kinds, blocks = cell if materials is None else _magnetic(cell, by_kind, remarks)
+    of_sites = [by_kind[kind] for kind in kinds if by_kind]
     factor = 1.0 if settings.get("exchange:ab-initio", "false").lower() == "false" else 2.0
-    bonds = _exchange(blocks[0], known, kinds, factor, remarks)
-    if known:
-        sites = sites._replace(anisotropy=np.array([each.anisotropy for each in known]))
-    biquadratic = _biquadratic(blocks, sites, known, kinds, factor, remarks)
-    return assemble(sites, bonds, biquadratic, **_terms(known, settings, remarks))
+    bonds = _exchange(blocks[0], of_sites, kinds, factor, remarks)
+    if of_sites:
+        sites = sites._replace(anisotropy=np.array([material.anisotropy for material in of_sites]))
+    biquadratic = _biquadratic(blocks, sites, of_sites, kinds, factor, remarks)
+    return assemble(sites, bonds, biquadratic, **_terms(of_sites, settings, remarks))
 
 
 def _unit_cell(text: str, remarks: list[str]) -> UnitCell:
@@ -121,22 +121,24 @@ def _unit_cell(text: str, remarks: list[str]) -> UnitCell:
     return UnitCell(Sites(cell, positions, np.zeros((len(atoms), 3, 3))), kinds, blocks)
 
 
-def _built_in(settings: dict[str, str], found: dict[int, Material], remarks: list[str]) -> UnitCell:
+def _built_in(
+    settings: dict[str, str], by_kind: dict[int, Material], remarks: list[str]
+) -> UnitCell:
     sites, pairs = vampire_lattices.build(settings, remarks)
-    if found.keys() != {0}:
+    if by_kind.keys() != {0}:
         raise ValueError(
-            f"a built-in crystal is read with material[1] alone, but it has {len(found)} "
+            f"a built-in crystal is read with material[1] alone, but it has {len(by_kind)} "
             "materials; give a unit cell file."
         )
     block = Interactions(pairs, "isotropic", normalized=True)
-    return UnitCell(sites, [0], [block] * (1 + any(found[0].biquadratic.values())))
+    return UnitCell(sites, [0], [block] * (1 + any(by_kind[0].biquadratic.values())))
 
 
-def _magnetic(cell: UnitCell, found: dict[int, Material], remarks: list[str]) -> UnitCell:
-    """Without the atoms whose material is `non-magnetic`."""
-    if missing := sorted(set(cell.kinds) - found.keys()):
+def _magnetic(cell: UnitCell, by_kind: dict[int, Material], remarks: list[str]) -> UnitCell:
+    """The unit cell without the atoms whose material is `non-magnetic`."""
+    if missing := sorted(set(cell.kinds) - by_kind.keys()):
         raise ValueError(f"its material file has no material[{missing[0] + 1}]; add it.")
-    kept = [atom for atom, kind in enumerate(cell.kinds) if found[kind].is_magnetic]
+    kept = [atom for atom, kind in enumerate(cell.kinds) if by_kind[kind].is_magnetic]
     if len(kept) == len(cell.kinds):
         return cell
     if not kept:
@@ -167,7 +169,7 @@ def _is_input(text: str) -> bool:
 
 
 def _settings_beside(path: Path) -> dict[str, str]:
-    """Those of the file `input` in the same folder, if it names this unit cell file."""
+    """The settings of the file `input` in the same folder, if it names this unit cell file."""
     beside = path.with_name("input")
     settings = read_settings(read_named(beside)) if beside.is_file() else {}
     return settings if Path(settings.get(CELL_FILE, "")) == Path(path.name) else {}
@@ -204,7 +206,7 @@ def _interactions(head: list[str], rows: Iterator[list[str]], atoms: int) -> Int
 
 
 def _materials(path: str | os.PathLike[str] | None, remarks: list[str]) -> dict[int, Material]:
-    """None without a file."""
+    """The materials of a material file by their number; empty without a file."""
     if path is None:
         return {}
     text = read_named(Path(path))
@@ -222,9 +224,15 @@ def _in_joules(block: Interactions) -> list[Bond]:
 
 
 def _exchange(
-    block: Interactions, known: list[Material], kinds: list[int], factor: float, remarks: list[str]
+    block: Interactions,
+    of_sites: list[Material],
+    kinds: list[int],
+    factor: float,
+    remarks: list[str],
 ) -> list[Bond]:
-    has_constants = any(value.any() for each in known for value in each.exchange.values())
+    has_constants = any(
+        value.any() for material in of_sites for value in material.exchange.values()
+    )
     if not block.normalized:
         if has_constants:
             remarks.append(f"as in VAMPIRE, `{EXCHANGE}` is left out: the cell has its own joules.")
@@ -237,7 +245,7 @@ def _exchange(
         remarks.append("as in VAMPIRE, only the diagonal of normalised tensors counts.")
     bonds = []
     for pair in block.pairs:
-        constants = factor * known[pair.source].exchange.get(kinds[pair.target], np.zeros(3))
+        constants = factor * of_sites[pair.source].exchange.get(kinds[pair.target], np.zeros(3))
         bonds.append(pair._replace(exchange=np.diag(constants * np.diag(pair.exchange))))
     return bonds
 
@@ -265,12 +273,12 @@ def _from_tb2j(bonds: list[Bond], kind: str, lengths: np.ndarray, remarks: list[
 def _biquadratic(
     blocks: list[Interactions],
     sites: Sites,
-    known: list[Material],
+    of_sites: list[Material],
     kinds: list[int],
     factor: float,
     remarks: list[str],
 ) -> list[Bond]:
-    has_constants = any(value for each in known for value in each.biquadratic.values())
+    has_constants = any(value for material in of_sites for value in material.biquadratic.values())
     if len(blocks) == 2 and blocks[1].pairs:
         block = blocks[1]
     elif has_constants:
@@ -289,7 +297,9 @@ def _biquadratic(
         return [bond._replace(exchange=bond.exchange[0, 0]) for bond in _in_joules(block)]
     if not has_constants:
         raise ValueError(f"its second block is normalised; give `materials` with {BIQUADRATIC}.")
-    constants = [known[pair.source].biquadratic.get(kinds[pair.target], 0) for pair in block.pairs]
+    constants = [
+        of_sites[pair.source].biquadratic.get(kinds[pair.target], 0) for pair in block.pairs
+    ]
     return [
         pair._replace(exchange=factor * constant * pair.exchange[0, 0])
         for pair, constant in zip(block.pairs, constants, strict=True)
@@ -297,7 +307,7 @@ def _biquadratic(
 
 
 def _nearest(pairs: list[Bond], sites: Sites) -> list[Bond]:
-    """Those at the shortest distance, with the factor 1."""
+    """The pairs at the shortest distance, each with the unit matrix as its coupling."""
     across = [sites.positions[b] + cell - sites.positions[a] for a, b, cell, _ in pairs]
     distances = np.linalg.norm(np.reshape(across, (-1, 3)) @ sites.cell, axis=1)
     return [
@@ -307,18 +317,20 @@ def _nearest(pairs: list[Bond], sites: Sites) -> list[Bond]:
     ]
 
 
-def _terms(known: list[Material], settings: dict[str, str], remarks: list[str]) -> dict[str, Any]:
+def _terms(
+    of_sites: list[Material], settings: dict[str, str], remarks: list[str]
+) -> dict[str, Any]:
     """The fields of a `Crystal` that the materials and the file `input` give."""
-    if not known:
+    if not of_sites:
         return {}
     terms: dict[str, Any] = {
-        "moments": np.array([each.moment for each in known]),
+        "moments": np.array([material.moment for material in of_sites]),
         "field": applied_field(settings),
         "dipoles": "dipole:solver" in settings or "sim:enable-dipole-fields" in settings,
     }
-    if any(each.cubic for each in known):
-        terms["cubic"] = np.array([each.cubic for each in known])
-        terms["cubic_axes"] = np.array([each.cubic_axes for each in known])
+    if any(material.cubic for material in of_sites):
+        terms["cubic"] = np.array([material.cubic for material in of_sites])
+        terms["cubic_axes"] = np.array([material.cubic_axes for material in of_sites])
     if terms["dipoles"]:
         remarks.append("its dipoles are those of an endless crystal, not of the sample in `input`.")
     return terms

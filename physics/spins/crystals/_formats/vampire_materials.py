@@ -66,14 +66,14 @@ class Material(NamedTuple):
 
 def read_materials(text: str, remarks: list[str]) -> dict[int, Material]:
     """The materials by their number in a unit cell file, from 0."""
-    found: dict[int, dict[tuple[str, int], str]] = {}
+    by_kind: dict[int, dict[tuple[str, int], str]] = {}
     for line in _lines(text):
         if line.lower().startswith("material:num-materials"):
             continue
         if not (match := LINE.fullmatch(line.lower())):
             raise ValueError(f"{line!r:.80} is not 'material[1]:keyword = value'; correct it.")
         kind, name, value = integer(match[1]) - 1, SYNONYMS.get(match[2], match[2]), match[4] or ""
-        values = found.setdefault(kind, {})
+        values = by_kind.setdefault(kind, {})
         if name in (EXCHANGE, BIQUADRATIC) and not match[3]:
             raise ValueError(f"`{match[2]}` needs the other material, as in {match[2]}[1].")
         if name in USED:
@@ -83,7 +83,7 @@ def read_materials(text: str, remarks: list[str]) -> dict[int, Material]:
                 remarks.append(f"`{name}` is left out: temperatures are those of classical spins.")
         elif not IRRELEVANT.fullmatch(name) and not _is_neutral(name, value, kind):
             raise ValueError(f"its materials have `{name:.60}`, which is not read; take it out.")
-    return {kind: _material(values) for kind, values in found.items()}
+    return {kind: _material(values) for kind, values in by_kind.items()}
 
 
 def read_settings(text: str) -> dict[str, str]:
@@ -107,14 +107,13 @@ def cell_size(settings: dict[str, str]) -> np.ndarray:
     size = np.full(3, 3.54 * ANGSTROM)
     for name, value in settings.items():
         if match := re.fullmatch(r"dimensions:unit-cell-size(?:-([xyz]))?", name):
-            size["xyz".index(match[1]) if match[1] else slice(3)] = _quantity(name, value, LENGTHS)[
-                0
-            ]
+            axes = "xyz".index(match[1]) if match[1] else slice(3)
+            size[axes] = _quantity(name, value, LENGTHS)[0]
     return size
 
 
 def _lines(text: str) -> list[str]:
-    """Without comments and spaces."""
+    """The lines of a text that are not empty, without comments and spaces."""
     return list(filter(None, ("".join(line.split("#")[0].split()) for line in text.splitlines())))
 
 
