@@ -67,7 +67,8 @@ def _round(n: int) -> Program:
 def _distill(n: int) -> Program:
     def loss(changes: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, Any]:
         codes, x, exact = batch
-        quantized_logits = quantization.deployed(_apply)(distillation._change(codes, changes), x)
+        changed = distillation._apply_changes(codes, changes)
+        quantized_logits = quantization.deployed(_apply)(changed, x)
         return _divergence.divergence([exact], [quantized_logits], logits=True), {}
 
     def start(key: jax.Array) -> tuple[Any, ...]:
