@@ -120,6 +120,27 @@ def test_a_listed_module_offers_what_has_an_example_or_else_its_constants(api):
     assert "gossamer.speech.audio.read" in api.offered  # imported there as `read as read`
 
 
+def result_types(api) -> set[str]:
+    """The names of classes that users receive: from a listed function, or inside a listed class."""
+    annotations = []
+    for member in api.offered.values():
+        for part in api.pages.public(member) if member.is_class else [member]:
+            if not part.is_module:
+                annotations.append(part.annotation)  # of a function, that of its result
+    return set(re.findall(r"\w+", " ".join(map(str, annotations))))
+
+
+def test_every_listed_function_and_class_has_an_example(api):
+    results = result_types(api)
+    without_example = [
+        name
+        for name, member in api.offered.items()
+        if (member.is_function or (member.is_class and member.name not in results))
+        and not api.names.has_example(member)
+    ]
+    assert without_example == []
+
+
 def test_fields_and_their_comments_are_read_from_the_source(api):
     state = api.top["core.gossip.gossip.MixState"]
     assert list(api.pages.fields(state)) == ["step"]
