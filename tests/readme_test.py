@@ -1,7 +1,9 @@
 """What the documents say holds: examples run and counts are true; `docs_test` follows the links."""
 
+import ast
 import csv
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -11,12 +13,41 @@ from gossamer.core import hub
 pytestmark = pytest.mark.checkout
 
 ROOT = Path(__file__).parents[1]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 EXAMPLES = {
     page.relative_to(ROOT).as_posix(): "\n".join(blocks)
-    for page in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    for page in PAGES
     if (blocks := re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.M | re.S))
-    and page.name not in ("tour.md", "README.md")  # what these print is compared
+    and page.name not in ("tour.md", "README.md")  # other tests compare what these print
 }
+
+
+def indented_python(text):
+    """The indented blocks of a page that parse as Python and import or call something.
+
+    Commands and most equations do not parse. An equation that does has no dotted name.
+    """
+    unfenced = re.sub(r"^```.*?^```", "", text, flags=re.M | re.S)
+    for block in re.findall(r"(?<=\n\n)(?: {4}.*\n+)+", unfenced):
+        try:
+            nodes = list(ast.walk(ast.parse(textwrap.dedent(block))))
+        except SyntaxError:
+            continue
+        calls = [node.func for node in nodes if isinstance(node, ast.Call)]
+        imports = any(isinstance(node, ast.Import | ast.ImportFrom) for node in nodes)
+        if imports or any(isinstance(callee, ast.Attribute) for callee in calls):
+            yield block
+
+
+def test_indented_python_is_told_from_commands_and_equations():
+    page = "Run\n\n    gossamer bench lstm\n\nor\n\n    y = f(x)\n\nor\n\n    optax.sgd(0.1)\n"
+    assert list(indented_python(page)) == ["    optax.sgd(0.1)\n"]
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
+def test_python_is_fenced(page):
+    """No test would run a block that is only indented."""
+    assert list(indented_python(page.read_text("utf-8"))) == []
 
 
 def test_there_are_examples():
@@ -29,8 +60,7 @@ def test_examples_run(page, monkeypatch, tmp_path, needs_hub):
     for name in re.findall(r'"(openai/[\w.-]+)"', EXAMPLES[page]):
         with needs_hub():
             hub.download(name, "model.safetensors")
-    (tmp_path / "speech").symlink_to(ROOT / "speech")  # its recordings; runs stay apart
-    monkeypatch.chdir(tmp_path)
+    monkeypatch.chdir(tmp_path)  # an empty folder: users have no checkout
     exec(compile(EXAMPLES[page], page, "exec"), {"__name__": "example"})
 
 
@@ -46,7 +76,8 @@ def test_counts_of_the_prompts(split):
 
 
 @pytest.mark.slow
-def test_the_front_page_prints_what_it_says(capsys):
+def test_the_front_page_prints_what_it_says(capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     pairs = re.findall(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", text, re.M | re.S)
     assert len(pairs) == 2
