@@ -68,7 +68,9 @@ def warn_of_numbers(corpus: str) -> None:
     """Warns if a list has numbers, which `text.normalize` spells digit by digit."""
     with contextlib.redirect_stderr(io.StringIO()):  # its unused columns were named already
         texts = [
-            str(x.get("text")) for _, x in manifest_file._open(Path(corpus)) if isinstance(x, dict)
+            str(x.get("text"))
+            for _, x in manifest_file.open_lines(Path(corpus))
+            if isinstance(x, dict)
         ]
     if number := re.search(r"[$\u00a3\u20ac]\d+|\d[\d,.]*\d|\d%", "\n".join(texts)):
         warnings.warn(
@@ -81,14 +83,14 @@ def warn_of_numbers(corpus: str) -> None:
 def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
     """The test rows of a manifest with their columns; all rows, if it names no splits."""
     rows, untranscribed = [], []
-    for number, columns in manifest_file._open(path):
+    for number, columns in manifest_file.open_lines(path):
         if manifest_file.lacks_text(columns):
             untranscribed.append(number)
             continue
         try:
             if isinstance(columns, ValueError):
                 raise columns
-            rows.append((manifest_file._make_row(path, number, columns, "any"), columns))
+            rows.append((manifest_file.make_row(path, number, columns, "any"), columns))
         except ValueError as error:
             raise ValueError(f"{path}, line {number}: {error}") from None
     manifest_file.tell_untranscribed(path, untranscribed)

@@ -77,7 +77,7 @@ def main(words: list[str]) -> int:
             utterances = getattr(corpus, arguments.split)
             task = progress.add_task(one_line(name), total=len(utterances))
             advance = functools.partial(progress.advance, task)
-            total += alternatives._decode(arguments.output, name, read, utterances, advance)
+            total += alternatives.decode_with(arguments.output, name, read, utterances, advance)
     show(f"{arguments.output}: {total} lists added.", file=sys.stderr)
     return 0
 

@@ -94,10 +94,10 @@ def _open_hybrid(model: str | Path, runtime: str, options: dict[str, Any]) -> En
         open_search()
 
     def transcribe(waveform: np.ndarray, nbest: int) -> Result:
+        if nbest > 1:
+            return Result(*word_search.transcribe_nbest_words(open_search(), waveform, nbest))
         best, words = word_search.transcribe_words(open_search(), waveform)
-        if nbest == 1:
-            return Result([best], words)
-        return Result(word_search.transcribe_nbest(open_search(), [waveform], nbest)[0], words)
+        return Result([best], words)
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
         from . import _aligning

@@ -8,6 +8,7 @@ import ast
 import doctest
 import functools
 import importlib
+import re
 import shutil
 import types
 from pathlib import Path
@@ -20,7 +21,7 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core import quantization
+from gossamer.core import hub, quantization
 from gossamer.core.training import init_state, train_step
 from gossamer.speech.corpora.corpus import PROMPTS
 
@@ -54,7 +55,7 @@ NAMES = {
 }
 SLOW = ("distill", "run_ray", "judge_labels", "_temperature", "fit_material", "quantize_parts")
 SLOW += (".explain", "Transducer", "Transformer", "Classifier", "Model", "Stream", "run_threads")
-SLOW += ("solve_exciton", "absorption")
+SLOW += ("solve_exciton", "absorption", "Explainer")
 
 
 def list_examples():
@@ -118,6 +119,9 @@ def run_example(module, text, request):
     names = Names(vars(importlib.import_module(f"gossamer.{module}")))
     test = doctest.DocTestParser().get_doctest(text, {}, module, None, None)
     assert "+SKIP" not in text
+    for model in re.findall(r'"(distilbert/[\w.-]+)"', text):
+        with request.getfixturevalue("needs_hub")():
+            hub.download(model, "model.safetensors")
     test.globs = names
     names.look_up = functools.partial(look_up, module=module, request=request)
     for file, make in FILES.items():

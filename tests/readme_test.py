@@ -57,7 +57,7 @@ def test_there_are_examples():
 @pytest.mark.slow
 @pytest.mark.parametrize("page", EXAMPLES)
 def test_examples_run(page, monkeypatch, tmp_path, needs_hub):
-    for name in re.findall(r'"(openai/[\w.-]+)"', EXAMPLES[page]):
+    for name in re.findall(r'"((?:openai|distilbert)/[\w.-]+)"', EXAMPLES[page]):
         with needs_hub():
             hub.download(name, "model.safetensors")
     monkeypatch.chdir(tmp_path)  # an empty folder: users have no checkout

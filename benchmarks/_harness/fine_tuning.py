@@ -22,7 +22,7 @@ class Trainer:
     def __init__(
         self, name: str, classes: Sequence[str], train: list[data.Text], passes: int, peak: float
     ):
-        start = bert._with_new_head(name, classes, jax.random.key(0))
+        start = bert.with_new_head(name, classes, jax.random.key(0))
         self._start = start._replace(tokenizer=start.tokenizer.cut_to(WIDTH))
         self._labels, self._passes, self._peak = [x.label for x in train], passes, peak
         self._ids = self._start.tokenizer.encode_ids([x.text for x in train])
@@ -46,7 +46,7 @@ class Trainer:
         for step, rate in enumerate([*rates, *[1 / 50] * more]):
             state.opt_state.hyperparams["learning_rate"] = np.float32(rate * self._peak)
             batch = self._pack(batches[step % len(batches)].tolist())
-            targets = _sketches._targets(batch, self._labels)
+            targets = _sketches.place_targets(batch, self._labels)
             state, _ = self._step(state, (tokens, batch.rows, targets))
             yield self._start._replace(params=_with_tokens(state.params, tokens))
 
@@ -62,7 +62,7 @@ class Trainer:
     def _loss(self, params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         del key
         tokens, rows, targets = batch
-        logits = bert._apply(self._start.network, _with_tokens(params, tokens), rows)
+        logits = bert.apply_rows(self._start.network, _with_tokens(params, tokens), rows)
         wanted = jax.nn.one_hot(targets, logits.shape[-1])
         return optax.softmax_cross_entropy(logits.reshape(wanted.shape), wanted).sum() / BATCH, {}
 

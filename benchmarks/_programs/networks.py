@@ -60,11 +60,11 @@ def _start_bert(key: jax.Array) -> tuple[Any, ...]:
 def _text_index(n: int) -> Program:
     def moments_and_sketches(params: Any, rows: Any) -> Any:
         targets = jnp.where(rows["positions"] == 0, rows["label"][:, None], -1).ravel()
-        signals, _ = _sketches._signals(_BERT, params, rows, targets)
+        signals, _ = _sketches.find_signals(_BERT, params, rows, targets)
         zeros = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2), signals)
-        moments = {name: _sketches._add_moments(zeros[name], x) for name, x in signals.items()}
+        moments = {name: _sketches.add_moments(zeros[name], x) for name, x in signals.items()}
         projections = jax.tree.map(lambda x: x[:, :CLASSES], moments)
-        return _sketches._project(_BERT, params, rows, targets, projections)
+        return _sketches.project_gradients(_BERT, params, rows, targets, projections)
 
     return Program(moments_and_sketches, _start_bert)
 

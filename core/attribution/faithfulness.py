@@ -77,6 +77,12 @@ def datamodeling_score(scores: np.ndarray, subsets: np.ndarray, losses: np.ndarr
 
     Returns:
         [Q] rank correlations, from -1 to 1; 0 for scores that are all equal.
+
+    Example:
+        >>> scores = np.array([[3.0, 2.0, 1.0]])  # the first example supports the query most
+        >>> losses = np.array([[0.2], [0.5], [0.9]])  # after training on each example alone
+        >>> datamodeling_score(scores, np.eye(3), losses).round(2).tolist()
+        [1.0]
     """
     predicted = -subsets @ scores.T  # support lowers the loss
     return np.array([_spearman(*pair) for pair in zip(predicted.T, losses.T, strict=True)])
@@ -102,6 +108,10 @@ def mislabel_auc(suspicion: np.ndarray, mislabeled: np.ndarray) -> float:
     Args:
         suspicion: [N], high where a label looks wrong, such as `self_influence`.
         mislabeled: [N] bool.
+
+    Example:
+        >>> mislabel_auc(np.array([0.1, 0.9, 0.3]), np.array([False, True, False]))
+        1.0
     """
     mislabeled = np.asarray(mislabeled, bool)
     wrong = int(mislabeled.sum())

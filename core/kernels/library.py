@@ -21,7 +21,7 @@ LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
 MAX_INPUTS = 2**31 // (255 * 128)  # most inputs whose sum cannot overflow int32
 FLOAT_INPUTS, ROUNDED_INPUTS, CODE_INPUTS = range(3)  # kinds of inputs, see calls.h
-_WARNED = threading.Event()  # one warning is enough for all libraries
+HAS_WARNED = threading.Event()  # one warning is enough for all libraries
 
 
 class Packed(NamedTuple):
@@ -257,8 +257,8 @@ def _digest_sources() -> str:
 
 def warn_unusable(reason: str) -> None:
     """Warns, once in a process, that a library was built but cannot be used."""
-    if not _WARNED.is_set():
-        _WARNED.set()
+    if not HAS_WARNED.is_set():
+        HAS_WARNED.set()
         warnings.warn(
             f"a native kernel cannot be used ({reason:.200}), so slower code computes the same; "
             "install gossamer again.",

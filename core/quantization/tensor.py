@@ -204,7 +204,7 @@ def _packed_product(x: jax.Array, weight: Quantized) -> jax.Array:
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
         return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
 
-    return cast(PackedCodes, weight.codes)._project(x, weight.scale, library.FLOAT_INPUTS, plain)
+    return cast(PackedCodes, weight.codes).project(x, weight.scale, library.FLOAT_INPUTS, plain)
 
 
 @_packed_product.defjvp
@@ -249,7 +249,7 @@ def _exact_product(x: Quantized, weight: Quantized) -> jax.Array:
         return _grouped(x, weight, groups, product)
     plain = functools.partial(_grouped, x.replace(x.codes, jnp.ones(())), weight, groups, product)
     codes = cast(PackedCodes, weight.codes)
-    sums = codes._project(x.codes, weight.scale, library.CODE_INPUTS, plain)
+    sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, plain)
     return sums * _per_output(x.scale, sums.ndim)
 
 
@@ -262,7 +262,7 @@ _exact_product.defvjp(
 def _sums(x: jax.Array, w: jax.Array | PackedCodes, *, max_abs_x: int, max_abs_w: int) -> jax.Array:
     """The product of codes: exact, and rounded once where 8-bit codes make sums beyond 2^24."""
     if isinstance(w, PackedCodes):
-        return w._sums(x, max_abs_x, max_abs_w)
+        return w.exact_sums(x, max_abs_x, max_abs_w)
     return exact_sums(x, w, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
 
@@ -327,7 +327,7 @@ def pack_leaf(leaf: Any) -> Any:
 
 def warn_without_native_kernels() -> None:
     """Warns if the installation built no kernels."""
-    if library.load() is None and not library._WARNED.is_set():
+    if library.load() is None and not library.HAS_WARNED.is_set():
         warnings.warn(
             "gossamer was installed without a C++ compiler, so XLA multiplies packed weights, and "
             "they are not faster; install one, then gossamer again.",

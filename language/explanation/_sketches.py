@@ -80,10 +80,12 @@ def fit_projections(
     """
     sums: Any = None  # of a a^T and of d d^T over all tokens, by layer
     for batch in text_packing.pack(model.tokenizer, texts):
-        signals, _ = _signals(model.network, model.params, batch.rows, _targets(batch, labels))
+        signals, _ = find_signals(
+            model.network, model.params, batch.rows, place_targets(batch, labels)
+        )
         if sums is None:
             sums = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2, x.dtype), signals)
-        sums = {layer: _add_moments(sums[layer], pair) for layer, pair in signals.items()}
+        sums = {layer: add_moments(sums[layer], pair) for layer, pair in signals.items()}
         jax.block_until_ready(sums)  # or the signals of many batches would wait in memory
 
     generator = np.random.default_rng(0)
@@ -124,13 +126,15 @@ def factorize(
     """Yields the index in `texts` and the `Factors` of each text, in the order of their batches."""
     for batch in text_packing.pack(model.tokenizer, texts):
         activations, deltas, log_odds = jax.device_get(
-            _project(model.network, model.params, batch.rows, _targets(batch, labels), projections)
+            project_gradients(
+                model.network, model.params, batch.rows, place_targets(batch, labels), projections
+            )
         )
         for index, tokens in zip(batch.texts, batch.places, strict=True):
             yield index, Factors(activations[:, tokens], deltas[:, tokens], log_odds[tokens.start])
 
 
-def _targets(batch: text_packing.Packed, labels: Sequence[int]) -> np.ndarray:
+def place_targets(batch: text_packing.Packed, labels: Sequence[int]) -> np.ndarray:
     """The label of each text at its first token, and -1 elsewhere; [tokens]."""
     targets = np.full(batch.rows["ids"].size, -1, np.int32)
     targets[batch.firsts] = [labels[index] for index in batch.texts]
@@ -138,7 +142,7 @@ def _targets(batch: text_packing.Packed, labels: Sequence[int]) -> np.ndarray:
 
 
 @jax.jit(static_argnums=0)
-def _signals(
+def find_signals(
     network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any], targets: jax.Array
 ) -> tuple[LayerPairs, jax.Array]:
     """Runs the forward and the backward pass of a batch of packed texts.
@@ -176,7 +180,7 @@ def _signals(
 
 @jax.jit(donate_argnums=0)
 @precise
-def _add_moments(sums: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any, Any]:
+def add_moments(sums: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any, Any]:
     """Adds a a^T and d d^T of a batch's tokens to the two sums of one layer."""
     activations, deltas = signals
     # Tokens without a gradient, such as padding, are no part of G and must not count in A.
@@ -187,7 +191,7 @@ def _add_moments(sums: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any, 
 
 
 @jax.jit(static_argnums=0)
-def _project(
+def project_gradients(
     network: FirstTokenClassifier,
     params: Any,
     rows: Mapping[str, Any],
@@ -195,7 +199,7 @@ def _project(
     projections: LayerPairs,
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
     """P^T a_t and R^T d_t, both [layers, tokens, k], and the log odds [tokens] of a batch."""
-    signals, log_odds = _signals(network, params, rows, targets)
+    signals, log_odds = find_signals(network, params, rows, targets)
     projected = jax.tree.map(precise(jnp.matmul), signals, projections)
     activations, deltas = zip(*projected.values(), strict=True)
     return jnp.stack(activations), jnp.stack(deltas), log_odds

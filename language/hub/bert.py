@@ -86,13 +86,14 @@ def logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> n
     """Logits [N, classes] of texts that are given by their token ids, without padding."""
     of_texts = np.zeros((len(texts), len(model.classes)), np.float32)
     for batch in text_packing.pack(model.tokenizer, texts):
-        of_tokens = np.asarray(_apply(model.network, model.params, batch.rows))
+        of_tokens = np.asarray(apply_rows(model.network, model.params, batch.rows))
         of_texts[batch.texts] = of_tokens.reshape(-1, len(model.classes))[batch.firsts]
     return of_texts
 
 
 @jax.jit(static_argnums=0)
-def _apply(network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any]) -> jax.Array:
+def apply_rows(network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any]) -> jax.Array:
+    """The logits ``[rows, tokens, classes]`` at every token of packed texts."""
     return jnp.asarray(network.apply({"params": params}, rows))
 
 
@@ -115,9 +116,6 @@ def with_new_head(name: str, classes: Sequence[str], key: jax.Array) -> Pretrain
     }
     params = _families.from_tensors(name, config, tensors, like)
     return PretrainedClassifier(network, params, _tokenizer(files, network), tuple(classes), name)
-
-
-_with_new_head = with_new_head  # the name by which benchmarks/_harness calls it
 
 
 def write_folder(folder: Path, model: PretrainedClassifier) -> None:

@@ -72,7 +72,7 @@ def read(
     names: set[str] = set()
     faults: list[str] = []
     untranscribed: list[int] = []
-    for number, columns in _open(path, rules):
+    for number, columns in open_lines(path, rules):
         if lacks_text(columns):
             untranscribed.append(number)
         try:
@@ -80,7 +80,7 @@ def read(
                 raise columns
             if audio_suffix is not None:
                 columns.setdefault("audio", f"{columns['name']}{audio_suffix}")
-            row = _make_row(path, number, columns, language)
+            row = make_row(path, number, columns, language)
             if vocabulary is not None and (unknown := vocabulary.unknown(row.text)):
                 raise ValueError(
                     f"`text` has {unknown!r}, which is none of the letters "
@@ -141,7 +141,7 @@ def _join_faults(path: pathlib.Path, faults: Sequence[str]) -> str:
     return f"{path}, {named}{more}"
 
 
-def _open(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
+def open_lines(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
     """The lines of a manifest of any format."""
     if not path.exists():
         raise ManifestError(
@@ -154,7 +154,7 @@ def _open(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
         raise ManifestError(str(error)) from None
 
 
-def _make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -> Row:
+def make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -> Row:
     """The row of line `number` of a manifest, checked; its split is empty if it names none."""
     for column in ("audio", "text"):
         if not isinstance(columns.get(column), str):

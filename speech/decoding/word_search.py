@@ -200,32 +200,44 @@ def transcribe_words(search: WordSearch, waveform: np.ndarray) -> tuple[Transcri
     """Transcribes a recording, with word times and confidences."""
     (scores,) = search.model.log_likelihoods([waveform])
     decoded = find(search, scores)
+    return _transcript(decoded), _time_words(search, decoded, scores)
+
+
+def transcribe_nbest_words(
+    search: WordSearch, waveform: np.ndarray, nbest: int
+) -> tuple[list[Transcript], list[Word]]:
+    """The `nbest` likeliest texts of a recording, and the timed words of the first."""
+    (scores,) = search.model.log_likelihoods([waveform])
+    paths = _find_nbest(search, scores, nbest)
+    return [*map(_transcript, paths)], _time_words(search, paths[0], scores)
+
+
+def _time_words(search: WordSearch, decoded: Decoded, scores: np.ndarray) -> list[Word]:
+    """The words of a path, with their times in seconds and their confidences."""
     word_confidences = confidences(search.graph, decoded, scores, search.model.log_priors)
-    words = [
+    return [
         Word(word.text, word.start * FRAME_SECONDS, word.end * FRAME_SECONDS, confidence)
         for word, confidence in zip(decoded.words, word_confidences, strict=True)
     ]
-    return _transcript(decoded), words
 
 
 def transcribe_nbest(
     search: WordSearch, waveforms: Sequence[np.ndarray], nbest: int
 ) -> list[list[Transcript]]:
     """The `nbest` likeliest texts of each recording, best first; see `transcribe`."""
-    return [
-        _find_nbest(search, scores, nbest) for scores in search.model.log_likelihoods(waveforms)
-    ]
+    of_recordings = search.model.log_likelihoods(waveforms)
+    return [[*map(_transcript, _find_nbest(search, scores, nbest))] for scores in of_recordings]
 
 
-def _find_nbest(search: WordSearch, scores: np.ndarray, nbest: int) -> list[Transcript]:
-    """The likeliest distinct texts of log likelihoods ``[frames, pdfs]``, best first."""
+def _find_nbest(search: WordSearch, scores: np.ndarray, nbest: int) -> list[Decoded]:
+    """The likeliest paths with distinct texts, of log likelihoods ``[frames, pdfs]``."""
     if not len(scores):
-        return [Transcript("", [], 0.0)]
-    texts: dict[str, Transcript] = {}
+        return [find(search, scores)]
+    by_text: dict[str, Decoded] = {}
     for path in _best_paths(search, scores, nbest):
         decoded = keep_spoken(search.graph, path, scores, search.model.log_priors)
-        texts.setdefault(decoded.text, _transcript(decoded))
-    return list(texts.values())
+        by_text.setdefault(decoded.text, decoded)
+    return list(by_text.values())
 
 
 def _best_paths(search: WordSearch, scores: np.ndarray, number: int) -> list[Decoded]:

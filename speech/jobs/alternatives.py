@@ -56,7 +56,7 @@ def decode(
         language_models=language_models,
         cached=True,
     )
-    return _decode(
+    return decode_with(
         path,
         source,
         lambda chunk: read([utterance.waveform for utterance in chunk]),
@@ -65,7 +65,7 @@ def decode(
     )
 
 
-def _decode(
+def decode_with(
     path: str | os.PathLike[str],
     source: str,
     read: Callable[[list[Utterance]], list[list[Transcript]]],

@@ -245,9 +245,7 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
         return unmarked_matmul(round_rows(BY_ROW, {}, evened), weight.replace(unpacked))
 
     codes = cast(PackedCodes, weight.codes)
-    return codes._project(
-        x, weight.scale, library.ROUNDED_INPUTS, plain, matrix.smoothing, rotation
-    )
+    return codes.project(x, weight.scale, library.ROUNDED_INPUTS, plain, matrix.smoothing, rotation)
 
 
 @_deployed.defjvp

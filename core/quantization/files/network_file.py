@@ -74,7 +74,7 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
         leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
     else:
         leaves, clips, _ = weight_file.read(path, remedy)
-    return _place(leaves, like, path), clips
+    return place_leaves(leaves, like, path), clips
 
 
 def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str, Any], Clips]:
@@ -89,7 +89,7 @@ def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str
     return leaves, clips
 
 
-def _place(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
+def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
     """The leaves of a file in the tree of their parameters."""
     stored_shapes = {name: leaf.shape for name, leaf in leaves.items()}
     wanted_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in named_leaves(like)}

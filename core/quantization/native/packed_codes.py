@@ -92,19 +92,20 @@ class PackedCodes:
         ignored.
         """
         del longest
-        return self._sums(x, 255, 128)
+        return self.exact_sums(x, 255, 128)
 
-    def _sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
+    def exact_sums(self, x: jax.Array, max_abs_x: int, max_abs_w: int) -> jax.Array:
+        """The product of codes with bounds on the magnitudes of both; see `integers.exact_sums`."""
         if self.ndim > 2:
-            parts = [self[i]._sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])]
+            parts = [self[i].exact_sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])]
             return jnp.stack(parts)
 
         def plain() -> jax.Array:
             return exact_sums(x, self.astype(jnp.int8), max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
-        return self._project(x, None, library.CODE_INPUTS, plain)
+        return self.project(x, None, library.CODE_INPUTS, plain)
 
-    def _project(
+    def project(
         self,
         x: jax.Array,
         scale: jax.Array | None,

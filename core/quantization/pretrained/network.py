@@ -14,7 +14,7 @@ from ...trees import named_leaves
 from .._tracing.reader import is_stored
 from ..any_network import quantize
 from ..files import weight_file
-from ..files.network_file import _place
+from ..files.network_file import place_leaves
 from ..policy import Policy
 
 
@@ -110,7 +110,7 @@ def load_pretrained(
             f"{os.fspath(path)}: its parameters are a tree of classes; give them as `like`, or "
             "their shapes by jax.eval_shape."
         )
-    params = _rebuild(notes["tree"], leaves) if like is None else _place(leaves, like, path)
+    params = _rebuild(notes["tree"], leaves) if like is None else place_leaves(leaves, like, path)
     return PretrainedNetwork(apply, params, Report(**notes["report"]))
 
 

@@ -24,7 +24,7 @@ COLUMNS = {  # the unit in the header of the table, and the label of the panel
     "energy": ("_meV", "Energy (meV)"),
     "magnetization": ("_muB", r"Magnetization ($\mu_B$)"),
 }
-CURVES = """Of one spin, with standard errors; the gray line is the temperature found. The order
+CURVES = """Per spin, with standard errors; the gray line is the temperature found. The order
 parameter is the amplitude of the mode that orders, staggered or spiral if need be, and the
 susceptibility is its own. The magnetization is the length of the net moment. All numbers are in
 <code>curves.csv</code>."""
