@@ -10,7 +10,7 @@
 #include <type_traits>
 #include <utility>
 
-#include "calls.h"
+#include "attention.h"
 #include "vectors.h"
 
 namespace {

@@ -44,17 +44,24 @@ class ModelFiles:
             raise tensor_files.damaged(path) from None
 
     def read_tensors(
-        self, rename: Callable[[str], str] = str, ties: Mapping[str, str] | None = None
+        self,
+        rename: Callable[[str], str] = str,
+        ties: Mapping[str, str] | None = None,
+        *,
+        mapped: bool = False,
     ) -> dict[str, np.ndarray]:
         """The `state_dict`, from all its shards; an adapter is merged into that of its base.
 
         Args:
             rename: gives a tensor the one name that it has in files of any origin.
             ties: for each tensor that files may leave out, the one that it then equals.
+            mapped: whether tensors may be read-only views of their files.
         """
         tensors = {}
         for path in self._find_weights():
-            tensors |= {rename(name): x for name, x in tensor_files.read(path).items()}
+            tensors |= {
+                rename(name): x for name, x in tensor_files.read(path, mapped=mapped).items()
+            }
         for name, source in (ties or {}).items():
             if source in tensors:
                 tensors.setdefault(name, tensors[source])

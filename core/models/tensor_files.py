@@ -6,7 +6,9 @@ those that rebuild a `state_dict`, and runs its own in their place.
 """
 
 import collections
+import json
 import math
+import mmap
 import pickle
 import zipfile
 from pathlib import Path
@@ -27,12 +29,16 @@ _STORAGES = {
     "IntStorage": np.int32,
     "LongStorage": np.int64,
 }
+_MAPPED_TYPES = {"BF16": ml_dtypes.bfloat16, "F16": np.float16, "F32": np.float32}
 _PICKLE = b"\x80\x02"  # how files of PyTorch before 1.6 begin, which are no zip files
 _SAVE_ANEW = "load the model with transformers, and write it anew by `save_pretrained`."
 
 
-def read(path: Path) -> dict[str, np.ndarray]:
-    """The tensors of a file; ValueError if it is damaged or holds more than tensors."""
+def read(path: Path, *, mapped: bool = False) -> dict[str, np.ndarray]:
+    """The tensors of a file; ValueError if it is damaged or holds more than tensors.
+
+    With `mapped`, safetensors are read-only views of the file, which take memory only when read.
+    """
     with path.open("rb") as file:
         start = file.read(9)
     is_safetensors = start[8:] == b"{"  # JSON follows the eight bytes of its length
@@ -41,7 +47,7 @@ def read(path: Path) -> dict[str, np.ndarray]:
     if not is_safetensors:
         return _read_torch(path)
     try:
-        return safetensors.numpy.load_file(path)
+        return _map_safetensors(path) if mapped else safetensors.numpy.load_file(path)
     except safetensors.SafetensorError:
         raise damaged(path) from None
 
@@ -52,6 +58,22 @@ def damaged(path: Path) -> ValueError:
     return ValueError(
         f"{path}: is damaged or cut off; remove it to download it again, or save it anew."
     )
+
+
+def _map_safetensors(path: Path) -> dict[str, np.ndarray]:
+    """Views of a file that holds the length of a JSON header, that header, and the tensors."""
+    with safetensors.safe_open(path, "numpy") as checked, path.open("rb") as file:
+        mapping = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        start = 8 + int.from_bytes(mapping[:8], "little")
+        header, tensors = json.loads(mapping[8:start]), {}
+        for name in checked.offset_keys():
+            entry = header[name]
+            if (dtype := _MAPPED_TYPES.get(entry["dtype"])) is None:
+                tensors[name] = checked.get_tensor(name)
+            else:
+                offset = start + entry["data_offsets"][0]
+                tensors[name] = np.ndarray(entry["shape"], dtype, mapping, offset)
+    return tensors
 
 
 class _ForeignObjectError(Exception):

@@ -134,6 +134,7 @@ class Amount:
         total: the amount of work.
         unit: the name of its unit.
         console: a `rich.console.Console` to write to; the default is standard error.
+        lines: how many a log gets, where no bar can be drawn.
 
     Example:
         >>> with Amount(2.5, "hours") as amount:
@@ -142,7 +143,8 @@ class Amount:
 
     LINES = 20  # of a log
 
-    def __init__(self, total: float, unit: str, *, console=None):
+    def __init__(self, total: float, unit: str, *, console=None, lines: int = LINES):
+        self._log_lines = lines
         self._total, self._unit, self._console = total, unit, console
         self._bar, self._lines, self._done = None, 0, 0
 
@@ -171,14 +173,16 @@ class Amount:
         self.report(self._done + more)
 
     def report(self, done: float, note: str = "") -> None:
-        """Sets the amount done; a log gets a line for each twentieth."""
+        """Sets the amount done; a log gets its lines at equal steps of that."""
         self._done = done
         shown = f"{done}" if isinstance(done, int) else f"{done:.2f}"
         line = f"{shown} of {self._total:g} {self._unit}  {note}".rstrip()
         if self._bar is not None:
             self._bar.update(self._task, completed=done, description=texts.one_line(line))
-        elif self._console is not None and done * self.LINES >= (self._lines + 1) * self._total:
-            self._lines = int(done / self._total * self.LINES)
+        elif (
+            self._console is not None and done * self._log_lines >= (self._lines + 1) * self._total
+        ):
+            self._lines = int(done / self._total * self._log_lines)
             self._console.out(texts.visible(line), highlight=False)
 
 

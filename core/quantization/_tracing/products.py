@@ -33,6 +33,7 @@ class Use(NamedTuple):
     rows: Callable[[], jax.Array] | None = None  # [rows, in] or [matrices, rows, in], if any
     is_looked_up: bool = False
     is_convolved: bool = False
+    contraction: tuple[Any, tuple[int, ...]] | None = None  # of a dot: its operand and summed axes
 
 
 class Product(NamedTuple):
@@ -118,7 +119,9 @@ def _dot(dimensions: Any, x: jax.Array, name: str, view: View, *, is_first: bool
     repeated = jax.lax.broadcast(x, [sizes[axis] for axis in missing]) if missing else x
     rows = repeated.transpose([[*missing, *labels].index(n) for n in (*stack, *free_x, *inputs)])
     rows = rows.reshape(*[count(stack)] * bool(stack), count(free_x), count(inputs))
-    use = Use(name, view, Axes(stack, inputs, outputs), rows, lambda: rows)
+    use = Use(
+        name, view, Axes(stack, inputs, outputs), rows, lambda: rows, contraction=(x, summed_x)
+    )
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
         order_of_y = [*stack, *free_x, *outputs]

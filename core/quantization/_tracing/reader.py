@@ -146,7 +146,7 @@ class _Reader:
         """The results of one equation."""
         name, options = equation.primitive.name, equation.params
         if not any(isinstance(x, _Weight) for x in operands):
-            return _bind(equation, operands)
+            return bind(equation, operands)
         if name in _CALLS:
             return self._evaluate(options.get("jaxpr") or options["call_jaxpr"], operands)
         control_flow = {
@@ -161,16 +161,16 @@ class _Reader:
             return [self._product(equation, operands)]
         if isinstance(operands[0], _Weight):
             return self._move(equation, operands[0], [*map(self._numbers, operands[1:])])
-        return _bind(equation, [*map(self._numbers, operands)])
+        return bind(equation, [*map(self._numbers, operands)])
 
     def _move(self, equation: JaxprEqn, weight: _Weight, others: list[Any]) -> Sequence[Any]:
         """Applies an operation to a weight; if that only rearranges it, the results are views."""
         results = views.follow(weight.view, equation, others)
         if any(view is None for view in results):
-            return _bind(equation, [self._numbers(weight), *others])
+            return bind(equation, [self._numbers(weight), *others])
         numbers = [None] * len(results)
         if weight.numbers is not None:
-            numbers = _bind(equation, [weight.numbers, *others])
+            numbers = bind(equation, [weight.numbers, *others])
         is_frozen = weight.is_frozen or equation.primitive.name == "stop_gradient"
         moved = [
             _Weight(weight.name, view, result.aval, x, is_frozen)
@@ -196,10 +196,10 @@ class _Reader:
         if isinstance(weight, _Weight):
             product = products.arrange(equation, plain, place, weight.name, weight.view)
         if product is None:
-            return _bind(equation, [*map(self._numbers, plain)])[0]
+            return bind(equation, [*map(self._numbers, plain)])[0]
         self.notes = self.watch(product.use, self.notes)
         if weight.numbers is not None:
-            return _bind(equation, [*plain[:place], weight.numbers, *plain[place + 1 :]])[0]
+            return bind(equation, [*plain[:place], weight.numbers, *plain[place + 1 :]])[0]
         quantizer, clips = self.rounding(product.use)
 
         # `like_result` may trace this anew under another mesh, so it closes over no array.
@@ -237,7 +237,7 @@ class _Reader:
 
     def _scan(self, options: dict[str, Any], operands: list[Any]) -> Sequence[Any]:
         """A scan whose body sees a stacked weight as a view with the step as its index."""
-        constants, state, scanned = _split_scan(options, operands)
+        constants, state, scanned = split_scan(options, operands)
         state = [*map(self._numbers, state)]
         # A weight whose slices no view can express is dequantized whole.
         scanned = [x if _step_of(x, jnp.zeros((), int)) else self._numbers(x) for x in scanned]
@@ -336,14 +336,14 @@ def _step_of(value: Any, index: jax.Array) -> View | None:
     return view and view.reshape(value.view.shape[1:])
 
 
-def _bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
+def bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
     """Evaluates one equation unchanged."""
     options = equation.primitive.get_bind_params(equation.params)
     results = equation.primitive.bind(*operands, **options)
     return results if equation.primitive.multiple_results else [results]
 
 
-def _split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
+def split_scan(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]:
     """The constants, the carry and the scanned inputs."""
     if "ft_in" in options:  # jax from 0.11 on
         return [*map(list, options["ft_in"].update(operands).unpack())]

@@ -28,9 +28,9 @@ from ...training.numbered_batches import NumberedBatches
 from ...trees import named_leaves
 from .._tracing.reader import is_stored
 from . import _divergence
-from ._calibration import Batch
-from .network import PretrainedNetwork
-from .post_training import as_arrays, compare_with_float, split_batches
+from ._candidates import Batch
+from .network import PretrainedNetwork, deployed
+from .post_training import check_params, split_batches
 
 _VALIDATIONS = 4  # in one run
 _MOST_HELD_OUT = 8  # batches that are validated on; the other held-out ones are trained on
@@ -85,7 +85,7 @@ def distill(
     """
     training, held_out = split_batches(batches)
     training, held_out = training + held_out[:-_MOST_HELD_OUT], held_out[-_MOST_HELD_OUT:]
-    params, logits = as_arrays(params), small.report.logits
+    params, logits = jax.tree.map(jnp.asarray, check_params(params)), small.report.logits
     _check_same(small.params, params)
     learners = learners or LearnersConfig(number=1, algorithm="ssgd")
     steps = max(1, len(training) // max(learners.number, 1)) if steps is None else steps
@@ -123,7 +123,7 @@ def distill(
         return optax.warmup_cosine_decay_schedule(0.0, factor * learning_rate, steps // 20, steps)
 
     compare, change = (
-        compare_with_float(small.function, params, logits=logits),
+        _compare_with_float(small.function, params, logits=logits),
         jax.jit(_apply_changes),
     )
     task = runner.Task(
@@ -183,6 +183,23 @@ class _TaughtBatches(NumberedBatches):
         chosen = [batches[index] for index in order[places % len(order)]]  # one for each learner
         taught = [(batch, self._teach(batch)) for batch in chosen]
         return jax.tree.map(lambda *rows: jnp.stack(rows), *taught)
+
+
+def _compare_with_float(
+    apply: Callable[..., Any], params: Any, *, logits: bool
+) -> Callable[..., float]:
+    """Makes ``(quantized parameters, batches) -> mean divergence`` from the float `params`."""
+
+    @jax.jit
+    def divergence(params: Any, small: Any, batch: Batch) -> jax.Array:
+        exact = _divergence.compared(apply(params, *batch), logits=logits)
+        rounded = _divergence.compared(deployed(apply)(small, *batch), logits=logits)
+        return _divergence.divergence(exact, rounded, logits=logits)
+
+    def mean_divergence(small: Any, batches: Iterable[Batch]) -> float:
+        return float(np.mean([float(divergence(params, small, batch)) for batch in batches]))
+
+    return mean_divergence
 
 
 def _teacher(apply: Callable[..., Any], *, logits: bool) -> Callable[..., list[jax.Array]]:

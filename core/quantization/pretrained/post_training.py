@@ -1,10 +1,12 @@
 """Post-training quantization of any function: no policy, no labels, no training.
 
-    1. The jaxpr is searched for weight matrices and embedding tables.
-    2. Batches give the Gram matrix of each one's inputs, for as many layers at a time as fit
-       1 GB; earlier layers are already quantized.
-    3. Each matrix is smoothed, rotated and rounded to 4 bits by GPTQ.
-    4. Gradients estimate the cost of each rounding; the most sensitive matrices get 8 bits.
+    1. The jaxpr is searched for weight matrices and embedding tables, and cut into blocks.
+    2. All batches pass one block after the other, and give the Gram matrix of each weight's inputs.
+       The block's matrices are then smoothed, rotated and rounded to 4 bits by GPTQ.
+    3. Gradients estimate the cost of each rounding; the most sensitive matrices get 8 bits.
+    4. Batches that were held out measure the divergence from the float network.
+
+Each step holds the float weights of one block at a time.
 
 References:
     E. Frantar et al., "GPTQ", 2022, arXiv:2210.17323.
@@ -12,10 +14,13 @@ References:
 """
 
 import dataclasses
-import functools
+import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+import tempfile
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -23,24 +28,17 @@ import numpy as np
 from rich.console import Console
 
 from ...guards.texts import visible
-from ...runs.progress import Amount
 from ...trees import named_leaves
-from .._stepped import Stepped
-from .._tracing import sharding
 from .._tracing.reader import is_stored
-from .._tracing.stored import BY_ROW, Stored
-from ..granularity import CHANNEL
+from .._tracing.stored import Stored
 from ..tensor import warn_without_native_kernels
-from . import _calibration, _divergence, _rounding
-from ._calibration import Batch, Candidate
-from .network import PretrainedNetwork, count_bytes, deployed, make_report
+from . import _budget, _divergence, _passes, _sensitivity
+from ._blocks import CutFunction, to_device
+from ._candidates import Batch, Candidate, find_candidates
+from ._graph import Part
+from .network import PretrainedNetwork, count_bytes, make_report
 
-Item = TypeVar("Item")
-
-_ACTIVATIONS = {4: Stepped(4, CHANNEL), 8: BY_ROW, 32: None}
 _PROBED_BATCHES = 6  # batches whose gradients measure costs
-# Without `max_bytes`, 8 bits go to weights whose cost per byte is this many times the mean.
-_SENSITIVE_RATIO = 3.0
 
 
 def quantize_pretrained(
@@ -54,12 +52,14 @@ def quantize_pretrained(
     keep: str | None = None,
     logits: bool = True,
     show_progress: bool = True,
+    checkpoints: str | os.PathLike[str] | None = None,
 ) -> PretrainedNetwork:
     """Quantizes a trained network, calibrated on sample inputs.
 
     Args:
         apply: ``(params, *inputs) -> outputs`` of flax, equinox or plain JAX.
-        params: a tree of arrays, of any floating-point type.
+        params: a tree of arrays, of any floating-point type. NumPy arrays may be mapped from files:
+            they are read a block at a time.
         batches: at least two representative inputs: each the one input of `apply`, or a tuple of
             all. About 16,000 rows (tokens, frames, pixels) in all are enough; each shape is
             compiled. The last tenth is held out.
@@ -71,6 +71,8 @@ def quantize_pretrained(
         logits: whether to compare logits (the output of that name, else the first) by KL
             divergence; otherwise all outputs are compared by relative squared error.
         show_progress: whether progress and the report go to standard error.
+        checkpoints: a folder that keeps each rounded block, so that the same call goes on after an
+            interruption. Remove it once the result is saved.
 
     Raises:
         ValueError: if weights or activations are not finite, or `max_bytes` is out of reach.
@@ -82,62 +84,55 @@ def quantize_pretrained(
     """
     _check_bits(weight_bits, activation_bits)
     calibration, held_out = split_batches(batches)
-    params = as_arrays(params)
-    exact = _divergence.compared(jax.eval_shape(apply, params, *calibration[0]), logits=logits)
+    params = check_params(params)
     leaves, tree = dict(named_leaves(params)), jax.tree.structure(params)
-    candidates = _leave_out_kept(
-        _calibration.find_candidates(apply, params, calibration[0]), leaves, keep
+
+    def compared(params: Any, *inputs: Any) -> list[jax.Array]:
+        return _divergence.compared(apply(params, *inputs), logits=logits)
+
+    are_logits = _divergence.are_logits(
+        jax.eval_shape(compared, params, *calibration[0]), logits=logits
     )
-    round_to = functools.partial(_round, leaves, candidates, activation_bits)
+    candidates = _leave_out_kept(find_candidates(apply, params, calibration[0]), leaves, keep)
     sizes = {
-        name: {
-            bits: count_bytes(jax.eval_shape(functools.partial(round_to, name, bits)))
-            for bits in (4, 8)
-        }
-        for name in candidates
+        bits: {name: _passes.count_rounded_bytes(x.layout, bits) for name, x in candidates.items()}
+        for bits in {weight_bits, 8}
     }
-    spare_bytes = _count_spare_bytes(
-        max_bytes, leaves, {name: sizes[name][weight_bits] for name in candidates}
-    )
+    spare_bytes = _budget.count_spare_bytes(max_bytes, leaves, sizes[weight_bits])
     warn_without_native_kernels()
+
+    cut = CutFunction(compared, params, calibration + held_out, candidates)
     console = Console(stderr=True, quiet=not show_progress)
-
-    rounded: dict[str, Stored] = {}
-    for names in _calibration.stages(candidates):
-        grams = _calibration.gather_grams(
-            apply,
-            tree.unflatten((leaves | rounded).values()),
-            _with_progress(calibration, "batches read", console),
-            {name: candidates[name] for name in names},
-        )
-        for name in _with_progress(names, "weights rounded", console):
-            if name in grams and not np.isfinite(grams[name]).all():
-                raise ValueError(
-                    f"`batches` must give finite activations, but those that meet {name} are not; "
-                    "look for NaN in them."
+    folder = None if checkpoints is None else _make_folder(Path(checkpoints))
+    with _passes.Progress(cut, console) as progress, tempfile.TemporaryFile(dir=folder) as file:
+        streams = [*map(cut.start, calibration)]
+        probed = streams[:: max(1, len(streams) // _PROBED_BATCHES)][:_PROBED_BATCHES]
+        tapes = [_sensitivity.Tape(stream, file) for stream in probed if weight_bits == 4]
+        journal = _passes.Journal(folder, calibration, (weight_bits, activation_bits))
+        rounder = _passes.Rounder(cut, activation_bits)
+        rounded = rounder.round_all(weight_bits, streams, tapes, journal, progress)
+        if weight_bits == 4:
+            costs = _measure_costs(cut, tapes, rounded, progress, logits=logits)
+            extra_bytes = {name: sizes[8][name] - sizes[4][name] for name in candidates}
+            promoted = set(_budget.choose_for_eight_bits(costs, extra_bytes, spare_bytes))
+            for part in (part for part in rounded if part.name in promoted):
+                rounded[part] = rounder.round(
+                    part, cut.read(part), 8, None, rounded[part].smoothing
                 )
-            rounded[name] = round_to(name, weight_bits, grams.pop(name, None))
-            jax.block_until_ready(rounded[name])  # for the progress
-    if weight_bits == 4:
-        probed = _with_progress(
-            calibration[:: max(1, len(calibration) // _PROBED_BATCHES)][:_PROBED_BATCHES],
-            "batches probed",
-            console,
-        )
-        costs = _calibration.measure_costs(apply, params, probed, rounded, logits=logits)
-        extra_bytes = {name: sizes[name][8] - sizes[name][4] for name in candidates}
-        for name in _choose_for_eight_bits(costs, extra_bytes, spare_bytes):
-            rounded[name] = round_to(name, 8, smoothing=rounded[name].smoothing)
-
-    small = tree.unflatten((leaves | rounded).values())
-    shown = _with_progress(held_out, "batches compared", console)
-    divergence = compare_with_float(apply, params, logits=logits)(small, shown)
+        divergence = _passes.compare(cut, rounded, held_out, progress, logits=logits)
     if not np.isfinite(divergence):
         raise ValueError(
             "`batches` must give finite outputs, but those held out do not; look for NaN."
         )
-    logits = _divergence.are_logits(exact, logits=logits)
-    report = make_report(small, count_bytes(params), divergence, logits=logits)
+
+    small = tree.unflatten(
+        _join_layers(rounded, name, leaf, candidates[name])
+        if name in candidates
+        else to_device(leaf)
+        for name, leaf in leaves.items()
+    )
+    float_bytes = count_bytes(jax.eval_shape(lambda params: params, params))
+    report = make_report(small, float_bytes, divergence, logits=are_logits)
     console.out(visible(report), highlight=False)
     return PretrainedNetwork(apply, small, report)
 
@@ -145,7 +140,7 @@ def quantize_pretrained(
 def _check_bits(weight_bits: int, activation_bits: int) -> None:
     if weight_bits not in (4, 8):
         raise ValueError(f"`weight_bits` must be 4 or 8, got {weight_bits}; `quantize` has others.")
-    if activation_bits not in _ACTIVATIONS:
+    if activation_bits not in _passes.ACTIVATIONS:
         raise ValueError(f"`activation_bits` must be 4, 8 or 32, got {activation_bits}.")
 
 
@@ -165,8 +160,8 @@ def split_batches(batches: Iterable[Any]) -> tuple[list[Batch], list[Batch]]:
     return tuples[:-held_out], tuples[-held_out:]
 
 
-def as_arrays(params: Any) -> Any:
-    """The parameters as JAX arrays; TypeError for quantized ones, and for other objects."""
+def check_params(params: Any) -> Any:
+    """The parameters with numbers as arrays; TypeError for quantized ones and other objects."""
     for name, leaf in named_leaves(params, is_stored):
         if is_stored(leaf):
             raise TypeError(f"`params` must be floats, but {name} is quantized already.")
@@ -175,7 +170,7 @@ def as_arrays(params: Any) -> Any:
                 f"`params` must be a tree of arrays, but {name} is a {type(leaf).__name__}; part "
                 "them from the rest, as equinox.partition and nnx.split do."
             )
-    return jax.tree.map(jnp.asarray, params)
+    return jax.tree.map(lambda x: x if isinstance(x, np.ndarray) else jnp.asarray(x), params)
 
 
 def _leave_out_kept(
@@ -191,92 +186,51 @@ def _leave_out_kept(
     if not chosen:
         raise ValueError(
             "`apply` must multiply or look up a parameter of 1,024 elements or more as it stands, "
-            f"but does so with none; the largest are {_name_largest(leaves)}."
+            f"but does so with none; the largest are {_budget.name_largest(leaves)}."
         )
     for name in chosen:
-        if not jnp.isfinite(leaves[name]).all():
+        if not _passes.is_finite(leaves[name]):
             raise ValueError(f"`params` must be finite, but {name} is not; load them again.")
     return chosen
 
 
-def _round(
-    leaves: Mapping[str, Any],
-    candidates: Mapping[str, Candidate],
-    activation_bits: int,
-    name: str,
-    bits: int,
-    grams: jax.Array | None = None,
-    smoothing: jax.Array | None = None,
-) -> Stored:
-    """Quantizes the parameter `name`; the inputs of 8-bit weights get at least 8 bits."""
-    round_weight = functools.partial(
-        _rounding.round_weight, layout=candidates[name].layout, bits=bits
-    )
-    stored = sharding.like_weight(round_weight, leaves[name], grams, smoothing)
-    return dataclasses.replace(stored, activation=_ACTIVATIONS[max(activation_bits, bits)])
+def _make_folder(folder: Path) -> Path:
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder
 
 
-def _count_spare_bytes(
-    max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, int]
-) -> int | None:
-    """The bytes that `max_bytes` leaves beyond the smallest possible file."""
-    if max_bytes is None:
-        return None
-    floats = {name: leaf for name, leaf in leaves.items() if name not in sizes}
-    # An upper bound for each parameter's tensor entries, metadata, bits and place in the tree.
-    header = sum(
-        (900 + 8 * len(name)) if name in sizes else (150 + 4 * len(name)) for name in leaves
-    )
-    float_bytes = count_bytes(floats)
-    least = sum(sizes.values()) + float_bytes + header + 1000
-    if max_bytes < least:
-        raise ValueError(
-            f"`max_bytes` must be at least {least:,}, got {max_bytes:,}; {float_bytes:,} of "
-            f"them stay in float{', most of all ' + _name_largest(floats) if floats else ''}."
+def _measure_costs(
+    cut: CutFunction,
+    tapes: Sequence[_sensitivity.Tape],
+    rounded: Mapping[Part, Stored],
+    progress: _passes.Progress,
+    *,
+    logits: bool,
+) -> dict[str, float]:
+    """The cost of rounding each parameter; the layers of a stack share their width, and add up."""
+    on_block = progress.of_pass("weighing the errors")
+    try:
+        of_parts = _sensitivity.measure_costs(cut, tapes, rounded, logits=logits, on_block=on_block)
+    except (ValueError, NotImplementedError) as error:  # the forward pass has already run
+        warnings.warn(
+            f"`apply` has no gradients ({str(error).split('. ')[0]}), so the weights that get "
+            "8 bits are chosen by their own errors, not by those of its outputs.",
+            stacklevel=3,
         )
-    return max_bytes - least
+        of_parts = _sensitivity.relative_errors(cut, rounded)
+    costs = dict.fromkeys((part.name for part in cut.candidates), 0.0)
+    for part, cost in of_parts.items():
+        costs[part.name] += cost
+    return costs
 
 
-def _choose_for_eight_bits(
-    costs: Mapping[str, float], extra_bytes: Mapping[str, int], spare_bytes: int | None
-) -> Iterator[str]:
-    """The weights whose rounding costs most for each byte that 8 bits would add.
-
-    They fill `spare_bytes`, the most sensitive first; without a limit, only outliers are chosen.
-    """
-    mean_cost_per_byte = sum(costs.values()) / max(sum(extra_bytes.values()), 1)
-    for name in sorted(costs, key=lambda name: -costs[name] / max(extra_bytes[name], 1)):
-        if spare_bytes is None:
-            if costs[name] > _SENSITIVE_RATIO * mean_cost_per_byte * extra_bytes[name]:
-                yield name
-        elif extra_bytes[name] <= spare_bytes:
-            spare_bytes -= extra_bytes[name]
-            yield name
-
-
-def compare_with_float(
-    apply: Callable[..., Any], params: Any, *, logits: bool
-) -> Callable[..., float]:
-    """Makes ``(quantized parameters, batches) -> mean divergence`` from the float `params`."""
-
-    @jax.jit
-    def divergence(params: Any, small: Any, batch: Batch) -> jax.Array:
-        exact = _divergence.compared(apply(params, *batch), logits=logits)
-        rounded = _divergence.compared(deployed(apply)(small, *batch), logits=logits)
-        return _divergence.divergence(exact, rounded, logits=logits)
-
-    def mean_divergence(small: Any, batches: Iterable[Batch]) -> float:
-        return float(np.mean([float(divergence(params, small, batch)) for batch in batches]))
-
-    return mean_divergence
-
-
-def _with_progress(items: Sequence[Item], unit: str, console: Console) -> Iterator[Item]:
-    with Amount(len(items), unit, console=console) as amount:
-        for item in items:
-            yield item
-            amount.advance(1)
-
-
-def _name_largest(leaves: Mapping[str, Any]) -> str:
-    return ", ".join(sorted(leaves, key=lambda name: -leaves[name].size)[:3])
+def _join_layers(rounded: dict[Part, Stored], name: str, leaf: Any, whole: Candidate) -> Stored:
+    """Takes a parameter out of `rounded`; a stack is put together from its layers."""
+    if Part(name) in rounded:
+        return rounded.pop(Part(name))
+    layers = [rounded.pop(Part(name, layer)) for layer in range(len(leaf))]
+    stack = jax.tree.map(lambda *arrays: jnp.concatenate(arrays), *layers)
+    packed: Any = stack.codes.codes
+    packed = dataclasses.replace(packed, shape=(len(leaf), *packed.shape[1:]))
+    codes = stack.codes.replace(packed)
+    return dataclasses.replace(stack, codes=codes, shape=leaf.shape, layout=whole.layout)

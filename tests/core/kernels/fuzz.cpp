@@ -5,6 +5,7 @@
 #include <random>
 #include <vector>
 
+#include "attention.h"
 #include "calls.h"
 
 extern "C" void project_alone(const Weight*, const Inputs*, float*, int cores);

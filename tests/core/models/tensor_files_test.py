@@ -8,6 +8,7 @@ from pathlib import Path
 import ml_dtypes
 import numpy as np
 import pytest
+import safetensors.numpy
 
 from gossamer.core.models import tensor_files
 from gossamer.core.models.model_files import open_model
@@ -54,3 +55,16 @@ def test_other_files_are_refused(tmp_path, content, message):
     (tmp_path / "model.bin").write_bytes(content)
     with pytest.raises(ValueError, match=message):
         tensor_files.read(tmp_path / "model.bin")
+
+
+def test_mapped_safetensors_are_read_only_views_of_equal_tensors(tmp_path):
+    tensors = {name: x.copy() for name, x in tensor_files.read(ARCHIVE).items()}
+    safetensors.numpy.save_file(tensors, tmp_path / "model.safetensors", {"format": "pt"})
+    mapped = tensor_files.read(tmp_path / "model.safetensors", mapped=True)
+    assert mapped.keys() == tensors.keys()
+    for name, tensor in tensors.items():
+        np.testing.assert_array_equal(mapped[name], tensor, strict=True)
+    assert not mapped["bfloat16"].flags.writeable
+    (tmp_path / "cut off").write_bytes((tmp_path / "model.safetensors").read_bytes()[:-1])
+    with pytest.raises(ValueError, match="is damaged or cut off"):
+        tensor_files.read(tmp_path / "cut off", mapped=True)

@@ -23,7 +23,7 @@ from gossamer.core.quantization import (
     quantize,
     quantize_pretrained,
 )
-from gossamer.core.quantization.pretrained import _calibration
+from gossamer.core.quantization.pretrained import _budget
 
 quietly = functools.partial(quantize_pretrained, show_progress=False)
 
@@ -135,18 +135,16 @@ def test_a_budget_goes_to_the_weight_that_matters(tmp_path):
         quietly(function, params, batches, max_bytes=9000)
 
 
-def test_costs_are_the_divergence_of_each_weight_alone():
-    params, batches = {"w": draw(64, 256) / 8}, [(x,) for x in draw(8, 100, 64)]
+def test_costs_are_the_divergence_of_each_weight_alone(monkeypatch):
+    params, batches, costs = {"w": draw(64, 256) / 8}, [(x,) for x in draw(7, 100, 64)], {}
+    monkeypatch.setattr(_budget, "choose_for_eight_bits", lambda x, *_: costs.update(x) or ())
     for logits in (True, False):
         found = quietly(dense, params, batches, activation_bits=32, logits=logits)
-        costs = _calibration.measure_costs(
-            dense, params, iter(batches), found.params, logits=logits
-        )
-        # A mean of 8 x 256 squares, beside one batch of 100 rows.
+        # A mean of 6 x 256 squares, beside one batch of 100 rows.
         assert costs["w"] == pytest.approx(found.report.divergence, rel=0.2)
 
 
-def test_layers_in_stages_and_in_a_loop_without_gradients(monkeypatch):
+def test_layers_in_a_loop_without_gradients():
     def function(params, x):
         def step(state):
             return state[0] + 1, jnp.tanh(state[1] @ params[1])
@@ -154,9 +152,6 @@ def test_layers_in_stages_and_in_a_loop_without_gradients(monkeypatch):
         return jax.lax.while_loop(lambda state: state[0] < 2, step, (0, x @ params[0]))[1]
 
     params, batches = [draw(64, 64) / 8, draw(64, 64, seed=1) / 8], list(draw(3, 200, 64))
-    monkeypatch.setattr(_calibration, "_LEAST_ROOM", 0)
-    candidates = _calibration.find_candidates(function, params, (batches[0],))
-    assert [*_calibration.stages(candidates)] == [["0"], ["1"]]
     # Three roundings, each of a hundredth of the mean square or less.
     with pytest.warns(UserWarning, match="`apply` has no gradients"):
         assert 1e-3 < quietly(function, params, batches, logits=False).report.divergence < 0.03

@@ -1,0 +1,71 @@
+"""Finds the parameters of a function that can be quantized: matrices and embedding tables."""
+
+import dataclasses
+import math
+from collections.abc import Callable
+from typing import Any
+
+import jax.numpy as jnp
+
+from ...trees import named_leaves
+from .._tracing import weights
+from .._tracing.layouts import Layout
+from .._tracing.reader import Program
+
+Batch = tuple[Any, ...]  # the inputs of a function
+
+_MIN_ELEMENTS = 1024  # of a matrix; with fewer, scales and padding would dominate
+_MIN_TABLE_ROWS = 128  # fewer are the biases or gains of stacked layers
+_MAX_GRAM_INPUTS = 16_384  # whose Gram matrix takes 1 GB
+
+
+@dataclasses.dataclass(frozen=True)
+class Candidate:
+    """A parameter that can be quantized."""
+
+    layout: Layout
+    is_multiplied: bool  # else it is only looked up
+    is_layered: bool = False  # its first axis is one of layers, which products take one by one
+
+    @property
+    def gram_shape(self) -> tuple[int, ...] | None:
+        """The shape of its inputs' Gram matrices; None if they are not accumulated."""
+        *stack, inputs, _ = self.layout.matrices
+        if not self.is_multiplied or inputs > _MAX_GRAM_INPUTS:
+            return None
+        return math.prod(stack), inputs, inputs
+
+    @property
+    def working_bytes(self) -> int:
+        """The size of the parameter and of its Gram matrices, in float32."""
+        return 4 * (math.prod(self.layout.shape) + math.prod(self.gram_shape or (0,)))
+
+    def of_layer(self) -> "Candidate":
+        """The candidate for one layer, ``parameter[layer : layer + 1]``."""
+        layout = dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:]))
+        return Candidate(layout, self.is_multiplied)
+
+
+def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:
+    """The matrices and tables of a function, by name, in the order of their first use."""
+    leaves = dict(named_leaves(params))
+    large = [
+        name
+        for name, x in leaves.items()
+        if jnp.ndim(x) > 1 and x.size >= _MIN_ELEMENTS and jnp.issubdtype(x.dtype, jnp.floating)
+    ]
+    uses_by_name = Program.of(apply, params, batch).survey([*leaves.values()], batch, large)
+    candidates = {}
+    for name, uses in uses_by_name.items():
+        shape = leaves[name].shape
+        if (layout := weights.layout_of(shape, uses)) is None:
+            continue
+        # A weight has one set of codes, so all its products must take it the same way round.
+        if not all(use.rows and layout.find(use.view, use.axes) for use in uses if use.axes):
+            continue
+        is_multiplied = any(use.axes for use in uses)
+        if is_multiplied or shape[-2] >= _MIN_TABLE_ROWS:
+            has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
+            is_layered = has_layers_first and weights.is_layered(layout, uses)
+            candidates[name] = Candidate(layout, is_multiplied, is_layered)
+    return candidates

@@ -1,0 +1,143 @@
+"""The Gram matrices X^T X of the inputs of a block's weights, summed over all batches."""
+
+import dataclasses
+import itertools
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .._tracing import products
+from .._tracing.layouts import Layout, elements
+from .._tracing.products import Use
+from .._tracing.reader import Program
+from .._tracing.stored import widen
+from ._blocks import Block, CutFunction, Stream
+from ._candidates import Candidate
+from ._graph import Part
+
+_PANEL = 512  # inputs; a Gram matrix is symmetric, so only panels up to its diagonal are multiplied
+Panels = list[jax.Array]  # each ``[matrices, its inputs, all inputs up to its last]``
+
+
+def pass_block(
+    cut: CutFunction,
+    number: int,
+    streams: Sequence[Stream],
+    weights: Mapping[Part, jax.Array],
+    wanted: Collection[Part],
+) -> dict[Part, jax.Array]:
+    """Advances streams through one block, and returns Gram matrices ``[matrices, in, in]``.
+
+    Args:
+        cut: the function.
+        number: of the block.
+        streams: all calibration batches, before that block.
+        weights: the block's float parameters.
+        wanted: the parts whose Gram matrices are gathered, if the block multiplies them.
+    """
+    totals: dict[Part, jax.Array] = {}
+    for block in dict.fromkeys(stream.blocks[number] for stream in streams):  # one for each shape
+        alike = [stream for stream in streams if stream.blocks[number] is block]
+        arrays = [weights[part] for part in block.parts]
+        groups = _group_by_input(cut, block, arrays, alike[0].inputs(block), wanted)
+        leaders = [cut.candidates[group[0]] for group in groups]
+        places = [block.parts.index(group[0]) for group in groups]
+        add = _AddGrams(tuple(zip(map(str, places), (x.layout for x in leaders), strict=True)))
+        grams = [*map(_zero_panels, leaders)]
+        for stream in alike:
+            grams, outputs = cut.run(add, block, grams, arrays, stream.inputs(block), donate=True)
+            stream.advance(block, outputs)
+        for group in groups:
+            gram = _join_panels(grams.pop(0))
+            totals |= {part: totals[part] + gram if part in totals else gram for part in group}
+    return totals
+
+
+@dataclasses.dataclass(frozen=True)
+class _AddGrams:
+    """Runs a block, and adds to the Gram matrices of some of its weights."""
+
+    layouts: tuple[tuple[str, Layout], ...]  # by the place of each weight among the block's
+
+    def __call__(
+        self, block: Block, grams: list[Panels], weights: list[Any], inputs: list[Any]
+    ) -> tuple[list[Panels], list[jax.Array]]:
+        layouts = dict(self.layouts)
+
+        def watch(use: Use, grams: dict[str, Panels]) -> dict[str, Panels]:
+            places = products.places(layouts[use.name], use)
+            if use.rows is None or places is None:
+                return grams
+            matrices, rows, _ = places
+            x = widen(use.rows().astype(jnp.float32), rows, grams[use.name][-1].shape[-1])
+            return grams | {use.name: _add_lower(grams[use.name], matrices, x)}
+
+        notes = dict(zip(layouts, grams, strict=True))
+        program = Program.of(block, weights, [inputs])
+        outputs, notes = program.run(weights, [inputs], watched=layouts, watch=watch, notes=notes)
+        # Nothing needs the function's own outputs here, and logits can be large.
+        return [notes[name] for name in layouts], [] if block.is_last else outputs
+
+
+def _zero_panels(candidate: Candidate) -> Panels:
+    assert candidate.gram_shape is not None
+    matrices, _, inputs = candidate.gram_shape
+    ends = [min(start + _PANEL, inputs) for start in range(0, inputs, _PANEL)]
+    return [
+        jnp.zeros((matrices, end - start, end), jnp.float32)
+        for start, end in itertools.pairwise([0, *ends])
+    ]
+
+
+def _add_lower(panels: Panels, matrices: Any, x: jax.Array) -> Panels:
+    """Adds x^T x to the Gram matrices with the indices `matrices`."""
+    transposed = jax.lax.optimization_barrier(x.mT)  # once, which a CPU multiplies fastest
+    added = []
+    for panel in panels:
+        _, height, end = panel.shape
+        product = jnp.matmul(
+            transposed[..., end - height : end, :], x[..., :end], precision="highest"
+        )
+        if len(panel) == 1 and product.ndim == 2:  # a scatter would take a third longer
+            added.append(panel + product[None])
+        else:
+            added.append(panel.at[matrices].add(product))
+    return added
+
+
+@jax.jit
+def _join_panels(panels: Panels) -> jax.Array:
+    """The whole symmetric matrices."""
+    inputs = panels[-1].shape[-1]
+    padded = [jnp.pad(x, ((0, 0), (0, 0), (0, inputs - x.shape[-1]))) for x in panels]
+    lower = jnp.concatenate(padded, axis=1)
+    return jnp.where(jnp.tri(inputs, dtype=bool)[None], lower, lower.mT)
+
+
+def _group_by_input(
+    cut: CutFunction, block: Block, weights: list[Any], inputs: list[Any], wanted: Collection[Part]
+) -> list[list[Part]]:
+    """The wanted parts that a block multiplies; those with the very same rows form one group."""
+    parts = {str(place): part for place, part in enumerate(block.parts) if part in wanted}
+    uses_by_name = Program.of(block, weights, [inputs]).survey(weights, [inputs], parts)
+    groups: dict[Any, list[Part]] = {}
+    for name, uses in uses_by_name.items():
+        part, multiplying = parts[name], [use for use in uses if use.axes]
+        candidate = cut.candidates[part]
+        if multiplying and candidate.gram_shape:
+            is_simple = len(multiplying) == 1 == candidate.gram_shape[0]
+            rows = _identify_rows(multiplying[0], candidate.layout) if is_simple else None
+            groups.setdefault((rows or part, candidate.gram_shape), []).append(part)
+    return [*groups.values()]
+
+
+def _identify_rows(use: Use, layout: Layout) -> Any:
+    """A key that is equal for dot products with the same operand, contracted in the same way."""
+    located = use.axes and layout.find(use.view, use.axes)
+    if not located or use.axes is None or use.axes.stack or use.contraction is None:
+        return None
+    operand, axes = use.contraction
+    return id(operand), axes, np.asarray(elements(located[1], use.axes.inputs)).tobytes()

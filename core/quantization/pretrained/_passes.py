@@ -1,0 +1,217 @@
+"""The passes of batches through all blocks of a function: to round its weights, and to compare."""
+
+import contextlib
+import dataclasses
+import functools
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Self
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from rich.console import Console
+
+from ...runs.progress import Amount
+from .._stepped import Stepped
+from .._tracing import sharding
+from .._tracing.layouts import Layout
+from .._tracing.stored import BY_ROW, Stored
+from ..files import weight_file
+from ..granularity import CHANNEL
+from . import _divergence, _grams, _rounding
+from ._blocks import Block, CutFunction, Stream, to_device
+from ._candidates import Batch
+from ._graph import Part
+from ._sensitivity import Tape
+from .network import count_bytes, deployed
+
+ACTIVATIONS = {4: Stepped(4, CHANNEL), 8: BY_ROW, 32: None}  # the quantizer of each width
+# Where each pass begins and ends on the bar, in percent: its share of the time for whisper-small.
+_PASSES = {"rounding": (0, 72), "weighing the errors": (72, 92), "comparing": (92, 100)}
+_LOG_LINES = 5
+_CHECKED_ELEMENTS = 2**24  # of a parameter at a time, where one that is mapped is searched for NaN
+
+
+class Progress:
+    """One bar for all passes, on which each block counts by its weights; a context manager."""
+
+    def __init__(self, cut: CutFunction, console: Console):
+        self._amount = Amount(100, "percent", console=console, lines=_LOG_LINES)
+        sizes = [
+            sum(cut.candidates[part].working_bytes for part in parts if part in cut.candidates)
+            for parts in cut.block_parts
+        ]
+        self._shares = np.divide(sizes, max(sum(sizes), 1))
+
+    def __enter__(self) -> Self:
+        self._amount.__enter__()
+        return self
+
+    def __exit__(self, *exception: Any) -> None:
+        self._amount.__exit__(*exception)
+
+    def of_pass(self, name: str) -> Callable[[int], None]:
+        """The function that a pass calls with the number of each block that it has finished."""
+        (start, end), finished = _PASSES[name], []
+
+        def on_block(number: int) -> None:
+            finished.append(number)
+            self._amount.report(round(start + (end - start) * self._shares[finished].sum()), name)
+
+        return on_block
+
+
+class Journal:
+    """The rounded weights of each block in a folder; without a folder, nothing is kept.
+
+    A block's file is named by a digest of the batches, the options, and all weights up to that
+    block. So another call never takes it for its own.
+    """
+
+    def __init__(self, folder: Path | None, batches: Sequence[Batch], options: Any):
+        self._folder, self._digest = folder, hashlib.sha256(repr(options).encode())
+        self.note(jax.tree.leaves(batches), "batches")
+
+    def note(self, arrays: Sequence[Any], description: Any) -> None:
+        """Makes all later files depend on some arrays, and on a description of them."""
+        if self._folder is not None:
+            self._digest.update(repr(description).encode())
+            for array in arrays:
+                is_key = jnp.issubdtype(jax.typeof(array).dtype, jax.dtypes.prng_key)
+                numbers = np.ascontiguousarray(jax.random.key_data(array) if is_key else array)
+                self._digest.update(numbers.reshape(-1).view(np.uint8).data)
+
+    def read(self, parts: Sequence[Part]) -> dict[Part, Stored]:
+        """What `write` has kept at this point; nothing if its file is missing or damaged."""
+        if self._folder is not None:
+            with contextlib.suppress(ValueError):
+                leaves = weight_file.read(self._folder / self._name(), "").leaves
+                return {part: leaves[str(place)] for place, part in enumerate(parts)}
+        return {}
+
+    def write(self, rounded: Sequence[Stored]) -> None:
+        """Keeps the weights of the block that was noted last."""
+        if self._folder is not None:
+            leaves = {str(place): stored for place, stored in enumerate(rounded)}
+            weight_file.write(self._folder / self._name(), weight_file.Contents(leaves, {}, {}))
+
+    def _name(self) -> str:
+        return f"{self._digest.hexdigest()[:32]}.safetensors"
+
+
+@dataclasses.dataclass(frozen=True)
+class Rounder:
+    """Rounds the weights of a function."""
+
+    cut: CutFunction
+    activation_bits: int
+
+    def round_all(
+        self,
+        bits: int,
+        streams: Sequence[Stream],
+        tapes: Sequence[Tape],
+        journal: Journal,
+        progress: Progress,
+    ) -> dict[Part, Stored]:
+        """Passes the calibration batches through the float blocks, and rounds all weights.
+
+        A weight is rounded after the last block that takes it, by the inputs of all its products.
+        """
+        cut, on_block = self.cut, progress.of_pass("rounding")
+        last_block = {part: n for n, parts in enumerate(cut.block_parts) for part in parts}
+        rounded: dict[Part, Stored] = {}
+        grams: dict[Part, jax.Array] = {}
+        for number, parts in enumerate(cut.block_parts):
+            weights = {part: cut.read(part) for part in parts}
+            quantized = [part for part in parts if part in cut.candidates]
+            due = [part for part in quantized if last_block[part] == number]
+            journal.note([*weights.values()], [(part, cut.candidates.get(part)) for part in parts])
+            rounded |= (kept := journal.read(due))
+            for tape in tapes:
+                tape.record(number)
+
+            wanted = [part for part in quantized if part not in kept]
+            for part, gram in _grams.pass_block(cut, number, streams, weights, wanted).items():
+                grams[part] = grams[part] + gram if part in grams else gram
+            for part in due:
+                gram = grams.pop(part, None)
+                if part not in kept:
+                    rounded[part] = self.round(part, weights.pop(part), bits, gram, None)
+            if due and not kept:
+                journal.write([rounded[part] for part in due])
+            on_block(number)
+        for part in cut.candidates.keys() - rounded.keys():  # on which no compared output depends
+            rounded[part] = self.round(part, cut.read(part), bits, None, None)
+        return rounded
+
+    def round(
+        self,
+        part: Part,
+        weight: jax.Array,
+        bits: int,
+        grams: jax.Array | None,
+        smoothing: jax.Array | None,
+    ) -> Stored:
+        """Quantizes one part; the inputs of 8-bit weights get at least 8 bits."""
+        if grams is not None and not is_finite(grams):
+            raise ValueError(
+                f"`batches` must give finite activations, but those that meet {part.name} are "
+                "not; look for NaN in them."
+            )
+        layout = self.cut.candidates[part].layout
+        round_weight = functools.partial(_rounding.round_weight, layout=layout, bits=bits)
+        stored = jax.block_until_ready(sharding.like_weight(round_weight, weight, grams, smoothing))
+        return dataclasses.replace(stored, activation=ACTIVATIONS[max(self.activation_bits, bits)])
+
+
+def compare(
+    cut: CutFunction,
+    rounded: Mapping[Part, Stored],
+    batches: Sequence[Batch],
+    progress: Progress,
+    *,
+    logits: bool,
+) -> float:
+    """The mean divergence of the quantized function's outputs from the float function's."""
+    on_block, divergences = progress.of_pass("comparing"), []
+    pairs = [(cut.start(batch), cut.start(batch)) for batch in batches]
+    for number, parts in enumerate(cut.block_parts):
+        floats = {part: cut.read(part) for part in parts}
+        codes = {part: rounded.get(part, weight) for part, weight in floats.items()}
+        for pair in pairs:
+            block, outputs = pair[0].blocks[number], []
+            for stream, weights in zip(pair, (floats, codes), strict=True):
+                arrays = [weights[part] for part in block.parts]
+                outputs.append(cut.run(_run_deployed, block, arrays, stream.inputs(block)))
+                stream.advance(block, outputs[-1])
+            if block.is_last:
+                divergences.append(float(_find_divergence(*outputs, logits=logits)))
+        on_block(number)
+    return float(np.mean(divergences))
+
+
+def count_rounded_bytes(layout: Layout, bits: int) -> int:
+    """The size of a quantized parameter with its steps, scales and smoothing factors."""
+    round_weight = functools.partial(_rounding.round_weight, layout=layout, bits=bits)
+    parameter = jax.ShapeDtypeStruct(layout.shape, jnp.float32)
+    return count_bytes(jax.eval_shape(round_weight, parameter, None, None))
+
+
+def is_finite(array: Any) -> bool:
+    """Whether an array has neither NaN nor an infinity; one from a file is read in pieces."""
+    if isinstance(array, jax.Array):
+        return bool(_all_finite(array))
+    rows = max(1, _CHECKED_ELEMENTS * len(array) // array.size)
+    pieces = (array[start : start + rows] for start in range(0, len(array), rows))
+    return all(np.isfinite(to_device(piece)).all() for piece in pieces)
+
+
+def _run_deployed(block: Block, weights: list[Any], inputs: list[Any]) -> list[jax.Array]:
+    return deployed(block.__call__)(weights, inputs)
+
+
+_all_finite = jax.jit(lambda array: jnp.isfinite(array).all())
+_find_divergence = jax.jit(_divergence.divergence, static_argnames="logits")
