@@ -23,6 +23,7 @@ COMMANDS = {
     "audit": "analyze a quantized model",
     "transcribe": "transcribe audio files",
     "align": "force-align a transcript to audio",
+    "quantize": "write a Whisper model in four bits into one file",
     "export": "export a recognizer to run without JAX",
     "corpus": "prepare speech corpora, licensed or synthetic",
     "alternatives": "decode n-best lists of a corpus",

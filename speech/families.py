@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from ..core.quantization.files import packed_file
 from .config import bundled, hybrid_folder, packed_recognizer, whisper_folder
 from .decoding.options import BiasOptions, GraphOptions, SearchOptions, WhisperOptions
 from .pipeline import transducer
@@ -44,9 +45,12 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Engi
 
 
 def is_whisper(model: str | Path) -> bool:
-    """Whether a model is a folder of transformers, PEFT or a Whisper run, or a name on the hub."""
-    if whisper_folder.is_run(model) or os.path.isfile(Path(model, "adapter_config.json")):
+    """Whether a model is one of transformers, PEFT or `gossamer quantize`, or a Whisper run."""
+    names = "adapter_config.json", "quantized.safetensors"
+    if whisper_folder.is_run(model) or any(os.path.isfile(Path(model, name)) for name in names):
         return True
+    if os.path.isfile(model):
+        return (packed_file.read_format(model) or "").startswith("gossamer-quantized-network")
     try:
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):

@@ -12,6 +12,7 @@ import gc
 import os
 import socket
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,8 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 import soundfile
+
+from .mock_hub import MockHub
 
 os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(Path(__file__).parents[1] / ".jax_cache"))
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")
@@ -88,6 +91,22 @@ def needs_hub() -> Callable[[], contextlib.AbstractContextManager[None]]:
             pytest.skip(f"the hub does not answer: {error}")
 
     return loading
+
+
+@pytest.fixture
+def mock_hub(tmp_path, monkeypatch):
+    """A `MockHub` that the client takes for the hub, with an empty cache of downloads."""
+    from huggingface_hub import constants
+
+    with MockHub() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        address = f"http://127.0.0.1:{server.server_port}"
+        template = constants.HUGGINGFACE_CO_URL_TEMPLATE.replace(constants.ENDPOINT, address)
+        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+        monkeypatch.setattr(constants, "ENDPOINT", address)
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "downloads"))
+        yield server
+        server.shutdown()
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from ..files import caching
 from . import lora, tensor_files
 
 WEIGHTS = "model.safetensors"
+QUANTIZED = "quantized.safetensors"  # of `gossamer quantize`, which holds the settings too
 # In the order in which transformers looks for them. An index lists the shards of a large model.
 _WEIGHT_FILES = (
     WEIGHTS,
@@ -69,6 +70,10 @@ class ModelFiles:
             return tensors
         adapter = lora.Adapter(self.name, self.read_json(lora.CONFIG), self.read_adapter())
         return lora.merge(tensors, adapter, rename)
+
+    def has_float_weights(self) -> bool:
+        """Whether there are weights in a format of transformers, which are then downloaded."""
+        return any(map(self.find, _WEIGHT_FILES))
 
     def read_adapter(self) -> dict[str, np.ndarray]:
         """The tensors of the adapter, by their names in the base; none if this is a whole model."""
@@ -151,7 +156,8 @@ def _open_files(name: str) -> ModelFiles:
             "OWNER/NAME@REVISION."
         )
     try:
-        commit = hub.find_commit(repository, revision or None, ("config.json", lora.CONFIG))
+        names = "config.json", lora.CONFIG, QUANTIZED
+        commit = hub.find_commit(repository, revision or None, names)
     except ValueError as error:
         raise ValueError(f"{name}: there is no such folder, and {error}") from None
     return ModelFiles(name, lambda x: hub.find_file(repository, x, commit), _commit=commit)
@@ -161,7 +167,8 @@ def _is_adapter(files: ModelFiles) -> bool:
     """Whether there is an adapter; a whole model in the cache needs no request to tell that."""
     if files._commit is not None:
         repository = files.name.partition("@")[0]
-        has_weights = any(hub.find_cached(repository, x, files._commit) for x in _WEIGHT_FILES)
+        names = *_WEIGHT_FILES, QUANTIZED
+        has_weights = any(hub.find_cached(repository, name, files._commit) for name in names)
         if has_weights and not hub.find_cached(repository, lora.CONFIG, files._commit):
             return False
     return files.find(lora.CONFIG) is not None

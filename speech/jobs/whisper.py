@@ -17,7 +17,7 @@ from ..config.whisper import WhisperRun
 from ..config.whisper_folder import ADAPTERS, MODEL, PACKED
 from ..corpora import alternatives
 from ..corpora.corpus import Corpus
-from ..hub.whisper_files import Checkpoint, open_checkpoint
+from ..hub.whisper_files import Checkpoint, QuantizedCheckpoint, open_checkpoint
 from ..training import recipe
 from ..training.whisper import token_loss, trainable_weights, written_corpus
 from ..training.whisper.trainable_weights import Trainables
@@ -46,6 +46,10 @@ def train(config: WhisperRun) -> Path:
         raise ValueError("`--quantize` trains adapters on 4-bit weights; leave out `--rank 0`.")
     runner.check_run(config, folder)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
+    if isinstance(checkpoint, QuantizedCheckpoint):
+        raise ValueError(
+            f"{checkpoint.name}: has no float weights to train; start from its original."
+        )
     tokens = Tokens(checkpoint)
     written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
     lists = _read_alternatives(config, written)

@@ -1,24 +1,28 @@
 """Whisper's parameters in 4 or 8 bits: quantized at their first use, then read from the cache."""
 
 import contextlib
+import dataclasses
 import hashlib
 import os
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import jax
 import numpy as np
 
 from ...core.files import cache_entries, caching, table_file, whole_file
 from ...core.files.data_folder import cache_dir
 from ...core.guards.texts import show
-from ...core.quantization import PretrainedNetwork, load_pretrained
+from ...core.quantization import PretrainedNetwork, deployed, load_pretrained
+from ...core.quantization.any_network import Stored
 from ...core.quantization.files import weight_file
 from .. import audio
 from ..features import whisper_mel
 from ..hub import whisper
-from ..hub.whisper_files import Checkpoint
+from ..hub.whisper_files import Checkpoint, QuantizedCheckpoint, describe
 from .tokens import Tokens
 
 _PROMPTS = Path(__file__).parents[1] / "prompts"
@@ -40,7 +44,11 @@ _SPARE_BYTES = 1e6
 _POSITIONS = r".*embed_positions.*"  # tables of positions, which stay in float16
 
 # The code that decides how weights are rounded: its digest is the version of the quantizer.
-_QUANTIZER = "core/quantization/pretrained", "speech/whisper/quantized_weights.py"
+_QUANTIZER = (
+    "core/quantization/pretrained",
+    "core/quantization/gptq.py",
+    "speech/whisper/quantized_weights.py",
+)
 
 
 def cache_folder() -> Path:
@@ -57,6 +65,8 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
         bits: 4 or 8, which give parameters for `deployed` functions; or 32.
         lean: with 4 bits, spend no extra bytes on giving sensitive matrices 8.
     """
+    if isinstance(checkpoint, QuantizedCheckpoint):
+        return _read_saved(checkpoint, bits)
     if bits == 32:
         return {name: np.asarray(x, np.float32) for name, x in checkpoint.load_params().items()}
     if bits == 4 and checkpoint.packed:
@@ -74,10 +84,32 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
         if (params := _read_cached(folder / name)) is not None:
             return params
         whole_file.write_text(folder / cache_entries.ORIGIN, checkpoint.name)
-        network = _quantize(checkpoint, tokens, bits, lean=lean)
+        blocks = folder / "blocks"  # from which an interrupted call goes on
+        network = _quantize(checkpoint, tokens, bits, blocks, lean=lean)
         network.save(folder / name)
+        caching.remove(blocks)
     cache_entries.keep_within(cache_dir(), bound, folder)
     return network.params
+
+
+def save(checkpoint: Checkpoint, bits: int, path: Path) -> None:
+    """Atomically writes a quantized model into one file, which needs no other to be opened."""
+    whole_file.check_folder(path)  # before minutes of work
+    if isinstance(checkpoint, QuantizedCheckpoint):
+        raise ValueError(f"{checkpoint.name}: is quantized already; copy that file.")
+    params = load(checkpoint, Tokens(checkpoint), bits)
+    weight_file.write(path, weight_file.Contents(params, {}, describe(checkpoint, bits)))
+
+
+def _read_saved(checkpoint: QuantizedCheckpoint, bits: int) -> Any:
+    """The parameters of a file of `save`, with their own width; for 32 bits, dequantized."""
+    if bits == 8 != checkpoint.notes["bits"]:
+        raise ValueError(f"{checkpoint.name}: has weights of 4 bits; leave out `--bits 8`.")
+    params = weight_file.read(checkpoint.packed[0], "write it by `gossamer quantize`").leaves
+    if bits < 32:
+        return params
+    dequantize = jax.jit(deployed(lambda weight: weight.astype(np.float32)))
+    return {name: dequantize(weight) for name, weight in params.items()}
 
 
 def _read_cached(path: Path) -> Any:
@@ -92,34 +124,41 @@ def _read_cached(path: Path) -> Any:
 
 
 def _quantize(
-    checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool
+    checkpoint: Checkpoint, tokens: Tokens, bits: int, blocks: Path, *, lean: bool
 ) -> PretrainedNetwork:
     """Quantizes a checkpoint after training, calibrated on the bundled recordings."""
     from ...core.quantization import quantize_pretrained
 
-    params = load(checkpoint, tokens, 32)
-    params |= {
-        name: x.astype(np.float16) for name, x in params.items() if "embed_positions" in name
-    }
+    # Matrices stay in their files, in the type that they have there.
+    params, size = checkpoint.load_params(mapped=True), _SPARE_BYTES
+    for name, tensor in params.items():
+        if re.fullmatch(_POSITIONS, name):
+            params[name] = tensor.astype(np.float16)
+            size += params[name].nbytes
+        else:
+            params[name] = tensor.astype(np.float32) if tensor.ndim == 1 else tensor
+            size += _BYTES_PER_WEIGHT * tensor.size
     show(
-        f"{checkpoint.name}: quantizing to {bits} bits, once; this takes minutes.", file=sys.stderr
+        f"{checkpoint.name}: quantizing to {bits} bits, once; this takes minutes, and goes on "
+        "where it is interrupted.",
+        file=sys.stderr,
     )
-    batches = _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1])
-    max_bytes = None
-    if bits == 4 and not lean:
-        sizes = (
-            x.nbytes if x.dtype == np.float16 else _BYTES_PER_WEIGHT * x.size
-            for x in params.values()
-        )
-        max_bytes = int(sum(sizes) + _SPARE_BYTES)
-    return quantize_pretrained(
+    network = quantize_pretrained(
         whisper.apply_packed,
         params,
-        batches,
+        _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1]),
         weight_bits=bits,
         keep=_POSITIONS,
-        max_bytes=max_bytes,
+        max_bytes=int(size) if bits == 4 and not lean else None,
+        checkpoints=blocks,
     )
+    # Whatever the checkpoint's type, what is dequantized shall not be rounded to it once more.
+    widened = {
+        name: dataclasses.replace(weight, dtype=np.dtype(np.float32))
+        for name, weight in network.params.items()
+        if isinstance(weight, Stored)
+    }
+    return dataclasses.replace(network, params=network.params | widened)
 
 
 def read(path: Path) -> dict[str, Any]:

@@ -1,7 +1,6 @@
 """What tests of the core share: equality of bits, and digits to learn."""
 
 import functools
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -11,9 +10,6 @@ import jax.numpy as jnp
 import numpy as np
 import optax
 import pytest
-from huggingface_hub import constants
-
-from .mock_hub import MockHub
 
 
 @pytest.fixture(scope="session")
@@ -82,17 +78,3 @@ def digits() -> Digits:
         return optax.softmax_cross_entropy_with_integer_labels(logits, labels[batch]).mean(), {}
 
     return Digits(init, loss)
-
-
-@pytest.fixture
-def mock_hub(tmp_path, monkeypatch):
-    """A `MockHub` that the client takes for the hub, with an empty cache of downloads."""
-    with MockHub() as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        address = f"http://127.0.0.1:{server.server_port}"
-        template = constants.HUGGINGFACE_CO_URL_TEMPLATE.replace(constants.ENDPOINT, address)
-        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
-        monkeypatch.setattr(constants, "ENDPOINT", address)
-        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "downloads"))
-        yield server
-        server.shutdown()
