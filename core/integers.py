@@ -246,6 +246,7 @@ def _checked_axis(axis: int, shape: tuple[int, ...], argument: str) -> int:
 
 
 def _check_codes(codes: np.ndarray, bits: int) -> None:
+    """Refuses codes that are not whole numbers in the signed range of `bits` bits."""
     if not codes.size:
         return
     low, high = -(2 ** (bits - 1)), 2 ** (bits - 1) - 1
@@ -267,10 +268,12 @@ def _packed_length(length: int, bits: int) -> int:
 
 @functools.partial(jax.jit, static_argnames=("bits", "axis"))
 def _pack(codes: jax.Array, bits: int, axis: int) -> jax.Array:
+    """Packs int8 codes of `bits` bits into uint8 along an axis, zero-padded to whole groups."""
     padding = [(0, 0)] * codes.ndim
     length = codes.shape[axis]
     padding[axis] = (0, _packed_length(length, bits) * 8 // bits - length)
     codes = jnp.pad(codes, padding)
+    # The low bits of a byte in two's complement are the code in two's complement.
     return _regroup(jax.lax.bitcast_convert_type(codes, jnp.uint8), bits, 8, axis)
 
 

@@ -346,6 +346,7 @@ def _choose_engine(
 
 
 def _check_leading_axis(arguments: Any, num_learners: int) -> None:
+    """Refuses arguments with a leaf whose shape is not [num_learners, ...]."""
     for path, leaf in jax.tree_util.tree_leaves_with_path(arguments):
         shape = jnp.shape(leaf)
         if shape[:1] != (num_learners,):

@@ -92,6 +92,7 @@ class LearnersConfig:
             )
         if not self.asynchronous:
             return
+        # Asynchronous engines run AD-PSGD alone, so these options must keep their defaults.
         needed = {"algorithm": "dpsgd", "order": "awc", "diagnose_every": 0}
         needed |= {"local_steps": 1, "elastic": False}
         for name, value in needed.items():
@@ -110,6 +111,7 @@ class LearnersConfig:
         if self.engine == "ray":
             from .asynchrony.ray_actor import import_ray
 
+            # Raises here, before any work, if Ray is not installed.
             import_ray()
 
     def build(self) -> "Topology":

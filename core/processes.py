@@ -57,6 +57,11 @@ def _have_only_cpus() -> bool:
 
 
 def _meet(cluster: str) -> None:
+    """Initializes ``jax.distributed``, which waits for the other processes.
+
+    `cluster` is a launcher that JAX detects, such as "slurm", or HOST:PORT,NUMBER,INDEX: the
+    address of the first process, the number of processes, and the index of this one.
+    """
     if cluster in DETECTED:
         package = PACKAGES.get(cluster)
         if package and importlib.util.find_spec(package) is None:
@@ -75,13 +80,13 @@ def _meet(cluster: str) -> None:
                 f"of {', '.join(DETECTED)}, or HOST:PORT,NUMBER,INDEX."
             ) from error
         return
-    address, *places = cluster.split(",")
-    if ":" not in address or len(places) != 2 or not all(place.isdecimal() for place in places):
+    address, *numerals = cluster.split(",")
+    if ":" not in address or len(numerals) != 2 or not all(place.isdecimal() for place in numerals):
         raise ValueError(
             f"`cluster` must be one of {', '.join(DETECTED)}, or HOST:PORT,NUMBER,INDEX such as "
             f"localhost:12345,2,0, got {cluster!r}."
         )
-    number, index = map(int, places)
+    number, index = map(int, numerals)
     if index >= number:
         raise ValueError(
             f"`cluster` must number its {number} processes from 0 to {number - 1}, got {index}."

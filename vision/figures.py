@@ -22,6 +22,7 @@ def draw_run(log: Sequence[Mapping[str, Any]], path: str | os.PathLike[str]) -> 
     for axis, (title, names, scale) in zip(axes.flat, panels, strict=True):
         for name in names:
             points = [(row["step"], row[name]) for row in log if row.get(name) is not None]
+            # A logarithmic axis cannot show zeros.
             points = [(step, value) for step, value in points if scale == "linear" or value > 0]
             if points:
                 axis.plot(*zip(*points, strict=True), label=name.replace("_", " "))

@@ -103,7 +103,7 @@ def _prepare(
     changes: Changes | None = None,
     seed: int = 0,
 ) -> tuple[_Plan, Callable[[int, np.ndarray], Batch]]:
-    """The images of each batch, and a function from batch index and images to the batch."""
+    """Checks the options; returns which images each batch has, and ``load(index, images)``."""
     changes = changes or Changes()
     changes.check()
     if not 1 <= batch_size <= len(data.train):
@@ -118,6 +118,8 @@ def _prepare(
         )
 
     def load(index: int, chosen: np.ndarray) -> Batch:
+        """Reads and augments the `chosen` training images as batch number `index`."""
+        # Seeded by the batch's index, so that a resumed run augments its images alike.
         generator = np.random.default_rng([seed, 1, index])
         images = np.stack([_change(data.train.read(i), size, changes, generator) for i in chosen])
         batch = _finish(data, images, data.train.labels[chosen])

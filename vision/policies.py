@@ -29,11 +29,20 @@ def named_policy(name: PolicyName | None) -> Policy | None:
 
 
 def _policy(weight: Quantizer, site: Quantizer) -> Policy:
-    edge = max_abs(8, FILTER)
-    pixels = calibrated(8, method="max")
+    """Quantizes kernels by `weight` and inputs by `site`; first and last layer keep 8 bits."""
+    weights_8_bit = max_abs(8, FILTER)
+    inputs_8_bit = calibrated(8, method="max")
     return Policy(
-        weights=((f"{_FIRST}/kernel", edge), (f"{_LAST}/kernel", edge), (".*kernel", weight)),
-        activations=((f"{_FIRST}/input", pixels), (f"{_LAST}/input", pixels), (".*/input", site)),
+        weights=(
+            (f"{_FIRST}/kernel", weights_8_bit),
+            (f"{_LAST}/kernel", weights_8_bit),
+            (".*kernel", weight),
+        ),
+        activations=(
+            (f"{_FIRST}/input", inputs_8_bit),
+            (f"{_LAST}/input", inputs_8_bit),
+            (".*/input", site),
+        ),
     )
 
 

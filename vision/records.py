@@ -59,6 +59,7 @@ class Folder(tfds.core.GeneratorBasedBuilder):
         return Folder, (self.name, self._rows, self._on_error, os.fspath(self.data_dir_root))
 
     def _info(self) -> tfds.core.DatasetInfo:
+        """Describes the records to tensorflow-datasets: RGB images of any size, and a class."""
         return tfds.core.DatasetInfo(
             builder=self,
             description="Images, each of one class.",
@@ -79,11 +80,13 @@ class Folder(tfds.core.GeneratorBasedBuilder):
         return {split: self._generate_examples(split) for split in ("train", "test")}
 
     def _generate_examples(self, split: str) -> Iterator[tuple[int, dict[str, Any]]]:
+        """Yields the numbered records of a split; corrupt images are refused or skipped."""
         rows = [row for row in self._rows if row.split == split]
         number = 0
         for row in rows:
             content = row.path.read_bytes()
             try:
+                # Only a check: the record keeps the file's compressed bytes.
                 decode(content, 3)
             except ValueError as error:
                 if self._on_error == "raise":
@@ -214,10 +217,12 @@ class _Reader(NamedTuple):
     kept: dict[int, np.ndarray]
 
     def __call__(self, index: int) -> np.ndarray:
+        """The decoded image of a record, uint8 ``[height, width, num_channels]``."""
         index = int(index)
         if index in self.kept:
             return self.kept[index]
         image = decode(self.source[index]["image"], self.num_channels)
+        # Cached only if a whole split of such images would fit into `KEPT_BYTES`.
         if image.nbytes * len(self.source) <= KEPT_BYTES:
             self.kept[index] = image
         return image

@@ -201,12 +201,13 @@ class Run(NamedTuple):
 
     @property
     def config(self) -> VisionConfig:
-        """The training run."""
+        """The configuration of this run: that of the study's scale, with the run's changes."""
         study, base = self.study, SCALES[self.study.scale]
         method = METHODS[self.method]
+        # A batch f times as large takes 1 / f of the steps, at f times the learning rate.
         steps = max(round(study.epochs * base.optimizer.steps / self.batch), 1)
         log_every = max(base.log_every // self.batch, 1)
-        number = study.learners or base.learners.number
+        num_learners = study.learners or base.learners.number
         return replace(
             base,
             data=replace(
@@ -226,7 +227,7 @@ class Run(NamedTuple):
             ),
             learners=replace(
                 base.learners,
-                number=number,
+                number=num_learners,
                 diagnose_every=log_every if study.diagnose else 0,
                 **method.learners,
             ),

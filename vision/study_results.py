@@ -117,6 +117,7 @@ def read_result(folder: str | Path) -> RunResult:
     if stored.get("loss") is None:
         return RunResult(math.nan, math.nan, log)
     losses = [row["loss"] for row in log if row.get("loss") is not None]
+    # The training loss is the mean over the last tenth of the log.
     last = losses[-max(len(losses) // 10, 1) :]
     loss = float(np.mean(last)) if last else math.nan
     path = folder / SLICE
@@ -125,9 +126,10 @@ def read_result(folder: str | Path) -> RunResult:
 
 
 def gather(rows: Sequence[Row], num_classes: int) -> dict[tuple[str, int, float], dict[str, Cell]]:
-    """Cells by (network, batch size, learning rate), and by method within."""
+    """Summarizes runs over their seeds, by (network, batch size, learning rate), then method."""
     groups: dict[Any, list[RunResult]] = defaultdict(list)
     for row in rows:
+        # All that identifies a run but its seed.
         groups[row[:4]].append(row.result)
     table: dict[Any, dict[str, Cell]] = defaultdict(dict)
     for (*setting, method), results in groups.items():
@@ -135,6 +137,7 @@ def gather(rows: Sequence[Row], num_classes: int) -> dict[tuple[str, int, float]
             math.inf if math.isnan(result.train_loss) else result.train_loss for result in results
         ]
         accuracies = [result.accuracy for result in results if not math.isnan(result.accuracy)]
+        # Converged means below half the loss of uniform predictions.
         converged = sum(loss < math.log(num_classes) / 2 for loss in losses)
         accuracy = float(np.mean(accuracies)) if accuracies else math.nan
         table[tuple(setting)][method] = Cell(
@@ -155,6 +158,7 @@ def table(rows: Sequence[Row], num_classes: int) -> str:
 
 
 def _show(cell: Cell | None) -> str:
+    """A cell as "loss accuracy converged/seeds", such as "0.312 88.4% 2/3"; "-" for none."""
     if cell is None:
         return "-"
     count = f"{cell.converged}/{cell.number}"
@@ -187,10 +191,10 @@ def draw(rows: Sequence[Row], num_classes: int, path: str | os.PathLike[str]) ->
     cells = gather(rows, num_classes)
     networks = list(dict.fromkeys(row.network for row in rows))
     methods = list(dict.fromkeys(row.method for row in rows))
-    columns = min(len(networks), 5)
-    height = math.ceil(len(networks) / columns)
-    figure = Figure(figsize=(3 * columns, 2.6 * height), layout="constrained")
-    axes = np.ravel(figure.subplots(height, columns, squeeze=False, sharey=True))
+    num_columns = min(len(networks), 5)
+    num_rows = math.ceil(len(networks) / num_columns)
+    figure = Figure(figsize=(3 * num_columns, 2.6 * num_rows), layout="constrained")
+    axes = np.ravel(figure.subplots(num_rows, num_columns, squeeze=False, sharey=True))
     for axis, network in zip(axes, networks, strict=False):
         for method in methods:
             points = sorted(

@@ -174,7 +174,9 @@ class Member:
         self._write: Callable[..., Any] = write
         self._lock = threading.Lock()
         self._num_offers = 0
+        # By neighbor: its last offer's name, the half sent back, and the log's receipt.
         self._answers: dict[int, tuple[tuple[int, int], Any, Any]] = {}
+        # By neighbor: the earliest life whose offers are still answered; see `retire`.
         self._least_lives: dict[int, int] = collections.defaultdict(int)
 
     def offer(self) -> Offer:

@@ -31,10 +31,12 @@ class Journal:
     """
 
     def __init__(self, num_learners: int, num_updates: int, steps: Sequence[int] | None = None):
+        # An event involves two learners at most: the pair that averages.
         self._record = Recorder(num_learners, min(2, num_learners))
         self._num_updates = num_updates
         self._steps = [0] * num_learners if steps is None else [int(step) for step in steps]
         self._progress = [self.total] * num_learners
+        # The updates that `drain` has not returned yet.
         self._fresh: list[Update] = []
 
     @property

@@ -52,6 +52,7 @@ class Learner:
     """The actor: `live` runs in one thread, everything else is served by another."""
 
     def __init__(self, task: Task, i: int, life: Life, batches: Any, log: Any):
+        """Sets up learner `i` from the state in `life`; `log` is the actor that orders events."""
         self._task, self._i, self._batches = task, i, batches
         self._step, self._progress = life.steps, life.progress
         update = jax.jit(functools.partial(threads.apply, task.optimizer))
@@ -60,6 +61,7 @@ class Learner:
         self._member = Member(i, life.number, params, opt_state, update, write, life.steps)
         self._peers: dict[int, Any] = {}
         self._deadline = Deadline(*task.deadline)
+        # Each learner has its own random stream, and a new one after each restart.
         self._generator = np.random.default_rng([task.seed, i, life.number])
         self._key = jax.random.wrap_key_data(jnp.asarray(task.key_data), impl=task.key_impl)
         self._ray = import_ray()

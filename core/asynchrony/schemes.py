@@ -102,8 +102,9 @@ class Ring:
     """Whether learners take new places in every round, drawn from the shared seed."""
 
     def run(self, setting: Setting) -> Trace:
-        """See `asynchrony.simulate`."""
+        """Simulates the ring up to the horizon; returns its averagings and updates in order."""
         num_learners = len(setting.paces)
+        # A round sends the weights to both neighbors.
         period = setting.link.duration(2.0 * setting.num_bytes)
         if period == 0.0:
             raise ValueError(
@@ -112,10 +113,12 @@ class Ring:
             )
         generator = _shared_generator(setting.seed)
         record = Recorder(num_learners, num_learners)
+        # Dead learners drop out of the ring, so there is a mixing matrix for each size.
         matrices = {m: topology.ring(m).matrix() for m in range(1, num_learners + 1)}
         num_rounds = 0
 
         def average_until(time):
+            """Records the averaging rounds that end by `time` and are not recorded yet."""
             nonlocal num_rounds
             while (num_rounds + 1) * period <= time:
                 num_rounds += 1
@@ -128,6 +131,7 @@ class Ring:
 
         for time, learner, lost in _completions(setting):
             average_until(time)
+            # The learner is back from a failure, and copies the weights of another one.
             if lost:
                 others = [i for i in range(num_learners) if i != learner]
                 source = _choose(others, setting.paces, time, generator)
@@ -169,7 +173,7 @@ class Synchronous:
             raise ValueError('`delayed` needs order="awc", which overlaps the rounds.')
 
     def run(self, setting: Setting) -> Trace:
-        """See `asynchrony.simulate`."""
+        """Simulates rounds up to the horizon; returns their averagings and updates in order."""
         num_learners = len(setting.paces)
         _check_size(self.topology, num_learners)
         everyone = tuple(range(num_learners))
@@ -177,11 +181,13 @@ class Synchronous:
         shared = _shared_generator(setting.seed)
         record = Recorder(num_learners, num_learners)
         matrices = [self.topology.matrix(step) for step in range(self.topology.period)]
+        # In the order "awc" the weights travel while the gradients are computed.
         overlaps = self.order == "awc"
         snapshot = Read.BEFORE if self.delayed else Read.AFTER
         step, time = 0, 0.0
         while True:
             finished, rejoins = _round(setting.paces, time, generators)
+            # A learner that is back from a failure copies the weights of another one.
             for rejoin, learner in rejoins:
                 if rejoin <= setting.horizon:
                     others = [i for i in everyone if i != learner]
@@ -200,10 +206,13 @@ class Synchronous:
             step += 1
 
     def _communication(self, setting: Setting, step: int) -> float:
+        """The time that the messages of one round take."""
         n = self.topology.num_learners
+        # The exact mean is a ring all-reduce: 2 (n - 1) messages, each of 1 / n of the weights.
         if np.allclose(self.topology.matrix(step), 1.0 / n, rtol=1e-12):
             return setting.link.duration(2.0 * (n - 1) / n * setting.num_bytes, 2 * (n - 1))
         mixing = self.topology.mixings[step % self.topology.period]
+        # Each permutation is one message, but for the identity: a learner has its own weights.
         num_sent = sum(sources != tuple(range(n)) for sources, _ in mixing)
         return setting.link.duration(num_sent * setting.num_bytes)
 

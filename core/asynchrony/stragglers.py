@@ -126,13 +126,14 @@ def straggler(
 
 
 def _checked_intervals(name: str, intervals: Sequence[tuple[float, float]]):
+    """The pairs (start, stop) as `Interval`s; refuses empty, unordered or overlapping ones."""
     checked = tuple(Interval(float(start), float(stop)) for start, stop in intervals)
-    clock = -math.inf
+    previous_stop = -math.inf
     for start, stop in checked:
-        if not clock <= start < stop:
+        if not previous_stop <= start < stop:
             raise ValueError(
                 f"`{name}` must be intervals (start, stop) in order of time that do not overlap, "
                 f"got {[tuple(x) for x in checked]}."
             )
-        clock = stop
+        previous_stop = stop
     return checked

@@ -27,6 +27,7 @@ class Board:
     """What the threads share; the entries of learner i change under ``locks[i]`` only."""
 
     def __init__(self, state: AsyncState, topology: Topology, num_updates: int, devices):
+        """Splits the stacked `state` into one for each learner, spread over `devices` in turn."""
         n = topology.num_learners
         self.neighbors = neighbors(topology)
         self.devices = [devices[i % len(devices)] for i in range(n)]

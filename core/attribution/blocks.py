@@ -127,19 +127,24 @@ class Blocks:
         )
 
     def _open_journal(self, label: str, inputs: Any, size: int) -> Path | None:
+        """Makes or reopens the folder of finished blocks; None if no journal is kept.
+
+        The folder holds a fingerprint of the label, the inputs and the block shapes, so that the
+        blocks of another computation are refused.
+        """
         if self.journal is None:
             return None
         folder = Path(self.journal)
         widths = "" if self.padding is None else f" {self.padding.widths}"
-        mark = fingerprint(inputs, f"{label} {size}{widths}")
-        marked = folder / "fingerprint"
-        if marked.exists() and marked.read_text() != mark:
+        expected = fingerprint(inputs, f"{label} {size}{widths}")
+        fingerprint_file = folder / "fingerprint"
+        if fingerprint_file.exists() and fingerprint_file.read_text() != expected:
             raise ValueError(
                 f"`journal` must be that of the same computation, got {folder} of another one; "
                 "choose another folder or remove it."
             )
         folder.mkdir(parents=True, exist_ok=True)
-        whole_file.write_text(marked, mark)
+        whole_file.write_text(fingerprint_file, expected)
         return folder
 
 

@@ -183,6 +183,7 @@ def _gradients(loss: Loss, params: Any, examples: Any) -> Any:
 
 @functools.partial(jax.jit, static_argnums=0)
 def _norms(loss: Loss, block: Any, params: Any) -> jax.Array:
+    """The Euclidean norm [B] of each example's gradient, over all parameters."""
     gradients = jax.vmap(jax.grad(loss), (None, 0))(params, block)
     squares = jax.tree.map(lambda x: jnp.sum(jnp.square(x.reshape(len(x), -1)), 1), gradients)
     return jnp.sqrt(functools.reduce(jnp.add, jax.tree.leaves(squares)))

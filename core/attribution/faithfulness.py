@@ -123,6 +123,8 @@ def mislabel_auc(suspicion: np.ndarray, mislabeled: np.ndarray) -> float:
 
 
 def _spearman(x: np.ndarray, y: np.ndarray) -> float:
+    """Spearman's rank correlation of two vectors; 0 if either is constant."""
+    # Ranks less their mean, which is (n + 1) / 2 with ties too.
     x, y = (rankdata(values) - (len(values) + 1) / 2 for values in (x, y))
     length = np.linalg.norm(x) * np.linalg.norm(y)
     return float(x @ y / length) if length else 0.0

@@ -108,10 +108,11 @@ class EKFAC:
     def _mean(
         self, statistic: Callable[[_Signals, jax.Array], Any], system: System, key: jax.Array
     ) -> Any:
-        """The sum of ``statistic(signals, weights [B])`` over parts of the training set."""
-        whole = system.weights.shape[1]
-        most = fit_blocks(Blocks(whole), system.params, at_least=TOGETHER).size
-        size = next(size for size in range(most, 0, -1) if whole % size == 0)
+        """Sums ``statistic(signals, weights [B])`` over the training set, B examples at a time."""
+        block_size = system.weights.shape[1]
+        max_size = fit_blocks(Blocks(block_size), system.params, at_least=TOGETHER).size
+        # The largest B that divides a block, and whose per-example gradients fit into memory.
+        size = next(size for size in range(max_size, 0, -1) if block_size % size == 0)
         parts = jax.tree.map(
             lambda leaf: leaf.reshape(-1, size, *leaf.shape[2:]),
             (system.blocks, jax.random.split(key, system.weights.shape), system.weights),
@@ -124,26 +125,31 @@ class EKFAC:
         def add(total, part):
             return optax.tree.add(total, measure(*part)), None
 
-        like = jax.eval_shape(measure, *jax.tree.map(lambda leaf: leaf[0], parts))
-        return jax.lax.scan(add, optax.tree.zeros_like(like), parts)[0]
+        shapes = jax.eval_shape(measure, *jax.tree.map(lambda leaf: leaf[0], parts))
+        return jax.lax.scan(add, optax.tree.zeros_like(shapes), parts)[0]
 
     def _signals(self, params: Any, example: Any, key: jax.Array) -> _Signals:
         """The layers' inputs and deltas, and all other gradients, for one example."""
         leaves = dict(named_leaves(params))
         shapes = jax.eval_shape(self.tapped_loss, params, {}, example)[1]
         _check(shapes, leaves)
+        # Zeros added to each dense layer's output: the gradients with respect to them are the
+        # deltas.
         taps = {
             name: jnp.zeros((shape.shape[0], leaves[f"{name}/kernel"].shape[1]), shape.dtype)
             for name, shape in shapes.items()
         }
-        loss, pull, inputs = jax.vjp(
+        loss, pull_back, inputs = jax.vjp(
             lambda params, taps: self.tapped_loss(params, taps, example), params, taps, has_aux=True
         )
+        # A loss may be a vector. Pull back each entry, or one sum of them with random signs, whose
+        # gradient has the same second moment in expectation.
         if self.sampled:
             rows = jax.random.rademacher(key, (1, *loss.shape), loss.dtype)
         else:
             rows = jnp.eye(loss.size, dtype=loss.dtype).reshape(-1, *loss.shape)
-        gradients, deltas = jax.vmap(pull)(rows)
+        gradients, deltas = jax.vmap(pull_back)(rows)
+        # A column of ones makes the bias one more row of the kernel.
         inputs = {
             name: jnp.pad(x, ((0, 0), (0, f"{name}/bias" in leaves)), constant_values=1)
             for name, x in inputs.items()
@@ -178,7 +184,11 @@ def _squares(bases: Bases, signals: _Signals, weights: jax.Array) -> tuple[Taps,
 
 
 def _solve(bases: Bases, spectrum: Taps, diagonal: Taps, vector: Any) -> Any:
-    """One vector, divided by the eigenvalues in the bases and by the diagonal elsewhere."""
+    """Multiplies a tree like the parameters by the inverse of the approximate Fisher matrix.
+
+    For a dense layer with the bases (U, V) that is U ((U^T G V) / spectrum) V^T, with the bias as
+    the last row of G. All other parameters are divided by their `diagonal`.
+    """
     named = dict(named_leaves(vector))
     for name, (u, v) in bases.items():
         gradient, bias = named[f"{name}/kernel"], f"{name}/bias"

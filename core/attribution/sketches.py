@@ -134,6 +134,11 @@ def draw_projections(params: Any, key: jax.Array, size: int) -> list[tuple[jax.A
 
 @functools.partial(jax.jit, static_argnums=(0, 1))
 def _sketch(loss: Loss, size: int, block: Any, params: Any, key: jax.Array) -> jax.Array:
+    """The sketches [B, D] of a block: P^T G R of each leaf G of a gradient, concatenated.
+
+    P and R are random projections to `size` columns at most. By the chain rule, P^T G R is the
+    gradient of the loss at W + P S R^T with respect to S, at S = 0.
+    """
     leaves, structure = jax.tree.flatten(params)
     projections = draw_projections(params, key, size)
     zeros = [jnp.zeros((p.shape[1], r.shape[1]), p.dtype) for p, r in projections]

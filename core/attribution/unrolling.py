@@ -127,10 +127,12 @@ def metagradient_scores(
 
 @functools.partial(jax.jit, static_argnums=0)
 def _backward(options, params, train, queries, order, weights):
+    """Scores [Q, N]: minus the derivative of each query's final loss by each example's weight."""
     query_loss, loss, optimizer = options
 
     def final(weights):
         return train_unrolled(loss, optimizer, params, train, order, weights)
 
-    trained, pull = jax.vjp(final, weights)
-    return jax.lax.map(lambda query: -pull(jax.grad(query_loss)(trained, query))[0], queries)
+    # One training serves all queries; each then takes its own backward pass through it.
+    trained, pull_back = jax.vjp(final, weights)
+    return jax.lax.map(lambda query: -pull_back(jax.grad(query_loss)(trained, query))[0], queries)

@@ -107,6 +107,11 @@ def _choose_sheet(
     rate_sheet: Callable[[list[Row]], int],
     rules: TableRules,
 ) -> Cells:
+    """The rows of the sheet that `rate_sheet` rates highest, padded to equal length.
+
+    If the rules prefer the shown sheet, hidden ones are left out and the active one wins ties.
+    Where there are several sheets, the user is told which one is read.
+    """
     candidates = sheets
     if rules.prefers_shown_sheet:
         visible = [sheet for sheet in sheets if not sheet.is_hidden]

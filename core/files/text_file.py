@@ -92,6 +92,11 @@ def tell(path: str | os.PathLike[str], remark: str) -> None:
 
 
 def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None) -> str:
+    """Decodes a file's bytes by their byte-order mark, or as UTF-8.
+
+    If that fails, the encoding `otherwise` is used, or else a detected code page, of which the user
+    is told. Without either, a ValueError names the lines that are not UTF-8.
+    """
     encoding = next((name for mark, name in MARKS.items() if content.startswith(mark)), "utf-8")
     try:
         return content.decode(encoding)
@@ -102,6 +107,7 @@ def _decode(path: str | os.PathLike[str], content: bytes, otherwise: str | None)
         return content.decode(otherwise)
     if detected := code_pages.decode(content):
         text, page = detected
+        # A word beyond ASCII lets the user see whether the guess is right.
         word = next(word for word in re.findall(r"\S+", text, re.ASCII) if not word.isascii())
         tell(path, f"is not UTF-8; read as {page.replace('cp', 'Windows-')}, as in {word[:40]!r}.")
         return text

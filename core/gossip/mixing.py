@@ -174,6 +174,10 @@ def map_packed(
 def _map_vectors(
     move: Callable[[jax.Array], jax.Array], tree: Any, split: Callable[..., list[jax.Array]]
 ) -> Any:
+    """Applies `move` once for each dtype, to all leaves of that dtype joined into one vector.
+
+    ``split(vector, leaves)`` cuts the result back into arrays of the shapes of those leaves.
+    """
     leaves, structure = jax.tree.flatten(tree)
     moved = list(leaves)
     for dtype in dict.fromkeys(leaf.dtype for leaf in leaves):

@@ -113,6 +113,7 @@ class Topology:
     """One sequence of `Exchange` (or plain pairs) for each step of the period."""
 
     def __post_init__(self):
+        """Checks every step, and stores tuples of plain numbers, so that a topology hashes."""
         object.__setattr__(self, "num_learners", check_positive(self.num_learners, "num_learners"))
         if not self.mixings:
             raise ValueError("`mixings` must hold at least one step, got none.")
@@ -174,6 +175,7 @@ def check_positive(value: int, name: str) -> int:
 
 
 def _check_mixing(mixing: tuple[Exchange, ...], step: int, num_learners: int) -> None:
+    """Refuses a step that is not a sum of permutations with positive weights that add up to 1."""
     for sources, weight in mixing:
         if sorted(sources) != list(range(num_learners)):
             raise ValueError(

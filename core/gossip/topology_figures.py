@@ -84,6 +84,7 @@ def _draw_graph(panel: Any, matrix: np.ndarray, largest: float) -> None:
 
 
 def _draw_learners(panel: Any, places: np.ndarray, radius: float) -> None:
+    """Draws a disk for each learner at `places` [n, 2], with its number if there are few."""
     from matplotlib.patches import Circle
 
     for learner, place in enumerate(places):
@@ -97,10 +98,12 @@ def _draw_learners(panel: Any, places: np.ndarray, radius: float) -> None:
 
 
 def _draw_matrix(panel: Any, matrix: np.ndarray, largest: float) -> Any:
+    """Draws a mixing matrix, white at 0 and darkest at `largest`; returns the image."""
     from matplotlib.colors import LinearSegmentedColormap
 
     ramp = LinearSegmentedColormap.from_list("ink", _RAMP)
     image = panel.imshow(matrix, cmap=ramp, vmin=0.0, vmax=largest)
+    # Eight ticks at most.
     ticks = range(0, len(matrix), -(-len(matrix) // 8))
     panel.set(xticks=ticks, yticks=ticks, xlabel="sender")
     panel.tick_params(length=0, labelsize=8)
@@ -109,6 +112,7 @@ def _draw_matrix(panel: Any, matrix: np.ndarray, largest: float) -> Any:
 
 
 def _caption(topology: Topology, shown: int) -> str:
+    """The number of learners and the spectral gap, and how many steps are shown if not all."""
     learners = "1 learner" if topology.num_learners == 1 else f"{topology.num_learners} learners"
     period = f", {shown} of {topology.period} steps" if topology.period > shown else ""
     return f"{learners}{period}, spectral gap {topology.spectral_gap():.3g}"

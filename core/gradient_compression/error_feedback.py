@@ -225,13 +225,15 @@ def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
     for r in rates:
         if not 1.0 <= r < math.inf:
             raise ValueError(f"`rate` must be at least 1 and finite, got {r}; 1 is dense.")
+    # By default small arrays stay dense, unless nothing would be left to compress, or `rate` is a
+    # tree that already tells the arrays apart.
     if dense is None:
         small = [math.prod(jnp.shape(x)) < SMALL for x in jax.tree.leaves(tree)]
         if all(small) or not jax.tree_util.all_leaves([rate]):
             return rates
         dense = jax.tree.structure(tree).unflatten(small)
     dense = jax.tree.leaves(jax.tree.broadcast(dense(tree) if callable(dense) else dense, tree))
-    return [1.0 if left else r for r, left in zip(rates, dense, strict=True)]
+    return [1.0 if is_dense else r for r, is_dense in zip(rates, dense, strict=True)]
 
 
 def traffic(

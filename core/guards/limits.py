@@ -61,10 +61,11 @@ class _Unpacking(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
+        """Reads decompressed bytes; raises once they exceed what the packed bytes read allow."""
         size = self._unpacked.readinto(buffer)
         self._size += size
-        least, ratio = UNPACKED
-        if self._size > least + ratio * self._packed.tell():
+        base_bytes, ratio = UNPACKED
+        if self._size > base_bytes + ratio * self._packed.tell():
             raise ValueError(
                 f"{self._packed.name}: unpacks to more than {ratio} times its size; if it is what "
                 "you mean, unpack it yourself."

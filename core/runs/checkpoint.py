@@ -196,7 +196,7 @@ def _open(folder: str | Path, *, writes: bool = False):
 
 
 def _read(folder: str | Path, step: int) -> tuple[dict[str, np.ndarray], dict[str, Any]]:
-    """The leaves and the content of the record, both checked against their checksums."""
+    """Reads a checkpoint's arrays by name, and its JSON record; verifies all checksums."""
     from orbax import checkpoint as orbax
 
     with _open(folder) as manager:
@@ -205,6 +205,7 @@ def _read(folder: str | Path, step: int) -> tuple[dict[str, np.ndarray], dict[st
         if record.record["crc32"] != _checksum_json(content):
             raise ValueError("the checksum of its record is wrong")
         manifest = content["leaves"]
+        # Empty arrays need no reading: the manifest tells their shape and dtype.
         leaves = {
             name: np.zeros(entry["shape"], jnp.dtype(entry["dtype"]))
             for name, entry in manifest.items()
@@ -237,9 +238,11 @@ def _unflatten(template, leaves, manifest, path):
     stored = {
         name: {"shape": entry["shape"], "dtype": entry["dtype"]} for name, entry in manifest.items()
     }
+    # Leaves stored in half precision are widened where the template has float32.
     for name in stored.keys() & expected.keys():
         if stored[name]["dtype"].endswith("float16") and expected[name]["dtype"] == "float32":
             leaves[name], stored[name]["dtype"] = leaves[name].astype(np.float32), "float32"
+    # "skipped" has one entry for each learner, so it tells how many the run continues with.
     if all(len(x.get("skipped", {}).get("shape", ())) == 1 for x in (stored, expected)):
         leaves = _for_learners(leaves, stored, expected["skipped"]["shape"][0], path)
     if expected != stored:

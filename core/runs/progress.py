@@ -149,6 +149,7 @@ class Amount:
         self._bar, self._lines, self._done = None, 0, 0
 
     def __enter__(self) -> "Amount":
+        """Starts a live bar if the console can redraw one."""
         import rich.console
         from rich import progress
 
@@ -207,5 +208,6 @@ def _make_bar(console):
 
 
 def _format(metrics: Mapping[str, float], names) -> str:
+    """Those metrics of `names` that exist, as "name value" to four digits, on one line."""
     shown = ((name.replace("_", " "), metrics[name]) for name in names if name in metrics)
     return "  ".join(f"{name} {x:.4g}" if math.isfinite(x) else f"{name} {x}" for name, x in shown)

@@ -151,6 +151,7 @@ def versions() -> dict[str, Any]:
 
 
 def _check_same_run(folder, config, seed, free_fields):
+    """Refuses a seed or configuration that differs from the folder's, but in `free_fields`."""
     stored = _with_new_fields(read_config(folder), config)
     stored_seed = int((folder / "seed").read_text(encoding="utf-8"))
     stored = _fields(stored) | {"run seed": stored_seed}
@@ -191,6 +192,7 @@ def _show(fields: dict[str, Any], name: str) -> str:
 
 
 def _warn_of_other_versions(folder: Path) -> None:
+    """Warns if the versions or devices differ from those with which the run began."""
     stored = _read_json(folder / "versions.json")
     current = versions()
     different = [

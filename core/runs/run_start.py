@@ -44,11 +44,13 @@ def _agree(stored: list[float], current: list[float]) -> bool:
 
 
 def _sample(tree: Any) -> list[float]:
+    """A fingerprint of a tree: the mean and the middle element of each real array, in a list."""
     numbers = []
     for leaf in jax.tree.leaves(tree):
         if jnp.issubdtype(jnp.result_type(leaf), jax.dtypes.prng_key):
             leaf = jax.random.key_data(leaf)
         values = np.asarray(processes.local(leaf))
+        # Objects, bytes, strings and complex numbers have no mean as a float.
         if values.size and values.dtype.kind not in "OSUc":
             values = values.astype(np.float64)
             numbers += [float(values.mean()), float(values.flat[values.size // 2])]

@@ -112,13 +112,14 @@ def _as_it_is(x: Any) -> Any:
 
 
 def _runtime(task: Task, config: RunConfig) -> Runtime:
+    """The threads or Ray actors that train a task with asynchronous learners."""
     if task.first is not None:
         raise ValueError(
             f"`first` needs learners in step, got the engine {config.learners.engine}; train with "
             "that loss before, and start from the result."
         )
     loss = task.loss if task.statistics_decay is None else _without_statistics(task.loss)
-    work = (
+    arguments = (
         asynchronous.gradient_of(
             distribute.noisy_loss(loss, config.learners), num_parts=task.num_parts
         ),
@@ -126,20 +127,21 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
         _key(config),
         config.learners.build(),
     )
-    number = config.learners.number
+    num_learners = config.learners.number
     options: dict[str, Any] = {
         "batches": task.batches if callable(task.batches) else LearnerRows(task.batches.load),
-        "num_updates": number * task.num_steps,
+        # Updates of all learners together: as many as in a synchronous run.
+        "num_updates": num_learners * task.num_steps,
         "has_aux": True,
         "max_restarts": MAX_RESTARTS,
         "seed": config.seed,
     }
     if config.learners.engine == "threads":
-        return Threads(*work, **options)
+        return Threads(*arguments, **options)
     return Actors(
-        *work,
+        *arguments,
         patience=PATIENCE,
-        num_threads=max(1, (os.cpu_count() or 1) // number),
+        num_threads=max(1, (os.cpu_count() or 1) // num_learners),
         environment=_actor_environment(),
         **options,
     )

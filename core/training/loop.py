@@ -257,6 +257,7 @@ def _watch(memory, steps, max_skipped, schedule, folder) -> None:
 
 
 def _improves(memory: _Memory, measured: dict[str, float], name: str, mode: str) -> bool:
+    """Whether the metric `name` is finite and beats the best so far; `mode` is "min" or "max"."""
     if name not in measured:
         raise ValueError(
             f"`best_metric` must be one of the metrics of `validate`, got {name!r}; choose from "

@@ -168,6 +168,7 @@ def _digest(corpus: data.Corpus) -> data_digest.Digests:
 def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClassifier:
     """The classifier before training; its variants are the parameters themselves."""
     tokenizer = _reading.make_tokenizer(config, corpus)
+    # The pretrained MiniLM has fixed sizes; its weights replace the random encoder below.
     if config.encoder == "minilm":
         sizes = dataclasses.replace(MINILM, dropout=config.model.dropout)
     else:
@@ -178,6 +179,7 @@ def initial_classifier(config: LanguageRun, corpus: data.Corpus) -> TrainedClass
     params = init(jax.random.key(config.seed), ids)["params"]
     if config.encoder == "minilm":
         params = params | {"encoder": minilm.load_minilm().params}
+    # Placeholders: the norms of the training texts' gradients are known only after training.
     norms = np.ones(len(corpus.train), np.float32)
     return TrainedClassifier(
         sizes,
@@ -303,12 +305,14 @@ class TextBatches(NumberedBatches):
     def __init__(self, examples: Batch, batch_size: int, *, num_learners: int = 1, seed: int = 0):
         self._examples, self._learners, self._seed = examples, num_learners, seed
         self._number = len(examples["label"])
+        # Rounded down, so that every learner gets the same number of rows.
         self._size = min(batch_size, self._number) // num_learners * num_learners
         if not self._size:
             raise ValueError(
                 f"`learners.number` must not exceed the {self._number} training texts, got "
                 f"{num_learners}."
             )
+        # The number and the shuffled order of the last epoch that was used; none yet.
         self._epoch: tuple[int, np.ndarray] = (-1, np.arange(0))
 
     def load(self, number: int) -> Batch:

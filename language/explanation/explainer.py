@@ -98,6 +98,7 @@ class Explainer:
         folder: str | os.PathLike[str] | None = None,
         sketch_size: int = 64,
     ):
+        """Loads the model and tokenizes its training texts; the index is made at first use."""
         if not 1 <= sketch_size <= 256:
             raise ValueError(f"`sketch_size` must be from 1 to 256, got {sketch_size}.")
         self._recipe = _index.Recipe(sketch_size)
@@ -110,6 +111,7 @@ class Explainer:
         if classes and not len(set(classes)) == len(classes) == len(model.classes):
             raise ValueError(f"`classes` must be {len(model.classes)} different names.")
         self.model = model._replace(classes=tuple(classes) or model.classes)
+        # `self.corpus` is the name or path of the texts, and empty if they are given directly.
         if corpus is None:
             self.corpus, self.train = _training_texts.recall(model.name)
         elif isinstance(corpus, str | os.PathLike):

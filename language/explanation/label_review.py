@@ -45,6 +45,7 @@ def open_review(corpus: str, columns: Columns) -> Review:
     if len(classes) < 2:
         raise ValueError(f"{corpus}: the texts must have at least two classes.")
     class_of = {name: index for index, name in enumerate(classes)}
+    # Rows without a label stay in the table, but are not reviewed.
     rows = [row for row, label in enumerate(labels) if label]
     contents = table.texts()
     texts = [Text(str(table.numbers[row]), contents[row], class_of[labels[row]]) for row in rows]

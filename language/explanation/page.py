@@ -37,6 +37,9 @@ def show(explanation: Explanation, console) -> None:
     from rich.text import Text
 
     def line(text: str, span: Scored, read: int | None, style: str) -> Text:
+        """The text with its span in `style`, and struck out from the character `read` on."""
+
+        # Escaping control characters shifts the offsets of all that follows them.
         def place(index: int) -> int:
             return len(visible(text[:index]))
 
@@ -48,8 +51,8 @@ def show(explanation: Explanation, console) -> None:
 
     classes = [visible(name) for name in explanation.classes]
     label = classes[explanation.label]
-    share = 100 * explanation.probabilities[explanation.label]
-    console.print(Text(f"{label} ({share:.1f}%)", style="bold"))
+    percent = 100 * explanation.probabilities[explanation.label]
+    console.print(Text(f"{label} ({percent:.1f}%)", style="bold"))
     console.print(line(explanation.text, explanation.span, explanation.read, "bold reverse"))
     console.out(
         f"Without the marked span the logit of {label} is {explanation.span.score:.2f} lower.",
@@ -165,6 +168,7 @@ def _cards(evidence: Sequence[Evidence], explanation: Explanation, side: str) ->
     """A card for each training text; `side`, "for" or "against", is its CSS class."""
     if not evidence:
         return page.lead("None.")
+    # The bars of supporting and opposing texts share one scale.
     strongest = max(abs(item.score) for item in explanation.supporting + explanation.opposing)
     cards, words = [], split_words(explanation.text)
     for item in evidence:

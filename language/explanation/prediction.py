@@ -290,6 +290,7 @@ def _answer(
     block_size: int,
 ) -> Iterator[Explanation]:
     """Finds the evidence for several questions, which share each pass over the training texts."""
+    # Each query is a question's span alone, with all other words masked.
     queries = evidence.concatenate(
         [
             evidence.keep_spans(model, question.encoded, [question.span], question.label)
@@ -297,6 +298,7 @@ def _answer(
         ]
     )
     margin = Margin(model.model)
+    # One stack of the queries' gradients for each variant of the final parameters.
     gradients = [example_gradients(margin, params, queries) for params in model.variants]
     duplicates = np.stack(
         [_find_duplicates(model, question, train, train_ids) for question in questions]
@@ -306,6 +308,7 @@ def _answer(
     )
     for query, scores in enumerate(score(gradients, queries, duplicates)):
         gradient = evidence.select(gradients, slice(query, query + 1))
+        # Only the `candidates` texts that rank first on each side are split into spans.
         supporting, opposing = (
             examine(evidence.rank(sign * scores, duplicates[query])[:candidates], scores, gradient)
             for sign in (1, -1)

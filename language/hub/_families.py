@@ -69,6 +69,7 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstT
     """The network of a config.json, without dropout; ValueError for another architecture."""
     if (kind := config.get("model_type")) not in tuple(FAMILIES):
         raise ValueError(f"{name}: has the `model_type` {kind!r:.40}. {_OTHER_WAY}")
+    # The encoder here implements only these values; a key that is absent has them.
     usual = {"hidden_act": "gelu", "activation": "gelu", "position_embedding_type": "absolute"}
     for key, value in (usual | {"is_decoder": False}).items():
         if config.get(key, value) != value:
@@ -85,6 +86,7 @@ def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstT
         EncoderConfig(layers, size, heads, hidden, length - _first_position(config), 0.0),
         vocabulary_size,
         num_classes,
+        # DistilBERT has no segment embeddings, and a fixed epsilon in its layer norms.
         0 if kind == "distilbert" else config.get("type_vocab_size", 2),
         1e-12 if kind == "distilbert" else config.get("layer_norm_eps", 1e-12),
         FAMILIES[kind].activation,

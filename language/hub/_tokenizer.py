@@ -26,15 +26,19 @@ class PretrainedTokenizer:
     """Encodes texts and pairs as transformers does, truncated to `max_length` tokens."""
 
     def __init__(self, files: ModelFiles, num_positions: int):
+        """Loads a model's tokenizer; `num_positions` is the longest input its network takes."""
         settings, self._num_positions = files.read_json("tokenizer_config.json"), num_positions
         self.max_length = int(min(num_positions, settings.get("model_max_length") or num_positions))
         self._tokenizer = files.read_tokenizer() or _from_vocabulary(files, settings)
-        if isinstance(folding := self._tokenizer.normalizer, tokenizers.normalizers.BertNormalizer):
-            folding.lowercase = settings.get("do_lower_case", folding.lowercase)
+        if isinstance(
+            normalizer := self._tokenizer.normalizer, tokenizers.normalizers.BertNormalizer
+        ):
+            normalizer.lowercase = settings.get("do_lower_case", normalizer.lowercase)
         self._tokenizer.no_padding()
         self._tokenizer.enable_truncation(self.max_length)
         self.size = self._tokenizer.get_vocab_size()
         masks = [self._tokenizer.token_to_id(name) for name in ("[MASK]", "<mask>")]
+        # An empty pair encodes to the special tokens alone, which reveals their ids.
         pair = self._tokenizer.encode("", "")
         if masks == [None, None] or len(pair.ids) < 3:
             raise files.lacks("tokenizer with the special tokens of BERT or RoBERTa", "tokenizer")
@@ -56,19 +60,25 @@ class PretrainedTokenizer:
     def encode(self, text: str) -> Encoded:
         """The tokens of a text, each with its characters and its word."""
         (encoding,), separator = self._tokenizer.encode_batch([_split(text)]), _PAIR.search(text)
-        starts = [match.start() for match in BERT_WORDS.finditer(text)]
+        word_starts = [match.start() for match in BERT_WORDS.finditer(text)]
         offsets = [(0, 0)] * len(encoding.ids)
+        # `part` is 0 or 1 for the tokens of the two texts of a pair, and None for special ones.
         for place, (part, (start, end)) in enumerate(
             zip(encoding.sequence_ids, encoding.offsets, strict=True)
         ):
             if separator and part is None and 0 < place < len(offsets) - 1:
                 offsets[place] = separator.span(1)
             elif part is not None:
+                # Offsets in the second text count from its own start.
                 start, end = (
                     x + (separator.end() if separator and part else 0) for x in (start, end)
                 )
+                # Some tokenizers count the blank before a word as part of its token.
                 offsets[place] = end - len(text[start:end].lstrip()), end
-        words = [bisect.bisect(starts, start) - 1 if start < end else -1 for start, end in offsets]
+        # The word in which each token starts; -1 for tokens without characters.
+        words = [
+            bisect.bisect(word_starts, start) - 1 if start < end else -1 for start, end in offsets
+        ]
         return Encoded(np.array(encoding.ids, np.int32), offsets, words)
 
     def encode_ids(self, texts: Sequence[str]) -> list[np.ndarray]:

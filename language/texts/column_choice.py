@@ -146,15 +146,19 @@ def assign_roles(
     places: dict[str, int] = {}
     for role in (*roles, "split", "pair"):
         possible = _possible_names(role, names)
+        # Unless it is named, the second text is sought under the usual partner of the first one's
+        # name, such as "text_pair" for "text".
         if role == "pair" and names.get(role) is None:
             partner = _PAIRS.get(header[places["text"]]) if "text" in places else None
             possible = (partner or "",)
+        # A column that the user named for another role is not free for this one.
         taken = {fold_name(name or "") for other, name in names.items() if other != role}
         present = [name for name in possible if name and name in header and name not in taken]
         if present and header.count(present[0]) > 1:
             raise ValueError(f"{path}: has several columns {present[0]!r}; rename all but one.")
         if present:
             places[role] = header.index(present[0])
+        # "split" and "pair" may be missing, unless the user named them.
         elif role in roles or names.get(role):
             remedy = f"; name its column by `{option.format(role)}`" if option else ""
             raise ValueError(

@@ -34,17 +34,18 @@ TABLE_SUFFIXES = (".json", ".jsonl", ".parquet", ".xlsx")  # of files that are n
 
 def make_phrases(number: int, *, seed: int = 0) -> list[Row]:
     """Draws distinct texts, positive or negative; a tenth each for dev and test."""
-    most = len(GOOD + BAD) * len(THINGS) * (len(THINGS) - 1) * len(INDIFFERENT) * len(JOINS)
-    if not 20 <= number <= most // 2:
-        raise ValueError(f"`number` must be from 20 to {most // 2}, got {number}.")
+    num_possible = len(GOOD + BAD) * len(THINGS) * (len(THINGS) - 1) * len(INDIFFERENT) * len(JOINS)
+    # Texts are drawn until they are distinct, which is slow once most of them are taken.
+    if not 20 <= number <= num_possible // 2:
+        raise ValueError(f"`number` must be from 20 to {num_possible // 2}, got {number}.")
     generator = np.random.default_rng(seed)
     rows: dict[str, Row] = {}
     while len(rows) < number:
         thing, other = generator.choice(THINGS, 2, replace=False)
         label = ("negative", "positive")[int(generator.integers(2))]
         adjective = generator.choice(GOOD if label == "positive" else BAD)
-        join, plain = generator.choice(JOINS), generator.choice(INDIFFERENT)
-        text = f"The {thing} was {adjective}{join} the {other} was {plain}."
+        join, neutral = generator.choice(JOINS), generator.choice(INDIFFERENT)
+        text = f"The {thing} was {adjective}{join} the {other} was {neutral}."
         split = {0: "dev", 1: "test"}.get(len(rows) % 10, "train")
         if text not in rows:
             rows[text] = Row(f"phrase-{len(rows)}", text, label, split)

@@ -16,6 +16,7 @@ def open_labeled(path: str | os.PathLike[str], columns: Columns) -> tuple[Table,
     has_text = table.find_complete("text")
     written = zip(table.column("label"), has_text, strict=True)
     labels = [label if is_used else "" for label, is_used in written]
+    # Spellings such as "Good" and "good" become one class, and -1 may mean no label.
     if not columns.exact_labels:
         labels = _without_minus_one(table, _merge_spellings(table, labels), columns.no_label)
     if columns.no_label is not None:

@@ -72,6 +72,8 @@ def fetch(package: Package) -> Path:
 
 
 def _download(package: Package, folder: Path) -> None:
+    """Has pip download a package's file into `folder`, verified by its hash, uninstalled."""
+    # pip takes a hash only from a requirements file.
     pinned = folder / "requirements.txt"
     pinned.write_text(f"{package.requirement} --hash=sha256:{package.sha256}\n")
     form = ["--no-binary", ":all:"] if package.source else ["--only-binary", ":all:"]
@@ -82,8 +84,8 @@ def _download(package: Package, folder: Path) -> None:
         text=True,
     )
     if run.returncode or not (folder / package.file).exists():
-        last = (run.stderr.strip().splitlines() or ["no reason given"])[-1]
+        reason = (run.stderr.strip().splitlines() or ["no reason given"])[-1]
         raise ValueError(
-            f"pip could not get {package.requirement} ({last}); connect to the network, or put "
+            f"pip could not get {package.requirement} ({reason}); connect to the network, or put "
             f"{package.file} into {cache_dir() / 'packages'}."
         )

@@ -68,6 +68,8 @@ class Tokenizer:
         self.vocabulary = tuple(vocabulary)
         self.max_length = max_length
         self.all_scripts = all_scripts
+        # A vocabulary of whole words cannot cut up the scripts without blanks, such as Thai, so
+        # there each of their letters is a word.
         has_pieces = any(piece.startswith("##") for piece in self.vocabulary)
         self._words = (BERT_WORDS if has_pieces else _WHOLE) if all_scripts else WORDS
         self._numbers = {piece: number for number, piece in enumerate(self.vocabulary)}

@@ -84,6 +84,7 @@ class TokenBatches(NumberedBatches):
     ):
         self._encoded, self._learners, self._seed = encoded, num_learners, seed
         lengths = encoded.lengths()
+        # Each bucket's longest length, such that the buckets hold about equally many pairs.
         quantiles = np.quantile(lengths, np.arange(1, buckets + 1) / buckets, method="higher")
         self.bounds = np.unique(quantiles)
         if multiple * self.bounds[-1] > tokens:
@@ -91,16 +92,19 @@ class TokenBatches(NumberedBatches):
                 f"`tokens` must be at least {multiple} times the longest text, got {tokens} and "
                 f"{self.bounds[-1]}; raise it, or lower `max_length`."
             )
+        # The rows of each bucket's batches: as many as `tokens` allows, rounded down to a multiple.
         self._rows = tokens // self.bounds // multiple * multiple
         self._members = [
             np.flatnonzero(np.searchsorted(self.bounds, lengths) == bucket)
             for bucket in range(len(self.bounds))
         ]
+        # Batches of each bucket in an epoch, rounded up.
         counts = [
             -(-len(members) // rows)
             for members, rows in zip(self._members, self._rows, strict=True)
         ]
         self.batches_of_pass = sum(counts)
+        # The number of the last epoch that was planned, and its batches; none yet.
         self._pass: tuple[int, list[tuple[int, np.ndarray]]] = (-1, [])
 
     def load(self, number: int) -> Batch:

@@ -131,8 +131,10 @@ def say_english(clause: Clause) -> str:
 
 
 def say_german(clause: Clause, position: Literal["first", "second", "last"]) -> str:
-    """A clause with its finite verb at a position; time and place stand before the object."""
+    """A German clause with its finite verb at `position`; time and place precede the object."""
     verb, person = clause.verb, clause.subject.person
+    # `finite` is the conjugated verb; `rest` is what follows the object: a participle, an
+    # infinitive or a separable prefix.
     if clause.modal == "perfect":
         finite = {"first": "habe", "third": "hat", "plural": "haben"}[person]
         rest = verb.german_participle
@@ -144,6 +146,7 @@ def say_german(clause: Clause, position: Literal["first", "second", "last"]) -> 
         plural = verb.german_infinitive.removeprefix(verb.prefix)
         forms = {"first": verb.german_first, "third": verb.german_third, "plural": plural}
         finite, rest = forms[person], verb.prefix
+        # At the end of a clause the prefix joins its verb again: "holt ... ab", "abholt".
         if position == "last":
             finite, rest = rest + finite, ""
     adverbs = [part.german for part in (clause.time, clause.place) if part is not None]
@@ -227,20 +230,25 @@ def say_clock(hour: int, minute: int) -> tuple[str, str]:
         english, german = words.ONES[(hour - 1) % 12]
         return english, "eins" if german == "ein" else german
 
-    here, after = name(hour), name(hour + 1)
+    this_hour, next_hour = name(hour), name(hour + 1)
+    # It is "ein Uhr", but "halb eins": the full hour takes the plain number word.
     if minute == 0:
-        return f"{here[0]} o'clock", f"{words.ONES[hour - 1][1]} Uhr"
+        return f"{this_hour[0]} o'clock", f"{words.ONES[hour - 1][1]} Uhr"
     if minute == 30:
-        return f"half past {here[0]}", f"halb {after[1]}"
+        return f"half past {this_hour[0]}", f"halb {next_hour[1]}"
     past = minute < 30
     amount = min(minute, 60 - minute)
     english, german = ("quarter", "Viertel") if amount == 15 else say_number(amount)
     if past:
-        return f"{english} past {here[0]}", f"{german} nach {here[1]}"
-    return f"{english} to {after[0]}", f"{german} vor {after[1]}"
+        return f"{english} past {this_hour[0]}", f"{german} nach {this_hour[1]}"
+    return f"{english} to {next_hour[0]}", f"{german} vor {next_hour[1]}"
 
 
 def _draw_clause(generator: random.Random, *, timed: bool) -> Clause:
+    """Draws a subject, verb and object, and perhaps a place, a modal verb or the perfect.
+
+    Only a `timed` clause may get a time.
+    """
     if generator.random() < 0.4:
         subject = Phrase(*generator.choice(words.PRONOUNS))
     else:
@@ -250,6 +258,7 @@ def _draw_clause(generator: random.Random, *, timed: bool) -> Clause:
         english, german = generator.choice(words.PREPOSITIONS)
         noun = _draw_noun(generator, words.PLACES, "dative")
         said = f"{german} {noun.german}"
+        # A preposition merges with its article: "in dem" becomes "im".
         for long, short in CONTRACTED.items():
             said = f"{short}{said[len(long) :]}" if said.startswith(f"{long} ") else said
         place = Phrase(f"{english} {noun.english}", said)
@@ -265,8 +274,10 @@ def _draw_clause(generator: random.Random, *, timed: bool) -> Clause:
 
 
 def _draw_noun(generator: random.Random, nouns: tuple[Noun, ...], case: Case) -> Phrase:
+    """Draws a noun phrase in a case: a number or determiner, perhaps an adjective, a noun."""
     noun = generator.choice(nouns)
     adjective = generator.choice(words.ADJECTIVES) if generator.random() < 0.5 else None
+    # Datives name places, which get neither a number nor the determiner "no".
     if case != "dative" and generator.random() < 0.2:
         return say_noun(noun, generator.randint(2, 99), adjective, case)
     determiner = generator.choice(words.DETERMINERS)
@@ -277,6 +288,7 @@ def _draw_noun(generator: random.Random, nouns: tuple[Noun, ...], case: Case) ->
 
 
 def _draw_time(generator: random.Random) -> Phrase:
+    """Draws a weekday (40%), a date (30%) or a clock time; a day may get a clock time too."""
     drawn = generator.random()
     english, german = [], []
     if drawn < 0.4:

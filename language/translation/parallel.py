@@ -196,7 +196,9 @@ def _without_leaks(rows: list[_Row]) -> list[_Row]:
 
 
 def _wmt14(name: str, data_dir: str | os.PathLike[str] | None) -> ParallelText:
+    """The three splits of WMT14 for a name such as "wmt14/en-de", from source to target."""
     source, _, target = name.removeprefix(WMT14).partition("-")
+    # tensorflow-datasets names each pair with English last, whichever way it is translated.
     languages = f"{source}-{target}" if target == "en" else f"{target}-{source}"
     splits = ("train", "validation", "test")
     pairs = (Pairs(data.wmt14(languages, split, data_dir), (source, target)) for split in splits)

@@ -182,6 +182,10 @@ class Transformer(nn.Module):
     def _embed(
         self, tokens: jax.Array, position: jax.Array | int, deterministic: bool
     ) -> jax.Array:
+        """Embeds tokens [batch, T] whose first one is at `position`: [batch, T, size].
+
+        The embeddings are scaled by sqrt(size), and get sinusoids of their positions and dropout.
+        """
         size = self.config.size
         x = self.tokens[tokens] * size**0.5
         places = sinusoids(position + jnp.arange(tokens.shape[-1]), size)

@@ -62,20 +62,21 @@ class DenseNet(nn.Module):
         growth = options.scaled(self.growth)
         is_cifar = self.form == "cifar"
         x = x.astype(options.dtype)
+        # Layers have the names of each form's PyTorch definition, so that its weights load.
         if is_cifar:
-            layer, transition, last = "dense{}.{}", "trans{}", "bn"
-            norms, between = ("bn1", "bn2"), "bn"
+            layer, transition, last_norm = "dense{}.{}", "trans{}", "bn"
+            norms, transition_norm = ("bn1", "bn2"), "bn"
             x = f.conv("conv1", x, 2 * growth)
         else:
             layer, transition = "features.denseblock{}.denselayer{}", "features.transition{}"
-            norms, between, last = ("norm1", "norm2"), "norm", "features.norm5"
+            norms, transition_norm, last_norm = ("norm1", "norm2"), "norm", "features.norm5"
             names = ("features.conv0", "features.norm0")
             x = max_pool(nn.relu(f.conv_norm(names, x, 2 * growth, 7, stride=2)), 3, 2, 1)
-        for stage, number in enumerate(self.layers, start=1):
-            for index in range(number):
+        for stage, num_layers in enumerate(self.layers, start=1):
+            for index in range(num_layers):
                 name = layer.format(stage, index if is_cifar else index + 1)
                 x = DenseLayer(growth, is_cifar, norms, options, name=name)(x, train)
             if stage < len(self.layers):
-                x = Transition(between, options, name=transition.format(stage))(x, train)
-        x = nn.relu(f.norm(last, x))
+                x = Transition(transition_norm, options, name=transition.format(stage))(x, train)
+        x = nn.relu(f.norm(last_norm, x))
         return f.head("linear" if is_cifar else "classifier", x, self.num_classes)

@@ -50,11 +50,13 @@ class Inception(nn.Module):
         size = Branches(*map(self.options.scaled, self.branches))
 
         def layer(name: str, index: int, x: jax.Array, features: int, kernel_size: int):
+            """Convolution, batch norm and ReLU, named by branch and index as in PyTorch."""
             names = (f"{name}.{index}", f"{name}.{index + 1}")
             return nn.relu(f.conv_norm(names, x, features, kernel_size, bias=True))
 
         single = layer("b1", 0, x, size.single, 1)
         small = layer("b2", 3, layer("b2", 0, x, size.before_small, 1), size.small, 3)
+        # Two convolutions of 3 x 3 see as far as one of 5 x 5.
         large = layer("b3", 3, layer("b3", 0, x, size.before_large, 1), size.large, 3)
         large = layer("b3", 6, large, size.large, 3)
         pooled = layer("b4", 1, max_pool(x, 3, 1, 1), size.pooled, 1)

@@ -96,16 +96,20 @@ class InvertedBlock(nn.Module):
     def __call__(self, x: jax.Array, train: bool) -> jax.Array:
         """``[batch, height, width, channels] -> [batch, height', width', features]``."""
         f, inner = Layers(self.options, train), self.expansion * x.shape[-1]
+        # Expansion by 1 x 1, which the ImageNet form skips if it would add no channels.
         widens = self.cifar or self.expansion > 1
         names = self._names(widens)
         y = nn.relu6(f.conv_norm(next(names), x, inner, 1)) if widens and not self.cifar else x
         if self.cifar:
             y = nn.relu(f.conv_norm(next(names), x, inner, 1))
+        # Depthwise: one group for each channel.
         y = f.conv_norm(next(names), y, inner, stride=self.stride, groups=inner)
         y = nn.relu(y) if self.cifar else nn.relu6(y)
+        # The projection is linear: no activation follows it.
         y = f.conv_norm(next(names), y, self.features, 1)
         if self.stride != 1:
             return y
+        # Where the channels change, only the CIFAR form has a shortcut, which it projects.
         if x.shape[-1] != self.features:
             if not self.cifar:
                 return y
@@ -133,15 +137,18 @@ class MobileNetV2(nn.Module):
         """``[batch, height, width, channels] -> [batch, num_classes]``."""
         f, options = Layers(self.options, train), self.options
         cifar, activation = self.cifar, nn.relu if self.cifar else nn.relu6
+        # Layers have the names of each form's PyTorch definition, so that its weights load.
         names = ("conv1", "bn1") if cifar else ("features.0.0", "features.0.1")
         x = x.astype(options.dtype)
         x = activation(f.conv_norm(names, x, options.scaled(32), stride=1 if cifar else 2))
-        number = itertools.count(0 if cifar else 1)
+        block_numbers = itertools.count(0 if cifar else 1)
         for stage, (expansion, features, blocks, stride) in enumerate(MOBILENET_V2):
             for index in range(blocks):
-                first = index == 0 and not (cifar and stage == 1)
-                sizes = (options.scaled(features), expansion, stride if first else 1)
-                name = f"{'layers' if cifar else 'features'}.{next(number)}"
+                # A stage's first block takes its stride; for small images the second stage has
+                # none.
+                is_strided = index == 0 and not (cifar and stage == 1)
+                sizes = (options.scaled(features), expansion, stride if is_strided else 1)
+                name = f"{'layers' if cifar else 'features'}.{next(block_numbers)}"
                 x = InvertedBlock(*sizes, cifar, options, name=name)(x, train)
         names = ("conv2", "bn2") if cifar else ("features.18.0", "features.18.1")
         x = activation(f.conv_norm(names, x, options.scaled(1280), 1))

@@ -90,13 +90,15 @@ class ResNet(nn.Module):
         else:
             x = nn.relu(f.conv_norm(("conv1", "bn1"), x, options.scaled(64), 7, stride=2))
             x = max_pool(x, 3, 2, 1)
-        for stage, number in enumerate(self.blocks):
+        # Each stage after the first doubles the channels and halves the resolution.
+        for stage, num_blocks in enumerate(self.blocks):
             inner = options.scaled(self.inner, max(8, self.groups)) * 2**stage
             features = options.scaled(64) * 2**stage
+            # An `expansion` of 0 means basic blocks; any other, bottlenecks that widen by it.
             if self.expansion:
                 wide = inner if is_cifar else features
                 features = self.expansion * wide
-            for index in range(number):
+            for index in range(num_blocks):
                 stride = 2 if stage and index == 0 else 1
                 name = f"layer{stage + 1}.{index}"
                 if self.expansion:

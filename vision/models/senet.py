@@ -31,6 +31,7 @@ class SqueezeBlock(nn.Module):
             x = f.conv("shortcut.0", y, self.features, 1, stride=self.stride)
         y = f.conv("conv1", y, self.features, stride=self.stride)
         y = f.conv("conv2", nn.relu(f.norm("bn2", y)), self.features)
+        # Squeeze and excitation: the channels' means decide a gate in (0, 1) for each channel.
         mean = jnp.mean(y, axis=(1, 2), keepdims=True)
         weights = f.conv("fc1", mean, max(1, self.features // 16), 1, bias=True)
         weights = f.conv("fc2", nn.relu(weights), self.features, 1, bias=True)

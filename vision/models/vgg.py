@@ -80,6 +80,10 @@ def _dense_head(
     size: int,
     num_classes: int,
 ) -> jax.Array:
+    """Logits ``[batch, num_classes]`` by pooling to `size` x `size` and three dense layers.
+
+    `indices` are the layers' numbers in the PyTorch definition; the first two have dropout.
+    """
     x = adaptive_mean(x, size)
     for index in indices[:2]:
         x = nn.relu(f.dense(f"classifier.{index}", x, f.options.scaled(4096)))
