@@ -143,6 +143,7 @@ def fit_photocurrent(
 
 
 def _crop(measured: Map, window: tuple[float, float]) -> Map:
+    """The part of a map within a window of photon energies in meV; refuses too few points."""
     part = measured.within(*window)
     if len(part.photon_energy) < maps.FEWEST[1]:
         low, high = measured.photon_energy[[0, -1]]

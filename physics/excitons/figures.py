@@ -57,6 +57,7 @@ def draw_maps(study: Study) -> "Figure":
 
 
 def _draw_curves(study: Study) -> "Figure":
+    """Absorption and photocurrent over energy at the first field, with the states' names."""
     figure, panel = make_panels((9.5, 4.2), 1, 1)
     energy = study.axes.energy(study.photon_energy - float(study.material.band_gap))
     panel.plot(energy, study.absorption[0], color=COOL, label="Absorption")
@@ -77,6 +78,7 @@ def draw_levels(study: Study) -> "Figure":
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=(9.5, 6.0), layout="constrained")
+    # Panel a is the fan; b, c and d, stacked on its right, are widths, strengths and mixing.
     axes = figure.subplot_mosaic("ab\nac\nad", width_ratios=(1.5, 1))
     fan, states, shown = axes["a"], study.spectrum, study.axes
     fields = shown.field(study.fields)
@@ -89,17 +91,18 @@ def draw_levels(study: Study) -> "Figure":
     _draw_poles(fan, study)
     for name in ("2p", "2s"):
         state = states[name]
-        energy, half = np.asarray(state.energy), np.maximum(np.asarray(state.width), 0) / 2
+        energy, half_width = np.asarray(state.energy), np.maximum(np.asarray(state.width), 0) / 2
         fan.fill_between(
             fields,
-            shown.energy(energy - half),
-            shown.energy(energy + half),
+            shown.energy(energy - half_width),
+            shown.energy(energy + half_width),
             color=_COLORS[name],
             alpha=0.16,
             lw=0,
         )
         label = rf"{name}, $\pm\Gamma/2$"
         fan.plot(fields, shown.energy(energy), color=_COLORS[name], marker=marker, label=label)
+    # Dashed for comparison: the model of 2s and 2p alone, with one entry in the legend.
     for energy in (study.two_levels.lower, study.two_levels.upper):
         label = "2s and 2p alone" if energy is study.two_levels.lower else None
         lines = {"color": GRAY, "linewidth": 1, "marker": marker, "label": label}
@@ -108,11 +111,11 @@ def draw_levels(study: Study) -> "Figure":
     fan.set(xlabel=study.field_label, ylabel=shown.energy_label)
     fan.set(xlim=ends, ylim=shown.energy([1.12 * bottom, -0.25 * bottom]))
     fan.legend(frameon=False, fontsize=9, loc="lower left")
-    place = states.states.index("2s")
+    index_of_2s = states.states.index("2s")
     rows = {
         "b": ("Width (meV)", lambda s: np.maximum(np.asarray(s.width), 1e-3)),
         "c": ("Strength over 1s", lambda s: s.oscillator_strength),
-        "d": ("Weight of 2s, real part", lambda s: s.composition[:, place]),
+        "d": ("Weight of 2s, real part", lambda s: s.composition[:, index_of_2s]),
     }
     for key, (label, read) in rows.items():
         for name in ("2p", "2s"):
@@ -122,7 +125,7 @@ def draw_levels(study: Study) -> "Figure":
     axes["b"].set_yscale("log")
     axes["b"].set_ylim(bottom=1e-3)
     axes["c"].set_ylim(bottom=0)
-    rest = 1 - sum(np.asarray(states[name].composition)[:, place] for name in ("2p", "2s"))
+    rest = 1 - sum(np.asarray(states[name].composition)[:, index_of_2s] for name in ("2p", "2s"))
     axes["d"].plot(fields, rest, color=GRAY, marker=marker, label="all other states: the sum is 1")
     axes["d"].axhline(0, color=GRAY, linewidth=0.5)
     axes["d"].legend(frameon=False, fontsize=8, loc="lower right", bbox_to_anchor=(1, 0.88))
@@ -135,17 +138,19 @@ def draw_spectra(study: Study) -> "Figure":
     """Absorption and photocurrent of the excited states at some fields, one above the other."""
     figure, (left, right) = make_panels((9.5, 5.4), 1, 2, sharex=True)
     energy = study.photon_energy - float(study.material.band_gap)
+    # Energies count from the gap, so this cuts off 1s, which would dwarf the excited states.
     shown, axes = energy > 0.62 * float(study.spectrum.ground_energy[0]), study.axes
     across = axes.energy(energy[shown])
+    # Up to seven fields, evenly spread.
     places = np.unique(np.linspace(0, len(study.fields) - 1, min(7, len(study.fields))).round())
     for panel, title, values in (
         (left, "Absorption", study.absorption),
         (right, "Photocurrent", study.photocurrent),
     ):
-        step = 0.45 * max(float(np.max(values[:, shown])), 1e-12)
+        vertical_offset = 0.45 * max(float(np.max(values[:, shown])), 1e-12)
         for rank, place in enumerate(places.astype(int)):
             shade = 0.25 + 0.7 * rank / max(len(places) - 1, 1)
-            base = rank * step
+            base = rank * vertical_offset
             color = blend(shade)
             panel.fill_between(
                 across, base, base + values[place, shown], color=color, alpha=0.12, lw=0

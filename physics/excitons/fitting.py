@@ -256,6 +256,10 @@ def _values(material: Material, free: Sequence[str]) -> np.ndarray:
 
 
 def _replace(start: Material, free: Sequence[str], values: np.ndarray) -> Material:
+    """The material `start` with its `free` parameters set to the optimizer's `values`.
+
+    The values of parameters in `POSITIVE` are logarithms.
+    """
     changes = {
         name: float(np.exp(value) if name in POSITIVE else value)
         for name, value in zip(free, values, strict=True)

@@ -154,10 +154,15 @@ def _position(radial: int, m: int) -> np.ndarray:
 
 
 def _exponential(radial: int, m: int) -> np.ndarray:
-    """``[num, radial, radial]``: exp(-s x) at all nodes."""
+    """The matrices of exp(-s x) in channel m at all `NODES` s, ``[num, radial, radial]``.
+
+    Each is B B^T, by the multiplication theorem of Laguerre polynomials. With w = s / (1 + s) and
+    the norms c, B_nj = (c_n / c_j) (n + 2m + 1 choose n - j) w^(n-j) (1 - w)^(j+m+1) for n >= j.
+    """
     n, j = np.arange(radial)[:, None], np.arange(radial)[None, :]
     log_c = _log_norms(radial, m)
     gap = np.maximum(n - j, 0)
+    # In logarithms, since the factorials would overflow.
     log_b = log_c[:, None] - log_c[None, :] + gammaln(n + 2 * m + 2)
     log_b -= gammaln(gap + 1) + gammaln(j + 2 * m + 2)
     log_w, log_1_w = np.log(NODES / (1 + NODES)), -np.log1p(NODES)

@@ -168,6 +168,7 @@ _FREESTANDING = {
 
 
 def _published() -> dict[str, Material]:
+    """The published materials by name, such as "WSe2/hBN": in hBN, in vacuum and on SiO2."""
     sets = {}
     for formula, (mass, screening, dielectric, gap, tag) in _ENCAPSULATED.items():
         source = _STIER if tag == "partial" else _GORYCA
@@ -179,6 +180,7 @@ def _published() -> dict[str, Material]:
             sets[name] = Material(
                 mass,
                 screening,
+                # The mean of the vacuum above and what lies below.
                 (1.0 + below) / 2,
                 name=name,
                 source="; ".join(filter(None, [_BERKELBACH, MEASURED.get(name)])),
@@ -186,6 +188,7 @@ def _published() -> dict[str, Material]:
             )
     for below, surroundings in ((1.0, "vacuum"), (SILICA, "SiO2")):
         name = f"MoTe2/{surroundings}"
+        # MoTe2 has only a set in hBN. Its band gap holds there alone, and is dropped.
         bare = dataclasses.replace(sets["MoTe2/hBN"], name=name, band_gap=0.0)
         sets[name] = bare.surrounded(1.0, below)
     return sets

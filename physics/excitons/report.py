@@ -93,7 +93,7 @@ def render_page(study: Study, images: dict[str, bytes], command: str) -> str:
 
 
 def _verdict(study: Study) -> page.Markup:
-    """The binding energy, and what the field does to the 2p and 2s lines."""
+    """The page's summary: the binding energy, and what the field does to the 2p and 2s lines."""
     states, first, last = study.spectrum, study.fields[0], study.fields[-1]
     verdict = f"1s is bound by <strong>{-float(states.ground_energy[0]):.1f} meV</strong>."
     if last > first:
@@ -145,7 +145,7 @@ def _describe_study(study: Study) -> dict[str, str]:
 
 
 def _table(study: Study) -> page.Markup:
-    """Energies, widths and strengths at up to nine fields."""
+    """An HTML table of each state's energy, width and strength at up to nine of the fields."""
     states = {name: jax.device_get(study.spectrum[name]) for name in study.spectrum.states}
     rows = []
     for index in np.unique(np.linspace(0, len(study.fields) - 1, 9).round().astype(int)):

@@ -70,11 +70,17 @@ def _decompose_on_host(matrix: jax.Array) -> list[jax.Array]:
 
 @eigensystem.defjvp
 def _eigensystem_jvp(primals, tangents):
+    """The derivative of `eigensystem`, by first-order perturbation theory without conjugation.
+
+    dE_k = v_k^T dH v_k, and dv_k = sum_j v_j (v_j^T dH v_k) / (E_k - E_j).
+    """
     energies, vectors = eigensystem(*primals)
     change = vectors.T @ tangents[0] @ vectors
     gaps = energies[None, :] - energies[:, None]
     tiny = jnp.finfo(energies.dtype).eps * jnp.max(jnp.abs(energies))
     apart = jnp.abs(gaps) > tiny
+    # A state does not mix with itself or a degenerate one. The inner `where` avoids a division by
+    # zero, whose NaN would reach higher derivatives.
     mixing = jnp.where(apart, change / jnp.where(apart, gaps, 1.0), 0.0)
     return (energies, vectors), (jnp.diagonal(change), vectors @ mixing)
 

@@ -282,27 +282,34 @@ def _solve_rotated(
     rotation: float,
     below: jax.Array | None,
 ) -> dict[str, jax.Array]:
+    """Follows states along a `path` of fields (V/um) in a basis rotated by one complex angle.
+
+    `labels` are the states' pairs (channel, radial nodes). They are followed from the coefficients
+    `below`, or from the states without a field if those are None or zero. Returns the arrays of a
+    `Spectrum` by name, ``[num_fields, ...]``, in meV and nm.
+    """
     units = scales(material)
-    real = hamiltonian.build(
+    unrotated = hamiltonian.build(
         units.screening, material.p_shift / units.energy, basis._replace(rotation=0.0)
     )
-    bound = resonances.field_free(real, labels)
-    whole = hamiltonian.build(
+    bound = resonances.field_free(unrotated, labels)
+    rotated = hamiltonian.build(
         units.screening, material.p_shift / units.energy, basis, rotation=rotation
     )
-    whole = whole._replace(channels=resonances.after(bound, whole.channels))
-    start = resonances.field_free(whole, ((0, 0), *labels))
+    rotated = rotated._replace(channels=resonances.after(bound, rotated.channels))
+    # 1s comes first, whether it is followed or not: it is the unit of the strengths.
+    start = resonances.field_free(rotated, ((0, 0), *labels))
     begin = start[1:]
     if below is not None:
         below = below.reshape(begin.shape)
         begin = jnp.where(jnp.any(below != 0), below, begin)
-    followed = resonances.follow(whole, units.to_reduced_field(path), begin, start[1:])
-    num_channels, num_radial, _ = whole.channels.shape
+    followed = resonances.follow(rotated, units.to_reduced_field(path), begin, start[1:])
+    num_channels, num_radial, _ = rotated.channels.shape
     tile = functools.partial(jnp.broadcast_to, shape=path.shape)
     grid = (len(path), len(labels), num_channels, num_radial)
     take = functools.partial(jnp.take_along_axis, indices=followed.places, axis=1)
     ground = start[0, :num_radial]
-    ground_energy = jnp.real(ground @ whole.channels[0] @ ground)
+    ground_energy = jnp.real(ground @ rotated.channels[0] @ ground)
     tilt = jnp.cbrt(units.to_reduced_field(path) ** 2 / 2)  # the electro-optical energy
     vectors = followed.vectors
     return dict(
@@ -312,11 +319,12 @@ def _solve_rotated(
         amplitudes=take(followed.amplitudes) / units.length,
         coefficients=vectors.reshape(grid),
         origins=jnp.broadcast_to(start[1:].reshape(grid[1:])[None], grid),
-        dipoles=jnp.real(vectors @ whole.position()[None] @ vectors.swapaxes(1, 2)) * units.length,
-        decay=tile(whole.decay / units.length),
+        dipoles=jnp.real(vectors @ rotated.position()[None] @ vectors.swapaxes(1, 2))
+        * units.length,
+        decay=tile(rotated.decay / units.length),
         convergence=followed.truncation * units.energy,
         continuity=followed.continuity,
-        ground_density=tile(jnp.real(whole.origin @ ground) ** 2 / units.length**2),
+        ground_density=tile(jnp.real(rotated.origin @ ground) ** 2 / units.length**2),
         ground_energy=tile(ground_energy * units.energy),
         bound=jnp.broadcast_to(bound.reshape(grid[1:])[None], grid),
         attraction=tile(units.energy * units.length),
@@ -350,6 +358,7 @@ def _warn(spectrum: Spectrum) -> None:
                 "`radial` or `angular` of `basis` (`--radial`, `--angular`).",
                 stacklevel=3,
             )
+        # The smallest squared overlap across a step in field; at a half, another state may match.
         kept = np.asarray(spectrum.continuity)[..., place].reshape(-1)
         if not kept.min() > 0.5:
             field = fields[np.argmin(kept)]

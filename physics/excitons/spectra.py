@@ -239,6 +239,12 @@ def _convert(spectrum: Spectrum, lifetime: ArrayLike) -> jax.Array:
 def _cut_below_barrier(
     spectrum: Spectrum, current: jax.Array, photon_energy: jax.Array, broadening: ArrayLike
 ) -> jax.Array:
+    """Fades out the photocurrent ``[..., num]`` far below the gap, where nothing tunnels out.
+
+    The cut lies `DEEP` depths of the barrier below the band gap, and is as soft as the `broadening`
+    in meV.
+    """
+    # The potential -a / r - F r peaks at 2 sqrt(a F) below the gap.
     barrier = 2 * jnp.sqrt(spectrum.attraction * jnp.abs(spectrum.field))
     energy = photon_energy.reshape((1,) * spectrum.field.ndim + (-1,))
     above = energy - (spectrum.band_gap - DEEP * barrier)[..., None]

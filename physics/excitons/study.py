@@ -125,6 +125,7 @@ def write_tables(study: Study, folder: str | os.PathLike[str]) -> None:
         state = jax.device_get(states[name])
         lifetime = np.asarray(state.lifetime)
         for place, field in enumerate(study.fields):
+            # The error of the basis can leave a bound state a width slightly below zero.
             width = max(float(state.width[place]), 0.0)
             values = [
                 state.energy[place],

@@ -136,6 +136,7 @@ def prepare(photon_energy: ArrayLike, bias: ArrayLike, current: ArrayLike) -> Ma
     filled = np.stack(
         [np.interp(energy, energy[known[index]], current[index, known[index]]) for index in useful]
     )
+    # Second differences remove a smooth signal; those of white noise have 6 times its variance.
     noise = [_scatter(np.diff(current[index, known[index]], 2)) / np.sqrt(6) for index in useful]
     # No start explains a spectrum better than this, however smooth it is.
     noise = np.maximum(noise, 0.03 * _scatter(filled - np.median(filled, axis=1, keepdims=True)))

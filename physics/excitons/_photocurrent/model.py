@@ -90,15 +90,20 @@ class Model(NamedTuple):
         return Exciton(energy, energy / length, screening, levels)
 
     def anchor(self, parameters: Parameters, last: poles.Anchor | None = None) -> poles.Anchor:
-        """The anchor nearest to the parameters, or the `last` one if that is still near."""
+        """The point of a lattice in screening and p shift at which the exciton is solved.
+
+        It is the one nearest to the parameters, or the `last` one while that is within one spacing
+        of them, which saves solving again.
+        """
         exciton, spacing = self.exciton(parameters.dielectric), self.coarseness * _LATTICE
         shift = exciton.p_shift(parameters.splitting) / exciton.energy
         if last is not None:
-            logs = np.log1p(exciton.screening) - np.log1p(last.screening)
-            shifts = (shift - last.p_shift) * exciton.energy / exciton.binding
-            if np.all(np.abs([logs, shifts]) < spacing):
+            screening_distance = np.log1p(exciton.screening) - np.log1p(last.screening)
+            shift_distance = (shift - last.p_shift) * exciton.energy / exciton.binding
+            if np.all(np.abs([screening_distance, shift_distance]) < spacing):
                 return last
         screening = float(np.expm1(spacing[0] * round(np.log1p(exciton.screening) / spacing[0])))
+        # Shifts are spaced by a share of the binding energy of 2s, which is minus its level.
         step = -spacing[1] * poles.levels(self.basis, screening).bright
         return poles.Anchor(self.basis, screening, float(step * round(shift / step)))
 

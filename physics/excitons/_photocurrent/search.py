@@ -38,9 +38,12 @@ def find_start(measured: Map, model: Model, zero_field_bias: float | None) -> Pa
             "`material` and its `band_gap` (`--unit`, `--material`, `--band-gap`)."
         )
     fields = _FIELDS * exciton.ionizing_field
-    slopes, zeros = _calibrations(measured.bias, fields, zero_field_bias)
-    seen = slopes[:, None] * np.abs(measured.bias - zeros[:, None])
-    nearest = np.searchsorted((fields[1:] + fields[:-1]) / 2, seen)  # [num_calibrations, num_bias]
+    fields_per_volt, zero_biases = _calibrations(measured.bias, fields, zero_field_bias)
+    # The field at each bias under each calibration, and the index of the nearest trial field.
+    calibrated_fields = fields_per_volt[:, None] * np.abs(measured.bias - zero_biases[:, None])
+    nearest = np.searchsorted(
+        (fields[1:] + fields[:-1]) / 2, calibrated_fields
+    )  # [num_calibrations, num_bias]
     offsets = np.linspace(exciton.window[0], exciton.window[1], 200)
     candidates = []
     for width in binding * np.array(_WIDTHS):
@@ -51,10 +54,15 @@ def find_start(measured: Map, model: Model, zero_field_bias: float | None) -> Pa
         )
         for trial_gap in gaps:
             part = measured.within(*(trial_gap + exciton.window))
+            # Each spectrum is compared once with each trial field; a calibration then only adds up
+            # the misfits at its own fields.
             unexplained = _unexplained(part, spline(part.photon_energy - trial_gap))
             shares = unexplained[np.arange(len(part.bias)), nearest].sum(axis=1)
             best = np.argmin(shares)
-            changes = {"field_per_volt": slopes[best], "zero_field_bias": zeros[best]}
+            changes = {
+                "field_per_volt": fields_per_volt[best],
+                "zero_field_bias": zero_biases[best],
+            }
             candidates.append((shares[best], start._replace(band_gap=trial_gap, **changes)))
     return min(candidates)[1]
 

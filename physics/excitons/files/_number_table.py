@@ -140,6 +140,12 @@ def refuse_failed(table: NumberTable, column: int) -> None:
 
 
 def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
+    """Reads a file, splits its lines into cells, and finds which of them are rows of numbers.
+
+    Unless the format or the file settles the separator, it is the one that gives most rows.
+    `states` says whether cells may name states, such as 1s.
+    """
+
     def of_cells(rows: list[table_source.Row]) -> _Layout:
         lines = [
             _make_line(number, "\t".join(cells), list(map(_to_ascii, cells)), states)
@@ -147,6 +153,7 @@ def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
         ]
         return _find_layout("", lines)
 
+    # Of a workbook, a sheet that has rows of numbers is preferred.
     source = table_source.open_source(
         path, lambda rows: bool(of_cells(rows).rows), otherwise="latin-1"
     )
@@ -189,8 +196,14 @@ def _make_line(number: int, text: str, cells: list[str], states: bool) -> _Line:
 
 
 def _find_layout(separator: str, lines: Sequence[_Line]) -> _Layout:
+    """Finds the most common pattern of cells among the lines, and the rows that fit it.
+
+    A pattern has a letter for each cell: n for a number, s a state, w words, - a gap, and x numbers
+    that a wrong separator left together.
+    """
     filled = [line for line in lines if line.text.strip("\t,; ") and line.kinds.strip("-")]
     plain = [line for line in filled if not line.is_comment]
+    # A row has a number, and a second one or a state. Remarks and gaps at its end do not count.
     counts = Counter(
         line.kinds.rstrip("w-")
         for line in plain
@@ -200,6 +213,7 @@ def _find_layout(separator: str, lines: Sequence[_Line]) -> _Layout:
     )
 
     def rate(pattern: str) -> tuple[int, int, int]:
+        # The most frequent pattern wins; of equals, that with fewer words, then more numbers.
         weight = _STATE_WEIGHT if "s" in pattern else 1
         return weight * counts[pattern], -pattern.count("w"), pattern.count("n")
 
@@ -226,13 +240,18 @@ def _join_remark(line: _Line, layout: _Layout) -> list[str]:
 
 
 def _refuse_damaged(path: str | os.PathLike[str], layout: _Layout) -> None:
-    """Refuses what is no row among the rows, or resembles one directly above or below them."""
+    """Raises a ValueError that lists the lines which should be rows of numbers but are not.
+
+    These are all other lines between the first and the last row, except comments, and the lines
+    directly above or below the table that resemble a row.
+    """
     pattern, first, last = layout.pattern, layout.rows[0].number, layout.rows[-1].number
     row_numbers = {line.number for line in layout.rows}
     others = [line for line in layout.lines if line.number not in row_numbers]
     plain = [line for line in others if not line.is_comment]
 
     def is_akin(line: _Line) -> bool:
+        """Whether a line has a state or a number, if only a rough one, where rows have one."""
         if "s" in pattern:
             return bool({("s", "s"), ("n", "n")} & set(zip(pattern, line.kinds, strict=False)))
         leading = pattern.index("n")
@@ -247,6 +266,7 @@ def _refuse_damaged(path: str | os.PathLike[str], layout: _Layout) -> None:
     among = [line for line in plain if first < line.number < last]
     faults = {}
     for line in (*akin, *among):
+        # Where a line is nearly a row, the message names its first wrong cell.
         misplaced = [
             _describe_misplaced(cell, usual)
             for usual, kind, cell in zip(pattern, line.kinds, line.cells, strict=False)
@@ -292,7 +312,7 @@ def _describe_misplaced(cell: str, usual: str) -> str:
 
 
 def _note_left_out(layout: _Layout, states: bool) -> list[str]:
-    """Names the lines that are nearly rows: those made comments, and sums below the table."""
+    """Notes for the user on skipped lines: rows that are commented out, and footers like sums."""
     pattern = layout.pattern
 
     def is_commented_row(line: _Line) -> bool:
@@ -358,6 +378,7 @@ def _drop_remarks(table: NumberTable, pattern: str) -> NumberTable:
     kept, notes = [], [*table.notes]
     for index, cells in enumerate(zip(*table.rows, strict=True)):
         title = (table.header[index] if table.header else "") or f"number {index + 1}"
+        # The kinds of cells and of `pattern`: n is a number, s a state, and - a gap.
         kinds = [_cells.classify(cell, states=False) for cell in cells]
         faults = [
             (number, _describe_misplaced(cell, "n"))
@@ -373,6 +394,7 @@ def _drop_remarks(table: NumberTable, pattern: str) -> NumberTable:
             notes.append(f"column {title!r} holds words and is not used")
 
     def select(cells: list[str]) -> list[str]:
+        # A title line with another number of cells is not aligned with the columns.
         is_in_columns = len(cells) == len(table.rows[0])
         return [cells[index] for index in kept] if is_in_columns else cells
 

@@ -164,6 +164,7 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
     if len(names) < 3:
         raise ValueError("has one spectrum only; a map has three columns, or one for each bias.")
     kinds = [*map(_kind, names)]
+    # A constant column, such as a fixed gate voltage, is no axis whatever its name.
     varying = [index for index, values in enumerate(table.values.T) if len(np.unique(values)) > 1]
     energies, biases = (
         [index for index in varying if kinds[index] == kind] for kind in ("energy", "bias")
@@ -172,6 +173,8 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
         listed = ", ".join(repr(names[index]) for index in biases)
         raise ValueError(f"has several columns of voltages that vary, {listed}; leave one of them.")
     others = [index for index in range(len(names)) if index not in energies + biases]
+    # The current is the column asked for, by name or number; else the one named like a current;
+    # else the last of three.
     if column is not None:
         wanted = fold_name(column)
         currents = [
@@ -188,9 +191,12 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
             for index in others[:8]
         )
         raise ValueError(f"`--column` must name the column of the current, one of {listed}.")
-    places = [*energies[:1], *biases, *(index for index in others if index not in currents)][:2]
-    _check_filled(table.values[:, places], table.lines)
-    return [_Axis(names[index], table.values[:, index]) for index in places], table.values[
+    # The axes are the columns named as energy and bias, then the first of the remaining ones.
+    axis_columns = [*energies[:1], *biases, *(index for index in others if index not in currents)][
+        :2
+    ]
+    _check_filled(table.values[:, axis_columns], table.lines)
+    return [_Axis(names[index], table.values[:, index]) for index in axis_columns], table.values[
         :, currents[0]
     ]
 
@@ -228,6 +234,7 @@ def _spectra(table: _Table, bias: Sequence[float]) -> tuple[list[_Axis], np.ndar
 
 
 def _read_ticks(ticks: list[re.Match[str]]) -> _Axis:
+    """The axis that column titles such as "500 mV" or "1.7 eV" spell; voltages become V."""
     values = np.array([float(tick["number"].replace(",", ".")) for tick in ticks])
     units = [(tick["unit"] or "").lower() for tick in ticks]
     if {*units} <= {"v", "mv"}:
@@ -269,7 +276,11 @@ def _check_filled(coordinates: np.ndarray, lines: list[int]) -> None:
 def _interpret(
     axes: list[_Axis], near: float | None, unit: str | None, notes: list[str]
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Photon energies in meV and biases in V of all points."""
+    """Decides which axis is which; returns each point's photon energy in meV and bias in V.
+
+    Both orders of the axes are tried, in every unit unless one is given. Exactly one reading must
+    agree with the labels and with `near`, the expected energy in meV. Guesses go to `notes`.
+    """
     if unit is not None and unit.lower() not in _TO_MEV:
         raise ValueError(f"`--unit` must be eV, meV or nm, got {unit!r}.")
     readings = []
@@ -283,6 +294,7 @@ def _interpret(
         named = unit.lower() if unit else energy.unit("energy")
         for trial_unit in [named] if named else _TO_MEV:
             mev = _TO_MEV[trial_unit](energy.values)
+            # An axis that is labeled as an energy and has a unit is believed even far from `near`.
             if _is_plausible(mev, near) or (named and _kind(energy.label) == "energy"):
                 readings.append((mev, bias, "" if named else trial_unit))
     if len(readings) != 1:
@@ -315,7 +327,12 @@ def _is_plausible(energy: np.ndarray, near: float | None) -> bool:
 def _arrange(
     energy: np.ndarray, bias: np.ndarray, current: np.ndarray, notes: list[str]
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Points on their grid; those measured more than once are averaged."""
+    """Sorts points into a grid: energies ``[num]``, biases ``[num_bias]``, and the current.
+
+    The current is ``[num_bias, num]``: the mean where a point was measured more than once, and NaN
+    where it is missing. Both cases are added to `notes`.
+    """
+    # The first numbering of grid lines by which the points could fill half of the grid.
     tried = itertools.product(_levels(energy), _levels(bias))
     fitting = (
         pair for pair in tried if math.prod(axis.max() + 1 for axis in pair) <= 2 * len(current)
@@ -333,6 +350,7 @@ def _arrange(
         notes.append(f"{repeated} points were measured more than once: averaged")
     if missing := np.count_nonzero(counts == 0):
         notes.append(f"{missing} of {counts.size} points of the map are missing")
+    # Each grid line lies at the mean of its points, which may jitter.
     energy, bias = (
         np.bincount(places, values) / np.bincount(places)
         for places, values in ((columns, energy), (rows, bias))

@@ -62,6 +62,7 @@ def draw(fit: PhotocurrentFit) -> "Figure":
     # Each spectrum is scaled to its own height, but no less than five times its noise.
     base = fit.fitted[:, :1]
     height = np.maximum(np.ptp(fit.fitted, axis=1, keepdims=True), 5 * noise)
+    # The sign turns the lines of a negative current upward.
     height = np.copysign(height, fit.fitted.mean(axis=1, keepdims=True) - base)
     measured, fitted = (fit.current - base) / height, (fit.fitted - base) / height
     bright = {"cmap": "magma", "vmin": 0, "vmax": 1}
@@ -81,6 +82,7 @@ def draw(fit: PhotocurrentFit) -> "Figure":
     for key in "bc":
         panels[key].tick_params(labelleft=False)
     _draw_spectra(panels["d"], fit, measured, fitted)
+    # Value, error and unit of the first two parameters, rounded as in the table.
     (_, *slope), (_, *splitting) = tabulate(fit)[1:3]
     title = "Field {} ± {} {},  2s-2p splitting {} ± {} {}".format(*slope, *splitting)
     figure.suptitle(title.replace("um", "\u03bcm"), color=INK, fontsize=12)

@@ -103,17 +103,21 @@ def _interpret(
     fields: Sequence[float] | None,
     column: str | None,
 ) -> Measured:
-    """Lines if there is a column of states, else spectra."""
+    """Reads a table as lines if it has a column of states, else as spectra.
+
+    `mark` is the decimal mark. `unit`, `fields` and `column` are the user's choices, if any, of the
+    energies' unit, the spectra's fields in V/um, and the column to read.
+    """
     cells = list(zip(*table.rows, strict=True))
-    of_states = [
+    state_columns = [
         index for index, column_cells in enumerate(cells) if any(map(STATE.fullmatch, column_cells))
     ]
-    if len(of_states) > 1:
+    if len(state_columns) > 1:
         raise ValueError(f"{table.path}: has several columns of states; leave one of them.")
     values = {
         index: np.array([to_number(cell, mark) for cell in column_cells])
         for index, column_cells in enumerate(cells)
-        if index not in of_states
+        if index not in state_columns
     }
     kinds = {index: kind_of(table.header[index]) if table.header else None for index in values}
     axis = _find_axis(table, kinds)
@@ -121,14 +125,14 @@ def _interpret(
 
     notes = [*table.notes]
     title = table.header[axis] if table.header else ""
-    base_unit, factor = _energy_unit(table.path, title, unit, bool(of_states), notes)
+    base_unit, factor = _energy_unit(table.path, title, unit, bool(state_columns), notes)
     is_wavelength = base_unit == "nm"
     energy = PLANCK / (values[axis] * factor) if is_wavelength else values[axis] * factor
     _check_energies(table, energy, values[axis], title)
 
     columns = _Columns(table, mark, values, kinds, axis, is_wavelength, factor, energy)
-    if of_states:
-        return Measured(_lines(columns, cells[of_states[0]], notes), [], notes)
+    if state_columns:
+        return Measured(_lines(columns, cells[state_columns[0]], notes), [], notes)
     return Measured([], _spectra(columns, fields, column, notes), notes)
 
 
@@ -152,6 +156,7 @@ def _lines(columns: _Columns, states: Sequence[str], notes: list[str]) -> list[L
     _note_rows(table, ~is_named, "no state of the series", notes)
     _note_rows(table, is_named & ~is_used, "no energy", notes)
 
+    # Without columns for them, fields are 0 V/um and errors 1 meV.
     field, error = np.zeros(len(energy)), np.ones(len(energy))
     kinds = list(columns.kinds.values())
     for index, kind in columns.kinds.items():
@@ -236,6 +241,7 @@ def _spectra(
     if any(columns.kinds[index] == "field" for index in signals):
         raise ValueError(f"{table.path}: give each field a column of its own, as `2 V/um`.")
 
+    # The fields are read from titles such as "10 kV/cm", and converted to V/um.
     if fields is None:
         named = (field_of(titles[index]) for index in signals)
         mark = columns.decimal_mark
@@ -283,6 +289,10 @@ def _unknown_unit(path: str | os.PathLike[str], title: str, units: str) -> str:
 
 
 def _check_energies(table: NumberTable, energy: np.ndarray, given: np.ndarray, title: str) -> None:
+    """Refuses photon energies (meV) outside `PLAUSIBLE`, a sign of a wrong unit; NaN passes.
+
+    `given` holds the numbers as the column `title` has them, for the message.
+    """
     low, high = PLAUSIBLE
     bad = np.flatnonzero(~np.isnan(energy) & ~((energy > low) & (energy < high)))
     if len(bad):

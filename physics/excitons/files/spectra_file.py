@@ -69,18 +69,24 @@ def read_spectra(
 def _divide(
     sample: Measured, beside: Measured, path: str | os.PathLike[str], reference: str
 ) -> Measured:
-    """The contrast (R - R0) / R0 where R0 has light; `path` and `reference` name the two."""
+    """The reflectance contrast (R - R0) / R0 of each spectrum R of `sample`.
+
+    R0 is the first spectrum of `beside`, the substrate, interpolated. Points where it has no light
+    are dropped. `path` and `reference` name the two files in messages.
+    """
     if not (sample.spectra and beside.spectra):
         raise ValueError("`--reference` divides a spectrum by another; leave it out for lines.")
-    _, known, level, _ = beside.spectra[0]
-    if len(level) < 2 or not np.ptp(level):
+    _, reference_energy, reference_values, _ = beside.spectra[0]
+    if len(reference_values) < 2 or not np.ptp(reference_values):
         raise ValueError(
             f"{reference}: is constant, and no reflection; if {path} holds the contrast already, "
             "leave out `--reference`."
         )
     spectra, notes = [], [*sample.notes, *(f"{reference}: {note}" for note in beside.notes)]
     for spectrum in sample.spectra:
-        divisor = np.interp(spectrum.photon_energy, known, level, left=0.0, right=0.0)
+        divisor = np.interp(
+            spectrum.photon_energy, reference_energy, reference_values, left=0.0, right=0.0
+        )
         lit = divisor > 0
         if not lit.any():
             raise ValueError(

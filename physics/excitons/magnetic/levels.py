@@ -118,31 +118,39 @@ def solve_magnetoexciton(
 def _solve(
     material: Material, field: jax.Array, moment, g_factor, p_splitting, turns, basis: Basis
 ) -> list[Level]:
-    """A level for each pair (m, number of radial nodes) at fields ``[num]``."""
+    """A `Level` for each pair (m, number of radial nodes) in `turns`, at fields ``[num]`` in T.
+
+    Each angular channel is diagonalized with its diamagnetic term. The orbital Zeeman shift
+    (`moment`, Bohr magnetons), the valley Zeeman shift and `p_splitting` (meV) are added as
+    numbers.
+    """
     units = scales(material)
     whole = hamiltonian.build(units.screening, material.p_shift / units.energy, basis)
     squares = [laguerre.distance_squared(basis.radial, m) for m in range(basis.angular)]
     squares = jnp.asarray(np.stack(squares)) * (units.length / whole.decay) ** 2  # nm^2
-    inner = basis.radial - basis.radial // 4
+    num_inner = basis.radial - basis.radial // 4
 
     def solve(tesla: jax.Array) -> tuple[jax.Array, ...]:
         """Energies, errors, radii, each [M, N], and amplitudes at the origin, [N]."""
         shift = diamagnetic_coefficient(material) * tesla**2 / units.energy
         matrices = whole.channels + shift * squares
         energies, vectors = jnp.linalg.eigh(matrices)
-        cut = jax.lax.stop_gradient(matrices[:, :inner, :inner])
+        # The error of the basis is estimated as what a quarter fewer radial functions change.
+        cut = jax.lax.stop_gradient(matrices[:, :num_inner, :num_inner])
         fewer = jnp.linalg.eigvalsh(resonances.after(energies, cut))
-        errors = (fewer - energies[:, :inner]) * units.energy
+        errors = (fewer - energies[:, :num_inner]) * units.energy
         radii = jnp.sqrt(jnp.einsum("min,mij,mjn->mn", vectors, squares, vectors))
         return energies * units.energy, errors, radii, whole.origin @ vectors[0]
 
     energies, errors, radii, amplitudes = jax.vmap(solve)(field)
+    # psi(0) of 1s without a field, the unit of the strengths.
     ground = whole.origin @ jnp.linalg.eigh(whole.channels[0])[1][:, 0]
     zeeman, levels = BOHR_MAGNETON * field, []
     for turn, nodes in turns:
         m = abs(turn)
         orbital = energies[:, m, nodes] + turn * moment * zeeman
         valley = (g_factor * zeeman + (turn if m == 1 else 0) * p_splitting) / 2
+        # Only s states have an amplitude at the origin, and absorb light.
         strength = jnp.zeros_like(field) if m else (amplitudes[:, nodes] / ground) ** 2
         error = errors[:, m, nodes]
         levels.append(
@@ -177,7 +185,9 @@ def _orbital_moment(material: Material, electron_mass: ArrayLike | None) -> jax.
 
 
 def _warn(levels: dict[str, Level]) -> None:
+    """Warns of levels whose basis error exceeds `TOLERANCE`; silent while tracing."""
     for name, level in levels.items():
+        # A state of negative m has the error of its partner of positive m.
         if isinstance(level.convergence, Tracer) or name.endswith("-") or not level.radius.size:
             continue
         error = float(level.convergence.max())

@@ -64,6 +64,7 @@ def draw_fan(study: Study) -> "Figure":
                     fields, axes.energy(energy), style, color=color, linewidth=1.4, marker=marker,
                     label=label if name == names[0] else None,
                 )  # fmt: skip
+            # States of opposite m that coincide share one label.
             other = study.levels.get(f"{name[:-1]}{'-' if name[-1] == '+' else '+'}")
             is_double = other is not None and np.allclose(other.energy, level.energy)
             label = f"{name[:-1]}\u00b1" if is_double else name
@@ -79,6 +80,7 @@ def draw_fan(study: Study) -> "Figure":
         radius = study.levels[name].radius
         color = blend(rank / max(len(radii) - 1, 1))
         grid[1, 1].plot(fields, radius, color=color, linewidth=1.4, marker=marker)
+        # Labels of neighboring curves are staggered, so that they do not overlap.
         _name_line(grid[1, 1], name.rstrip("+"), fields[-1], float(radius[-1]), 4 + rank % 2 * 14)
     grid[1, 1].set(ylim=0, ylabel="Radius (nm)")
     grid[0, 0].legend(frameon=False, fontsize=9, loc="upper left")
@@ -97,7 +99,7 @@ def _name_line(panel, name: str, x: float, y: float, offset: int = 4) -> None:
 
 
 def render_page(study: Study, image: bytes, command: str) -> str:
-    """The page as text, with a PNG of the fan."""
+    """The HTML report of a study, with the PNG `image` of its levels and the `command` run."""
     mass = study.options["electron_mass"]
     rows = describe_material(study.material) | {
         "Mass of the electron": f"{mass:g} electron masses" if mass else "that of the hole",
@@ -136,7 +138,7 @@ def _verdict(study: Study, strongest: str) -> page.Markup:
 
 
 def _table(study: Study, strongest: str) -> page.Markup:
-    """Each state without a field and at the last one, which `strongest` gives with its unit."""
+    """An HTML table of each state without a field, and at the last field, named `strongest`."""
     rows = []
     for name, level in study.levels.items():
         free = study.field_free[name]

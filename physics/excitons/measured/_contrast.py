@@ -50,19 +50,28 @@ class _Model:
         return mirror, beside.reflect(0.0)
 
     def linearize(self, values: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """The spectrum ``[num]``, its slopes ``[num, num_values]`` and its response to a line."""
+        """The model's contrast ``[num]``, its Jacobian ``[num, num_values]``, and its response.
+
+        `values` holds three thicknesses and the squared aperture, the polarizability chi, the share
+        of light on the flake, the background's terms, the Gaussian's variance, and then position,
+        half width and strength of each line. A weak line of kernel K adds Re(response K).
+        """
         optics, (chi, share), terms = np.split(values[:_HELD], [4, 6])
         positions, widths, strengths = values[_HELD + 1 :].reshape(-1, 3).T
         kernel, first, second = _search.voigt(self.energy, values[_HELD], positions, widths)
+        # The sheet's conductance: that of higher transitions, proportional to chi, plus the lines.
         inert = -2j * np.pi * self.energy / _stack.PLANCK
         sheet = chi * inert + 2j * kernel @ strengths
         (mirror, reference), step = self.build(optics), 1e-6
         contrast = mirror.reflect(sheet) / reference - 1
         response = share * mirror.respond(sheet) / reference
+        # Thicknesses and aperture are differentiated by finite differences, all else exactly.
         moved = [
             stack.reflect(sheet) / r0 - 1
             for stack, r0 in map(self.build, optics + step * np.eye(4))
         ]
+        # Derivatives of the lines by position, width and strength. That by the variance of a
+        # Gaussian is half the second derivative by energy.
         lines = np.stack([-first * strengths, 1j * first * strengths, kernel], axis=-1)
         lines = np.column_stack([second @ strengths / 2, lines.reshape(len(sheet), -1)])
         slopes = np.column_stack(

@@ -176,7 +176,12 @@ class _Scorer(NamedTuple):
         return _STRAY_PENALTY * share**2
 
     def _log_likelihood_ratio(self, name: str, line: Resonance, naming: dict[str, int]) -> float:
-        """The log of how much likelier a line is as `name` than as a faint stray."""
+        """The log of how much likelier a line is as `name` than as a faint stray.
+
+        The densities of its position, log strength and log width are multiplied. A trion or B
+        exciton is measured against the anchor; an excited state against its neighbor in `naming`,
+        which maps the names given so far to indices of lines.
+        """
         reference, profile, model_log_strength = self.anchor, name, 0.0
         distance = line.energy - self.anchor.energy
         if name == TRION:

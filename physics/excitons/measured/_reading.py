@@ -276,7 +276,11 @@ def _fit_stack(
     hints: list[float],
     notes: list[str],
 ) -> Trial:
-    """The fit through the stack, or `free`, the fit of any line shapes, if the stack fails."""
+    """Fits a reflectance contrast through the stack's optics; returns `free` if that fails.
+
+    `free` is the fit by lines of any shape. The stack fails if it leaves much larger residuals, or
+    pushes a thickness to its bound. Either outcome is added to `notes`.
+    """
     if not _stack.KNOWN[0] <= energy[0] < energy[-1] <= _stack.KNOWN[1]:
         raise ValueError(
             "The optical constants of the stack are known from {:.0f} to {:.0f} meV; choose a "
@@ -290,6 +294,7 @@ def _fit_stack(
             "check the thicknesses, and that the spectrum is (R - R0) / R0"
         )
         return free
+    # The fit's first parameters are the three thicknesses, then the squared aperture.
     films = zip(
         _contrast.FILMS, (stack.top_hbn, stack.bottom_hbn, stack.oxide), trial.values, strict=False
     )

@@ -162,8 +162,11 @@ def deviations(slopes: np.ndarray) -> np.ndarray:
 
 
 def _strongest(energy: np.ndarray, trial: Trial, at: float | None = None) -> tuple[float, float]:
-    """Position and width of the line that explains most of the residuals, anywhere or `at`."""
-    basis = np.linalg.qr(trial.smooth)[0]
+    """Position and half width, in meV, of the new line that explains most of the residuals.
+
+    Lorentzians of several widths are tried all over the spectrum, or only `at` one energy.
+    """
+    background_basis = np.linalg.qr(trial.smooth)[0]
     (*_, narrowest), (*_, widest) = limits(energy)
     best = (-np.inf, 0.0, 0.0)
     for width in np.unique(np.minimum(START_WIDTHS * 3 * narrowest, widest)):
@@ -171,9 +174,11 @@ def _strongest(energy: np.ndarray, trial: Trial, at: float | None = None) -> tup
         shape = 1 / (energy[:, None] - centers + 1j * width)
         gains = []
         for response in trial.responses:
-            part = (response[:, None] * shape).real
-            part -= basis @ (basis.T @ part)
-            gains.append(-trial.residuals @ part / np.linalg.norm(part, axis=0))
+            profiles = (response[:, None] * shape).real
+            # What the background could fit as well does not count for the line.
+            profiles -= background_basis @ (background_basis.T @ profiles)
+            gains.append(-trial.residuals @ profiles / np.linalg.norm(profiles, axis=0))
+        # Two responses mean a line of any phase, whose two parts add in quadrature.
         gain = np.hypot(*gains) if len(gains) > 1 else gains[0]
         place = int(np.argmax(gain))
         best = max(best, (float(gain[place]), float(centers[place]), float(width)))

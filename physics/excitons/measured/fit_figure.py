@@ -41,6 +41,7 @@ def tabulate_lines(study: Study, aside: Sequence[Line]) -> list[list[str]]:
     for line, residual in zip(study.lines, study.fit.residuals, strict=True):
         energies = f"{line.photon_energy:.3f}", f"{line.error:.3g}"
         computed = f"{line.photon_energy + residual:.3f}"
+        # Fitted lines are taken out, so that the loop below lists the other peaks.
         peak = peaks.pop((line.field, line.photon_energy), None)
         more = [f"{peak.width:.3g}", ""] if peak else []
         rows.append([line.state, *energies, f"{line.field:g}", computed, *more])
@@ -157,7 +158,7 @@ def _draw_window(
 
 
 def draw_lines(study: Study) -> "Figure":
-    """Energies over the field, or of each state if there is one field."""
+    """Measured and fitted energies, residuals below: over the field, or by state if it is one."""
     figure, (top, bottom) = make_panels((9.5, 6.2), 2, 1, height_ratios=(3, 1), sharex=True)
     lines, residuals = study.lines, study.fit.residuals
     fields = {line.field for line in lines}

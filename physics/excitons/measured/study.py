@@ -136,6 +136,7 @@ def draw_study(study: Study, aside: Sequence[Line] = ()) -> "Figure":
 
 
 def _read(spectra: Sequence[Spectrum], start: Material, setup: Setup) -> list[Reading]:
+    """Fits and names the lines of each spectrum; an error says which spectrum failed."""
     if setup.names and len(spectra) > 1:
         raise ValueError(
             f"`--lines` names the lines of one spectrum, got {len(spectra)}; choose one by "

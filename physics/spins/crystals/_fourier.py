@@ -27,7 +27,11 @@ TOUCHING = 1e-6  # nm
 
 
 def transform(crystal: Crystal, vectors: np.ndarray, *, on_site: bool = True) -> np.ndarray:
-    """J(q) + 2 A, ``[num, 3 sites, 3 sites]``, meV, for q ``[num, 3]`` in reciprocal vectors."""
+    """The Fourier transform J(q) + 2 A of a crystal's couplings, ``[num, 3 sites, 3 sites]``, meV.
+
+    `vectors` are the q, ``[num, 3]`` in reciprocal lattice vectors. J includes the dipoles; the
+    anisotropy A is added only with `on_site`.
+    """
     sites = len(crystal.positions)
     total = np.zeros((len(vectors), sites, 3, sites, 3), complex)
     for source, target, cell, exchange in crystal.bonds:
@@ -35,6 +39,7 @@ def transform(crystal: Crystal, vectors: np.ndarray, *, on_site: bool = True) ->
         total[:, source, :, target] += phases[:, None, None] * exchange
     if crystal.dipoles:
         total += transform_dipoles(crystal, vectors)
+    # Ising spins have only z components, and their anisotropy is a constant.
     if crystal.ising:
         total[:, :, :2] = total[..., :2] = 0
     elif on_site:
@@ -44,18 +49,24 @@ def transform(crystal: Crystal, vectors: np.ndarray, *, on_site: bool = True) ->
 
 
 def transform_dipoles(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
-    """What dipoles add to J(q), ``[num, sites, 3, sites, 3]``, meV."""
+    """What dipoles add to J(q), ``[num, sites, 3, sites, 3]``, meV, by Ewald's summation.
+
+    1 / r is split into erfc(eta r) / r, summed over near cells, and a smooth rest, summed over wave
+    vectors k. `vectors` are the q, ``[num, 3]`` in reciprocal lattice vectors.
+    """
     assert crystal.moments is not None
-    goes_on = np.array(crystal.dimensions)
-    basis, vectors = crystal.cell[goes_on], vectors[:, goes_on]
+    is_periodic = np.array(crystal.dimensions)
+    basis, vectors = crystal.cell[is_periodic], vectors[:, is_periodic]
     vectors = vectors - np.round(vectors)
     places = crystal.positions @ crystal.cell
     across = places[None] - places[:, None]  # [source, target, 3]
+    # Along a chain 1 / r^3 falls fast enough to be summed directly: eta = 0.
     if len(basis) < 2:
         total = _sum_near(basis, across, vectors, 0.0, np.full(len(basis), CHAIN))
     else:
         dual = np.linalg.pinv(basis).T
         volume = np.sqrt(np.linalg.det(basis @ basis.T))
+        # This split makes both sums about equally long.
         eta = np.sqrt(np.pi) / volume ** (1 / len(basis))
         cells = REACH / eta * np.linalg.norm(dual, axis=1) + np.abs(across @ dual.T).max((0, 1))
         total = _sum_near(basis, across, vectors, eta, cells)
@@ -63,7 +74,11 @@ def transform_dipoles(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
         for place, vector in enumerate(vectors):
             k = 2 * np.pi * (waves - vector) @ dual
             k = k[np.linalg.norm(k, axis=1) < 2 * REACH * eta]
-            far = _sum_bulk(k, across, eta) if goes_on.all() else _sum_layer(k, across, eta, basis)
+            far = (
+                _sum_bulk(k, across, eta)
+                if is_periodic.all()
+                else _sum_layer(k, across, eta, basis)
+            )
             total[place] += far / volume
         sites = np.arange(len(places))  # a moment does not feel the smooth part of its own field
         total[:, sites, sites] += 4 * eta**3 / (3 * np.sqrt(np.pi)) * np.eye(3)
@@ -78,12 +93,17 @@ def _list_steps(most: np.ndarray) -> np.ndarray:
 def _sum_near(
     basis: np.ndarray, across: np.ndarray, vectors: np.ndarray, eta: float, cells: np.ndarray
 ) -> np.ndarray:
-    """Second derivatives of erfc(eta r) / r over cells, ``[num, source, target, 3, 3]``."""
+    """The short-range part of Ewald's sum, ``[num, source, target, 3, 3]``, nm^-3.
+
+    It sums the second derivatives of erfc(eta r) / r, with the phases of the wave `vectors`, over
+    `cells` to each side along `basis`. `across` holds the vectors between the sites of a cell.
+    """
     steps = _list_steps(cells)
     r = across + (steps @ basis)[:, None, None]
     length = np.linalg.norm(r, axis=-1)
     if np.sum(length < TOUCHING) > len(across):
         raise ValueError("`dipoles` need sites at different places; correct their `positions`.")
+    # A site does not act on itself: at this distance its term vanishes.
     length = np.where(length < TOUCHING, 1e6, length)[..., None, None]
     x = eta * length
     bell = 2 * x / np.sqrt(np.pi) * np.exp(-(x**2))
@@ -101,7 +121,11 @@ def _sum_bulk(k: np.ndarray, across: np.ndarray, eta: float) -> np.ndarray:
 
 
 def _sum_layer(k: np.ndarray, across: np.ndarray, eta: float, basis: np.ndarray) -> np.ndarray:
-    """The smooth part times the area, for sites at any height."""
+    """The long-range part of Ewald's sum in a layer, times its cell's area.
+
+    It sums over the wave vectors `k` ``[waves, 3]`` in the plane of `basis`, for the vectors
+    `across` ``[source, target, 3]`` between sites at any height: ``[source, target, 3, 3]``.
+    """
     normal = np.cross(*basis) / np.linalg.norm(np.cross(*basis))
     size, z = np.linalg.norm(k, axis=1), (across @ normal)[..., None]
     along = k / np.maximum(size, 1e-12)[:, None]
@@ -112,6 +136,7 @@ def _sum_layer(k: np.ndarray, across: np.ndarray, eta: float, basis: np.ndarray)
     )
     bell = 4 * eta / np.sqrt(np.pi) * np.exp(-((size / (2 * eta)) ** 2) - (eta * z) ** 2)
     phases = np.pi * np.exp(1j * across @ k.T)
+    # The second derivatives: both in the plane, one along the normal, and both along it.
     flat = np.tensordot(-phases * size * (up + down), along[:, :, None] * along[:, None], 1)
     mixed = ((1j * phases * (up - down)) @ k)[..., None] * normal
     upright = np.sum(phases * (size * (up + down) - bell), -1)[..., None, None]

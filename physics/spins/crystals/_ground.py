@@ -26,6 +26,7 @@ class MagneticCell:
     """The energy of the spins of `period` cells that repeat."""
 
     def __init__(self, crystal: Crystal, period: Sequence[int]):
+        """Tabulates each term of the energy for the spins of the magnetic cell."""
         self.crystal, self.period = crystal, np.array(period)
         self.cells, sites = list_cells(period), len(crystal.positions)
         self.quadratic = np.real(self._fold(np.zeros(3)))
@@ -33,6 +34,7 @@ class MagneticCell:
         axes = crystal.cubic_axes
         self.axes = self.repeat(np.tile(np.eye(3), (sites, 1, 1)) if axes is None else axes)
         self.zeeman = self.repeat(zeeman(crystal))
+        # Each biquadratic bond of each cell, with its target folded back into the magnetic cell.
         pairs = list(itertools.product(enumerate(self.cells), crystal.biquadratic))
         self.sources = np.array([place * sites + bond.source for (place, _), bond in pairs], int)
         self.targets = np.array(
@@ -51,11 +53,13 @@ class MagneticCell:
         return np.asarray(np.ravel_multi_index(tuple(inside), tuple(self.period)))
 
     def energy(self, spins: np.ndarray) -> tuple[float, np.ndarray]:
-        """The energy in meV, and its gradient."""
+        """The energy in meV of spins ``[spins, 3]``, and its gradient in their shape."""
         field = (self.quadratic @ spins.ravel()).reshape(-1, 3)
+        # The components of each spin along the edges of its cube, for the cubic anisotropy.
         edges = np.einsum("nab,nb->na", self.axes, spins)
         cosines = np.sum(spins[self.sources] * spins[self.targets], 1)
         energy = np.sum(spins * (field / 2 + self.zeeman)) + self.cubic @ np.sum(edges**4, 1)
+        # Bonds are listed from both ends, so each pair appears twice.
         energy += self.biquadratic @ cosines**2 / 2
         field += self.zeeman + 4 * np.einsum("n,na,nab->nb", self.cubic, edges**3, self.axes)
         pulls = (2 * self.biquadratic * cosines)[:, None] * spins[self.targets]
@@ -63,12 +67,18 @@ class MagneticCell:
         return -float(energy), -field
 
     def hessian(self, spins: np.ndarray, vector: np.ndarray) -> np.ndarray:
-        """Second derivatives for a wave of q in reciprocal vectors, ``[spins, spins, 3, 3]``."""
+        """The energy's Hessian, ``[spins, spins, 3, 3]``, meV, for a wave around `spins`.
+
+        `vector` is its q in reciprocal lattice vectors. The spins count as free vectors: that their
+        length is fixed is left to the caller.
+        """
         num_spins = len(spins)
         total = self._fold(vector).reshape(num_spins, 3, num_spins, 3).transpose(0, 2, 1, 3).copy()
+        # The cubic anisotropy C (S . e)^4 gives 12 C (S . e)^2 e e for each edge e.
         edges = np.einsum("nab,nb->na", self.axes, spins)
         on_site = np.einsum("n,nk,nka,nkb->nab", 12 * self.cubic, edges**2, self.axes, self.axes)
         total[np.arange(num_spins), np.arange(num_spins)] += on_site
+        # B (S . S')^2 gives 2 B S' S' on a site, and 2 B (S . S' + S' S) between the two.
         here, there = spins[self.sources], spins[self.targets]
         strength = 2 * self.biquadratic[:, None, None]
         phases = np.exp(2j * np.pi * self.steps @ vector)[:, None, None]

@@ -61,6 +61,7 @@ def energy(tables: Tables, spins: jax.Array) -> jax.Array:
     def add(total, color):
         here = _of_color(tables, spins, color)
         field = _field(tables, spins, color)
+        # Terms of pairs are halved, since each pair is met from both its ends.
         gain = (here[0] * field[0] if len(here) == 1 else dot(here, field)) / 2
         gain += _on_site(tables, here, color) + _biquadratic(tables, spins, color)(here) / 2
         return total - jnp.sum(gain, 0), None
@@ -70,13 +71,18 @@ def energy(tables: Tables, spins: jax.Array) -> jax.Array:
     if tables.zeeman is not None:
         total -= jnp.einsum("nc,ncs->s", tables.zeeman, spins)
     if tables.dipoles is not None:
+        # The dipolar couplings are R R - shift, so S D S = |R S|^2 - shift N for N unit spins.
         square = jnp.sum(_convolve(tables.dipoles, spins) ** 2, (0, 1))
         total -= (square - tables.dipoles.shift * len(spins)) / 2
     return total / len(spins)
 
 
 def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) -> jax.Array:
-    """A heat bath of all colors, then their over-relaxations."""
+    """One Monte Carlo sweep of spins ``[sites, components, states]`` at `beta` ``[states]``.
+
+    All sites get a heat bath, then `MIRRORS` over-relaxations, or `FLIPS` Metropolis steps if they
+    are Ising spins. Sites of one color are not coupled, and are updated together.
+    """
     sites_per_color, (_, components, states) = tables.neighbors.shape[2], spins.shape
     seed, outer = words(key), _outer_field(tables, spins, jax.random.fold_in(key, 1), beta)
     site = jax.lax.broadcasted_iota(jnp.uint32, (sites_per_color, states), 0)
@@ -84,6 +90,7 @@ def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) ->
     is_linear = all(term is None for term in (tables.anisotropy, tables.cubic, tables.biquadratic))
 
     def draw(color, turn):
+        """Three uniform numbers for each site of a color and state; each turn has its own."""
         low = site + (color * sites_per_color).astype(jnp.uint32)
         return three_uniforms(*threefry(seed, low, state + turn * np.uint32(states)))
 
@@ -94,6 +101,7 @@ def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) ->
         # Left to itself, XLA would compute the field anew for each of its uses.
         field = jax.lax.optimization_barrier(beta[None, None] * field)
         new = propose(old, field, functools.partial(draw, color, turn))
+        # The proposal is exact for the field alone; Metropolis's rule adds the other terms.
         if not is_linear:
             pairs = _biquadratic(tables, spins, color)
             after, before = (_on_site(tables, here, color) + pairs(here) for here in (new, old))
@@ -109,14 +117,14 @@ def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) ->
 
         return jax.lax.scan(update_color, spins, jnp.arange(len(tables.neighbors)))[0]
 
-    first, then, turns = (
+    heat_bath, follow_up, turns = (
         (_ising_heat_bath, _ising_metropolis, FLIPS)
         if components == 1
         else (_heat_bath, _over_relax, MIRRORS)
     )
     return jax.lax.scan(
-        lambda spins, turn: (all_colors(spins, turn, then), None),
-        all_colors(spins, np.uint32(0), first),
+        lambda spins, turn: (all_colors(spins, turn, follow_up), None),
+        all_colors(spins, np.uint32(0), heat_bath),
         jnp.arange(1, 1 + turns, dtype=jnp.uint32),
     )[0]
 
@@ -155,10 +163,14 @@ def _of_color(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
 
 
 def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
-    """Sum over neighbors of J S, ``[components, sites of the color, states]``, meV."""
+    """The exchange field on a color, sum of J S over neighbors, meV.
+
+    Its shape is ``[components, sites of the color, states]``.
+    """
     if tables.crossed is not None:
         matrices = tables.crossed[color] + jax.vmap(jnp.diag)(tables.exchange[color])
         return _field_of_matrices(spins, tables.neighbors[color], matrices)
+    # With diagonal J, a bond only scales its neighbors' rows of components and states.
     rows = spins.reshape(len(spins), -1)
     diagonal = jnp.repeat(tables.exchange[color], spins.shape[-1], axis=1)
 

@@ -58,6 +58,8 @@ def free_axes(crystal: Crystal) -> np.ndarray:
     if crystal.ising or crystal.dipoles or (crystal.cubic is not None and crystal.cubic.any()):
         return np.zeros((0, 3))
     matrices = np.array([*(bond.exchange for bond in crystal.bonds), *crystal.anisotropy])
+    # A rotation keeps the energy if its generator commutes with every coupling matrix, and leaves
+    # the field alone.
     generators = np.cross(np.eye(3)[:, None], np.eye(3)[None])
     changes = np.array(
         [(generator @ matrices - matrices @ generator).ravel() for generator in generators]
@@ -66,6 +68,7 @@ def free_axes(crystal: Crystal) -> np.ndarray:
     if has_field(crystal):
         assert crystal.field is not None
         changes = np.hstack([changes, generators @ crystal.field / np.linalg.norm(crystal.field)])
+    # The free axes are the combinations of the three generators that change nothing.
     axes, costs, _ = np.linalg.svd(changes, full_matrices=False)
     return axes.T[costs < EXACT]
 

@@ -104,12 +104,17 @@ def start_in_order(modes: jax.Array) -> jax.Array:
 
 
 def make_tables(crystal: Crystal, size: Sequence[int], modes: np.ndarray) -> Tables:
-    """The tables of a block of `size` cells, whose order is `modes`, as of `list_waves`."""
-    number = int(find_colors(crystal, size).max()) + 1
-    cells, kept = int(np.prod(size)), slice(2 * crystal.ising, 3)
+    """Lays out the terms of a periodic block of `size` cells as the Monte Carlo reads them.
+
+    `modes`, as `list_waves` gives them, define the order parameter. Terms that the crystal lacks
+    stay None, so that sweeps skip them.
+    """
+    colors_per_site = int(find_colors(crystal, size).max()) + 1
+    # Ising spins keep only their z component.
+    cells, components = int(np.prod(size)), slice(2 * crystal.ising, 3)
 
     def by_color(values: np.ndarray) -> jax.Array:
-        return jnp.asarray(np.repeat(values, number, 0), jnp.float32)
+        return jnp.asarray(np.repeat(values, colors_per_site, 0), jnp.float32)
 
     def by_site(values: np.ndarray) -> jax.Array:
         return jnp.asarray(np.repeat(values, cells, 0), jnp.float32)
@@ -118,9 +123,9 @@ def make_tables(crystal: Crystal, size: Sequence[int], modes: np.ndarray) -> Tab
     diagonal = np.diagonal(exchange, axis1=-2, axis2=-1)
     modes = np.conj(store(crystal, size, modes)) / np.sqrt(cells * len(crystal.positions))
     tables = Tables(
-        neighbors, by_color(diagonal[..., kept]), None, None,
+        neighbors, by_color(diagonal[..., components]), None, None,
         jnp.asarray(np.concatenate([np.real(modes), np.imag(modes)]), jnp.float32),
-        zeeman=by_site(zeeman(crystal)[:, kept]) if has_field(crystal) else None,
+        zeeman=by_site(zeeman(crystal)[:, components]) if has_field(crystal) else None,
         dipoles=_factor_dipoles(crystal, size) if crystal.dipoles else None,
         moments=None if crystal.moments is None else by_site(crystal.moments),
     )  # fmt: skip
@@ -164,14 +169,24 @@ def _list_neighbors(
 
 
 def _factor_dipoles(crystal: Crystal, size: Sequence[int]) -> Dipoles:
+    """Writes the dipolar couplings D of a block of `size` cells as R R - shift.
+
+    The shift is minus the lowest eigenvalue of D at any q, so that D + shift has no negative one,
+    and R(q) is its Hermitian square root.
+    """
+    # Ising spins keep only their z component.
     kept = slice(2 * crystal.ising, 3)
     half = (*size[:2], size[2] // 2 + 1)  # of the q, as real transforms have them
     couplings = transform_dipoles(crystal, list_cells(half) / np.array(size))[:, :, kept, :, kept]
     width = couplings.shape[1] * couplings.shape[2]
-    values, states = np.linalg.eigh(couplings.reshape(-1, width, width))
-    root = states * np.sqrt(values - values.min())[:, None] @ states.conj().swapaxes(1, 2)
+    eigenvalues, eigenvectors = np.linalg.eigh(couplings.reshape(-1, width, width))
+    root = (
+        eigenvectors
+        * np.sqrt(eigenvalues - eigenvalues.min())[:, None]
+        @ eigenvectors.conj().swapaxes(1, 2)
+    )
     return Dipoles(
         jnp.asarray(root.reshape(*half, *couplings.shape[1:]), jnp.complex64),
-        jnp.asarray(-values.min(), jnp.float32),
+        jnp.asarray(-eigenvalues.min(), jnp.float32),
         jnp.asarray(find_places(crystal, size).reshape(*size, -1), jnp.int32),
     )

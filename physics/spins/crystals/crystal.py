@@ -98,6 +98,7 @@ class Crystal:
     ising: bool = False
 
     def __post_init__(self):
+        """Checks the cell, the bonds and all shapes, and stores the terms as float64 arrays."""
         sites = len(self.positions)
         if not self.bonds:
             raise ValueError("a crystal needs at least one pair of sites that are coupled.")
@@ -127,6 +128,7 @@ class Crystal:
         self._check_terms()
 
     def _check_terms(self) -> None:
+        """Refuses terms of the energy that are malformed, or that lack what they depend on."""
         if any(np.ndim(bond.exchange) for bond in self.biquadratic):
             raise ValueError("the `exchange` of a pair in `biquadratic` must be one number.")
         if self.ising and not any(bond.exchange[2, 2] for bond in self.bonds):

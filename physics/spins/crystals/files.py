@@ -74,6 +74,7 @@ def read(
 def _read(
     text: str, path: Path, materials: str | os.PathLike[str] | None, remarks: list[str]
 ) -> Crystal:
+    """Recognizes which program a file's `text` belongs to, and reads it with that reader."""
     if vampire.recognizes(text):
         return vampire.read(text, path, materials, remarks)
     if materials is not None:
@@ -83,6 +84,7 @@ def _read(
             return program.read(text, remarks)
     if uppasd.recognizes(text):
         return uppasd.read(text, path, remarks)
+    # UppASD's data files have no marks of their own, but an inpsd.dat beside them names them.
     if beside := uppasd.input_beside(path):
         return uppasd.read(parsing.read_named(beside), beside, remarks)
     if "material[" in text:

@@ -28,11 +28,12 @@ def describe(crystal: Crystal) -> str:
 
 
 def list_couplings(crystal: Crystal) -> list[list[Any]]:
-    """A table of all pairs, each once, with a header."""
+    """A header, then a row for each pair by rising distance: its sites, cell, matrix J and B."""
     pairs: dict[tuple, list[float]] = {}
     for bond in _once(crystal.bonds):
         pairs[bond[:3]] = [_distance(crystal, bond), *bond.exchange.ravel().tolist(), 0.0]
     for bond in _once(crystal.biquadratic):
+        # A pair that has biquadratic exchange alone gets a J of zeros.
         row = pairs.setdefault(bond[:3], [_distance(crystal, bond), *[0.0] * 10])
         row[-1] = float(bond.exchange)
     head = ["source", "target", "cell_a", "cell_b", "cell_c", "distance_nm"]
@@ -42,6 +43,7 @@ def list_couplings(crystal: Crystal) -> list[list[Any]]:
 
 
 def _list_terms(crystal: Crystal) -> Iterator[tuple[str, str]]:
+    """Yields the formula and the name of each term of the Hamiltonian that a crystal has."""
     yield "- sum_<ij> S_i J_ij S_j", "exchange"
     idle = ", a constant for Ising spins" * crystal.ising
     if crystal.biquadratic:
@@ -64,6 +66,7 @@ def _tabulate_exchange(crystal: Crystal) -> str:
         matrix = bond.exchange
         plane = (matrix[0, 0] + matrix[1, 1]) / 2
         other = (matrix + matrix.T) / 2 - np.diag([plane, plane, matrix[2, 2]])
+        # M - M^T holds each component of D twice, doubled: its squared norm is 8 |D|^2.
         dmi = np.linalg.norm(matrix - matrix.T) / np.sqrt(8)
         mean = matrix[2, 2] if crystal.ising else np.trace(matrix) / 3
         parts = [matrix[2, 2] - plane, np.abs(np.linalg.eigvalsh(other)).max(), dmi]
@@ -78,8 +81,14 @@ def _tabulate_biquadratic(crystal: Crystal) -> str:
 
 
 def _tabulate_pairs(head: list[str], values: np.ndarray) -> str:
-    """A table of couplings by distance: nearly equal ones share a row; no columns of zeros."""
+    """Formats couplings by distance as a text table, in which nearly equal ones share a row.
+
+    `values` has a row for each bond: its distance in nm, then the couplings that `head` names.
+    Columns of zeros are left out, but for the first; rows beyond `MOST_ROWS` are summed up in a
+    line.
+    """
     values = values[np.lexsort((values[:, 1], values[:, 0]))]
+    # A new row begins where the distance changes, or the first coupling by more than `ALIKE`.
     is_new = np.diff(values[:, 0]) > 0
     is_new |= np.diff(values[:, 1]) > ALIKE * np.abs(values[1:, 1]) + 1e-4
     groups = np.split(values, np.flatnonzero(is_new) + 1)

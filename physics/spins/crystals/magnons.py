@@ -112,7 +112,10 @@ def magnon_bands(crystal: Crystal, vectors: np.ndarray | None = None) -> Bands:
 
 
 def _solve(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
-    """Energies ``[num, bands]``, meV."""
+    """Magnon energies ``[num, bands]``, meV, rising, at q ``[num, 3]`` in reciprocal vectors.
+
+    The energy is expanded to second order in the tilts of the spins from their ground state.
+    """
     period = find_period(crystal)
     if not _ground.fits(crystal, period):
         raise ValueError(
@@ -121,19 +124,24 @@ def _solve(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
         )
     cell = _ground.MagneticCell(crystal, period)
     spins = _ground.find_ground_states(cell)[0]
-    number = len(spins)
-    lengths = np.ones(number) if crystal.moments is None else cell.repeat(crystal.moments) / 2
+    num_spins = len(spins)
+    lengths = np.ones(num_spins) if crystal.moments is None else cell.repeat(crystal.moments) / 2
+    # Two directions in which each spin can tilt, from the axis that is least parallel to it.
     first = np.cross(spins, np.eye(3)[np.argmin(np.abs(spins), 1)])
     first /= np.linalg.norm(first, axis=1, keepdims=True)
     frames = np.stack([first, np.cross(spins, first)], 1)  # [spins, 2, 3]
+    # A tilted spin of fixed length loses some of its component along its local field.
     pressure = np.diag(np.repeat(-np.sum(spins * cell.energy(spins)[1], 1), 2))  # of the spheres
+    # The precession turns one tilt into the other, at a rate of 1 / S.
     turn = np.kron(np.diag(1 / lengths), [[0, -1j], [1j, 0]])
     energies, curvatures = [], []
     for vector in vectors:
         blocks = frames[:, None] @ cell.hessian(spins, vector) @ frames.swapaxes(1, 2)[None]
-        values, states = np.linalg.eigh(blocks.swapaxes(1, 2).reshape(2 * number, -1) + pressure)
+        values, states = np.linalg.eigh(blocks.swapaxes(1, 2).reshape(2 * num_spins, -1) + pressure)
+        # Colpa's method: with H = R R^+, the eigenvalues of the Hermitian R^+ turn R are the
+        # frequencies, of which the upper half are positive.
         root = states * np.sqrt(np.maximum(values, 0))
-        energies.append(np.linalg.eigvalsh(root.conj().T @ turn @ root)[number:])
+        energies.append(np.linalg.eigvalsh(root.conj().T @ turn @ root)[num_spins:])
         curvatures.append(values)
     if np.min(curvatures) < -_UNSTABLE * np.max(curvatures):
         warnings.warn(
@@ -145,7 +153,7 @@ def _solve(crystal: Crystal, vectors: np.ndarray) -> np.ndarray:
 
 
 def _walk(crystal: Crystal) -> tuple[np.ndarray, dict[int, str]]:
-    """Cartesian q over 2 pi along the path, ``[num, 3]``, and the names of special ones."""
+    """The usual path: Cartesian q over 2 pi ``[num, 3]``, and its corners' names by index."""
     cell, path = _find_path(crystal)
     corners = np.array([point for _, point in path]) @ np.linalg.pinv(cell).T
     lengths = np.linalg.norm(np.diff(corners, axis=0), axis=1)
@@ -175,7 +183,7 @@ def _find_path(crystal: Crystal) -> tuple[np.ndarray, _Path]:
 
 
 def _shorten(basis: np.ndarray) -> np.ndarray:
-    """Short vectors of the same lattice."""
+    """A basis of the same lattice in which no vector gets shorter by subtracting another."""
     for here, there in itertools.permutations(range(len(basis)), 2):
         ratio = basis[here] @ basis[there] / (basis[there] @ basis[there])
         if abs(ratio) > 0.5 + _CLOSE:
@@ -186,31 +194,41 @@ def _shorten(basis: np.ndarray) -> np.ndarray:
 
 
 def _list_conventional(basis: np.ndarray) -> dict[tuple[str, int], np.ndarray]:
-    """Cells of right angles or 120 degrees in a lattice, by shape and number of lattice points."""
+    """Finds the conventional cells of the lattice with the primitive `basis` ``[2 or 3, 3]``.
+
+    Such a cell has right angles, or two equal edges at 120 degrees and a third across both. Returns
+    the edges of one cell for each (shape, lattice points in the cell) that the lattice allows, such
+    as ("cubic", 4) for fcc; these are the keys of `_PATHS`.
+    """
     rank = len(basis)
+    # The candidates for edges: whole multiples of the basis vectors, up to three of each.
     steps = np.array(
         [step for step in itertools.product((0, 1, -1, 2, -2, 3, -3), repeat=rank) if any(step)]
     )
+    # Fewest steps first, then along the earlier basis vectors: the first cell of a kind is kept.
     steps = steps[np.lexsort((-np.abs(steps) @ 4 ** np.arange(rank)[::-1], np.abs(steps).sum(1)))]
     vectors = steps @ basis
     lengths = np.linalg.norm(vectors, axis=1)
     cosines = vectors @ vectors.T / np.outer(lengths, lengths)
     is_right, is_equal = np.abs(cosines) < _CLOSE, np.abs(lengths / lengths[:, None] - 1) < _CLOSE
     cells = {}
+    # Edges a and b span the base; in three dimensions, c is perpendicular to both.
     for a, b in np.argwhere(is_right | (is_equal & (np.abs(cosines + 0.5) < _CLOSE))):
-        for rows in (
+        for edges in (
             [[a, b]]
             if rank == 2
             else [[a, b, c] for c in np.flatnonzero(is_right[a] & is_right[b])]
         ):
             shape = "hexagonal"
             if is_right[a, b]:
+                # By how many other edges are as long as a; none count unless b does.
                 shape = ("orthorhombic", "tetragonal", "cubic")[
-                    is_equal[a, b] * is_equal[a, rows[1:]].sum()
+                    is_equal[a, b] * is_equal[a, edges[1:]].sum()
                 ]
-            points = round(abs(np.linalg.det(steps[rows])))
-            if points == 1 or _is_centered(steps[rows], points):
-                cells.setdefault((shape, points), vectors[rows])
+            # The cell's volume in primitive cells is its number of lattice points.
+            points = round(abs(np.linalg.det(steps[edges])))
+            if points == 1 or _is_centered(steps[edges], points):
+                cells.setdefault((shape, points), vectors[edges])
     return cells
 
 

@@ -61,6 +61,7 @@ def write_report(
 ) -> Path:
     """Writes tables, figures and the page that holds them; returns its path."""
     _write_tables(folder, crystal, scan, bands)
+    # Each figure is written as a file, and embedded in a section of the page.
     sections = []
 
     def add(name: str, heading: str, lead: str, figure: "Figure") -> None:
@@ -149,6 +150,7 @@ def draw_bands(bands: Bands) -> "Figure":
 
 
 def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | None) -> None:
+    """Writes transition.csv and couplings.csv, and curves.csv and magnons.csv if there are data."""
     transition = scan.transition
     rows = [
         ["temperature_K", "error_K", "kind"],
@@ -159,6 +161,7 @@ def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | Non
     if scan.values:
         head = ["cells", "spins", "temperature_K"]
         for name, (unit, _) in COLUMNS.items():
+            # Without moments, the magnetization is that of unit spins, and has no unit.
             unit = "" if name == "magnetization" and crystal.moments is None else unit
             head += [f"{name}{unit}", f"{name}_error{unit}"]
         rows = [head]
@@ -172,6 +175,7 @@ def _write_tables(folder: Path, crystal: Crystal, scan: Scan, bands: Bands | Non
     if bands is not None:
         head = ["point", "distance_per_nm", "h", "k", "l"]
         head += [f"band_{number + 1}_meV" for number in range(bands.energies.shape[1])]
+        # Adding 0.0 turns the -0.0 of rounding into 0.0.
         numbers = np.column_stack([bands.distances, bands.vectors.round(9) + 0.0, bands.energies])
         rows = [[bands.labels.get(place, ""), *row] for place, row in enumerate(numbers.tolist())]
         whole_file.write_table(folder / "magnons.csv", [head, *rows])

@@ -51,11 +51,16 @@ def from_grid(lattice: Lattice, values: jax.Array) -> jax.Array:
 
 @functools.lru_cache(maxsize=8)
 def _kernel(lattice: Lattice) -> tuple[np.ndarray, tuple[int, int]]:
-    """Transforms of minus the dipole tensor, ``[3, 3, basis, basis, ky, kx]`` in nm^-3."""
+    """The Fourier transform of minus the dipole tensor, and the size (rows, columns) of its grid.
+
+    The transform is ``[3, 3, basis, basis, ky, kx]`` in nm^-3, between the sites of a cell.
+    """
     width, height = lattice.size
     wraps = lattice.periodic[:2]
+    # An open direction is padded to twice its length, so that the convolution does not wrap.
     size = (height if wraps[1] else 2 * height, width if wraps[0] else 2 * width)
     steps = [np.arange(n) for n in size]
+    # The signed distance in cells of each grid point, in the order of the FFT.
     dj, di = np.meshgrid(*[(x + n // 2) % n - n // 2 for x, n in zip(steps, size, strict=True)],
                          indexing="ij")  # fmt: skip
     basis = 1 if lattice.sheared else 2
@@ -63,6 +68,7 @@ def _kernel(lattice: Lattice) -> tuple[np.ndarray, tuple[int, int]]:
     tensor = np.zeros((3, 3, basis, basis, *size))
     for to in range(basis):
         for source in range(basis):
+            # The honeycomb's second site lies a third of both lattice vectors from the first.
             shift = (to - source) / 3
             place = np.tensordot(axes.T, np.stack([di + shift, dj + shift]), 1)
             images = [
@@ -75,10 +81,15 @@ def _kernel(lattice: Lattice) -> tuple[np.ndarray, tuple[int, int]]:
 
 
 def _nearest(images: np.ndarray) -> np.ndarray:
-    """Tensors ``[3, 3, ...]`` of the nearest of the images ``[num, 2, ...]``, or their mean."""
+    """Minus the dipole tensor, (3 r r / r^2 - 1) / r^3, of the nearest periodic image.
+
+    `images` are vectors ``[num, 2, rows, columns]`` in the plane, in nm; the result is ``[3, 3,
+    rows, columns]``. Images that are equally near are averaged.
+    """
     r = np.concatenate([images, np.zeros_like(images[:, :1])], 1)
     distance = np.sqrt(np.sum(r**2, 1))
     nearest = distance <= distance.min(0) * (1 + 1e-9)
+    # A site does not act on itself.
     distance = np.where(distance == 0, np.inf, distance)
     tensors = 3 * r[:, :, None] * r[:, None] / distance[:, None, None] ** 5
     tensors = tensors - np.eye(3)[:, :, None, None] / distance[:, None, None] ** 3

@@ -100,6 +100,7 @@ class Lattice:
             )
 
     def _check_size(self) -> None:
+        """Refuses sizes that are too small, or on which the pattern of colors does not close."""
         num = self.num_sublattices if self.sheared else 1
         smallest = 2 if self.kind == "honeycomb" else 3
         for axis, extent in enumerate(self.size):
@@ -206,8 +207,12 @@ class Lattice:
         )
 
     def _bonds_in_plane(self, color: int):
+        """Yields a `Bond` from the sites of a color to each of their neighbors in the layer."""
+        # Where even and odd layers have their own colors, a color is 2 * sublattice + parity.
         sublattice = color // 2 if self._alternates else color
         parity = color % 2 if self._alternates else 0
+        # The honeycomb's sublattices are a third of a1 + a2 apart, and see each other in opposite
+        # directions.
         sign = -1 if self.kind == "honeycomb" and sublattice else 1
         shift = sign / 3 if self.kind == "honeycomb" else 0.0
         for di, dj in IN_PLANE[self.kind]:
@@ -221,11 +226,14 @@ class Lattice:
             yield Bond(to, (0, dj, cells), di, (float(x), float(y), 0.0), False)
 
     def _bonds_across(self, color: int):
+        """Yields a `Bond` from the sites of a color to each neighbor in an adjacent layer."""
         if self.layers == 1:
             return
         for dl in (1, -1):
             for sublattice, di, dj in self._stacked(color):
                 if self._alternates:
+                    # Even and odd layers have their own colors, 2 * sublattice + parity, and a pair
+                    # of layers shares one depth in storage.
                     parity = color % 2
                     depth = (parity + dl) // 2
                     to, cells = (

@@ -81,6 +81,7 @@ class SpinModel:
     dipolar: bool = False
 
     def __post_init__(self):
+        """Refuses parameters that are not finite or have a wrong shape; traced ones pass."""
         if self.spin not in ("ising", "vector"):
             raise ValueError(f"`spin` must be 'ising' or 'vector', got {self.spin!r}.")
         layers = self.lattice.layers
@@ -102,6 +103,7 @@ class SpinModel:
             self._check_ising()
 
     def _check_ising(self) -> None:
+        """Refuses terms that need components in the plane, which Ising spins do not have."""
         if not is_zero(self.dmi) or self.dipolar:
             raise ValueError("Ising spins have no `dmi` and no `dipolar`; take spin='vector'.")
         if isinstance(self.field, Tracer):

@@ -74,7 +74,11 @@ def mirror(model: SpinModel, component: Component = "z") -> SpinModel:
 
 
 def _neighbors(model: SpinModel, component: Component, color: int, depth: int):
-    """Colors and depths of the neighbors of a site, with the couplings to them."""
+    """Yields (color, depth) of each neighbor of a site, and the coupling to it in meV.
+
+    The coupling is that of the spins' `component`. Neighbors beyond an open surface, or in the
+    empty layer of the storage, are left out.
+    """
     lattice = model.lattice
     layer = lattice.layer_index[color, depth]
     exchange = np.broadcast_to(model.exchange, lattice.layers)[layer]
@@ -88,5 +92,6 @@ def _neighbors(model: SpinModel, component: Component, color: int, depth: int):
         if not 0 <= there < lattice.layer_index.shape[1] or not lattice.occupied[bond.color, there]:
             continue
         up = bond.direction[2] > 0
+        # Gap l lies above layer l.
         gap = gaps[np.clip(layer if up else layer - 1, 0, len(gaps) - 1)]
         yield (bond.color, there), gap if bond.across else exchange

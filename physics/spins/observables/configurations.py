@@ -74,8 +74,9 @@ def write_spins(path: str | os.PathLike[str], lattice: Lattice, spins: Any) -> N
 
 
 def _to_ovf(lattice: Lattice, places: np.ndarray, vectors: np.ndarray) -> bytes:
-    """OVF 2.0 of points and vectors ``[sites, 3]``."""
+    """The bytes of an OVF 2.0 file for `vectors` at `places` in nm, both ``[sites, 3]``."""
     start = places.min(0)
+    # OVF knows only regular grids: take one that has a node at each site, and zeros elsewhere.
     steps = np.array([_step(along, lattice.spacing) for along in places.T])
     x, y, z = np.rint((places - start) / steps).astype(int).T
     nodes = x.max() + 1, y.max() + 1, z.max() + 1

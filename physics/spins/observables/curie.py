@@ -120,19 +120,27 @@ def scan(
 
 
 def _compile(model: SpinModel, make: MakeSampler, total: int, sweeps: int) -> _Run:
-    """The series of a run; those of the default sampler share a program for any anisotropy."""
+    """Makes ``run(key, states)``, which takes `total` measurements, `sweeps` steps apart.
+
+    `run` returns a `Snapshot` with leaves ``[temperatures, replicas, total, ...]``. It calls one
+    compiled program repeatedly, for a block of measurements at a time.
+    """
+    # The block divides `total`, so that every call has the same shape.
     block = math.gcd(total, _BLOCK)
     if make is not default_sampler or is_zero(model.anisotropy):
         advance = runs.advance(make(model), measurements=block, sweeps=sweeps)
     else:
-
+        # The anisotropy is an argument, and left out of the cache's key, so that models which
+        # differ in it alone are compiled once.
         @jax.jit(donate_argnums=2)
         def program(anisotropy: jax.Array, key: jax.Array, states: Any) -> Any:
             sampler = default_sampler(model.replace(anisotropy=anisotropy))
             return runs.advance(sampler, measurements=block, sweeps=sweeps)(key, states)
 
-        kept = _programs.keep(program, model.replace(anisotropy=0.0), "scan", block, sweeps)
-        advance = functools.partial(kept, np.asarray(model.anisotropy, np.float32))
+        cached_program = _programs.keep(
+            program, model.replace(anisotropy=0.0), "scan", block, sweeps
+        )
+        advance = functools.partial(cached_program, np.asarray(model.anisotropy, np.float32))
 
     def run(key: jax.Array, states: Any) -> Snapshot:
         blocks = []
@@ -145,10 +153,13 @@ def _compile(model: SpinModel, make: MakeSampler, total: int, sweeps: int) -> _R
 
 
 def _scan(sampler: Sampler, run: _Run, temperatures, key, discard, replicas, start) -> Scan:
-    """Averages by a compiled run, which serves any temperatures."""
-    first, second = jax.random.split(key)
-    states = runs.start(sampler, first, temperatures, replicas, start)
-    series = jax.tree.map(lambda leaf: leaf[:, :, discard:], run(second, states))
+    """Starts replicas at each temperature, runs them, and averages their measurements.
+
+    `run` is a result of `_compile`; the first `discard` measurements are left out.
+    """
+    start_key, run_key = jax.random.split(key)
+    states = runs.start(sampler, start_key, temperatures, replicas, start)
+    series = jax.tree.map(lambda leaf: leaf[:, :, discard:], run(run_key, states))
     temperatures = np.atleast_1d(np.asarray(temperatures, np.float64))
     averages = tuple(
         average(
@@ -161,6 +172,8 @@ def _scan(sampler: Sampler, run: _Run, temperatures, key, discard, replicas, sta
 
 
 def _warn_if_short(averages: tuple[Averages, ...], num_measurements: int) -> None:
+    """Warns if a temperature has fewer than `INDEPENDENT` independent configurations."""
+    # Measurements are independent when they are two autocorrelation times apart.
     slow = [
         point
         for point in averages

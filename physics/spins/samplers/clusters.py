@@ -194,6 +194,7 @@ def _reflect(model, state, mirrored, inside) -> tuple[State, Info]:
 
 
 def _direction(key: jax.Array, model: SpinModel, axis: Axis) -> jax.Array:
+    """The unit vector along which spins are reflected: z, or random in the plane or in space."""
     if axis == "z":
         return jnp.zeros(model.components).at[-1].set(1.0)
     if axis == "plane":
@@ -232,6 +233,7 @@ def _ergodic(model: SpinModel, axis: Axis) -> bool:
 
 
 def _check(model: SpinModel, axis: Axis, name: str) -> None:
+    """Refuses models whose energy the sampler `name` cannot keep by reflections along `axis`."""
     check_local(model, name)
     if axis not in ("z", "plane", "any"):
         raise ValueError(f"`axis` must be z, plane or any, got {axis!r}.")

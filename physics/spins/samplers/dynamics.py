@@ -76,6 +76,7 @@ def llg(model: SpinModel, *, time_step: float = 1e-3, damping: Any = 0.1) -> Sam
 
 
 def _cross(a: jax.Array, b: jax.Array) -> jax.Array:
+    """The cross product of vectors ``[3, ...]`` whose components are on the first axis."""
     return jnp.stack(
         [a[1] * b[2] - a[2] * b[1], a[2] * b[0] - a[0] * b[2], a[0] * b[1] - a[1] * b[0]]
     )
@@ -86,9 +87,11 @@ def _normal(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
     number = int(np.prod(shape[1:]))
     site = jax.lax.iota(jnp.uint32, number).reshape(shape[1:])
     seed = words(key)
+    # Each site's index is its counter. Two draws give four variates, of which three are used.
     draws = [threefry(seed, site, jnp.full_like(site, turn)) for turn in range(2)]
     values = []
     for low, high in draws:
+        # The top 24 bits fill a float32; the half keeps the logarithm away from 0.
         uniform = ((low >> np.uint32(8)).astype(jnp.float32) + 0.5) * np.float32(2**-24)
         cosine, sine = circle((high >> np.uint32(8)).astype(jnp.float32) * np.float32(2**-24))
         radius = jnp.sqrt(-2 * jnp.log(uniform))

@@ -167,11 +167,15 @@ def _at_most(digits: list[jax.Array], number: int) -> jax.Array:
 
 
 def _check(model: SpinModel) -> None:
+    """Refuses all but periodic Ising ferromagnets with one coupling and no field.
+
+    Only there does a flip depend on nothing but the number of aligned neighbors.
+    """
     lattice = model.lattice
     stacked = lattice.layers > 1
     traced = isinstance(model.exchange, Tracer)
     exchange = None if traced else np.unique(np.asarray(model.exchange, np.float64))
-    reasons = {
+    violations = {
         "Ising spins": model.spin != "ising",
         "no field": not is_zero(model.field),
         "one ferromagnetic exchange": exchange is not None
@@ -181,6 +185,6 @@ def _check(model: SpinModel) -> None:
         "an `interlayer` equal to `exchange`": stacked
         and not is_zero(np.asarray(model.interlayer) - np.asarray(model.exchange)),
     }
-    for need, broken in reasons.items():
+    for need, broken in violations.items():
         if broken:
             raise ValueError(f"`multispin_metropolis` needs {need}; take `metropolis`.")

@@ -139,10 +139,12 @@ def make_init(model: SpinModel) -> Callable[..., State]:
             if start != "up":
                 spins = jax.random.rademacher(key, (1, *shape), jnp.float32)
         elif start == "random":
+            # A uniform z and a uniform angle are uniform on the sphere.
             height, turns = jax.random.uniform(key, (2, *shape))
             spins = point(2 * height - 1, turns)
         else:
             spins = jnp.zeros((3, *shape)).at[2 if start == "up" else 0].set(1.0)
+        # The empty layer that pads the storage, if there is one, holds zeros.
         mask = occupancy(model)
         spins = spins if mask is None else spins * mask[None]
         return State(spins, jnp.asarray(temperature, jnp.float32))

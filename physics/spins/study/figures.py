@@ -128,6 +128,7 @@ def draw_loops(parts: dict[str, Part]) -> "Figure":
     figure, panels = make_panels((9.5, 3.8), 1, 3, sharey=True)
     loops = {name: part for name, part in parts.items() if name.startswith("loop-")}
     groups = {"layers": "loop-layers-", "temperature": "loop-temperature-", "rate": "loop-rate-"}
+    # The first film's loop is the one whose temperature and rate the other two panels vary.
     base = next((name for name in loops if name.startswith("loop-layers-")), None)
     for panel, (what, prefix) in zip(panels, groups.items(), strict=True):
         shown = [part for name, part in loops.items() if name.startswith(prefix)]

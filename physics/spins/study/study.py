@@ -55,8 +55,11 @@ def list_parts(magnet: Magnet, settings: Settings) -> dict[str, Callable[[jax.Ar
     check(magnet, settings)
     parts: dict[str, Callable[[jax.Array], Part]] = {}
     for count in settings.layers:
+        # The laws of the anisotropy differ only in films whose bulk has another one than the
+        # surface.
         one_law = count == 1 or magnet.bulk_anisotropy in (None, magnet.anisotropy)
         for law in LAWS[:1] if one_law else LAWS:
+            # Curie temperatures and loops are computed only where there is an easy axis.
             if magnet.anisotropy_of(count, law) > 0:
                 parts[f"curie-{law}-{count}"] = partial(_curie, magnet, settings, count, law)
     for name, sign in (("axis", 1), ("plane", -1)):
@@ -64,6 +67,7 @@ def list_parts(magnet: Magnet, settings: Settings) -> dict[str, Callable[[jax.Ar
     for count in _few(settings.layers):
         if magnet.anisotropy_of(count, "surface") > 0:
             parts[f"loop-layers-{count}"] = partial(_loop, magnet, settings, count, 1.0, 1)
+    # The first film's loop again, at multiples of its temperature and of its sweep rate.
     first = settings.layers[0]
     if magnet.anisotropy_of(first, "surface") > 0:
         for factor in (0.5, 0.75, 1.25):
@@ -72,6 +76,7 @@ def list_parts(magnet: Magnet, settings: Settings) -> dict[str, Callable[[jax.Ar
             )
         for faster in (4, 16):
             parts[f"loop-rate-{faster}"] = partial(_loop, magnet, settings, first, 1.0, faster)
+    # Quenches from random spins, to these shares of the mean-field temperature.
     size = 2 * settings.sizes[-1]
     for name, sign in (("axis", 1), ("plane", -1)):
         parts[f"quench-{name}"] = partial(_quench, _signed(magnet, size, sign), (0.15, 0.4, 0.7))
@@ -132,6 +137,7 @@ def check(magnet: Magnet, settings: Settings) -> None:
 
 
 def _check_bulk(magnet: Magnet) -> None:
+    """Checks the ranges of `bulk_moment` and `magnetic_layers`, which above 1 needs that moment."""
     bulk, layers = magnet.bulk_moment, magnet.magnetic_layers
     if bulk is not None and not 0 <= bulk < np.inf:
         raise ValueError(f"`bulk_moment` must be zero or more, in Bohr magnetons, got {bulk}.")
@@ -164,6 +170,11 @@ def _few(layers: Sequence[int]) -> list[int]:
 
 
 def _curie(magnet: Magnet, settings: Settings, count: int, law: Law, key: jax.Array) -> Part:
+    """Simulates the ordering temperature of a film of `count` layers, as JSON values.
+
+    `law` says how the anisotropy depends on thickness. The part also holds analytic estimates, and
+    the curves of Binder cumulant and magnetization, ``[sizes, temperatures]``, with their errors.
+    """
     model = magnet.model(settings.sizes[0], layers=count, law=law)
     curie = curie_temperature(
         model,
@@ -187,6 +198,7 @@ def _curie(magnet: Magnet, settings: Settings, count: int, law: Law, key: jax.Ar
         "sizes": list(settings.sizes),
         "estimates": {"mean field": mean_field(model), "random phase": random_phase(model)},
     }
+    # This formula is for monolayers.
     if count == 1:
         part["estimates"]["Torelli and Olsen"] = torelli_olsen(model)
     for name in ("binder", "magnetization"):

@@ -120,13 +120,17 @@ def _draw_layer(panel: Any, picture: Picture, layer: int) -> None:
 
 
 def _draw_key(panel: Any) -> None:
-    """The sphere of directions from above, and from below as if it were glass."""
+    """Draws the color key: the upper and lower half of the sphere of directions, as two disks.
+
+    Both are seen from above, so that x and y point the same way in each.
+    """
     y, x = np.mgrid[1:-1:101j, -1:1:101j]
     square = x**2 + y**2
     height = np.sqrt(np.maximum(1 - square, 0))
     style = {"ha": "center", "va": "center", "fontsize": 8, "color": INK}
     for sign, middle, name in ((1, 0.0, "up, $S_z > 0$"), (-1, -2.8, "down, $S_z < 0$")):
         image = to_colors(np.stack([x, y, sign * height]))
+        # White outside the disk.
         image[square > 1] = 1
         panel.imshow(image, extent=(-1, 1, middle - 1, middle + 1))
         panel.text(0, middle - 1.25, name, **style)

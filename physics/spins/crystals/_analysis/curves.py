@@ -54,15 +54,19 @@ def _average(run: Run, index: int) -> list:
     """Value, error and autocorrelation time of the `QUANTITIES` at one temperature of a run."""
     num_spins, components = len(run.spins), len(run.supercell.tables.modes) // 2
     kt, squares, energy = BOLTZMANN * run.temperatures[index], run.order[index], run.energy[index]
+    # Centering the energy keeps its variance from being a difference of large numbers.
     order, offset = np.sqrt(squares), energy - energy.mean()
 
     def variance(means):
+        """N (<x^2> - <x>^2), from the means of x^2 and x."""
         return num_spins * (means[0] - means[1] ** 2)
 
     def cumulant(means):
+        """The Binder cumulant, 2/3 in order and 0 in disorder, from the means of m^2 and m^4."""
         return (components + 2 - components * means[1] / max(means[0] ** 2, 1e-300)) / 3
 
     return [
+        # Order parameter, susceptibility, specific heat, Binder cumulant, energy, magnetization.
         estimate(order),
         jackknife(lambda means: variance(means) / kt, squares, order),
         jackknife(lambda means: variance(means) / kt**2, offset**2, offset),

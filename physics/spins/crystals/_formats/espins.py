@@ -75,7 +75,7 @@ def recognizes(text: str) -> bool:
 
 
 def read(text: str, remarks: list[str]) -> Crystal:
-    """The crystal of a .mcin file."""
+    """The crystal of a .mcin file's text; what is left out is added to `remarks`."""
     blocks = _active_blocks(*_parts(text), remarks)
     atoms = _atoms(blocks)
     sites = Sites(atoms.cell, atoms.positions, _anisotropy(blocks, atoms))
@@ -84,11 +84,13 @@ def read(text: str, remarks: list[str]) -> Crystal:
     vectors = [vector for _, vector, _ in _vectors(blocks, "dij_vectors", atoms)]
     if len(vectors) != len(chiral):
         raise ValueError(f"it has {len(chiral)} dij_parameters, but {len(vectors)} dij_vectors.")
+    # ESpinS adds the DMI and the biquadratic term to the energy; `Crystal` subtracts them.
     bonds += [
         pair._replace(exchange=-pair.exchange * cross_matrix(direction(vector)))
         for pair, vector in zip(chiral, vectors, strict=True)
         if pair.exchange
     ]
+    # B (S . S')^2 / (m m') of spins with the lengths m, m' is B m m' for unit spins.
     biquadratic = [
         pair._replace(exchange=-pair.exchange * atoms.moments[[*pair[:2]]].prod())
         for pair in _pairs(blocks, "bij", atoms)
@@ -114,6 +116,7 @@ def _parts(text: str) -> tuple[dict[str, str], dict[str, Block]]:
 
 
 def _block(name: str, lines: Iterator[str]) -> Block:
+    """Consumes `lines` up to "End NAME"; a first row of units overrides angstrom and eV."""
     rows = []
     for line in lines:
         if re.fullmatch(rf"end\s*{name}", line):
@@ -131,12 +134,16 @@ def _block(name: str, lines: Iterator[str]) -> Block:
 def _active_blocks(
     keywords: dict[str, str], blocks: dict[str, Block], remarks: list[str]
 ) -> dict[str, Block]:
-    """The blocks that ESpinS uses for its Hamiltonian."""
+    """The blocks that count: those whose `ham_...` switch is on, or that need none.
+
+    Unknown parts and random couplings are refused; what is left out is added to `remarks`.
+    """
     if "jij_parameters" not in blocks:
         raise ValueError(
             "it has no block Jij_parameters, like the .inp1.mcin and .inp2.mcin that ESpinS "
             "prepares a run with; give the .mcin file that `mc.x -inp2` writes."
         )
+    # Fortran's true is written t, true or .true.; no spelling of false has a t.
     if "t" in keywords.get("spin_glass", ""):
         raise ValueError("`spin_glass` makes its couplings random, and no crystal; turn it off.")
     if keywords.get("boundary", "").startswith("open"):
@@ -157,6 +164,7 @@ def _active_blocks(
 
 
 def _atoms(blocks: dict[str, Block]) -> Atoms:
+    """The cell in nm and its atoms, from rows "label x y z moment", Cartesian or fractional."""
     vectors = blocks["unit_cell_cart"]
     cell = vectors.length * np.array([numbers(split(row), 3) for row in vectors.rows])
     if cell.shape != (3, 3):
@@ -170,7 +178,11 @@ def _atoms(blocks: dict[str, Block]) -> Atoms:
 
 
 def _pairs(blocks: dict[str, Block], name: str, atoms: Atoms) -> list[Bond]:
-    """The rows "f1=...:f2=...:NAME=...", each with one number in meV."""
+    """The bonds of the block NAME_parameters, each with one number in meV; none without it.
+
+    A row "f1=x,y,z:f2=x,y,z:NAME=value" gives both ends in lattice vectors; c1 and c2 give them in
+    Cartesian coordinates.
+    """
     if (block := blocks.get(f"{name}_parameters")) is None:
         return []
     pairs = []
@@ -182,16 +194,18 @@ def _pairs(blocks: dict[str, Block], name: str, atoms: Atoms) -> list[Bond]:
             if f"c{end}" in parts:
                 place = block.length * place @ invert(atoms.cell)
             ends.append(find_site(atoms.positions, place))
-        (source, first), (target, second) = ends
-        i, j, k = (int(step) for step in second - first)
+        (source, source_cell), (target, target_cell) = ends
+        i, j, k = (int(step) for step in target_cell - source_cell)
         pairs.append(Bond(source, target, (i, j, k), np.array(block.energy * number(parts[name]))))
     return pairs
 
 
 def _exchange(blocks: dict[str, Block], atoms: Atoms) -> list[Bond]:
+    """The exchange bonds with matrices ``[3, 3]`` in meV: isotropic, or those of jij_matrix."""
     pairs = _pairs(blocks, "jij", atoms)
     if (block := blocks.get("jij_matrix")) is None:
         return [pair._replace(exchange=pair.exchange * np.eye(3)) for pair in pairs]
+    # The pairs are in meV by now, so jij=1 has become one eV.
     if len(block.rows) != len(pairs) or any(pair.exchange != ENERGIES["ev"] for pair in pairs):
         raise ValueError("jij_matrix is read if it has a line for each pair, and these have jij=1.")
     rows = (numbers(re.findall(r"=\s*([^,\s]*)", row), 9).reshape(3, 3) for row in block.rows)
@@ -222,6 +236,7 @@ def _axes(blocks: dict[str, Block], name: str, atoms: Atoms) -> list[tuple[float
 
 
 def _anisotropy(blocks: dict[str, Block], atoms: Atoms) -> np.ndarray:
+    """The single-ion matrices A of `Crystal`, ``[sites, 3, 3]``, meV, from axes and matrices."""
     energy = np.zeros((len(atoms.labels), 3, 3))
     for site, (strength, axis) in enumerate(_axes(blocks, "singleion_axes", atoms)):
         block = blocks.get("singleion_axes_frac") or blocks["singleion_axes_cart"]
@@ -231,8 +246,11 @@ def _anisotropy(blocks: dict[str, Block], atoms: Atoms) -> np.ndarray:
             raise ValueError("singleion_matrix must have a line for each atom.")
         for site, row in enumerate(block.rows):
             named = dict(re.findall(r"(\w+)\s*=\s*([^,\s]*)", row))
+            # The matrix is symmetric, and the file names only its upper triangle.
             values = [[named[f"a{min(a, b)}{max(a, b)}"] for b in AXES] for a in AXES]
             energy[site] += block.energy * np.array([numbers(words, 3) for words in values])
+    # ESpinS adds the term, for spins as long as their moments; `Crystal` subtracts it, for unit
+    # spins.
     return -energy * atoms.moments[:, None, None] ** 2
 
 

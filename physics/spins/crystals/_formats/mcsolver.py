@@ -47,7 +47,7 @@ def recognizes(text: str) -> bool:
 
 
 def read(text: str, remarks: list[str]) -> Crystal:
-    """The crystal of a parameter file."""
+    """The crystal of a parameter file's text; what is assumed or left out goes to `remarks`."""
     lines = [line.strip() for line in text.lower().splitlines() if line.strip()]
     below = _split(lines, remarks)
     model = below["model"][0]
@@ -74,6 +74,8 @@ def read(text: str, remarks: list[str]) -> Crystal:
         matrix = next(iter(values.values())) * np.eye(3) if ising else _matrix(values)
         bonds.append(Bond(source, target, cells, matrix))
     bonds = [
+        # mcsolver adds its terms, in kelvin, for spins with lengths; `Crystal` subtracts them, in
+        # meV, for unit spins.
         bond._replace(exchange=-BOLTZMANN * lengths[[*bond[:2]]].prod() * bond.exchange)
         for bond in _without_repetitions(bonds)
     ]
@@ -84,6 +86,7 @@ def read(text: str, remarks: list[str]) -> Crystal:
     positions = np.array([orbital.position for orbital in orbitals])
     alpha = number(below["dipole"][0].split()[-1]) if "dipole" in below else 0.0
     factor = _moment_per_spin(alpha, ising, remarks)
+    # H is an energy for each unit of spin, whose moment is `factor` Bohr magnetons.
     field = BOLTZMANN * _field(below, orbitals, remarks) / (factor * BOHR_MAGNETON)
     return assemble(
         Sites(cell, positions, np.array(anisotropy)),
@@ -122,6 +125,7 @@ def _counted(lines: list[str], word: str, below: list[str], remarks: list[str]) 
 
 
 def _orbital(row: str) -> Orbital:
+    """Parses a row "orb 0: type 0 spin S pos [x y z] Dx ... h H"; energies stay in K."""
     if not (match := ORBITAL.match(row)):
         raise ValueError(f"{row!r:.80} is not 'orb 0: type 0 spin S pos [x y z] Dx ...'.")
     position, field = numbers(match[2].split(), 3), number(match[4] or "0")
@@ -129,6 +133,7 @@ def _orbital(row: str) -> Orbital:
 
 
 def _pair(row: str) -> tuple[int, int, tuple[int, int, int], dict[str, float]]:
+    """Parses a row "bond ...": source, target, the target's cell, and J in K by component."""
     if not (match := BOND.match(row)):
         raise ValueError(f"{row!r:.80} is not 'bond 0: Jx ... orb 0 to orb 1 over [i j k]'.")
     values = _components(match[1], "j", 9)

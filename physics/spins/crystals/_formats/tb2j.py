@@ -58,7 +58,7 @@ def recognizes(text: str) -> bool:
 
 
 def read(text: str, remarks: list[str]) -> Crystal:
-    """The crystal of an exchange.out."""
+    """The crystal of an exchange.out's text; what is assumed or left out goes to `remarks`."""
     head, body = _cut(text, r"^Exchange:")
     if "Jxx(meV)" in body[:200]:
         raise ValueError("it is an exchange_ncl.out; give the exchange.out beside it.")
@@ -71,9 +71,11 @@ def read(text: str, remarks: list[str]) -> Crystal:
     sites = {name: site for site, name in enumerate(atoms)}
     positions = ANGSTROM * np.array([atom[:3] for atom in atoms.values()]) @ invert(cell)
     moments = np.array([atom[3:] for atom in atoms.values()])
+    # A calculation with one spin direction gives only a part of J_ani and of the DMI.
     if "Merged from" not in information:
         pairs = _physical(pairs, moments, remarks)
     bonds = [
+        # TB2J counts each pair twice, `Crystal` once.
         Bond(sites[a], sites[b], cells, 2 * (j * np.eye(3) + matrix + cross_matrix(dmi)))
         for (a, b, cells), j, matrix, dmi in zip(*pairs, strict=True)
     ]
@@ -125,6 +127,11 @@ def _atoms(
 
 
 def _pairs(lines: Iterator[str]) -> Pairs:
+    """Parses the section "Exchange": a line for each pair, then perhaps its DMI and J_ani.
+
+    Those two are zero where they are missing. Parts that are neither read nor known to be
+    irrelevant are refused.
+    """
     ends, isotropic, anisotropic, dmi = [], [], [], []
     for line in lines:
         if pair := PAIR.match(line):
@@ -143,6 +150,7 @@ def _pairs(lines: Iterator[str]) -> Pairs:
                 f"{line.strip()!r:.40} differs from the {isotropic[-1]} of the pair above it; "
                 "give both the same value."
             )
+        # Only rules, rows of bare numbers and the table's header may remain.
         elif not label and not re.fullmatch(r"[-+=\s\d.e\[\]]*|\s*i\s+j\s+R\s.*", line):
             raise ValueError(f"{line.strip()!r:.80} is no pair of atoms; correct it.")
     if not ends:

@@ -98,11 +98,15 @@ def input_beside(path: Path) -> Path | None:
 
 
 def read(text: str, path: Path, remarks: list[str]) -> Crystal:
-    """The crystal of an inpsd.dat."""
+    """The crystal of the inpsd.dat at `path`, and of the files beside it that it names.
+
+    What is assumed or left out is added to `remarks`.
+    """
     given = Input(path.parent, _keywords(text))
     if refused := sorted(name for name in REFUSED if given.is_on(name)):
         raise ValueError(f"it has `{refused[0]}`, which is not read; take it out.")
     lattice = _lattice(given)
+    # Exchange, Dzyaloshinskii-Moriya and pseudo-dipolar couplings all add to the matrix J.
     names = [name for name in ("exchange", "dm", "pd") if name in given.values]
     bonds = [bond for name in names for bond in _pairs(given, name, lattice, remarks)]
     biquadratic = _pairs(given, "bq", lattice, remarks) if "bq" in given.values else []
@@ -164,13 +168,16 @@ def _by_site(given: Input, name: str, sites: int, columns: int) -> np.ndarray:
 
 
 def _lattice(given: Input) -> Lattice:
+    """The sites of `cell`, posfile (site, type, position) and momfile (site, species, moment)."""
     if not _is_numeric(given.values["cell"][:9]):
         raise ValueError("its `cell` is not nine numbers; of TB2J's results, give exchange.out.")
     cell = number(given.word("scalefac", "1")) * numbers(given.values["cell"], 9).reshape(3, 3)
     sites = len(given.rows("posfile"))
     rows = _by_site(given, "posfile", sites, 4)
+    # Positions are "direct", in lattice vectors, or else Cartesian.
     places = rows[:, 1:] if given.word("posfiletype", "c") == "d" else rows[:, 1:] @ invert(cell)
     moments = _by_site(given, "momfile", sites, 2)[:, 1]
+    # The margin keeps a site that rounding put just below 0 from moving a whole cell.
     return Lattice(cell, places, places - np.floor(places + 1e-5), rows[:, 0], moments)
 
 

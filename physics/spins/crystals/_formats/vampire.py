@@ -89,16 +89,23 @@ def read(
     else:
         cell = _built_in(settings, by_kind, remarks)
     sites, kinds, blocks = cell if materials is None else _magnetic(cell, by_kind, remarks)
-    of_sites = [by_kind[kind] for kind in kinds if by_kind]
+    site_materials = [by_kind[kind] for kind in kinds if by_kind]
+    # With `exchange:ab-initio`, the constants of the material file count twice.
     factor = 1.0 if settings.get("exchange:ab-initio", "false").lower() == "false" else 2.0
-    bonds = _exchange(blocks[0], of_sites, kinds, factor, remarks)
-    if of_sites:
-        sites = sites._replace(anisotropy=np.array([material.anisotropy for material in of_sites]))
-    biquadratic = _biquadratic(blocks, sites, of_sites, kinds, factor, remarks)
-    return assemble(sites, bonds, biquadratic, **_terms(of_sites, settings, remarks))
+    bonds = _exchange(blocks[0], site_materials, kinds, factor, remarks)
+    if site_materials:
+        sites = sites._replace(
+            anisotropy=np.array([material.anisotropy for material in site_materials])
+        )
+    biquadratic = _biquadratic(blocks, sites, site_materials, kinds, factor, remarks)
+    return assemble(sites, bonds, biquadratic, **_terms(site_materials, settings, remarks))
 
 
 def _unit_cell(text: str, remarks: list[str]) -> UnitCell:
+    """Parses a unit cell file: size, three lattice vectors, atoms, and blocks of interactions.
+
+    Known faults of TB2J's exports are mended, and added to `remarks`.
+    """
     text, padded = PADDED.subn("", text)
     if padded:
         remarks.append(
@@ -112,6 +119,7 @@ def _unit_cell(text: str, remarks: list[str]) -> UnitCell:
     atoms = [next(rows) for _ in range(integer(next(rows)[0]))]
     positions = np.array([numbers(atom[1:], 3) for atom in atoms])
     kinds = [integer(atom[4]) if len(atom) > 4 else 0 for atom in atoms]
+    # Each block consumes its own rows, so that the loop meets only their heads.
     blocks = [_interactions(head, rows, len(atoms)) for head in rows]
     if not 1 <= len(blocks) <= 2:
         raise ValueError(f"it has {len(blocks)} blocks of interactions; give one or two.")
@@ -124,6 +132,7 @@ def _unit_cell(text: str, remarks: list[str]) -> UnitCell:
 def _built_in(
     settings: dict[str, str], by_kind: dict[int, Material], remarks: list[str]
 ) -> UnitCell:
+    """The cell of a cubic crystal that VAMPIRE builds itself: one site, nearest neighbors."""
     sites, pairs = vampire_lattices.build(settings, remarks)
     if by_kind.keys() != {0}:
         raise ValueError(
@@ -131,6 +140,7 @@ def _built_in(
             "materials; give a unit cell file."
         )
     block = Interactions(pairs, "isotropic", normalized=True)
+    # The same pairs serve as a second, biquadratic block if the material has such constants.
     return UnitCell(sites, [0], [block] * (1 + any(by_kind[0].biquadratic.values())))
 
 
@@ -144,10 +154,14 @@ def _magnetic(cell: UnitCell, by_kind: dict[int, Material], remarks: list[str]) 
     if not kept:
         raise ValueError("all its atoms are `non-magnetic`; give one a moment.")
     remarks.append("atoms that are `non-magnetic` are left out, with their couplings.")
-    site = {atom: place for place, atom in enumerate(kept)}
+    new_index = {atom: place for place, atom in enumerate(kept)}
 
     def renumber(pairs: list[Bond]) -> list[Bond]:
-        return [Bond(site[a], site[b], n, j) for a, b, n, j in pairs if a in site and b in site]
+        return [
+            Bond(new_index[a], new_index[b], n, j)
+            for a, b, n, j in pairs
+            if a in new_index and b in new_index
+        ]
 
     return UnitCell(
         Sites(cell.sites.cell, cell.sites.positions[kept], cell.sites.anisotropy[kept]),
@@ -183,6 +197,11 @@ def _real(word: str) -> float:
 
 
 def _interactions(head: list[str], rows: Iterator[list[str]], atoms: int) -> Interactions:
+    """Consumes one block of pairs from `rows`; its `head` gives their number and kind.
+
+    A row is "id source target i j k" and 1, 3 or 9 values: an isotropic, diagonal or full matrix.
+    `atoms` is the number of atoms in the cell.
+    """
     if len(head) > 6:
         raise ValueError(f"{_join(head)!r:.80} is more than its block announces; correct that.")
     name = head[1].lower() if len(head) > 1 else "isotropic"
@@ -230,6 +249,11 @@ def _exchange(
     factor: float,
     remarks: list[str],
 ) -> list[Bond]:
+    """The bonds of a block with their exchange matrices in meV.
+
+    A block holds joules, or, if it is normalised, factors of the constants that the two atoms'
+    materials give, times `factor`. `of_sites` and `kinds` are each site's material and its number.
+    """
     has_constants = any(
         value.any() for material in of_sites for value in material.exchange.values()
     )
@@ -278,6 +302,12 @@ def _biquadratic(
     factor: float,
     remarks: list[str],
 ) -> list[Bond]:
+    """The biquadratic bonds, each with one number B in meV; none if there are no such terms.
+
+    The pairs are those of the second block, else the nearest neighbors if the materials have
+    constants. A block holds joules, or, if it is normalised, factors of those constants, times
+    `factor`. `of_sites` and `kinds` are each site's material and its number.
+    """
     has_constants = any(value for material in of_sites for value in material.biquadratic.values())
     if len(blocks) == 2 and blocks[1].pairs:
         block = blocks[1]

@@ -19,7 +19,11 @@ NEAREST = ("nearest-neighbour", "shell")  # functions that leave the first neigh
 
 
 def build(settings: dict[str, str], remarks: list[str]) -> tuple[Sites, list[Bond]]:
-    """The primitive cell, and its nearest neighbors with the factor 1."""
+    """The primitive cell of the sc, bcc or fcc crystal that a file `input` asks for.
+
+    Returns its one site, and the bonds to its nearest neighbors with unit matrices, which the
+    material's exchange multiplies.
+    """
     name = settings.get(STRUCTURE, "sc").lower()
     if name not in PRIMITIVE:
         raise ValueError(
@@ -35,6 +39,7 @@ def build(settings: dict[str, str], remarks: list[str]) -> tuple[Sites, list[Bon
     if not all(f"create:periodic-boundaries-{axis}" in settings for axis in "xyz"):
         remarks.append("the shape and size of its sample are left out: the crystal is endless.")
     vectors = PRIMITIVE[name]
+    # In all three lattices the nearest neighbors are as far as a primitive vector is long.
     pairs = [
         Bond(0, 0, (i, j, k), np.eye(3))
         for i, j, k in itertools.product((-1, 0, 1), repeat=3)

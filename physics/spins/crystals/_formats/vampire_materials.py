@@ -65,7 +65,8 @@ class Material(NamedTuple):
 
 
 def read_materials(text: str, remarks: list[str]) -> dict[int, Material]:
-    """The materials by their number in a unit cell file, from 0."""
+    """Parses a material file; the keys count from 0, as unit cell files number materials."""
+    # For each material: the text of each value, by keyword and index of the other material.
     by_kind: dict[int, dict[tuple[str, int], str]] = {}
     for line in _lines(text):
         if line.lower().startswith("material:num-materials"):
@@ -150,6 +151,11 @@ def _axis(value: str) -> np.ndarray:
 
 
 def _material(values: dict[tuple[str, int], str]) -> Material:
+    """A `Material` in meV and Bohr magnetons, with defaults for what is not given.
+
+    `values` holds texts such as "1.72!muB" by keyword and index of the other material, which only
+    exchange constants use.
+    """
     single = {name: value for (name, _), value in values.items()}
     name = "atomic-spin-moment"
     moment = _quantity(name, single.get(name, f"{DEFAULT_MOMENT}!muB"), MOMENTS)[0] / BOHR_MAGNETON
@@ -161,6 +167,7 @@ def _material(values: dict[tuple[str, int], str]) -> Material:
     return Material(
         moment,
         uniaxial(_energy(AXIS, single.get(AXIS, "0"))[0], axis),
+        # VAMPIRE's cubic term has a factor 1/2 that `Crystal` lacks.
         _energy(CUBIC, single.get(CUBIC, "0"))[0] / 2,
         np.array([first, second, np.cross(first, second)]),
         {
