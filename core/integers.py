@@ -289,6 +289,7 @@ def _regroup(words: jax.Array, width: int, new_width: int, axis: int) -> jax.Arr
     head, length, tail = words.shape[:axis], words.shape[axis], words.shape[axis + 1 :]
     by_bit = (*head, length, width, *tail)
     places = jax.lax.broadcasted_iota(jnp.uint8, by_bit, axis + 1)
+    # Each bit gets an element of its own, the lowest first; then they are summed in new groups.
     stream = jnp.broadcast_to(jnp.expand_dims(words, axis + 1), by_bit) >> places & 1
     stream = stream.reshape(*head, length * width // new_width, new_width, *tail)
     places = jax.lax.broadcasted_iota(jnp.uint8, stream.shape, axis + 1)

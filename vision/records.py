@@ -185,6 +185,7 @@ def list_images(path: pathlib.Path) -> list[Row]:
 
 
 def _choose_split(relative: pathlib.Path) -> str:
+    """Chooses "test" or "train" by a hash of an image's path, whatever other images exist."""
     digest = hashlib.sha256(os.fsencode(relative.as_posix())).digest()
     return "test" if int.from_bytes(digest[:8], "big") < TEST_SHARE * 2**64 else "train"
 

@@ -145,6 +145,7 @@ def _exchange(state: AsyncState, event: Events) -> AsyncState:
     """The learner adds its half of an exchange, or answers the offer of another one."""
     i = event.learner
     whose = jnp.where(event.answers == NOBODY, i, event.answers)
+    # Branch 0 does nothing, 1 settles the learner's own offer, and 2 answers that of another.
     which = jnp.where(event.answers == NOBODY, event.settles.astype(jnp.int32), 2)
     branches = [
         lambda mine, offer: (mine, offer),

@@ -170,6 +170,7 @@ class Actors:
         return {i: list(errors) for i, errors in enumerate(self._failures) if errors}
 
     def _start(self, i: int, life: Life) -> None:
+        """Starts the actor of learner `i` from the state in `life`, with its part of the data."""
         rows = jax.tree.map(lambda x: x[i], self._batches)
         actor = self._ray.remote(concurrency_groups={"compute": 1}, **self._options)(Learner)
         self._actors[i] = actor.remote(self._task, i, life, rows, self._log)
@@ -192,6 +193,7 @@ class Actors:
             i = self._living.pop(reference)
             try:
                 self._ray.get(reference)
+                # A learner returns only when the run is over.
                 self._finished = True
             except self._ray.exceptions.RayError as failure:
                 steps = self._bury(i, failure)

@@ -164,6 +164,7 @@ class Threads:
         return {i: list(errors) for i, errors in enumerate(self._board.failures) if errors}
 
     def _learn(self, i: int) -> tuple[Any, dict[str, float]]:
+        """Gradients and metrics of learner `i` on its next batch, at the weights it last read."""
         board, step = self._board, self._board.steps[i]
         if self._before_gradient is not None:
             self._before_gradient(i, step)

@@ -111,7 +111,11 @@ class Blocks:
         return results
 
     def _layout(self):
-        """Block size, and how a leaf of a block and a shared leaf go to the devices."""
+        """The block size, and two functions that put a block's leaf and a shared leaf on devices.
+
+        A block is split among the devices, so its size is rounded up to a multiple of their number.
+        Shared leaves are copied to all.
+        """
         if self.devices is None:
             return self.size, jnp.asarray, jnp.asarray
         mesh = jax.sharding.Mesh(

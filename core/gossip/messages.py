@@ -53,6 +53,7 @@ def find_messages(mixing: tuple[Exchange, ...]) -> tuple[Message, ...]:
 def _fill(rows: np.ndarray, columns: np.ndarray) -> np.ndarray:
     """A matrix [n, n] of integers >= 0 with the given sums of rows and of columns."""
     rows, columns, filled = rows.copy(), columns.copy(), np.zeros((len(rows), len(rows)), int)
+    # The north-west corner rule: each entry takes all it can, which uses up a row or a column.
     i = j = 0
     while i < len(rows) and j < len(rows):
         filled[i, j] = number = min(rows[i], columns[j])

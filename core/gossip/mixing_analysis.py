@@ -226,6 +226,8 @@ def _spectral_radius(propagators: Sequence[np.ndarray]) -> float:
 def _stationary_variance(propagators: Sequence[np.ndarray], noises: Sequence[np.ndarray]) -> float:
     """Variance of x <- A_t x + noise_t of covariance Q_t, averaged over learners and a period."""
     steps = list(zip(propagators, noises, strict=True))
+    # One period is a single step x <- product x + noise. Its stationary covariance solves a
+    # Lyapunov equation, and is then carried through the steps of the period.
     product, noise = np.eye(len(noises[0])), np.zeros_like(noises[0])
     for propagator, new_noise in steps:
         product, noise = propagator @ product, propagator @ noise @ propagator.T + new_noise

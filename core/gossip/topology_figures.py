@@ -53,6 +53,10 @@ def draw(topology: Topology, max_steps: int = 4) -> "Figure":
 
 
 def _draw_graph(panel: Any, matrix: np.ndarray, largest: float) -> None:
+    """Draws learners on a circle, and arrows from senders to receivers as thick as their weights.
+
+    Two learners that send to each other at equal weights get one plain line.
+    """
     from matplotlib.patches import FancyArrowPatch
 
     n = len(matrix)

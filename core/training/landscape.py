@@ -275,6 +275,7 @@ def _along(x: Any, direction: Any) -> jax.Array:
 
 
 def _dot(x: Any, y: Any) -> jax.Array:
+    """The inner product of two trees of arrays, summed in float32 or better."""
     products = jax.tree.map(lambda x, y: jnp.sum(x.astype(_wide(x)) * y.astype(_wide(y))), x, y)
     return jnp.asarray(optax.tree.sum(products))
 

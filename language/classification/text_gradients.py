@@ -79,6 +79,8 @@ def _norms(loss: Nll | Margin, block: Example, params: Any) -> jax.Array:
 
 @functools.partial(jax.jit, static_argnums=0)
 def _sketches(loss: Nll | Margin, block: Example, params: Any, projections: Any) -> jax.Array:
+    """The sketches [B, D] of a block: each example's gradient factors, projected and joined."""
+
     def sketch(example):
         pairs = zip(_factor(loss, params, example), projections, strict=True)
         return jnp.concatenate([factors.project(*sides).ravel() for factors, sides in pairs])

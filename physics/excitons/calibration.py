@@ -162,6 +162,8 @@ def _collect(last_round: Round, model: Model) -> PhotocurrentFit:
         dict(last_round.errors),
     )
     disorder, lifetime = parameters.variance**0.5, float(np.exp(parameters.log_lifetime))
+    # The fit varies the variance and the log of the lifetime; their errors are converted. That of
+    # the root is a difference, which stays finite at a variance of 0.
     deviations["disorder"] = (parameters.variance + deviations.pop("variance")) ** 0.5 - disorder
     deviations["lifetime"] = lifetime * deviations.pop("log_lifetime")
     return PhotocurrentFit(

@@ -109,7 +109,11 @@ def _recurrence(radial: int, m: int) -> tuple[np.ndarray, tuple[np.ndarray, ...]
 
 @jax.jit
 def _recur(x: jax.Array, m: jax.Array, log_c: jax.Array, recurrence: tuple) -> jax.Array:
-    """f_n = ahead_n (middle_n - x) f_n-1 + back_n f_n-2, stacked from f_0 on."""
+    """The radial functions of channel m at x, ``[radial, ...]``, by their three-term recurrence.
+
+    With `recurrence` = (ahead, middle, back), f_n = ahead_n (middle_n - x) f_n-1 + back_n f_n-2.
+    `log_c` is the logarithm of the factor that normalizes f_0.
+    """
     start = jnp.exp(-0.5 * x + log_c.astype(x.real.dtype)) * x**m
 
     def step(functions, row):

@@ -56,7 +56,10 @@ _LENGTH = np.sqrt(_TERMS / np.sqrt(2.0))
 
 
 def _coefficients() -> np.ndarray:
-    """Highest power first, ``[_TERMS]``, by a discrete Fourier transform."""
+    """The coefficients ``[_TERMS]`` of the polynomial in `wofz`, the highest power first.
+
+    They are the Fourier coefficients of exp(-t^2) (L^2 + t^2) in theta, with t = L tan(theta / 2).
+    """
     num = 4 * _TERMS
     theta = np.arange(1 - num // 2, num // 2) * 2 * np.pi / num
     t = _LENGTH * np.tan(theta / 2)
@@ -161,7 +164,11 @@ def _sum_poles(
 
 
 def _background(spectrum: Spectrum, strengths: jax.Array, energy: jax.Array) -> jax.Array:
-    """The parabola through the sum over poles at three dark energies, ``[..., num]``."""
+    """The smooth background of the sum over poles at each `energy`, ``[..., num]``.
+
+    Far below all states nothing is absorbed, so the sum there is background alone. It is read at
+    three such energies, and extrapolated by Lagrange's parabola.
+    """
     nodes = np.asarray(DARK)
     scaled = energy / spectrum.dark_below[..., None]
     total = jnp.zeros_like(scaled)

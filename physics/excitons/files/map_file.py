@@ -130,11 +130,13 @@ def read_map(
 
 
 def _to_numbers(cells: NumberTable, decimal_mark: str, is_matrix: bool) -> _Table:
+    """Converts a table's cells to numbers; a matrix without a corner cell gets NaN there."""
     first, *others = cells.rows
     lacks_corner = len(first) >= _LEAST_MATRIX_WIDTH and all(first[:-1]) and not first[-1]
     if is_matrix and lacks_corner:  # the axis in the first row begins at the margin
         first = ["nan", *first[:-1]]
     rows = [first, *others]
+    # Between spaces, nothing tells which column a missing number belongs to.
     if cells.is_spaced:
         for number, row in zip(cells.numbers, rows, strict=True):
             if not all(row):
@@ -204,6 +206,7 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
 def _matrix(table: _Table) -> tuple[list[_Axis], np.ndarray]:
     """The two axes and the current, point by point, of a matrix with axes in its margins."""
     values, lines, num = table.values, table.lines, table.values.shape[1] - 1
+    # The axis across the columns is in a title line, as in "0.5 V", or else is the first row.
     for cells in reversed(table.titles):
         ticks = [tick for cell in cells[-num:] if (tick := _TICK.fullmatch(cell))]
         if len(ticks) == num:
@@ -245,7 +248,11 @@ def _read_ticks(ticks: list[re.Match[str]]) -> _Axis:
 
 
 def _begins_with_axis(values: np.ndarray) -> bool:
-    """Whether the first row is a sweep, behind a corner that is no part of the first column."""
+    """Whether the first row of a matrix holds the axis of its columns, and not a measurement.
+
+    It does if its corner cell is empty. Otherwise it must look like a sweep, which seldom changes
+    direction, and the corner must not continue the steps of the first column.
+    """
     if len(values) < 3 or np.isnan(values[0, 1:]).any():
         return False
     corner, second, third = values[:3, 0]
@@ -257,7 +264,11 @@ def _begins_with_axis(values: np.ndarray) -> bool:
 def _spread(
     table: _Table, down: np.ndarray, across: _Axis, current: np.ndarray
 ) -> tuple[list[_Axis], np.ndarray]:
-    """The points of a matrix; labels above it, such as `bias (mV)`, give the units."""
+    """Flattens a matrix to points: the two axes and the current, each ``[rows * columns]``.
+
+    `down` is the axis of the rows. Labels above the matrix, such as `bias (mV)`, go to both axes as
+    hints of their units.
+    """
     above = " ".join(cell for cells in table.titles[-3:] for cell in cells[:2])
     labels = [label for label in _LABEL.findall(above) if _kind(label) in ("energy", "bias")]
     axes = [

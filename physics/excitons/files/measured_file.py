@@ -283,6 +283,7 @@ def _energy_unit(
 
 
 def _unknown_unit(path: str | os.PathLike[str], title: str, units: str) -> str:
+    """The error message for a column whose title names none of the `units`."""
     column = f"column {title!r}" if title else "the first column"
     remedy = "" if units == "V/um" else ", or by `--unit`"
     return f"{path}: {column} has no unit of {units}; name it in the header{remedy}."

@@ -141,6 +141,8 @@ def _turn(cell: MagneticCell, start: np.ndarray) -> np.ndarray:
     scale = np.abs(cell.quadratic).max() or 1.0
 
     def energy(flat: np.ndarray) -> tuple[float, np.ndarray]:
+        # The optimizer moves free vectors. They are normalized, so only the gradient across each
+        # spin counts.
         lengths = np.linalg.norm(flat.reshape(-1, 3), axis=1, keepdims=True)
         spins = flat.reshape(-1, 3) / lengths
         value, gradient = cell.energy(spins)

@@ -128,11 +128,13 @@ def _tabulate_sites(crystal: Crystal) -> str:
 
 
 def _tell_anisotropy(matrix: np.ndarray) -> str:
-    """S A S as easy and hard axes; a multiple of the unit matrix is a constant."""
+    """Describes an anisotropy matrix ``[3, 3]`` in words, as an easy axis, a hard one, or both."""
     values, axes = np.linalg.eigh((matrix + matrix.T) / 2)
     parts = []
+    # A multiple of the unit matrix is a constant energy, so the middle eigenvalue is the zero.
     for strength, axis in zip(values[::-1] - values[1], axes.T[::-1], strict=True):
         if abs(strength) > 1e-9 * np.abs(values).max():
+            # An axis has no sign: show its largest component as positive.
             axis = axis * np.sign(axis[np.argmax(np.abs(axis))])
             kind = "easy" if strength > 0 else "hard"
             parts.append(f"K = {strength:.4g}, {kind} axis n = {_vector(axis.round(3))}")

@@ -180,6 +180,7 @@ def _digest(arrays: object) -> str:
 
 
 def _save(path: Path | None, origin: str, spins: np.ndarray, series: list[np.ndarray]) -> None:
+    """Atomically writes a run's spins and its measurements so far, if there is a `path`."""
     if path is not None:
         path.parent.mkdir(parents=True, exist_ok=True)
         with whole_file.draft(path) as part, part.open("wb") as file:

@@ -188,6 +188,7 @@ def label_clusters(lattice: Lattice, set_bonds: list[list[jax.Array]]) -> jax.Ar
 
 
 def _reflect(model, state, mirrored, inside) -> tuple[State, Info]:
+    """Takes the `mirrored` spins where `inside`; the acceptance is the share of those sites."""
     spins = jnp.where(inside[None], mirrored, state.spins)
     part = jnp.sum(inside & jnp.asarray(_occupied(model)), dtype=jnp.float32)
     return state._replace(spins=spins), Info(part / model.lattice.num_sites)
@@ -205,6 +206,7 @@ def _direction(key: jax.Array, model: SpinModel, axis: Axis) -> jax.Array:
 
 
 def _coupling(model: SpinModel, axis: Axis, color: int, bond: Bond) -> jax.Array:
+    """The exchange of a bond, ``[depth, 1, 1]`` in meV, for spin components along `axis`."""
     if bond.across:
         return model.gap_by_depth(color, bond.direction[2] > 0)
     scale = model.exchange_anisotropy if axis == "z" else 1.0
@@ -218,6 +220,7 @@ def _ids(lattice: Lattice) -> np.ndarray:
 
 @functools.lru_cache(16)
 def _neighbor_ids(lattice: Lattice) -> list[list[Any]]:
+    """For each color and bond, the number of the neighbor of every site, as constants."""
     with jax.ensure_compile_time_eval():
         around = jax.jit(surround, static_argnums=1)(_ids(lattice), lattice)
     around: Any = np.asarray(around)

@@ -114,6 +114,7 @@ def _threshold(model: SpinModel, state: PackedState, excess: int) -> jax.Array:
 def _draw(seed: jax.Array, color: int, shape: tuple[int, ...]) -> list[jax.Array]:
     """`BITS` random words for each site, by xoshiro128++."""
     site = jax.lax.iota(jnp.uint32, int(np.prod(shape))).reshape(shape)
+    # The generator's state is four words, seeded by Threefry from the site and its color.
     a, b = threefry(seed, site, jnp.full(shape, 2 * color, jnp.uint32))
     c, d = threefry(seed, site, jnp.full(shape, 2 * color + 1, jnp.uint32))
     outputs = []
@@ -153,6 +154,7 @@ def _count(planes: list[jax.Array]) -> list[jax.Array]:
 
 
 def _equal(digits: list[jax.Array], number: int) -> jax.Array:
+    """Bits set where a count equals `number`; `digits` are its bit planes, the lowest first."""
     result = ~jnp.zeros_like(digits[0])
     for place, digit in enumerate(digits):
         result = result & (digit if number >> place & 1 else ~digit)

@@ -87,6 +87,7 @@ _COSINE = (1.0, -4.9348021186, 4.0587088393, -1.3352100232, 0.2349332837, -0.024
 
 
 def _polynomial(t: jax.Array, coefficients: tuple[float, ...]) -> jax.Array:
+    """A polynomial in `t` by Horner's rule; the constant is the first coefficient."""
     total = jnp.full_like(t, coefficients[-1])
     for coefficient in coefficients[-2::-1]:
         total = total * t + np.float32(coefficient)

@@ -135,12 +135,19 @@ def _flip(uniforms, spins, field, anisotropy):
 
 
 def _thermal_flip(uniforms, spins, field, anisotropy):
+    """Heat bath of Ising spins in a `field` over kT: the new spins, and that all are accepted."""
     del anisotropy
+    # Up with the probability 1 / (1 + exp(-2 field)).
     up = uniforms[0][None] * (1 + jnp.exp(-2 * field)) < 1
     return jnp.where(up, 1.0, -1.0), jnp.ones_like(spins[0], bool)
 
 
 def _thermal_direction(uniforms, spins, field, anisotropy):
+    """Heat bath of vector spins: new directions, and whether each is accepted.
+
+    Directions are drawn exactly for the `field`; Metropolis's rule then accounts for the
+    `anisotropy`. Both are energies over kT.
+    """
     height, turns, chance = uniforms
     new = direction_in_field(height, turns, field)
     return new, chance < jnp.exp(anisotropy * (new[2] ** 2 - spins[2] ** 2))

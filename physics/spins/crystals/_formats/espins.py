@@ -99,7 +99,7 @@ def read(text: str, remarks: list[str]) -> Crystal:
 
 
 def _parts(text: str) -> tuple[dict[str, str], dict[str, Block]]:
-    """Keywords with their values, and blocks."""
+    """Splits a .mcin file, in lower case, into keywords and Begin ... End blocks by name."""
     keywords, blocks = {}, {}
     lines = (re.split("[!#]", line)[0].strip() for line in text.lower().splitlines())
     lines = filter(None, lines)
@@ -225,7 +225,11 @@ def _vectors(
 
 
 def _axes(blocks: dict[str, Block], name: str, atoms: Atoms) -> list[tuple[float, np.ndarray]]:
-    """Strength and axis for each site; rows belong to the atoms of their label in turn."""
+    """Strength and Cartesian axis of each site, from the block NAME_frac or NAME_cart.
+
+    The n-th row with a label belongs to the n-th atom of that label; rows without labels are in the
+    order of the atoms. The list is empty if there is no such block.
+    """
     if not (rows := list(_vectors(blocks, name, atoms))):
         return []
     labels = atoms.labels if rows[0][0] else [""] * len(atoms.labels)

@@ -141,10 +141,15 @@ def _pair(row: str) -> tuple[int, int, tuple[int, int, int], dict[str, float]]:
 
 
 def _components(text: str, letter: str, most: int) -> dict[str, float]:
-    """Numbers by their names; one without a name has that of its place."""
+    """Parses text such as "jx 1.0 jy 2.0" into numbers by component, {"x": 1.0, "y": 2.0}.
+
+    Names begin with `letter`, and are among the first `most` of `COMPONENTS`. A number without a
+    name gets the component of its position.
+    """
     values, name = {}, None
     for word in text.split():
         if word[0] == letter and name is None:
+            # "jxx" is the same as "jx".
             name = word[1:2] if word[1:2] == word[2:] else word[1:]
             continue
         name = name or COMPONENTS[len(values) % most]

@@ -93,6 +93,7 @@ def is_lopsided(matrices: np.ndarray, axis: np.ndarray) -> bool:
 
 
 def _cut(text: str, heading: str) -> tuple[str, str]:
+    """The text before and after the pattern `heading`; a KeyError names a missing heading."""
     if not (match := re.search(heading, text, re.MULTILINE)):
         raise KeyError(re.findall("[A-Z][a-z]+", heading)[0])
     return text[: match.start()], text[match.end() :]

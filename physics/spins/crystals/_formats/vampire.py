@@ -236,6 +236,7 @@ def _materials(path: str | os.PathLike[str] | None, remarks: list[str]) -> dict[
 
 
 def _in_joules(block: Interactions) -> list[Bond]:
+    """The bonds of a block whose numbers are joules, converted to meV."""
     bonds = [pair._replace(exchange=JOULE * pair.exchange) for pair in block.pairs]
     if any(np.abs(bond.exchange).max() > LARGEST for bond in bonds):
         raise ValueError("its interactions are too large; give joules, or call them normalised.")

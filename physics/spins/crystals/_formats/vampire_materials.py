@@ -119,6 +119,7 @@ def _lines(text: str) -> list[str]:
 
 
 def _is_neutral(name: str, value: str, kind: int) -> bool:
+    """Whether a keyword that is not read has a value that leaves material `kind` unchanged."""
     neutral = kind + 1 if name == "unit-cell-category" else NEUTRAL.get(name, 0.0)
     try:
         return all(number(word) == neutral for word in value.split("!")[0].split(","))
@@ -127,7 +128,10 @@ def _is_neutral(name: str, value: str, kind: int) -> bool:
 
 
 def _quantity(name: str, value: str, units: dict[str, float], most: int = 1) -> np.ndarray:
-    """One number or `most`, times their unit."""
+    """Parses "value!unit" of the keyword `name`: one number, or `most` separated by commas.
+
+    The numbers are multiplied by their unit's factor in `units`.
+    """
     words, _, unit = value.partition("!")
     factors = {key.lower(): factor for key, factor in units.items()}
     if unit.lower() not in factors:
@@ -138,6 +142,7 @@ def _quantity(name: str, value: str, units: dict[str, float], most: int = 1) -> 
 
 
 def _energy(name: str, value: str, most: int = 1) -> np.ndarray:
+    """Parses "value!unit" of the keyword `name` into meV: one number, or `most` of them."""
     energy = _quantity(name, value, ENERGIES, most)
     if np.abs(energy).max() > LARGEST:
         raise ValueError(f"`{name}` = {value:.40} is too large; give joules, or a unit like !meV.")
