@@ -50,10 +50,13 @@ class Bias:
     """
 
     def __init__(self, entries: Sequence[str], domain: NGram | None = None, boost: float = 1.0):
+        """Tabulates the bonus of each hotword, and what each prefix earns in advance, in nats."""
         if not 0 < boost < math.inf:
             raise ValueError(f"`boost` must be positive, got {boost}.")
         self.entries, self.domain, self.boost = entries, domain, boost
+        # Keys are folded: lower case, without accents and punctuation.
         self._spellings = {_key(entry): entry for entry in entries}
+        # A short entry is easily confused with other words, so it earns less.
         self._bonuses = {
             key: _BONUS * min(1, len(key) / _FULL_BONUS_CHARACTERS) for key in self._spellings
         }
@@ -70,6 +73,7 @@ class Bias:
                 prefix, share = key[:length], bonus * length / len(key)
                 self._advances[prefix] = max(self._advances.get(prefix, 0), share)
 
+        # A state must remember enough words for the longest phrase and the domain's n-grams.
         entry_words = (len(key.split(" ")) for key in self._bonuses)
         self._state_words = max([domain.order if domain else 1, *entry_words])
         self.advance = functools.lru_cache(1 << 16)(self._advance)

@@ -178,7 +178,12 @@ def tune(error: Callable[..., float], **grid: Sequence[float]) -> Tuned:
 
 
 def _fuse(terms: Sequence[tuple[LabelModel, Weight]], length_reward: Weight) -> Fusion:
-    """A fusion that adds to each label the models' weighted log probabilities and the reward."""
+    """A fusion that adds to each label the models' weighted log probabilities and the reward.
+
+    `terms` are pairs of a language model and its weight. The fusion's `step` takes the last labels
+    ``[batch]`` and a state per model, and returns what to add to the score of each next label,
+    ``[batch, vocabulary]``, with the new states.
+    """
 
     def initial_state(batch: int) -> tuple:
         return tuple(lm.initial_state(batch) for lm, _ in terms)

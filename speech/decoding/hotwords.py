@@ -71,9 +71,15 @@ class BiasNetwork:
         self.outputs = {"costs": ["rows", len(self._characters)]}
 
     def __call__(self, **inputs: np.ndarray) -> list[np.ndarray]:
-        """Advances hypotheses by a token; gives the costs of next characters, and the states."""
+        """Advances each hypothesis by one character, and scores every character after it.
+
+        The inputs are `tokens` ``[rows]`` and `state` ``[rows, 1]``, an index into the bias states
+        seen so far. Returns the costs (negated bonuses) ``[rows, labels]`` and the next state
+        indices ``[rows, 1]``, both float32.
+        """
         advance, costs, numbers = self._bias.advance, [], []
         for token, (number,) in zip(inputs["tokens"], inputs["state"], strict=True):
+            # The token's own bonus is not needed: it was among the costs of the step before.
             state, _ = advance(self._states[int(number)], self._characters[token])
             if state not in self._state_numbers:
                 self._state_numbers[state] = len(self._states)

@@ -94,7 +94,11 @@ def _apply(function: Callable[..., Any], clips: Any, params: Params, *inputs: An
 
 
 def _search(transducer: Transducer, waveform: np.ndarray) -> tuple[jax.Array, jax.Array, list[int]]:
-    """Features and vectors of the encoder, ``[1, frames, size]``, and the labels."""
+    """Decodes a waveform ``[samples]`` greedily.
+
+    Returns the features and the encoder's output, each ``[1, frames, size]``, which calibrate
+    quantizers, and the labels without blanks.
+    """
     if np.ndim(waveform) != 1 or len(waveform) < SHORTEST:
         raise ValueError(
             f"`waveform` must be one channel of at least {SHORTEST} samples, got "
@@ -102,6 +106,7 @@ def _search(transducer: Transducer, waveform: np.ndarray) -> tuple[jax.Array, ja
         )
     features = transducer.extract(transducer.params["features"], waveform)
     features = jnp.asarray(features)[None]
+    # `_decode` is compiled: functions and limits are its static arguments, apart from the weights.
     functions = transducer.encode, transducer.predict, transducer.join
     limits = transducer.blank, transducer.max_symbols
     encoded, labels = _decode(functions, limits, transducer.params, features)
@@ -115,7 +120,11 @@ def _decode(
     params: dict[str, Params],
     features: jax.Array,
 ) -> tuple[jax.Array, jax.Array]:
-    """The vectors of the encoder, and the labels that greedy search finds, ``[batch, ...]``."""
+    """Encodes features ``[batch, frames, size]`` and searches greedily, as one compiled program.
+
+    `functions` are the transducer's encode, predict and join; `limits` are its blank's index and
+    the most labels per frame. Returns the encoder's output and the padded labels of each row.
+    """
     (encode, predict, join), (blank, max_symbols) = functions, limits
 
     def step(labels: jax.Array, *state: Any) -> tuple[jax.Array, Any]:
@@ -123,6 +132,7 @@ def _decode(
         return predicted[:, 0], after
 
     encoded = encode(params["encoder"], features)
+    # No frame is padded, and the predictor starts by reading a blank.
     hypotheses, _ = greedy_decode_part(
         encoded,
         jnp.zeros(encoded.shape[:2]),

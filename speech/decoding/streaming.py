@@ -55,12 +55,18 @@ class Stream(transcriber.Stream):
         return self._seconds
 
     def _adapt(self, recognizer: Recognizer) -> dict[str, ArrayNetwork]:
-        """The three networks; the encoder keeps its state itself."""
+        """Wraps a JAX transducer as the encoder, predictor and joiner that the host search calls.
+
+        All take and return NumPy arrays. The encoder carries its state from call to call itself, so
+        the result serves one recording.
+        """
         run, state = partial(_run, recognizer.model, recognizer.params), None
         config = recognizer.config.model
 
         def encode(frames: np.ndarray, padding: Any = 0) -> list[np.ndarray]:
             nonlocal state
+            # Only the last chunk asks for look-ahead padding, or ends within a group of frames that
+            # the encoder joins. It is padded to a fixed length, since every shape is compiled anew.
             is_last = bool(padding) or bool(len(frames) % config.reduction)
             inputs = pad_rows([frames], (1, self._longest + REACH if is_last else len(frames)))
             encoded, paddings, state = run("encode_part", *inputs, state, is_last=is_last)
@@ -70,6 +76,7 @@ class Stream(transcriber.Stream):
             return [*map(np.array, jax.tree.leaves(run("predict_step", tokens, (hidden, cell))))]
 
         def join(encoded: np.ndarray, predicted: np.ndarray) -> list[np.ndarray]:
+            # The search sends up to `LOOKAHEAD` rows; padding them keeps to one compiled shape.
             pairs = pad_rows([encoded, predicted], (2, LOOKAHEAD))[0]
             return [log_softmax(np.asarray(run("join", *pairs))[: len(encoded)])]
 

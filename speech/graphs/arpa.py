@@ -109,15 +109,20 @@ def read_arpa(path: str | os.PathLike[str]) -> NGram:
 
 
 def _sections(model: NGram) -> Iterator[str]:
-    """The ARPA text of each order."""
+    """Yields the n-gram sections of a model's ARPA file, in pieces that end with a line break.
+
+    Under the heading of each length, a line has the log10 probability, the words, and, below the
+    highest order, the log10 back-off weight.
+    """
     log_probs = model.log_probs / math.log(10)
     log_backoffs = model.log_backoffs / math.log(10)
+    # The words of each n-gram of one length: its parent's, from the length before, and one more.
     texts = [""]
     for length in range(1, model.order + 1):
         nodes = range(*model.offsets[length : length + 2])
-        below = model.offsets[length - 1]
+        first_parent = model.offsets[length - 1]
         texts = [
-            f"{texts[model.parents[i] - below]} {model.words[model.last_words[i]]}".lstrip()
+            f"{texts[model.parents[i] - first_parent]} {model.words[model.last_words[i]]}".lstrip()
             for i in nodes
         ]
         yield f"\n\\{length}-grams:\n"
@@ -134,12 +139,17 @@ class _Lines:
         self._lines = self._read()
 
     def _read(self) -> Iterator[tuple[int, str]]:
-        """Lines with their numbers."""
+        """Yields the non-empty lines of a plain or gzipped file, stripped, with numbers from 1.
+
+        Raises `ValueError` if the file is unreadable or not UTF-8, or a line is too long.
+        """
         try:
             with self.path.open("rb") as file:
+                # The two bytes are gzip's magic number.
                 is_packed = self.path.suffix == ".gz" or file.peek(2)[:2] == b"\x1f\x8b"
                 content = limits.unpack(file, gzip.open) if is_packed else file
                 with io.TextIOWrapper(content, encoding="utf-8-sig") as text:
+                    # Reading with a limit keeps a file without line breaks from filling the memory.
                     lines = iter(functools.partial(text.readline, limits.CHARACTERS + 1), "")
                     for number, line in enumerate(lines, start=1):
                         if len(line) > limits.CHARACTERS:
@@ -186,7 +196,11 @@ def _split(line: str) -> list[str]:
 
 
 def _read_sizes(lines: _Lines) -> list[int]:
-    """How many n-grams of each length there are."""
+    """Parses the header of an ARPA file; returns the number of 1-grams, 2-grams and so on.
+
+    Consumes `lines` up to and including the heading of the 1-grams.
+    """
+    # Whatever precedes the header is a comment.
     while (line := lines.next()) != "\\data\\":
         if line == "iARPA":
             raise ValueError(
@@ -208,42 +222,56 @@ def _read_sizes(lines: _Lines) -> list[int]:
 def _read_section(
     lines: _Lines, length: int, size: int, order: int, ids: dict[str, int]
 ) -> _Section:
-    """Parses `size` n-grams of one length; `ids` maps words to ids, with a default for others."""
+    """Parses `size` n-grams of one length; `ids` maps words to ids, with a default for others.
+
+    A line has a log10 probability, `length` words and, if `length` is below the model's `order`, a
+    log10 back-off weight. Raises `ValueError` for the first malformed line.
+    """
     parts = [_Section(np.zeros((0, length), np.int64), *np.zeros((3, 0)))]
-    width = 1 + length + (length < order)
+    num_fields = 1 + length + (length < order)
+    # For speed, lines are converted and checked many at a time, column by column. Only if that
+    # fails are they searched one by one for the fault.
     for first in range(0, size, _TOGETHER):
-        places, texts = lines.take(min(_TOGETHER, size - first))
+        line_numbers, texts = lines.take(min(_TOGETHER, size - first))
         rows = list(map(_split, texts))
         for row in rows:
-            if len(row) == width - 1 and length < order:
+            if len(row) == num_fields - 1 and length < order:
                 row.append("0")  # a back-off weight may be missing
-            elif len(row) == width + 1 and length == order and _ZERO.fullmatch(row[-1]):
+            elif len(row) == num_fields + 1 and length == order and _ZERO.fullmatch(row[-1]):
                 row.pop()  # a redundant zero weight
         columns, values = [], np.zeros((2, 0))
         try:
             columns = list(zip(*rows, strict=True))
+            # Row 0 has the log probabilities; row 1, if any, the back-off weights.
             values = np.array(
-                [list(map(float, columns[i])) for i in (0, *range(1 + length, width))]
+                [list(map(float, columns[i])) for i in (0, *range(1 + length, num_fields))]
             )
             values[np.isneginf(values)] = NEVER
-            valid = len(columns) == width and np.isfinite(values).all() and (values[0] <= 0).all()
+            valid = (
+                len(columns) == num_fields and np.isfinite(values).all() and (values[0] <= 0).all()
+            )
         except ValueError:
             valid = False
         if not valid:
-            raise _find_fault(lines, places, texts, length, size, order)
+            raise _find_fault(lines, line_numbers, texts, length, size, order)
         words = [
             np.fromiter(map(ids.__getitem__, column), np.int64)
             for column in columns[1 : 1 + length]
         ]
         backoffs = values[1] if length < order else np.zeros(len(rows))
-        parts.append(_Section(np.stack(words, axis=1), values[0], backoffs, np.array(places)))
+        parts.append(_Section(np.stack(words, axis=1), values[0], backoffs, np.array(line_numbers)))
     return _Section(*map(np.concatenate, zip(*parts, strict=True)))
 
 
 def _find_fault(
     lines: _Lines, places: list[int], texts: list[str], length: int, size: int, order: int
 ) -> ValueError:
-    """The error of the first line that is no n-gram of this length."""
+    """Finds the first malformed line among `texts`, and returns the error to raise for it.
+
+    `places` are their line numbers, in a section of `size` n-grams of `length` words. A valid line
+    has a log probability of at most 0, the words, and at most a back-off weight, which must be 0 at
+    the model's highest `order`.
+    """
     for place, text in zip(places, texts, strict=True):
         fields = _split(text)
         try:
@@ -261,22 +289,30 @@ def _find_fault(
 
 
 def _extend(model: NGram, section: _Section, lines: _Lines) -> NGram:
-    """Adds a section's n-grams to a model of the next lower order; refuses orphans and repeats."""
+    """Adds a section's n-grams to a model of the next lower order; refuses orphans and repeats.
+
+    The model is a trie, in which an n-gram's parent is the n-gram without its last word. An orphan
+    has an unknown word or no parent; `lines` serves to quote it in the `ValueError`.
+    """
     parents, last_words = np.zeros(len(section.words), np.int64), section.words[:, -1]
     known = section.words.min(axis=1, initial=0) >= 0
+    # Walk down from the root, node 0, along all words but the last; `find` gives 0 for a miss.
     for words in section.words.T[:-1]:
         parents = model.find(parents, words)
         known = known & (parents > 0)
+    # The trie keeps nodes sorted by parent and last word, which also makes repeats adjacent.
     order = np.lexsort((last_words, parents))
     parents, last_words, known = parents[order], last_words[order], known[order]
-    new = np.ones(len(known), bool)
-    new[1:] = (parents[1:] > parents[:-1]) | (last_words[1:] > last_words[:-1])
-    for fits, rule in ((known, f"after the {model.order}-gram that it extends"), (new, "new")):
+    is_new = np.ones(len(known), bool)
+    is_new[1:] = (parents[1:] > parents[:-1]) | (last_words[1:] > last_words[:-1])
+    for fits, rule in ((known, f"after the {model.order}-gram that it extends"), (is_new, "new")):
         if not fits.all():
             place = int(section.lines[order[~fits][0]])
             words = _split(lines.find(place))[1 : 1 + section.words.shape[1]]
             raise lines.error(f"an n-gram {rule}", " ".join(words), place)
+    # Each n-gram backs off to its longest known suffix; a single word, to the root.
     suffixes = model.locate(model.suffixes[parents], last_words)[0] if model.order else parents
+    # ARPA files have logarithms to base 10, and the model natural ones.
     log_probs = section.log_probs[order] * math.log(10)
     log_backoffs = section.log_backoffs[order] * math.log(10)
     return append_order(model, parents, last_words, suffixes, log_probs, log_backoffs)

@@ -91,19 +91,27 @@ def kaldifst() -> ModuleType:
 
 
 def to_fst(automaton: Automaton) -> Any:
-    """Converts to a ``kaldifst.StdVectorFst``."""
-    number, starts = len(automaton.finals), automaton.starts
-    states, arcs = np.zeros(number, _CONST_STATE), np.zeros(starts[-1], _CONST_ARC)
+    """Converts an automaton's arrays to a ``kaldifst.StdVectorFst``.
+
+    The arrays are written to a temporary file in OpenFst's binary "const" format (a header, all
+    states, all arcs), which kaldifst loads at once, without a Python call per arc.
+    """
+    num_states, starts = len(automaton.finals), automaton.starts
+    states, arcs = np.zeros(num_states, _CONST_STATE), np.zeros(starts[-1], _CONST_ARC)
     states["final"], states["first"] = automaton.finals, starts[:-1]
     states["arcs"] = np.diff(starts)
+    # OpenFst stores how many arcs of each state have an epsilon input, and an epsilon output.
     for name, column in (("silent", automaton.inputs), ("mute", automaton.outputs)):
-        states[name] = np.bincount(automaton.sources[column == NOTHING], minlength=number)
+        states[name] = np.bincount(automaton.sources[column == NOTHING], minlength=num_states)
     arcs["input"], arcs["output"] = automaton.inputs, automaton.outputs
     arcs["cost"], arcs["target"] = automaton.costs, automaton.targets
-    kinds = 5, b"const", 8, b"standard"
+    # The types of the FST and of its arcs, each after the length of its name.
+    type_names = 5, b"const", 8, b"standard"
     with tempfile.NamedTemporaryFile() as file:
         file.write(
-            _CONST_HEADER.pack(_MAGIC, *kinds, _VERSION, 0, _PROPERTIES, 0, number, len(arcs))
+            _CONST_HEADER.pack(
+                _MAGIC, *type_names, _VERSION, 0, _PROPERTIES, 0, num_states, len(arcs)
+            )
         )
         file.write(states.data)
         file.write(arcs.data)

@@ -69,6 +69,10 @@ class DecodingGraph:
     acoustic_scale: float = 0.2
 
     def __post_init__(self) -> None:
+        """Refuses arrays that are malformed or index beyond their tables, as from a bad file.
+
+        Arcs must also be sorted by their source, and some state must be final.
+        """
         sources, targets, inputs, outputs, costs, finals = self.automaton
         valid = (
             len({len(column) for column in self.automaton[:5]}) == 1
@@ -79,8 +83,11 @@ class DecodingGraph:
             and _within(sources, len(finals))
             and _within(targets, len(finals))
             and bool(np.all(np.diff(sources) >= 0))
+            # Label 0 is epsilon. Each HMM state has two inputs, to enter and to stay; each word has
+            # one output.
             and _within(inputs, 2 * len(self.states) + 1)
             and _within(outputs, len(self.lexicon) + 1)
+            # The columns of `states` are phone, position in the phone, and pdf.
             and _within(self.states[:, 0], len(self.phones))
             and _within(self.states[:, 2], self.num_pdfs)
             and not np.isnan(costs).any()
@@ -168,7 +175,12 @@ def write(path: str | os.PathLike[str], graph: DecodingGraph, *, small: bool = F
 
 
 def read(path: str | os.PathLike[str]) -> DecodingGraph:
-    """Loads a graph; raises `ValueError` if the file holds none."""
+    """Loads a graph; raises `ValueError` if the file holds none.
+
+    The file is one of `write`: safetensors, perhaps compressed, with the automaton and the HMM
+    states as tensors, and the phones and the lexicon as JSON in its metadata. A checksum is
+    verified if it has one.
+    """
     try:
         with _plain(path) as plain, safe_open(plain, framework="numpy") as file:
             header = file.metadata() or {}

@@ -151,16 +151,22 @@ def _scale(graph: DecodingGraph, log_likelihoods: np.ndarray, scale: float) -> n
 
 
 def _place(graph: DecodingGraph, path: Path) -> Decoded:
-    """The word and phone segments of a path."""
+    """Turns a path through the graph into words and phones with their first and end frames.
+
+    The path has one input label per frame. Its outputs tell the words but not their times, so each
+    word is matched to the phones of its pronunciation.
+    """
+    # An odd label i enters the HMM state in row i // 2 of `graph.states`, whose columns are phone,
+    # position and pdf. A phone begins where position 0 is entered.
     begins = [t for t, i in enumerate(path.inputs) if i % 2 and not graph.states[i // 2, 1]]
     ends = [*begins[1:], len(path.inputs)]
-    names = [graph.phones[graph.states[path.inputs[t] // 2, 0]] for t in begins]
-    phones = tuple(map(Segment, names, begins, ends))
+    phone_names = [graph.phones[graph.states[path.inputs[t] // 2, 0]] for t in begins]
+    phones = tuple(map(Segment, phone_names, begins, ends))
     texts = [graph.words[output - 1] for output in path.outputs]
-    matches = _match(graph.lexicon, texts, names, complete=path.final)
+    phone_spans = _match(graph.lexicon, texts, phone_names, complete=path.final)
     words = tuple(
         Segment(text, phones[first].start, phones[last - 1].end)
-        for text, (first, last) in zip(texts, matches, strict=True)
+        for text, (first, last) in zip(texts, phone_spans, strict=True)
         if first < last
     )
     return Decoded(words, phones, -path.cost, path.final)

@@ -139,31 +139,38 @@ class _Group(NamedTuple):
 
 
 def _align(pairs: Sequence[tuple[str, Pronunciation]]) -> list[list[tuple[str, Pronunciation]]]:
-    """Each word's letters with their phones."""
+    """Splits each (word, phones) pair into (letter, phones) pairs, with 0 to 2 phones a letter.
+
+    Expectation maximization on a sample of the pairs estimates p(phones | letter). Every pair then
+    gets its likeliest split under these probabilities.
+    """
     letters = sorted({letter for word, _ in pairs for letter in word})
-    phones = sorted({phone for _, said in pairs for phone in said})
+    phones = sorted({phone for _, pronunciation in pairs for phone in pronunciation})
+    # The columns are: no phone, each phone, each pair of phones, and an impossible reading.
     probs = np.ones((len(letters), 2 + len(phones) + len(phones) ** 2))
     probs[:, 1 + len(phones) :] = 0.1  # two phones for a letter are rare
-    start = probs
+    initial_probs = probs
     sample = list(_group(pairs[:: -(-len(pairs) // _SAMPLE)], letters, phones))
+    # The extra round only normalizes the last counts.
     for iteration in range(_ROUNDS + 1):
         probs[:, -1] = 0.0
         probs = probs / probs.sum(axis=1, keepdims=True)
+        # The floor keeps readings possible that the sample lacks.
         probs[:, :-1] += _RAREST
         if iteration < _ROUNDS:
             counts = np.reshape(sum(_count(group, probs.ravel()) for group in sample), probs.shape)
             seen = counts[:, :-1].any(axis=1, keepdims=True)  # the sample may lack a letter
-            probs = np.where(seen, counts, start)
+            probs = np.where(seen, counts, initial_probs)
     with np.errstate(divide="ignore"):
         log_probs = np.log(probs).ravel()
     aligned: list[list[tuple[str, Pronunciation]]] = [[] for _ in pairs]
     for group in _group(pairs, letters, phones):
-        for place, taken in zip(group.places, _choose(group, log_probs), strict=True):
-            word, said = pairs[place]
-            ends = np.cumsum(taken)
+        for place, phones_per_letter in zip(group.places, _choose(group, log_probs), strict=True):
+            word, pronunciation = pairs[place]
+            ends = np.cumsum(phones_per_letter)
             aligned[place] = [
-                (letter, said[end - number : end])
-                for letter, number, end in zip(word, taken, ends, strict=True)
+                (letter, pronunciation[end - number : end])
+                for letter, number, end in zip(word, phones_per_letter, ends, strict=True)
             ]
     return aligned
 
@@ -171,10 +178,17 @@ def _align(pairs: Sequence[tuple[str, Pronunciation]]) -> list[list[tuple[str, P
 def _group(
     pairs: Sequence[tuple[str, Pronunciation]], letters: Sequence[str], phones: Sequence[str]
 ) -> Iterator[_Group]:
-    """Pronunciations by the length of their words."""
+    """Yields the (word, phones) pairs in groups of one word length, as arrays to align at once.
+
+    A group's `cells` ``[letters, 3, words, phones + 1]`` index a flattened table of letters by
+    readings. Entry (i, k, w, j) is letter i of word w, read as the k phones that end with the
+    word's j-th.
+    """
     letter_ids = {letter: i for i, letter in enumerate(letters)}
     phone_ids = {phone: i for i, phone in enumerate(phones)}
-    readings = 1 + len(phones) + len(phones) ** 2
+    # Reading 0 is no phone; single phones and pairs follow. `num_readings` itself marks an
+    # impossible one, which reaches beyond the pronunciation.
+    num_readings = 1 + len(phones) + len(phones) ** 2
     by_length: dict[int, list[int]] = collections.defaultdict(list)
     for place, (word, _) in enumerate(pairs):
         by_length[len(word)].append(place)
@@ -183,38 +197,48 @@ def _group(
         said = np.full((len(places), 1 + ends.max()), -1)  # by phones done: the last one
         for row, place in enumerate(places):
             said[row, 1 : 1 + ends[row]] = [phone_ids[phone] for phone in pairs[place][1]]
-        before = _shift(said, 1, -1)
-        one_phone = np.where(said < 0, readings, 1 + said)
-        two_phones = 1 + len(phones) * (1 + before) + said
-        two_phones[(said < 0) | (before < 0)] = readings
+        previous_phone = _shift(said, 1, -1)
+        one_phone = np.where(said < 0, num_readings, 1 + said)
+        two_phones = 1 + len(phones) * (1 + previous_phone) + said
+        two_phones[(said < 0) | (previous_phone < 0)] = num_readings
         spelled = np.array([[letter_ids[letter] for letter in pairs[place][0]] for place in places])
-        rows = (readings + 1) * spelled.T[:, None, :, None]
+        rows = (num_readings + 1) * spelled.T[:, None, :, None]
         yield _Group(
             places, rows + np.stack([np.zeros_like(one_phone), one_phone, two_phones]), ends
         )
 
 
 def _count(group: _Group, probs: np.ndarray) -> np.ndarray:
-    """Expected counts of the cells, by the forward-backward algorithm."""
+    """The expected number of uses of each (letter, phones) reading in a group of words.
+
+    This is the E step, by the forward-backward algorithm. `probs` is the flattened table of
+    p(phones | letter), and the result has its shape.
+    """
     words = np.arange(len(group.ends))
+    # forward[i][word, j] is the probability that the first i letters give the first j phones.
     forward = [np.zeros(group.cells.shape[2:])]
     forward[0][:, 0] = 1.0
     for cells in group.cells:
         reached = [_shift(forward[-1], taken) for taken in range(_MOST + 1)]
         forward.append(np.sum(reached * probs[cells], axis=0))
     backward = np.zeros_like(forward[0])
+    # Starting from 1 / p(pronunciation) makes the products below posteriors.
     backward[words, group.ends] = 1 / forward[-1][words, group.ends]
     counts = np.zeros(len(probs))
     for before, cells in zip(forward[-2::-1], group.cells[::-1], strict=True):
-        left = backward * probs[cells]
-        used = left * [_shift(before, taken) for taken in range(_MOST + 1)]
-        counts += np.bincount(cells.ravel(), used.ravel(), len(probs))
-        backward = np.sum([_shift(left[taken], -taken) for taken in range(_MOST + 1)], axis=0)
+        onward = backward * probs[cells]
+        posteriors = onward * [_shift(before, taken) for taken in range(_MOST + 1)]
+        counts += np.bincount(cells.ravel(), posteriors.ravel(), len(probs))
+        backward = np.sum([_shift(onward[taken], -taken) for taken in range(_MOST + 1)], axis=0)
     return counts
 
 
 def _choose(group: _Group, log_probs: np.ndarray) -> np.ndarray:
-    """[words, letters] phones that each letter takes in the best alignment."""
+    """How many phones each letter takes in the best alignment, ``[words, letters]``, by Viterbi.
+
+    `log_probs` is the flattened table of log p(phones | letter), which `group.cells` index.
+    """
+    # best[word, j] is the score of the best way for the letters so far to give j phones.
     best = np.full(group.cells.shape[2:], -np.inf)
     best[:, 0] = 0.0
     choices = []
@@ -222,6 +246,7 @@ def _choose(group: _Group, log_probs: np.ndarray) -> np.ndarray:
         reached = [_shift(best, taken, -np.inf) for taken in range(_MOST + 1)] + log_probs[cells]
         choices.append(np.argmax(reached, axis=0))
         best = np.max(reached, axis=0)
+    # Trace back from the last letter, where all phones of each word are used up.
     done, taken = group.ends, []
     for choice in choices[::-1]:
         taken.append(choice[np.arange(len(done)), done])

@@ -48,6 +48,7 @@ class Lexicon:
     pronunciations: Mapping[str, tuple[Pronunciation, ...]]
 
     def __post_init__(self) -> None:
+        """Refuses an empty lexicon, and pronunciations that are empty, repeat or hold silence."""
         if not self.pronunciations:
             raise ValueError("`pronunciations` must hold a word, got none.")
         for word, variants in self.pronunciations.items():

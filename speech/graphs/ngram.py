@@ -134,14 +134,15 @@ class NGram:
 
     def score(self, sentences: Sequence[str]) -> list[np.ndarray]:
         """[words + 1] natural log-probabilities of the words of each sentence, and of its end."""
-        rows = [self.encode(sentence) for sentence in sentences]
-        scores = [np.zeros(len(row)) for row in rows]
-        contexts = np.full(len(rows), self.start)
-        for position in range(max(map(len, rows), default=0)):
-            live = [i for i, row in enumerate(rows) if position < len(row)]
-            words = np.array([rows[i][position] for i in live])
-            log_probs, contexts[live] = self.advance(contexts[live], words)
-            for i, log_prob in zip(live, log_probs, strict=True):
+        word_ids = [self.encode(sentence) for sentence in sentences]
+        scores = [np.zeros(len(row)) for row in word_ids]
+        contexts = np.full(len(word_ids), self.start)
+        # All sentences advance together, so that each position takes one vectorized lookup.
+        for position in range(max(map(len, word_ids), default=0)):
+            unfinished = [i for i, row in enumerate(word_ids) if position < len(row)]
+            words = np.array([word_ids[i][position] for i in unfinished])
+            log_probs, contexts[unfinished] = self.advance(contexts[unfinished], words)
+            for i, log_prob in zip(unfinished, log_probs, strict=True):
                 scores[i][position] = log_prob
         return scores
 
@@ -241,18 +242,26 @@ def _count(tokens: np.ndarray, remaining: np.ndarray, num_words: int, order: int
 
 
 def _smooth(words: tuple[str, ...], levels: Sequence[_Level]) -> NGram:
-    """The interpolated Kneser-Ney model of the counts of each order, by the module's formula."""
+    """Builds an interpolated Kneser-Ney model from the n-gram counts of each length.
+
+    With c the counts, D their discounts, and h' the history h without its first word,
+    p(w | h) = (c(h w) - D) / c(h) + gamma(h) p(w | h'). The back-off weight gamma(h) is the share
+    of the counts after h that the discounts have freed.
+    """
     offsets = tuple(itertools.accumulate((len(level.counts) for level in levels), initial=1))
-    nodes = offsets[-1]
-    probs, gammas = np.zeros(nodes), np.ones(nodes)
+    num_nodes = offsets[-1]
+    probs, gammas = np.zeros(num_nodes), np.ones(num_nodes)
     probs[0] = 1 / (len(words) - 1)  # uniform, but for <s>
+    # Shortest first, since each length interpolates with the one before.
     for level, begin, end in zip(levels, offsets, offsets[1:], strict=False):
         discounts = np.array([0.0, *_discounts(level.counts)])[np.minimum(level.counts, 3)]
-        sums = np.bincount(level.parents, level.counts, minlength=nodes)
-        freed = np.bincount(level.parents, discounts, minlength=nodes)
-        np.divide(freed, sums, out=gammas, where=sums > 0)
+        history_counts = np.bincount(level.parents, level.counts, minlength=num_nodes)
+        freed = np.bincount(level.parents, discounts, minlength=num_nodes)
+        np.divide(freed, history_counts, out=gammas, where=history_counts > 0)
         lower = gammas[level.parents] * probs[level.suffixes]
-        probs[begin:end] = (level.counts - discounts) / sums[level.parents] + lower
+        probs[begin:end] = (level.counts - discounts) / history_counts[level.parents] + lower
+    # Node 0, the empty n-gram, has served as the uniform base; node 1 is <s>, which is never
+    # predicted.
     probs[:2] = 1.0, 10.0**NEVER
     gammas[0] = 1.0
     joined = (np.concatenate(x) for x in zip(*(level[:3] for level in levels), strict=True))

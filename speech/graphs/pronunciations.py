@@ -85,8 +85,15 @@ def of_run(folder: str | Path, name: str | None, words: Sequence[str]) -> Lexico
 
 
 def _find_substitutes(whole: Lexicon, phones: Collection[str]) -> dict[str, str]:
-    """For each phone that is not among `phones` the one that most often takes its place."""
-    seen: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
+    """Maps phones that a recognizer lacks to the one among its `phones` that best replaces each.
+
+    The evidence is pairs of pronunciations of one word in the lexicon `whole` that differ in a
+    single phone, as ZH and JH in "garage"; the most frequent partner wins. A phone without a
+    partner among `phones` gets no entry.
+    """
+    partner_counts: dict[str, collections.Counter[str]] = collections.defaultdict(
+        collections.Counter
+    )
     for variants in whole.pronunciations.values():
         for pair in itertools.permutations(variants, 2):
             if len(pair[0]) == len(pair[1]):
@@ -94,7 +101,9 @@ def _find_substitutes(whole: Lexicon, phones: Collection[str]) -> dict[str, str]
                     (first, second) for first, second in zip(*pair, strict=True) if first != second
                 ]
                 if len(different) == 1 and different[0][0] not in phones:
-                    seen[different[0][0]][different[0][1]] += different[0][1] in phones
+                    partner_counts[different[0][0]][different[0][1]] += different[0][1] in phones
     return {
-        phone: counts.most_common(1)[0][0] for phone, counts in seen.items() if any(counts.values())
+        phone: counts.most_common(1)[0][0]
+        for phone, counts in partner_counts.items()
+        if any(counts.values())
     }

@@ -47,13 +47,16 @@ class Spelling:
     """
 
     def __init__(self, model: NGram, vocabulary: Vocabulary):
+        """Indexes the words by their prefixes, and accumulates the n-grams' probabilities."""
         words = list(model.words[len(SPECIAL) :])
-        if (small := [word.lower() for word in words]) == sorted(set(small)):
-            words = small
+        # Lower case is used only if the words stay sorted and distinct: those with a common prefix
+        # must be contiguous.
+        if (lowered := [word.lower() for word in words]) == sorted(set(lowered)):
+            words = lowered
         letters = set(vocabulary.characters)
-        probs = np.exp(model.log_probs[1 + len(SPECIAL) : model.offsets[2]])
-        spelled = probs[[letters.issuperset(word) for word in words]].sum()
-        if " " not in letters or not spelled > probs.sum() / 2:
+        unigram_probs = np.exp(model.log_probs[1 + len(SPECIAL) : model.offsets[2]])
+        spellable_mass = unigram_probs[[letters.issuperset(word) for word in words]].sum()
+        if " " not in letters or not spellable_mass > unigram_probs.sum() / 2:
             raise ValueError(
                 f"its words must be spelled in the recognizer's letters, with a space, got "
                 f"{''.join(vocabulary.characters)!r}; take the n-grams of normalized text, as by "
@@ -64,6 +67,7 @@ class Spelling:
         # The code of each label; that of the space is what follows the end of a word.
         self._codes = np.array([0, *(0 if c == " " else ord(c) for c in vocabulary.characters)])
         self._num_words, self._keys = len(words), _prefix_keys(words)
+        # The probability of a range of words is then a difference of two sums for each order.
         self._sums = np.cumsum(_excess(model))
 
     def __call__(self, tokens: np.ndarray, state: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -89,14 +93,21 @@ class Spelling:
     def _read(
         self, tokens: np.ndarray, contexts: np.ndarray, first: np.ndarray, length: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """The context, the first word with the current prefix, and the length of that prefix."""
+        """Advances the state of each row by one character of `tokens`; all arrays are ``[rows]``.
+
+        The state, which is returned, is the n-gram context of the finished words, the first word in
+        sorted order that has the letters since then as its prefix, and the number of these letters
+        (`_LOST` if no word has them). `contexts` is changed in place.
+        """
+        # The range of words that go on with this character; for a space, the word that ends here.
         begin, end = self._words(first, length, self._codes[tokens, None])[:, :, 0]
-        is_word = (tokens == self._space) & (length != 0)
-        if is_word.any():
+        ends_word = (tokens == self._space) & (length != 0)
+        if ends_word.any():
             words = np.where(begin < end, len(SPECIAL) + begin, self.model.ids[UNKNOWN])
-            contexts[is_word] = self.model.advance(contexts[is_word], words[is_word])[1]
+            contexts[ends_word] = self.model.advance(contexts[ends_word], words[ends_word])[1]
         contexts[tokens == BLANK_ID] = self.model.start
         length = np.where((begin < end) & (length + 1 < _LONGEST), length + 1, _LOST)
+        # After a space, or the blank that starts a sentence, the prefix is empty again.
         is_letter = self._codes[tokens] > 0
         return contexts, np.where(is_letter, begin, 0), np.where(is_letter, length, 0)
 
@@ -108,15 +119,22 @@ class Spelling:
         return np.where(length[:, None] == _LOST, 0, places)
 
     def _masses(self, contexts: np.ndarray, words: np.ndarray) -> np.ndarray:
-        """Probabilities ``[rows, ranges]`` of ranges of words ``[2, rows, ranges]``."""
+        """The total probability of each range of words after each context, ``[rows, ranges]``.
+
+        `contexts` ``[rows]`` are n-gram nodes; `words` ``[2, rows, ranges]`` has the first and the
+        end index of each range among the sorted words.
+        """
         model = self.model
-        masses, weights = np.zeros(words.shape[1:]), np.ones(len(contexts))
-        while weights.any():
+        masses, backoff_weights = np.zeros(words.shape[1:]), np.ones(len(contexts))
+        # Back off to ever shorter contexts, down to the empty one, node 0. `_sums` accumulates what
+        # each n-gram has beyond its backed-off probability, so the orders simply add up.
+        while backoff_weights.any():
             keys = contexts[:, None] * len(model.words) + len(SPECIAL) + words
             begin, end = self._sums[np.searchsorted(model.keys, keys)]
-            masses += weights[:, None] * (end - begin)
-            weights *= np.where(contexts > 0, np.exp(model.log_backoffs[contexts]), 0)
+            masses += backoff_weights[:, None] * (end - begin)
+            backoff_weights *= np.where(contexts > 0, np.exp(model.log_backoffs[contexts]), 0)
             contexts = model.suffixes[contexts]
+        # A difference of cumulative sums may round to slightly below zero.
         return np.maximum(masses, 0)
 
 

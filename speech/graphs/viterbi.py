@@ -154,35 +154,48 @@ class _History:
         self.links: list[_Link] = []
 
     def add(self, run: _Run, tried: tuple[np.ndarray, np.ndarray] | None) -> None:
-        """Adds the present frame, and the arcs with their costs that led to it."""
+        """Records the search's live states as new lattice nodes, with the arcs that reach them.
+
+        `tried` has the indices and costs of the arcs that consumed this frame; it is None before
+        the first frame. Arcs into pruned states are left out.
+        """
         automaton, live = run.automaton, run.live
+        # Their sources belong to the previous frame: look them up before `nodes` is overwritten.
         followed = [] if tried is None else [(self.nodes[automaton.sources[tried[0]]], *tried)]
         self.nodes[self.live] = -1
         self.live, self.last = live, self.number + np.arange(len(live))
         self.number += len(live)
         self.nodes[live] = self.last
         self.costs.append(run.costs[live])
-        silent, places = run.silent.leaving(live)
-        followed.append((self.last[places], silent, automaton.costs[silent]))
+        # Epsilon arcs consume no frame, so they link nodes of this frame with each other.
+        epsilon_arcs, places = run.silent.leaving(live)
+        followed.append((self.last[places], epsilon_arcs, automaton.costs[epsilon_arcs]))
         for sources, arcs, costs in followed:
             targets = self.nodes[automaton.targets[arcs]]
             alive = targets >= 0
             self.links.append(_Link(*(column[alive] for column in (sources, targets, arcs, costs))))
 
     def prune(self, automaton: Automaton, finals: np.ndarray, beam: float) -> Automaton:
-        """The lattice of paths within `beam`; ``finals`` [live states] are the final costs."""
+        """The lattice of all recorded arcs on paths that cost at most `beam` more than the best.
+
+        `finals` has the final cost of each state that is live in the last frame.
+        """
+        # The least cost from the start to each node, and from each node to an end.
         forward = np.concatenate(self.costs)
         backward, ends = np.full((2, len(forward)), np.inf)
         backward[self.last] = ends[self.last] = finals
         for link in self.links[::-1]:
-            old = None
-            while old is None or np.any(backward[link.sources] < old):
-                old = backward[link.sources]
+            # Epsilon arcs may form chains within one link, so repeat until nothing improves.
+            previous = None
+            while previous is None or np.any(backward[link.sources] < previous):
+                previous = backward[link.sources]
                 np.minimum.at(backward, link.sources, link.costs + backward[link.targets])
         link = _Link(*(np.concatenate(column) for column in zip(*self.links, strict=True)))
         totals = forward[link.sources] + link.costs + backward[link.targets]
-        good = totals <= backward[0] + beam
-        link = _Link(*(column[good] for column in link))
+        # Node 0 is the start: its backward cost is that of the best path.
+        is_in_beam = totals <= backward[0] + beam
+        link = _Link(*(column[is_in_beam] for column in link))
+        # Renumber the remaining nodes without gaps; the start stays 0.
         used = np.concatenate(([0], link.sources, link.targets))
         kept, places = np.unique(used, return_inverse=True)
         inputs, outputs = automaton.inputs[link.arcs], automaton.outputs[link.arcs]

@@ -107,30 +107,41 @@ class BeamSearch:
         ]
 
     def _held(self) -> list[_Complete]:
+        """The unfinished hypotheses in the beam, each with its score and its labels' frames."""
         held = zip(self._scores.tolist(), self._prefixes, self._emitted, strict=True)
         return [_Complete(*fields) for fields in held]
 
     def _advance(self, length: int | None) -> None:
-        """One step of the alignment length."""
+        """Extends every hypothesis by one symbol, a blank or a label, and keeps the best.
+
+        All hypotheses have made `self._step` steps, so one with u labels is at frame step - u.
+        `length` is the number of frames of the recording, None until its end is known.
+        """
         prefixes, emitted = self._prefixes, self._emitted
         rows = _rows(prefixes)
         lengths = np.array([prefix.length for prefix in prefixes])
         frames = self._step - lengths
-        (gains,) = self._joiner(
+        (log_probs,) = self._joiner(
             encoded=self._encoded[frames - self._first], predicted=self._predictor.vectors[rows]
         )
-        scores = self._scores[:, None] + gains
+        # [hypotheses, symbols]; column 0 is the blank, which moves on to the next frame.
+        scores = self._scores[:, None] + log_probs
         if self._length_reward:
             scores[:, 1:] += self._length_reward
+        # Closed hypotheses may emit no label: they have used up this frame's quota, or have as many
+        # labels as the recording has frames.
         is_closed = self._counts >= self._max_symbols
         if length is not None:
             is_closed |= lengths == length
+            # A blank at the last frame completes a hypothesis, which leaves the beam.
             is_last = frames == length - 1
             for k in np.flatnonzero(is_last):
                 ended = _Complete(float(scores[k, 0]), prefixes[k], emitted[k])
                 self._complete = sorted([*self._complete, ended], key=_loss)[: self._nbest]
             scores[is_last, 0] = -math.inf
         scores[is_closed, 1:] = -math.inf
+        # A prefix and its parent can reach the same labels in this step, one by a blank and one by
+        # a label. `_choose` adds up the two, for which it must know such pairs.
         index = {prefix: k for k, prefix in enumerate(prefixes)}
         parents = {  # of those whose parent is in the beam
             k: index[prefix.parent] for k, prefix in enumerate(prefixes) if prefix.parent in index
@@ -141,16 +152,16 @@ class BeamSearch:
         self._counts = np.where(labels, self._counts[sources] + 1, 0)
         self._prefixes, self._emitted = [], []
         for place, (k, label) in enumerate(zip(sources.tolist(), labels.tolist(), strict=True)):
-            prefix, before = prefixes[k], emitted[k]
+            prefix, label_frames = prefixes[k], emitted[k]
             if label:
                 prefix = prefix.extend(label)
-                before = (*before, int(frames[k]))
+                label_frames = (*label_frames, int(frames[k]))
             elif k in is_later:  # the alignment that has just emitted its last label weighs more
                 parent = parents[k]
-                before = (*emitted[parent], int(frames[parent]))
-                self._counts[place] = before.count(before[-1])
+                label_frames = (*emitted[parent], int(frames[parent]))
+                self._counts[place] = label_frames.count(label_frames[-1])
             self._prefixes.append(prefix)
-            self._emitted.append(before)
+            self._emitted.append(label_frames)
         self._remember()
         self._step += 1
         if not self._models and len(self._complete) == self._nbest and self._prefixes:
@@ -225,6 +236,7 @@ class BeamSearch:
 
 
 def _loss(path: _Complete) -> float:
+    """The negated score, a key that sorts the best hypothesis first."""
     return -path.score
 
 
@@ -236,4 +248,5 @@ def _add(left: float, right: float) -> float:
 
 
 def _rows(prefixes: list[Prefix]) -> np.ndarray:
+    """The row of each prefix in the tables of cached network outputs, ``[prefixes]``."""
     return np.array([prefix.row for prefix in prefixes], int)

@@ -69,9 +69,11 @@ class FeatureStream:
     """Computes the features of one recording in chunks of any length."""
 
     def __init__(self, front_end: FrontEnd):
+        """Starts with empty buffers, and with running moments that hold only the prior."""
         self._front_end = front_end
         size = front_end.filters.shape[1]
         self._samples = np.zeros(0, np.float32)  # unprocessed, and the overlap of windows
+        # Count, sum and sum of squares of the frames so far, measured from the prior mean.
         self._number = front_end.prior_frames
         self._total = np.zeros(size)
         self._squares = np.full(size, front_end.prior_frames * front_end.prior_variance)
@@ -117,19 +119,31 @@ class FeatureStream:
         return waiting[:whole].reshape(whole // front_end.stack, front_end.stack * size)
 
     def _log_mel(self) -> np.ndarray:
-        """Of the windows that are complete, ``[frames, filters]``."""
+        """Log-mel energies ``[frames, filters]`` of all complete windows in the sample buffer.
+
+        Samples that no later window needs are dropped from the buffer.
+        """
         front_end, window = self._front_end, len(self._front_end.analysis)
-        number = max(0, 1 + (len(self._samples) - window) // front_end.hop)
-        if not number:
+        num_frames = max(0, 1 + (len(self._samples) - window) // front_end.hop)
+        if not num_frames:
             return np.zeros((0, front_end.filters.shape[1]), np.float32)
         windows = np.lib.stride_tricks.sliding_window_view(self._samples, window)
-        windows = np.float32(front_end.scale) * windows[: number * front_end.hop : front_end.hop]
-        self._samples = self._samples[number * front_end.hop :]
+        windows = (
+            np.float32(front_end.scale) * windows[: num_frames * front_end.hop : front_end.hop]
+        )
+        self._samples = self._samples[num_frames * front_end.hop :]
+        # The Fourier transform is a matrix product, with real and imaginary parts side by side.
         real, imaginary = np.split(windows @ front_end.analysis, 2, axis=1)
         energies = (real**2 + imaginary**2) @ front_end.filters
         return np.log(np.maximum(energies, np.float32(front_end.energy_floor)))
 
     def _normalize(self, frames: np.ndarray) -> np.ndarray:
+        """Scales each filter of log-mel ``[frames, filters]`` to zero mean and unit variance.
+
+        The moments are taken over all of `frames`, a whole recording, unless normalization is
+        running: then each frame uses a prior and the frames up to itself, whose sums are kept for
+        the next call.
+        """
         front_end = self._front_end
         if not len(frames):
             return frames
@@ -137,11 +151,12 @@ class FeatureStream:
             centered = frames - frames.mean(axis=0, dtype=np.float64)
             variance = np.mean(centered**2, axis=0)
         else:
+            # The sums are measured from the prior mean, so the prior adds nothing to `total`.
             shifted = frames.astype(np.float64) - front_end.prior_mean
-            number = self._number + np.arange(1, 1 + len(frames))[:, None]
+            counts = self._number + np.arange(1, 1 + len(frames))[:, None]
             total = self._total + np.cumsum(shifted, axis=0)
             squares = self._squares + np.cumsum(shifted**2, axis=0)
-            self._number, self._total, self._squares = number[-1, 0], total[-1], squares[-1]
-            mean = total / number
-            centered, variance = shifted - mean, np.maximum(squares / number - mean**2, 0)
+            self._number, self._total, self._squares = counts[-1, 0], total[-1], squares[-1]
+            mean = total / counts
+            centered, variance = shifted - mean, np.maximum(squares / counts - mean**2, 0)
         return (centered / np.sqrt(variance + front_end.variance_floor)).astype(np.float32)

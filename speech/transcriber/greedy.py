@@ -32,25 +32,33 @@ class GreedySearch:
         self._score, self._frame = 0.0, 0
 
     def feed(self, encoded: np.ndarray, *, is_last: bool = False) -> None:
-        """Consumes encoder vectors ``[frames, E]``; `is_last` is ignored."""
+        """Extends the hypothesis over encoder vectors ``[frames, E]``; `is_last` is ignored.
+
+        A blank (symbol 0) leaves the predictor unchanged, so a window of frames is scored at once
+        against the same prediction. Scores after the window's first label are discarded.
+        """
         del is_last
+        # The predictor's table has a single row, which is its own parent.
         row = np.zeros(1, int)
+        # `symbols` counts the labels emitted at the current frame.
         frame, symbols = 0, 0
         while frame < len(encoded):
             window = encoded[frame : frame + LOOKAHEAD]
             predicted = np.repeat(self._table.vectors, len(window), axis=0)
             (log_probs,) = self._joiner(encoded=window, predicted=predicted)
             best = log_probs.argmax(axis=1)
+            # Forcing a blank keeps the search from staying at one frame forever.
             if symbols == self._max_symbols:
                 best[0] = 0
             is_label = best != 0
-            skipped = int(is_label.argmax()) if is_label.any() else len(window)
-            self._score += float(log_probs[:skipped, 0].sum())
-            frame += skipped
-            symbols = 0 if skipped else symbols
-            if skipped < len(window):
-                label = int(best[skipped])
-                self.log_probs.append(float(log_probs[skipped, label]))
+            num_blanks = int(is_label.argmax()) if is_label.any() else len(window)
+            self._score += float(log_probs[:num_blanks, 0].sum())
+            frame += num_blanks
+            symbols = 0 if num_blanks else symbols
+            # A label does not consume its frame: the next window starts at the same one.
+            if num_blanks < len(window):
+                label = int(best[num_blanks])
+                self.log_probs.append(float(log_probs[num_blanks, label]))
                 self._score += self.log_probs[-1]
                 self._labels.append(label)
                 self._frames.append(self._frame + frame)

@@ -67,6 +67,13 @@ class StepNetwork:
     """A network stepped label by label: tokens and states in, a vector and states out."""
 
     def __init__(self, network: Runnable):
+        """Wraps a predictor or language model, and reads its sizes from its declared shapes.
+
+        The network takes `tokens` ``[rows]`` and any number of recurrent states ``[rows, size]``.
+        It returns a vector ``[rows, width]`` first (a predictor's input to the joiner, or a
+        language model's log probabilities), then the next states in the order of its inputs. A
+        search allocates its cache from `sizes`, one for each state, and `width`.
+        """
         self._network = network
         self.state_names = [name for name in network.inputs if name != "tokens"]
         self.sizes = [network.inputs[name][1] for name in self.state_names]

@@ -87,7 +87,11 @@ class Rows:
         self._used: list[Any] = []
 
     def assign(self, prefixes: list[Prefix], keep: list[Prefix]) -> list[Prefix]:
-        """Allocates rows to `prefixes` without evicting `keep`; returns the newly assigned ones."""
+        """Gives a table row to each of `prefixes` that lacks one, and returns those prefixes.
+
+        If too few rows are free, all prefixes that are in neither `prefixes` nor `keep` lose
+        theirs. The caller fills the new rows.
+        """
         new = list(dict.fromkeys(prefix for prefix in prefixes if prefix.row is None))
         if len(new) > len(self._free):
             needed = {id(prefix) for prefix in (*prefixes, *keep)}

@@ -40,6 +40,7 @@ class Search:
     """How far below the best hypothesis others are dropped, in nats; infinity drops none."""
 
     def __post_init__(self):
+        """Refuses decoding options that are out of range, with a `ValueError`."""
         if self.beam < 1:
             raise ValueError(f"`beam` must be positive, got {self.beam}; 1 is greedy search.")
         if not 1 <= self.nbest <= self.beam:
@@ -47,6 +48,7 @@ class Search:
                 f"`nbest` must be between 1 and `beam`, got {self.nbest} with a beam of "
                 f"{self.beam}; widen the beam."
             )
+        # The negated comparisons also refuse NaN.
         if not self.prune > 0:
             raise ValueError(f"`prune` must be positive, got {self.prune}.")
         for name in ("external_weight", "source_weight"):
@@ -71,8 +73,10 @@ class Transcriber:
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
+        """Loads an export: its manifest, its feature constants and an ONNX file per network."""
         path = Path(path)
         manifest = folder.read(path)
+        # The manifest's "weights" has an entry for each language model of the export.
         networks = {
             name: Network(path / f"{name}.onnx", threads=threads)
             for name in ("encoder", "predictor", "joiner", *manifest["weights"])
@@ -97,6 +101,11 @@ class Transcriber:
     def _hold(
         self, manifest: dict[str, Any], front_end: Features, networks: Mapping[str, Runnable]
     ) -> None:
+        """Stores the parts of a recognizer; shared by the constructor and by `of`.
+
+        `networks` has "encoder", "predictor", "joiner" and perhaps language models. Those that read
+        one label at a time are wrapped in the interface that the searches step.
+        """
         self.manifest, self.front_end, self.networks = manifest, front_end, dict(networks)
         self.vocabulary = Vocabulary(tuple(manifest["vocabulary"]))
         self._make_bias: Callable[[], Runnable] | None = None
@@ -265,6 +274,11 @@ class EncoderState:
     """Runs an encoder chunk by chunk, carrying its state."""
 
     def __init__(self, encoder: Runnable, manifest: dict[str, Any]):
+        """Prepares the state before the first frame, from the inputs that the encoder declares.
+
+        Each LSTM state is zeros ``[1, size]``. Each look-ahead buffer, named `waiting_k`, starts
+        empty, ``[0, size]``. A bidirectional encoder declares neither.
+        """
         self._encoder = encoder
         self._lookahead = manifest["lookahead"]
         names = [name for name in encoder.inputs if name not in ("frames", "padding")]
@@ -327,6 +341,7 @@ class Stream:
         return self._transcriber.transcript(self._search.best()[0])
 
     def _read(self, frames: np.ndarray, *, is_last: bool) -> None:
+        """Encodes the next feature frames and advances the search over the result."""
         encoded = self._encoder.run(frames, is_last=is_last)
         self._search.feed(encoded, is_last=is_last)
 

@@ -103,6 +103,8 @@ def align_states(
             "its text into sentences."
         )
     lengths = np.array([len(scores) for scores in log_likelihoods])
+    # The states of all utterances lie side by side, the longest utterance first, so that those
+    # which still have frames are always a leading slice.
     order = np.argsort(-lengths, kind="stable")
     order = order[lengths[order] > 0]
     alignments: list[Alignment | None] = [None] * len(graphs)
@@ -115,14 +117,16 @@ def align_states(
         end = begin + len(graphs[index].pdfs)
         scores[:length, begin:end] = log_likelihoods[index]
         scores[0, begin:end][~graphs[index].is_first] = -np.inf
+    # Viterbi, in place: each log likelihood becomes the score of the best path to its state.
     _run(row, scores, lengths)
-    last = np.zeros(len(order), np.int64)
+    # Each path is traced back from the best of the states in which its text may end.
+    final_states = np.zeros(len(order), np.int64)
     for place, (index, length) in enumerate(zip(order, lengths, strict=True)):
         ends = row.begins[place] + np.flatnonzero(graphs[index].is_last)
-        last[place] = ends[np.argmax(scores[length - 1, ends])]
-    paths = _trace(row, scores, lengths, last)
+        final_states[place] = ends[np.argmax(scores[length - 1, ends])]
+    paths = _trace(row, scores, lengths, final_states)
     for place, (index, length) in enumerate(zip(order, lengths, strict=True)):
-        score = float(scores[length - 1, last[place]])
+        score = float(scores[length - 1, final_states[place]])
         if np.isfinite(score):
             states = paths[:length, place] - row.begins[place]
             alignments[index] = Alignment(states.astype(np.int32), score)
@@ -201,19 +205,24 @@ class _Backpointers:
         self._choices.append(choice)
 
     def decide(self, states: np.ndarray) -> None:
-        """Decides the frames in which the best paths to the live `states` have merged."""
-        number = len(self._choices)
-        while number and len(states) > 1:
-            number -= 1
-            states = np.unique(self._step_back(number, states))
-        if not len(states) or not number:
+        """Decides the frames in which the best paths to the live `states` have merged.
+
+        Whichever of `states` wins in the end, its path through those frames is the same. It is
+        appended to `decided`, and the frames' backpointers are freed.
+        """
+        num_frames = len(self._choices)
+        # Step back from all states together, until they have a single ancestor.
+        while num_frames and len(states) > 1:
+            num_frames -= 1
+            states = np.unique(self._step_back(num_frames, states))
+        if not len(states) or not num_frames:
             return
-        path = np.zeros(number, np.int32)
-        for place in range(number - 1, -1, -1):
+        path = np.zeros(num_frames, np.int32)
+        for place in range(num_frames - 1, -1, -1):
             path[place] = states[0]
             states = self._step_back(place, states)
         self.decided.append(path)
-        del self._lows[:number], self._choices[:number]
+        del self._lows[:num_frames], self._choices[:num_frames]
 
     def _step_back(self, place: int, states: np.ndarray) -> np.ndarray:
         """The predecessors of `states` at an undecided frame."""
@@ -287,24 +296,31 @@ def uniform(graph: StateGraph, num_frames: int, *, silence: float = 0.1) -> Alig
 
 
 def _join(graphs: Sequence[StateGraph]) -> _Row:
-    """Graphs side by side."""
+    """Numbers the states of several graphs consecutively, and tabulates their predecessors.
+
+    Most states follow only their left neighbor, which Viterbi handles by one shift of all scores.
+    The states with other predecessors, the joints, get a table of these to gather from.
+    """
     begins = np.cumsum([0, *(len(graph.pdfs) for graph in graphs)])
     width = max(graph.predecessors.shape[1] for graph in graphs)
-    table = np.full((begins[-1], width), -1)
+    # [states, width], -1 where a state has fewer.
+    predecessors = np.full((begins[-1], width), -1)
     for begin, graph in zip(begins, graphs, strict=False):
         known = graph.predecessors >= 0
-        part = table[begin : begin + len(known), : known.shape[1]]
+        part = predecessors[begin : begin + len(known), : known.shape[1]]
         part[known] = graph.predecessors[known] + begin
-    left = table == np.arange(begins[-1])[:, None] - 1
-    left &= table >= 0
-    table[left] = -1
-    joints = np.flatnonzero((table >= 0).any(axis=1))
-    sources = table[joints]
+    is_left_neighbor = predecessors == np.arange(begins[-1])[:, None] - 1
+    is_left_neighbor &= predecessors >= 0
+    predecessors[is_left_neighbor] = -1
+    joints = np.flatnonzero((predecessors >= 0).any(axis=1))
+    sources = predecessors[joints]
+    # A repeated predecessor changes no maximum, so it can fill the gaps.
     sources = np.where(sources < 0, sources.max(axis=1, initial=-1, keepdims=True), sources)
+    # One more column stands for all states that are no joints.
     sources = np.ascontiguousarray(np.pad(sources, ((0, 1), (0, 0))).T)
     places = np.full(begins[-1], len(joints))
     places[joints] = np.arange(len(joints))
-    enter = np.where(left.any(axis=1), math.log(1 - STAY), -np.inf).astype(np.float32)
+    enter = np.where(is_left_neighbor.any(axis=1), math.log(1 - STAY), -np.inf).astype(np.float32)
     return _Row(begins, enter, joints, sources, places)
 
 
@@ -324,19 +340,27 @@ def _run(row: _Row, scores: np.ndarray, lengths: np.ndarray) -> None:
 
 
 def _trace(row: _Row, scores: np.ndarray, lengths: np.ndarray, last: np.ndarray) -> np.ndarray:
-    """The states ``[frames, utterances]`` of the best paths that end in `last`."""
+    """Traces Viterbi paths back from the states `last`; returns states ``[frames, utterances]``.
+
+    `scores` ``[frames, states]`` are those of the best path to each state, and `lengths` the frames
+    of each utterance, descending. No backpointers are stored: each step finds the best predecessor
+    again from the scores.
+    """
     states, paths = last.copy(), np.zeros((len(scores), len(last)), np.int64)
     paths[0] = last
     for t in range(len(scores) - 1, 0, -1):
-        live = np.searchsorted(-lengths, -t)
-        now = states[:live]
-        paths[t, :live] = now
-        places = row.places[now]
-        options = np.vstack((now, now - 1, row.sources[:, places]))
-        costs = np.full(options.shape, _LOG_LEAVE)
-        costs[0], costs[1] = _LOG_STAY, row.enter[now]
-        costs[2:, places == len(row.joints)] = -np.inf
-        choice = np.argmax(scores[t - 1, options] + costs, axis=0)
-        states[:live] = options[choice, np.arange(live)]
+        # The utterances that have a frame t are the first ones.
+        num_live = np.searchsorted(-lengths, -t)
+        current = states[:num_live]
+        paths[t, :num_live] = current
+        places = row.places[current]
+        # The rows are: stay, come from the left neighbor, come from another predecessor.
+        predecessors = np.vstack((current, current - 1, row.sources[:, places]))
+        log_transitions = np.full(predecessors.shape, _LOG_LEAVE)
+        log_transitions[0], log_transitions[1] = _LOG_STAY, row.enter[current]
+        # A state that is no joint has no other predecessors; its column is a placeholder.
+        log_transitions[2:, places == len(row.joints)] = -np.inf
+        choice = np.argmax(scores[t - 1, predecessors] + log_transitions, axis=0)
+        states[:num_live] = predecessors[choice, np.arange(num_live)]
     paths[0] = states
     return paths

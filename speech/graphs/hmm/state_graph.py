@@ -127,15 +127,21 @@ def _expand(
     ends: list[int],
     tying: Tying,
 ) -> StateGraph:
-    """The HMM states of the slots: a chain for each pair of phones that may surround a slot."""
+    """Expands a graph of phones to one of HMM states, with exact triphone contexts.
+
+    `slots` are the phones that may occur, `arcs` the pairs of slots that may follow each other, and
+    `begins` and `ends` the slots where the utterance may do so. A slot becomes one chain of states
+    for each pair of a left and a right neighbor.
+    """
     before: list[list[int]] = [[] for _ in slots]
     after: list[list[int]] = [[] for _ in slots]
     for source, target in arcs:
         after[source].append(target)
         before[target].append(source)
-    contexts, owners, predecessors, is_first, is_last = [], [], [], [], []
+    contexts, state_slots, predecessors, is_first, is_last = [], [], [], [], []
     nodes: list[list[tuple[str, int]]] = []  # of each slot: the phone that follows, the last state
     for index, (phone, _) in enumerate(slots):
+        # Silence has no context, so one chain serves; the utterance's edges count as silence.
         pairs = [(SILENCE, SILENCE)]
         if phone != SILENCE:
             lefts = {slots[other].phone for other in before[index]}
@@ -143,7 +149,7 @@ def _expand(
             lefts |= {SILENCE} if index in begins else set()
             rights |= {SILENCE} if index in ends else set()
             pairs = list(itertools.product(sorted(lefts), sorted(rights)))
-        states = tying.num_states(phone)
+        num_states = tying.num_states(phone)
         nodes.append([])
         for left, right in pairs:
             incoming = [
@@ -154,14 +160,14 @@ def _expand(
                 if (slots[source].phone == SILENCE or expected == phone)
                 and (phone == SILENCE or left == slots[source].phone)
             ]
-            for state in range(states):
+            for state in range(num_states):
                 predecessors.append(incoming if state == 0 else [len(contexts) - 1])
                 begins_here = index in begins and SILENCE in (phone, left)
                 ends_here = index in ends and SILENCE in (phone, right)
                 is_first.append(state == 0 and begins_here)
-                is_last.append(state == states - 1 and ends_here)
+                is_last.append(state == num_states - 1 and ends_here)
                 contexts.append(Context(left, phone, right, state))
-                owners.append(index)
+                state_slots.append(index)
             nodes[index].append((right, len(contexts) - 1))
     width = max(1, *map(len, predecessors))
     table = np.full((len(contexts), width), -1, np.int32)
@@ -172,7 +178,7 @@ def _expand(
         table,
         np.array(is_first),
         np.array(is_last),
-        np.array(owners, np.int32),
+        np.array(state_slots, np.int32),
         tuple(slots),
         tuple(contexts),
     )

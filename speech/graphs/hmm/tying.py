@@ -73,12 +73,13 @@ class Tying:
     """By phone, one for each of its states."""
 
     def __post_init__(self):
+        """Checks that every phone, silence included, has trees, and that leaves count from 0."""
         if SILENCE not in self.phones:
             raise ValueError(f"`phones` must hold {SILENCE!r}, got {self.phones}.")
         if set(self.phones) != set(self.trees):
             raise ValueError("`trees` must hold the states of every phone and no other.")
-        every = sorted(leaf for trees in self.trees.values() for t in trees for leaf in leaves(t))
-        if every != list(range(len(every))):
+        pdfs = sorted(leaf for trees in self.trees.values() for t in trees for leaf in leaves(t))
+        if pdfs != list(range(len(pdfs))):
             raise ValueError("`trees` must number their leaves from 0, each once.")
 
     @property
@@ -321,6 +322,11 @@ def _to_json(node: Node) -> Any:
 
 
 def _from_json(value: Any) -> Node:
+    """Rebuilds a decision tree from JSON: a leaf's number, or ``[side, phones, yes, no]``.
+
+    The list asks whether the neighbor on that side is among the phones, and holds a subtree for
+    each answer. Anything else raises `ValueError`.
+    """
     if isinstance(value, int):
         return value
     try:
