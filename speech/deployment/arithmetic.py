@@ -169,24 +169,33 @@ def product(
 
 
 def _product_of_codes(graph: Graph, arithmetic: Arithmetic, x: Codes, weight: Quantized) -> str:
-    codes, scale = _columns(weight)
-    scales = x.scale.reshape(-1)
+    """Adds nodes for ``x W`` with both operands quantized; returns the float result's name.
+
+    `x` is ``[rows, in]`` and `weight` ``[in, out]``. Equal parts of the last axis of `x` may have
+    different scales, as the two directions of an LSTM do. A scale can be applied after the sum only
+    if all terms share it, so each part is multiplied by its rows of the weight, scaled, and then
+    added.
+    """
+    codes, weight_scale = _columns(weight)
+    input_scales = x.scale.reshape(-1)
     names = [x.name]
-    if len(scales) > 1:
+    if len(input_scales) > 1:
         names = graph.add_all(
-            "Split", x.name, outputs=len(scales), axis=-1, num_outputs=len(scales)
+            "Split", x.name, outputs=len(input_scales), axis=-1, num_outputs=len(input_scales)
         )
     total = ""
-    for part, name, scale_x in zip(np.split(codes, len(scales)), names, scales, strict=True):
+    for part, name, scale_x in zip(
+        np.split(codes, len(input_scales)), names, input_scales, strict=True
+    ):
         if arithmetic == "integer":
             product = _integer(
-                graph, x._replace(name=name), part, scale_x, scale, weight.bits, None
+                graph, x._replace(name=name), part, scale_x, weight_scale, weight.bits, None
             )
         elif arithmetic == "blockwise":
-            product = _blockwise(graph, name, part, scale_x * scale, weight.bits)
+            product = _blockwise(graph, name, part, scale_x * weight_scale, weight.bits)
         else:
             product = graph.add("MatMul", name, graph.constant(part.astype(np.float32)))
-            product = graph.add("Mul", product, graph.constant(scale_x * scale))
+            product = graph.add("Mul", product, graph.constant(scale_x * weight_scale))
         total = graph.add("Add", total, product) if total else product
     return total
 
@@ -211,18 +220,27 @@ def _integer(graph, x, codes, scale_x, scale, bits, bias):
 
 
 def _blockwise(graph, x, codes, scale, bits):
+    """Adds ONNX Runtime's 4-bit product MatMulNBits; returns the name of ``x (codes scale)``.
+
+    `x` names float values ``[rows, in]``, `codes` are signed integers ``[in, out]`` of `bits` bits,
+    and `scale` is ``[out]``.
+    """
     if bits > 4:
         raise ValueError(
             f"`arithmetic` blockwise takes weights of at most 4 bits, got {bits}; use integer."
         )
     inputs, outputs = codes.shape
+    # The operator takes blocks of inputs whose size is a power of two, at least 16.
     block = min(BLOCK, max(16, 1 << (inputs - 1).bit_length()))
     blocks = -(-inputs // block)
     padded = np.zeros((blocks * block, outputs), np.uint8)
     padded[:] = 8  # the code of zero
     padded[:inputs] = codes.astype(np.int16) + 8
+    # Its layout is [out, blocks, block / 2]: two unsigned codes per byte, the first in the low
+    # half.
     padded = padded.T.reshape(outputs, blocks, block)
     packed = padded[:, :, 0::2] | (padded[:, :, 1::2] << 4)
+    # It wants a scale for each block; all blocks of an output get the same.
     return graph.add(
         "MatMulNBits",
         x,

@@ -27,7 +27,9 @@ class Graph:
     """
 
     def __init__(self, name: str, parent: "Graph | None" = None):
+        """Starts an ONNX graph without nodes, constants, inputs or outputs."""
         self._name = name
+        # A subgraph sees its parent's values, so both number their names from one counter.
         self._counter = itertools.count() if parent is None else parent._counter
         self._nodes: list[Any] = []
         self._constants: list[Any] = []
@@ -51,10 +53,15 @@ class Graph:
         return name
 
     def bytes_constant(self, codes: np.ndarray, *, bits: int) -> str:
-        """Adds int8 or uint8 codes, stored in 4 bits if `bits` <= 4 and in bytes at run time."""
+        """Adds int8 or uint8 codes, stored in 4 bits if `bits` <= 4 and in bytes at run time.
+
+        Returns the name of a value with the shape and type of `codes`.
+        """
         if bits > 4:
             return self.constant(codes)
         is_signed = codes.dtype == np.int8
+        # ONNX packs two 4-bit codes into a byte, the first in the low half; signed ones are in
+        # two's complement, and an odd count is filled up with a zero.
         nibbles = codes.reshape(-1).astype(np.int16) & 15
         nibbles = np.append(nibbles, np.zeros(len(nibbles) % 2, np.int16))
         packed = (nibbles[0::2] | (nibbles[1::2] << 4)).astype(np.uint8)
@@ -63,6 +70,7 @@ class Graph:
         self._constants.append(
             helper.make_tensor(name, kind, codes.shape, packed.tobytes(), raw=True)
         )
+        # ONNX Runtime folds this cast into a constant when a session starts.
         return self.add("Cast", name, to=TensorProto.INT8 if is_signed else TensorProto.UINT8)
 
     def add(self, operator: str, *inputs: str, domain: str = "", **attributes: Any) -> str:

@@ -75,6 +75,11 @@ def export(
 
 
 def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
+    """Loads the float hybrid of a run, and quantizes its Whisper encoder by the named policy.
+
+    The rounding (GPTQ) is calibrated on the run's training recordings. Raises `ValueError` if the
+    model is quantized already, or is an LSTM.
+    """
     model = hybrid.read_run(folder)
     if model.quantize is not None:
         raise ValueError(f"{folder} is quantized already; leave out `--quantize`.")

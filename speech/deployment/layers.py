@@ -167,21 +167,32 @@ class Network:
         return self._step(name, self._project_rows(name, x), state, returns_codes)
 
     def _project_rows(self, name: str, x: Value) -> str:
+        """Adds nodes for the input part ``x W + b`` of a unidirectional LSTM layer's gates.
+
+        `x` is ``[rows, in]``; it is quantized first if the policy says so. Returns the name of the
+        result, ``[rows, 4 size]``.
+        """
         params = self._params[name]
         x = self._input(name, x, params["kernel"])
+        # Parameters have a leading axis of directions, of which there is one here.
         bias = np.asarray(params["bias"][0], np.float32)
         return arithmetic.product(self.graph, self._kind, x, select(params["kernel"], 0), bias)
 
     def _step(
         self, name: str, projected: str, state: State, returns_codes: bool
     ) -> tuple[Value, State]:
+        """Adds nodes for one step of an LSTM layer, given ``x W + b`` as `projected`.
+
+        Returns the output ``[rows, size]`` and the next state. The state is float; the output is
+        codes if `returns_codes` is set and the layer quantizes its hidden state.
+        """
         params = self._params[name]
         size = params["recurrent"].shape[-2]
         sites = self._sites(name, "hidden", (1, 1, size))
         site = None if sites is None else sites[0]
-        seen = self._quantize_hidden(self.graph, site, state.hidden)
+        previous_hidden = self._quantize_hidden(self.graph, site, state.hidden)
         hidden, cell = self._advance(
-            self.graph, projected, seen, state.cell, select(params["recurrent"], 0)
+            self.graph, projected, previous_hidden, state.cell, select(params["recurrent"], 0)
         )
         output: Value = hidden
         if site is not None and returns_codes:
@@ -191,26 +202,34 @@ class Network:
         return output, State(hidden, cell)
 
     def _scan(self, projected, recurrent, site, direction, state, returns_codes):
-        """The recursion, with the state as codes where it is quantized."""
+        """Adds an ONNX Scan that runs one direction of an LSTM over all frames.
+
+        `projected` is ``x W + b``, ``[time, 4 size]``; `site` quantizes the hidden state, or is
+        None; `direction` is 0 for forward and 1 for backward. Returns the outputs ``[time, size]``,
+        as codes if `returns_codes`, and the last state, whose hidden part is valid only if a first
+        `state` was given.
+        """
         graph, size = self.graph, recurrent.shape[0]
-        kind = np.uint8 if site is not None and self._kind == "integer" else np.float32
+        code_dtype = np.uint8 if site is not None and self._kind == "integer" else np.float32
         zeros = graph.constant(np.zeros((1, size), np.float32))
         hidden, cell = (zeros, zeros) if state is None else state
         # Only streaming needs the float hidden state besides its codes.
-        carried = [(kind, self._codes_of(graph, site, hidden)), (np.float32, cell)]
+        carried = [(code_dtype, self._codes_of(graph, site, hidden)), (np.float32, cell)]
         carried += [(np.float32, hidden)] if state is not None else []
 
+        # The loop body maps the carried values and a frame to the next carried values and an
+        # output.
         body = graph.subgraph("recursion")
         inputs = [body.input(body.fresh("state"), [1, size], dtype) for dtype, _ in carried]
         frame = body.input(body.fresh("frame"), [1, 4 * size])
-        seen: Value = inputs[0]
+        previous_hidden: Value = inputs[0]
         if site is not None:
-            seen = Codes(inputs[0], site.scale, self._zero_point(site))
-        hidden, cell = self._advance(body, frame, seen, inputs[1], recurrent)
+            previous_hidden = Codes(inputs[0], site.scale, self._zero_point(site))
+        hidden, cell = self._advance(body, frame, previous_hidden, inputs[1], recurrent)
         codes = self._codes_of(body, site, hidden)
         for (dtype, _), value in zip(carried, (codes, cell, hidden), strict=False):
             body.output(body.fresh("next"), value, [1, size], dtype)
-        emitted = (codes, kind) if returns_codes else (hidden, np.float32)
+        emitted = (codes, code_dtype) if returns_codes else (hidden, np.float32)
         body.output(body.fresh("emitted"), emitted[0], [1, size], emitted[1])
 
         results = graph.add_all(
@@ -223,27 +242,37 @@ class Network:
             scan_input_directions=[direction],
             scan_output_directions=[direction],
         )
+        # Scan returns the final carried values in their order, and then the stacked outputs.
         outputs = graph.add("Squeeze", results[-1], graph.constant(np.array([1])))
         return outputs, State(results[-2], results[1])
 
     def _run_operator(self, x, kernel, recurrent, bias, direction, state):
-        """ONNX's LSTM operator, in float32."""
+        """Adds ONNX's own LSTM operator, in float32, for one direction over `x` ``[time, in]``.
+
+        `direction` is 0 for forward and 1 for backward; a `state` of None starts from zeros.
+        Returns the outputs ``[time, size]`` and the last state.
+        """
         graph, size = self.graph, recurrent.shape[0]
 
         def gates(weight):  # [..., 4 size] -> [1, 4 size, ...]
+            # ONNX orders the four gates differently, and wants the matrices transposed.
             parts = np.split(np.asarray(dequantize(weight), np.float32), 4, axis=-1)
             return np.concatenate([parts[gate] for gate in GATES], axis=-1).T[None]
 
+        # ONNX has an input bias and a recurrent one; the second is zero here.
         bias = np.concatenate([gates(bias), np.zeros((1, 4 * size), np.float32)], axis=1)
         one = graph.constant(np.array([1]))
         frames = graph.add("Unsqueeze", arithmetic.numbers(graph, x), one)
         zero = graph.constant(np.array([0]))
-        first = [] if state is None else [graph.add("Unsqueeze", part, zero) for part in state]
+        initial_state = (
+            [] if state is None else [graph.add("Unsqueeze", part, zero) for part in state]
+        )
+        # The empty name leaves out the optional sequence lengths, which precede the state.
         outputs, hidden, cell = graph.add_all(
             "LSTM",
             frames,
             *map(graph.constant, (gates(kernel), gates(recurrent), bias)),
-            *(["", *first] if first else []),
+            *(["", *initial_state] if initial_state else []),
             outputs=3,
             hidden_size=size,
             direction=("forward", "reverse")[direction],
@@ -253,7 +282,12 @@ class Network:
         return graph.add("Reshape", outputs, shape), last
 
     def _advance(self, graph, projected, seen, cell, recurrent):
-        """One frame; see `core.layers.recurrence`."""
+        """Adds the nodes of one LSTM step to `graph`; returns the new hidden and cell state.
+
+        `projected` is the input's part of the gates, ``[rows, 4 size]``, in the order input,
+        forget, candidate, output. `seen` is the previous hidden state, float or codes, which
+        multiplies the weight `recurrent`.
+        """
         product = arithmetic.product(graph, self._kind, seen, recurrent)
         parts = graph.add_all(
             "Split", graph.add("Add", projected, product), outputs=4, axis=1, num_outputs=4
@@ -267,11 +301,13 @@ class Network:
         return graph.add("Mul", output_gate, graph.add("Tanh", cell)), cell
 
     def _quantize_hidden(self, graph: Graph, site: Site | None, x: str) -> Value:
+        """A hidden state as the codes of its quantizer `site`; unchanged if there is none."""
         if site is None:
             return x
         return arithmetic.quantize(graph, self._kind, site, x, bound=1.0)  # sigmoid times tanh
 
     def _codes_of(self, graph: Graph, site: Site | None, x: str) -> str:
+        """The name of a hidden state's codes in `graph`, or of its floats if `site` is None."""
         value = self._quantize_hidden(graph, site, x)
         return value.name if isinstance(value, Codes) else value
 

@@ -24,11 +24,18 @@ from .layers import Network, State
 
 
 def encoder(model: Transducer, variables: dict[str, Any], kind: Arithmetic) -> onnx.ModelProto:
-    """The encoder with its projection, from deployed `variables`, in the arithmetic `kind`."""
+    """Builds the ONNX model of a transducer's encoder, with its projection for the joiner.
+
+    It maps `frames` ``[time, features]`` to `encoded` ``[reduced time, joiner_size]``. To stream, a
+    unidirectional encoder also takes each layer's LSTM state and look-ahead buffer, and returns
+    them as `next_...`. `variables` are the deployed weights and clips, and `kind` is the arithmetic
+    of quantized products.
+    """
     config, graph = model.config, Graph("encoder")
     network = Network(graph, kind, model.policy, variables)
     size = config.encoder_size
     features = variables["params"]["encoder_1"]["kernel"].shape[-2]
+    # The first layer then reads pairs of frames, so a frame has half of its inputs.
     if 0 in config.reduce_after:
         features //= 2
     hidden: Value = graph.input("frames", ["time", features])
@@ -43,6 +50,7 @@ def encoder(model: Transducer, variables: dict[str, Any], kind: Arithmetic) -> o
             f"encoder_{layer}",
             hidden,
             bidirectional=config.bidirectional,
+            # Codes pass only from one LSTM straight to the next.
             returns_codes=layer < config.encoder_layers and not config.lookahead,
             state=state,
         )
@@ -75,7 +83,11 @@ def predictor(model: Transducer, variables: dict[str, Any], kind: Arithmetic) ->
 
 
 def joiner(model: Transducer, variables: dict[str, Any], kind: Arithmetic) -> onnx.ModelProto:
-    """Log probabilities of pairs of an encoder's and a predictor's vector; see `encoder`."""
+    """Builds the ONNX model of a transducer's joiner, with products in the arithmetic `kind`.
+
+    It maps `encoded` and `predicted`, both ``[rows, joiner_size]``, to the `log_probs`
+    ``[rows, vocabulary]`` of the next symbol.
+    """
     config, graph = model.config, Graph("joiner")
     network = Network(graph, kind, model.policy, variables)
     encoded = graph.input("encoded", ["rows", config.joiner_size])
@@ -90,7 +102,12 @@ def joiner(model: Transducer, variables: dict[str, Any], kind: Arithmetic) -> on
 def language_model(
     model: LanguageModel, variables: dict[str, Any], kind: Arithmetic
 ) -> onnx.ModelProto:
-    """One step of a language model, with log probabilities of the next label; see `encoder`."""
+    """Builds the ONNX model of one step of an LSTM language model.
+
+    It maps `tokens` ``[rows]`` and each layer's `hidden_k` and `cell_k` ``[rows, size]`` to the
+    `log_probs` ``[rows, vocabulary]`` of the next label, and the next states. `kind` is the
+    arithmetic of quantized products.
+    """
     config, graph = model.config, Graph("language_model")
     network = Network(graph, kind, model.policy, variables)
     tokens = graph.input("tokens", ["rows"], np.int64)
@@ -98,11 +115,11 @@ def language_model(
     states = []
     for layer in range(1, config.layers + 1):
         name, state = f"layer_{layer}", _state(graph, f"_{layer}", "rows", config.size)
-        codes = layer < config.layers
+        feeds_lstm = layer < config.layers
         if layer == 1:
-            hidden, state = network.read_tokens(name, tokens, state, returns_codes=codes)
+            hidden, state = network.read_tokens(name, tokens, state, returns_codes=feeds_lstm)
         else:
-            hidden, state = network.step(name, hidden, state, returns_codes=codes)
+            hidden, state = network.step(name, hidden, state, returns_codes=feeds_lstm)
         states.append(state)
     log_probs = graph.add("LogSoftmax", network.dense("output", hidden), axis=-1)
     graph.output("log_probs", log_probs, ["rows", model.vocabulary_size])
@@ -121,17 +138,23 @@ def _state_outputs(graph: Graph, suffix: str, state: State, rows: int | str, siz
 
 
 def _join_pairs(graph: Graph, frames: Value, size: int) -> Value:
-    """Neighboring frames ``[time, size]`` in pairs, zeros after an odd number of them."""
+    """Adds nodes that concatenate neighboring frames, ``[time, size] -> [time / 2, 2 size]``.
+
+    An odd number of frames is filled up with one of zeros. Codes stay codes.
+    """
     name, zero = (frames.name, frames.zero_point) if isinstance(frames, Codes) else (frames, 0)
+    # Integer arithmetic keeps codes as uint8, in which the zero point stands for 0.
     is_bytes = isinstance(frames, Codes) and frames.zero_point > 0
     length = graph.add("Shape", name, start=0, end=1)
     odd = graph.add("Mod", length, graph.constant(np.array([2])))
-    none, nothing = graph.constant(np.array([0, 0])), graph.constant(np.array([0]))
-    pads = graph.add("Concat", none, odd, nothing, axis=0)
+    pads_before, no_feature_pad = graph.constant(np.array([0, 0])), graph.constant(np.array([0]))
+    # ONNX lists the padding before each axis, and then the padding after each.
+    pads = graph.add("Concat", pads_before, odd, no_feature_pad, axis=0)
     fill = graph.constant(zero, np.uint8 if is_bytes else np.float32)
     padded = graph.add("Pad", name, pads, fill)
     joined = graph.add("Reshape", padded, graph.constant(np.array([-1, 2 * size])))
     if not isinstance(frames, Codes):
         return joined
+    # Scales of parts of a frame, such as an LSTM's directions, repeat for the second frame.
     scale = np.tile(frames.scale, 2) if frames.scale.ndim else frames.scale
     return frames._replace(name=joined, scale=scale)

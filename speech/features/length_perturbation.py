@@ -94,18 +94,24 @@ def length_perturb(
 def _draw(
     key: jax.Array, candidates: jax.Array, apply: jax.Array, fraction: float, with_replacement: bool
 ) -> jax.Array:
-    """How often each frame is drawn, ``[batch, frames]`` int32."""
-    table = _counts(fraction, candidates.shape[1])
+    """Draws random frames of each row; returns how often each was drawn, ``[batch, frames]``.
+
+    A row gets `fraction` times as many draws as it has frames marked in `candidates`
+    ``[batch, frames]``, and none where `apply` ``[batch]`` is false.
+    """
+    draws_by_length = _counts(fraction, candidates.shape[1])
     lengths = jnp.sum(candidates, axis=1)
-    counts = jnp.where(apply, jnp.asarray(table)[lengths], 0)
+    counts = jnp.where(apply, jnp.asarray(draws_by_length)[lengths], 0)
     if not with_replacement:
         return draw_subset(key, candidates, counts).astype(jnp.int32)
-    numbers = draw_uniform(key, (candidates.shape[0], int(table[-1])))
-    ranks = jnp.minimum(jnp.floor(numbers * lengths[:, None]), lengths[:, None] - 1)
-    drawn = jnp.arange(numbers.shape[1])[None] < counts[:, None]
+    # Shapes must be static: every row makes the most draws possible, and uses its first `counts`. A
+    # draw is a rank among the row's candidates.
+    uniforms = draw_uniform(key, (candidates.shape[0], int(draws_by_length[-1])))
+    ranks = jnp.minimum(jnp.floor(uniforms * lengths[:, None]), lengths[:, None] - 1)
+    is_used = jnp.arange(uniforms.shape[1])[None] < counts[:, None]
     # Count the draws of each rank, then look them up for each candidate.
     rows = jnp.arange(len(lengths))[:, None]
-    times = jnp.zeros(candidates.shape, jnp.int32).at[rows, ranks.astype(jnp.int32)].add(drawn)
+    times = jnp.zeros(candidates.shape, jnp.int32).at[rows, ranks.astype(jnp.int32)].add(is_used)
     rank = jnp.maximum(jnp.cumsum(candidates, axis=1) - 1, 0)
     return jnp.where(candidates, jnp.take_along_axis(times, rank, axis=1), 0)
 

@@ -289,7 +289,11 @@ def stack_frames(
 
 
 def _frames(waveform: jax.Array, window: int, hop: int, num_frames: int) -> jax.Array:
-    """Overlapping frames ``[..., num_frames, window]``, put together from blocks of one hop."""
+    """Cuts ``[..., samples]`` into frames ``[..., num_frames, window]``, `hop` samples apart.
+
+    The waveform is reshaped to blocks of one hop. Frame t is the blocks t, t + 1, ... side by side,
+    cut to `window` samples, so slices suffice and nothing is gathered by index.
+    """
     blocks_per_frame = -(-window // hop)
     num_blocks = num_frames - 1 + blocks_per_frame
     missing = max(0, num_blocks * hop - waveform.shape[-1])

@@ -87,16 +87,24 @@ def window(waveform: np.ndarray, frames: int, filters: int = FILTERS) -> np.ndar
 def _constants(
     sample_rate: int, window: int, num_filters: int = FILTERS
 ) -> tuple[np.ndarray, np.ndarray]:
-    """The matrices from samples to spectrum ``[window, 2 * bins]`` and from power to filters."""
+    """The two matrices of Whisper's mel spectrogram, for frames of `window` samples.
+
+    The first, ``[window, 2 * bins]``, applies a Hann window and the Fourier transform, with real
+    parts before imaginary ones. The second, ``[bins, num_filters]``, sums powers into mel bands.
+    Bins above 8 kHz are left out.
+    """
     frequencies = np.fft.rfftfreq(window, 1 / sample_rate)
     in_band = frequencies <= RATE / 2
     hann = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(window) / window)
+    # A frame's sum grows with its number of samples; the factor gives the level of 16 kHz.
     spectrum = RATE / sample_rate * np.fft.rfft(np.diag(hann), axis=1)[:, in_band]
+    # Triangles, evenly spaced in mels, reach from one neighbor's peak to the other's.
     edges = _hertz(np.linspace(0, _mel(RATE / 2), num_filters + 2))
     low, middle, high = (edges[k : k + num_filters] for k in range(3))
     bins = frequencies[in_band, None]
     rising = (bins - low) / (middle - low)
     falling = (high - bins) / (high - middle)
+    # The last factor gives every triangle the same area.
     filters = np.maximum(0, np.minimum(rising, falling)) * 2 / (high - low)
     analysis = np.concatenate([spectrum.real, spectrum.imag], axis=1)
     return analysis.astype(np.float32), filters.astype(np.float32)

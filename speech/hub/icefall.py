@@ -156,7 +156,11 @@ def _filters(window: int) -> tuple[np.ndarray, np.ndarray]:
 
 
 def encode(params: Params, features: jax.Array) -> jax.Array:
-    """Vectors for the joiner, ``[batch, about frames / 4, size]``, of ``[batch, frames, 80]``."""
+    """Runs icefall's LSTM encoder on log-mel features ``[batch, frames, 80]``.
+
+    Returns vectors for the joiner, ``[batch, about frames / 4, size]``.
+    """
+    # The convolutions treat the spectrogram as an image of one channel, and subsample it.
     x = features[..., None]
     for stride, layer in zip(STRIDES, params["convolutions"].values(), strict=True):
         x = jax.lax.conv_general_dilated(
@@ -169,6 +173,7 @@ def encode(params: Params, features: jax.Array) -> jax.Array:
         x = _swish(x + jnp.broadcast_to(layer["bias"], x.shape))
     x = x.reshape(*x.shape[:2], -1)
     x = _normalize(dense(params["embed"], x), params["embed"]["floor"])
+    # Time comes first for the LSTMs, which scan over it.
     x = jnp.swapaxes(x, 0, 1)
     for layer in params["layers"].values():
         x += _lstm(layer, x)
@@ -207,15 +212,19 @@ def join(params: Params, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
 
 
 def _lstm(layer: Params, x: jax.Array) -> jax.Array:
-    """An LSTM over ``[time, batch, size]`` whose hidden state may be projected."""
+    """Runs an LSTM from a zero state over ``[time, batch, size]``; returns all hidden states.
+
+    If the layer has a "project" matrix, the hidden state is multiplied by it at every step, so its
+    size may differ from the cell's.
+    """
     weights = layer["hidden"]["kernel"]
 
     def step(state: tuple[jax.Array, jax.Array], projected: jax.Array) -> Any:
         hidden, cell = state
         gates = jnp.split(projected + hidden @ weights, 4, axis=-1)
-        into, kept, candidate, out = gates
-        cell = jax.nn.sigmoid(kept) * cell + jax.nn.sigmoid(into) * jnp.tanh(candidate)
-        hidden = jax.nn.sigmoid(out) * jnp.tanh(cell)
+        input_gate, forget_gate, candidate, output_gate = gates
+        cell = jax.nn.sigmoid(forget_gate) * cell + jax.nn.sigmoid(input_gate) * jnp.tanh(candidate)
+        hidden = jax.nn.sigmoid(output_gate) * jnp.tanh(cell)
         if "project" in layer:
             hidden = hidden @ layer["project"]["kernel"]
         return (hidden, cell), hidden

@@ -32,8 +32,12 @@ MAX_SYMBOLS = 30  # per frame
 
 
 def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
-    """Builds a transducer from the checkpoint's arrays; raises `ValueError` if one is missing."""
+    """Builds MLPerf's transducer from the named arrays of its PyTorch checkpoint.
+
+    The numbers of layers are read from the names. Raises `ValueError` if an array is missing.
+    """
     named = {name.replace("joint_net", "joint.net"): x for name, x in tensors.items()}
+    # Split names such as "lstm.weight_ih_l2" into a stem and the number of a layer.
     numbers = [re.findall(r"^(.*\D)(\d+)(?:\.weight)?$", name) for name in named]
     last = {
         matches[0][0]: int(matches[0][1]) for matches in numbers if matches
@@ -47,7 +51,9 @@ def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
 
     joint = affine("joint.net.0")  # takes both vectors, concatenated
     embedding = tensor("prediction.embed.weight")
-    above = joint["kernel"].shape[0] - embedding.shape[1]
+    # A product with concatenated vectors is a sum of two products. So the joiner's first layer is
+    # split between encoder and predictor, and is not computed for every pair.
+    encoder_size = joint["kernel"].shape[0] - embedding.shape[1]
     params = {
         "features": {
             "window": tensor("audio_preprocessor.featurizer.window"),
@@ -56,12 +62,12 @@ def load(tensors: Mapping[str, np.ndarray]) -> Transducer:
         "encoder": {
             "lower": lstm("encoder.pre_rnn.lstm"),
             "upper": lstm("encoder.post_rnn.lstm"),
-            "output": {"kernel": joint["kernel"][:above], "bias": joint["bias"]},
+            "output": {"kernel": joint["kernel"][:encoder_size], "bias": joint["bias"]},
         },
         "predictor": {
             "embedding": embedding,
             "layers": lstm("prediction.dec_rnn.lstm"),
-            "output": {"kernel": joint["kernel"][above:]},
+            "output": {"kernel": joint["kernel"][encoder_size:]},
         },
         "joiner": {"output": affine(f"joint.net.{last['joint.net.']}")},
     }
@@ -103,8 +109,13 @@ def extract(params: Params, waveform: np.ndarray) -> np.ndarray:
 
 
 def encode(params: Params, features: jax.Array) -> jax.Array:
-    """Vectors for the joiner, ``[batch, ceil(frames / 2), size]``, of ``[batch, frames, ...]``."""
+    """Runs MLPerf's encoder: LSTM layers, a halving of the frame rate, and more LSTM layers.
+
+    Maps features ``[batch, frames, size]`` to vectors for the joiner,
+    ``[batch, ceil(frames / 2), joiner size]``.
+    """
     hidden = _run_layers(params["lower"], jnp.swapaxes(features, 0, 1))[0]
+    # With time first, concatenate neighboring frames; zeros fill up the last group.
     hidden = jnp.pad(hidden, ((0, -len(hidden) % JOINED), (0, 0), (0, 0)))
     frames, batch, size = hidden.shape
     joined = hidden.reshape(frames // JOINED, JOINED, batch, size).swapaxes(1, 2)

@@ -186,6 +186,11 @@ def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
 
 
 def _convolve(params: Params, name: str, x: jax.Array, stride: int) -> jax.Array:
+    """The checkpoint's convolution `name` over time, with its bias and a frame of zero padding.
+
+    Maps ``[batch, frames, in]`` to ``[batch, frames / stride, out]``. The weight has PyTorch's
+    layout, ``[out, in, 3]``.
+    """
     weight = params[f"{name}.weight"].astype(x.dtype)
     y = jax.lax.conv_general_dilated(
         x, weight, (stride,), [(1, 1)], dimension_numbers=("NWC", "OIW", "NWC")
@@ -194,6 +199,7 @@ def _convolve(params: Params, name: str, x: jax.Array, stride: int) -> jax.Array
 
 
 def _norm(params: Params, name: str, x: jax.Array) -> jax.Array:
+    """The checkpoint's layer normalization `name`, on the last axis of ``[batch, time, size]``."""
     x -= x.mean(-1, keepdims=True)
     x *= jax.lax.rsqrt(jnp.mean(x**2, -1, keepdims=True) + EPSILON)
     return x * params[f"{name}.weight"][None, None] + params[f"{name}.bias"][None, None]

@@ -151,7 +151,12 @@ class LSTM(nn.Module):
 
 
 def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
-    """``x W_x`` for all frames and directions, ``[batch, time, directions, 4 size]``."""
+    """``x W_x`` for all frames and directions, ``[batch, time, directions, 4 size]``.
+
+    `inputs` are ``[batch, time, in]`` and `kernel` ``[directions, in, 4 size]``, each float or
+    quantized. The directions' matrices are put side by side, so that one product serves all; only
+    packed codes are multiplied direction by direction.
+    """
     directions, _, gates = kernel.shape
     if isinstance(kernel, Quantized) and isinstance(kernel.codes, PackedCodes):
         products = [matmul(inputs, select(kernel, i), name=name) for i in range(directions)]
@@ -161,6 +166,7 @@ def _project(inputs: Tensor, kernel: Tensor, name: str) -> jax.Array:
         return jnp.moveaxis(matrices, 0, 1).reshape(-1, directions * gates)
 
     joined = map_codes(join, kernel)
+    # Scales that differ by direction or column must be rearranged as their codes were.
     if isinstance(joined, Quantized) and joined.scale.ndim:
         scale = jnp.broadcast_to(joined.scale, (directions, joined.scale.shape[-2], gates))
         joined = joined.replace(joined.codes, join(scale))

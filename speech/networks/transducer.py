@@ -60,7 +60,7 @@ class Transducer(nn.Module):
     policy: Policy | None = None
 
     def setup(self):
-        """See `flax.linen.Module.setup`."""
+        """Creates the layers of encoder, predictor and joiner, and the auxiliary CTC output."""
         config = self.config
         self.encoder_layers = [
             LSTM(
@@ -68,6 +68,7 @@ class Transducer(nn.Module):
                 bidirectional=config.bidirectional,
                 dropconnect=config.dropconnect,
                 policy=self.policy,
+                # Quantized codes pass only from one LSTM straight to the next.
                 returns_codes=layer < config.encoder_layers and not config.lookahead,
                 name=f"encoder_{layer}",
             )

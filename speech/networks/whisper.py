@@ -118,7 +118,11 @@ def load_weights(encoder: Encoder) -> dict[str, Any]:
 
 
 def convert(tensors: dict[str, np.ndarray]) -> dict[str, Any]:
-    """Converts the released tensors to the parameters of `WhisperModel`."""
+    """Converts the encoder of a Hugging Face checkpoint to the parameters of `WhisperModel`.
+
+    Layers count from 0 in the checkpoint, and from 1 in the result, which lacks the output layer
+    "states".
+    """
 
     def tensor(name: str) -> np.ndarray:
         if name.endswith("k_proj.bias"):  # keys have none
@@ -127,15 +131,18 @@ def convert(tensors: dict[str, np.ndarray]) -> dict[str, Any]:
 
     def dense(name: str) -> dict[str, np.ndarray]:
         layer = torch_layers.dense(tensor, name)
+        # A convolution becomes a dense layer on three neighboring frames, [3 in, out].
         return layer | {"kernel": layer["kernel"].reshape(-1, len(layer["bias"]))}
 
     params = {"norm": torch_layers.norm(tensor, "layer_norm")}
     params |= {f"convolution_{number}": dense(f"conv{number}") for number in (1, 2)}
     layer = 0
     while f"model.encoder.layers.{layer}.fc1.weight" in tensors:
-        for name, theirs in DENSE.items():
-            params[f"{name}_{layer + 1}"] = dense(f"layers.{layer}.{theirs}")
-        for name, theirs in NORMS.items():
-            params[f"{name}_{layer + 1}"] = torch_layers.norm(tensor, f"layers.{layer}.{theirs}")
+        for name, checkpoint_name in DENSE.items():
+            params[f"{name}_{layer + 1}"] = dense(f"layers.{layer}.{checkpoint_name}")
+        for name, checkpoint_name in NORMS.items():
+            params[f"{name}_{layer + 1}"] = torch_layers.norm(
+                tensor, f"layers.{layer}.{checkpoint_name}"
+            )
         layer += 1
     return params

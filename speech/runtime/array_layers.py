@@ -45,8 +45,11 @@ class Layers:
     """
 
     def __init__(self, variables: Mapping[str, np.ndarray | Coded], quantize: PolicyName | None):
+        """Keeps the stored variables; weights and quantizers are built and cached on first use."""
         self._variables = variables
+        # The bits of activations; None for a float model.
         self._bits = None if quantize is None else BITS[quantize]
+        # By name and index within a stack of matrices, such as an LSTM's directions.
         self._weights: dict[tuple[str, int | None], Weight] = {}
         self._sites: dict[str, Site | None] = {}
 
@@ -71,7 +74,11 @@ class Layers:
         return self._sites[name]
 
     def _read_site(self, name: str) -> Site | None:
-        """The quantizer that the stored clips of a site describe; None if it has none."""
+        """Builds the activation quantizer `name` from its stored clipping range; None without one.
+
+        `clip_low` and `clip_high` give an asymmetric quantizer that uses all codes; `clip` gives a
+        symmetric one, from -clip to clip.
+        """
         if self._bits is None:
             return None
         clips = {
@@ -80,17 +87,20 @@ class Layers:
             if f"clips/{name}/{end}" in self._variables
         }
         if "clip_low" in clips:
-            number = 2**self._bits - 1
+            num_steps = 2**self._bits - 1
+            # The range includes 0 and starts at a whole code, so that 0 is represented exactly.
             low, high = np.minimum(clips["clip_low"], 0), np.maximum(clips["clip_high"], 0)
-            scale = np.maximum((high - low) * (1 / number), LEAST_SCALE)
-            lowest = np.rint(low * (1 / scale))
-            return Site(scale, lowest, lowest + number)
+            scale = np.maximum((high - low) * (1 / num_steps), LEAST_SCALE)
+            lowest_code = np.rint(low * (1 / scale))
+            return Site(scale, lowest_code, lowest_code + num_steps)
         if name == "output/input":  # bounded by a hyperbolic tangent
             clips.setdefault("clip", np.ones(1, np.float32))
         if "clip" not in clips:
             return None
-        levels = 2 ** (self._bits - 1) - 1
-        return Site(np.maximum(clips["clip"] * (1 / levels), LEAST_SCALE), -levels, levels)
+        highest_code = 2 ** (self._bits - 1) - 1
+        return Site(
+            np.maximum(clips["clip"] * (1 / highest_code), LEAST_SCALE), -highest_code, highest_code
+        )
 
     def dense(self, name: str, x: Value) -> np.ndarray:
         """``x W + b``, ``[rows, in] -> [rows, out]``."""
@@ -155,8 +165,13 @@ class Layers:
         return self._round(f"{name}/hidden", hidden)
 
     def _step(self, name: str, z: np.ndarray, state: State) -> State:
+        """One step of the unidirectional LSTM layer `name`; returns its next state.
+
+        `z` ``[rows, 4 size]`` is the input's part of the gates, ``x W + b``.
+        """
         site = self.site(f"{name}/hidden")
         recurrent = self.weight(f"{name}/recurrent", 0)
+        # A step is a sequence of one frame; index 0 selects the only direction.
         return recurrent.recur(z[None], site and site.of_row(0), state)[1]
 
     def _round(self, name: str, x: Value) -> Value:

@@ -73,12 +73,17 @@ class Weight:
         return native.project(x, self._pack(1)[0], self._scale, bias)
 
     def multiply(self, x: Value) -> np.ndarray:
-        """``x W``, ``[rows, in] -> [rows, out]``."""
+        """``x W``, ``[rows, in] -> [rows, out]``.
+
+        If `x` is codes too, the native kernels are there, and the weight has one group of scales,
+        the sums are exact integers that are scaled afterwards. Otherwise `x` is taken as floats.
+        """
         if not isinstance(x, Codes) or self._groups != 1 or not self._is_native:
             numbers = x.numbers if isinstance(x, Codes) else x
             if not self._is_native:
                 return product(numbers, self._numbers)
             return native.project(numbers, self._pack(1)[0], self._scale, rounds=False)
+        # Parts of a row with scales of their own, such as an LSTM's directions, are summed apart.
         packed, scale = self._pack(len(x.scale)), self._scale[0]
         parts = np.split(x.whole, len(packed), axis=1)
         sums = (

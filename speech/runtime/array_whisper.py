@@ -45,6 +45,7 @@ def _with_neighbors(frames: np.ndarray) -> np.ndarray:
 
 
 def _normalize(layers: Layers, name: str, x: np.ndarray) -> np.ndarray:
+    """Layer normalization of each row of ``[frames, size]``, with the scale and bias of `name`."""
     x = x - x.mean(axis=1, keepdims=True)
     x /= np.sqrt(np.mean(x**2, axis=1, keepdims=True) + EPSILON)
     return x * layers.parameter(f"{name}/scale") + layers.parameter(f"{name}/bias")
@@ -57,9 +58,12 @@ def _attend(query: np.ndarray, key: np.ndarray, value: np.ndarray) -> np.ndarray
 
 
 def _attend_head(query: np.ndarray, key: np.ndarray, value: np.ndarray) -> np.ndarray:
+    """One head's attention, softmax(Q K^T / sqrt(d)) V, unmasked; all are ``[frames, d]``."""
     weights = query / np.float32(HEAD**0.5) @ key.T
+    # Subtracting each row's maximum leaves the softmax as it is, and avoids overflow.
     weights -= weights.max(axis=1, keepdims=True)
     np.exp(weights, out=weights)
+    # Normalizing after the product divides [frames, d] values, not [frames, frames].
     return weights @ value / weights.sum(axis=1, keepdims=True)
 
 

@@ -33,8 +33,10 @@ def front_end(data: DataConfig) -> FrontEnd:
     """The constants from which `transcriber` computes a recognizer's log-mel features."""
     window, hop = filter_bank.frame_size(data.sample_rate)
     analysis, filters = filter_bank.build(data.sample_rate, window)
-    first = filter_bank.DELTA_FILTER
-    filters_of_time = np.ones(1), first, np.convolve(first, first)
+    delta_filter = filter_bank.DELTA_FILTER
+    # Filters over time for the features themselves, their deltas and their second deltas, centered
+    # and padded to one length: [3, 2 REACH + 1].
+    filters_of_time = np.ones(1), delta_filter, np.convolve(delta_filter, delta_filter)
     taps = np.stack([np.pad(x, filter_bank.REACH - len(x) // 2) for x in filters_of_time])
     return FrontEnd(
         analysis=analysis.astype(np.float32),

@@ -75,14 +75,16 @@ class PackedHybrid(NamedTuple):
         """Logits ``[frames, pdfs]`` of a recording under the LSTM acoustic model."""
         front_end = description.front_end(self.data)
         features = FeatureStream(front_end).feed(waveform, is_last=True)
-        step = self.config.frames_per_step
-        hidden = np.pad(features, ((0, -len(features) % step), (0, 0)))
-        hidden = hidden.reshape(len(hidden) // step, step * hidden.shape[1])
+        frames_per_step = self.config.frames_per_step
+        # The LSTMs read several frames side by side in each step; zeros fill up the last step.
+        hidden = np.pad(features, ((0, -len(features) % frames_per_step), (0, 0)))
+        hidden = hidden.reshape(len(hidden) // frames_per_step, frames_per_step * hidden.shape[1])
         for layer in range(1, self.config.layers + 1):
-            rounds = layer < self.config.layers
-            hidden, _ = self.layers.lstm(f"encoder_{layer}", hidden, rounds=rounds)
-        parts = self.layers.dense("bottleneck", hidden).reshape(-1, self.config.bottleneck)
-        return self.layers.dense("states", parts[: len(features)])
+            returns_codes = layer < self.config.layers
+            hidden, _ = self.layers.lstm(f"encoder_{layer}", hidden, rounds=returns_codes)
+        # The bottleneck has outputs for each frame of a step, which restores the frame rate.
+        per_frame = self.layers.dense("bottleneck", hidden).reshape(-1, self.config.bottleneck)
+        return self.layers.dense("states", per_frame[: len(features)])
 
 
 def align(

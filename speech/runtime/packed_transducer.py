@@ -66,7 +66,11 @@ def read(
 
 
 def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> ArrayNetwork:
-    """A packed or ARPA language model as a network; it must have the recognizer's labels."""
+    """A packed or ARPA language model as a network; it must have the recognizer's labels.
+
+    The network reads one label per call, and gives the log probabilities of the next. Raises
+    `ValueError` if the file is damaged, or its labels are not those of `vocabulary`.
+    """
     if spelling.is_arpa(path):
         return speller(spelling.read(path, vocabulary))
     file, kind = packed_language_model.find(path), "language model"
@@ -74,11 +78,11 @@ def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arr
         file, packed_language_model.FORMATS, kind, packed_language_model.REMEDY
     )
     with packed_file.refuse_damage(file, kind):
-        config, letters, quantize = packed_language_model.read_header(header)
-        numbers = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
-        shape_checks.check(numbers, shape_checks.of_language_model(config, len(letters)))
-        network = language_model(Layers(numbers, quantize), config)
-    if letters != vocabulary:
+        config, model_vocabulary, quantize = packed_language_model.read_header(header)
+        variables = packed_file.decode(tensors, json.loads(header.get("codes", "{}")))
+        shape_checks.check(variables, shape_checks.of_language_model(config, len(model_vocabulary)))
+        network = language_model(Layers(variables, quantize), config)
+    if model_vocabulary != vocabulary:
         raise ValueError(
             f"{os.fspath(path)}: a language model of other labels than the recognizer's; train it "
             "with `--labels-of` that recognizer."
@@ -87,35 +91,47 @@ def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> Arr
 
 
 def encoder(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
-    """The encoder with its projection; see `networks.encoder`."""
-    size, every = config.encoder_size, range(1, config.encoder_layers + 1)
-    states: dict[str, list[int | str]] = {}
+    """A transducer's encoder in NumPy, with the inputs and outputs of its ONNX export.
+
+    It maps `frames` ``[time, features]`` to `encoded` ``[reduced time, joiner_size]``. To stream, a
+    unidirectional encoder also takes and returns each layer's LSTM state (`hidden_k`, `cell_k`) and
+    look-ahead buffer (`waiting_k`). With look-ahead, `padding` ``[1]`` is the number of zero frames
+    that flush the buffers at the end.
+    """
+    size, layer_numbers = config.encoder_size, range(1, config.encoder_layers + 1)
+    state_shapes: dict[str, list[int | str]] = {}
     if not config.bidirectional:
-        states |= {f"{part}_{layer}": [1, size] for layer in every for part in State._fields}
+        state_shapes |= {
+            f"{part}_{layer}": [1, size] for layer in layer_numbers for part in State._fields
+        }
     if config.lookahead:
-        states |= {f"waiting_{layer}": ["waiting", size] for layer in every}
+        state_shapes |= {f"waiting_{layer}": ["waiting", size] for layer in layer_numbers}
 
     def run(frames: np.ndarray, padding: np.ndarray | None = None, **before: np.ndarray):
-        after = {}
+        next_states = {}
         hidden = join_pairs(frames) if 0 in config.reduce_after else frames
-        for layer in every:
+        for layer in layer_numbers:
             state = None
             if not config.bidirectional:
                 state = State(before[f"hidden_{layer}"], before[f"cell_{layer}"])
-            rounds = layer < config.encoder_layers and not config.lookahead
-            hidden, state = layers.lstm(f"encoder_{layer}", hidden, state, rounds=rounds)
-            after |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
+            # Quantized codes pass only from one LSTM straight to the next.
+            returns_codes = layer < config.encoder_layers and not config.lookahead
+            hidden, state = layers.lstm(f"encoder_{layer}", hidden, state, rounds=returns_codes)
+            next_states |= {f"{part}_{layer}": value for part, value in state._asdict().items()}
             if padding is not None:
-                hidden, after[f"waiting_{layer}"] = layers.look_ahead(
+                hidden, next_states[f"waiting_{layer}"] = layers.look_ahead(
                     f"lookahead_{layer}", hidden, before[f"waiting_{layer}"], int(padding[0])
                 )
             if layer in config.reduce_after:
                 hidden = join_pairs(hidden)
-        return [layers.dense("encoder_projection", hidden), *(after[name] for name in states)]
+        return [
+            layers.dense("encoder_projection", hidden),
+            *(next_states[name] for name in state_shapes),
+        ]
 
-    outputs = {f"next_{name}": shape for name, shape in states.items()}
+    outputs = {f"next_{name}": shape for name, shape in state_shapes.items()}
     return ArrayNetwork(
-        {"frames": ["time", "features"], **states},
+        {"frames": ["time", "features"], **state_shapes},
         {"encoded": ["encoded_time", config.joiner_size], **outputs},
         run,
     )
@@ -147,28 +163,34 @@ def joiner(layers: Layers, config: TransducerConfig) -> ArrayNetwork:
 
 
 def language_model(layers: Layers, config: LanguageModelConfig) -> ArrayNetwork:
-    """One step of a language model, with log probabilities of the next label."""
+    """One step of an LSTM language model in NumPy, with the interface of its ONNX export.
+
+    It maps `tokens` ``[rows]`` and each layer's `hidden_k` and `cell_k` ``[rows, size]`` to the
+    `log_probs` ``[rows, labels]`` of the next label, followed by the next states.
+    """
     names = [f"layer_{layer}" for layer in range(1, config.layers + 1)]
-    read = layers.reader(names[0])
+    step_first_layer = layers.reader(names[0])
 
     def run(tokens: np.ndarray, **before: np.ndarray):
-        after, x = [], np.zeros(0)
+        next_states, x = [], np.zeros(0)
         for layer, name in enumerate(names, start=1):
             state = State(*(before[f"{part}_{layer}"] for part in State._fields))
-            state = read(tokens, state) if layer == 1 else layers.step(name, x, state)
+            state = step_first_layer(tokens, state) if layer == 1 else layers.step(name, x, state)
+            # The next LSTM reads the hidden state as it is quantized; the output layer has a
+            # quantizer of its own.
             x = layers.seen(name, state.hidden) if layer < len(names) else state.hidden
-            after += state
-        return [log_softmax(layers.dense("output", x)), *after]
+            next_states += state
+        return [log_softmax(layers.dense("output", x)), *next_states]
 
-    states = {
+    state_shapes = {
         f"{part}_{layer}": ["rows", config.size]
         for layer in range(1, config.layers + 1)
         for part in State._fields
     }
     outputs = {"log_probs": ["rows", len(layers.parameter("output/bias"))]}
     return ArrayNetwork(
-        {"tokens": ["rows"], **states},
-        outputs | {f"next_{name}": shape for name, shape in states.items()},
+        {"tokens": ["rows"], **state_shapes},
+        outputs | {f"next_{name}": shape for name, shape in state_shapes.items()},
         run,
     )
 

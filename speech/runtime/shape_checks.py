@@ -32,7 +32,12 @@ def check(variables: Mapping[str, Any], expected: Shapes) -> None:
 
 
 def of_transducer(config: TransducerConfig, labels: int, trunk_size: int | None) -> Shapes:
-    """The names and shapes of a transducer's parameters; `trunk_size` is its frozen encoder's."""
+    """Yields the name and shape of each parameter that a transducer needs for decoding.
+
+    `labels` counts the blank too. `trunk_size` is the output size of a frozen encoder that computes
+    the features, or None for log-mel features.
+    """
+    # Time reduction concatenates pairs of frames, which doubles the next layer's inputs.
     inputs = (trunk_size or _FEATURES) * (2 if 0 in config.reduce_after else 1)
     directions = 2 if config.bidirectional else 1
     for layer in range(1, config.encoder_layers + 1):
@@ -69,9 +74,15 @@ def of_acoustic_model(config: AcousticModelConfig, num_pdfs: int) -> Shapes:
 
 
 def _whisper(layers: int, size: int, num_pdfs: int) -> Shapes:
+    """Yields the name and shape of each parameter of a hybrid's Whisper encoder and output.
+
+    It has `layers` Transformer layers of hidden size `size`, and scores `num_pdfs` tied states.
+    """
+    # A convolution is stored as a dense layer on three neighboring frames.
     yield from _dense("convolution_1", 3 * _MELS, size)
     yield from _dense("convolution_2", 3 * size, size)
     for layer in range(1, layers + 1):
+        # "mixture" is the output projection of attention.
         for name in ("query", "key", "value", "mixture"):
             yield from _dense(f"{name}_{layer}", size, size)
         yield from _dense(f"expand_{layer}", size, 4 * size)
@@ -83,6 +94,7 @@ def _whisper(layers: int, size: int, num_pdfs: int) -> Shapes:
 
 
 def _lstm(name: str, inputs: int, size: int, directions: int = 1) -> Shapes:
+    """Yields the names and shapes of an LSTM layer's parameters; its 4 gates lie side by side."""
     yield f"{name}/kernel", (directions, inputs, 4 * size)
     yield f"{name}/recurrent", (directions, size, 4 * size)
     yield f"{name}/bias", (directions, 4 * size)
