@@ -29,8 +29,12 @@ def by_hybrid(
 ) -> Aligned:
     """Aligns words and phones by the Viterbi path, which also chooses how numbers were read.
 
+    Returns the words and the phones with their times in seconds, or None if no path through the
+    text fits the recording.
+
     A confidence is the geometric mean, over the frames, of the posterior of the aligned phone.
     """
+    # Each written word comes with the ways to read it aloud; a number may have several.
     units = _split(text, model.data.language)
     labels = [label for label, _ in units]
     spoken_words = " ".join(reading for _, readings in units for reading in readings).split()
@@ -39,6 +43,7 @@ def by_hybrid(
     graph = state_graph.build(labels, variants, model.tying)
 
     phone_names = model.tying.phones
+    # Multiplying by this 0/1 matrix sums the posteriors of a phone's tied states (pdfs).
     pdf_to_phone = np.zeros((model.tying.num_pdfs, len(phone_names)), np.float32)
     for phone, name in enumerate(phone_names):
         for tree in model.tying.trees[name]:
@@ -47,6 +52,7 @@ def by_hybrid(
 
     def log_likelihoods() -> Iterator[np.ndarray]:
         for part in model.read_parts(blocks):
+            # The model gives log posteriors minus log priors; adding the priors undoes that.
             posteriors.append(np.exp(log_softmax(part + model.log_priors)) @ pdf_to_phone)
             yield part
 
@@ -69,12 +75,17 @@ def by_hybrid(
 def by_transducer(
     transcriber: Transcriber, blocks: Iterable[np.ndarray], text: str, lexicon: str | None
 ) -> Aligned:
-    """Aligns words by the Viterbi path of a transducer; a number gets its likeliest reading."""
+    """Aligns words by the Viterbi path of a transducer; a number gets its likeliest reading.
+
+    Returns the written words with their times in seconds and an empty list of phones, or None if
+    the text does not fit the recording.
+    """
     _refuse_lexicon(lexicon)
     units = _split(text, transcriber.manifest.get("language", "en"))
     spoken_words = transcriber.align(blocks, " ".join(readings[0] for _, readings in units))
     if spoken_words is None:
         return None
+    # A written word may be several spoken ones, as "25" is; it spans all of them.
     words, remaining = [], iter(spoken_words)
     for label, readings in units:
         parts = [next(remaining) for _ in readings[0].split()]

@@ -89,6 +89,7 @@ class Vocabulary:
     characters: tuple[str, ...]
 
     def __post_init__(self) -> None:
+        """Refuses anything but one or more single characters, sorted and distinct."""
         if not self.characters:
             raise ValueError("`characters` must not be empty; use `Vocabulary.of(texts)`.")
         if any(len(character) != 1 for character in self.characters):

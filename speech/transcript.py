@@ -63,6 +63,8 @@ def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
 
 
 def _concatenate(left: Transcript, right: Transcript) -> Transcript:
+    """Joins the transcripts of two consecutive pieces by a space; their log scores add up."""
+    # The space is a timed character too; it takes the time of the character after it.
     between = [(" ", right.labels[0][1])] if left.labels and right.labels else []
     return Transcript(
         " ".join(text for text in (left.text, right.text) if text),

@@ -46,11 +46,15 @@ def decode(path: pathlib.Path, target: BinaryIO, audio_stream: int | None) -> No
 
 
 def _choose_stream(path: pathlib.Path, asked: int | None) -> int:
-    """The index among the audio streams."""
-    listed = _run(path, "info").stderr.decode(errors="replace")
-    if (hours := _DURATION.search(listed)) and int(hours[1]) >= limits.HOURS:
+    """The index, from 0, of the audio stream to decode, by ffmpeg's description of the file.
+
+    `asked` counts from 1; None takes the stream marked as default, else the first. Raises
+    `ValueError` if there is no such stream, or the file claims an excessive duration.
+    """
+    description = _run(path, "info").stderr.decode(errors="replace")
+    if (hours := _DURATION.search(description)) and int(hours[1]) >= limits.HOURS:
         raise ValueError(f"it claims {hours[1]} hours; cut it into parts below {limits.HOURS}")
-    streams = _STREAM.findall(listed)
+    streams = _STREAM.findall(description)
     if asked is None:
         return next((index for index, line in enumerate(streams) if " (default)" in line), 0)
     if streams and not 1 <= asked <= len(streams):

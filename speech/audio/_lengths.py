@@ -27,7 +27,12 @@ def find_wave_data(path: pathlib.Path) -> tuple[int, int, int]:
 
 
 def describe_cut(path: pathlib.Path, file: soundfile.SoundFile) -> str | None:
-    """Describes where a recording is truncated; None if it is complete or that is unknown."""
+    """Describes where a recording is truncated; None if it is complete or that is unknown.
+
+    The result is a phrase such as "after 40%", from the length that the header promises and the
+    length that is present: in samples for NIST SPHERE, otherwise in bytes.
+    """
+    # Ogg declares no length, but libsndfile's log tells if the closing page is missing.
     if file.format == "OGG":
         return "before its last page" if "lacks an end-of-stream" in file.extra_info else None
     if file.format == "NIST":

@@ -183,6 +183,11 @@ def _read_finite(
     channels: slice,
     size: int = BLOCK,
 ) -> Iterator[np.ndarray]:
+    """Yields frames `first` to `last` of an open file, as blocks ``[size, channels]``.
+
+    `last` is exclusive, or None for the end. Raises `AudioError`, naming `path`, if decoding fails
+    or a chosen channel has a NaN or infinite sample.
+    """
     try:
         for block in read_blocks(file, first, last, size):
             if not np.isfinite(block[:, channels]).all():

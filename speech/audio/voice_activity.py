@@ -84,28 +84,35 @@ def utterances(
 
 
 def _judge(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[tuple[np.ndarray, float]]:
-    """Chunks with their probability of speech; `_ENDED` for what is left at a stall or the end."""
+    """Cuts blocks of samples into chunks of 32 ms, and yields each with its speech probability.
+
+    At a `STALL` marker and at the end, the samples that fill no chunk are yielded with `_ENDED` in
+    place of a probability.
+    """
     size = round(_CHUNK_SECONDS * sample_rate)
     rate = 8000 if sample_rate == 8000 else 16_000  # the network knows these two
-    rest, peak, unseen = STALL, 0.0, 0
+    rest, peak, chunks_to_skip = STALL, 0.0, 0
     with _detector(rate) as detect:
         for block in itertools.chain(blocks, [STALL]):
             rest = np.concatenate([rest, block])
             chunks, rest = np.split(rest, [len(rest) // size * size])
             for chunk in chunks.reshape(-1, size):
-                if unseen:
-                    unseen -= 1
+                # After sure speech a few chunks count as speech unexamined, which saves time.
+                if chunks_to_skip:
+                    chunks_to_skip -= 1
                     yield chunk, 1.0
                     continue
                 samples = chunk if rate == sample_rate else _resample(chunk, sample_rate, rate)
+                # The detector hears the chunk without its offset, and amplified if the recent peak
+                # is low. The caller gets the original samples.
                 samples = samples - samples.mean()
                 peak = max(_PEAK_DECAY * peak, float(np.abs(samples).max()), _MIN_PEAK)
                 probability = detect(np.asarray(samples * max(1, _TARGET_PEAK / peak), np.float32))
-                unseen = _UNSEEN_CHUNKS if probability > _SURE_PROBABILITY else 0
+                chunks_to_skip = _UNSEEN_CHUNKS if probability > _SURE_PROBABILITY else 0
                 yield chunk, probability
             if block is STALL:
                 yield rest, _ENDED
-                rest, unseen = STALL, 0
+                rest, chunks_to_skip = STALL, 0
 
 
 def _resample(chunk: np.ndarray, given: int, rate: int) -> np.ndarray:

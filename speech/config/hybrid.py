@@ -121,7 +121,11 @@ class HybridRun:
         )
 
     def check(self) -> None:
-        """Refuses options that are out of range or would misalign frames and targets."""
+        """Refuses options that are out of range or would misalign frames and targets.
+
+        Raises `ValueError` with the option's name; options that exclude each other are refused too,
+        and the nested configurations are checked last.
+        """
         check_ranges(
             self,
             at_least_1=("states", "rounds", "flat_recordings"),

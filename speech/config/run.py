@@ -193,7 +193,12 @@ class OptimizerConfig:
     instance 16: faster on long recordings, best after `ctc-steps`. 0 prunes nothing."""
 
     def check(self, data: DataConfig, learners: LearnersConfig) -> None:
-        """Raises `ValueError` for invalid `ctc_steps`, `band` or `microbatches`."""
+        """Raises `ValueError` for invalid `ctc_steps`, `band` or `microbatches`.
+
+        `ctc_steps` and `band` both rely on the auxiliary CTC loss, so they need a positive
+        `ctc_weight`. `microbatches` must divide each learner's share of every batch size in
+        `data.buckets`.
+        """
         if not 0 <= self.ctc_steps < self.steps:
             raise ValueError(
                 f"`optimizer.ctc_steps` must be at least 0 and below `optimizer.steps`, got "

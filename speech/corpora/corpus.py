@@ -273,16 +273,23 @@ def switchboard(
 
 
 def _read_words(path: pathlib.Path, rows: Sequence[records.Row]) -> tuple[tuple[Word, ...], ...]:
-    """The words of each row, from a table of the words of whole recordings."""
-    aligned: dict[str, list[Word]] = {}
+    """The aligned words of each row, with times in seconds from the start of that row.
+
+    `path` is a table with the columns name, word, start and end. A name is a recording's path below
+    the table's folder, without suffix. A row may be only a part of its recording; it gets the words
+    that begin within it, or up to 10 ms before.
+    """
+    words_by_recording: dict[str, list[Word]] = {}
     with path.open(encoding="utf-8", newline="") as file:
         for line in csv.DictReader(file, delimiter="\t"):
             word = Word(line["word"], float(line["start"]), float(line["end"]))
-            aligned.setdefault(line["name"], []).append(word)
+            words_by_recording.setdefault(line["name"], []).append(word)
     return tuple(
         tuple(
             Word(word.text, word.start - (row.start or 0.0), word.end - (row.start or 0.0))
-            for word in aligned[row.path.relative_to(path.parent).with_suffix("").as_posix()]
+            for word in words_by_recording[
+                row.path.relative_to(path.parent).with_suffix("").as_posix()
+            ]
             if (row.start or 0.0) - 0.01 < word.start < (row.end or math.inf)
         )
         for row in rows

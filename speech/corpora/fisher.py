@@ -50,7 +50,11 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
 
 
 def read_file(path: str | os.PathLike[str]) -> Iterator[Segment]:
-    """The segments of one conversation; a malformed line raises `ValueError`."""
+    """Yields the segments of one conversation's transcript, with markup removed from the texts.
+
+    Each line is ``start end side: words``, with times in seconds and the side A or B. Empty lines
+    and comments are skipped; any other line raises `ValueError`.
+    """
     path = pathlib.Path(path)
     for number, line in enumerate(path.read_text("latin-1").splitlines(), start=1):
         if not line.strip() or line.startswith("#"):

@@ -102,7 +102,11 @@ def _open_folder(path: pathlib.Path, rules: TableRules) -> Lines:
 
 
 def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]]:
-    """The columns of each line of a JSON Lines file under our names, or the line's error."""
+    """Yields the number of each line of a JSON Lines manifest, with its columns or its error.
+
+    Errors are yielded, not raised, so that the caller can skip a line or report several at once.
+    Null values are dropped.
+    """
     for number, line in enumerate(table_file.read_text(path).split("\n"), start=1):
         if not line.strip():
             continue
@@ -116,16 +120,18 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
             kind = type(columns).__name__
             yield number, ValueError(f"must be a JSON object, got {kind}.")
             continue
+        # These two keys mark a cut of the lhotse toolkit.
         if "supervisions" in columns and "recording" in columns:
             try:
                 columns = _lhotse(path.parent, columns)
             except ValueError as error:
                 yield number, error
                 continue
+        # Other toolkits' names become ours, unless the line has a column of our name too.
         yield (
             number,
             {
-                other if (other := ALIASES.get(name, name)) not in columns else name: value
+                alias if (alias := ALIASES.get(name, name)) not in columns else name: value
                 for name, value in columns.items()
                 if value is not None
             },
@@ -133,7 +139,12 @@ def _json_lines(path: pathlib.Path) -> Iterator[tuple[int, Columns | ValueError]
 
 
 def _lhotse(folder: pathlib.Path, cut: Columns) -> Columns:
-    """A cut as columns; the texts of several supervisions are concatenated."""
+    """Converts a cut, lhotse's record of a part of a recording, to manifest columns.
+
+    The texts of its supervisions (transcribed spans) are joined in order of time. `folder` is the
+    manifest's, where a relative audio path is also looked for. Raises `ValueError` if the cut is
+    malformed, or its speed or tempo was perturbed.
+    """
     try:
         supervisions = sorted(cut["supervisions"], key=lambda entry: entry.get("start", 0))
         if {entry["name"] for entry in cut["recording"].get("transforms") or ()} & {
@@ -157,9 +168,14 @@ def _lhotse(folder: pathlib.Path, cut: Columns) -> Columns:
 
 
 def _find_source(cut: Columns) -> tuple[str, int | None]:
-    """The file of a cut, and its channel there: lhotse numbers channels across all files."""
+    """The audio file of a lhotse cut, and the cut's channel within it; None if the file is mono.
+
+    lhotse numbers channels across all files (sources) of a recording. Raises `ValueError` unless
+    the cut has one channel, and that is in a file.
+    """
     sources = cut["recording"]["sources"]
     channels = _as_set(cut.get("channel", sources[0].get("channels", 0)))
+    # A cut of several channels is usable if all its transcribed spans are in the same one.
     if len(channels) > 1:
         channels = set().union(
             *(_as_set(supervision.get("channel", 0)) for supervision in cut["supervisions"])
@@ -254,18 +270,25 @@ def _is_ljspeech(path: pathlib.Path) -> bool:
 
 
 def _ljspeech(path: pathlib.Path) -> Lines:
-    """The lines of LJSpeech's ``metadata.csv``, with the last column as the text."""
+    """The lines of LJSpeech's ``metadata.csv``, with the last column as the text.
+
+    Each line is ``name|text|normalized text``; one without a bar is skipped. Returns the line
+    numbers, each with the columns name, audio and text.
+    """
     folder = path.parent / ("wavs" if (path.parent / "wavs").is_dir() else ".")
     lines = table_file.read_text(path).replace("\r\n", "\n").split("\n")
     cells = [
         (number, line.split("|")) for number, line in enumerate(lines, start=1) if line.strip()
     ]
-    known = {file.stem: file for file in folder.iterdir()}
-    files = [(number, known.get(name, folder / name), rest) for number, (name, *rest) in cells]
+    # The names in the list have no suffix, so the folder tells it.
+    files_by_stem = {file.stem: file for file in folder.iterdir()}
+    files = [
+        (number, files_by_stem.get(name, folder / name), texts) for number, (name, *texts) in cells
+    ]
     return [
-        (number, {"name": str(file), "audio": os.path.abspath(file), "text": rest[-1]})
-        for number, file, rest in files
-        if rest
+        (number, {"name": str(file), "audio": os.path.abspath(file), "text": texts[-1]})
+        for number, file, texts in files
+        if texts
     ]
 
 

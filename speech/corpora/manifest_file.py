@@ -155,7 +155,11 @@ def open_lines(path: pathlib.Path, rules: TableRules = CURRENT_RULES) -> Lines:
 
 
 def make_row(path: pathlib.Path, number: int, columns: Columns, language: str) -> Row:
-    """The row of line `number` of a manifest, checked; its split is empty if it names none."""
+    """Checks the columns of line `number` of the manifest at `path`, and makes a `Row` of them.
+
+    The text is normalized for `language`, and a relative audio path starts at the manifest's
+    folder. The split is "" if the line names none. Raises `ValueError` for an unusable column.
+    """
     for column in ("audio", "text"):
         if not isinstance(columns.get(column), str):
             cell = columns.get(column)

@@ -70,6 +70,10 @@ class Recordings(tfds.core.GeneratorBasedBuilder):
         return Recordings, (self.name, self._rows, self._reading, self.data_dir_root)
 
     def _info(self) -> tfds.core.DatasetInfo:
+        """Declares the stored record to tensorflow-datasets: name, text and 16-bit samples.
+
+        Records keep the order of the rows. The metadata holds the messages of skipped recordings.
+        """
         return tfds.core.DatasetInfo(
             builder=self,
             description="Recordings of single utterances with what is said in them.",

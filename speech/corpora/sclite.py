@@ -94,7 +94,12 @@ def read_stm(path: str | os.PathLike[str]) -> Reference:
 
 
 def write_stm(path: str | os.PathLike[str], reference: Reference) -> None:
-    """Writes a reference, sorted as sclite requires."""
+    """Writes reference transcripts as a ``.stm`` file for NIST's scoring tool sclite.
+
+    A comment line gives the title of each set. Then each segment has a line
+    ``recording channel speaker start end <sets> text``, with times in seconds, sorted by recording,
+    channel and start as sclite requires.
+    """
     lines = [f';; LABEL "{label}" "{title}" "{title}"' for label, title in reference.titles.items()]
     for segment in sorted(reference.segments, key=_IN_ORDER):
         labels = f"<{','.join(segment.labels)}> " if segment.labels else ""

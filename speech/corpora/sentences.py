@@ -99,6 +99,7 @@ class SentenceBatches(NumberedBatches):
     """
 
     def __init__(self, encoded: list[np.ndarray], size: int, *, num_learners: int, seed: int):
+        """Takes each sentence's labels, and `size`, the sentences per batch over all learners."""
         if size < 1 or size % num_learners:
             raise ValueError(
                 f"`batch_size` must be a positive multiple of the {num_learners} learners, got "

@@ -111,10 +111,14 @@ def _append(
 
 
 def _finished(path: Path, source: str) -> set[str]:
-    """Utterances in the file for this recognizer; a truncated last line is dropped."""
+    """The names of the utterances for which the recognizer `source` has n-best lists in a file.
+
+    An incomplete last line, left by an interrupted job, is cut off the file. A line that this job
+    cannot have written raises `ValueError`, so that no other file is changed.
+    """
     if not path.exists():
         return set()
-    *lines, rest = path.read_bytes().decode("utf-8", "replace").split("\n")
+    *lines, incomplete_line = path.read_bytes().decode("utf-8", "replace").split("\n")
     names = set()
     for number, line in enumerate(lines, start=1):
         try:
@@ -123,9 +127,11 @@ def _finished(path: Path, source: str) -> set[str]:
                 names.add(entry["name"])
         except (ValueError, KeyError, AttributeError) as error:
             raise _foreign(path, number, line) from error
-    if rest:
-        if not rest.startswith(LINE_START) and not LINE_START.startswith(rest):
-            raise _foreign(path, len(lines) + 1, rest)
+    if incomplete_line:
+        if not incomplete_line.startswith(LINE_START) and not LINE_START.startswith(
+            incomplete_line
+        ):
+            raise _foreign(path, len(lines) + 1, incomplete_line)
         with path.open("r+b") as file:
             file.truncate(path.read_bytes().rfind(b"\n") + 1)
     return names

@@ -73,7 +73,12 @@ def check(path: str | os.PathLike[str], *, language: str = "en") -> Check:
 
 
 def describe(found: Check) -> Iterator[str]:
-    """Report lines on a manifest: its splits, durations, speech rate and characters."""
+    """Report lines on a manifest: its splits, durations, speech rate and characters.
+
+    `found` is the result of `check`. Yields a table of the splits' sizes, one of the least, median
+    and largest duration and letters per second, and the letters in use, with the rare ones listed
+    again.
+    """
     yield f"{'split':<8}{'recordings':>12}{'minutes':>10}{'words':>10}{'speakers':>10}"
     for split in SPLITS:
         indices = [i for i, row in enumerate(found.rows) if row.split == split]

@@ -71,15 +71,16 @@ def train(config: HybridRun) -> Hybrid:
         named = hybrid_folder.find(config.start_from)
         config = dataclasses.replace(config, start_from=named or config.start_from)
     source = None if config.start_from is None else hybrid_source.read(config)
+    # A run inherits its source's lexicon, and its sizes unless it asks for another Whisper encoder.
     if source is not None and config.start_from is not None:
-        kept = run_folder.read_config(config.start_from)["lexicon"]
-        config = dataclasses.replace(config, lexicon=kept)
+        source_lexicon = run_folder.read_config(config.start_from)["lexicon"]
+        config = dataclasses.replace(config, lexicon=source_lexicon)
         if config.model.encoder in ("lstm", source.config.encoder):
             config = dataclasses.replace(config, model=source.config)
     _check_frozen(config)
     folder = config.run or Path("runs/hybrid")
-    before = None if config.start_from is None else hybrid_source.read_data(config.start_from)
-    data = training_data.as_begun(config.data, folder, before)
+    source_data = None if config.start_from is None else hybrid_source.read_data(config.start_from)
+    data = training_data.as_begun(config.data, folder, source_data)
     config = dataclasses.replace(config, data=data)
     config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
@@ -91,19 +92,22 @@ def train(config: HybridRun) -> Hybrid:
         splits.append(corpus.test)
     words = sorted({word for split in splits for text in split.texts for word in text.split()})
     if source is None or config.start_from is None:
-        spoken = pronunciations.load(config.lexicon, words, language=config.data.language)
+        run_lexicon = pronunciations.load(config.lexicon, words, language=config.data.language)
     else:
-        spoken = pronunciations.of_run(config.start_from, None, words)
+        run_lexicon = pronunciations.of_run(config.start_from, None, words)
     folder = runner.open_run(config, folder, training_data.digest(corpus))
-    _write_words(config, folder, corpus.train.texts, spoken)
+    _write_words(config, folder, corpus.train.texts, run_lexicon)
     console = runner.console()
     utterances = training_data.training_utterances(config.speech, corpus)
+    # Without a model to align with, a flat start finds the tied states and first targets.
     if source is None:
-        current = _draw(config, _start_flat(config, folder, utterances, spoken, console))
+        current = _draw(config, _start_flat(config, folder, utterances, run_lexicon, console))
     else:
         current = source
-    parts = config.realignments + 1
-    bounds = [config.optimizer.steps * part // parts for part in range(parts + 1)]
+    # The steps are divided evenly among stages. Each trains on frame targets of its own, which are
+    # stored, so that a resumed run does not align again.
+    num_stages = config.realignments + 1
+    bounds = [config.optimizer.steps * part // num_stages for part in range(num_stages + 1)]
     targets: Targets = []
     for number, (first, last) in enumerate(itertools.pairwise(bounds)):
         path = _stage(folder, number)
@@ -114,20 +118,23 @@ def train(config: HybridRun) -> Hybrid:
                 aligner = current if number else hybrid_source.read_export(config) or current
                 longest, _ = config.data.buckets[-1]
                 aligned = hybrid_targets.find_targets(
-                    aligner, utterances, spoken, console, longest=longest
+                    aligner, utterances, run_lexicon, console, longest=longest
                 )
             runner.write_once(functools.partial(hybrid_targets.save, stored, aligned))
         targets = hybrid_targets.load(stored)
         if current.config != config.model:  # the source only gave alignment and priors
             current = _draw(config, current.tying)._replace(log_priors=current.log_priors)
-        drawn = number == 0 and current is not source
-        if drawn and config.model.encoder != "lstm" and runner.is_new(path):
+        is_fresh = number == 0 and current is not source
+        # A random last layer would distort a pretrained encoder, so it is first fitted alone.
+        if is_fresh and config.model.encoder != "lstm" and runner.is_new(path):
             run_folder.note_revisions(
                 folder, hub.pinned_revisions(f"openai/{config.model.encoder}")
             )
             current = _probe(config, current, utterances, targets, console)
-        rivals = _rivals(current, utterances, spoken) if config.mmi else None
-        current = _fit(config, number, last - first, path, current, utterances, targets, rivals)
+        denominator = _rivals(current, utterances, run_lexicon) if config.mmi else None
+        current = _fit(
+            config, number, last - first, path, current, utterances, targets, denominator
+        )
     runner.write_once(lambda: hybrid.save(folder / PACKED, current))
     result = hybrid.load(folder / PACKED)
     if runner.is_missing(folder / GRAPH):
@@ -136,7 +143,7 @@ def train(config: HybridRun) -> Hybrid:
     packed = packed_hybrid.read(folder / PACKED)
     facts = {
         "pdfs": result.tying.num_pdfs,
-        "frame_error": hybrid_targets.frame_error(packed, corpus.dev, spoken),
+        "frame_error": hybrid_targets.frame_error(packed, corpus.dev, run_lexicon),
         "recordings": len(utterances),
         "left_out": sum(frames is None for frames in targets),
     }

@@ -31,13 +31,15 @@ def score(folder: Path, command: str) -> None:
     result = _evaluate(folder, corpus.test)
     params = hybrid.read_run(folder).params["params"]
     run = run_report.summarize(config, folder / PACKED, params, corpus, result)
-    loss = _LOSS + _MMI * bool(config.mmi)
+    loss_caption = _LOSS + _MMI * bool(config.mmi)
+    # An adapted export is scored on the same recordings, to show what the run changed.
     if config.start_from is not None and hybrid_source.is_export(config.start_from):
         before = _evaluate(config.start_from, corpus.test)
         run = run._replace(errors_before=before.errors)
-        prompts, remarks = run_report.compare(corpus.test, before, result, loss)
+        prompts, remarks = run_report.compare(corpus.test, before, result, loss_caption)
     else:
-        prompts, remarks = evaluation.showcase(corpus.test, result), Remarks(loss)
+        prompts, remarks = evaluation.showcase(corpus.test, result), Remarks(loss_caption)
+    # The curves are those of the last stage; each realignment begins a new one.
     log = metrics.read_log(folder / "stages" / str(config.realignments))
     run_report.show(folder, run._replace(command=command), prompts, log, remarks)
 

@@ -43,13 +43,18 @@ def copy_words(source: Path, folder: Path, spoken: Lexicon) -> None:
 
 
 def read(config: HybridRun) -> Hybrid:
-    """The recognizer that a run starts from, in float; with its clips if the quantization fits."""
+    """Loads the recognizer that `config.start_from` names, with its weights dequantized.
+
+    If it was quantized by the run's own policy, the clipping ranges of its quantizers are kept.
+    Raises `ValueError` if it is a quantized run and no export, or its encoder or data options do
+    not suit the run.
+    """
     assert config.start_from is not None
     source = read_run(config.start_from)
     if source.quantize is not None and not is_export(config.start_from):
         raise ValueError(f"`--from {config.start_from}` is quantized; start from the float model.")
-    new = config.model.encoder not in ("lstm", source.config.encoder)
-    if new and (config.mmi or config.quantize):
+    changes_encoder = config.model.encoder not in ("lstm", source.config.encoder)
+    if changes_encoder and (config.mmi or config.quantize):
         raise ValueError(
             f"`--from {config.start_from}` has another encoder than {config.model.encoder}; train "
             "that first without `--mmi` and `--quantize`, then go on from it."

@@ -133,15 +133,17 @@ def _batches(config: LanguageModelRun, encoded: list[np.ndarray]) -> sentences.S
 
 def measure_perplexity(trained: TrainedLanguageModel, encoded: list[np.ndarray]) -> Perplexity:
     """Perplexity of sentences given as labels: exp(nats / labels) and exp(nats / words)."""
-    total, num_labels, num_words = 0.0, 0, 0
+    nats, num_labels, num_words = 0.0, 0, 0
+    # Sentences of like length need little padding. Empty rows fill up the last batch, so that it
+    # needs no compilation of its own.
     ordered = sorted(encoded, key=len)
     for start in range(0, len(ordered), 64):
         rows = ordered[start : start + 64]
         batch = sentences.pad(rows + [np.zeros(0, np.int32)] * (64 - len(rows)))
-        total += float(_score(trained.model, trained.params, batch))
+        nats += float(_score(trained.model, trained.params, batch))
         num_labels += sum(map(len, rows))
         num_words += sum(trained.vocabulary.decode(row).count(" ") + 1 for row in rows)
-    return Perplexity(math.exp(total / num_labels), _exp(total / num_words))
+    return Perplexity(math.exp(nats / num_labels), _exp(nats / num_words))
 
 
 @jax.jit(static_argnums=0)

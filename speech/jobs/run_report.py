@@ -102,16 +102,20 @@ def show(
 
 
 def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -> str | None:
-    """Describes the learners' communication; None for a single learner."""
+    """A phrase for the report on how data-parallel learners communicate; None for one learner.
+
+    It names the first that applies: asynchronous pairs, local steps, gradient compression, a mean
+    over all learners, or the topology of their gossip.
+    """
     if config.number == 1:
         return None
     if config.asynchronous:
         return f"{config.topology}, pairs without a barrier, {config.engine}"
     if config.local_steps > 1:
         exchange = _describe_exchange(dataclasses.replace(config, local_steps=1), compression)
-        by = config.topology if config.algorithm == "dpsgd" else exchange
-        return f"{by}, after {config.local_steps} local steps"
+        method = config.topology if config.algorithm == "dpsgd" else exchange
+        return f"{method}, after {config.local_steps} local steps"
     if compression.scheme != "none":
         return f"{compression.scheme}, one element of {compression.rate:g}"
-    everyone = {"ssgd": "mean of gradients", "delay_by_one": "mean of weights, delayed by one"}
-    return everyone.get(config.algorithm, f"{config.topology}, {config.order.upper()}")
+    global_means = {"ssgd": "mean of gradients", "delay_by_one": "mean of weights, delayed by one"}
+    return global_means.get(config.algorithm, f"{config.topology}, {config.order.upper()}")

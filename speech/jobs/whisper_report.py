@@ -54,7 +54,11 @@ def read_held_out(folder: Path) -> tuple[written_corpus.Written, str, list[str]]
 
 
 def score(folder: Path, command: str) -> None:
-    """Scores the run's test split, or else its dev split; prints it and writes `report.html`."""
+    """Scores the run's test split, or else its dev split; prints it and writes `report.html`.
+
+    The model that the run started from is scored too, for comparison. `command` is shown in the
+    report, and the report's facts are added to `result.json`.
+    """
     config = cattrs.structure(run_folder.read_config(folder), WhisperRun)
     checkpoint = open_checkpoint(folder)
     written, split, languages = read_held_out(folder)
@@ -62,6 +66,7 @@ def score(folder: Path, command: str) -> None:
         show(f"{config.data.corpus} has no dev or test rows, so nothing is scored.")
         return
     texts = tuple(map(normalize, held_out.texts, languages))
+    # A run with adapters (a rank above 0) is scored in 4 bits, as its frozen base has.
     held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if config.rank else 32
     before = _evaluate(config.start_from, held_out, languages, 32 if config.quantize else bits)
     after = _evaluate(folder, held_out, languages, bits)
@@ -85,7 +90,12 @@ def score(folder: Path, command: str) -> None:
 def _evaluate(
     model: str | Path, utterances: Utterances, languages: list[str], bits: int
 ) -> evaluation.Evaluation:
-    """Scores a model that is told each language, so that detecting it better is no gain."""
+    """Transcribes utterances with a Whisper of `bits` bits, and counts its word errors.
+
+    The model is told each utterance's language ("" if unknown), so that detecting it better is no
+    gain. Hypotheses are normalized here; the references must be so already. The real-time factor is
+    not measured, and is NaN.
+    """
     by_index: dict[int, Transcript] = {}
     for language in sorted(set(languages)):
         indices = [index for index, spoken in enumerate(languages) if spoken == language]

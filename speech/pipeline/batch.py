@@ -217,6 +217,11 @@ def read_parts(
 
 
 def _as_engine(reader: Reader) -> Engine:
+    """Adapts a `Reader`, the interface of earlier releases, to the pipeline's `Engine`.
+
+    A reader fixes its n-best length and its streaming step itself, so the engine ignores both
+    arguments.
+    """
     follow = reader.follow
     return Engine(
         reader.sample_rate,

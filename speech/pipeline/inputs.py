@@ -156,8 +156,13 @@ def _open_input() -> BinaryIO:
 
 
 def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
-    """Reads a pipe as it fills: a format that is known by its header, or else raw samples."""
+    """Reads a pipe as it fills: a format that is known by its header, or else raw samples.
+
+    Yields blocks ``[samples, channels]`` at `sample_rate`. Raw samples are taken as 16-bit mono at
+    that rate.
+    """
     pipe: Any = Pipe(file)
+    # MP4 and its relatives have their mark, "ftyp", after four bytes of length.
     if pipe.head.startswith(HEADERS) or pipe.head[4:8] == b"ftyp":
         try:
             with Sequential(pipe) as sound:
@@ -169,6 +174,7 @@ def _follow(file: BinaryIO, sample_rate: int) -> Iterator[np.ndarray]:
                 "`--stream`, or convert it to WAV, FLAC or Ogg."
             ) from None
         return
+    # Any bytes can be read as samples, so the first second of sound must look like speech.
     sound_so_far = np.zeros(0, np.float32)
     for samples in terminal.raw_samples(file, pipe.head):
         if len(sound_so_far) < sample_rate and np.abs(samples).mean() > _MIN_LEVEL:

@@ -80,6 +80,11 @@ def _select(kind: type, arguments: dict[str, Any]) -> dict[str, Any]:
 
 
 def _parser(name: str) -> argparse.ArgumentParser:
+    """The argument parser of an exported recognizer, which is run as ``python NAME``.
+
+    Options that are not given are absent from the result, except `threads`, so that the defaults of
+    `Search` and `Options` apply.
+    """
     parser = argparse.ArgumentParser(
         prog=f"python {name}",
         description="Transcribe audio files, and folders of them.",

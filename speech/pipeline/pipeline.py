@@ -74,6 +74,7 @@ class Pipeline:
         language: str | None = None,
         progress: Callable[[float], object] | None = None,
     ):
+        """Checks `nbest` and `language` against the engine, and has the engine get ready."""
         if nbest < 1:
             raise ValueError(f"`nbest` must be at least 1, got {nbest}.")
         if nbest > engine.max_nbest:
@@ -91,6 +92,7 @@ class Pipeline:
         engine.prepare()
         self._engine, self._vad, self._nbest = engine, vad, nbest
         self._language, self._progress = language, progress
+        # Pieces of audio from all recordings wait here, to be decoded in batches.
         self._queue: list[_Job] = []
 
     def read_all(self, sources: Iterable[Source], channel: int | None) -> Iterator[Recording]:

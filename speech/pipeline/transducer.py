@@ -11,13 +11,18 @@ from .terminal import Follower
 
 
 def make_engine(transcriber: Transcriber, search: Search) -> Engine:
-    """Wraps a transducer and its decoding options for the pipeline."""
+    """Wraps a transducer and its decoding options for the pipeline.
+
+    The engine decodes one waveform at a time, into an n-best list and the timed words of its best
+    text. It can stream if the transducer can.
+    """
     frame_seconds = transcriber.manifest["frame_seconds"]
 
     def transcribe(waveform: np.ndarray, nbest: int) -> Result:
         encoded = transcriber.encode(waveform)
         hypotheses = transcriber.search(encoded, dataclasses.replace(search, nbest=nbest))
         transcripts = [transcriber.transcript(hypothesis) for hypothesis in hypotheses]
+        # The labels' probabilities without language models give the words their confidences.
         log_probs = transcriber.score_labels(encoded, hypotheses[0])
         return Result(transcripts, join_words(transcripts[0].labels, frame_seconds, log_probs))
 

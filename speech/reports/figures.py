@@ -179,7 +179,11 @@ _DIAGNOSTICS = (
 
 
 def draw_diagnostics(log: Sequence[Mapping[str, Any]]) -> str:
-    """Draws the diagnostics in the lines of `metrics.jsonl` as `<svg>`; "" if there are none."""
+    """Draws the diagnostics in the lines of `metrics.jsonl` as `<svg>`; "" if there are none.
+
+    Each entry of `_DIAGNOSTICS` is a panel's title and its one or two metrics, with their legends.
+    Metrics that the run did not log are left out, and so are empty panels.
+    """
 
     def plot(series, panel) -> None:
         for color, (label, points) in zip((_FIRST, _SECOND), series.items(), strict=False):
@@ -231,6 +235,11 @@ def draw_spectrogram(log_mel: np.ndarray, *, dark: bool = False) -> bytes:
 
 
 def _use_log_scale(panel) -> None:
+    """Makes the y axis of a matplotlib panel logarithmic, with plain numbers as labels.
+
+    Call it after plotting: the ticks are at 1, 2 and 5 times each power of ten, or only at the
+    powers if the data span more than three decades.
+    """
     from matplotlib.ticker import FuncFormatter, LogLocator, NullFormatter
 
     panel.set_yscale("log")

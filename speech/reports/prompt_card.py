@@ -34,7 +34,11 @@ ERROR_MARKS = {
 
 
 def render_prompt(prompt: summary.PromptResult, before: str | None = None) -> str:
-    """Renders an `<article>` with image and audio embedded; `before` is an earlier hypothesis."""
+    """Renders one recording of the report as a self-contained HTML `<article>`.
+
+    It has the error count, the spectrogram, an audio player, and the hypothesis aligned with its
+    reference. `before`, the hypothesis before an adaptation, is aligned above that if given.
+    """
     columns = word_error.align(prompt.reference, prompt.hypothesis)
     errors, words = summary.count_errors(columns)
     rate = f", word error rate {summary.format_percent(errors / words)}" if words else ""
@@ -89,18 +93,24 @@ def place_words(
 
 
 def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> page.Markup:
-    """The spectrogram, with the words above it and the characters and a time axis beneath."""
+    """The spectrogram, with the words above it and the characters and a time axis beneath.
+
+    Returns HTML with the image embedded in a light and a dark version. `seconds` is the recording's
+    duration; everything is placed in percent of it, so it stretches with the page.
+    """
     light, dark = (
         page.to_url(figures.draw_spectrogram(prompt.log_mel, dark=dark)) for dark in (False, True)
     )
     width = max(280.0, seconds * _PIXELS_PER_SECOND)
+    # Words that would overlap are stacked in lanes; a stem leads from each down to its time.
     words = place_words(prompt.labels, seconds=seconds, width=width)
     num_lanes = 1 + max((lane for _, _, lane in words), default=0)
 
     def percent(time: float) -> str:
         return f"{100.0 * min(max(time / seconds, 0.0), 1.0):.2f}%"
 
-    names = "".join(
+    # CSS's min() keeps a late word from running over the right edge.
+    word_labels = "".join(
         f'<span style="left:min({percent(time)},calc(100% - {len(word) + 1}ch));'
         f'bottom:{lane * _LANE_PIXELS}px">{page.escape(word)}</span>'
         for word, time, lane in words
@@ -109,14 +119,15 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> page.Ma
         f'<i style="left:{percent(time)};height:{(lane + 1) * _LANE_PIXELS}px"></i>'
         for _, time, lane in words
     )
-    lines = "".join(f'<i style="left:{percent(time)}"></i>' for _, time, _ in words)
-    ticks = "".join(
+    word_lines = "".join(f'<i style="left:{percent(time)}"></i>' for _, time, _ in words)
+    character_ticks = "".join(
         f'<i style="left:{percent(time)}" title="{page.escape(label)} at {time:.2f} s"></i>'
         for label, time in prompt.labels
     )
     spacing = next(step for step in (0.5, 1.0, 2.0, 5.0, 10.0, math.inf) if seconds / step <= 20)
-    marks = np.arange(0.0, seconds - 0.1, spacing) if math.isfinite(spacing) else [0.0]
-    axis = "".join(f'<span style="left:{percent(mark)}">{mark:g} s</span>' for mark in marks)
+    axis_seconds = np.arange(0.0, seconds - 0.1, spacing) if math.isfinite(spacing) else [0.0]
+    axis = "".join(f'<span style="left:{percent(mark)}">{mark:g} s</span>' for mark in axis_seconds)
+    # Screen readers get the words and their times as the image's label.
     spoken = ", ".join(f"{word} at {time:.2f} seconds" for word, time, _ in words) or "none"
     label = page.escape(
         f"Log-mel spectrogram of {prompt.name}, {seconds:.1f} seconds. Emitted words: {spoken}."
@@ -124,11 +135,11 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> page.Ma
     return page.Markup(
         f'<div class="track" tabindex="0" role="group" aria-label="Spectrogram">'
         f'<div class="canvas" role="img" aria-label="{label}" style="min-width:{width:.0f}px">'
-        f'<div class="words" style="height:{num_lanes * _LANE_PIXELS}px">{names}{stems}</div>'
+        f'<div class="words" style="height:{num_lanes * _LANE_PIXELS}px">{word_labels}{stems}</div>'
         '<div class="mel"><picture>'
         f'<source media="(prefers-color-scheme: dark)" srcset="{dark}">'
-        f'<img src="{light}" alt=""></picture>{lines}</div>'
-        f'<div class="marks">{ticks}</div><div class="axis">{axis}</div>'
+        f'<img src="{light}" alt=""></picture>{word_lines}</div>'
+        f'<div class="marks">{character_ticks}</div><div class="axis">{axis}</div>'
         '<div class="playhead"></div></div></div>'
     )
 
@@ -165,6 +176,7 @@ def _render_word(row: str, word: str | None, kind: str) -> page.Markup:
 
 
 def _encode_wav(prompt: summary.PromptResult) -> bytes:
+    """The prompt's audio as the bytes of a 16-bit WAV file, clipped to full scale."""
     buffer = io.BytesIO()
     waveform = np.clip(np.asarray(prompt.waveform, np.float32), -1.0, 1.0)
     soundfile.write(buffer, waveform, prompt.sample_rate, format="WAV", subtype="PCM_16")

@@ -121,17 +121,25 @@ def draw_sensitivities(found: Sequence[Sensitivity], loss: float):
 
 
 def _draw_histogram(panel, title: str, weights: np.ndarray, rounded: np.ndarray) -> None:
+    """Draws a histogram of float `weights` on a matplotlib panel, over their quantized levels.
+
+    `rounded` has the same weights after quantization. Each of its values gets a vertical line, and
+    the outermost two, where weights are clipped, are highlighted. The corner shows the squared
+    rounding error in percent of the weights' sum of squares.
+    """
     levels = np.unique(rounded)
-    reach = 1.05 * float(max(np.abs(weights).max(), np.abs(levels).max(), 1e-12))
+    x_limit = 1.05 * float(max(np.abs(weights).max(), np.abs(levels).max(), 1e-12))
     for level in levels:
         panel.axvline(level, color=_LEVELS, linewidth=0.7, zorder=0)
     for end in (levels[0], levels[-1]):
         panel.axvline(end, color=_CLIP, linewidth=1.0)
-    panel.hist(weights.ravel(), bins=120, range=(-reach, reach), color=_WEIGHTS)
-    error = np.sum((rounded - weights) ** 2) / max(np.sum(weights**2), 1e-30)
+    panel.hist(weights.ravel(), bins=120, range=(-x_limit, x_limit), color=_WEIGHTS)
+    relative_error = np.sum((rounded - weights) ** 2) / max(np.sum(weights**2), 1e-30)
     panel.set_title(title)
-    panel.text(0.99, 0.97, f"{100 * error:.1f}%", transform=panel.transAxes, ha="right", va="top")
-    panel.set_xlim(-reach, reach)
+    panel.text(
+        0.99, 0.97, f"{100 * relative_error:.1f}%", transform=panel.transAxes, ha="right", va="top"
+    )
+    panel.set_xlim(-x_limit, x_limit)
     panel.set_yticks([])
 
 

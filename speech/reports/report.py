@@ -106,10 +106,11 @@ def _render_interval(run: summary.RunSummary) -> page.Markup:
 
 
 def _render_tiles(run: summary.RunSummary) -> page.Markup:
-    """Error rates, size and speed in large figures, each with a note beneath."""
+    """The HTML tiles at the top of a report: error rates, size and speed in large figures."""
     errors = run.errors
     interval = f"{summary.format_percent(errors.low)} to {summary.format_percent(errors.high)}"
     bits = 8.0 * run.num_bytes / max(run.num_parameters, 1)
+    # Each tile is a label, a value, and a note in small print.
     tiles = [
         ("Word error rate", summary.format_percent(errors.rate), interval),
         (
@@ -150,7 +151,8 @@ def _render_columns(caption: str, facts: Iterable[tuple[str, object]]) -> page.M
 
 def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
     """The section with the curves of `log`, or "" if it has none; `loss` says what the loss is."""
-    captions = (
+    # A figure is SVG text, or "" if the log has none of its metrics.
+    captioned_figures = (
         (
             figures.draw_loss(log),
             (loss or "The training loss includes its auxiliary parts.")
@@ -170,7 +172,7 @@ def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
         page.markup(
             '<figure class="card">{}<figcaption>{}</figcaption></figure>', page.Markup(svg), caption
         )
-        for svg, caption in captions
+        for svg, caption in captioned_figures
         if svg
     ]
     if not cards:

@@ -145,7 +145,10 @@ def _format_change(difference: word_error.Difference) -> str:
 def list_facts(
     summary: RunSummary, change: word_error.Difference | None = None
 ) -> list[tuple[str, str]]:
-    """A run's facts as (label, value) rows in display order; values that are None have no row."""
+    """A run's facts as (label, value) rows in display order; values that are None have no row.
+
+    `change` is the paired difference in word errors that an adaptation made, if there was one.
+    """
     errors = summary.errors
     rates = {"Word error rate": errors, "Before adaptation": summary.errors_before}
     facts = [
@@ -159,7 +162,7 @@ def list_facts(
         ("Parameters", f"{summary.num_parameters:,}"),
         ("Size on disk", format_bytes(summary.num_bytes)),
     ]
-    others = [
+    optional_facts = [
         ("Search", summary.search, str),
         ("Real-time factor", summary.real_time_factor, "{:.3g}".format),
         ("Training time", summary.training_seconds, format_seconds),
@@ -168,7 +171,11 @@ def list_facts(
         ("Steps", summary.num_steps, "{:,}".format),
         ("Seed", summary.seed, str),
     ]
-    return facts + [(label, write(value)) for label, value, write in others if value is not None]
+    return facts + [
+        (label, format_value(value))
+        for label, value, format_value in optional_facts
+        if value is not None
+    ]
 
 
 def _format_rate(errors: word_error.WordErrorRate) -> str:

@@ -157,14 +157,22 @@ def _parse(text: str) -> _Network:
 def _parse_sequence(
     tokens: list[str], words: list[_Word], before: tuple[int, ...], text: str, *, inside: bool
 ) -> tuple[int, ...]:
-    """Pops tokens up to the end of an alternative; returns its last arcs."""
+    """Parses sclite's syntax into a network of `words`; returns the indices of the last ones.
+
+    `tokens` are reversed, and popped up to their end or, `inside` braces, up to the end of one
+    alternative of ``{ A / B }``. Words in parentheses are optional. Each word is appended with the
+    indices of those that it may follow, at first `before`. `text` is for error messages.
+    """
     optional = False
     while tokens:
         token = tokens.pop()
         if inside and token in ("/", "}"):
+            # The caller reads it again, to tell whether another alternative follows.
             tokens.append(token)
             return before
         if token == "{":
+            # All alternatives start after the same words, and what comes next may follow any of
+            # them.
             ends: list[int] = []
             while not ends or tokens.pop() == "/":
                 ends += _parse_sequence(tokens, words, before, text, inside=True)
@@ -172,6 +180,7 @@ def _parse_sequence(
                     raise ValueError(f"a brace is not closed in {text!r}.")
             before = tuple(dict.fromkeys(ends))
         elif token in ("(", ")"):
+            # An opening parenthesis within a pair, or a closing one outside.
             if optional == (token == "("):
                 raise ValueError(f"parentheses must be in pairs, got {text!r}.")
             optional = token == "("

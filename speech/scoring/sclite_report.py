@@ -102,7 +102,11 @@ def write(
 
 
 def list_segments(utterances: Utterances, rows: Sequence[Row]) -> list[sclite.Segment]:
-    """One segment per utterance, in order, named after the audio file of its row."""
+    """One segment per utterance, in order, named after the audio file of its row.
+
+    A segment is a line of a reference for NIST's sclite, with times in seconds within the file.
+    Channels 0 and 1 are named A and B, and each channel of a file counts as one speaker.
+    """
     by_name = {row.name: row for row in rows}
     utterance_rows = [by_name[utterance.name] for utterance in utterances]
     names = _name_recordings([row.path for row in utterance_rows])
@@ -123,7 +127,11 @@ def list_segments(utterances: Utterances, rows: Sequence[Row]) -> list[sclite.Se
 def _name_channels(
     segments: Sequence[sclite.Segment], reference: sclite.Reference, path: pathlib.Path
 ) -> list[sclite.Segment]:
-    """Segments with the names that a reference has for their channels, A and B or 1 and 2."""
+    """Renames the segments' channels A and B to 1 and 2, if the reference has neither letter.
+
+    Raises `ValueError`, naming the reference's `path`, if no segment then belongs to a recording
+    and channel of the reference.
+    """
     if not {segment.channel.upper() for segment in reference.segments} & {*SIDES}:
         numbers = {side: str(number) for number, side in enumerate(SIDES, start=1)}
         segments = [
@@ -174,6 +182,7 @@ def _name_recordings(paths: Sequence[pathlib.Path]) -> dict[pathlib.Path, str]:
 
 
 def _write_scores(path: pathlib.Path, scores: Sequence[SetScore]) -> None:
+    """Writes a TSV table with the counts and the word error rate, a fraction, of each set."""
     header = ("set", "segments", "words", "substitutions", "deletions", "insertions", "wer")
     lines = [header]
     lines += [

@@ -138,7 +138,11 @@ def align(reference: str, hypothesis: str) -> list[Column]:
 
 
 def _count(reference: str, hypothesis: str) -> tuple[int, int, int, int, int, int]:
-    """Counts substitutions, deletions, insertions, words, character errors and characters."""
+    """Counts substitutions, deletions, insertions, words, character errors and characters.
+
+    Words and characters are those of the reference; a run of white space is one character.
+    """
+    # Pairs of a reference word and a hypothesis word, with None where one has no partner.
     columns = align(reference, hypothesis)
     deletions = sum(heard is None for _, heard in columns)
     insertions = sum(spoken is None for spoken, _ in columns)

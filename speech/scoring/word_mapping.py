@@ -74,20 +74,24 @@ def read(path: str | os.PathLike[str], kind: str) -> list[Rule]:
 def compile_rules(rules: Sequence[Rule]) -> Callable[[str], str]:
     """A function that uppercases a text, pads it with spaces and applies `rules`, tried in order.
 
+    The text is scanned once. At each position the first rule whose string and contexts match is
+    applied, and the scan goes on after it; a replacement is never rewritten.
+
     Example:
         >>> rewrite = compile_rules([Rule("UH-HUH", "%BCACK", " ", " "), Rule("GONNA", "GOING TO")])
         >>> rewrite("uh-huh i'm gonna go")
         "%BCACK I'M GOING TO GO"
     """
-    by_start: dict[str, list[Rule]] = collections.defaultdict(list)
+    by_first_character: dict[str, list[Rule]] = collections.defaultdict(list)
     for rule in rules:
-        by_start[rule.old[:1]].append(rule)
+        by_first_character[rule.old[:1]].append(rule)
 
     def rewrite(text: str) -> str:
+        # The spaces let a rule that asks for a word boundary match at both ends.
         text = f" {text.upper()} "
         pieces, position = [], 0
         while position < len(text):
-            for old, new, before, after in by_start.get(text[position], ()):
+            for old, new, before, after in by_first_character.get(text[position], ()):
                 end = position + len(old)
                 if (
                     text.startswith(old, position)

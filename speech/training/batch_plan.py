@@ -132,7 +132,12 @@ class BatchPlan(Sequence[PlannedBatch]):
     def _plan_epoch_anew(
         self, epoch: int
     ) -> tuple[list[PlannedBatch], tuple[tuple[Item, ...], ...]]:
-        """The batches of an epoch, and the items that it carries to the next, per bucket."""
+        """The batches of an epoch, and the items that it carries to the next, per bucket.
+
+        Items are sorted into buckets of similar length, behind those left over from the epoch
+        before, and cut into batches. The last epoch leaves none over: it fills its short batches
+        with repeated rows.
+        """
         random = np.random.default_rng((self._seed, epoch))
         queues = [list(items) for items in self._starts[epoch].carried]
         carried_indices = [{index for item in queue for index in item.indices} for queue in queues]
@@ -142,13 +147,15 @@ class BatchPlan(Sequence[PlannedBatch]):
             # No batch shall hold an utterance twice, once carried and once anew.
             fresh = carried_indices[bucket].isdisjoint(item.indices)
             (queues if fresh else late)[bucket].append(item)
-        last = self._num_epochs is not None and epoch == self._num_epochs - 1
+        is_last_epoch = self._num_epochs is not None and epoch == self._num_epochs - 1
         batches, carried = [], []
         for number, bucket in enumerate(self._buckets):
             items = queues[number] + late[number]
-            full = -(-len(items) // bucket.rows) if last else len(items) // bucket.rows
-            rest = items[full * bucket.rows :]
-            for first in range(0, full * bucket.rows, bucket.rows):
+            num_batches = (
+                -(-len(items) // bucket.rows) if is_last_epoch else len(items) // bucket.rows
+            )
+            rest = items[num_batches * bucket.rows :]
+            for first in range(0, num_batches * bucket.rows, bucket.rows):
                 rows = items[first : first + bucket.rows]
                 rows += [items[i % len(items)] for i in range(bucket.rows - len(rows))]
                 batches.append(PlannedBatch(number, tuple(rows)))
@@ -158,12 +165,16 @@ class BatchPlan(Sequence[PlannedBatch]):
         return batches, tuple(carried)
 
     def _draw_items(self, random: np.random.Generator) -> list[Item]:
-        """Every utterance once, some of them joined."""
+        """Draws the rows of an epoch: every utterance once, with a random speed and tempo.
+
+        Some utterances are joined with the next ones, between short silences, as far as the longest
+        bucket holds them.
+        """
         count = len(self._seconds)
         order = (random.permutation(count) if self._shuffle else np.arange(count)).tolist()
         speeds = random.uniform(*self._speed, count).tolist()
         gaps = random.uniform(*GAP_SECONDS, count).tolist()
-        wanted = np.where(
+        group_sizes = np.where(
             random.random(count) < self._join_probability,
             random.integers(JOINED[0], JOINED[1] + 1, count),
             1,
@@ -176,11 +187,11 @@ class BatchPlan(Sequence[PlannedBatch]):
         while position < count:
             first = order[position]
             # A slowed utterance must still fit where its original does.
-            least = self._seconds[first] / longest.seconds
-            speed = max(speeds[position], least)
-            tempo = max(tempos[position], least / speed)
+            least_speed = self._seconds[first] / longest.seconds
+            speed = max(speeds[position], least_speed)
+            tempo = max(tempos[position], least_speed / speed)
             item = Item((first,), (), speed, tempo)
-            for end in range(position + 2, min(position + wanted[position], count) + 1):
+            for end in range(position + 2, min(position + group_sizes[position], count) + 1):
                 longer = item._replace(
                     indices=tuple(order[position:end]), gaps=tuple(gaps[position : end - 1])
                 )
@@ -205,7 +216,11 @@ class BatchPlan(Sequence[PlannedBatch]):
 def make_buckets(
     buckets: Sequence[tuple[float, int]], *, labels_per_second: float
 ) -> tuple[Bucket, ...]:
-    """Checks (seconds, rows) pairs and adds the number of labels."""
+    """Makes batch shapes of (longest seconds, rows) pairs, which must ascend in seconds.
+
+    Each bucket has room for `labels_per_second` labels per second of its length, rounded up. Raises
+    `ValueError` for values out of order or not positive.
+    """
     seconds = [float(bound) for bound, _ in buckets]
     if not seconds or seconds != sorted(set(seconds)) or seconds[0] <= 0:
         raise ValueError(f"`buckets` must ascend in their positive seconds, got {tuple(buckets)}.")

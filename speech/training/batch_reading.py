@@ -91,7 +91,11 @@ def read_batch(
 def _join(
     item: Item, utterances: Sequence[Utterance], vocabulary: Vocabulary, sample_rate: int
 ) -> tuple[np.ndarray, np.ndarray]:
-    """The waveform and the labels of one row."""
+    """Joins the utterances of one batch row; returns its waveform ``[samples]`` and its labels.
+
+    Each utterance is played at the item's speed and tempo, and all but the last are followed by the
+    item's gap, in seconds of silence.
+    """
     pieces, texts = [], []
     for utterance, gap in zip(utterances, (*item.gaps, 0.0), strict=True):
         if utterance.sample_rate != sample_rate:

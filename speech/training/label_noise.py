@@ -104,15 +104,20 @@ def switchout(
 def _log_odds(
     lengths: jax.Array, longest: int, num_labels: int, temperature: float, exact: bool
 ) -> jax.Array:
-    """Log probability of each number of replacements up to a constant, ``[batch, longest + 1]``."""
+    """Log probability of each number of replacements up to a constant, ``[batch, longest + 1]``.
+
+    SwitchOut replaces n of a sequence's U labels (`lengths`), with P(n) proportional to
+    exp(-n / temperature). Numbers above U get -inf.
+    """
     number = jnp.arange(longest + 1.0)[None]
     length = lengths[:, None].astype(number.dtype)
     log_odds = jnp.broadcast_to(-number / temperature, (len(lengths), longest + 1))
+    # Weigh n by the number of sequences at that distance, C(U, n) (num_labels - 1)^n.
     if exact:
         gammaln = jax.scipy.special.gammaln
         rest = jnp.maximum(length - number, 0)
-        ways = gammaln(length + 1) - gammaln(number + 1) - gammaln(rest + 1)
-        log_odds = log_odds + ways + number * math.log(num_labels - 1)
+        log_binomial = gammaln(length + 1) - gammaln(number + 1) - gammaln(rest + 1)
+        log_odds = log_odds + log_binomial + number * math.log(num_labels - 1)
     return jnp.where(number <= length, log_odds, -jnp.inf)
 
 

@@ -97,17 +97,23 @@ def _loss_backward(posteriors, gradient):
 
 
 def _forward_backward(log_probs, logit_paddings, label_paddings):
-    """The loss ``[batch]`` and the posteriors of the arcs."""
+    """The transducer loss ``[batch]``, and each arc's posterior ``[batch, T, U + 1]``.
+
+    An arc's posterior is proportional to the probability of reaching it (alpha), times its own,
+    times that of going on to the end (beta). Beta is the alpha of the reversed lattice.
+    """
     batch, num_frames, _ = log_probs.blank.shape
     arcs = _crossings(log_probs, logit_paddings, label_paddings)
     # The reversed lattices take the lanes after the batch: one scan runs in both directions.
     both = jax.tree.map(lambda x: jnp.concatenate([x, jnp.flip(x, (0, 1))], axis=2), arcs)
     diagonals, log_likelihood = _scan_diagonals(both)
     alpha, beta = diagonals[:, :, :batch], jnp.flip(diagonals[:, :, batch:], (0, 1))
-    paths = jnp.concatenate(
+    through_arc = jnp.concatenate(
         [alpha + arcs.blank + beta, alpha[:, :-1] + arcs.label + beta[:, 1:]], 1
     )
-    shares = jax.nn.softmax(paths, axis=1)
+    # Every alignment takes exactly one arc from an anti-diagonal to the next, so these arcs'
+    # posteriors sum to 1. Normalizing them also cancels the shifts of alpha and beta.
+    shares = jax.nn.softmax(through_arc, axis=1)
     blank, label = jnp.split(shares, [alpha.shape[1]], axis=1)
     label = jnp.pad(label, ((0, 0), (0, 1), (0, 0)))
     inside = _inside(log_probs, logit_paddings, label_paddings)
@@ -121,11 +127,18 @@ _lattice_loss.defvjp(_forward_backward, _loss_backward)
 
 
 def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
-    """Forward log-probabilities ``[T + U, U + 1, lanes]``, shifted, and log P ``[lanes]``."""
+    """The forward recursion of transducer lattices, one anti-diagonal t + u at a time.
+
+    `arcs` are laid out by `_crossings`, one lattice in each lane. Returns the forward
+    log-probabilities alpha ``[T + U, U + 1, lanes]``, each diagonal shifted to a maximum of 0, and
+    the log-probability of all alignments, ``[lanes]``.
+    """
 
     def cross(alpha, arcs):
+        # The shift keeps float32 accurate on long recordings; it is added back at the end.
         shift = jnp.max(alpha, axis=0, keepdims=True)
         alpha = alpha - shift
+        # A blank keeps the row u, and a label moves to u + 1; no label leads into row 0.
         dead = jnp.full_like(alpha[:1], DEAD)
         from_label = jnp.concatenate([dead, alpha[:-1] + arcs.label])
         return jnp.logaddexp(alpha + arcs.blank, from_label), (alpha, shift[0])
@@ -136,11 +149,17 @@ def _scan_diagonals(arcs: Arcs) -> tuple[jax.Array, jax.Array]:
 
 
 def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
-    """The arcs between anti-diagonals, ``[T + U, U + 1, batch]`` and ``[T + U, U, batch]``."""
+    """Rearranges arc log-probabilities ``[batch, T, U + 1]`` by the anti-diagonal t + u.
+
+    Returns blanks ``[T + U, U + 1, batch]`` and labels ``[T + U, U, batch]``. Arcs in the padding
+    become impossible, but for one path that takes each sequence to the common end (T, U) at no
+    cost.
+    """
     _, num_frames, num_nodes = log_probs.blank.shape
     lengths, label_lengths = _lengths(logit_paddings, label_paddings)
     frame = jnp.arange(num_frames + 1)[None, :, None]
     node = jnp.arange(num_nodes)[None, None, :]
+    # That path is blanks after the sequence's last frame, then labels in an extra frame T.
     free = Arcs(
         blank=(frame[:, :-1] >= lengths) & (node == label_lengths),
         label=(frame == num_frames) & (node >= label_lengths),

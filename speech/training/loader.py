@@ -168,7 +168,11 @@ def _prepare(
     with_step: bool = False,
     encode: Encode | None = None,
 ) -> tuple[batch_plan.BatchPlan, Callable[..., Batch]]:
-    """The plan of all batches, and ``load(step, planned, num_learners=...)``; see `batches`."""
+    """Checks the options of `batches`, and plans all batches without loading any audio.
+
+    Returns the plan, a sequence that tells the rows of each batch, and the function
+    ``load(step, planned, num_learners=...)``, which reads one planned batch into arrays.
+    """
     shapes = batch_plan.make_buckets(buckets, labels_per_second=labels_per_second)
     if num_learners is not None and any(
         num_learners < 1 or shape.rows % num_learners for shape in shapes
@@ -188,6 +192,7 @@ def _prepare(
         raise ValueError(f"`num_epochs` must be positive or None, got {num_epochs}.")
     if alternatives is not None:
         check(alternatives, vocabulary)
+    # The plan numbers only the usable utterances; `load` maps its indices back by this list.
     usable = _usable(utterances, vocabulary, shapes[-1], on_error)
     lengths = Lengths(
         np.array([utterances.seconds[i] for i in usable], np.float64),
@@ -263,7 +268,11 @@ def evaluation_batches(
 def _usable(
     utterances: Utterances, vocabulary: Vocabulary, largest: Bucket, on_error: str
 ) -> list[int]:
-    """The indices of the utterances that fit the vocabulary and the largest bucket."""
+    """The indices of the utterances that fit the vocabulary and the largest bucket.
+
+    Any other utterance raises `ValueError` if `on_error` is "raise"; else one warning counts them
+    all. It is an error, too, if none is left.
+    """
     usable, messages = [], []
     for index, (seconds, text) in enumerate(zip(utterances.seconds, utterances.texts, strict=True)):
         if unknown := vocabulary.unknown(text):

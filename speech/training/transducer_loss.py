@@ -216,9 +216,16 @@ def _arc_log_probs(logits, next_labels, blank_id):
 
 
 def _arcs_forward(logits, next_labels, blank_id):
-    """Log-probabilities of the blank and the next label, and what their gradient needs."""
+    """Log-probabilities of the blank and the next label, and what their gradient needs.
+
+    `logits` are ``[batch, T, U + 1, vocabulary]`` and `next_labels` ``[batch, U + 1]``; both kinds
+    of arcs are ``[batch, T, U + 1]``. This is the forward rule of a custom gradient, which needs no
+    array of all log-probabilities.
+    """
     wide = _widen(logits)
     normalizer = jax.nn.logsumexp(wide, axis=-1)
+    # The floor avoids inf - inf where all logits are -inf. The name lets a checkpoint policy keep
+    # the normalizer while the logits are recomputed.
     normalizer = checkpoint_name(jnp.maximum(normalizer, jnp.finfo(wide.dtype).min), _NORMALIZER)
     index = next_labels[:, None, :, None]
     label = _widen(jnp.take_along_axis(logits, index, axis=-1, mode="clip")[..., 0])

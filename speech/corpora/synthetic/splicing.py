@@ -35,6 +35,12 @@ class _Pool(NamedTuple):
     repeats: int
 
     def __call__(self, index: int) -> Utterance:
+        """Loads utterance `index`: an original recording, or a sentence spliced on demand.
+
+        The originals come first, `repeats` times over. A spliced sentence is a sequence of runs of
+        words, which are cut from their recordings and joined by short crossfades.
+        """
+        # From here on the index counts spliced sentences, and is negative for an original.
         index -= self.repeats * len(self.utterances)
         if index < 0:
             return self.utterances[index % len(self.utterances)]
@@ -111,23 +117,34 @@ def crossfade(pieces: Sequence[np.ndarray], overlap: int) -> np.ndarray:
 
 
 def _draw_sentence(random, utterances, words, sources, seconds, max_words) -> tuple[Run, ...]:
-    target, total = random.uniform(*seconds), 0.0
+    """Draws runs of up to `max_words` words from random recordings, to splice into a sentence.
+
+    Runs are added until they reach a duration drawn from the range `seconds`, or the next would
+    exceed that range; there is always one. `words` has the timed words of each utterance, and
+    `sources` the indices of the utterances that have any.
+    """
+    target_seconds, total_seconds = random.uniform(*seconds), 0.0
     runs: list[Run] = []
     while True:
         index = sources[random.integers(len(sources))]
         run = _draw_run(random, index, words[index], utterances.seconds[index], max_words)
-        if runs and total + run.end - run.start > seconds[1]:
+        if runs and total_seconds + run.end - run.start > seconds[1]:
             return tuple(runs)
         runs.append(run)
-        total += run.end - run.start
-        if total >= target:
+        total_seconds += run.end - run.start
+        if total_seconds >= target_seconds:
             return tuple(runs)
 
 
 def _draw_run(random, index, aligned, duration, max_words) -> Run:
-    size = min(random.integers(1, max_words + 1), len(aligned))
-    first = random.integers(len(aligned) - size + 1)
-    last = first + size - 1
+    """Draws 1 to `max_words` consecutive words of utterance `index`, with the times to cut at.
+
+    `aligned` has the utterance's timed words, and `duration` is its length in seconds. A cut lies
+    midway between two words, or at an end of the recording.
+    """
+    num_words = min(random.integers(1, max_words + 1), len(aligned))
+    first = random.integers(len(aligned) - num_words + 1)
+    last = first + num_words - 1
     start = 0.0 if first == 0 else (aligned[first - 1].end + aligned[first].start) / 2
     if last == len(aligned) - 1:
         end = float(duration)

@@ -50,12 +50,18 @@ def speak(
 
 
 def trim(waveform: np.ndarray, sample_rate: int) -> np.ndarray:
-    """Trims leading and trailing silence off ``[samples]``; pure silence becomes empty."""
-    frame = max(1, sample_rate // 100)
-    padded = np.pad(waveform, (0, -len(waveform) % frame))
-    energy = np.mean(padded.reshape(-1, frame).astype(np.float64) ** 2, axis=1)
-    loud = np.flatnonzero(energy > 10 ** (SILENCE / 10) * energy.max(initial=0))
-    if not len(loud):
+    """Trims leading and trailing silence off ``[samples]``; pure silence becomes empty.
+
+    A frame of 10 ms is silent if its energy is not above `SILENCE`, in dB relative to the loudest
+    frame. `MARGIN` seconds are kept on both sides of the speech.
+    """
+    frame_size = max(1, sample_rate // 100)
+    padded = np.pad(waveform, (0, -len(waveform) % frame_size))
+    energy = np.mean(padded.reshape(-1, frame_size).astype(np.float64) ** 2, axis=1)
+    loud_frames = np.flatnonzero(energy > 10 ** (SILENCE / 10) * energy.max(initial=0))
+    if not len(loud_frames):
         return waveform[:0]
     margin = round(MARGIN * sample_rate)
-    return waveform[max(0, loud[0] * frame - margin) : (loud[-1] + 1) * frame + margin]
+    return waveform[
+        max(0, loud_frames[0] * frame_size - margin) : (loud_frames[-1] + 1) * frame_size + margin
+    ]

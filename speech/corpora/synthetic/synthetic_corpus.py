@@ -63,6 +63,7 @@ class Plan:
     seed: int = 0
 
     def __post_init__(self) -> None:
+        """Refuses a plan without voices or training sentences, or with an invalid range."""
         if not self.voices:
             raise ValueError("`voices` must not be empty; see `voices.find_voices`.")
         for name in ("speed", "pitch"):
@@ -99,12 +100,17 @@ class Plan:
         return json.loads(json.dumps(facts))
 
     def draw(self, number: int) -> "Job":
-        """Samples the job of utterance `number`."""
+        """Draws the split, text, voice, speed, pitch and telephone line of utterance `number`.
+
+        The result depends only on the plan and `number`, so that any process can render any
+        utterance and an interrupted build resumes.
+        """
         generator = np.random.default_rng([self.seed, number])
         splits = [split for split in SPLITS if self.sentences.get(split)]
         shares = np.array([SPLITS[split] for split in splits])
         split = splits[int(generator.choice(len(splits), p=shares / shares.sum()))]
         texts = self.sentences[split]
+        # The engine is drawn first, so that one with many voices does not crowd out the others.
         engines = sorted({voice.engine for voice in self.voices})
         engine = engines[int(generator.integers(len(engines)))]
         voices = [voice for voice in self.voices if voice.engine == engine]
@@ -208,7 +214,11 @@ def build(
 
 
 def render(folder: pathlib.Path, job: Job) -> Rendered:
-    """Renders an utterance into the corpus `folder`, atomically, unless its file exists."""
+    """Renders an utterance into the corpus `folder`, atomically, unless its file exists.
+
+    The text is synthesized, padded with silence, sent through a simulated telephone line and
+    written as FLAC. Returns its seconds, or 0 and the reason why it is left out.
+    """
     path = folder / job.path
     if path.is_file():
         return Rendered(soundfile.info(as_bytes(path)).duration, "")
@@ -217,6 +227,7 @@ def render(folder: pathlib.Path, job: Job) -> Rendered:
         speech = synthesis.speak(
             job.text, job.voice, sample_rate=rate, speed=job.speed, pitch=job.pitch
         )
+        # The final 1 separates these draws from those by which `Plan.draw` made the job.
         generator = np.random.default_rng([job.seed, job.number, 1])
         silences = np.round(generator.uniform(0.05, 0.3, 2) * rate).astype(int)
         sound = np.pad(speech, (silences[0], silences[1]))
@@ -271,10 +282,15 @@ def _claim(folder: pathlib.Path, plan: Plan) -> None:
 
 
 def _write_list(path: pathlib.Path, jobs: Sequence[Job]) -> None:
+    """Writes the corpus's manifest: a TSV row for each utterance, with how it was rendered."""
     rows: list[Sequence[object]] = [COLUMNS]
     for job in jobs:
-        line = [f"{value:.4g}" if isinstance(value, float) else value for value in job.line]
+        line_settings = [
+            f"{value:.4g}" if isinstance(value, float) else value for value in job.line
+        ]
         voice = f"{job.voice.engine}:{job.voice.name}"
         name = f"synthetic-{job.number:06d}"
-        rows.append((name, job.path, job.split, job.text, voice, job.speed, job.pitch, *line))
+        rows.append(
+            (name, job.path, job.split, job.text, voice, job.speed, job.pitch, *line_settings)
+        )
     whole_file.write_text(path, format_tsv(rows))

@@ -122,15 +122,22 @@ def _list_espeak(language: str) -> list[Voice]:
 
 
 def _list_flite(language: str) -> list[Voice]:
+    """The usable voices of the synthesizer flite; none unless `language` is English."""
     if language.split("-")[0] != "en":
         return []
+    # flite prints a heading, a colon, and the names.
     names = run(["flite", "-lv"]).partition(":")[2].split()
     return [Voice("flite", name) for name in names if name not in _SKIPPED]
 
 
 def _list_festival(language: str) -> list[Voice]:
+    """The English voices of the synthesizer festival; none for another `language`.
+
+    Each voice's description has its gender and dialect, as far as festival tells them.
+    """
     if language.split("-")[0] != "en":
         return []
+    # This Scheme program prints `(voice NAME DESCRIPTION)` for every installed voice.
     script = "(mapcar (lambda (v) (print (list 'voice v (voice.description v)))) (voice.list))"
     listed = run(["festival", "-b", script])
     descriptions = re.findall(r"\(voice\s+(\S+)(.*?)(?=\(voice\s|\Z)", listed, re.DOTALL)

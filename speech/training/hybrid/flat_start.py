@@ -88,6 +88,10 @@ def fit(
 ) -> Discriminants:
     """Linear discriminants of the tied states, from frames and their alignments `paths`.
 
+    Each state s is a Gaussian with its own mean m_s and a covariance C that all share. Up to a
+    constant, log p(x | s) is then linear in x, with the weights C^-1 m_s and the bias
+    -m_s' C^-1 m_s / 2.
+
     A state without frames gets the global mean.
     """
     size = features[0].shape[1]
@@ -100,15 +104,17 @@ def fit(
     ]
     for first in range(0, len(aligned), TOGETHER):
         frames, pdfs = zip(*aligned[first : first + TOGETHER], strict=True)
-        x, columns = np.concatenate(frames).astype(np.float64), np.concatenate(pdfs)
-        counts += np.bincount(columns, minlength=num_pdfs)
-        sums += sum_groups(x, columns, num_pdfs)
+        x, frame_pdfs = np.concatenate(frames).astype(np.float64), np.concatenate(pdfs)
+        counts += np.bincount(frame_pdfs, minlength=num_pdfs)
+        sums += sum_groups(x, frame_pdfs, num_pdfs)
         scatter += x.T @ x
-    total = counts.sum()
+    num_frames = counts.sum()
     means = np.where(
-        counts[:, None] > 0, sums / np.maximum(counts, 1)[:, None], sums.sum(axis=0) / total
+        counts[:, None] > 0, sums / np.maximum(counts, 1)[:, None], sums.sum(axis=0) / num_frames
     )
-    covariance = (scatter - means.T @ (counts[:, None] * means)) / total
+    # The scatter within states is the total scatter minus that of the states' means.
+    covariance = (scatter - means.T @ (counts[:, None] * means)) / num_frames
+    # The ridge keeps the covariance invertible.
     covariance += RIDGE * np.mean(np.diag(covariance)) * np.eye(size)
     weights = np.linalg.solve(covariance, means.T)
     biases = -0.5 * np.sum(means.T * weights, axis=0)
@@ -118,14 +124,19 @@ def fit(
 def align(
     discriminants: Discriminants, features: Sequence[np.ndarray], graphs: Sequence[StateGraph]
 ) -> list[Alignment | None]:
-    """The best path of each utterance; None where it is too short for its text."""
+    """Aligns each utterance's frames to its HMM states by Viterbi, scored by the discriminants.
+
+    Returns the paths in the order of `features`; None where an utterance is too short for its text.
+    """
     alignments: list[Alignment | None] = [None] * len(features)
     order = sorted(range(len(features)), key=lambda index: -len(features[index]))
+    # A batch takes memory for its longest utterance's frames times all its states. So utterances of
+    # like length go together, as many as fit into `AREA`, and at least one.
     while order:
         longest = max(1, len(features[order[0]]))
-        states = np.cumsum([len(graphs[index].pdfs) for index in order])
-        number = max(1, int(np.searchsorted(states * longest, AREA)))
-        members, order = order[:number], order[number:]
+        cumulative_states = np.cumsum([len(graphs[index].pdfs) for index in order])
+        batch_size = max(1, int(np.searchsorted(cumulative_states * longest, AREA)))
+        members, order = order[:batch_size], order[batch_size:]
         paths = alignment.align_states(
             [discriminants.split(graphs[i].pdfs).score(features[i]) for i in members],
             [graphs[i] for i in members],

@@ -54,6 +54,10 @@ class FrameBatches(NumberedBatches):
         seed: int = 0,
         speed: tuple[float, float] = (1.0, 1.0),
     ):
+        """Sorts the recordings into buckets by length, and counts the batches of an epoch.
+
+        Recordings without targets, or longer than the last bucket, are left out.
+        """
         for _, rows in buckets:
             if rows % num_learners:
                 raise ValueError(
@@ -63,10 +67,16 @@ class FrameBatches(NumberedBatches):
         self._rate, self._buckets = sample_rate, list(buckets)
         self._learners, self._seed, self._speed = num_learners, seed, speed
         bounds, seconds = [longest for longest, _ in buckets], np.asarray(utterances.seconds)
-        slowed = np.maximum(seconds, np.minimum(seconds / speed[0], bounds[-1]))
-        places = np.searchsorted(bounds, slowed)
+        # A bucket must hold a recording at its lowest speed. Slowing stops at the last bucket's
+        # length, so that it excludes no recording.
+        slowest_seconds = np.maximum(seconds, np.minimum(seconds / speed[0], bounds[-1]))
+        bucket_indices = np.searchsorted(bounds, slowest_seconds)
         self._members = [
-            [index for index in np.flatnonzero(places == k).tolist() if targets[index] is not None]
+            [
+                index
+                for index in np.flatnonzero(bucket_indices == k).tolist()
+                if targets[index] is not None
+            ]
             for k in range(len(buckets))
         ]
         if not any(self._members):
@@ -74,10 +84,12 @@ class FrameBatches(NumberedBatches):
                 "`utterances` must hold one with targets that is not longer than the last bucket, "
                 f"{buckets[-1][0]} s."
             )
+        # Rounded up, since the last batch of a bucket is filled with repeated rows.
         self._per_pass = sum(
             -(-len(members) // rows)
             for members, (_, rows) in zip(self._members, buckets, strict=True)
         )
+        # The epoch that was planned last, with the bucket and the rows of each of its batches.
         self._pass: tuple[int, list[tuple[int, list[int]]]] | None = None
 
     def load(self, number: int) -> dict[str, np.ndarray]:
@@ -114,23 +126,31 @@ class FrameBatches(NumberedBatches):
     def _read(
         self, bucket: int, members: list[int], random: np.random.Generator
     ) -> dict[str, np.ndarray]:
-        """Loads a bucket's recordings `members` at random speeds, and stretches their targets."""
+        """Loads a bucket's recordings `members` at random speeds, and stretches their targets.
+
+        Returns `waveform` and `waveform_paddings` ``[learners, rows, samples]``, and the tied
+        states as `targets` ``[learners, rows, frames]``, `NO_TARGET` where padded.
+        """
         seconds, rows = self._buckets[bucket]
-        length = int(seconds * self._rate)
-        longest = num_frames(length, self._rate)
+        max_samples = int(seconds * self._rate)
+        max_frames = num_frames(max_samples, self._rate)
         sounds, states = [], []
         for index in members:
-            sound, frames = self._utterances[index].waveform, self._targets[index]
-            assert frames is not None
+            sound, original_targets = self._utterances[index].waveform, self._targets[index]
+            assert original_targets is not None
             speed = random.uniform(*self._speed) if self._speed[0] < self._speed[1] else 1.0
-            speed = max(speed, len(sound) / length)
-            sound = speed_perturb(sound, self._rate, speed=speed)[:length]
-            number = min(num_frames(len(sound), self._rate), longest)
-            source = np.minimum((np.arange(number) * speed).astype(int), len(frames) - 1)
+            # A recording is never slowed beyond the bucket's length.
+            speed = max(speed, len(sound) / max_samples)
+            sound = speed_perturb(sound, self._rate, speed=speed)[:max_samples]
+            new_frames = min(num_frames(len(sound), self._rate), max_frames)
+            # Each frame takes the target of the original frame that it came from.
+            source = np.minimum(
+                (np.arange(new_frames) * speed).astype(int), len(original_targets) - 1
+            )
             sounds.append(sound)
-            states.append(frames[source])
-        waveform, paddings = pad_rows(sounds, (rows, length))
-        targets, missing = pad_rows(states, (rows, longest), np.int32)
+            states.append(original_targets[source])
+        waveform, paddings = pad_rows(sounds, (rows, max_samples))
+        targets, missing = pad_rows(states, (rows, max_frames), np.int32)
         targets[missing == 1] = NO_TARGET
         batch = {"waveform": waveform, "waveform_paddings": paddings, "targets": targets}
         return {name: x.reshape(self._learners, -1, x.shape[1]) for name, x in batch.items()}

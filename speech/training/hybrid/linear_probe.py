@@ -57,7 +57,11 @@ def fit(
 def regress(
     frames: jax.Array, states: jax.Array, num_pdfs: int, key: jax.Array
 ) -> dict[str, jax.Array]:
-    """Kernel and bias of a logistic regression of states ``[N]`` on frames ``[N, size]``."""
+    """Kernel and bias of a logistic regression of states ``[N]`` on frames ``[N, size]``.
+
+    It is fitted by Adam on random minibatches of standardized frames. The kernel
+    ``[size, num_pdfs]`` and the bias ``[num_pdfs]`` apply to the frames as they are given.
+    """
     mean = jnp.mean(frames, 0, keepdims=True)
     deviation = jnp.std(frames, 0, keepdims=True) + 1e-3
     optimizer = optax.adam(optax.linear_schedule(LEARNING_RATE, 0, STEPS))
@@ -72,10 +76,14 @@ def regress(
         updates, state = optimizer.update(jax.grad(loss)(layer, rows), state)
         return (optax.tree.add(layer, updates), state), None
 
+    # Start from the states' priors; the added 1 keeps that of an unseen state finite.
     counts = 1 + jnp.bincount(states, length=num_pdfs)
-    first = jnp.zeros((frames.shape[1], num_pdfs)), jnp.log(counts / counts.sum())
-    order = jax.random.randint(key, (STEPS, ROWS), 0, len(states))
-    ((kernel, bias), _), _ = jax.lax.scan(step, (first, optimizer.init(first)), order)
+    initial_layer = jnp.zeros((frames.shape[1], num_pdfs)), jnp.log(counts / counts.sum())
+    minibatches = jax.random.randint(key, (STEPS, ROWS), 0, len(states))
+    ((kernel, bias), _), _ = jax.lax.scan(
+        step, (initial_layer, optimizer.init(initial_layer)), minibatches
+    )
+    # Fold the standardization into the layer.
     kernel = kernel / deviation.T
     return {"kernel": kernel, "bias": bias - mean[0] @ kernel}
 

@@ -43,26 +43,39 @@ class PhoneGraph(NamedTuple):
 
 
 def unite(graphs: Iterable[StateGraph]) -> PhoneGraph:
-    """Builds the denominator graph from utterance graphs that share their tied states."""
+    """Builds the denominator graph from utterance graphs that share their tied states.
+
+    It is a phone trigram over HMM states, which stands for all competing transcripts in MMI
+    training. A node is a chain of states, identified by (phone, next phone, tied states). It ends
+    in the junction (phone, next phone), whose arcs lead to further nodes in proportion to their
+    counts in `graphs`.
+    """
     arcs: Counter[tuple[_Junction, _Node]] = Counter()
     begins: Counter[_Node] = Counter()
     for graph in graphs:
         nodes = dict(_read_nodes(graph))
-        owners = {first + len(node[2]) - 1: node for first, node in nodes.items()}
+        node_by_last_state = {first + len(node[2]) - 1: node for first, node in nodes.items()}
         for first, node in nodes.items():
             before = graph.predecessors[first]
-            arcs.update((owners[last][:2], node) for last in before[before >= 0].tolist())
+            arcs.update(
+                (node_by_last_state[last][:2], node) for last in before[before >= 0].tolist()
+            )
             begins[node] += bool(graph.is_first[first])
     if not begins:
         raise ValueError("`graphs` must hold the graph of an utterance, got none.")
     nodes = sorted(begins)  # and so by junctions
-    numbers = {junction: i for i, junction in enumerate(dict.fromkeys(node[:2] for node in nodes))}
+    junction_ids = {
+        junction: i for i, junction in enumerate(dict.fromkeys(node[:2] for node in nodes))
+    }
+    # The chains are laid end to end, which numbers all their states.
     sizes = np.array([len(pdfs) for _, _, pdfs in nodes])
     lasts = np.cumsum(sizes) - 1
     junctions = np.full(sizes.sum(), WITHIN, np.int32)
-    junctions[lasts] = [numbers[node[:2]] for node in nodes]
+    junctions[lasts] = [junction_ids[node[:2]] for node in nodes]
     firsts = dict(zip(nodes, (lasts - sizes + 1).tolist(), strict=True))
-    rows = sorted((firsts[node], numbers[source], count) for (source, node), count in arcs.items())
+    rows = sorted(
+        (firsts[node], junction_ids[source], count) for (source, node), count in arcs.items()
+    )
     targets, sources, counts = np.array(rows, np.int64).reshape(-1, 3).T
     first = np.zeros(len(junctions), np.float32)
     first[[firsts[node] for node in begins]] = list(begins.values())
@@ -71,9 +84,11 @@ def unite(graphs: Iterable[StateGraph]) -> PhoneGraph:
         first / first.sum(),
         sources.astype(np.int32),
         targets.astype(np.int32),
+        # A junction's arcs share the probability that the self-loop leaves.
         ((1 - STAY) * counts / np.bincount(sources, counts)[sources]).astype(np.float32),
         junctions,
     )
+    # The initial distribution becomes the one that the graph settles to over many frames.
     return graph._replace(first=_settle(graph))
 
 
@@ -86,14 +101,21 @@ def _read_nodes(graph: StateGraph) -> Iterator[tuple[int, _Node]]:
 
 
 def move(graph: PhoneGraph, before: jax.Array) -> jax.Array:
-    """Advances ``[states, batch]`` probabilities by one frame."""
+    """Advances ``[states, batch]`` probabilities by one frame.
+
+    This is a product with the graph's transition matrix. Each state keeps the share `STAY` of its
+    probability. The rest goes to the next state of its phone or, from a phone's last state, through
+    a junction and its weighted arcs to the first states of other phones.
+    """
     junctions = np.arange(len(graph.pdfs)) if graph.junctions is None else graph.junctions
     within = junctions == WITHIN
     lasts = np.flatnonzero(~within)
-    joined = _sum_rows(before[lasts], junctions[lasts], int(junctions[-1]) + 1)
-    arriving = _sum_rows(joined[graph.sources] * graph.weights[:, None], graph.targets, len(before))
-    follows = jnp.asarray((1 - STAY) * np.roll(within, 1)[:, None], before.dtype)
-    return STAY * before + arriving + follows * jnp.roll(before, 1, axis=0)
+    at_junctions = _sum_rows(before[lasts], junctions[lasts], int(junctions[-1]) + 1)
+    arriving = _sum_rows(
+        at_junctions[graph.sources] * graph.weights[:, None], graph.targets, len(before)
+    )
+    from_previous = jnp.asarray((1 - STAY) * np.roll(within, 1)[:, None], before.dtype)
+    return STAY * before + arriving + from_previous * jnp.roll(before, 1, axis=0)
 
 
 def _sum_rows(rows: jax.Array, groups: np.ndarray, number: int) -> jax.Array:

@@ -47,7 +47,12 @@ def all_weights(params: Params) -> Trainables:
 
 
 def adapters(base: Params, rank: int, seed: int) -> Trainables:
-    """Trains two factors beside each linear layer of quantized parameters; their product is 0."""
+    """Sets up low-rank adapters (LoRA) on the frozen, quantized Whisper parameters `base`.
+
+    Each linear layer's weight W acts as W + B A, with A ``[rank, in]`` random and B ``[out, rank]``
+    zero, so that training starts from the base model. Returns these factors, the network as their
+    function, and a function that merges them into float weights.
+    """
     random, params = np.random.default_rng(seed), {}
     for layer in (match[1] for match in map(_LINEAR.fullmatch, sorted(base)) if match):
         outputs, inputs = base[f"{layer}.weight"].shape
@@ -61,8 +66,8 @@ def adapters(base: Params, rank: int, seed: int) -> Trainables:
     def merge(trained: Params) -> Params:
         merged = {name: np.array(_dequantize(x)) for name, x in base.items()}
         for layer in (name.removesuffix(".lora_A") for name in trained if name.endswith("A")):
-            first, second = (np.asarray(trained[f"{layer}.lora_{part}"]) for part in "AB")
-            merged[f"{layer}.weight"] += second @ first
+            lora_a, lora_b = (np.asarray(trained[f"{layer}.lora_{part}"]) for part in "AB")
+            merged[f"{layer}.weight"] += lora_b @ lora_a
         return merged
 
     return Trainables({name: x.astype(np.float32) for name, x in params.items()}, apply, merge)

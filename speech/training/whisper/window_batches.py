@@ -42,22 +42,28 @@ class Examples:
     alternatives: Sequence[Sequence[str]] = ()  # of each recording
 
     def read(self, rows: Sequence[Row], seconds: float, length: int) -> dict[str, np.ndarray]:
-        """A batch without the learner axis, padded to `seconds` of audio and `length` labels."""
+        """A batch without the learner axis, padded to `seconds` of audio and `length` labels.
+
+        Each of `rows` lists recordings whose audio and texts are concatenated. The batch has the
+        log-mel `features` with their `paddings`, the `prefix` tokens of start, language and task,
+        and the `labels` and any n-best `alternatives`, with their paddings.
+        """
+        # Features have two frames for each frame of the encoder.
         texts, frames = self.utterances.texts, 2 * round(_FRAMES * seconds)
         sounds = [np.concatenate([self.utterances[i].waveform for i in row]) for row in rows]
-        spoken = np.array([len(sound) * 2 * _FRAMES / RATE for sound in sounds])
+        audio_frames = np.array([len(sound) * 2 * _FRAMES / RATE for sound in sounds])
         labels = [self.vocabulary.encode("".join(texts[i] for i in row)) for row in rows]
         batch = {
             "features": np.stack([window(sound, frames, self.filters) for sound in sounds]),
-            "paddings": (np.arange(frames) >= spoken[:, None]).astype(np.float32),
+            "paddings": (np.arange(frames) >= audio_frames[:, None]).astype(np.float32),
             "prefix": np.array([self.prefixes[row[0]] for row in rows], np.int32),
         }
         batch["labels"], batch["label_paddings"] = pad_rows(labels, (len(rows), length), np.int32)
-        if number := max(map(len, self.alternatives), default=0):
+        if num_alternatives := max(map(len, self.alternatives), default=0):
             pieces = ([(texts[i], self.alternatives[i]) for i in row] for row in rows)
             joined = [alternatives.join(row_pieces, "") for row_pieces in pieces]
             batch["alternatives"], batch["alternative_paddings"] = alternatives.encode(
-                joined, self.vocabulary, number=number, length=length
+                joined, self.vocabulary, number=num_alternatives, length=length
             )
         return batch
 
@@ -70,21 +76,30 @@ class WindowBatches(NumberedBatches):
     """
 
     def __init__(self, examples: Examples, data: WhisperData, *, num_learners: int, seed: int):
+        """Chooses the recordings that fit a window, and each window's room for labels."""
         self._examples, self._data, self._learners = examples, data, num_learners
+        # Window lengths in seconds, rounded to whole frames of the encoder.
         self._windows = sorted({round(_FRAMES * seconds) / _FRAMES for seconds in data.windows})
         self._seconds = examples.utterances.seconds
         self._labels = np.array([len(text) for text in examples.utterances.texts])
-        places = np.searchsorted(self._windows, self._seconds)
-        self.usable = np.flatnonzero(places < len(self._windows)).tolist()
+        window_indices = np.searchsorted(self._windows, self._seconds)
+        self.usable = np.flatnonzero(window_indices < len(self._windows)).tolist()
         if not self.usable:
             raise ValueError(
                 f"no training recording fits `data.windows`, of up to {self._windows[-1]:g} s."
             )
+        # A window holds the longest text among its own recordings. If recordings are joined, it
+        # also holds 1.3 times the labels of its duration at the corpus's mean rate.
         labels_per_second = self._labels.sum() / self._seconds.sum() * (data.join_probability > 0)
         self._lengths = [
             min(
                 MOST_LABELS,
-                max([math.ceil(1.3 * labels_per_second * seconds), *self._labels[places == n]]),
+                max(
+                    [
+                        math.ceil(1.3 * labels_per_second * seconds),
+                        *self._labels[window_indices == n],
+                    ]
+                ),
             )
             for n, seconds in enumerate(self._windows)
         ]
@@ -109,18 +124,21 @@ class WindowBatches(NumberedBatches):
     def _plan(self, number: int) -> tuple[int, list[Row]]:
         """The window's index and the rows of batch `number`; plans further epochs as needed."""
         while len(self._planned) <= number:
+            # A row has one prefix of tokens, so only recordings of one language can be joined.
             by_language: Mapping[tuple[int, ...], list[int]] = collections.defaultdict(list)
             for index in self._random.permutation(self.usable).tolist():
                 by_language[self._examples.prefixes[index]].append(index)
             rows = [row for order in by_language.values() for row in self._join(order)]
+            # Rows wait, across epochs too, until their window has a full batch: about
+            # `batch_seconds` of padded audio, and equally many rows for each learner.
             for row in map(rows.__getitem__, self._random.permutation(len(rows))):
-                place = self._place(row)
-                self._waiting[place].append(row)
+                window_index = self._place(row)
+                self._waiting[window_index].append(row)
                 rows_per_learner = round(
-                    self._data.batch_seconds / self._windows[place] / self._learners
+                    self._data.batch_seconds / self._windows[window_index] / self._learners
                 )
-                if len(self._waiting[place]) == max(1, rows_per_learner) * self._learners:
-                    self._planned.append((place, self._waiting.pop(place)))
+                if len(self._waiting[window_index]) == max(1, rows_per_learner) * self._learners:
+                    self._planned.append((window_index, self._waiting.pop(window_index)))
         return self._planned[number]
 
     def _join(self, order: list[int]) -> list[Row]:

@@ -102,8 +102,12 @@ def as_labels(
 def _read_list(
     data: WhisperData, tokens: Tokens, skipped: list[str]
 ) -> tuple[list[records.Row], dict[str, str | None]]:
-    """The usable rows with texts as written, and the language of each; fills `skipped`."""
-    default = _find_language(data.language, tokens, "`data.language`")
+    """Reads the manifest of a Whisper run; returns its rows, and their languages by row name.
+
+    Texts keep their case and punctuation, and lose only marks such as ``[noise]``. An unusable line
+    raises `ValueError` or, if `data.on_error` is "skip", adds its message to `skipped`.
+    """
+    default_language = _find_language(data.language, tokens, "`data.language`")
     if data.corpus == "prompts":
         rows = corpus.prompt_rows()
         return rows, {row.name: "en" for row in rows}
@@ -117,9 +121,10 @@ def _read_list(
         written=columns,
         rules=data.table_rules,
     ):
+        # The row's own text is normalized; `columns` has collected the one that was written.
         text = " ".join(remove_marks(columns[row.name]["text"]).split())
         try:
-            named = _find_language(columns[row.name].get("language"), tokens, row.source)
+            row_language = _find_language(columns[row.name].get("language"), tokens, row.source)
             if (length := len(spell(text, tokens))) > MOST_LABELS:
                 raise ValueError(
                     f"{row.source}: `text` has {length} tokens, and Whisper takes {MOST_LABELS}; "
@@ -131,7 +136,7 @@ def _read_list(
             skipped.append(str(error))
             continue
         rows.append(row._replace(text=text))
-        languages[row.name] = named or default
+        languages[row.name] = row_language or default_language
     if not any(row.split == "train" for row in rows):
         raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
     return rows, languages
