@@ -39,27 +39,35 @@ def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
 def _score(
     model: str, corpus: str, rows: list[tuple[Any, dict[str, Any]]], options: dict[str, Any]
 ) -> int:
-    """Transcribes rows of a manifest, each given with its columns, and prints the errors."""
+    """Transcribes rows of a manifest, each given with its columns, and prints the errors.
+
+    References and hypotheses both pass Whisper's normalizer. `model` is loaded with `options`, and
+    `corpus` names the rows in the output. Returns the exit status, 0.
+    """
     recognizer = api.load(model, **options)
     rate = recognizer.sample_rate
-    pairs, seconds, elapsed = [], 0.0, 0.0
+    pairs, audio_seconds, compute_seconds = [], 0.0, 0.0
     for row, columns in rows:
         samples = audio.read(row.path, rate, start=row.start, end=row.end, channel=row.channel)
         start = time.perf_counter()
         transcription = recognizer.transcribe(samples, rate)
-        elapsed, seconds = elapsed + time.perf_counter() - start, seconds + len(samples) / rate
+        compute_seconds, audio_seconds = (
+            compute_seconds + time.perf_counter() - start,
+            audio_seconds + len(samples) / rate,
+        )
+        # The normalizer needs the language of the text, which is English for a translation.
         language = columns.get("language") or options.get("language") or transcription.language
         language = "en" if options.get("translate") else str(language or "en")
         pairs.append([normalize(text, language) for text in (columns["text"], transcription.text)])
     errors = word_error_rate(*zip(*pairs, strict=True))
     show(
-        f"{corpus}: {len(rows)} recordings, {seconds / 60:.1f} minutes, {errors.words} words",
+        f"{corpus}: {len(rows)} recordings, {audio_seconds / 60:.1f} minutes, {errors.words} words",
         file=sys.stderr,
     )
     show(
         f"{Path(corpus).stem}: word error rate {100 * errors.rate:.1f}% ({100 * errors.low:.1f} to "
         f"{100 * errors.high:.1f}), characters {100 * errors.character_error_rate:.1f}%, "
-        f"real-time factor {elapsed / seconds:.3g}"
+        f"real-time factor {compute_seconds / audio_seconds:.3g}"
     )
     return 0
 
@@ -81,13 +89,17 @@ def warn_of_numbers(corpus: str) -> None:
 
 
 def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
-    """The test rows of a manifest with their columns; all rows, if it names no splits."""
+    """The test rows of a manifest with their columns; all rows, if it names no splits.
+
+    Lines without a text are left out with a note; any other unusable line raises `ValueError`.
+    """
     rows, untranscribed = [], []
     for number, columns in manifest_file.open_lines(path):
         if manifest_file.lacks_text(columns):
             untranscribed.append(number)
             continue
         try:
+            # A line that could not be parsed comes as its error, which gets its line number below.
             if isinstance(columns, ValueError):
                 raise columns
             rows.append((manifest_file.make_row(path, number, columns, "any"), columns))

@@ -77,6 +77,12 @@ def main(words: list[str]) -> int:
 
 
 def _format(arguments: Arguments, aligned: "Alignment") -> str:
+    """The text of an alignment, as a Praat TextGrid or as NIST's CTM.
+
+    A TextGrid has a tier of words and one of phones. CTM has a line for each word, or with
+    `--phones` each phone: recording, channel (always 1), start and duration in seconds, text, and
+    perhaps the confidence.
+    """
     from ..speech.graphs.hmm import alignment, textgrid
 
     if arguments.phones and not aligned.phones:
@@ -85,15 +91,15 @@ def _format(arguments: Arguments, aligned: "Alignment") -> str:
         tiers = {"words": aligned.words, "phones": aligned.phones}
         return textgrid.format_tiers(
             {
-                name: [alignment.Segment(*unit[:3], word=0) for unit in tier]
-                for name, tier in tiers.items()
+                recording: [alignment.Segment(*unit[:3], word=0) for unit in tier]
+                for recording, tier in tiers.items()
             },
             aligned.seconds,
         )
-    name = one_word(arguments.audio.stem)
+    recording = one_word(arguments.audio.stem)
     lines = []
     for unit in aligned.phones if arguments.phones else aligned.words:
-        line = f"{name} 1 {unit.start:.3f} {unit.end - unit.start:.3f} {unit.text}"
+        line = f"{recording} 1 {unit.start:.3f} {unit.end - unit.start:.3f} {unit.text}"
         if arguments.confidence:
             line += f" {unit.confidence:.3f}"
         lines.append(f"{line}\n")

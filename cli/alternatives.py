@@ -43,7 +43,10 @@ class Arguments(SearchOptions):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer alternatives``: appends each model's n-best lists of a corpus to a file.
+
+    `words` are the command-line arguments. Returns the exit status.
+    """
     arguments = tyro.cli(
         Arguments, prog="gossamer alternatives", description=DESCRIPTION, args=words
     )
@@ -65,13 +68,16 @@ def main(words: list[str]) -> int:
     from ..speech.jobs import alternatives
 
     whole_file.check_folder(arguments.output)
+    # All models are opened first, so that a wrong name fails before any long decoding.
     opened = {
         name: (_open_whisper if is_whisper(name) else _open_transducer)(name, arguments)
         for name in arguments.models
     }
     total = 0
-    names = TextColumn("{task.description}", markup=False)  # as they are, also with brackets
-    columns = (names, *Progress.get_default_columns()[1:])
+    description_column = TextColumn(
+        "{task.description}", markup=False
+    )  # as they are, also with brackets
+    columns = (description_column, *Progress.get_default_columns()[1:])
     with Progress(*columns, console=Console(stderr=True)) as progress:
         for name, (read, corpus) in opened.items():
             utterances = getattr(corpus, arguments.split)

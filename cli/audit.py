@@ -33,7 +33,11 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer audit``: reports the bits, size and accuracy of a quantized model.
+
+    A recognizer gets a report in a folder; a language model only a printed description. `words` are
+    the command-line arguments. Returns the exit status.
+    """
     arguments = tyro.cli(Arguments, prog="gossamer audit", description=DESCRIPTION, args=words)
     if arguments.batches < 1:
         raise ValueError(f"`--batches` must be at least 1, got {arguments.batches}.")

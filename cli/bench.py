@@ -32,7 +32,12 @@ STUDY = "training methods at several batch sizes, on images"
 
 
 def main(words: list[str]) -> int:
-    """Runs ``gossamer bench`` with the words after it; returns the exit status."""
+    """Runs ``gossamer bench`` with the words after it; returns the exit status.
+
+    The first word names a benchmark, which gets the others as its options; without one, all are
+    listed. Only `study` is part of the package. The others are scripts of the repository, which run
+    in a process of their own.
+    """
     if words[:1] == ["study"]:
         from . import bench_study
 
@@ -55,7 +60,7 @@ def main(words: list[str]) -> int:
 
 
 def _list(scripts: dict[str, Script]) -> str:
-    """Every benchmark with its purpose and the libraries that it compares with."""
+    """The help text that lists each benchmark, its purpose, and which rival libraries are there."""
     lines = [
         "benchmarks (+ installed, - missing libraries for comparison):",
         f"  {'study':<{WIDTH}}{STUDY}",
@@ -67,16 +72,22 @@ def _list(scripts: dict[str, Script]) -> str:
                 f"{'+' if version else '-'} {peer}" for peer, version in script.versions().items()
             )
             lines.append(f"  {'':<{WIDTH}}{'  '.join(marks)}")
+    # An installed package has no scripts, so say where they are.
     return "\n".join(lines if scripts else [*lines, f"  ({ELSEWHERE})"])
 
 
 def _run(script: Script, options: list[str]) -> int:
-    """Runs a script, shows what it prints, and writes the record."""
+    """Runs a benchmark script in a subprocess, echoing its output; returns its exit status.
+
+    The output, the machine and all versions are recorded in a JSON file, in the folder
+    `GOSSAMER_BENCH` or else in runs/bench.
+    """
     missing = [peer for peer, version in script.versions().items() if not version]
     if missing:
         show(f"without {', '.join(missing)}: pip install {' '.join(missing)}", file=sys.stderr)
     started, clock = datetime.datetime.now(datetime.UTC), time.perf_counter()
     lines = []
+    # With -u the script does not buffer its output, which then shows as it comes.
     command = [sys.executable, "-u", str(script.path), *options]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None

@@ -34,21 +34,28 @@ class Arguments(StudyConfig):
 
 
 def main(words: list[str]) -> int:
-    """Runs ``gossamer bench study`` with the words after it; returns the exit status."""
-    chosen = tyro.cli(Arguments, prog="gossamer bench study", description=DESCRIPTION, args=words)
+    """Runs ``gossamer bench study`` with the words after it; returns the exit status.
+
+    It trains a grid of image classifiers, and prints the table that compares them.
+    """
+    arguments = tyro.cli(
+        Arguments, prog="gossamer bench study", description=DESCRIPTION, args=words
+    )
+    # The study is the arguments without those that only steer this command.
     names = [field.name for field in dataclasses.fields(StudyConfig)]
-    study = StudyConfig(**{name: getattr(chosen, name) for name in names})
+    study = StudyConfig(**{name: getattr(arguments, name) for name in names})
     study.check()
     offer_devices(study.runs()[0].config)
     from ..core import processes
     from ..vision import study as studies
 
-    if not chosen.table_only:
-        for _ in studies.run(study, chosen.run, part=chosen.part):
+    if not arguments.table_only:
+        # The table and plots are rewritten as the study goes on, by one process of several.
+        for _ in studies.run(study, arguments.run, part=arguments.part):
             if processes.is_first():
-                _report(study, chosen.run)
+                _report(study, arguments.run)
     if processes.is_first():
-        show(f"\n{_report(study, chosen.run)}")
+        show(f"\n{_report(study, arguments.run)}")
     return 0
 
 

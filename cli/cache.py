@@ -28,7 +28,11 @@ class _Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs ``gossamer cache`` with the words after it; returns the exit status."""
+    """Runs ``gossamer cache`` with the words after it; returns the exit status.
+
+    It removes the named entries, or all; without options it lists each with its size, date and
+    contents.
+    """
     arguments = tyro.cli(_Arguments, prog="gossamer cache", description=DESCRIPTION, args=words)
     entries = cache_entries.list_entries(caching.cache_dir())
     if arguments.remove:
@@ -56,6 +60,10 @@ def _choose(entries: list[Entry], names: tuple[str, ...]) -> list[Entry]:
 
 
 def _remove(entries: list[Entry]) -> int:
+    """Deletes cache entries, except those that another process is making, and prints the size.
+
+    Returns the exit status: 1 if an entry had to stay, else 0.
+    """
     busy = [entry for entry in entries if caching.is_busy(entry.path)]
     idle = [entry for entry in entries if entry not in busy]
     for entry in idle:

@@ -146,6 +146,10 @@ def main(words: list[str]) -> int:
 
 
 def _check(words: list[str]) -> int:
+    """Runs ``gossamer corpus check``: prints a manifest's statistics and its suspect lines.
+
+    `words` are the command-line arguments. The exit status is 0 even if lines look wrong.
+    """
     arguments = tyro.cli(Check, prog="gossamer corpus check", description=CHECK, args=words)
     from ..speech.jobs import corpus_check
 
@@ -158,21 +162,27 @@ def _check(words: list[str]) -> int:
 
 
 def _list_switchboard(words: list[str]) -> int:
+    """Runs ``gossamer corpus switchboard``: writes a manifest of the LDC's telephone corpora.
+
+    Prints the size of each split, and on standard error what was left out or has no audio. `words`
+    are the command-line arguments. Returns the exit status.
+    """
     arguments = tyro.cli(
         Switchboard, prog="gossamer corpus switchboard", description=SWITCHBOARD, args=words
     )
     from ..speech.corpora import ldc
 
+    # All options but `output` are folders of the corpora, named as the fields of `Sources`.
     options = dataclasses.asdict(arguments)
     output = options.pop("output")
     gathered = ldc.build(output, ldc.Sources(**options))
     show(f"{'split':<8}{'conversations':>14}{'utterances':>12}{'hours':>8}{'words':>10}")
     for split in ("train", "dev", "test"):
-        rows = [row.segment for row in gathered.rows if row.split == split]
-        hours = sum(row.end - row.start for row in rows) / 3600
-        spoken = sum(len(row.text.split()) for row in rows)
-        calls = len({row.recording for row in rows})
-        show(f"{split:<8}{calls:>14}{len(rows):>12}{hours:>8.2f}{spoken:>10}")
+        segments = [row.segment for row in gathered.rows if row.split == split]
+        hours = sum(row.end - row.start for row in segments) / 3600
+        num_words = sum(len(row.text.split()) for row in segments)
+        num_conversations = len({row.recording for row in segments})
+        show(f"{split:<8}{num_conversations:>14}{len(segments):>12}{hours:>8.2f}{num_words:>10}")
     if left_out := gathered.left_out.most_common():
         reasons = ", ".join(f"{number} {reason}" for reason, number in left_out)
         show(f"Left out: {reasons}.", file=sys.stderr)
@@ -184,6 +194,11 @@ def _list_switchboard(words: list[str]) -> int:
 
 
 def _synthesize(words: list[str]) -> int:
+    """Runs ``gossamer corpus synthetic``: renders texts as telephone speech, with a manifest.
+
+    Prints the size of the corpus, and why utterances were left out. `words` are the command-line
+    arguments. Returns the exit status.
+    """
     arguments = tyro.cli(
         Synthetic, prog="gossamer corpus synthetic", description=SYNTHETIC, args=words
     )
@@ -221,6 +236,10 @@ def _synthesize(words: list[str]) -> int:
 
 
 def _list_voices(words: list[str]) -> int:
+    """Runs ``gossamer corpus voices``: prints the installed synthesizers' voices of a language.
+
+    For a missing synthesizer it names the Debian packages. Returns the exit status.
+    """
     arguments = tyro.cli(Voices, prog="gossamer corpus voices", description=VOICES, args=words)
     from ..speech.corpora.synthetic import voices
 

@@ -23,13 +23,17 @@ class _Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer demo``: transcribes, compares Whisper in 32 and 4 bits, and adapts it.
+
+    `words` are the command-line arguments. Returns the exit status of the training.
+    """
     run = tyro.cli(_Arguments, prog="gossamer demo", description=DESCRIPTION, args=words).run
     show("1. The bundled recognizer transcribes a recording:\n")
     transcribe.main(["--example"])
     from ..speech.hub.whisper_files import open_checkpoint
 
     show(f"\n2. {_MODEL}, from the Hugging Face hub, in 32 and in 4 bits:\n")
+    # Fetch Whisper's files first, to learn whether the demo must do without the hub.
     try:
         checkpoint = open_checkpoint(_MODEL)
         checkpoint.find("model.safetensors")

@@ -82,7 +82,10 @@ def _parse(words: list[str]) -> Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer evaluate``: tells the kind of the model, and scores it on held-out data.
+
+    `words` are the command-line arguments. Returns the exit status.
+    """
     arguments = parse_search(_parse, words, lambda parsed: parsed.run)
     arguments.check()
     if (Path(arguments.run) / "classifier.safetensors").exists():
@@ -93,12 +96,14 @@ def main(words: list[str]) -> int:
     from . import _evaluate_written
 
     options = load_options(arguments, arguments.run, words)
+    # A run of Whisper is scored on the rows that it held out, unless another corpus is named.
     if whisper_folder.is_run(arguments.run) and not (arguments.tune or arguments.sclite):
         from ..speech.jobs import whisper_report
 
         if whisper_report.is_own_corpus(Path(arguments.run), arguments.corpus):
             command = shlex.join(["gossamer", "evaluate", *words])
             return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
+    # In these cases, transcribe as `gossamer transcribe` does, and compare with written texts.
     if (
         is_whisper(arguments.run)
         or arguments.normalizer == "whisper"
@@ -112,6 +117,7 @@ def main(words: list[str]) -> int:
         return _evaluate_written.evaluate(arguments.run, arguments.corpus, options)
     if (hybrid := hybrid_folder.find(arguments.run)) is not None:
         return _evaluate_hybrid(hybrid, arguments)
+    # What remains is a transducer.
     if arguments.tune and arguments.language_model is None:
         raise ValueError("`--tune` chooses the weights of language models; name one.")
     from ..speech.jobs import evaluation
@@ -130,6 +136,7 @@ def main(words: list[str]) -> int:
     if language_models is not None and arguments.tune:
         arguments = _tune(arguments, model, language_models, corpus)
         language_models = arguments.weigh(language_models)
+    # Only a run that is scored on its own corpus gets its report rewritten.
     if arguments.corpus is None and folder.is_dir():
         result = experiment.score(
             folder,
@@ -182,7 +189,11 @@ def _evaluate_translator(arguments: Arguments, words: list[str]) -> int:
 
 
 def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
-    """Scores a hybrid recognizer."""
+    """Prints the word errors of the hybrid recognizer in `folder`; returns the exit status.
+
+    With `--tune` the acoustic scale, the weight of the network against the language model, is first
+    chosen on the dev split.
+    """
     from ..core.runs import data_digest
     from ..speech.config.run import SpeechConfig
     from ..speech.decoding import word_search
@@ -212,8 +223,8 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
         for scale, error in zip(SCALES, errors, strict=True):
             show(f"{scale:>16g}{100 * error:>11.1f}")
         show(f"best: --graph.acoustic-scale {search.acoustic_scale:g}")
-    read = functools.partial(word_search.transcribe, search)
-    result = evaluation.evaluate_reader(read, corpus.test)
+    transcribe = functools.partial(word_search.transcribe, search)
+    result = evaluation.evaluate_reader(transcribe, corpus.test)
     _print(corpus, result)
     if arguments.sclite is not None:
         _write_sclite(arguments.sclite, config, corpus, result.transcripts)
@@ -221,7 +232,11 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
 
 
 def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus":
-    """The corpus to score, whose test split is not empty; prints how much that is."""
+    """The corpus to score, whose test split is not empty; prints how much that is.
+
+    It is `--corpus`, or else the one in the model's `config`. Raises `ValueError` if it has no test
+    recordings, or no dev recordings for `--tune`.
+    """
     from ..speech.training import training_data
 
     if arguments.corpus is None:
@@ -232,6 +247,7 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
         from . import _evaluate_written
 
         _evaluate_written.warn_of_numbers(arguments.corpus)
+    # A list without splits is loaded with all its recordings in the test split.
     is_whole = not len(corpus.train) + len(corpus.dev)
     if not len(corpus.test) or (arguments.tune and not len(corpus.dev)):
         needed = "dev and test" if arguments.tune else "test"
@@ -251,6 +267,7 @@ def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus
 
 
 def _print(corpus: "Corpus", result: "Evaluation") -> None:
+    """Prints a line: word error rate with its interval, character error rate, and speed."""
     errors = result.errors
     show(
         f"{corpus.name}: word error rate {100 * errors.rate:.1f}% "
@@ -263,10 +280,15 @@ def _print(corpus: "Corpus", result: "Evaluation") -> None:
 def _write_sclite(
     folder: Path, config: "SpeechConfig", corpus: "Corpus", transcripts: "list[Transcript]"
 ) -> None:
-    """Writes the files and prints the errors by set."""
+    """Writes references and hypotheses of the test split into `folder`, for NIST's sclite.
+
+    Prints the errors of each set, such as SWB and CH of Hub5'00, and the command by which NIST's
+    tools give the same.
+    """
     from ..speech.scoring import sclite_report
     from ..speech.training import training_data
 
+    # A manifest may have an official reference (.stm) beside it.
     source = None if config.data.corpus == "prompts" else config.data.corpus
     rows = training_data.load_rows(config)
     report = sclite_report.write(folder, corpus.test, transcripts, rows, source=source)
@@ -283,7 +305,11 @@ def _write_sclite(
 def _tune(
     arguments: Arguments, model: "Recognizer", language_models: "FusedModels", corpus: "Corpus"
 ) -> Arguments:
-    """Tries a grid of weights on the development recordings, prints it and takes the best."""
+    """Tries a grid of weights on the development recordings, prints it and takes the best.
+
+    Returns `arguments` with the language model weights and the length reward that gave the fewest
+    word errors.
+    """
     from ..speech.decoding import fusion
     from ..speech.jobs import evaluation
 
@@ -300,10 +326,12 @@ def _tune(
         columns = [f"{value:g}" for value in weights.values()]
         return score(columns, tried.weigh(language_models))
 
+    # Word n-grams predict characters more sharply, so they have a grid of their own.
     grid = dict(WORD_GRID if isinstance(language_models.models[0], fusion.WordModel) else GRID)
     if arguments.source_model is None:
         del grid["source_weight"]
     show("".join(f"{name:>16}" for name in grid) + f"{'dev WER, %':>11}")
+    # The first row is the baseline without language models.
     score(["none"] + [""] * (len(grid) - 1), None)
     weights = fusion.tune(error, **grid).weights
     options = [f"--{name.replace('_', '-')} {value:g}" for name, value in weights.items()]

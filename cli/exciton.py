@@ -85,7 +85,11 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer exciton``: solves an exciton at each field, and writes tables and a page.
+
+    The fields are electric, or magnetic with `--magnetic-field`. `words` are the command-line
+    arguments. Returns the exit status.
+    """
     arguments = tyro.cli(Arguments, prog="gossamer exciton", description=DESCRIPTION, args=words)
     from ..physics.excitons import materials
 
@@ -126,12 +130,16 @@ def main(words: list[str]) -> int:
 
 
 def _solve_electric(arguments: Arguments, material, fields: np.ndarray):
-    """Solves in electric fields; returns the study and its writers of tables and report."""
+    """Solves in electric fields; returns the study and its writers of tables and report.
+
+    `fields` are in V/um. A rough estimate of the levels is printed before the solution starts.
+    """
     from ..physics.excitons import report, study
     from ..physics.excitons.line_shapes import Spot, thermal_broadening
     from ..physics.excitons.solver import Basis
 
     broadening = arguments.broadening
+    # A temperature replaces `--broadening` by an estimate of the phonons' line width.
     if arguments.temperature is not None:
         broadening = float(thermal_broadening(arguments.temperature))
     width, radius = arguments.junction_width, arguments.spot
@@ -145,6 +153,7 @@ def _solve_electric(arguments: Arguments, material, fields: np.ndarray):
         disorder=arguments.disorder,
         lifetime=arguments.lifetime,
         basis=basis,
+        # Without `--spot` the radius of the light is infinite.
         spot=None if width is None else Spot(width, np.inf if radius is None else radius),
     )
     return solved._replace(axes=axes), study.write_tables, report.write_figures
@@ -201,10 +210,14 @@ def _refuse_idle_options(words: list[str], is_magnetic: bool) -> None:
 
 
 def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.ndarray:
-    """Parses ``START:STOP:STEP`` (inclusive) or one number into ascending fields >= 0."""
+    """Parses ``START:STOP:STEP`` (inclusive) or one number into ascending fields >= 0.
+
+    The text may end with a unit, as "0:60:5 kV/cm" does; the result is in `unit`. Anything else
+    raises a `ValueError` that names `option`.
+    """
     try:
-        number, given = split_unit(text, unit)
-        numbers = [float(word) * UNITS[unit][given] for word in number.split(":")]
+        without_unit, given_unit = split_unit(text, unit)
+        numbers = [float(word) * UNITS[unit][given_unit] for word in without_unit.split(":")]
     except ValueError:
         numbers = []
     if len(numbers) == 1 and 0 <= numbers[0] < np.inf:
@@ -217,6 +230,7 @@ def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.n
                     f"`{option}` must have at most {limits.FIELDS:,} values, got {text!r:.80}; "
                     "take a larger step."
                 )
+            # The factor keeps STOP where rounding leaves the quotient just below a whole number.
             return start + step * np.arange(int((stop - start) / step * (1 + 1e-9)) + 1)
     example = "0:65:5" if unit == "T" else '0:6:0.25 or "0:60:5 kV/cm"'
     raise ValueError(
@@ -226,7 +240,10 @@ def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.n
 
 
 def _choose(arguments: Arguments):
-    """The published parameter set with the user's overrides."""
+    """The published parameters of `--material`, with those replaced that options give.
+
+    A changed material tells the changes in its name and source, and is tagged "user".
+    """
     from ..physics.excitons.materials import find
 
     changes = {
@@ -234,6 +251,7 @@ def _choose(arguments: Arguments):
         "screening_length": arguments.screening_length,
         "dielectric": arguments.dielectric,
         "band_gap": arguments.band_gap,
+        # The option's default is 0, which must not replace the material's value.
         "p_shift": arguments.p_shift or None,
     }
     changes = {name: value for name, value in changes.items() if value is not None}
@@ -246,6 +264,7 @@ def _choose(arguments: Arguments):
 
 
 def _describe(sets) -> str:
+    """The table of `--list`: a line with parameters and source for each material, by name."""
     lines = [f"{'set':<14}{'mass':>7}{'r0 nm':>8}{'kappa':>7}{'gap meV':>9}  tag: source"]
     for name, material in sets.items():
         gap = f"{material.band_gap:.0f}" if material.band_gap else "-"

@@ -151,7 +151,12 @@ def _by_index(arguments: Arguments) -> _Method:
 
 
 def _by_variants(arguments: Arguments) -> _Method:
-    """Opens a packed classifier, which is explained at the variants of its parameters."""
+    """Opens a packed classifier, which is explained at the variants of its parameters.
+
+    The variants are the sets of parameters stored with it; without a shortlist, each takes a pass
+    over the training texts. Returns functions that explain one text or many and show their
+    progress, with the classes, the corpus and the folder for results.
+    """
     from ..core.runs.progress import Amount
     from ..language import explanation
     from ..language.classification import classifier
@@ -192,7 +197,10 @@ def _by_variants(arguments: Arguments) -> _Method:
 
 
 def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[str]) -> Path:
-    """Prints the explanation of one text and writes its page; returns the page's path."""
+    """Prints the explanation of one text and writes its page; returns the page's path.
+
+    `words` are the command-line arguments, which the page shows.
+    """
     from rich.console import Console
 
     from ..core.files import whole_file
@@ -202,6 +210,7 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
     whole_file.check_folder(path)
     label = None
     if arguments.label is not None:
+        # `--label` is matched exactly if it can be, else without regard to case.
         names, wanted = list(method.classes), arguments.label
         if wanted not in names:
             names, wanted = [name.casefold() for name in names], wanted.casefold()

@@ -67,7 +67,10 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer export``: writes a hybrid's small folder, StableHLO, or an ONNX folder.
+
+    `words` are the command-line arguments. Returns the exit status.
+    """
     arguments = tyro.cli(Arguments, prog="gossamer export", description=DESCRIPTION, args=words)
     if arguments.source_model is not None and arguments.language_model is None:
         raise ValueError("`--source-model` needs `--language-model`; give both, or neither.")
@@ -103,6 +106,7 @@ def main(words: list[str]) -> int:
         size = stablehlo.export(_find(arguments), arguments.stablehlo, seconds=arguments.seconds)
         show(f"{arguments.stablehlo}: {size / 1e6:.1f} MB", file=sys.stderr)
         return 0
+    # A transducer goes to ONNX, whose packages are an optional extra.
     try:
         from ..speech.deployment import export
     except ImportError as error:
@@ -123,6 +127,7 @@ def main(words: list[str]) -> int:
 
 
 def _print_sizes(sizes: dict[str, int]) -> None:
+    """Prints the name and megabytes of each file, given in bytes, on standard error."""
     width = max(map(len, sizes)) + 2
     for name, size in sizes.items():
         show(f"{name:<{width}}{size / 1e6:8.2f} MB", file=sys.stderr)
@@ -147,6 +152,7 @@ def _find(arguments: Arguments) -> "Recognizer":
 
 
 def _fusion(arguments: Arguments):
+    """Loads the external and the source language model, if named, with their weights to export."""
     from ..speech.decoding import language_model
     from ..speech.deployment.export import Fusion
 

@@ -88,7 +88,11 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer fit-exciton``: fits a monolayer's parameters to measured lines or spectra.
+
+    Prints the parameters with their errors, and writes tables, a figure and a page. `words` are the
+    command-line arguments. Returns the exit status.
+    """
     arguments = tyro.cli(
         Arguments, prog="gossamer fit-exciton", description=DESCRIPTION, args=words
     )
@@ -116,10 +120,11 @@ def main(words: list[str]) -> int:
         else:
             study, aside = fit_study.study_spectra(start, measured.spectra, free, setup)
     study = study._replace(notes=(*measured.notes, *study.notes))
-    moved = float(study.fit.material.band_gap) - float(start.band_gap)
-    if arguments.material is None and abs(moved) > FAR:
+    # A fit that moves the band gap (meV) far from the default's suggests another material.
+    gap_shift = float(study.fit.material.band_gap) - float(start.band_gap)
+    if arguments.material is None and abs(gap_shift) > FAR:
         raise ValueError(
-            f"{arguments.file}: the band gap would be {moved:+.0f} meV from that of {DEFAULT}; "
+            f"{arguments.file}: the band gap would be {gap_shift:+.0f} meV from that of {DEFAULT}; "
             "name your material by `--material`."
         )
     folder = arguments.output or Path("runs") / f"fit-{arguments.file.stem}"
@@ -139,6 +144,7 @@ def main(words: list[str]) -> int:
 
 
 def _find_start(arguments: Arguments) -> "Material":
+    """The parameters that the fit starts from: the material's, unless options replace them."""
     from ..physics.excitons.materials import find
 
     changes = {
@@ -152,6 +158,7 @@ def _find_start(arguments: Arguments) -> "Material":
 
 
 def _read(arguments: Arguments) -> "Measured":
+    """Reads the file of measured lines or spectra, with what the options say of its layout."""
     from ..physics.excitons.files.spectra_file import read_spectra
     from .exciton import parse_fields
 
@@ -185,6 +192,10 @@ def _set_up(arguments: Arguments, start: "Material") -> "Setup":
 
 
 def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
+    """The films and substrate around the monolayer, for reflectance; None if no option names any.
+
+    Thicknesses are in nm. Raises `ValueError` for silicon without the thickness of its oxide.
+    """
     from ..physics.excitons.measured.study import Stack
 
     films = [arguments.top_hbn, arguments.bottom_hbn]
@@ -196,6 +207,7 @@ def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
         raise ValueError(
             "A stack on silicon needs `--oxide`, such as 285 or 90 nm; `--substrate` names another."
         )
+    # A thickness of None is searched for, which only suits a material that lies in hBN.
     if not start.name.endswith("/hBN"):
         films = [thickness or 0.0 for thickness in films]
     oxide = arguments.oxide or 0.0

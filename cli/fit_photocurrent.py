@@ -64,7 +64,12 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer fit-photocurrent``: fits a map of current over bias and photon energy.
+
+    Prints the field per volt and the other parameters, and writes tables and a figure. `words` are
+    the command-line arguments. Returns the exit status: 1 if the field per volt has no finite
+    error, else 0.
+    """
     arguments = tyro.cli(
         Arguments, prog="gossamer fit-photocurrent", description=DESCRIPTION, args=words
     )
@@ -102,6 +107,7 @@ def main(words: list[str]) -> int:
     )
     for note in measured.notes:
         show(f"note: {note}", file=sys.stderr)
+    # The fit's warnings are collected, to be printed as notes after it.
     with warnings.catch_warnings(record=True) as caught, Console(stderr=True).status("Fitting ..."):
         warnings.simplefilter("always", UserWarning)
         fit = fit_photocurrent(

@@ -27,6 +27,11 @@ def read_number(text: str, unit: str) -> float:
 
 
 def _option(unit: str) -> Any:
+    """Tells tyro how to parse an option that is a number in `unit`, or has a unit of its own.
+
+    With the unit "meV", both ``1890`` and ``1.89eV`` give 1890.0.
+    """
+
     def read(words: list[str]) -> float:
         return read_number(words[0], unit)
 

@@ -83,7 +83,12 @@ CHANGES = (
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer spins``: simulates a layered magnet, and writes tables and a report.
+
+    The study consists of parts, each saved when it ends, so that the same command resumes it.
+    `words` are the command-line arguments. Returns the exit status: 0, 1 if a part failed, or 128
+    plus the number of the signal that stopped it.
+    """
     arguments = tyro.cli(Arguments, prog="gossamer spins", description=DESCRIPTION, args=words)
     from ..physics.spins.model import materials
     from ..physics.spins.study import study
@@ -111,8 +116,8 @@ def main(words: list[str]) -> int:
 
     folder = arguments.run or Path("runs") / f"spins-{arguments.material.replace('/', '-')}"
     if settings.temperature is None and (folder / "config.json").exists():  # resuming
-        kept = run_folder.read_config(folder).get("settings", {}).get("temperature")
-        settings = dataclasses.replace(settings, temperature=kept)
+        saved_temperature = run_folder.read_config(folder).get("settings", {}).get("temperature")
+        settings = dataclasses.replace(settings, temperature=saved_temperature)
     settings = dataclasses.replace(settings, temperature=study.loop_temperature(magnet, settings))
     parts = study.list_parts(magnet, settings)
     config = {"magnet": magnet, "settings": settings}
@@ -132,6 +137,7 @@ def main(words: list[str]) -> int:
                     finished[name] = study.run_part(name, compute, settings.seed)
                     study.write_part(folder, name, finished[name])
                 except ValueError as error:
+                    # A failed part is reported at the end; the others still run.
                     failed[name] = error
             amount.report(number, _remark(name, finished.get(name)))
             if stop.received and number < len(parts):
@@ -153,10 +159,15 @@ def main(words: list[str]) -> int:
 
 
 def parse_layers(text: str) -> tuple[int, ...]:
-    """Parses ``FIRST:LAST`` (inclusive) or an ascending list such as ``1,2,4``."""
+    """Parses ``FIRST:LAST`` (inclusive) or an ascending list such as ``1,2,4``.
+
+    Returns the numbers of layers to simulate. Raises `ValueError` unless they rise strictly, from
+    at least 1 to at most `limits.LAYERS`.
+    """
     try:
         numbers = [int(word) for word in text.replace(":", ",").split(",")]
     except ValueError:
+        # This fails the checks below, and so ends in the error that explains the syntax.
         numbers = [0]
     rises = numbers[0] >= 1 and numbers == sorted(set(numbers))
     if rises and numbers[-1] > limits.LAYERS:
@@ -174,6 +185,7 @@ def parse_layers(text: str) -> tuple[int, ...]:
 
 
 def _remark(name: str, part: dict[str, Any] | None) -> str:
+    """The progress note of a part of the study: its name, and its Curie temperature if any."""
     if part is None or not name.startswith("curie-"):
         return name
     return f"{name}: {part['temperature']:.1f} +- {part['error']:.1f} K"
@@ -193,6 +205,7 @@ def _choose(arguments: Arguments):
 
 
 def _describe(magnets) -> str:
+    """The table of `--list`: lattice, couplings, moment and source of each magnet, by name."""
     from ..core.files.text_table import align
 
     rows = [["set", "lattice", "J meV", "K meV", "K bulk", "J_perp", "moment", "tag: source"]]

@@ -49,7 +49,11 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer suspects``: ranks labeled texts by how wrong their labels look.
+
+    Prints the most suspect ones with evidence, then texts that occur with different labels, and
+    perhaps writes all as a table. `words` are the command-line arguments. Returns the exit status.
+    """
     arguments = tyro.cli(Arguments, prog="gossamer suspects", description=DESCRIPTION, args=words)
     for name in ("number", "relabel"):
         if getattr(arguments, name) < 0:
@@ -71,6 +75,7 @@ def main(words: list[str]) -> int:
         raise ValueError(
             f"{arguments.run}: is the run of a hub's encoder; give its table of texts."
         )
+    # The argument is a table, or a trained classifier, which knows the table that it learned.
     model = classifier.load(arguments.run) if _is_classifier(arguments.run) else None
     if model is None:
         review, train = label_review.open_review(str(arguments.run), arguments.columns), []
@@ -78,6 +83,7 @@ def main(words: list[str]) -> int:
         review = label_review.open_review(model.corpus, classifier.load_columns(arguments.run))
         data.check_texts(model.corpus, train := review.train(), model.texts)
     encoder = None if arguments.words_only else minilm.load_minilm()
+    # Each fold trains a model on word n-grams and, unless `--words-only`, one on MiniLM.
     models_per_fold = 1 if arguments.words_only else 2
     with Amount(arguments.folds * models_per_fold, "models") as amount:
         suspicions = suspects.judge_labels(
@@ -86,6 +92,7 @@ def main(words: list[str]) -> int:
             folds=arguments.folds,
             report=lambda done, _: amount.report(done),
         )
+    # The evidence is similar texts or, with a classifier, training texts that oppose the label.
     rows = suspicions.first(arguments.number)
     if model is None:
         _show(review, suspicions, label_review.find_similar(review.texts, suspicions, rows))
@@ -116,7 +123,11 @@ def _is_classifier(path: Path) -> bool:
 
 
 def _show(review: "Review", suspicions: "Suspicions", evidence: "list[list[Text]]") -> None:
-    """Prints the most suspect texts with their evidence."""
+    """Prints the most suspect texts with their evidence.
+
+    Each has a line with its score, its label and the suggested one. `evidence` has a list of other
+    texts for each suspect, in the same order; they are printed dimly beneath it.
+    """
     from rich.console import Console
     from rich.text import Text as Styled
 

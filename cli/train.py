@@ -72,7 +72,11 @@ examples:
 
 
 def main(words: list[str]) -> int:
-    """Runs ``gossamer train`` with the words after it; returns the exit status."""
+    """Runs ``gossamer train`` with the words after it; returns the exit status.
+
+    The first word names what to train. The others go to the `main` of that field's module,
+    `train_FIELD`, which is imported only then.
+    """
     if not words or words[0] in ("-h", "--help"):
         show(USAGE.format(fields="\n".join(f"  {n:<18}{what}" for n, what in FIELDS.items())))
         return 0
@@ -84,6 +88,7 @@ def main(words: list[str]) -> int:
             "`--quantize` is for networks whose layers quantize their inputs: speech, hybrid, "
             "language-model and vision; Transformers train in float."
         )
+    # The field's own help lists every option; the usual ones are shown before it.
     if field in USUAL and not {"-h", "--help"}.isdisjoint(rest):
         show(f"common options:{USUAL[field]}\n{COMMON}\n")
     module = importlib.import_module(f".train_{field.replace('-', '_')}", __package__)

@@ -44,7 +44,11 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs ``gossamer train ngram`` with the words after it; returns the exit status."""
+    """Runs ``gossamer train ngram`` with the words after it; returns the exit status.
+
+    It estimates word n-grams, mixes and prunes them if asked to, writes an ARPA file, and prints
+    the held-out perplexity.
+    """
     arguments = tyro.cli(
         Arguments, prog="gossamer train ngram", description=DESCRIPTION, args=words
     )

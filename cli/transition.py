@@ -77,11 +77,17 @@ class _StoppedError(Exception):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs ``gossamer transition``: finds a magnet's ordering temperature from its couplings.
+
+    Prints the Hamiltonian, the mean-field estimate and the Monte Carlo result, and writes a report.
+    `words` are the command-line arguments. Returns the exit status: 0, or 128 plus the number of
+    the signal that stopped it.
+    """
     arguments = tyro.cli(Arguments, prog="gossamer transition", description=DESCRIPTION, args=words)
     from ..physics.spins import crystals
     from ..physics.spins.crystals import hamiltonian, transition_report
 
+    # Warnings (`notes`) and results (`facts`) are printed as they come, and kept for the report.
     notes: list[str] = []
     with _noting(notes):
         crystal = _change(crystals.read(arguments.file, materials=arguments.materials), arguments)
@@ -125,43 +131,51 @@ def main(words: list[str]) -> int:
                 folder, crystal, scan, bands, facts=facts, notes=notes, **texts
             )
         )
+    # An undecided scan is an error, raised last so that its curves are still written.
     if scan.kind == "unknown":
         raise ValueError(f"{scan.reason}.")
     return 0
 
 
 def _change(crystal: "Crystal", arguments: Arguments) -> "Crystal":
-    """The crystal with the terms of the options."""
+    """The crystal with the moments, field and further energy terms that the options give.
+
+    Moments and field replace those of the file; anisotropies and biquadratic exchange, in meV, are
+    added to them.
+    """
     import numpy as np
 
     from ..physics.spins.crystals import join_ends
 
-    sites, changes = len(crystal.positions), {}
+    num_sites, changes = len(crystal.positions), {}
     if len(arguments.field) not in (0, 1, 3):
         raise ValueError(f"`--field` must be one number or three, got {arguments.field}.")
-    if len(arguments.moment) not in (0, 1, sites):
+    if len(arguments.moment) not in (0, 1, num_sites):
         raise ValueError(
-            f"`--moment` must be one number, or one for each of {sites} sites, got "
+            f"`--moment` must be one number, or one for each of {num_sites} sites, got "
             f"{arguments.moment}."
         )
     if arguments.moment:
-        changes["moments"] = np.resize(arguments.moment, sites)
+        changes["moments"] = np.resize(arguments.moment, num_sites)
     elif crystal.moments is None and (arguments.dipoles or any(arguments.field)):
         raise ValueError(
             f"{arguments.file}: has no moments, which a field and dipoles need; give `--moment` in "
             "Bohr magnetons."
         )
     if arguments.field:
+        # One number becomes (0, 0, z); three stay as they are.
         changes["field"] = np.array((0.0, 0.0, *arguments.field)[-3:])
     if arguments.cubic:
-        given = np.zeros(sites) if crystal.cubic is None else crystal.cubic
+        given = np.zeros(num_sites) if crystal.cubic is None else crystal.cubic
         changes["cubic"] = given + arguments.cubic
     if arguments.biquadratic:
-        across = [
+        # Only the shortest bonds, to within 1%, get the term. Their vectors are in units of the
+        # cell.
+        bond_vectors = [
             crystal.positions[bond.target] + bond.cell - crystal.positions[bond.source]
             for bond in crystal.bonds
         ]
-        distances = np.linalg.norm(across @ crystal.cell, axis=1)
+        distances = np.linalg.norm(bond_vectors @ crystal.cell, axis=1)
         added = [
             bond._replace(exchange=np.array(arguments.biquadratic))
             for bond, distance in zip(crystal.bonds, distances, strict=True)
@@ -204,7 +218,11 @@ def _open_folder(crystal: "Crystal", arguments: Arguments) -> Path | None:
 
 
 def _simulate(crystal: "Crystal", arguments: Arguments, folder: Path | None) -> "Scan":
-    """The scan, with its progress on the terminal."""
+    """Runs the Monte Carlo scan over temperatures, with its progress on the terminal.
+
+    Its parts are saved in `folder`, if any, so that it can resume. A signal raises `_StoppedError`
+    at the next report of progress.
+    """
     import jax
     from rich.console import Console
 
