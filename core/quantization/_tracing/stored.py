@@ -51,6 +51,8 @@ class Stored:
     """The block size of the Hadamard transform that follows the smoothing."""
     numbers: jax.Array | None = None
     """In training, the dequantized packed codes, through which gradients flow."""
+    convolution: str = dataclasses.field(default="", metadata=_STATIC)
+    """How convolutions take it: "pixels", "patches" or "float"; if empty, XLA gathers patches."""
 
 
 class _Matrix(NamedTuple):

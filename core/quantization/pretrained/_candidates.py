@@ -26,6 +26,7 @@ class Candidate:
     layout: Layout
     is_multiplied: bool  # else it is only looked up
     is_layered: bool = False  # its first axis is one of layers, which products take one by one
+    convolution: str = ""  # the method, if all its products are convolutions; see `Stored`
 
     @property
     def gram_shape(self) -> tuple[int, ...] | None:
@@ -43,7 +44,7 @@ class Candidate:
     def of_layer(self) -> "Candidate":
         """The candidate for one layer, ``parameter[layer : layer + 1]``."""
         layout = dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:]))
-        return Candidate(layout, self.is_multiplied)
+        return Candidate(layout, self.is_multiplied, convolution=self.convolution)
 
 
 def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:

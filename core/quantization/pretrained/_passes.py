@@ -161,8 +161,9 @@ class Rounder:
                 f"`batches` must give finite activations, but those that meet {part.name} are "
                 "not; look for NaN in them."
             )
-        layout = self.cut.candidates[part].layout
-        round_weight = functools.partial(_rounding.round_weight, layout=layout, bits=bits)
+        candidate = self.cut.candidates[part]
+        options = {"layout": candidate.layout, "bits": bits, "convolution": candidate.convolution}
+        round_weight = functools.partial(_rounding.round_weight, **options)
         stored = jax.block_until_ready(sharding.like_weight(round_weight, weight, grams, smoothing))
         return dataclasses.replace(stored, activation=ACTIVATIONS[max(self.activation_bits, bits)])
 

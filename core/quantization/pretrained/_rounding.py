@@ -51,13 +51,14 @@ class _Feedback(NamedTuple):
     loss_weights: jax.Array  # [groups, 32]
 
 
-@functools.partial(jax.jit, static_argnames=("layout", "bits"))
+@functools.partial(jax.jit, static_argnames=("layout", "bits", "convolution"))
 def round_weight(
     parameter: jax.Array,
     grams: jax.Array | None,
     smoothing: jax.Array | None,
     layout: Layout,
     bits: int,
+    convolution: str = "",
 ) -> Stored:
     """Quantizes a parameter to packed codes.
 
@@ -67,6 +68,7 @@ def round_weight(
         smoothing: the factors of an earlier result; None chooses them.
         layout: of the parameter's matrices.
         bits: 4 or 8. With 8, codes are always the nearest ones.
+        convolution: the method by which convolutions will take the result, if any.
     """
     *stack, inputs, outputs = layout.matrices
     padding = -inputs % GROUP
@@ -98,7 +100,13 @@ def round_weight(
     packed = cast(jax.Array, PackedCodes.of(codes, bits, steps))
     quantized = Quantized(packed, scale, bits, _MAX_VALUE if bits == 4 else 127)
     return Stored(
-        quantized, parameter.shape, parameter.dtype, layout, smoothing=factors, rotation=rotation
+        quantized,
+        parameter.shape,
+        parameter.dtype,
+        layout,
+        smoothing=factors,
+        rotation=rotation,
+        convolution=convolution,
     )
 
 
