@@ -41,3 +41,13 @@ def keep_freed_memory(share: float = 1 / 64) -> bool:
         _TRIM_THRESHOLD: _LARGEST,
     }
     return all([library.mallopt(name, value) == 1 for name, value in settings.items()])
+
+
+def release_freed_memory() -> None:
+    """Gives the pages of freed buffers back to the system, where the allocator is glibc's.
+
+    Work that allocates large buffers of ever new sizes calls it between its phases, since glibc
+    would otherwise keep the holes between them.
+    """
+    if sys.platform.startswith("linux") and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
+        library.malloc_trim(0)

@@ -18,6 +18,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...training.host_memory import release_freed_memory
 from ...trees import named_leaves
 from .._tracing.reader import Program
 from . import _graph
@@ -118,6 +119,11 @@ class CutFunction:
         """A part of the float parameters, on the device."""
         leaf = self._leaves[part.name]
         return to_device(leaf if part.layer is None else leaf[part.layer : part.layer + 1])
+
+    def read_block(self, number: int) -> dict[Part, jax.Array]:
+        """The float parameters of a block, once the memory of the block before is given back."""
+        release_freed_memory()
+        return {part: self.read(part) for part in self.block_parts[number]}
 
     def run(
         self, function: Callable[..., Any], block: Block, *arguments: Any, donate: bool = False

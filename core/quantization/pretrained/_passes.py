@@ -125,7 +125,7 @@ class Rounder:
         rounded: dict[Part, Stored] = {}
         grams: dict[Part, jax.Array] = {}
         for number, parts in enumerate(cut.block_parts):
-            weights = {part: cut.read(part) for part in parts}
+            weights = cut.read_block(number)
             quantized = [part for part in parts if part in cut.candidates]
             due = [part for part in quantized if last_block[part] == number]
             journal.note([*weights.values()], [(part, cut.candidates.get(part)) for part in parts])
@@ -142,6 +142,7 @@ class Rounder:
                     rounded[part] = self.round(part, weights.pop(part), bits, gram, None)
             if due and not kept:
                 journal.write([rounded[part] for part in due])
+            weights.clear()
             on_block(number)
         for part in cut.candidates.keys() - rounded.keys():  # on which no compared output depends
             rounded[part] = self.round(part, cut.read(part), bits, None, None)
@@ -179,8 +180,8 @@ def compare(
     """The mean divergence of the quantized function's outputs from the float function's."""
     on_block, divergences = progress.of_pass("comparing"), []
     pairs = [(cut.start(batch), cut.start(batch)) for batch in batches]
-    for number, parts in enumerate(cut.block_parts):
-        floats = {part: cut.read(part) for part in parts}
+    for number in range(len(cut.block_parts)):
+        floats = cut.read_block(number)
         codes = {part: rounded.get(part, weight) for part, weight in floats.items()}
         for pair in pairs:
             block, outputs = pair[0].blocks[number], []

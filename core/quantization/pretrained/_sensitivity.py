@@ -74,9 +74,10 @@ def measure_costs(
     # G . E of each column, for each batch. A tied weight adds to it in several blocks.
     column_sums: dict[Part, list[Any]] = collections.defaultdict(lambda: [0] * len(tapes))
     pull_back = _PullBack(frozenset(rounded), logits)
-    for number, parts in reversed(list(enumerate(cut.block_parts))):
-        weights = {part: cut.read(part) for part in parts}
-        errors = {x: _find_errors(rounded[x], weights[x]) for x in parts if x in rounded}
+
+    def pass_back(number: int) -> None:
+        weights = cut.read_block(number)
+        errors = {x: _find_errors(rounded[x], weights[x]) for x in weights if x in rounded}
         for batch, (tape, waiting) in enumerate(zip(tapes, cotangents, strict=True)):
             block = tape.stream.blocks[number]
             arrays = [weights[part] for part in block.parts]
@@ -87,10 +88,15 @@ def measure_costs(
             for value, cotangent in zip(block.inputs, of_inputs, strict=True):
                 if cotangent is not None:
                     waiting[value] = waiting[value] + cotangent if value in waiting else cotangent
-            for part in block.parts:
-                if (gradient := of_weights.pop(0)) is not None:
+            for place, part in enumerate(block.parts):
+                if part in errors:
                     layout = cut.candidates[part].layout
-                    column_sums[part][batch] += np.asarray(_sum(errors[part], gradient, layout))
+                    sums = _sum_columns(errors[part], of_weights[place], layout)
+                    column_sums[part][batch] += np.asarray(sums)
+            of_weights.clear()  # before the next batch makes its gradients
+
+    for number in reversed(range(len(cut.block_parts))):
+        pass_back(number)
         on_block(number)
     return {
         part: float(np.mean([np.sum(np.square(sums)) for sums in column_sums[part]]))
@@ -155,20 +161,21 @@ def _on_any_mesh(function: Callable[..., jax.Array], weight: jax.Array) -> Any:
 
 @jax.jit
 def _find_errors(stored: Stored, weight: jax.Array) -> jax.Array:
-    """The rounding errors E, ``[..., in, out]``."""
+    """The rounding errors E, with their elements in the order of the weight's."""
 
     def subtract(stored: Stored, weight: jax.Array) -> jax.Array:
         assert stored.layout is not None
-        return all_numbers(stored) - stored.layout.arrange(weight).astype(jnp.float32)
+        dequantized = stored.layout.restore(all_numbers(stored))
+        return dequantized - weight.reshape(dequantized.shape).astype(jnp.float32)
 
     return _on_any_mesh(subtract, weight)(stored, weight)
 
 
 @functools.partial(jax.jit, static_argnames="layout")
-def _sum(errors: jax.Array, gradient: jax.Array, layout: Layout) -> jax.Array:
-    """G . E of each column, ``[..., out]``."""
+def _sum_columns(errors: jax.Array, gradient: jax.Array, layout: Layout) -> jax.Array:
+    """G . E of each column of each matrix."""
 
     def multiply(errors: jax.Array, gradient: jax.Array) -> jax.Array:
-        return jnp.sum(errors * layout.arrange(gradient), axis=-2)
+        return jnp.sum(errors * gradient.reshape(layout.shape), axis=layout.axes.inputs)
 
     return _on_any_mesh(multiply, gradient)(errors, gradient)
