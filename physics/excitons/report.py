@@ -102,7 +102,7 @@ def _verdict(study: Study) -> page.Markup:
         verdict += (
             f" From {axes.field(first):g} to {axes.field(last):g} {page.escape(axes.field_unit)} "
             f"the 2p line moves by <strong>{dark.energy[-1] - dark.energy[0]:+.1f} meV</strong> "
-            f"and rises from {dark.oscillator_strength[0]:.1%} to "
+            f"and goes from {dark.oscillator_strength[0]:.1%} to "
             f"<strong>{dark.oscillator_strength[-1]:.1%}</strong> of the strength of 1s, while 2s "
             f"goes from {bright.oscillator_strength[0]:.1%} to "
             f"{bright.oscillator_strength[-1]:.1%}."

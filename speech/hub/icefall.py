@@ -24,7 +24,7 @@ import numpy as np
 
 from ...core.layers import torch_layers
 from ..features import filter_bank
-from .transducer import Params, Transducer, dense, find
+from .transducer import Params, Transducer, dense, find, in_order
 
 SAMPLE_RATE = 16000
 HIGHEST = 7600.0  # Hz, of the last filter
@@ -175,7 +175,7 @@ def encode(params: Params, features: jax.Array) -> jax.Array:
     x = _normalize(dense(params["embed"], x), params["embed"]["floor"])
     # Time comes first for the LSTMs, which scan over it.
     x = jnp.swapaxes(x, 0, 1)
-    for layer in params["layers"].values():
+    for layer in in_order(params["layers"]):
         x += _lstm(layer, x)
         x += dense(layer["contract"], _swish(dense(layer["expand"], x)))
         x = _normalize(x, layer["floor"])

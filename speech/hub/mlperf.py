@@ -21,7 +21,7 @@ import numpy as np
 
 from ...core.layers import torch_layers
 from ...core.layers.recurrence import LSTMState, lstm_scan
-from .transducer import Params, Transducer, dense, find
+from .transducer import Params, Transducer, dense, find, in_order
 
 CHARACTERS = " abcdefghijklmnopqrstuvwxyz'"  # the blank follows
 HOP, FFT = 160, 512  # samples
@@ -151,7 +151,7 @@ def _run_layers(
 ) -> tuple[jax.Array, tuple[LSTMState, ...]]:
     """Runs LSTM layers over ``[time, batch, features]``; returns outputs and final states."""
     after = []
-    for layer, before in zip(layers.values(), state or _zeros(layers, x.shape[1]), strict=True):
+    for layer, before in zip(in_order(layers), state or _zeros(layers, x.shape[1]), strict=True):
         x, last = lstm_scan(dense(layer["input"], x), layer["hidden"]["kernel"], before, {})
         after.append(last)
     return x, tuple(after)
@@ -159,5 +159,5 @@ def _run_layers(
 
 def _zeros(layers: Params, batch: int) -> tuple[LSTMState, ...]:
     """The states at the start."""
-    sizes = [layer["hidden"]["kernel"].shape[0] for layer in layers.values()]
+    sizes = [layer["hidden"]["kernel"].shape[0] for layer in in_order(layers)]
     return tuple((jnp.zeros((batch, size)), jnp.zeros((batch, size))) for size in sizes)

@@ -41,6 +41,11 @@ def dense(params: Params, x: jax.Array) -> jax.Array:
     return product
 
 
+def in_order(layers: Params) -> list[Params]:
+    """Layers named ``layer_N`` by their numbers; JAX sorts their names, so 10 before 2."""
+    return [layers[f"layer_{number}"] for number in range(len(layers))]
+
+
 def find(tensors: Mapping[str, np.ndarray], name: str, program: str) -> np.ndarray:
     """A tensor of a checkpoint; raises `ValueError` if it is missing."""
     if name not in tensors:

@@ -185,6 +185,7 @@ def _check(model: SpinModel) -> None:
         "isotropic `exchange_anisotropy`": not is_zero(model.exchange_anisotropy - 1),
         "periodic edges": not all(lattice.periodic[: 3 if stacked else 2]),
         "an `interlayer` equal to `exchange`": stacked
+        and not traced
         and not is_zero(np.asarray(model.interlayer) - np.asarray(model.exchange)),
     }
     for need, broken in violations.items():

@@ -138,7 +138,8 @@ class FrameBatches(NumberedBatches):
         for index in members:
             sound, original_targets = self._utterances[index].waveform, self._targets[index]
             assert original_targets is not None
-            speed = random.uniform(*self._speed) if self._speed[0] < self._speed[1] else 1.0
+            slowest, fastest = self._speed
+            speed = random.uniform(slowest, fastest) if slowest < fastest else slowest
             # A recording is never slowed beyond the bucket's length.
             speed = max(speed, len(sound) / max_samples)
             sound = speed_perturb(sound, self._rate, speed=speed)[:max_samples]

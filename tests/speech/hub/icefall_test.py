@@ -1,5 +1,6 @@
 """The outputs of icefall's own networks, at random weights (tools/icefall_transducer.py)."""
 
+import jax
 import numpy as np
 import pytest
 
@@ -33,6 +34,15 @@ def test_features(reference, transducer):
 def test_logits(reference, transducer, find_logits):
     found = find_logits(transducer, reference["features"], reference["labels"])
     np.testing.assert_allclose(found, reference["logits"], rtol=1e-4, atol=1e-3)
+
+
+def test_twelve_layers_run_in_the_order_of_their_numbers(reference, transducer, monkeypatch):
+    encoder, visited = transducer.params["encoder"], []
+    layers = {f"layer_{n}": encoder["layers"]["layer_0"] | {"number": n} for n in range(12)}
+    monkeypatch.setattr(icefall, "_lstm", lambda layer, x: visited.append(layer["number"]) or x)
+    as_jax_sorts_them = jax.tree.map(lambda x: x, encoder | {"layers": layers})
+    icefall.encode(as_jax_sorts_them, reference["features"][None])
+    assert visited == list(range(12))
 
 
 def test_transcript(reference, transducer):

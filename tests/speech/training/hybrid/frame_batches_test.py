@@ -86,7 +86,7 @@ def test_a_position_can_be_resumed(utterances):
 
 
 def test_at_another_speed_targets_go_along(utterances):
-    batches = make(utterances, speed=(1.25, 1.2500001))
+    batches = make(utterances, speed=(1.25, 1.25))
     targets = targets_of(utterances)
     for _ in range(3):
         for index, found in rows(next(batches)):
