@@ -11,6 +11,8 @@
 #include <utility>
 
 #include "attention.h"
+#include "attention_general.h"
+#include "attention_math.h"
 #include "vectors.h"
 
 namespace {
@@ -21,21 +23,6 @@ constexpr int kBlock = 64;         // keys of a block
 constexpr int kRows = 4;           // keys or dimensions of a tile
 // Largest integers in lanes and in rows: 128 of their products stay within 32 bits.
 constexpr float kLaneRange = 4095, kRowRange = 4095;
-
-inline Floats fill(float x) { return x - Floats{}; }
-inline Floats larger(Floats a, Floats b) { return a < b ? b : a; }
-inline Floats magnitude(Floats a) { return Floats(Ints(a) & 0x7fffffff); }
-
-// 2^x for x <= 0: 0 below -126.5, else with a relative error below 2e-7, or 1e-4 if not `kExact`.
-template <bool kExact>
-inline Floats power_of_two(Floats x) {
-  x = larger(x, fill(-127));
-  // Adding 1.5 * 2^23 rounds x to an integer in the low bits, which become the exponent; a polynomial gives 2^f for the rest.
-  const Floats shifted = x + (0x1.8p23f + 127), f = x - (shifted - (0x1.8p23f + 127));
-  const Floats rest = kExact ? 0.693146978f + f * (0.240222421f + f * (0.0555073374f + f * (0.00967151277f + f * 0.00132647272f)))
-                             : 0.693282938f + f * (0.242210958f + f * 0.0550089311f);
-  return (1 + f * rest) * Floats(Words(shifted) << 23);
-}
 
 // One head of one sequence.
 template <typename Element>
@@ -287,9 +274,9 @@ void attend_heads(const Attention& a, const Helpers* helpers) {
 }  // namespace
 
 extern "C" void attend(const Attention* a, const Helpers* helpers) {
-  constexpr double kWakeProducts = 1e6;  // products that are worth waking a thread
+  if (a->general) return attend_general(*a->general, helpers);
   const double seen = std::count(a->visible, a->visible + size_t(a->batch) * a->masks * a->keys, 1) / a->masks;
-  if (seen * (a->queries + 2) * a->heads * a->size < kWakeProducts) helpers = nullptr;
+  if (seen * (a->queries + 2) * a->heads * a->size < kWakeAttention) helpers = nullptr;
   if (a->is_half) (a->size == 64 ? attend_heads<uint16_t, 64> : attend_heads<uint16_t, 128>)(*a, helpers);
   else (a->size == 64 ? attend_heads<float, 64> : attend_heads<float, 128>)(*a, helpers);
 }

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 from ml_dtypes import bfloat16
 from scipy.linalg import hadamard
+from scipy.special import softmax
 
 from gossamer.core.kernels import library
 from gossamer.speech.runtime.array_products import Site, State, Weight
@@ -54,11 +55,31 @@ def check_attention(kernels):
         visible = random.random((queries, 150)) < 0.7
         arrays = (x.ctypes.data for x in (query, key, value, visible, found))
         sizes = 1, queries, 150, 1, 64, queries
-        kernels.attend(struct.pack("5P6i2?6x", *arrays, *sizes, False, dtype == bfloat16), None)
+        kernels.attend(struct.pack("5P6i2?P", *arrays, *sizes, False, dtype == bfloat16, 0), None)
         weights = np.exp(query @ key.astype(float).T / 8) * visible
         np.testing.assert_allclose(
             found, weights @ value.astype(float) / weights.sum(1)[:, None], atol=error
         )
+
+
+def check_general_attention(kernels):
+    """Sizes that fill no tile, hidden keys at the end, and a query that sees none."""
+    random = np.random.default_rng(0)
+    for queries in 3, 20:
+        shapes = (queries, 36), (75, 36), (75, 44), (queries, 75), (queries, 44)
+        query, key, value, bias, found = (random.normal(size=x).astype(np.float32) for x in shapes)
+        visible = (random.random((queries, 75)) < 0.7) & (np.arange(75) < 30)
+        visible[1] = False
+        scale, fill = np.array([[[0.2]], [[-1e9]]], np.float32)
+        fields = b""
+        for x in query, key, value, visible, scale, bias, fill, found:
+            strides = (x.shape[1], 1) if x.size > 1 else (0, 0)
+            fields += struct.pack("P64x2N", x.ctypes.data, *strides)
+        fields += struct.pack("36x4i?3x", queries, 75, 36, 44, True)
+        general = ctypes.create_string_buffer(fields)
+        kernels.attend(struct.pack("72xP", ctypes.addressof(general)), None)
+        scores = np.where(visible, 0.2 * query @ key.astype(float).T + bias, -1e9)
+        np.testing.assert_allclose(found, softmax(scores, axis=1) @ value, atol=1e-5)
 
 
 def check(products, monkeypatch):
@@ -156,6 +177,7 @@ def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
     subprocess.run([compiler, *options, *SOURCES, "-o", target], check=True)
     check(ctypes.CDLL(str(target)), monkeypatch)
     check_attention(ctypes.CDLL(str(target)))
+    check_general_attention(ctypes.CDLL(str(target)))
 
 
 @needs_library
