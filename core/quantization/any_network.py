@@ -79,6 +79,21 @@ def quantize(
     return QuantizedNetwork(init, apply, deploy)
 
 
+def apply_stored(
+    function: Callable[..., Any], params: Any, inputs: Sequence[Any], *, native_attention: bool
+) -> Any:
+    """The outputs of a function whose parameters are codes already, and need no policy or clips.
+
+    Args:
+        function: ``(params, *inputs) -> outputs``, written for float parameters.
+        params: with `Stored` weights in place of some arrays.
+        inputs: the remaining arguments.
+        native_attention: whether attention in the function runs in the native kernel on a CPU.
+    """
+    traced = _Traced(function, Policy(), site_of, params, {}, inputs)
+    return traced.apply({}, native_attention=native_attention)
+
+
 class _Traced:
     """A traced function with the quantizers, layouts and sites that a policy assigns."""
 
@@ -131,7 +146,7 @@ class _Traced:
         run = functools.partial(self._program.run, leaves, self._inputs)
         return clips | activations.calibrate(run, self._sites, self._layouts, self._uses)
 
-    def apply(self, clips: Clips) -> Any:
+    def apply(self, clips: Clips, *, native_attention: bool = False) -> Any:
         """The function's outputs, with integer products."""
 
         def rounding(use: Use) -> tuple[Quantizer | None, Params]:
@@ -139,7 +154,10 @@ class _Traced:
             return site.quantizer, activations.clips_of(site, clips, self._layouts[use.name], use)
 
         leaves = [*self._rounded(clips).values()]
-        return self._program.run(leaves, self._inputs, rounding=rounding)[0]
+        outputs, _ = self._program.run(
+            leaves, self._inputs, rounding=rounding, native_attention=native_attention
+        )
+        return outputs
 
     def deploy(self, clips: Clips) -> Any:
         """The parameters with weights replaced by codes."""

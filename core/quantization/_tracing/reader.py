@@ -2,6 +2,7 @@
 
 A `Stored` weight has no float values: its products use its codes. A watched weight is only
 observed. Loops, branches and checkpoints are preserved, and carry the observer's state, `Notes`.
+On request, attention is recognized and computed by a native kernel.
 """
 
 import collections
@@ -16,7 +17,8 @@ from jax.extend.core import JaxprEqn, Literal
 
 from ...trees import named_leaves
 from ..quantizer import Params
-from . import products, sharding, views
+from . import attention, products, sharding, views
+from .attention import AttentionStep, Planner
 from .products import Rounding, Use
 from .stored import Stored, read
 from .views import View
@@ -57,6 +59,7 @@ class Program:
         watched: Collection[str] = (),
         watch: Callable[[Use, Notes], Notes] = lambda use, notes: notes,
         notes: Notes | None = None,
+        native_attention: bool = False,
     ) -> tuple[Any, Notes]:
         """Returns the outputs and the final notes.
 
@@ -67,6 +70,7 @@ class Program:
             watched: the weights whose uses `watch` sees.
             watch: updates the notes, keeping their shapes.
             notes: their initial value.
+            native_attention: whether attention runs in the native kernel on a CPU.
         """
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
@@ -80,7 +84,8 @@ class Program:
         def observe(use: Use, notes: Notes) -> Notes:
             return watch(use, notes) if use.name in watched else notes
 
-        reader = _Reader(stored, rounding, observe, notes or {})
+        planner = Planner() if native_attention and attention.has_kernel() else None
+        reader = _Reader(stored, rounding, observe, notes or {}, planner)
         outputs = reader.numbers_of(self.jaxpr, [*arguments, *jax.tree.leaves(inputs)])
         return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
 
@@ -123,6 +128,7 @@ class _Reader:
     rounding: Callable[[Use], Rounding]
     watch: Callable[[Use, Notes], Notes]
     notes: Notes
+    planner: Planner | None  # finds attention, unless that is left alone
 
     def numbers_of(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """The outputs of a program, as arrays."""
@@ -130,6 +136,12 @@ class _Reader:
 
     def _evaluate(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
         """The outputs of a program, of which some may still be views of weights."""
+        if self.planner is not None:
+            closed = self.planner.plan(closed)
+        return self._interpret(closed, arguments)
+
+    def _interpret(self, closed: Any, arguments: Sequence[Any]) -> list[Any]:
+        """Runs the equations of a jaxpr or of a plan one after the other."""
         program = getattr(closed, "jaxpr", closed)
         values = dict(zip(program.constvars, getattr(closed, "consts", ()), strict=True))
         values |= zip(program.invars, arguments, strict=True)
@@ -142,10 +154,13 @@ class _Reader:
             values |= zip(equation.outvars, outputs, strict=True)
         return [value(variable) for variable in program.outvars]
 
-    def _run(self, equation: JaxprEqn, operands: list[Any]) -> Sequence[Any]:
+    def _run(self, equation: JaxprEqn | AttentionStep, operands: list[Any]) -> Sequence[Any]:
         """The results of one equation."""
+        if isinstance(equation, AttentionStep):
+            return self._attend(equation, operands)
         name, options = equation.primitive.name, equation.params
-        if not any(isinstance(x, _Weight) for x in operands):
+        has_weights = any(isinstance(x, _Weight) for x in operands)
+        if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
             return bind(equation, operands)
         if name in _CALLS:
             return self._evaluate(options.get("jaxpr") or options["call_jaxpr"], operands)
@@ -162,6 +177,13 @@ class _Reader:
         if isinstance(operands[0], _Weight):
             return self._move(equation, operands[0], [*map(self._numbers, operands[1:])])
         return bind(equation, [*map(self._numbers, operands)])
+
+    def _attend(self, step: AttentionStep, operands: list[Any]) -> Sequence[Any]:
+        """Attention in the kernel, unless a weight is its queries, keys or values."""
+        original = functools.partial(self._interpret, step.original)
+        if any(isinstance(x, _Weight) for x in step.factors(operands)):
+            return original(operands)  # whose products read the weight's codes
+        return [step.run([*map(self._numbers, operands)], original)]
 
     def _move(self, equation: JaxprEqn, weight: _Weight, others: list[Any]) -> Sequence[Any]:
         """Applies an operation to a weight; if that only rearranges it, the results are views."""

@@ -1,0 +1,252 @@
+"""Replaces the attention that a traced function spells out by calls of the native kernel.
+
+The kernel computes ``softmax(where(visible, scale * query @ key.T + bias, fill)) @ value``, into
+which any sequence of scales, biases and masks folds. Since hidden keys keep the score that the
+function gave them, a query that sees no key gets the function's result too. Derivatives, and
+platforms other than the CPU, take the function's own equations.
+"""
+
+import dataclasses
+import functools
+import operator
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.custom_derivatives import SymbolicZero
+from jax.extend.core import JaxprEqn, Literal
+
+from ...kernels import calls
+from . import labels
+from .attention_patterns import Attention, Operand, find_attention
+from .inlining import FlatProgram, inline_calls, is_plain_call, variables_among
+from .labels import Labels, Layout, finest
+
+# The parameters in which control flow keeps the jaxprs that may hold attention.
+_BODIES = {"scan": "jaxpr", "while": "body_jaxpr", "cond": "branches", "remat2": "jaxpr"}
+_ARITHMETIC = {
+    "mul": operator.mul,
+    "div": operator.truediv,
+    "add": operator.add,
+    "sub": operator.sub,
+}
+
+
+def has_kernel() -> bool:
+    """Whether the native kernel is built and registered."""
+    return calls.register()
+
+
+class Planner:
+    """Finds the attention of jaxprs, and searches each only once."""
+
+    def __init__(self) -> None:
+        self._plans: dict[Any, Any] = {}
+
+    def plan(self, closed: Any) -> Any:
+        """A `FlatProgram` with an `AttentionStep` for each attention; without any, the jaxpr."""
+        if closed not in self._plans:
+            self._plans[closed] = self._search(closed)
+        return self._plans[closed]
+
+    def encloses_attention(self, equation: JaxprEqn) -> bool:
+        """Whether an equation is a call, loop or branch with attention in it."""
+        return any(self.plan(body) is not body for body in _bodies(equation))
+
+    def _search(self, closed: Any) -> Any:
+        if not _has_exponential(closed):  # true of most calls, and quicker to see
+            return closed
+        program = inline_calls(closed)
+        found = find_attention(program)
+        if not found and not any(map(self.encloses_attention, program.eqns)):
+            return closed
+        # A step takes the place of its last equation, before which all its operands are computed.
+        steps = {id(each.equations[-1]): AttentionStep(each) for each in found}
+        inner = {id(equation) for each in found for equation in each.equations[:-1]}
+        equations = [steps.get(id(each), each) for each in program.eqns if id(each) not in inner]
+        return program._replace(eqns=equations)
+
+
+class AttentionStep:
+    """One attention, which stands among equations and has `invars` and `outvars` as they do."""
+
+    def __init__(self, attention: Attention):
+        self._attention = attention
+        equations = attention.equations
+        results = {equation.outvars[0] for equation in equations}
+        operands = variables_among([x for equation in equations for x in equation.invars])
+        self.invars = [x for x in dict.fromkeys(operands) if x not in results]
+        self.outvars: list[Any] = equations[-1].outvars
+        self.original = FlatProgram([], [], self.invars, equations, list(self.outvars))
+
+    def factors(self, operands: Sequence[Any]) -> list[Any]:
+        """The queries, keys and values among the operands."""
+        factors = self._attention.query, self._attention.key, self._attention.value
+        return [self._value_of(factor, operands) for factor in factors]
+
+    def run(self, operands: Sequence[Any], original: Callable[[Any], Sequence[Any]]) -> jax.Array:
+        """The result of attention; `original` computes it from operands by the equations."""
+
+        def plain(*arrays: Any) -> jax.Array:
+            return original(arrays)[0]
+
+        def native(*arrays: Any) -> jax.Array:
+            call = _KernelCall(self._attention, functools.partial(self._value_of, operands=arrays))
+            return call.run().astype(self.outvars[0].aval.dtype)
+
+        @jax.custom_jvp
+        def attend(*arrays: Any) -> jax.Array:
+            return jax.lax.platform_dependent(*arrays, cpu=native, default=plain)
+
+        attend.defjvp(functools.partial(_jvp, plain), symbolic_zeros=True)
+        return attend(*operands)
+
+    def _value_of(self, operand: Operand, operands: Sequence[Any]) -> Any:
+        variable = operand.variable
+        is_literal = isinstance(variable, Literal)
+        return variable.val if is_literal else operands[self.invars.index(variable)]
+
+
+class _Terms(NamedTuple):
+    """What the kernel makes scores of, each ``[..., queries, keys]`` or broadcast from size 1."""
+
+    visible: Any
+    scale: Any
+    bias: Any
+    fill: Any
+
+
+@dataclasses.dataclass
+class _KernelCall:
+    """Arranges the operands of attention for the kernel, if possible as they lie in memory."""
+
+    attention: Attention
+    value_of: Callable[[Operand], Any]
+
+    def run(self) -> jax.Array:
+        """The result in float32, in the layout that the function gave it."""
+        attention = self.attention
+        # The search for broadcasts splits the label of repeated heads, so it comes before all else.
+        terms = [term for each in attention.adjustments for term in (each.operand, each.fill)]
+        for operand in filter(None, (attention.key, attention.value, *terms)):
+            self._varying(operand)
+        axes, query_labels = self._axes_of_queries()
+        head_axes = [axis for axis in axes if axis != query_labels]
+
+        query_layout = (*axes, attention.size_labels)
+        query = self._arrange(attention.query, query_layout, finest(*attention.query.layout))
+        key, key_axis = self._arrange_sequence(attention.key, head_axes, attention.size_labels)
+        value, value_axis = self._arrange_sequence(
+            attention.value, head_axes, attention.value_labels
+        )
+        terms, last_mask = self._fold((*head_axes, query_labels, attention.key_labels))
+
+        layout = (*axes, attention.value_labels)
+        result = jax.ShapeDtypeStruct(tuple(map(labels.count, layout)), jnp.float32)
+        query_axis = axes.index(query_labels) - len(layout)
+        mixed = jax.ffi.ffi_call(calls.ATTENTION, result, vmap_method="expand_dims")(
+            query,
+            key,
+            value,
+            *terms,
+            query_axis=np.int32(query_axis),
+            key_axis=np.int32(key_axis),
+            value_axis=np.int32(value_axis),
+            is_shifted=attention.is_shifted,
+        )
+        if attention.zeroes_hidden:
+            sees_keys = jnp.any(last_mask, axis=-1, keepdims=True)
+            mixed = jnp.where(jnp.moveaxis(sees_keys, -2, query_axis), mixed, 0)
+        return labels.rearrange(mixed, layout, finest(*layout), attention.layout)
+
+    def _axes_of_queries(self) -> tuple[list[Labels], Labels]:
+        """The axes of the queries but their last, and the one that the kernel takes for rows."""
+        attention = self.attention
+        of_values = finest(attention.value_labels)
+        wanted = [label for label in finest(*attention.layout) if label not in of_values]
+        in_memory = self._memory_order(attention.query)
+        order = [label for label in wanted if label not in in_memory]
+        order += [label for label in in_memory if label in wanted]
+        axes: list[Labels] = [(label,) for label in order]
+        # Rows share their keys and values. In a step of decoding they are the heads of a group.
+        of_heads = {*self._varying(attention.key), *self._varying(attention.value)}
+        sharing = [(label,) for label in order if label not in of_heads]
+        return (axes, max(sharing, key=labels.count)) if sharing else ([*axes, ()], ())
+
+    def _arrange_sequence(
+        self, operand: Operand, head_axes: list[Labels], size_labels: Labels
+    ) -> tuple[jax.Array, int]:
+        """Keys or values, and their axis along the sequence, counted from the end."""
+        key_labels, in_memory = finest(self.attention.key_labels), self._memory_order(operand)
+        outer = in_memory[: in_memory.index(key_labels[0])]
+        position = max((n + 1 for n, axis in enumerate(head_axes) if axis[0] in outer), default=0)
+        layout = (*head_axes[:position], key_labels, *head_axes[position:], size_labels)
+        kept = (*self._varying(operand), *key_labels, *size_labels)
+        return self._arrange(operand, layout, kept), position - len(layout)
+
+    def _fold(self, layout: Layout) -> tuple[_Terms, Any]:
+        """Folds the adjustments of scores into the kernel's terms; also returns the last mask."""
+
+        def arrange(operand: Operand) -> Any:
+            varying, key_labels = self._varying(operand), finest(self.attention.key_labels)
+            along_keys = key_labels if set(key_labels).intersection(varying) else ()
+            return self._arrange(operand, layout, (*varying, *along_keys))
+
+        ones = np.ones([1] * len(layout), np.float32)
+        visible, scale, bias, fill = ones > 0, ones, 0 * ones, 0 * ones
+        mask = None
+        for kind, operand, hidden_scores in self.attention.adjustments:
+            term = arrange(operand)
+            if hidden_scores is None:
+                apply = _ARITHMETIC[kind]
+                scale = apply(scale, term) if kind in ("mul", "div") else scale
+                bias = apply(bias, term)
+                fill = fill if mask is None else apply(fill, term)
+            elif mask is None:
+                visible = mask = term if kind == "show" else ~term
+                fill = arrange(hidden_scores)
+            else:
+                mask = term if kind == "show" else ~term
+                visible, fill = visible & mask, jnp.where(mask, fill, arrange(hidden_scores))
+        return _Terms(visible, scale, bias, fill), mask
+
+    def _arrange(self, operand: Operand, layout: Layout, varying: Labels) -> jax.Array:
+        """An operand in another layout, as float32 unless it is a mask."""
+        x = labels.rearrange(self.value_of(operand), operand.layout, varying, layout)
+        return x if x.dtype == jnp.bool_ else jax.lax.convert_element_type(x, jnp.float32)
+
+    def _varying(self, operand: Operand) -> Labels:
+        producers = self.attention.producers
+        return finest(labels.find_varying(operand.variable, operand.layout, producers))
+
+    def _memory_order(self, operand: Operand) -> Labels:
+        return labels.find_memory_order(operand.variable, operand.layout, self.attention.producers)
+
+
+def _jvp(function: Callable[..., Any], primals: Sequence[Any], tangents: Sequence[Any]) -> Any:
+    """Differentiates only by operands that have tangents: zero times an infinite mask is NaN."""
+    moving = [n for n, tangent in enumerate(tangents) if not isinstance(tangent, SymbolicZero)]
+
+    def of_moving(*arrays: Any) -> Any:
+        changed = dict(zip(moving, arrays, strict=True))
+        return function(*(changed.get(n, primal) for n, primal in enumerate(primals)))
+
+    return jax.jvp(of_moving, [primals[n] for n in moving], [tangents[n] for n in moving])
+
+
+def _bodies(equation: JaxprEqn) -> Sequence[Any]:
+    """The jaxprs of a plain call, a loop, a branch or a checkpoint; none of other equations."""
+    name, options = equation.primitive.name, equation.params
+    if name in _BODIES:
+        return options["branches"] if name == "cond" else [options[_BODIES[name]]]
+    return [options.get("jaxpr") or options["call_jaxpr"]] if is_plain_call(equation) else []
+
+
+def _has_exponential(closed: Any) -> bool:
+    """Whether a jaxpr or any of its bodies may have a softmax."""
+    return any(
+        equation.primitive.name == "exp" or any(map(_has_exponential, _bodies(equation)))
+        for equation in getattr(closed, "jaxpr", closed).eqns
+    )

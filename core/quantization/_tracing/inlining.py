@@ -1,0 +1,71 @@
+"""A jaxpr as one list of equations, in which a pattern can be followed across calls of `jit`."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from jax.extend.core import JaxprEqn, Literal, Var
+from jax.sharding import Sharding
+
+
+class FlatProgram(NamedTuple):
+    """Equations with their ends; the fields have the names that they have in a closed jaxpr."""
+
+    constvars: list[Any]
+    consts: list[Any]
+    invars: list[Any]
+    eqns: list[Any]
+    outvars: list[Any]
+
+
+def is_plain_call(equation: JaxprEqn) -> bool:
+    """Whether an equation is a call that means no more than its body: it places no array."""
+    options = equation.params
+    shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))
+    is_call = equation.primitive.name in ("jit", "pjit", "closed_call")
+    return is_call and not any(isinstance(sharding, Sharding) for sharding in shardings)
+
+
+def inline_calls(closed: Any) -> FlatProgram:
+    """The equations of a jaxpr and of its plain calls, without those that nothing needs."""
+    constants: dict[Any, Any] = {}
+    equations: list[JaxprEqn] = []
+
+    def inline(closed: Any, arguments: Sequence[Any]) -> list[Any]:
+        jaxpr = getattr(closed, "jaxpr", closed)
+        constants.update(zip(jaxpr.constvars, getattr(closed, "consts", ()), strict=True))
+        renamed = dict(zip(jaxpr.invars, arguments, strict=True))
+
+        def rename(variables: Sequence[Any]) -> list[Any]:
+            return [x if isinstance(x, Literal) else renamed.get(x, x) for x in variables]
+
+        for equation in jaxpr.eqns:
+            operands = rename(equation.invars)
+            if is_plain_call(equation):
+                body = equation.params.get("jaxpr") or equation.params["call_jaxpr"]
+                results = inline(body, operands)
+            else:
+                # All calls of a function share its jaxpr, so each gets variables of its own.
+                results = [Var(result.aval) for result in equation.outvars]
+                equations.append(equation.replace(invars=operands, outvars=results))
+            renamed.update(zip(equation.outvars, results, strict=True))
+        return rename(jaxpr.outvars)
+
+    inputs = list(getattr(closed, "jaxpr", closed).invars)
+    outputs = inline(closed, inputs)
+    needed = _drop_unused(equations, outputs)
+    return FlatProgram([*constants], [*constants.values()], inputs, needed, outputs)
+
+
+def variables_among(operands: Sequence[Any]) -> list[Any]:
+    """The operands that are not literals."""
+    return [operand for operand in operands if not isinstance(operand, Literal)]
+
+
+def _drop_unused(equations: list[JaxprEqn], outputs: list[Any]) -> list[JaxprEqn]:
+    """The equations that have effects, or on which those or the outputs depend."""
+    used, kept = set(variables_among(outputs)), []
+    for equation in reversed(equations):
+        if equation.effects or not used.isdisjoint(equation.outvars):
+            used.update(variables_among(equation.invars))
+            kept.append(equation)
+    return kept[::-1]

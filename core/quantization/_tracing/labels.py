@@ -1,0 +1,164 @@
+"""Labels of axes, as in an einsum, which follow an array through transposes and reshapes.
+
+An axis has a tuple of labels: several where a reshape has merged axes, none where it has size 1.
+"""
+
+import dataclasses
+import itertools
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+import jax
+import numpy as np
+from jax.extend.core import JaxprEqn, Literal
+
+_ELEMENTWISE = frozenset(
+    {"add", "sub", "mul", "div", "neg", "max", "min", "and", "or", "not", "select_n"}
+    | {"eq", "ne", "lt", "le", "gt", "ge", "convert_element_type", "stop_gradient", "copy"}
+)
+# Equations that are searched backward for broadcasts. All masks of `jax.nn.dot_product_attention`
+# together take 9. A search that ends early costs speed only.
+_MAX_DEPTH = 12
+
+
+@dataclasses.dataclass(eq=False)
+class Label:
+    """An index that runs over `size` values; a reshape that splits it gives it two `parts`."""
+
+    size: int
+    parts: tuple["Label", ...] = ()
+
+
+Labels = tuple[Label, ...]
+Layout = tuple[Labels, ...]  # the labels of each axis
+Producers = Mapping[Any, JaxprEqn]  # the equation that computes each variable
+
+
+def shape_of(variable: Any) -> tuple[int, ...]:
+    """The shape of a variable or literal of a jaxpr."""
+    return variable.aval.shape
+
+
+def new_labels(size: int) -> Labels:
+    """The labels of an axis that no other array has yet."""
+    return (Label(size),) if size > 1 else ()
+
+
+def finest(*axes: Iterable[Label]) -> Labels:
+    """The labels of some axes in order, with those that were split replaced by their parts."""
+    found: list[Label] = []
+    for label in itertools.chain(*axes):
+        found += finest(label.parts) if label.parts else [label]
+    return tuple(found)
+
+
+def count(labels: Iterable[Label]) -> int:
+    """The size of an axis with these labels."""
+    return math.prod(label.size for label in labels)
+
+
+def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
+    """The layout after a reshape, which may split labels; None if it cuts across them."""
+    waiting, axes = list(finest(*layout)), []
+    if count(waiting) != math.prod(shape):
+        return None
+    for size in shape:
+        axis: list[Label] = []
+        while (missing := size // count(axis)) > 1:
+            label = waiting.pop(0)
+            if missing % label.size == 0:
+                axis.append(label)
+            elif label.size % missing == 0:
+                label.parts = Label(missing), Label(label.size // missing)
+                waiting[:0] = label.parts
+            else:
+                return None
+        axes.append(tuple(axis))
+    return tuple(axes)
+
+
+def layout_of_operand(operand: Any, layout: Layout) -> Layout:
+    """The layout of an operand of an elementwise equation, given that of the result."""
+    return tuple(
+        axis if size > 1 else () for axis, size in zip(layout, shape_of(operand), strict=False)
+    )
+
+
+def find_source(variable: Any, layout: Layout, producers: Producers) -> tuple[Any, Layout]:
+    """The array that a variable is a broadcast or transpose of, with its layout."""
+    while equation := _producer(variable, producers):
+        if equation.primitive.name == "transpose":
+            layout = tuple(layout[axis] for axis in np.argsort(equation.params["permutation"]))
+        elif equation.primitive.name == "broadcast_in_dim":
+            kept = tuple(layout[axis] for axis in equation.params["broadcast_dimensions"])
+            layout = layout_of_operand(equation.invars[0], kept)
+        else:
+            break
+        variable = equation.invars[0]
+    return variable, layout
+
+
+def find_constant(variable: Any, producers: Producers) -> float | None:
+    """The number that fills a variable, if the program states it."""
+    while equation := _producer(variable, producers):
+        if equation.primitive.name not in ("broadcast_in_dim", "convert_element_type"):
+            return None
+        variable = equation.invars[0]
+    return float(variable.val) if isinstance(variable, Literal) and not shape_of(variable) else None
+
+
+def find_varying(
+    variable: Any, layout: Layout, producers: Producers, depth: int = _MAX_DEPTH
+) -> Labels:
+    """The labels along which a variable may vary; along the others it is broadcast or repeated."""
+    variable, layout = find_source(variable, layout, producers)
+    equation, labels = _producer(variable, producers), finest(*layout)
+    if equation is None or not depth or not labels:
+        return labels
+    if equation.primitive.name in _ELEMENTWISE:
+        varying: list[Label] = []
+        for operand in equation.invars:
+            of_operand = layout_of_operand(operand, layout)
+            varying += find_varying(operand, of_operand, producers, depth - 1)
+            if set(finest(varying)) == set(finest(labels)):
+                break
+        return tuple(varying)
+    if equation.primitive.name == "reshape" and equation.params["dimensions"] is None:
+        operand = equation.invars[0]
+        before = _producer(operand, producers)
+        is_repeat = before is not None and before.primitive.name == "broadcast_in_dim"
+        if is_repeat and (unmerged := regroup(layout, shape_of(operand))):
+            return find_varying(operand, unmerged, producers, depth - 1)
+    return labels
+
+
+def find_memory_order(variable: Any, layout: Layout, producers: Producers) -> Labels:
+    """A variable's labels as they were ordered before transposes; that order needs no copy."""
+    for _ in range(_MAX_DEPTH):
+        equation = _producer(variable, producers)
+        if equation is None or equation.primitive.name not in {"transpose", *_ELEMENTWISE}:
+            break
+        if equation.primitive.name == "transpose":
+            layout = tuple(layout[axis] for axis in np.argsort(equation.params["permutation"]))
+        elif shape_of(equation.invars[0]) != shape_of(variable):
+            break
+        variable = equation.invars[0]
+    return finest(*layout)
+
+
+def rearrange(x: jax.Array, layout: Layout, varying: Collection[Label], to: Layout) -> jax.Array:
+    """Brings an array into another layout, with size 1 along labels that are not `varying`."""
+    labels, varying = finest(*layout), set(finest(varying))
+    x = jax.lax.reshape(x, [label.size for label in labels])
+    kept = [label for label in labels if label in varying]
+    if len(kept) < len(labels):  # XLA moves this slice before the broadcast that it undoes
+        ends = [label.size if label in varying else 1 for label in labels]
+        x = jax.lax.slice(x, [0] * len(labels), ends).reshape([label.size for label in kept])
+    axes = [[label for label in finest(axis) if label in kept] for axis in to]
+    x = jax.lax.transpose(x, [kept.index(label) for label in itertools.chain(*axes)])
+    return jax.lax.reshape(x, [count(axis) for axis in axes])
+
+
+def _producer(variable: Any, producers: Producers) -> JaxprEqn | None:
+    return None if isinstance(variable, Literal) else producers.get(variable)
