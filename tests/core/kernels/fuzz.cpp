@@ -76,6 +76,33 @@ static void train() {
                 cell.data(), dz.data(), entered.data(), last_hidden.data(), last_cell.data(), nullptr);
 }
 
+// The matrices of some heads in `numbers`; heads, rows and, if `may_be_flat`, columns may be broadcast.
+template <typename Number>
+static Matrices<const Number> draw_matrices(std::vector<Number>& numbers, int heads, int rows, int columns, bool may_be_flat) {
+  const bool has_heads = between(0, 1), has_rows = between(0, 3), has_columns = columns > 1 && (!may_be_flat || between(0, 1));
+  const size_t width = has_columns ? columns : 1, area = width * (has_rows ? rows : 1);
+  numbers = draw<Number>(area * (has_heads ? heads : 1), 0, between(0, 9) > 0);
+  return {numbers.data(), {has_heads ? area : 0}, has_rows ? width : 0, has_columns};
+}
+
+static void mix_generally() {
+  GeneralAttention g{};
+  const int heads = between(1, 3);
+  g.head_axes = 1, g.head_shape[0] = heads, g.queries = between(1, 20), g.keys = between(1, 80);
+  g.size = between(kMinHeadSize, 70), g.value_size = between(kMinHeadSize, 70), g.is_shifted = between(0, 1);
+  std::vector<float> query, key, value, scale, bias, fill, output(size_t(heads) * g.queries * g.value_size);
+  std::vector<uint8_t> visible;
+  g.query = draw_matrices(query, heads, g.queries, g.size, false), g.key = draw_matrices(key, heads, g.keys, g.size, false);
+  g.value = draw_matrices(value, heads, g.keys, g.value_size, false), g.visible = draw_matrices(visible, heads, g.queries, g.keys, true);
+  g.scale = draw_matrices(scale, heads, g.queries, 1, true), g.bias = draw_matrices(bias, heads, g.queries, g.keys, true);
+  g.fill = draw_matrices(fill, heads, g.queries, g.keys, true);
+  for (float& score : fill) score *= -1e9f;
+  g.output = {output.data(), {size_t(g.queries) * g.value_size}, size_t(g.value_size), 1};
+  Attention a{};
+  a.general = &g;
+  attend(&a, nullptr);
+}
+
 static void mix() {
   Attention a{};
   a.batch = between(1, 2), a.queries = between(1, between(0, 1) ? 8 : 70), a.keys = between(0, 140), a.heads = between(1, 2);
@@ -88,6 +115,7 @@ static void mix() {
   a.query = query.data(), a.visible = visible.data(), a.output = output.data();
   a.key = a.value = a.is_half ? static_cast<const void*>(halves.data()) : keys.data();
   attend(&a, nullptr);
+  mix_generally();
 }
 
 int main(int, char** words) {
