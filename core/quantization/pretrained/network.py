@@ -12,10 +12,9 @@ import jax.numpy as jnp
 
 from ...trees import named_leaves
 from .._tracing.reader import is_stored
-from ..any_network import quantize
+from ..any_network import apply_stored
 from ..files import weight_file
 from ..files.network_file import place_leaves
-from ..policy import Policy
 
 
 @dataclasses.dataclass(frozen=True)
@@ -56,9 +55,9 @@ class PretrainedNetwork:
     """The quantized parameters, in the tree structure of the float ones."""
     report: Report
 
-    def apply(self, params: Any, *inputs: Any) -> Any:
-        """The function's outputs, with integer products; jit it."""
-        return deployed(self.function)(params, *inputs)
+    def apply(self, params: Any, *inputs: Any, native_attention: bool = True) -> Any:
+        """The function's outputs, with integer products; jit it. See `deployed` for the option."""
+        return deployed(self.function, native_attention=native_attention)(params, *inputs)
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Atomically writes a safetensors file with a checksum; see `load_pretrained`."""
@@ -67,20 +66,21 @@ class PretrainedNetwork:
         weight_file.write(path, weight_file.Contents(leaves, {}, notes))
 
 
-def deployed(function: Callable[..., Any]) -> Callable[..., Any]:
+def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> Callable[..., Any]:
     """Lets any function of the float parameters take the quantized ones.
 
     Args:
         function: ``(params, *inputs) -> outputs``, such as one step of generating.
+        native_attention: on a CPU, attention that is recognized in the function runs in a native
+            kernel, in float32. False leaves all attention as it is written.
 
     Example:
         >>> logits, cache = jax.jit(deployed(step))(small.params, token, cache)
     """
-    network = quantize(function, Policy())
 
     @functools.wraps(function, updated=())
     def apply(params: Any, *inputs: Any) -> Any:
-        return network.apply(params, {}, *inputs)
+        return apply_stored(function, params, inputs, native_attention=native_attention)
 
     return apply
 
