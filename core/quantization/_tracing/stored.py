@@ -18,6 +18,7 @@ import numpy as np
 
 from ...kernels import library
 from ..granularity import CHANNEL
+from ..native import few_rows
 from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..quantizers import max_abs
@@ -230,6 +231,15 @@ def _smooth_and_rotate(x: jax.Array, smoothing: jax.Array | None, rotation: int)
         return rotate(x.astype(smoothing.dtype) * smoothing[..., None, :], rotation)
 
 
+def round_inputs(
+    x: jax.Array, smoothing: jax.Array | None, rotation: int
+) -> tuple[jax.Array, jax.Array]:
+    """The 8-bit codes of smoothed and rotated inputs ``[..., rows, in]``, and each row's scale."""
+    evened = _smooth_and_rotate(x, smoothing, rotation)
+    rounded = round_rows(BY_ROW, {}, evened.reshape(-1, x.shape[-1]))
+    return rounded.codes.reshape(x.shape), rounded.scale.reshape(*x.shape[:-1], 1)
+
+
 def _unpacked(x: Tensor, matrix: _Matrix) -> jax.Array:
     return unmarked_matmul(x, matrix.codes)
 
@@ -246,8 +256,12 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
         evened = _smooth_and_rotate(x.astype(weight.scale.dtype), matrix.smoothing, rotation)
         return unmarked_matmul(round_rows(BY_ROW, {}, evened), weight.replace(unpacked))
 
-    codes = cast(PackedCodes, weight.codes)
-    return codes.project(x, weight.scale, library.ROUNDED_INPUTS, plain, matrix.smoothing, rotation)
+    codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
+
+    def without_cpu_kernel() -> jax.Array:
+        return few_rows.multiply(x, codes, scale, smoothing, rotation, round_inputs, plain)
+
+    return codes.project(x, scale, library.ROUNDED_INPUTS, without_cpu_kernel, smoothing, rotation)
 
 
 @_deployed.defjvp

@@ -1,7 +1,8 @@
 """Weights that stay packed in JAX programs, and are multiplied by native kernels on a CPU.
 
 On other platforms, or without the kernels, they are unpacked for XLA's product, which gives the
-same sums. The choice is made when a program is compiled for a platform.
+same sums; `few_rows` spares GPUs and TPUs that. The choice is made when a program is compiled for a
+platform.
 """
 
 import functools

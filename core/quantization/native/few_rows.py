@@ -1,0 +1,165 @@
+"""Products of few rows on a GPU or TPU, by a Pallas kernel that reads the weights packed.
+
+With few rows, a product takes as long as reading its matrix, and XLA would first write the matrix
+unpacked. The choice between kernel and XLA is a primitive, so it is made only when a program is
+compiled for such a device. Then the rows that `vmap` has added and the number of devices are
+known, and programs for a CPU neither import Pallas nor trace a kernel.
+"""
+
+import functools
+import os
+from collections.abc import Callable
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+from jax.extend.core import Primitive
+from jax.interpreters import batching, mlir
+
+from ...integers import exact_sums
+from ...kernels.library import MAX_INPUTS
+from .operands import Format, Operands, Rounding
+from .packed_codes import GROUP, PackedCodes
+
+MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weights
+_ROTATIONS = (1, 32, 64, 128)  # those of `quantize_pretrained`; a warp rotates at most 128 inputs
+_MIN_CAPABILITY = 9.0  # Hopper: every kernel of Mosaic GPU starts with instructions of its own
+_MAX_ELEMENTS = 2**31 - 1  # of an array, since kernels index by int32
+
+
+def multiply(
+    x: jax.Array,
+    codes: PackedCodes,
+    scale: jax.Array,
+    smoothing: jax.Array | None,
+    rotation: int,
+    rounding: Rounding,
+    plain: Callable[[], jax.Array],
+) -> jax.Array:
+    """Smooths, rotates and rounds `x` ``[rows, in]``, and multiplies it by one packed matrix.
+
+    `scale` ``[groups, out]`` is the matrix's. `plain` computes the same in XLA, and serves other
+    platforms and the operands that no kernel takes. This function has no derivative.
+    """
+    rows, inputs = x.shape
+    has_few_rows = isinstance(rows, int) and 0 < rows <= MAX_ROWS  # else it may be a symbol
+    fits = inputs % GROUP == 0 and inputs <= MAX_INPUTS and rotation in _ROTATIONS
+    has_output_scales = scale.shape == (1, codes.shape[-1]) and scale.dtype == jnp.float32
+    operands = Operands(x, codes.lines, codes.steps, scale, smoothing)
+    if not (has_few_rows and fits and has_output_scales) or _has_special_types(operands):
+        return plain()
+
+    def accelerated() -> jax.Array:
+        arrays, tree = jax.tree.flatten(operands)
+        return _product.bind(*arrays, tree=tree, format=Format(codes.bits, rotation, rounding))
+
+    return jax.lax.platform_dependent(cuda=accelerated, tpu=accelerated, default=plain)
+
+
+def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
+    """What the kernels compute, in XLA: the products ``[matrices, rows, out]``."""
+    (matrices, _, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
+    packed = PackedCodes(operands.lines, (matrices, inputs, outputs), format.bits, operands.steps)
+    codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
+    sums = exact_sums(codes, packed.astype(jnp.int8), max_abs_x=127, max_abs_w=128)
+    return sums * (row_scales * operands.scale)
+
+
+def _has_special_types(operands: Operands) -> bool:
+    """Whether integers have 64 bits by default, or the arrays belong to a mesh of devices."""
+    meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(operands))
+    is_sharded = any(mesh.size > 1 or mesh.manual_axes for mesh in meshes)
+    return is_sharded or jax.dtypes.canonicalize_dtype(int) == jnp.int64
+
+
+def _by_kernel(platform: str, operands: Operands, format: Format) -> jax.Array:
+    if platform == "tpu":
+        from . import tpu_product
+
+        return tpu_product.multiply(operands, format)
+    from . import gpu_product
+
+    return gpu_product.multiply(operands, format)
+
+
+@functools.cache
+def _check_of(platform: str) -> Callable[[Operands, Format], bool]:
+    """What tells whether the kernel works for some shapes, on this machine's first such device."""
+    from .device_check import DeviceCheck
+
+    try:
+        device = jax.local_devices(backend=platform)[0]
+    except RuntimeError:
+        return lambda *_: True  # compiled ahead of time, for a device that is only described
+    if platform == "cuda" and float(device.compute_capability) < _MIN_CAPABILITY:
+        return lambda *_: False
+    return DeviceCheck(functools.partial(_by_kernel, platform), multiply_unpacked, device).passes
+
+
+def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> Any:
+    """Compiles the primitive for a GPU or TPU."""
+    module = context.module_context
+    is_on_one_device = getattr(module.axis_context, "num_devices", None) == 1
+    is_exported = module.lowering_parameters.for_export  # for a device that cannot be checked
+    is_wanted = os.environ.get("GOSSAMER_PALLAS") != "0"
+    may_use_kernel = is_wanted and is_on_one_device and not is_exported
+
+    def choose(operands: Operands, format: Format) -> jax.Array:
+        if may_use_kernel and _suits(platform, operands, format):
+            return _by_kernel(platform, operands, format)
+        return multiply_unpacked(operands, format)
+
+    lower = mlir.lower_fun(functools.partial(_apply, choose), multiple_results=False)
+    return lower(context, *values, **options)
+
+
+def _suits(platform: str, operands: Operands, format: Format) -> bool:
+    """Whether the kernel takes operands of these shapes, and passes its check."""
+    shapes = jax.tree.map(lambda array: jax.ShapeDtypeStruct(array.shape, array.dtype), operands)
+    rows = shapes.x.shape[1]
+    largest = max(shapes.x.size, shapes.lines.size, rows * shapes.scale.size)
+    fits = 0 < rows <= MAX_ROWS and 0 < largest <= _MAX_ELEMENTS
+    return fits and _check_of(platform)(shapes, format)
+
+
+def _apply(product: Callable[..., jax.Array], *arrays: Any, tree: Any, format: Format) -> jax.Array:
+    """Evaluates the primitive, whose arrays have the axis of matrices only under `vmap`."""
+    operands = tree.unflatten(arrays)
+    operands = operands._replace(x=operands.x.astype(jnp.float32))
+    if operands.x.ndim == 3:
+        return product(operands, format)
+    return product(jax.tree.map(lambda array: array[None], operands), format)[0]
+
+
+def _result_type(*arrays: Any, tree: Any, format: Format) -> Any:
+    operands = tree.unflatten(arrays)
+    shape = (*operands.x.shape[:-1], operands.scale.shape[-1])
+    return operands.x.update(shape=shape, dtype=operands.scale.dtype, weak_type=False)
+
+
+def _batch(arrays: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
+    """Under `vmap`, one product with more rows if the weight is shared, else with more matrices."""
+    if all(axis is None for axis in axes[1:]):
+        x = jnp.moveaxis(arrays[0], axes[0], -3)
+        y = _product.bind(jax.lax.collapse(x, x.ndim - 3, x.ndim - 1), *arrays[1:], **options)
+        return y.reshape(*x.shape[:-1], y.shape[-1]), x.ndim - 3
+    pairs = list(zip(arrays, axes, strict=True))
+    size = next(array.shape[axis] for array, axis in pairs if axis is not None)
+    stacks = [
+        jax.lax.broadcast(array, [size]) if axis is None else jnp.moveaxis(array, axis, 0)
+        for array, axis in pairs
+    ]
+    if stacks[0].ndim == 3:
+        return _product.bind(*stacks, **options), 0
+    y = _product.bind(*(jax.lax.collapse(stack, 0, 2) for stack in stacks), **options)
+    return y.reshape(*stacks[0].shape[:-1], y.shape[-1]), 0
+
+
+_product = Primitive("few_rows_product")
+_product.def_impl(functools.partial(_apply, multiply_unpacked))
+_product.def_abstract_eval(_result_type)
+batching.primitive_batchers[_product] = _batch
+mlir.register_lowering(_product, functools.partial(_lower, "cuda"), platform="cuda")
+mlir.register_lowering(_product, functools.partial(_lower, "tpu"), platform="tpu")
+# A program that is exported for several platforms lowers each branch for all of them.
+mlir.register_lowering(_product, mlir.lower_fun(_product.impl, multiple_results=False))

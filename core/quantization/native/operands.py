@@ -1,0 +1,35 @@
+"""What the kernels of GPUs and TPUs multiply."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import jax
+
+Rounding = Callable[[jax.Array, jax.Array | None, int], tuple[jax.Array, jax.Array]]
+"""``(x, smoothing, rotation) -> (codes, scale [..., rows, 1])``: the rounding of rows in XLA."""
+
+
+class Operands(NamedTuple):
+    """The arrays of some products of one shape, each with rows and a matrix of its own."""
+
+    x: jax.Array
+    """``[matrices, rows, in]`` float32; the inputs are whole groups of 32."""
+    lines: jax.Array
+    """``[matrices, blocks, in / 4, 64]`` uint8, see `PackedCodes`."""
+    steps: jax.Array | None
+    """``[matrices, blocks, in / 32, 32]`` int8."""
+    scale: jax.Array
+    """``[matrices, 1, out]`` float32."""
+    smoothing: jax.Array | None
+    """``[matrices, in]`` float32, the factors of the inputs."""
+
+
+class Format(NamedTuple):
+    """What a product must know when it is compiled, beside the shapes of its `Operands`."""
+
+    bits: int
+    """Of a code of the matrix: 4 or 8."""
+    rotation: int
+    """The block size of the Hadamard transform of the smoothed inputs; 1 for none."""
+    rounding: Rounding
+    """Smooths, rotates and rounds rows to 8 bits."""

@@ -1,0 +1,154 @@
+"""Which programs get the kernels of GPUs and TPUs, and that transformations keep their results."""
+
+import dataclasses
+import subprocess
+import sys
+import types
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import pytest
+
+from gossamer.core.kernels import calls
+from gossamer.core.quantization import deployed
+from gossamer.core.quantization._tracing.stored import BY_ROW
+from gossamer.core.quantization.native import few_rows
+from gossamer.core.quantization.pretrained import _candidates, _rounding
+
+KERNELS = {"cuda": "mosaic_gpu", "tpu": "tpu_custom_call"}
+
+
+def product(params, x):
+    return x @ params["w"]
+
+
+def scanned(params, x):
+    return jax.lax.scan(lambda _, w: (None, x @ w), None, params["w"])[1]
+
+
+def stacked(params, x):
+    return jnp.einsum("mri,mio->mro", x, params["w"])
+
+
+def quantize(apply, shape, x):
+    weight = np.random.default_rng(0).normal(size=shape).astype(np.float32)
+    layout = _candidates.find_candidates(apply, {"w": weight}, (x,))["w"].layout
+    stored = _rounding.round_weight(weight, None, None, layout, 4)
+    return {"w": dataclasses.replace(stored, activation=BY_ROW)}
+
+
+def rows(*shape):
+    return np.random.default_rng(1).normal(size=(*shape, 60)).astype(np.float32)
+
+
+@pytest.fixture(scope="module")
+def params():
+    return quantize(product, (60, 40), rows(2))
+
+
+def has_kernel(function, *arguments, platform="tpu"):
+    traced = jax.jit(lambda *arguments: function(*arguments)).trace(*arguments)
+    return KERNELS[platform] in traced.lower(lowering_platforms=(platform,)).as_text()
+
+
+@pytest.mark.parametrize("platform", KERNELS)
+def test_few_rows_get_the_kernel(params, platform):
+    assert has_kernel(deployed(product), params, rows(2).astype(jnp.bfloat16), platform=platform)
+
+
+def test_rows_are_counted_after_vmap(params):
+    mapped = jax.vmap(deployed(product), (None, 0))
+    assert has_kernel(mapped, params, rows(16, 2))
+    assert not has_kernel(mapped, params, rows(17, 2))
+    assert not has_kernel(deployed(product), params, rows(33))
+
+
+def test_sharded_and_exported_programs_have_no_kernel(params, monkeypatch):
+    function, x = jax.jit(deployed(product)), rows(2)
+    sharding = jax.NamedSharding(jax.sharding.Mesh(jax.devices()[:2], "rows"), jax.P("rows"))
+    assert not has_kernel(function, params, jax.device_put(x, sharding))
+    assert not has_kernel(jax.jit(function, out_shardings=sharding), params, x)
+    exported = jax.export.export(function, platforms=[*KERNELS])(params, x).mlir_module()
+    assert not any(kernel in exported for kernel in KERNELS.values())
+    monkeypatch.setenv("GOSSAMER_PALLAS", "0")
+    assert not has_kernel(function, params, x)
+
+
+@pytest.fixture
+def pretend_device(monkeypatch):
+    """Makes the choice of a kernel find this device."""
+
+    def pretend(device):
+        monkeypatch.setattr(jax, "local_devices", lambda backend: [device])
+
+    few_rows._check_of.cache_clear()
+    yield pretend
+    few_rows._check_of.cache_clear()
+
+
+def test_a_kernel_that_fails_on_the_device_is_left_out(params, pretend_device):
+    pretend_device(jax.devices()[0])  # a CPU compiles no kernel
+    with pytest.warns(UserWarning, match="does not compile"):
+        assert not has_kernel(deployed(product), params, rows(2))
+
+
+def test_an_older_gpu_is_not_tried(params, pretend_device):
+    pretend_device(types.SimpleNamespace(compute_capability="8.9"))
+    assert not has_kernel(deployed(product), params, rows(2), platform="cuda")
+
+
+def gradient(function):
+    return jax.value_and_grad(lambda params, x: jnp.square(function(params, x)).sum(), 1)
+
+
+def over_weights(function):
+    def mapped(params, x):
+        both = jax.tree.map(lambda array: jnp.stack([array, array[::-1]], 1), params)
+        return jax.vmap(function, (1, None))(both, x)
+
+    return mapped
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("apply", "transform", "shape"),
+    [
+        (scanned, gradient, (3,)),
+        (scanned, lambda function: jax.vmap(function, (None, 1)), (3, 4)),
+        (stacked, lambda function: jax.vmap(function, (None, 1)), (2, 4, 3)),
+        (stacked, over_weights, (2, 3)),
+    ],
+)
+def test_transformations_keep_kernel_and_results(apply, transform, shape, monkeypatch):
+    params, x = quantize(apply, (2, 60, 40), rows(2, 3)), rows(*shape)
+    assert has_kernel(transform(deployed(apply)), params, x)
+    expected = jax.jit(transform(deployed(apply)))(params, x)
+
+    # Take the branch of a TPU on the CPU, where XLA evaluates the primitive.
+    choose = jax.lax.platform_dependent
+
+    def as_tpu(*arguments, **branches):
+        return branches["tpu"]() if "tpu" in branches else choose(*arguments, **branches)
+
+    monkeypatch.setattr(jax.lax, "platform_dependent", as_tpu)
+    monkeypatch.setattr(calls, "register", lambda: False)
+    with jax.default_matmul_precision("float32"):  # keeps these traces apart from the cached ones
+        traced = jax.jit(transform(deployed(apply))).trace(params, x)
+        assert "ffi_call" not in str(traced.jaxpr)
+        actual = traced.lower().compile()(params, x)
+    for ours, theirs in zip(jax.tree.leaves(actual), jax.tree.leaves(expected), strict=True):
+        np.testing.assert_allclose(ours, theirs, rtol=1e-4, atol=1e-3)
+
+
+@pytest.mark.slow
+def test_a_cpu_does_not_import_pallas():
+    script = """
+import sys, jax, numpy as np
+from gossamer.core.quantization._tracing import stored
+from gossamer.core.quantization.native.packed_codes import PackedCodes
+weight = stored.Quantized(PackedCodes.of(np.ones((32, 8)), 4), np.ones((1, 8), "f"))
+stored._multiply(stored._Matrix(weight, None, None), np.ones((1, 32), "f"), {}, stored.BY_ROW, 1)
+assert not [name for name in sys.modules if "experimental.pallas" in name]
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

@@ -1,0 +1,35 @@
+"""The kernels of a GPU in Pallas's interpreter, beside NumPy."""
+
+import functools
+
+import jax
+import numpy as np
+import pytest
+
+from gossamer.core.quantization.native import gpu_product
+
+from . import few_rows_cases as cases
+
+
+@pytest.fixture
+def multiply(monkeypatch):
+    monkeypatch.setattr(gpu_product, "warps", cases.WARPS)
+    monkeypatch.setattr(gpu_product, "_MAX_UNROLL", 2)  # compiles faster, and leaves remainders
+    return lambda x, format: jax.jit(functools.partial(gpu_product.multiply, format=format))(x)
+
+
+@pytest.mark.parametrize(
+    "sizes",  # matrices, rows, inputs, outputs, bits, rotation
+    [
+        (2, 3, 288, 40, 4, 32),
+        pytest.param((1, 9, 640, 17, 8, 128), marks=pytest.mark.slow),
+        pytest.param((1, 32, 64, 32, 4, 64), marks=pytest.mark.slow),
+        pytest.param((1, 1, 32, 1, 4, 1), marks=pytest.mark.slow),
+    ],
+)
+def test_sums_are_exact_and_rows_independent(multiply, sizes):
+    operands, format, expected = cases.draw(*sizes)
+    if sizes[1] > 2:
+        operands.x[0, 0], expected[0, 0] = 0, 0
+        operands.x[0, 1, -1], expected[0, 1] = np.inf, np.nan
+    np.testing.assert_array_equal(multiply(operands, format), expected)
