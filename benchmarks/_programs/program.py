@@ -12,6 +12,13 @@ from ...core.gossip import gossip, topology
 SGD = optax.sgd(0.1, momentum=0.9)
 
 
+class Budget(NamedTuple):
+    """The most that a program may take on a GPU, by the compiler's count."""
+
+    kernels: int
+    temporary_bytes: int
+
+
 class Program(NamedTuple):
     """What runs on one device."""
 
@@ -20,6 +27,7 @@ class Program(NamedTuple):
     of_learner: bool = False  # runs under `parallelize`
     is_precise: bool = False  # promises products in the full precision of their dtype
     needs_float64: bool = False
+    budget: Budget | None = None  # of a program that is to run as Pallas kernels
 
 
 def step(

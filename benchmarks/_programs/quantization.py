@@ -1,6 +1,7 @@
 """Rounding a perceptron, distilling it, and running its codes."""
 
 import dataclasses
+import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -11,7 +12,7 @@ from ...core import quantization
 from ...core.quantization import CHANNEL, gptq
 from ...core.quantization._tracing.stored import BY_ROW
 from ...core.quantization.pretrained import _candidates, _divergence, _rounding, distillation
-from .program import Program, step
+from .program import Budget, Program, step
 
 SIZE = 256
 
@@ -54,6 +55,23 @@ def _pretrained(n: int) -> Program:
     return Program(quantization.deployed(_apply), arguments, is_precise=True)
 
 
+def _few_rows(rows: int, inputs: int, outputs: int, n: int) -> Program:
+    """One product with a matrix of 4 bits, which must not be written unpacked."""
+
+    def apply(params: dict[str, Any], x: jax.Array) -> jax.Array:
+        return x @ params["weight"]
+
+    def arguments(key: jax.Array) -> tuple[Any, ...]:
+        weight_key, x_key = jax.random.split(key)
+        weight = jax.random.normal(weight_key, (inputs, outputs))
+        x = jax.random.normal(x_key, (rows, inputs))
+        return round_all(apply, {"weight": weight}, x), x
+
+    packed_bytes = inputs * outputs // 2
+    budget = Budget(kernels=3, temporary_bytes=packed_bytes // 4)
+    return Program(quantization.deployed(apply), arguments, is_precise=True, budget=budget)
+
+
 def _round(n: int) -> Program:
     def function(params: dict[str, Any], x: jax.Array) -> Any:
         layout = _candidates.find_candidates(_apply, params, (x,))["first"].layout
@@ -82,6 +100,8 @@ def _distill(n: int) -> Program:
 PROGRAMS = {
     "codes_of_policy": _policy,
     "codes_of_pretrained": _pretrained,
+    "codes_by_1_row": functools.partial(_few_rows, 1, 2048, 2048),
+    "codes_by_32_rows": functools.partial(_few_rows, 32, 500, 2000),  # inputs must be padded
     "gptq": _round,
     "distill": _distill,
 }

@@ -6,8 +6,9 @@
 `make` puts JAX's CUDA plugin and NVIDIA's compiler into a folder of their own.  Programs for the
 GPU are optimized, scheduled and assembled, but neither tuned nor run.  For TPUs `jax.export` stops
 before the compiler: it finds missing operations, and products that promise their precision and do
-not name it.  Megabytes are those that a device sends in the step that sends most.  The exit status
-tells whether all went well.
+not name it.  Megabytes are those that a device sends in the step that sends most.  Products of few
+rows with packed weights must reach their Pallas kernels, and keep a budget of kernels and
+temporaries on the GPU.  The exit status tells whether all went well.
 """
 
 import argparse
@@ -22,7 +23,7 @@ from jax.experimental import topologies
 
 from gossamer.benchmarks import _programs
 from gossamer.benchmarks._harness import plain_errors
-from gossamer.benchmarks._programs.program import Program
+from gossamer.benchmarks._programs.program import Budget, Program
 from gossamer.benchmarks.analysis import traffic
 from gossamer.core import learners
 
@@ -95,7 +96,8 @@ def check(program: Program, devices: list[Any], *, compiles: bool) -> str:
     """Lowers a program for TPUs, and returns what the devices' compiler makes of it.
 
     Raises:
-        ValueError: if it promises precision, and a product of float32 leaves that to the device.
+        ValueError: if it promises precision, and a product of float32 leaves that to the device;
+            or if it has a budget, and exceeds it or has no Pallas kernel for TPUs.
     """
     n = len(devices)
     if program.of_learner:
@@ -113,11 +115,28 @@ def check(program: Program, devices: list[Any], *, compiles: bool) -> str:
         products = re.findall(r"stablehlo.dot_general .*: \(tensor<[^,]*f32>.*", lowered)
         if program.is_precise and (loose := [x for x in products if "HIGHEST" not in x]):
             raise ValueError(f"{len(loose)} products name no precision, such as {loose[0]}")
+        if program.budget:  # an exported program never has the kernel
+            unplaced = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), arguments)
+            for_tpu = function.trace(*unplaced).lower(lowering_platforms=("tpu",))
+            if "tpu_custom_call" not in for_tpu.as_text():
+                raise ValueError("no Pallas kernel for TPUs")
         if not compiles:
             return ""
         # JAX asks cuSOLVER for its version to lower `eig`: that is a gigabyte of libraries.
         with mock.patch("jax._src.lax.linalg.cuda_versions", cusolver_get_version=lambda: 12000):
-            return function.lower(*arguments).compile().as_text() or ""
+            compiled: Any = function.lower(*arguments).compile()
+    text = compiled.as_text() or ""
+    if program.budget:
+        check_budget(program.budget, text, compiled.memory_analysis().temp_size_in_bytes)
+    return text
+
+
+def check_budget(budget: Budget, text: str, temporary_bytes: int) -> None:
+    """Raises ValueError if a compiled program without loops takes more than its budget."""
+    main_computation = text.split("\nENTRY")[1]
+    kernels = len(re.findall(r" (?:fusion|custom-call|copy)\(", main_computation))
+    if kernels > budget.kernels or temporary_bytes > budget.temporary_bytes:
+        raise ValueError(f"{kernels} kernels and {temporary_bytes} temporary bytes exceed {budget}")
 
 
 if __name__ == "__main__":

@@ -7,7 +7,8 @@ The same arguments go to both.  With several accelerators each is a learner, els
 simulated.  The difference is the largest relative one of any result, with products in full
 precision.  Rounding alone makes it large where it decides a code, a hypothesis or a spin's flip.
 Times are medians at the default precision.  The programs are small, so they show latency more than
-throughput.
+throughput.  After all programs, or after one of `codes_by_1_row` and `codes_by_32_rows`, a second
+table times large products with weights of 4 bits beside bfloat16.
 """
 
 import argparse
@@ -20,6 +21,7 @@ import numpy as np
 
 from gossamer.benchmarks import _programs
 from gossamer.benchmarks._harness import plain_errors, turns
+from gossamer.benchmarks._programs import packed_products
 from gossamer.benchmarks._programs.program import Program
 from gossamer.core import learners
 
@@ -45,6 +47,8 @@ def main() -> None:
         except (NotImplementedError, jax.errors.JaxRuntimeError) as error:
             failed.append(name)
             print(f"  {str(error)[:500]}")
+    if any(name.startswith("codes_by_") for name in builders):
+        packed_products.print_table(local_devices[0], options.turns)
     if failed:
         raise SystemExit(f"failed: {' '.join(failed)}")
 

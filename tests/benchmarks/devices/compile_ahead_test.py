@@ -2,7 +2,7 @@ import jax
 import jax.numpy as jnp
 import pytest
 
-from gossamer.benchmarks._programs.program import Program
+from gossamer.benchmarks._programs.program import Budget, Program
 from gossamer.benchmarks.devices import compile_ahead
 from gossamer.core.accelerators import precise
 
@@ -19,6 +19,16 @@ def test_a_promise_of_precision_must_be_named():
     check(precise(lambda x: x @ x), is_precise=True)
     with pytest.raises(ValueError, match="1 products name no precision"):
         check(lambda x: x @ x, is_precise=True)
+
+
+def test_a_budget_is_held():
+    text = "{\n %a = f32[] copy(%x)\n}\nENTRY {\n %b = f32[] fusion(%x)\n %c = f32[] copy(%b)"
+    compile_ahead.check_budget(Budget(2, 100), text, 100)
+    for budget in (Budget(1, 100), Budget(2, 99)):
+        with pytest.raises(ValueError, match="2 kernels and 100 temporary bytes exceed"):
+            compile_ahead.check_budget(budget, text, 100)
+    with pytest.raises(ValueError, match="no Pallas kernel"):
+        check(lambda x: x @ x, budget=Budget(2, 100))
 
 
 def test_an_operation_that_tpus_lack_is_found():
