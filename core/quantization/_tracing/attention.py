@@ -19,7 +19,7 @@ from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
 from ...kernels import calls
-from . import labels
+from . import gelu, labels
 from .attention_patterns import Attention, Operand, find_attention
 from .inlining import FlatProgram, inline_calls, is_plain_call, variables_among
 from .labels import Labels, Layout, finest
@@ -62,6 +62,7 @@ class Planner:
         found = find_attention(program)
         if not found and not any(map(self.encloses_attention, program.eqns)):
             return closed
+        program = gelu.replace_erfc(program)  # of the feed-forward networks beside attention
         # A step takes the place of its last equation, before which all its operands are computed.
         steps = {id(each.equations[-1]): AttentionStep(each) for each in found}
         inner = {id(equation) for each in found for equation in each.equations[:-1]}

@@ -198,6 +198,17 @@ def test_the_handler_refuses_arrays_that_do_not_fit(place, shape, axis):
         call(*arrays, **axes, is_shifted=True).block_until_ready()
 
 
+def test_gelu_beside_attention_is_computed_by_erf():
+    def layer(*inputs):
+        mixed = 4 * written(masked)(*inputs)
+        return jax.nn.gelu(mixed, approximate=False), jax.lax.erfc(mixed)
+
+    inputs = QUERY, KEY, VALUE, MASK
+    lowered = jax.jit(deploy(layer)).lower(*inputs)
+    assert lowered.as_text().count("chlo.erfc") == lowered.as_text().count("chlo.erf ") == 1
+    np.testing.assert_allclose(lowered.compile()(*inputs), jax.jit(layer)(*inputs), atol=1e-5)
+
+
 def test_bfloat16_is_computed_in_float32():
     halves = [jnp.asarray(x, jnp.bfloat16) for x in (QUERY, KEY, VALUE)]
     found = jax.jit(deploy(by_jax))(*halves, MASK)
