@@ -1,4 +1,4 @@
-// XLA's FFI handlers for products of codes, attention and LSTM layers.  Each checks its buffers and calls a kernel.
+// XLA's FFI handlers for products of codes, convolutions, attention and LSTM layers.  Each checks its buffers and calls a kernel.
 
 #include "calls.h"
 
@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "attention.h"
+#include "convolution.h"
 #include "xla/ffi/api/ffi.h"
 
 namespace ffi = xla::ffi;
@@ -22,10 +23,11 @@ static Project* product = nullptr;
 static LSTMForward* forward = nullptr;
 static LSTMBackward* backward = nullptr;
 static Attend* attention = nullptr;
+static Convolve* convolution = nullptr;
 
 // Points the handlers at the kernels of the library that suits this processor.
-extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend) {
-  product = project, forward = lstm_forward, backward = lstm_backward, attention = attend;
+extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend, Convolve* convolve) {
+  product = project, forward = lstm_forward, backward = lstm_backward, attention = attend, convolution = convolve;
 }
 
 static Helpers helpers_of(ffi::ThreadPool& pool) {
@@ -80,6 +82,7 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_product, RunProduct,
                                   .Attr<int32_t>("rotation"));
 
 #include "attention_call.h"
+#include "convolution_call.h"
 
 // The sizes of a layer whose gates are [..., batch, frames, directions, 4 size].
 static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths) {

@@ -8,6 +8,7 @@ import jax
 from . import library
 
 MULTIPLY = "gossamer_product"
+CONVOLUTION = "gossamer_convolution"
 ATTENTION = "gossamer_attention"
 LSTM_FORWARD = "gossamer_lstm_forward"
 LSTM_BACKWARD = "gossamer_lstm_backward"
@@ -22,6 +23,7 @@ def register() -> bool:
     use(code)
     handlers = {
         MULTIPLY: calls.run_product,
+        CONVOLUTION: calls.run_convolution,
         ATTENTION: calls.run_attention,
         LSTM_FORWARD: calls.run_lstm_forward,
         LSTM_BACKWARD: calls.run_lstm_backward,
@@ -42,7 +44,7 @@ def register() -> bool:
 
 def use(code: ctypes.CDLL) -> None:
     """Points the FFI targets at the library of one instruction set."""
-    functions = code.project, code.lstm_forward, code.lstm_backward, code.attend
+    functions = code.project, code.lstm_forward, code.lstm_backward, code.attend, code.convolve
     pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)
     targets = library.load("calls")
     assert targets is not None

@@ -9,14 +9,14 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import JaxprEqn
-from jax.lax import ConvDimensionNumbers
 
 from ..convolution import convolve_by
 from ..granularity import CHANNEL
 from ..quantizer import Params, Quantizer
 from ..tensor import Tensor, matmul
+from . import convolutions
 from .layouts import Axes, elements
-from .stored import Stored, multiply, read, round_rows
+from .stored import BY_ROW, Stored, multiply, read, round_rows
 from .views import View
 
 KINDS = ("dot_general", "ragged_dot_general", "conv_general_dilated")
@@ -183,18 +183,17 @@ def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Pr
 def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
     """A convolution, computed with channels last and a kernel ``[..., in, out]``.
 
-    With a scale for each row of inputs it is a product of patches; else XLA convolves the codes.
+    A weight may name its method, see `convolutions`. For others, inputs with a scale for each row
+    give a product of patches; else XLA convolves the codes.
     """
-    options, window = dict(options), range(x.ndim - 2)
+    options = dict(options)
     images, kernel, results = options["dimension_numbers"]
-    last = (0, x.ndim - 1, *range(1, x.ndim - 1))  # positions of batch, channels and window
-    options["dimension_numbers"] = ConvDimensionNumbers(
-        last, (x.ndim - 1, x.ndim - 2, *window), last
-    )
+    options["dimension_numbers"] = convolutions.channels_last(x.ndim)
     x = x.transpose(images[0], *images[2:], images[1])
     view = view.transpose((*kernel[2:], kernel[1], kernel[0]))
     groups = options["feature_group_count"]
-    patches = functools.partial(_patches, x, view.shape[:-2], options)
+    window = convolutions.Window.of(options, view.shape[:-2])
+    patches = functools.partial(convolutions.gather_patches, x, window)
     has_rows = groups == options["batch_group_count"] == 1
 
     def rows() -> jax.Array:
@@ -203,7 +202,12 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
     axes = Axes((), tuple(range(x.ndim - 1)), (x.ndim - 1,))
     use = Use(name, view, axes, x, rows if has_rows else None, is_convolved=True)
 
-    def run(stored: Stored, rounding: Rounding) -> jax.Array:
+    def by_method(stored: Stored) -> jax.Array:
+        submatrix = places(stored.layout, use) if has_rows else None
+        y = submatrix and convolutions.convolve(x, stored, submatrix, window, name)
+        return without_method(stored, (None, {})) if y is None else y
+
+    def without_method(stored: Stored, rounding: Rounding) -> jax.Array:
         quantizer, clips = rounding
         if quantizer is not None and quantizer.blocks == CHANNEL:
             if not has_rows:
@@ -222,6 +226,13 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
                 )
 
             y = convolve_by(convolve, inputs, _kernel(stored, use), groups=groups, name=name)
+        return y
+
+    def run(stored: Stored, rounding: Rounding) -> jax.Array:
+        has_method = stored.convolution == convolutions.FLOAT or (
+            stored.convolution and rounding[0] == BY_ROW
+        )
+        y = by_method(stored) if has_method else without_method(stored, rounding)
         return y.transpose(np.argsort((results[0], *results[2:], results[1])))
 
     return Product(use, run)
@@ -239,19 +250,3 @@ def _kernel(stored: Stored, use: Use) -> Tensor:
     if not np.array_equal(rows, range(len(kernel))) or not np.array_equal(columns, range(outputs)):
         kernel = kernel[rows][:, columns]
     return codes.replace(kernel.reshape(use.view.shape), scale)
-
-
-def _patches(x: jax.Array, window: Sequence[int], options: Any) -> jax.Array:
-    """The input patch of each output pixel (im2col), ``[batch, ..., taps, in]``."""
-    edges = zip(options["padding"], options["lhs_dilation"], strict=True)
-    padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
-    x = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
-    # Flat indices of each window's first pixel, and of the window's pixels relative to that.
-    corners, taps = np.zeros((), int), np.zeros((), int)
-    for size, width, stride, spacing in zip(
-        x.shape[1:-1], window, options["window_strides"], options["rhs_dilation"], strict=True
-    ):
-        corners = np.add.outer(corners * size, np.arange(0, size - (width - 1) * spacing, stride))
-        taps = np.add.outer(taps * size, np.arange(width) * spacing)
-    pixels = x.reshape(len(x), -1, x.shape[-1])
-    return pixels[:, jnp.asarray(corners)[..., None] + taps.reshape(*[1] * corners.ndim, -1)]

@@ -21,6 +21,7 @@ import numpy as np
 
 from ... import integers
 from ...files import whole_file
+from .._tracing import convolutions
 from .._tracing.layouts import Axes, Layout
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
@@ -102,6 +103,9 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
         "site": stored.site if is_known or stored.activation is None else "",
         "rotation": stored.rotation,
     }
+    # A reader that knows no methods multiplies patches by the same weight, and is only slower.
+    if stored.convolution:
+        fields["convolution"] = stored.convolution
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
 
 
@@ -120,6 +124,8 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
             values = values + _spread(tensors[f"{prefix}offsets"], values.shape)
     codes = Quantized(cast(jax.Array, values), array("scale"), bits, max_abs_code)
     layout = [*map(tuple, fields["layout"] or ())]
+    if (method := fields.get("convolution", "")) not in ("", *convolutions.METHODS):
+        raise ValueError(f"convolutions have no method {method!r}")
     return Stored(
         pack_leaf(codes) if fields["packed"] else codes.replace(jnp.asarray(values)),
         tuple(fields["shape"]),
@@ -129,6 +135,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
         fields["site"],
         array("smoothing"),
         fields["rotation"],
+        convolution=method,
     )
 
 

@@ -2,14 +2,15 @@
 
 import dataclasses
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax.numpy as jnp
 
 from ...trees import named_leaves
-from .._tracing import weights
+from .._tracing import convolutions, weights
 from .._tracing.layouts import Layout
+from .._tracing.products import Use
 from .._tracing.reader import Program
 
 Batch = tuple[Any, ...]  # the inputs of a function
@@ -68,5 +69,15 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
         if is_multiplied or shape[-2] >= _MIN_TABLE_ROWS:
             has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
             is_layered = has_layers_first and weights.is_layered(layout, uses)
-            candidates[name] = Candidate(layout, is_multiplied, is_layered)
+            candidates[name] = Candidate(
+                layout, is_multiplied, is_layered, _find_method(layout, uses)
+            )
     return candidates
+
+
+def _find_method(layout: Layout, uses: Sequence[Use]) -> str:
+    """How convolutions take a weight: in float if they disagree; empty if it has other products."""
+    if any(use.axes and not use.is_convolved for use in uses):
+        return ""
+    methods = {convolutions.choose_method(layout, use.view, use.axes) for use in uses if use.axes}
+    return convolutions.FLOAT if len(methods) > 1 else next(iter(methods), "")

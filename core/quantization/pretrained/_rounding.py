@@ -25,10 +25,14 @@ import numpy as np
 from jax.scipy.linalg import solve_triangular
 
 from .. import gptq
+from .._tracing import convolutions
 from .._tracing.layouts import Layout
-from .._tracing.stored import BY_ROW, Stored, rotate
+from .._tracing.stored import Stored, rotate
+from ..granularity import CHANNEL
+from ..native.convolution import MAX_BYTE_CODE
 from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import positive
+from ..quantizers import max_abs
 from ..tensor import Quantized
 
 _LOWEST_CODE, _HIGHEST_CODE = -8, 7
@@ -72,19 +76,26 @@ def round_weight(
     """
     *stack, inputs, outputs = layout.matrices
     padding = -inputs % GROUP
-    rotation = math.gcd(inputs + padding, _MAX_ROTATION)
+    # A pixel can be rounded once only if all taps smooth and rotate its channels alike.
+    taps = (
+        inputs // convolutions.count_channels(layout) if convolution == convolutions.PIXELS else 1
+    )
+    rotation = math.gcd((inputs + padding) // taps, _MAX_ROTATION)
+    is_native = convolution in (convolutions.PIXELS, convolutions.PATCHES)
+    max_byte_code = MAX_BYTE_CODE if is_native else 127
 
     def round_one(
         weight: jax.Array, gram: jax.Array | None, factors: jax.Array | None
     ) -> list[jax.Array | None]:
         weight = weight.astype(jnp.float32)
         if factors is None:
-            factors = jnp.pad(_choose_smoothing(weight, gram), (0, padding), constant_values=1)
+            factors = _choose_smoothing(weight, gram, taps)
+            factors = jnp.pad(factors, (0, padding), constant_values=1)
             factors = factors / math.sqrt(rotation)  # which `rotate` does not normalize by
         weight = jnp.pad(weight, ((0, padding), (0, 0))) / factors[:, None]
         weight = rotate(weight.T, rotation).T / rotation
         if bits == 8:
-            nearest = BY_ROW.codes({}, weight)
+            nearest = max_abs(max_byte_code.bit_length() + 1, CHANNEL).codes({}, weight)
             return [nearest.codes.astype(jnp.int8), None, nearest.scale, factors]
         if gram is not None:  # into the basis of the smoothed and rotated inputs
             gram = jnp.pad(gram, (0, padding)) * jnp.outer(factors, factors)
@@ -98,7 +109,7 @@ def round_weight(
         parts = jax.lax.map(lambda operands: round_one(*operands), (matrices, grams, smoothing))
     codes, steps, scale, factors = jax.tree.map(lambda x: x.reshape(*stack, *x.shape[1:]), parts)
     packed = cast(jax.Array, PackedCodes.of(codes, bits, steps))
-    quantized = Quantized(packed, scale, bits, _MAX_VALUE if bits == 4 else 127)
+    quantized = Quantized(packed, scale, bits, _MAX_VALUE if bits == 4 else max_byte_code)
     return Stored(
         quantized,
         parameter.shape,
@@ -110,10 +121,14 @@ def round_weight(
     )
 
 
-def _choose_smoothing(weight: jax.Array, gram: jax.Array | None) -> jax.Array:
-    """Factors ``[in]`` that multiply the inputs and divide the rows; their geometric mean is 1."""
+def _choose_smoothing(weight: jax.Array, gram: jax.Array | None, taps: int) -> jax.Array:
+    """Factors ``[in]`` that multiply the inputs and divide the rows; their geometric mean is 1.
+
+    They repeat for each of `taps` equal parts of the inputs.
+    """
 
     def log_rms(squares: jax.Array) -> jax.Array:
+        squares = squares.reshape(taps, -1).mean(0)
         # Without a floor, a dead input or an empty row would get an extreme factor.
         floored = squares + 0.01 * jnp.median(squares) + 1e-6 * jnp.mean(squares)
         return jnp.log(positive(floored)) / 2
@@ -122,8 +137,8 @@ def _choose_smoothing(weight: jax.Array, gram: jax.Array | None) -> jax.Array:
     if gram is not None:
         log_factors -= _INPUT_POWER * log_rms(jnp.diag(gram))
     # Random signs keep the Hadamard transform from gathering a common mean in one element.
-    signs = np.random.default_rng(0).choice(np.array([-1, 1], np.float32), len(weight))
-    return jnp.exp(log_factors - jnp.mean(log_factors)) * signs
+    signs = np.random.default_rng(0).choice(np.array([-1, 1], np.float32), len(log_factors))
+    return jnp.tile(jnp.exp(log_factors - jnp.mean(log_factors)) * signs, taps)
 
 
 def _find_feedback(gram: jax.Array | None, inputs: int) -> _Feedback:

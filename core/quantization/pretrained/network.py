@@ -11,6 +11,7 @@ import jax
 import jax.numpy as jnp
 
 from ...trees import named_leaves
+from .._tracing import convolutions
 from .._tracing.reader import is_stored
 from ..any_network import apply_stored
 from ..files import weight_file
@@ -33,15 +34,20 @@ class Report:
     """The distance of the outputs from the float network's, on the batches that were held out."""
     logits: bool
     """Whether `divergence` is a KL divergence in nats; otherwise a relative squared error."""
+    float_convolutions: tuple[str, ...] = ()
+    """The names of quantized kernels that XLA convolves in float, since integers would be slower
+    or `activation_bits` is 32."""
 
     def __str__(self) -> str:
         widths = [*self.bits.values()]
         counts = ", ".join(f"{widths.count(bits)} in {bits} bits" for bits in sorted({*widths}))
         unit = "nats" if self.logits else "of the mean square"
+        in_float = len(self.float_convolutions)
+        remark = f"; convolutions that run in float: {in_float}" if in_float else ""
         return (
             f"{self.bytes / 1e6:.3g} MB of {self.float_bytes / 1e6:.3g}, "
             f"{self.bits_per_weight:.2f} bits a weight (matrices: {counts}); "
-            f"divergence from float on held-out batches {self.divergence:.3g} {unit}"
+            f"divergence from float on held-out batches {self.divergence:.3g} {unit}{remark}"
         )
 
 
@@ -61,7 +67,9 @@ class PretrainedNetwork:
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Atomically writes a safetensors file with a checksum; see `load_pretrained`."""
-        notes = {"report": dataclasses.asdict(self.report), "tree": _outline(self.params)}
+        report = dataclasses.asdict(self.report)
+        del report["float_convolutions"]  # the weights tell them, and older releases refuse the key
+        notes = {"report": report, "tree": _outline(self.params)}
         leaves = dict(named_leaves(self.params, is_stored))
         weight_file.write(path, weight_file.Contents(leaves, {}, notes))
 
@@ -112,7 +120,8 @@ def load_pretrained(
             "their shapes by jax.eval_shape."
         )
     params = _rebuild(notes["tree"], leaves) if like is None else place_leaves(leaves, like, path)
-    return PretrainedNetwork(apply, params, Report(**notes["report"]))
+    report = Report(**notes["report"], float_convolutions=_name_float_convolutions(params))
+    return PretrainedNetwork(apply, params, report)
 
 
 def make_report(params: Any, float_bytes: int, divergence: float, *, logits: bool) -> Report:
@@ -125,7 +134,19 @@ def make_report(params: Any, float_bytes: int, divergence: float, *, logits: boo
     }
     size = count_bytes(params)
     elements = sum(math.prod(leaf.shape) for leaf in leaves.values())
-    return Report(bits, 8 * size / elements, size, float_bytes, divergence, logits)
+    in_float = _name_float_convolutions(params)
+    return Report(bits, 8 * size / elements, size, float_bytes, divergence, logits, in_float)
+
+
+def _name_float_convolutions(params: Any) -> tuple[str, ...]:
+    """The quantized kernels that are dequantized for their convolutions."""
+    return tuple(
+        name
+        for name, leaf in named_leaves(params, is_stored)
+        if is_stored(leaf)
+        and leaf.convolution
+        and (leaf.convolution == convolutions.FLOAT or leaf.activation is None)
+    )
 
 
 def count_bytes(tree: Any) -> int:

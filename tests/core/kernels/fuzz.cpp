@@ -7,6 +7,7 @@
 
 #include "attention.h"
 #include "calls.h"
+#include "convolution.h"
 
 extern "C" void project_alone(const Weight*, const Inputs*, float*, int cores);
 extern "C" void lstm(const uint8_t*, int, const float*, float, float, float, const float*, int, int, int, float*, float*, float*);
@@ -49,6 +50,27 @@ static void multiply() {
                       perhaps(bias), bits, inputs, outputs, group};
   const Inputs from{x.data(), kind == Inputs::kRounded ? perhaps(smoothing) : nullptr, rows, kind, rotation};
   project_alone(&weight, &from, y.data(), between(1, 2));
+}
+
+static void slide() {
+  Images x{};
+  x.by_pixel = between(0, 1), x.batch = between(0, 3), x.tap_count = between(1, 6);
+  x.channels = x.by_pixel ? kStepped * between(1, 2) : between(1, 20);
+  for (Axis& axis : x.axes) axis = {between(1, 9), between(1, between(0, 9) ? 4 : 15), between(1, 3), between(-3, 3), between(1, 2)};
+  const int inputs = (x.tap_count * x.channels + kStepped - 1) / kStepped * kStepped, outputs = between(1, 70);
+  const int bits = 4 * between(1, 2), rotated = x.by_pixel ? x.channels : inputs;
+  x.rotation = rotated % 64 ? 32 : 64;
+  const auto taps = draw<int32_t>(2 * x.tap_count, 0, between(1, 4));
+  const auto lines = draw_lines(bits, inputs, outputs);
+  const auto steps = draw<int8_t>(size_t((outputs + 31) / 32) * inputs, -15, 15);
+  const auto scales = draw(outputs), smoothing = draw(rotated);
+  auto numbers = draw(size_t(x.batch) * x.axes[0].size * x.axes[1].size * x.channels);
+  auto y = draw(size_t(x.batch) * x.axes[0].results * x.axes[1].results * outputs);
+  if (x.batch && !between(0, 9)) numbers[between(0, numbers.size() - 1)] = between(0, 1) ? NAN : INFINITY;
+  x.numbers = numbers.data(), x.smoothing = smoothing.data(), x.taps = taps.data();
+  const Weight weight{lines.data(), bits == 4 ? steps.data() : nullptr, scales.data(), nullptr, bits, inputs, outputs, inputs};
+  const Helpers idle{[](void*, std::function<void()>) {}, nullptr, between(1, 4)};  // the caller does all their tasks
+  convolve(&weight, &x, y.data(), &idle);
 }
 
 static void recur() {
@@ -120,5 +142,5 @@ static void mix() {
 
 int main(int, char** words) {
   generator.seed(std::atoi(words[1]));
-  for (int left = std::atoi(words[2]); left > 0; --left) multiply(), recur(), train(), mix();
+  for (int left = std::atoi(words[2]); left > 0; --left) multiply(), slide(), recur(), train(), mix();
 }

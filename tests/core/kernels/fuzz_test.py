@@ -10,7 +10,10 @@ import pytest
 from gossamer.core.kernels import library
 
 FOLDER = Path(library.__file__).parent
-SOURCES = [FOLDER / name for name in ("products.cpp", "numbers.cpp", "lstm.cpp", "attention.cpp")]
+SOURCES = [
+    FOLDER / name
+    for name in ("products.cpp", "numbers.cpp", "convolution.cpp", "lstm.cpp", "attention.cpp")
+]
 
 
 @pytest.mark.slow

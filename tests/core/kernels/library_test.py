@@ -18,7 +18,7 @@ from gossamer.speech.runtime.array_products import Site, State, Weight
 
 SOURCES = [
     Path(library.__file__).with_name(name)
-    for name in ("products.cpp", "numbers.cpp", "attention.cpp")
+    for name in ("products.cpp", "numbers.cpp", "convolution.cpp", "attention.cpp")
 ]
 EMULATED = {"VNNI": "immintrin.h", "AVX512": "immintrin.h", "AVX2": "immintrin.h"}
 EMULATED |= {"DOTPROD": "arm_neon.h"}
@@ -107,6 +107,7 @@ def check(products, monkeypatch):
         ):
             check_numbers(bits, rows, inputs, outputs, groups)
     check_steps(products)
+    check_convolution(products)
 
 
 def by_row(x):
@@ -149,6 +150,30 @@ def check_steps(products):
             inputs = library._Inputs(x.ctypes.data, smoothing.ctypes.data, rows, kind, 32)
             products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
             np.testing.assert_array_equal(y, expected)
+
+
+def check_convolution(kernels):
+    """A sequence of 15 pixels with two taps, by pixel and by patch; with the largest sums."""
+    x, taps = np.float32(draw(0, -99, 99, 15, 32)), np.int32([[0, 0], [0, 1]])
+    x[:2] = np.eye(32)[0]  # which is rotated to a constant
+    patches, smoothing = np.hstack([x[:-1], x[1:]]), np.ones(64, np.float32)
+    rotated = np.float32(patches.reshape(-1, 32) @ hadamard(32))
+    for (bits, most), by_pixel in itertools.product(((4, 7), (8, 63)), (True, False)):
+        codes, steps = draw(1, -most - 1, most, 64, 40), draw(2, -15, 15, 2, 64)
+        codes[:, 0], codes[:, 1], steps[:, :2] = most, -most - 1, 15
+        whole = codes * np.repeat(steps[:, :40], 32, axis=0) if bits == 4 else codes
+        lines, scales = library.pack(codes, bits).lines, np.float32(draw(3, 1, 4, 40))
+        steps = np.ascontiguousarray(steps.reshape(2, 2, 32).swapaxes(0, 1), np.int8)
+        arrays = lines.ctypes.data, steps.ctypes.data, scales.ctypes.data, None
+        weight = library._Weight(*arrays, bits, 64, 40, 64)
+        arrays, axes = (x, smoothing, taps), (1, 1, 1, 0, 1, 15, 14, 1, 0, 1)
+        pointers = (array.ctypes.data for array in arrays)
+        images = struct.pack("3P14i?7x", *pointers, 1, 32, 2, 32, *axes, by_pixel)
+        y = np.empty((14, 40), np.float32)
+        kernels.convolve(ctypes.byref(weight), images, library._at(y), None)
+        seen = np.multiply(*by_row(rotated.reshape(-1, 32 if by_pixel else 64))).reshape(14, 64)
+        expected = seen @ whole * scales
+        assert np.all(np.abs(y - expected) <= 1e-6 * np.abs(expected).max(1, keepdims=True))
 
 
 @needs_library

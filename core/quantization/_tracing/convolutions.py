@@ -1,0 +1,259 @@
+"""Convolutions with the weights of `quantize_pretrained`, by one of three methods.
+
+A kernel ``[..., channels, out]`` is a matrix whose rows are the channels of each tap in turn.
+
+    PIXELS    All taps share their smoothing factors, and rotations stay within a tap. So each pixel
+              is rounded once, with a scale of its own, and patches are read in place.
+    PATCHES   The native kernel gathers each patch and rounds it as one row of a product. This is
+              for channels that fill no whole groups, such as 80 mel filters.
+    FLOAT     XLA convolves with the dequantized weight, where integers would be slower.
+
+Codes of 8 bits keep to `native.convolution.MAX_BYTE_CODE` in the first two.
+Without the native kernels, and on other platforms, XLA rounds the inputs in the same way.
+"""
+
+import dataclasses
+import functools
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.lax import ConvDimensionNumbers
+
+from ...kernels import calls, library
+from ..native import convolution
+from ..native.packed_codes import GROUP, PackedCodes
+from ..tensor import Quantized, dequantize, mark, unmarked_matmul
+from .layouts import Axes, Layout, elements
+from .stored import BY_ROW, Stored, rotate, round_rows
+from .views import View
+
+PIXELS, PATCHES, FLOAT = METHODS = "pixels", "patches", "float"
+
+# What the native kernel spends, in multiplications of XLA's float32 convolution. Fitted on a core
+# with AVX2 to the times of `benchmarks/quantization/convolutions.py --layers`.
+_PATCH_COST = {PIXELS: 630, PATCHES: 1900}  # for each pixel of the result
+_ROUNDING_COST = {PIXELS: 17, PATCHES: 21}  # for each input that is rounded
+_PRODUCT_COST = 0.53  # for each multiplication by a code of 8 bits; 4 bits take two thirds of it
+
+_STRIP = 32  # outputs that the native kernel computes together
+_MAX_NATIVE_AXES = 2  # spatial ones
+
+Places = tuple[Any, np.ndarray, np.ndarray]  # the matrix, rows and columns that a product uses
+
+
+class Window(NamedTuple):
+    """How an ungrouped convolution moves over its input, along each spatial axis."""
+
+    shape: tuple[int, ...]  # taps
+    strides: tuple[int, ...]
+    padding: tuple[tuple[int, int], ...]
+    spacings: tuple[int, ...]  # between the input's pixels, XLA's `lhs_dilation`
+    dilations: tuple[int, ...]  # between taps, XLA's `rhs_dilation`
+
+    @classmethod
+    def of(cls, options: Any, shape: Sequence[int]) -> "Window":
+        """From the parameters of a `conv_general_dilated`, and its number of taps on each axis."""
+        names = "window_strides", "padding", "lhs_dilation", "rhs_dilation"
+        return cls(tuple(shape), *(tuple(options[name]) for name in names))
+
+    def count_patches(self, sizes: Sequence[int]) -> tuple[int, ...]:
+        """The spatial shape of the result, for an input of the spatial shape `sizes`."""
+        return tuple(
+            max(0, ((size - 1) * spacing + sum(ends) - (taps - 1) * dilation) // stride + 1)
+            for size, taps, stride, ends, spacing, dilation in zip(sizes, *self, strict=True)
+        )
+
+
+class _Plan(NamedTuple):
+    """All that is static about a convolution in integers."""
+
+    window: Window
+    tap_order: tuple[int, ...]  # for each tap of the window, its place among the weight's taps
+    rotation: int
+    by_pixel: bool
+
+
+def choose_method(layout: Layout, view: View, axes: Axes) -> str:
+    """The fastest method for a kernel ``[..., channels, out]``, a view of a weight in a layout."""
+    *window, channels, outputs = view.shape
+    if not 0 < len(window) <= _MAX_NATIVE_AXES or not (located := layout.find(view, axes)):
+        return FLOAT
+    rows, columns = elements(located[1], axes.inputs), elements(located[2], axes.outputs)
+    if _order_taps(layout, channels, rows.ravel(), columns) is None:
+        return FLOAT
+    method = PIXELS if channels % GROUP == 0 and channels == count_channels(layout) else PATCHES
+    return method if is_faster(method, math.prod(window), channels, outputs) else FLOAT
+
+
+def is_faster(method: str, taps: int, channels: int, outputs: int) -> bool:
+    """Whether a method is expected to take less time than float32, in 8 bits as well as in 4."""
+    padded_inputs = math.ceil(taps * channels / GROUP) * GROUP
+    padded_outputs = math.ceil(outputs / _STRIP) * _STRIP
+    rounded_inputs = channels if method == PIXELS else padded_inputs
+    rounding = _PATCH_COST[method] + _ROUNDING_COST[method] * rounded_inputs
+    return rounding + _PRODUCT_COST * padded_inputs * padded_outputs < taps * channels * outputs
+
+
+def count_channels(layout: Layout) -> int:
+    """The inputs of one tap, in the layout of a kernel whose method is `PIXELS`."""
+    return layout.shape[layout.axes.inputs[-1]]
+
+
+def convolve(
+    x: jax.Array, stored: Stored, places: Places, window: Window, name: str
+) -> jax.Array | None:
+    """Convolves ``[batch, ..., channels]`` in integers; None if the weight's method does not fit.
+
+    `name` labels the product for the audit.
+    """
+    assert stored.layout is not None
+    channels, by_pixel = x.shape[-1], stored.convolution == PIXELS
+    tap_order = _order_taps(stored.layout, channels, *places[1:])
+    if (
+        stored.convolution == FLOAT
+        or tap_order is None
+        or not 0 < len(window.shape) <= _MAX_NATIVE_AXES
+        or not all(window.count_patches(x.shape[1:-1]))
+        or (by_pixel and channels != count_channels(stored.layout))
+    ):
+        return None
+    codes, smoothing = _select_matrix(stored, places[0])
+    if by_pixel:  # The mean gives all taps the same gradient, so they stay equal in training.
+        smoothing = smoothing.reshape(-1, channels).mean(0)
+    plan = _Plan(window, tap_order, stored.rotation, by_pixel)
+    with mark(name, stored.codes, Quantized(x, x, BY_ROW.bits)):
+        return _convolve_once_traced(plan, x.astype(smoothing.dtype), codes, smoothing)
+
+
+def gather_patches(x: jax.Array, window: Window) -> jax.Array:
+    """The input patch of each output pixel (im2col), ``[batch, ..., taps, in]``."""
+    edges = zip(window.padding, window.spacings, strict=True)
+    padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
+    x = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
+    # Flat indices of each window's first pixel, and of the window's pixels relative to that.
+    corners, taps = np.zeros((), int), np.zeros((), int)
+    for size, width, stride, spacing in zip(
+        x.shape[1:-1], window.shape, window.strides, window.dilations, strict=True
+    ):
+        corners = np.add.outer(corners * size, np.arange(0, size - (width - 1) * spacing, stride))
+        taps = np.add.outer(taps * size, np.arange(width) * spacing)
+    pixels = x.reshape(len(x), -1, x.shape[-1])
+    return pixels[:, jnp.asarray(corners)[..., None] + taps.reshape(*[1] * corners.ndim, -1)]
+
+
+def channels_last(rank: int) -> ConvDimensionNumbers:
+    """The axes of images ``[batch, ..., channels]`` and of a kernel ``[..., in, out]``."""
+    images = (0, rank - 1, *range(1, rank - 1))
+    return ConvDimensionNumbers(images, (rank - 1, rank - 2, *range(rank - 2)), images)
+
+
+def _order_taps(
+    layout: Layout, channels: int, rows: np.ndarray, columns: np.ndarray
+) -> tuple[int, ...] | None:
+    """The place of each tap among a weight's; None unless it is used whole, at most flipped."""
+    inputs, outputs = layout.matrices[-2:]
+    if len(rows) != inputs or inputs > library.MAX_INPUTS:
+        return None
+    order = rows[::channels] // channels
+    has_whole_taps = np.array_equal(rows, np.add.outer(order * channels, range(channels)).ravel())
+    has_all_outputs = np.array_equal(columns, range(outputs))
+    return tuple(order.tolist()) if has_whole_taps and has_all_outputs else None
+
+
+def _select_matrix(stored: Stored, index: Any) -> tuple[Quantized, jax.Array]:
+    """The codes and the smoothing factors of one matrix of a stack, by its flat index."""
+    stack, packed = stored.codes.shape[:-2], cast(PackedCodes, stored.codes.codes)
+    one = cast(jax.Array, dataclasses.replace(packed, shape=packed.shape[-2:]))
+
+    def select(array: jax.Array) -> jax.Array:
+        return jnp.asarray(array).reshape(-1, *array.shape[len(stack) :])[index] if stack else array
+
+    return jax.tree.map(select, (stored.codes.replace(one), stored.smoothing))
+
+
+@functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
+def _convolve(plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array) -> jax.Array:
+    """Rounds the inputs and convolves them; the platform is chosen when the program is compiled."""
+    in_xla = _round_pixels_in_xla if plan.by_pixel else _round_patches_in_xla
+    plain = functools.partial(in_xla, plan, x, codes, smoothing)
+    if not calls.register() or x.dtype != jnp.float32 or codes.scale.dtype != jnp.float32:
+        return plain()
+
+    def native() -> jax.Array:
+        return convolution.convolve(
+            x,
+            cast(PackedCodes, codes.codes),
+            codes.scale,
+            smoothing,
+            rotation=plan.rotation,
+            geometry=_find_geometry(plan, x.shape[1:-1]),
+            by_pixel=plan.by_pixel,
+        )
+
+    return jax.lax.platform_dependent(cpu=native, default=plain)
+
+
+@_convolve.defjvp
+def _convolve_jvp(plan: _Plan, primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
+    # Straight-through estimator for the rounding of the inputs.
+    def in_floats(x: jax.Array, codes: Quantized, smoothing: jax.Array) -> jax.Array:
+        unrotated = rotate(dequantize(codes).T, plan.rotation).T
+        factors = jnp.tile(smoothing, len(unrotated) // len(smoothing))
+        return _convolve_floats(plan, x, unrotated * factors[:, None])
+
+    return _convolve(plan, *primals), jax.jvp(in_floats, primals, tangents)[1]
+
+
+_convolve_once_traced = jax.jit(_convolve, static_argnums=0)  # for all layers of one shape
+
+
+def _find_geometry(plan: _Plan, sizes: Sequence[int]) -> convolution.Geometry:
+    """The patches of an input of the spatial shape `sizes`, as the native kernel takes them."""
+    window = plan.window
+    positions = np.array([*np.ndindex(window.shape)]) * window.dilations
+    return convolution.Geometry(
+        taps=tuple(map(tuple, positions[np.argsort(plan.tap_order)].tolist())),
+        strides=window.strides,
+        padding=tuple(before for before, _ in window.padding),
+        spacings=window.spacings,
+        results=window.count_patches(sizes),
+    )
+
+
+def _convolve_floats(plan: _Plan, x: jax.Array, matrix: jax.Array) -> jax.Array:
+    """XLA's convolution with a float matrix whose rows lie as those of the codes."""
+    window, taps, channels = plan.window, len(plan.tap_order), x.shape[-1]
+    by_tap = matrix[: taps * channels].reshape(taps, channels, -1)[np.array(plan.tap_order)]
+    kernel = by_tap.reshape(*window.shape, channels, -1).astype(x.dtype)
+    options = window.strides, window.padding, window.spacings, window.dilations
+    return jax.lax.conv_general_dilated(x, kernel, *options, channels_last(x.ndim))
+
+
+def _round_rows(rows: jax.Array, smoothing: jax.Array, rotation: int) -> Quantized:
+    """Smooths and rotates ``[rows, in]``, and rounds each row with a scale of its own."""
+    with mark("", rows, rows):  # no product of the weight
+        return round_rows(BY_ROW, {}, rotate(rows * smoothing[None], rotation))
+
+
+def _round_pixels_in_xla(
+    plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
+) -> jax.Array:
+    """The method `PIXELS`. Scales differ within a patch, so the sums are in float."""
+    pixels = _round_rows(x.reshape(-1, x.shape[-1]), smoothing, plan.rotation)
+    return _convolve_floats(plan, dequantize(pixels).reshape(x.shape), dequantize(codes))
+
+
+def _round_patches_in_xla(
+    plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
+) -> jax.Array:
+    """The method `PATCHES`, as a product of integers."""
+    patches = gather_patches(x, plan.window)[..., np.argsort(plan.tap_order), :]
+    rows = patches.reshape(-1, math.prod(patches.shape[-2:]))
+    rows = jnp.pad(rows, ((0, 0), (0, len(smoothing) - rows.shape[1])))
+    unpacked = codes.replace(codes.codes.astype(jnp.int8))
+    y = unmarked_matmul(_round_rows(rows, smoothing, plan.rotation), unpacked)
+    return y.reshape(*patches.shape[:-2], -1)

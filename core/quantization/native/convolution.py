@@ -1,0 +1,98 @@
+"""The call of the native kernel for convolutions with packed codes; see kernels/convolution.cpp."""
+
+import functools
+import math
+from typing import Any, NamedTuple
+
+import jax
+import numpy as np
+
+from ...kernels import calls
+from .packed_codes import PackedCodes
+
+MAX_BYTE_CODE = 63  # the largest magnitude of an 8-bit code that the kernel multiplies exactly
+
+
+class Geometry(NamedTuple):
+    """Where the patches of a convolution lie; all but `taps` have an entry for each spatial axis.
+
+    Positions count the pixels of an image after it is spread by `spacings` and padded.
+    """
+
+    taps: tuple[tuple[int, ...], ...]  # positions in a patch, in the order of the weight's rows
+    strides: tuple[int, ...]
+    padding: tuple[int, ...]  # before the first pixel
+    spacings: tuple[int, ...]  # between pixels; above 1 in a transposed convolution
+    results: tuple[int, ...]  # the number of patches
+
+    def with_height(self) -> "Geometry":
+        """The geometry of a sequence as that of an image of height 1."""
+        return Geometry(
+            tuple((0, *tap) for tap in self.taps),
+            (1, *self.strides),
+            (0, *self.padding),
+            (1, *self.spacings),
+            (1, *self.results),
+        )
+
+
+def convolve(
+    x: jax.Array,
+    codes: PackedCodes,
+    scale: jax.Array,
+    smoothing: jax.Array,
+    *,
+    rotation: int,
+    geometry: Geometry,
+    by_pixel: bool,
+) -> jax.Array:
+    """Rounds images or sequences to 8 bits and convolves them, on a CPU with registered kernels.
+
+    Args:
+        x: ``[batch, height, width, channels]`` or ``[batch, time, channels]``, float32.
+        codes: ``[taps x channels, out]``, padded to whole groups of inputs; in 4 bits with steps,
+            in 8 bits at most `MAX_BYTE_CODE` in magnitude.
+        scale: ``[1, out]``.
+        smoothing: factors for the channels of a pixel, or for all inputs of a patch.
+        rotation: the size of the Hadamard transforms that follow the smoothing.
+        geometry: of the patches.
+        by_pixel: whether each pixel is rotated and rounded by itself, or each patch as a whole.
+    """
+    is_sequence = x.ndim == 3
+    if is_sequence:
+        x, geometry = x[:, None], geometry.with_height()
+    steps = np.zeros(0, np.int8) if codes.steps is None else codes.steps
+    call = _call(geometry, codes.shape[-1], codes.bits, rotation, by_pixel)
+    y = call(x, codes.lines, steps, scale, smoothing)
+    return y[:, 0] if is_sequence else y
+
+
+@functools.lru_cache(maxsize=1024)
+def _call(geometry: Geometry, outputs: int, bits: int, rotation: int, by_pixel: bool) -> Any:
+    """``(images, *arrays of a weight) -> results``; all of them may be mapped over."""
+    options = {
+        "taps": np.array(geometry.taps, np.int32).ravel(),
+        "axes": np.array(
+            [geometry.strides, geometry.padding, geometry.spacings], np.int32
+        ).T.ravel(),
+        "bits": np.int32(bits),
+        "rotation": np.int32(rotation),
+        "by_pixel": by_pixel,
+    }
+
+    def run(x: jax.Array, *weight: jax.Array) -> jax.Array:
+        result = jax.ShapeDtypeStruct((len(x), *geometry.results, outputs), x.dtype)
+        call = jax.ffi.ffi_call(calls.CONVOLUTION, result, vmap_method="sequential")
+        return call(x, *weight, **options)
+
+    mappable = jax.custom_batching.custom_vmap(run)
+
+    @mappable.def_vmap
+    def _(size: int, batched: list[bool], x: jax.Array, *weight: jax.Array):
+        if any(batched[1:]):
+            return jax.vmap(run, [0 if has else None for has in batched])(x, *weight), True
+        # One weight for all: the mapped axis is just more images.
+        y = mappable(x.reshape(math.prod(x.shape[:2]), *x.shape[2:]), *weight)
+        return y.reshape(size, x.shape[1], *y.shape[1:]), True
+
+    return mappable
