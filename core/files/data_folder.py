@@ -39,8 +39,15 @@ def prepare(make: Callable[[], Builder]) -> Builder:
         builder = make()
         if builder.is_prepared():
             return builder
-        with caching.one_at_a_time(pathlib.Path(builder.data_dir).parent, "prepares the same data"):
-            return _prepare_unless_done(make)
+        folder = pathlib.Path(builder.data_dir).parent
+        with caching.one_at_a_time(folder, "prepares the same data"):
+            try:
+                return _prepare_unless_done(make)
+            except Exception:
+                with contextlib.suppress(OSError):  # refused data leave nothing behind
+                    (folder / caching.LOCK).unlink()
+                    folder.rmdir()
+                raise
 
 
 def _prepare_unless_done(make: Callable[[], Builder]) -> Builder:

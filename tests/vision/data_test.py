@@ -138,6 +138,8 @@ def test_named_data_sets_are_those_of_tensorflow_datasets(pictures, tmp_path, mo
 )
 def test_what_cannot_be_prepared_names_the_remedy(error, remedy, tmp_path, monkeypatch):
     class Builder:
+        data_dir = tmp_path / "cifar10/3.0.2"
+
         def is_prepared(self):
             return False
 

@@ -20,7 +20,7 @@ import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import jax
 import jax.numpy as jnp
@@ -37,6 +37,8 @@ from ._blocks import CutFunction, to_device
 from ._candidates import Batch, Candidate, find_candidates
 from ._graph import Part
 from .network import PretrainedNetwork, count_bytes, make_report
+
+Item = TypeVar("Item")  # a name of release 0.3.0
 
 _PROBED_BATCHES = 6  # batches whose gradients measure costs
 
