@@ -19,6 +19,7 @@ import numpy as np
 from ...kernels import library
 from ..granularity import CHANNEL
 from ..native import few_rows
+from ..native.operands import Source
 from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..quantizers import max_abs
@@ -62,6 +63,7 @@ class _Matrix(NamedTuple):
     codes: Quantized
     smoothing: jax.Array | None
     numbers: jax.Array | None
+    source: Source | None = None  # of one whole packed matrix of a stack
 
 
 def rotate(x: jax.Array, size: int) -> jax.Array:
@@ -183,7 +185,10 @@ def _choose(stored: Stored, matrices: Any) -> _Matrix:
     if isinstance(codes, PackedCodes):
         codes = cast(jax.Array, dataclasses.replace(codes, shape=codes.shape[-2:]))
     quantized = stored.codes.replace(codes, _full_scale(stored.codes))
-    return jax.tree.map(choose, _Matrix(quantized, stored.smoothing, stored.numbers))
+    matrix = jax.tree.map(choose, _Matrix(quantized, stored.smoothing, stored.numbers))
+    if isinstance(codes, PackedCodes) and stack and not jnp.ndim(matrices):
+        return matrix._replace(source=Source(codes.lines, codes.steps, matrices))
+    return matrix
 
 
 def _narrow(matrix: _Matrix, columns: np.ndarray) -> tuple[_Matrix, np.ndarray]:
@@ -259,7 +264,9 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
 
     def without_cpu_kernel() -> jax.Array:
-        return few_rows.multiply(x, codes, scale, smoothing, rotation, round_inputs, plain)
+        return few_rows.multiply(
+            x, codes, scale, smoothing, rotation, round_inputs, plain, matrix.source
+        )
 
     return codes.project(x, scale, library.ROUNDED_INPUTS, without_cpu_kernel, smoothing, rotation)
 

@@ -80,9 +80,12 @@ def make_up_operands(shapes: Operands, format: Format) -> Operands:
     if shapes.smoothing is not None:
         smoothing = powers_of_two(*shapes.smoothing.shape).astype(np.float32)
         x /= smoothing[:, None]
+    stack, picks = matrices, None
+    if shapes.picks is not None:  # two matrices stand for a stack, which may fill the device
+        stack, picks = 2, np.arange(1, matrices + 1, dtype=np.int32) % 2
     if shapes.steps is not None:
-        steps = random.integers(-15, 16, shapes.steps.shape, np.int8)
-    lines = random.integers(0, 256, shapes.lines.shape, np.uint8)
+        steps = random.integers(-15, 16, (stack, *shapes.steps.shape[1:]), np.int8)
+    lines = random.integers(0, 256, (stack, *shapes.lines.shape[1:]), np.uint8)
     scale = random.uniform(0.5, 2, shapes.scale.shape).astype(np.float32)
-    arrays: list[Any] = [x.astype(np.float32), lines, steps, scale, smoothing]
+    arrays: list[Any] = [x.astype(np.float32), lines, steps, scale, smoothing, picks]
     return Operands(*arrays)

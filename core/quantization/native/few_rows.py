@@ -18,7 +18,7 @@ from jax.interpreters import batching, mlir
 
 from ...integers import exact_sums
 from ...kernels.library import MAX_INPUTS
-from .operands import Format, Operands, Rounding
+from .operands import Format, Operands, Rounding, Source
 from .packed_codes import GROUP, PackedCodes
 
 MAX_ROWS = 32  # whose sums fit the registers of a GPU's thread beside the weights
@@ -35,11 +35,13 @@ def multiply(
     rotation: int,
     rounding: Rounding,
     plain: Callable[[], jax.Array],
+    source: Source | None = None,
 ) -> jax.Array:
     """Smooths, rotates and rounds `x` ``[rows, in]``, and multiplies it by one packed matrix.
 
     `scale` ``[groups, out]`` is the matrix's. `plain` computes the same in XLA, and serves other
-    platforms and the operands that no kernel takes. This function has no derivative.
+    platforms and the operands that no kernel takes. `source` is the stack from which `codes` were
+    taken, if any. This function has no derivative.
     """
     rows, inputs = x.shape
     has_few_rows = isinstance(rows, int) and 0 < rows <= MAX_ROWS  # else it may be a symbol
@@ -50,7 +52,7 @@ def multiply(
         return plain()
 
     def accelerated() -> jax.Array:
-        arrays, tree = jax.tree.flatten(operands)
+        arrays, tree = jax.tree.flatten(operands if source is None else _in_stack(operands, source))
         return _product.bind(*arrays, tree=tree, format=Format(codes.bits, rotation, rounding))
 
     return jax.lax.platform_dependent(cuda=accelerated, tpu=accelerated, default=plain)
@@ -58,11 +60,21 @@ def multiply(
 
 def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
     """What the kernels compute, in XLA: the products ``[matrices, rows, out]``."""
+    operands = operands.picked()
     (matrices, _, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
     packed = PackedCodes(operands.lines, (matrices, inputs, outputs), format.bits, operands.steps)
     codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
     sums = exact_sums(codes, packed.astype(jnp.int8), max_abs_x=127, max_abs_w=128)
     return sums * (row_scales * operands.scale)
+
+
+def _in_stack(operands: Operands, source: Source) -> Operands:
+    """The operands with the whole stack in place of their matrix, which then is never copied."""
+    lines, steps = jax.tree.map(
+        lambda stack: stack.reshape(-1, *stack.shape[-3:]), (source.lines, source.steps)
+    )
+    pick = jnp.clip(source.pick, 0, len(lines) - 1).astype(jnp.int32)  # kernels check no bounds
+    return operands._replace(lines=lines, steps=steps, picks=pick)
 
 
 def _has_special_types(operands: Operands) -> bool:
@@ -128,7 +140,10 @@ def _apply(product: Callable[..., jax.Array], *arrays: Any, tree: Any, format: F
     operands = operands._replace(x=operands.x.astype(jnp.float32))
     if operands.x.ndim == 3:
         return product(operands, format)
-    return product(jax.tree.map(lambda array: array[None], operands), format)[0]
+    single = jax.tree.map(lambda array: array[None], operands)
+    if operands.picks is not None:  # a stack has that axis already
+        single = single._replace(lines=operands.lines, steps=operands.steps)
+    return product(single, format)[0]
 
 
 def _result_type(*arrays: Any, tree: Any, format: Format) -> Any:
@@ -144,6 +159,13 @@ def _batch(arrays: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
         y = _product.bind(jax.lax.collapse(x, x.ndim - 3, x.ndim - 1), *arrays[1:], **options)
         return y.reshape(*x.shape[:-1], y.shape[-1]), x.ndim - 3
     pairs = list(zip(arrays, axes, strict=True))
+    if options["tree"].unflatten(arrays).picks is not None:  # then each matrix is copied after all
+
+        def multiply_picked(*arrays: jax.Array) -> jax.Array:
+            leaves, tree = jax.tree.flatten(options["tree"].unflatten(arrays).picked())
+            return _product.bind(*leaves, tree=tree, format=options["format"])
+
+        return jax.vmap(multiply_picked, tuple(axes))(*arrays), 0
     size = next(array.shape[axis] for array, axis in pairs if axis is not None)
     stacks = [
         jax.lax.broadcast(array, [size]) if axis is None else jnp.moveaxis(array, axis, 0)

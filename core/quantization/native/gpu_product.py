@@ -47,14 +47,17 @@ def multiply(operands: Operands, format: Format) -> jax.Array:
     smoothing = [] if operands.smoothing is None else [operands.smoothing.ravel()]
     codes, row_scales = round_rows(operands.x.ravel(), *smoothing)
 
-    multiply_block = functools.partial(_multiply_block, rows, inputs, outputs, format.bits)
+    sizes = rows, inputs, outputs
+    has_picks = operands.picks is not None
+    multiply_block = functools.partial(_multiply_block, sizes, format.bits, has_picks)
     registers = 8 // format.bits * -(-rows // _TILE) * _SUMS
     result = _flat(matrices * rows * outputs, jnp.float32)
     shared = _flat(registers * THREADS, jnp.int32)
     multiply_blocks = warps.launch(multiply_block, matrices * blocks, [result], [shared])
     words = jax.lax.bitcast_convert_type(operands.lines.reshape(-1, _WORD), jnp.int32)
     steps = [] if operands.steps is None else [operands.steps.ravel()]
-    (y,) = multiply_blocks(codes, row_scales, words, operands.scale.ravel(), *steps)
+    picks = [] if operands.picks is None else [operands.picks]
+    (y,) = multiply_blocks(codes, row_scales, words, operands.scale.ravel(), *picks, *steps)
     return y.reshape(matrices, rows, outputs)
 
 
@@ -128,13 +131,17 @@ def _max_of_threads(value: jax.Array, thread: jax.Array, shared: Any) -> jax.Arr
 
 
 def _multiply_block(
-    rows: int, inputs: int, outputs: int, bits: int, program: jax.Array, *refs: Any
+    sizes: tuple[int, int, int], bits: int, has_picks: bool, program: jax.Array, *refs: Any
 ) -> None:
     """Writes the outputs of one block, for all rows. Each warp sums every fourth group."""
-    codes, row_scales, words, scales, *steps, y, shared = refs
+    rows, inputs, outputs = sizes
+    codes, row_scales, words, scales, *optional, y, shared = refs
+    steps = optional[1:] if has_picks else optional
     halves, tiles, groups = 8 // bits, -(-rows // _TILE), inputs // GROUP
     width = halves * WIDE
-    matrix, block = _divide(program, -(-outputs // width))
+    blocks = -(-outputs // width)
+    matrix, block = _divide(program, blocks)
+    pick = optional[0][matrix] if has_picks else matrix
     thread = warps.thread_index()
     warp, lane = _divide(thread, LANES)
     g, t = _divide(lane, 4)  # as in `warps.multiply_add`
@@ -142,7 +149,7 @@ def _multiply_block(
     def add_group(turn: jax.Array, sums: list[list[jax.Array]]) -> list[list[jax.Array]]:
         wanted = turn * WARPS + warp
         group = jnp.minimum(wanted, groups - 1)
-        group_of_words = program * groups + group
+        group_of_words = (pick * blocks + block) * groups + group
         first_word = (group_of_words * _LINES + t) * WIDE + g
         packed = [warps.load(words, first_word + i % 2 * 8 + i // 2 * 4 * WIDE) for i in range(4)]
 

@@ -22,6 +22,26 @@ class Operands(NamedTuple):
     """``[matrices, 1, out]`` float32."""
     smoothing: jax.Array | None
     """``[matrices, in]`` float32, the factors of the inputs."""
+    picks: jax.Array | None = None
+    """``[matrices]`` int32. If given, `lines` and `steps` are a stack of any size, indexed so."""
+
+    def picked(self) -> "Operands":
+        """The same products without `picks`: their matrices are copied out of the stack."""
+        if self.picks is None:
+            return self
+        lines, steps = jax.tree.map(lambda stack: stack[self.picks], (self.lines, self.steps))
+        return self._replace(lines=lines, steps=steps, picks=None)
+
+
+class Source(NamedTuple):
+    """Where a matrix lies in a stack, as the layer of a scan does; a kernel reads it in place."""
+
+    lines: jax.Array
+    """``[..., blocks, in / 4, 64]``, of the whole stack."""
+    steps: jax.Array | None
+    """``[..., blocks, in / 32, 32]``."""
+    pick: jax.Array
+    """A flat index into the leading axes."""
 
 
 class Format(NamedTuple):

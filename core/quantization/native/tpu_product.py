@@ -25,6 +25,7 @@ _TILE_LINES = 1024  # terms of a sum: 1024 * 127 * 128 < 2^24
 
 def multiply(operands: Operands, format: Format, *, interpret: bool = False) -> jax.Array:
     """The products ``[matrices, rows, out]``; with `interpret`, on any device."""
+    operands = operands.picked()
     (matrices, rows, _), outputs = operands.x.shape, operands.scale.shape[-1]
     blocks, lines = operands.lines.shape[1:3]
     halves = 8 // format.bits

@@ -37,6 +37,15 @@ def test_a_right_kernel_passes_once_for_each_shape_even_while_tracing():
     assert tried == [2, 1]
 
 
+def test_a_stack_is_checked_by_two_of_its_matrices():
+    shapes, format = shapes_and_format(1)
+    lines, steps = jax.tree.map(
+        lambda x: x.update(shape=(10**9, *x.shape[1:])), (shapes.lines, shapes.steps)
+    )
+    picks = jax.ShapeDtypeStruct((1,), jnp.int32)
+    assert check_of(KERNEL).passes(shapes._replace(lines=lines, steps=steps, picks=picks), format)
+
+
 def one_wrong_code(operands, format):
     lines = operands.lines.at[0, 0, 9, 0].set(operands.lines[0, 0, 9, 0] ^ 1)
     return KERNEL(operands._replace(lines=lines), format)

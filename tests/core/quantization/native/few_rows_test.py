@@ -117,6 +117,7 @@ def over_weights(function):
         (scanned, gradient, (3,)),
         (scanned, lambda function: jax.vmap(function, (None, 1)), (3, 4)),
         (stacked, lambda function: jax.vmap(function, (None, 1)), (2, 4, 3)),
+        (scanned, over_weights, (3,)),
         (stacked, over_weights, (2, 3)),
     ],
 )

@@ -22,7 +22,7 @@ def multiply(monkeypatch):
     "sizes",  # matrices, rows, inputs, outputs, bits, rotation
     [
         (2, 3, 288, 40, 4, 32),
-        pytest.param((1, 9, 640, 17, 8, 128), marks=pytest.mark.slow),
+        pytest.param((3, 9, 640, 17, 8, 128), marks=pytest.mark.slow),
         pytest.param((1, 32, 64, 32, 4, 64), marks=pytest.mark.slow),
         pytest.param((1, 1, 32, 1, 4, 1), marks=pytest.mark.slow),
     ],
@@ -32,4 +32,7 @@ def test_sums_are_exact_and_rows_independent(multiply, sizes):
     if sizes[1] > 2:
         operands.x[0, 0], expected[0, 0] = 0, 0
         operands.x[0, 1, -1], expected[0, 1] = np.inf, np.nan
+    if sizes[0] == 2:  # read in place from a stack in the other order
+        lines, steps = operands.lines[::-1], operands.steps[::-1]
+        operands = operands._replace(lines=lines, steps=steps, picks=np.int32([1, 0]))
     np.testing.assert_array_equal(multiply(operands, format), expected)
