@@ -262,13 +262,8 @@ def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
         return unmarked_matmul(round_rows(BY_ROW, {}, evened), weight.replace(unpacked))
 
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
-
-    def without_cpu_kernel() -> jax.Array:
-        return few_rows.multiply(
-            x, codes, scale, smoothing, rotation, round_inputs, plain, matrix.source
-        )
-
-    return codes.project(x, scale, library.ROUNDED_INPUTS, without_cpu_kernel, smoothing, rotation)
+    branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, matrix.source)
+    return codes.project(x, scale, library.ROUNDED_INPUTS, plain, smoothing, rotation, **branches)
 
 
 @_deployed.defjvp

@@ -27,21 +27,20 @@ _MIN_CAPABILITY = 9.0  # Hopper: every kernel of Mosaic GPU starts with instruct
 _MAX_ELEMENTS = 2**31 - 1  # of an array, since kernels index by int32
 
 
-def multiply(
+def branches(
     x: jax.Array,
     codes: PackedCodes,
     scale: jax.Array,
     smoothing: jax.Array | None,
     rotation: int,
     rounding: Rounding,
-    plain: Callable[[], jax.Array],
     source: Source | None = None,
-) -> jax.Array:
-    """Smooths, rotates and rounds `x` ``[rows, in]``, and multiplies it by one packed matrix.
+) -> dict[str, Callable[[], jax.Array]]:
+    """The product of `x` ``[rows, in]`` with a packed matrix, for `jax.lax.platform_dependent`.
 
-    `scale` ``[groups, out]`` is the matrix's. `plain` computes the same in XLA, and serves other
-    platforms and the operands that no kernel takes. `source` is the stack from which `codes` were
-    taken, if any. This function has no derivative.
+    A branch smooths, rotates and rounds the rows first, and has no derivative. There are none if no
+    kernel takes these operands. `scale` ``[groups, out]`` is the matrix's, and `source` the stack
+    from which it was taken, if any.
     """
     rows, inputs = x.shape
     has_few_rows = isinstance(rows, int) and 0 < rows <= MAX_ROWS  # else it may be a symbol
@@ -49,13 +48,13 @@ def multiply(
     has_output_scales = scale.shape == (1, codes.shape[-1]) and scale.dtype == jnp.float32
     operands = Operands(x, codes.lines, codes.steps, scale, smoothing)
     if not (has_few_rows and fits and has_output_scales) or _has_special_types(operands):
-        return plain()
+        return {}
 
     def accelerated() -> jax.Array:
         arrays, tree = jax.tree.flatten(operands if source is None else _in_stack(operands, source))
         return _product.bind(*arrays, tree=tree, format=Format(codes.bits, rotation, rounding))
 
-    return jax.lax.platform_dependent(cuda=accelerated, tpu=accelerated, default=plain)
+    return {"cuda": accelerated, "tpu": accelerated}
 
 
 def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:

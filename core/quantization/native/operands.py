@@ -1,7 +1,7 @@
 """What the kernels of GPUs and TPUs multiply."""
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import jax
 
@@ -40,7 +40,7 @@ class Source(NamedTuple):
     """``[..., blocks, in / 4, 64]``, of the whole stack."""
     steps: jax.Array | None
     """``[..., blocks, in / 32, 32]``."""
-    pick: jax.Array
+    pick: Any
     """A flat index into the leading axes."""
 
 

@@ -114,10 +114,12 @@ class PackedCodes:
         plain: Callable[[], jax.Array],
         smoothing: jax.Array | None = None,
         rotation: int = 1,
+        **branches: Callable[[], jax.Array],
     ) -> jax.Array:
         """The native product of `x` ``[..., in]`` with one matrix; falls back to `plain`, in XLA.
 
         `scale` is the weight's; for `kind`, `smoothing` ``[in]`` and `rotation` see calls.h.
+        `branches` compute the product on other platforms, by their names.
         """
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
@@ -126,7 +128,7 @@ class PackedCodes:
         suits = groups == 1 or inputs % (4 * groups) == 0
         is_single = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
         if not (calls.register() and suits and is_single and x.size and inputs <= MAX_INPUTS):
-            return plain()
+            return jax.lax.platform_dependent(**branches, default=plain) if branches else plain()
 
         def native() -> jax.Array:
             absent = np.zeros(0, np.float32)  # the kernel takes an empty array for none
@@ -140,7 +142,7 @@ class PackedCodes:
             y = _call(outputs, self.bits, kind, rotation)(rows, weight)
             return y.reshape(*x.shape[:-1], outputs)
 
-        return jax.lax.platform_dependent(cpu=native, default=plain)
+        return jax.lax.platform_dependent(cpu=native, **branches, default=plain)
 
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
         """The codes ``[..., in]`` of some outputs; `matrices` are flat indices into the stack."""
