@@ -111,10 +111,15 @@ def _add_lower(panels: Panels, matrices: Any, x: jax.Array) -> Panels:
 @jax.jit
 def _join_panels(panels: Panels) -> jax.Array:
     """The whole symmetric matrices."""
-    inputs = panels[-1].shape[-1]
-    padded = [jnp.pad(x, ((0, 0), (0, 0), (0, inputs - x.shape[-1]))) for x in panels]
-    lower = jnp.concatenate(padded, axis=1)
-    return jnp.where(jnp.tri(inputs, dtype=bool)[None], lower, lower.mT)
+    # Written panel by panel: XLA's CPU compiler of jax 0.10.2 crashes on a concatenation of padded
+    # panels and its transpose, at 2,048 inputs.
+    matrices, _, inputs = panels[-1].shape
+    grams = jnp.zeros((matrices, inputs, inputs), jnp.float32)
+    for panel in panels:
+        _, height, end = panel.shape
+        grams = jax.lax.dynamic_update_slice(grams, panel.mT, (0, 0, end - height))
+        grams = jax.lax.dynamic_update_slice(grams, panel, (0, end - height, 0))
+    return grams
 
 
 def _group_by_input(

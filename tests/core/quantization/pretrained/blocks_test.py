@@ -117,6 +117,14 @@ def test_gram_matrices_are_those_of_the_inputs_and_shared_by_equal_ones(monkeypa
             assert grams[Part("q", 0)] is grams[Part("k", 0)] is grams[Part("v", 0)]
 
 
+@pytest.mark.usefixtures("optimized_code")
+def test_panels_of_a_wide_gram_matrix_are_joined():
+    x = RANDOM.standard_normal((8, 2048), "f4")
+    gram = x.T @ x
+    panels = [gram[None, end - 512 : end, :end] for end in range(512, 2049, 512)]
+    np.testing.assert_allclose(_grams._join_panels(panels)[0], gram, atol=1e-5)
+
+
 def test_an_interrupted_call_goes_on_with_the_same_result(tmp_path, monkeypatch):
     def quantize(params, **options):
         rounded.clear()
