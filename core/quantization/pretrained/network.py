@@ -45,7 +45,7 @@ class Report:
         in_float = len(self.float_convolutions)
         remark = f"; convolutions that run in float: {in_float}" if in_float else ""
         return (
-            f"{self.bytes / 1e6:.3g} MB of {self.float_bytes / 1e6:.3g}, "
+            f"{_in_megabytes(self.bytes)} MB of {_in_megabytes(self.float_bytes)}, "
             f"{self.bits_per_weight:.2f} bits a weight (matrices: {counts}); "
             f"divergence from float on held-out batches {self.divergence:.3g} {unit}{remark}"
         )
@@ -147,6 +147,11 @@ def _name_float_convolutions(params: Any) -> tuple[str, ...]:
         and leaf.convolution
         and (leaf.convolution == convolutions.FLOAT or leaf.activation is None)
     )
+
+
+def _in_megabytes(size: int) -> str:
+    """Three digits, but never an exponent."""
+    return f"{size / 1e6:.3g}" if size < 1e8 else f"{size / 1e6:,.0f}"
 
 
 def count_bytes(tree: Any) -> int:

@@ -75,6 +75,8 @@ def test_the_report_is_true(small):
     assert small.report.bytes == sum(x.nbytes for x in jax.tree.leaves(small.params))
     assert small.report.divergence == pytest.approx(divergence(small, BATCHES[-1]), rel=1e-3)
     assert "matrices: 2 in 4 bits" in str(small.report)
+    large = dataclasses.replace(small.report, bytes=22_700_000, float_bytes=1_618_000_000)
+    assert str(large).startswith("22.7 MB of 1,618, ")
 
 
 def test_outliers_and_correlations_cost_less_than_with_nearest_codes():
