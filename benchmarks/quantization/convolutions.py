@@ -232,9 +232,9 @@ def compare_networks(model: str, photographs: list[Image.Image], folder: Path, t
     exact = jax.nn.log_softmax(logits["XLA, float32"])
     print(f"{model}: {small.report}")
     print(f"{'':24}{'1 image':>10}{'8 images':>10}{'KL, nats':>10}{'same class':>12}")
-    for name, found in logits.items():
-        divergence = np.mean(np.sum(np.exp(exact) * (exact - jax.nn.log_softmax(found)), -1))
-        same = np.mean(found.argmax(-1) == exact.argmax(-1))
+    for name, rounded in logits.items():
+        divergence = np.mean(np.sum(np.exp(exact) * (exact - jax.nn.log_softmax(rounded)), -1))
+        same = np.mean(rounded.argmax(-1) == exact.argmax(-1))
         print(f"{name:24}{one[name]:10.1f}{eight[name]:10.1f}{divergence:10.4f}{same:12.0%}")
 
 

@@ -148,9 +148,9 @@ def load(path: Path) -> Callable[..., np.ndarray]:
 
 def cosine_distance(states: np.ndarray, expected: np.ndarray) -> float:
     """The mean of 1 - cosine between embeddings, which are the means of states over time."""
-    found, exact = (np.mean(x, axis=1) for x in (states, expected))
-    lengths = np.linalg.norm(found, axis=-1) * np.linalg.norm(exact, axis=-1)
-    return float(1 - np.mean(np.sum(found * exact, axis=-1) / lengths))
+    pooled, exact = (np.mean(x, axis=1) for x in (states, expected))
+    lengths = np.linalg.norm(pooled, axis=-1) * np.linalg.norm(exact, axis=-1)
+    return float(1 - np.mean(np.sum(pooled * exact, axis=-1) / lengths))
 
 
 if __name__ == "__main__":

@@ -115,6 +115,9 @@ def _describe_machine() -> str:
         "(?m)^(flags|Features).*", processor.read_text() if processor.exists() else ""
     )
     names = "jax_enable_x64", "jax_default_matmul_precision", "jax_disable_most_optimizations"
-    settings = [*map(jax.config.values.get, names), os.environ.get("XLA_FLAGS")]
+    settings = [
+        *map(jax.config.values.get, names),
+        *map(os.environ.get, ("XLA_FLAGS", "GOSSAMER_PALLAS")),
+    ]
     back_end = device.client.platform_version, device.device_kind
     return str((flags[0] if flags else platform.node(), settings, back_end))

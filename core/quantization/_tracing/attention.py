@@ -59,14 +59,15 @@ class Planner:
         if not _has_exponential(closed):  # true of most calls, and quicker to see
             return closed
         program = inline_calls(closed)
-        found = find_attention(program)
-        if not found and not any(map(self.encloses_attention, program.eqns)):
+        attentions = find_attention(program)
+        if not attentions and not any(map(self.encloses_attention, program.eqns)):
             return closed
         program = gelu.replace_erfc(program)  # of the feed-forward networks beside attention
         # A step takes the place of its last equation, before which all its operands are computed.
-        steps = {id(each.equations[-1]): AttentionStep(each) for each in found}
-        inner = {id(equation) for each in found for equation in each.equations[:-1]}
-        equations = [steps.get(id(each), each) for each in program.eqns if id(each) not in inner]
+        steps = {id(attention.equations[-1]): AttentionStep(attention) for attention in attentions}
+        inner = {id(equation) for attention in attentions for equation in attention.equations[:-1]}
+        kept = [equation for equation in program.eqns if id(equation) not in inner]
+        equations = [steps.get(id(equation), equation) for equation in kept]
         return program._replace(eqns=equations)
 
 
