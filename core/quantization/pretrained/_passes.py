@@ -31,7 +31,7 @@ ACTIVATIONS = {4: Stepped(4, CHANNEL), 8: BY_ROW, 32: None}  # the quantizer of 
 # Where each pass begins and ends on the bar, in percent: its share of the time for whisper-small.
 _PASSES = {"rounding": (0, 72), "weighing the errors": (72, 92), "comparing": (92, 100)}
 _LOG_LINES = 5
-_CHECKED_ELEMENTS = 2**24  # of a parameter at a time, where one that is mapped is searched for NaN
+_CHECKED_ELEMENTS = 2**20  # of a parameter at a time, where one that is mapped is searched for NaN
 
 
 class Progress:

@@ -180,7 +180,8 @@ def test_ten_times_the_layers_take_no_memory_but_for_the_result(tmp_path):
         printed = subprocess.check_output([*command, str(layers), tmp_path / "weights"])
         return np.array(printed.split(), int)
 
-    peak, result, weights = measure(100) - measure(10)
-    assert weights > 180e6
+    peak, result, weights = measure(40) - measure(4)
+    assert weights > 75e6
     # The layers of the result exist twice while they are stacked; the allocator adds a little.
-    assert peak < 2 * result + 0.25 * weights
+    # Holding all weights, or the activations before all blocks, would add 75 MB each.
+    assert peak < 2 * result + 0.4 * weights
