@@ -28,7 +28,6 @@ With AVX2, Q4_K_M is faster than Q4_0 and Q8_0.
 import functools
 import gc
 import json
-import os
 import shutil
 import tempfile
 import warnings
@@ -43,9 +42,6 @@ from gossamer.benchmarks._harness import peers
 MODEL = "nvidia/parakeet-tdt-0.6b-v3"
 RATE = 16_000
 Transcribe = Callable[[np.ndarray], str]
-
-# ONNX Runtime reports its use to its makers, unless this is set before it is imported.
-os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
 
 
 def open_transformers(cores: int) -> Transcribe:

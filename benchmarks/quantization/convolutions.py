@@ -20,6 +20,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's telemetry off
+
+# isort: split
 import jax
 import jax.numpy as jnp
 import numpy as np

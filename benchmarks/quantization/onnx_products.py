@@ -15,6 +15,9 @@ DynamicQuantizeLSTM, and ours with 4-bit codes and with floats.
 import argparse
 import functools
 
+import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's telemetry off
+
+# isort: split
 import jax.numpy as jnp
 import numpy as np
 import onnxruntime

@@ -17,6 +17,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's telemetry off
+
+# isort: split
 import jax
 import jax.numpy as jnp
 import numpy as np

@@ -40,6 +40,8 @@ class Network:
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
+        # Its official builds report their use to Microsoft, unless this is set before they start.
+        os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
         import onnxruntime  # only ONNX exports need it
 
         options = onnxruntime.SessionOptions()
