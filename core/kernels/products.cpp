@@ -10,6 +10,9 @@
 //
 // Lines are summed in runs, as long as 16 bits allow and within one group of inputs.  The sum of a run is then added to
 // that of its output: as it is, times the step of its group, or as a float times the scale of its group.
+//
+// With AVX2, many rows times 4-bit codes with steps are faster the other way round: codes with a sign times inputs without
+// one.  Then no run has a zero point to take off, only each block.
 
 #include <string>
 #include <system_error>
@@ -33,6 +36,10 @@ constexpr size_t kCachedBytes = 192 << 10;               // bytes of rows that s
 constexpr int kPrefetchBytes = 1024;                      // bytes of a weight that are asked for before they are needed
 constexpr double kWakeProducts = 3e6;   // multiplications that take as long as waking a thread of a pool
 constexpr double kStartProducts = 2e7;  // and as starting a new thread
+
+constexpr int kUnsignedRows = 3;  // rows of a tile of inputs without a sign, which spans a whole block
+constexpr int kMinUnsignedRows = 16;  // from which that pays for unpacking each block, and for its zero point
+constexpr bool kHasUnsigned = kNarrow && kBytes == 32;  // other sets of instructions have not been measured
 
 // How the sum of a run joins the sum of its output: as it is, times its group's step, or times its group's scale.
 enum class Fold { kWhole, kSteps, kScales };
@@ -101,6 +108,25 @@ __attribute__((noinline)) void add_tile(const Block& block, int first, const int
   }
 }
 
+// The innermost loop for inputs without a sign: adds the products of `kTileRows` rows and a block to `sums` [rows, 2, parts].
+// `codes` [lines, 2, parts] have a sign, so a run's sum is at most 16 x 255 x 8 and fits 16 bits.
+template <int kTileRows>
+__attribute__((noinline)) void add_unsigned_tile(const Ints* codes, const Ints* steps, int groups, const int8_t* x, size_t stride,
+                                                 Ints* sums) {
+  for (; groups > 0; --groups, steps += kHalves) {
+    Ints run_sums[kTileRows][kHalves];
+#pragma GCC unroll 8
+    for (int line = 0; line < kRun; ++line, codes += kHalves, x += 4)
+      for (int row = 0; row < kTileRows; ++row) {
+        const Ints four_inputs = broadcast(load<int32_t>(x + row * stride));
+        for (int i = 0; i < kHalves; ++i) run_sums[row][i] = add(line ? run_sums[row][i] : Ints{}, four_inputs, codes[i]);
+      }
+    for (int row = 0; row < kTileRows; ++row)
+      for (int i = 0; i < kHalves; ++i) sums[row * kHalves + i] = add_times(sums[row * kHalves + i], run_sums[row][i], steps[i]);
+    asm volatile("" ::: "memory");  // `sums` stay in memory: the registers are full
+  }
+}
+
 // The product of all rows with one weight.
 template <Fold kFold>
 class Product {
@@ -127,8 +153,10 @@ class Product {
     const int rows = x_.number, blocks = weight_.blocks();
     const int chunks = int((size_t(rows) * x_.stride + kCachedBytes - 1) / kCachedBytes);
     const int chunk_rows = ((rows + chunks - 1) / chunks + kRows - 1) / kRows * kRows;
+    const bool is_unsigned = kHasUnsigned && kFold == Fold::kSteps && rows >= kMinUnsignedRows && length_ % kRun == 0;
     run_each(chunks, helpers, [&](int chunk) {
-      for (int row = chunk * chunk_rows; row < std::min(rows, (chunk + 1) * chunk_rows); ++row) find_corrections(row);
+      for (int row = chunk * chunk_rows; row < std::min(rows, (chunk + 1) * chunk_rows); ++row)
+        is_unsigned ? x_.remove_sign(row) : find_corrections(row);
     });
     if (shifted_) find_corrections(rows);
     // About eight tasks for each thread even out their speeds.
@@ -136,8 +164,10 @@ class Product {
     const int tasks = (blocks + task_blocks - 1) / task_blocks;
     run_each(chunks * tasks, helpers, [&](int task) {
       const int row = task / tasks * chunk_rows, first = task % tasks * task_blocks;
-      for (int block = first; block < std::min(blocks, first + task_blocks); ++block)
-        multiply_block(block, row, std::min(rows, row + chunk_rows));
+      for (int block = first; block < std::min(blocks, first + task_blocks); ++block) {
+        if (is_unsigned) multiply_unsigned_block(block, row, std::min(rows, row + chunk_rows));
+        else multiply_block(block, row, std::min(rows, row + chunk_rows));
+      }
     });
   }
 
@@ -227,6 +257,33 @@ class Product {
     }
   }
 
+  // As `multiply_block`, for rows that have lost their sign.
+  void multiply_unsigned_block(int index, int first, int last) const {
+    const uint8_t* lines = weight_.lines + size_t(index) * length_ * kLine;
+    Ints* const codes = scratch<Ints, 2>(size_t(length_) * kHalves);
+    const auto with_sign = [](Ints halves) { return Ints(Bytes(halves) - 8); };
+    for (int line = 0, length = length_; line < length; ++line, lines += kLine) {
+      __builtin_prefetch(lines + kPrefetchBytes);
+      for (int part = 0; part < kParts; ++part) {
+        const Ints both = load<Ints>(lines + part * kBytes);
+        codes[line * kHalves + part] = with_sign(low(both)), codes[line * kHalves + kParts + part] = with_sign(high(both));
+      }
+    }
+    const Ints* const steps = factors_of(index);
+    Floats scales[kHalves], bias[kHalves];
+    weight_.read_bias(index, reinterpret_cast<float*>(bias));
+    weight_.read_scales(0, index, reinterpret_cast<float*>(scales));
+    Ints ones[kHalves] = {}, sums[kUnsignedRows * kHalves];
+    add_unsigned_tile<1>(codes, steps, groups_, x_.at(x_.number), 0, ones);
+    for (int row = first; row < last; row += kUnsignedRows) {
+      const int rows = std::min(kUnsignedRows, last - row);
+      for (int i = 0; i < rows * kHalves; ++i) sums[i] = plus(Ints{}, ones[i % kHalves], x_.shift[row + i / kHalves] - 128);
+      const auto add = rows == 1 ? add_unsigned_tile<1> : rows == 2 ? add_unsigned_tile<2> : add_unsigned_tile<kUnsignedRows>;
+      add(codes, steps, groups_, x_.at(row), x_.stride, sums);
+      finish<4>(index, row, rows, sums, scales, bias);
+    }
+  }
+
   // sums + times * more, as floats where groups have scales, else as integers that may wrap around.
   static Ints plus(Ints sums, Ints more, int32_t times) {
     return kFold == Fold::kScales ? Ints(Floats(sums) + float(times) * Floats(more)) : Ints(Words(sums) + Words(more) * uint32_t(times));
@@ -272,15 +329,28 @@ int count_useful_threads(const Weight& weight, const Inputs& x, int threads, dou
   return int(std::min<double>(threads, (x.rows + 2.0) * weight.inputs * weight.outputs / products));
 }
 
+// Writes the outputs of the rows of zeros at the end, such as padding, which are the bias.  Returns the rows before them.
+Inputs leave_out_padding(const Weight& weight, Inputs x, float* y) {
+  for (; x.rows; --x.rows) {
+    const float* const row = x.numbers + size_t(x.rows - 1) * weight.inputs;
+    if (!weight.inputs || row[0] != 0 || largest_of(row, weight.inputs) != 0) break;
+    float* const outputs = y + size_t(x.rows - 1) * weight.outputs;
+    if (weight.bias) std::copy_n(weight.bias, weight.outputs, outputs);
+    else std::fill_n(outputs, weight.outputs, 0.0f);
+  }
+  return x;
+}
+
 }  // namespace
 
-extern "C" void project(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers) {
-  if (!x->rows) return;
+extern "C" void project(const Weight* weight, const Inputs* padded, float* y, const Helpers* helpers) {
+  const Inputs x = leave_out_padding(*weight, *padded, y);
+  if (!x.rows) return;
   Helpers useful = helpers ? *helpers : Helpers{};
-  useful.number = count_useful_threads(*weight, *x, useful.number, kWakeProducts);
+  useful.number = count_useful_threads(*weight, x, useful.number, kWakeProducts);
   helpers = useful.number > 1 ? &useful : nullptr;
-  if (x->kind == Inputs::kNumbers) return multiply_numbers(*weight, *x, y, helpers);
-  const Rows rows(*x, weight->inputs, helpers);
+  if (x.kind == Inputs::kNumbers) return multiply_numbers(*weight, x, y, helpers);
+  const Rows rows(x, weight->inputs, helpers);
   if (weight->steps) Product<Fold::kSteps>(*weight, rows, y).run(helpers);
   else if (weight->group < weight->inputs) Product<Fold::kScales>(*weight, rows, y).run(helpers);
   else Product<Fold::kWhole>(*weight, rows, y).run(helpers);

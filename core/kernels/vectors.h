@@ -38,6 +38,7 @@ constexpr int kBytes = 16, kRegisters = 16;
 using Ints = int32_t __attribute__((vector_size(kBytes)));
 using Words = uint32_t __attribute__((vector_size(kBytes)));
 using Shorts = int16_t __attribute__((vector_size(kBytes)));
+using Bytes = int8_t __attribute__((vector_size(kBytes)));
 using Floats = float __attribute__((vector_size(kBytes)));
 
 constexpr int kLine = 64;  // bytes of four inputs
