@@ -16,11 +16,13 @@ struct Matrices {
   size_t row_stride, column_stride;
 };
 
-// Attention as any function may write it: softmax(visible ? scale * query key^T + bias : fill) value.
+// Attention as any function may write it: softmax(visible ? scale * query key^T + bias : fill) value.  With relative
+// positions, the product of query q and key k gains that of `distance_query` q and `distance_key` k - q + queries - 1.
 struct GeneralAttention {
   Matrices<const float> query, key, value;  // [queries, size], [keys, size] and [keys, value_size], with contiguous rows
   Matrices<const uint8_t> visible;          // [queries, keys], with a column stride of 0 or 1 like the next three
   Matrices<const float> scale, bias, fill;
+  Matrices<const float> distance_query, distance_key;  // [queries, size] and [queries + keys - 1, size]; or null
   Matrices<float> output;  // [queries, value_size], with contiguous rows
   int head_axes, head_shape[kMaxHeadAxes];
   int queries, keys;     // at least 1

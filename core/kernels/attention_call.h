@@ -42,8 +42,19 @@ static bool locate(const Buffer& array, int row_axis, int rows, int columns, con
   return true;
 }
 
-// `terms` are the scale, the bias and the fill.  The attributes tell, counted from the end, which axis of queries (and outputs),
-// keys and values runs along the sequence.
+// Finds the operands of relative positions, which lie as queries and keys do.  The middle one of the keys is that of distance 0.
+static bool locate_distances(const Numbers& queries, const Numbers& keys, int query_axis, int key_axis, GeneralAttention* a) {
+  if (int(keys.dimensions().size()) != a->head_axes + 2) return false;
+  const int64_t rows = keys.dimensions()[key_axis], middle = rows / 2;
+  const bool fits = rows % 2 && rows < 1 << 30 && middle >= std::max(a->queries, a->keys) - 1 &&
+                    locate(queries, query_axis, a->queries, a->size, *a, &a->distance_query) && a->distance_query.column_stride &&
+                    locate(keys, key_axis, int(rows), a->size, *a, &a->distance_key) && a->distance_key.column_stride;
+  if (fits) a->distance_key.data += (middle - (a->queries - 1)) * a->distance_key.row_stride;
+  return fits;
+}
+
+// `terms` are the scale, the bias and the fill, and with relative positions their queries and keys.  The attributes tell, counted
+// from the end, which axis of queries (and outputs), keys and values runs along the sequence.
 static ffi::Error RunGeneralAttention(ffi::ThreadPool& pool, Numbers query, ffi::AnyBuffer key, ffi::AnyBuffer value,
                                       ffi::Buffer<ffi::PRED> visible, ffi::RemainingArgs terms, Result output, ffi::Dictionary options) {
   const auto sizes = output->dimensions();
@@ -54,7 +65,8 @@ static ffi::Error RunGeneralAttention(ffi::ThreadPool& pool, Numbers query, ffi:
   };
   const int query_axis = read_axis("query_axis"), key_axis = read_axis("key_axis"), value_axis = read_axis("value_axis");
   const auto is_shifted = options.get<bool>("is_shifted");
-  if (std::min({query_axis, key_axis, value_axis}) < 0 || !is_shifted.has_value() || rank > kMaxHeadAxes + 2 || terms.size() != 3 ||
+  if (std::min({query_axis, key_axis, value_axis}) < 0 || !is_shifted.has_value() || rank > kMaxHeadAxes + 2 ||
+      (terms.size() != 3 && terms.size() != 5) ||
       int(key.dimensions().size()) != rank || key.element_type() != ffi::F32 || value.element_type() != ffi::F32)
     return attention_misfit();
   if (!output->element_count()) return ffi::Error::Success();
@@ -77,6 +89,10 @@ static ffi::Error RunGeneralAttention(ffi::ThreadPool& pool, Numbers query, ffi:
   for (int i = 0; fits && i < 3; ++i) {
     const auto term = terms.get<Numbers>(i);
     fits = term.has_value() && locate(*term, rank - 2, a.queries, a.keys, a, places[i]);
+  }
+  if (fits && terms.size() == 5) {
+    const auto queries = terms.get<Numbers>(3), keys = terms.get<Numbers>(4);
+    fits = queries.has_value() && keys.has_value() && locate_distances(*queries, *keys, query_axis, key_axis, &a);
   }
   if (!fits || a.scale.column_stride) return attention_misfit();
   Attention arrays{};

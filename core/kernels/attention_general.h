@@ -2,7 +2,8 @@
 //
 // A part of attention.cpp.  Here keys lie in the lanes of vectors, so that rows of masks and biases are read as they are
 // stored, and a short sequence wastes no lanes.  A tile of a few queries holds its scores of all keys, takes their softmax,
-// and mixes the values.
+// and mixes the values.  With relative positions it multiplies only by the distances that its own queries have to the keys, about
+// half of all.
 
 #pragma once
 
@@ -123,6 +124,9 @@ class HeadWorker {
         scores_(scratch<Floats, 7>(size_t(kTileQueries + 3) * vectors_)),
         packed_keys_(scratch<Floats, 8>(size_t(vectors_) * a.size)),
         packed_values_(scratch<Floats, 9>(copies_values_ ? size_t(a.keys) * value_panels_ * 2 : 0)),
+        distance_panels_(a.distance_key.data ? (a.queries + a.keys - 1 + kPanel - 1) / kPanel : 0),
+        packed_distances_(scratch<Floats, 10>(size_t(distance_panels_) * 2 * a.size)),
+        distance_scores_(scratch<Floats, 11>(distance_panels_ ? size_t(kTileQueries) * (vectors_ + kSpareVectors) : 0)),
         visible_row_(scores_ + size_t(kTileQueries) * vectors_, a.keys, padded_keys_, 0),
         bias_row_(scores_ + size_t(kTileQueries + 1) * vectors_, a.keys, padded_keys_, 0),
         fill_row_(scores_ + size_t(kTileQueries + 2) * vectors_, a.keys, padded_keys_, -kInfinity) {}
@@ -135,6 +139,7 @@ class HeadWorker {
 
  private:
   static constexpr auto kEachLane = std::make_integer_sequence<int, kLanes>();
+  static constexpr int kSpareVectors = 6;  // a tile's distances begin and end within a panel, and its queries shift them
 
   void select_head(int index) {
     int head[kMaxHeadAxes];
@@ -146,28 +151,38 @@ class HeadWorker {
     key_ = key, value_ = value;
     query_ = {a_.query, head, axes}, output_ = {a_.output, head, axes}, visible_ = {a_.visible, head, axes};
     scale_ = {a_.scale, head, axes}, bias_ = {a_.bias, head, axes}, fill_ = {a_.fill, head, axes};
+    if (!distance_panels_) return;
+    const Matrix<const float> distance_key(a_.distance_key, head, axes);
+    for (int panel = 0; distance_key.data != distance_key_.data && panel < distance_panels_; ++panel)
+      pack_panel(distance_key, panel * kPanel, a_.queries + a_.keys - 1, packed_distances_);
+    distance_key_ = distance_key, distance_query_ = {a_.distance_query, head, axes};
   }
 
   // The first dimension of a panel of values.  The last panel overlaps its neighbor rather than reach beyond the head.
   int panel_start(int panel) const { return std::min(panel * kPanel, a_.value_size - kPanel); }
 
+  // Transposes `kPanel` of a matrix's `rows`, from `first` on, into their panel [size, kPanel] among `panels`.
+  void pack_panel(const Matrix<const float>& matrix, int first, int rows, Floats* panels) const {
+    for (int half = 0; half < 2; ++half) {
+      const float* keys[kLanes];
+      for (int lane = 0; lane < kLanes; ++lane) keys[lane] = matrix.row(std::min(first + half * kLanes + lane, rows - 1));
+      Floats* const panel = panels + size_t(first / kLanes) * a_.size + half;
+      for (int done = 0; done < a_.size; done += kLanes) {
+        const int start = std::min(done, a_.size - kLanes);
+        Floats square[kLanes];
+#pragma GCC unroll 16
+        for (int lane = 0; lane < kLanes; ++lane) square[lane] = load<Floats>(keys[lane] + start);
+        transpose(square, kEachLane);
+#pragma GCC unroll 16
+        for (int lane = 0; lane < kLanes; ++lane) panel[2 * (start + lane)] = square[lane];
+      }
+    }
+  }
+
   // Packs the first `length` keys as panels [size, kPanel], and their values as panels [keys, kPanel].
   void pack(int length) {
     for (; packed_ < length; packed_ += kPanel) {
-      for (int half = 0; half < 2; ++half) {
-        const float* keys[kLanes];
-        for (int lane = 0; lane < kLanes; ++lane) keys[lane] = key_.row(std::min(packed_ + half * kLanes + lane, a_.keys - 1));
-        Floats* const panel = packed_keys_ + size_t(packed_ / kLanes) * a_.size + half;
-        for (int done = 0; done < a_.size; done += kLanes) {
-          const int start = std::min(done, a_.size - kLanes);
-          Floats square[kLanes];
-#pragma GCC unroll 16
-          for (int lane = 0; lane < kLanes; ++lane) square[lane] = load<Floats>(keys[lane] + start);
-          transpose(square, kEachLane);
-#pragma GCC unroll 16
-          for (int lane = 0; lane < kLanes; ++lane) panel[2 * (start + lane)] = square[lane];
-        }
-      }
+      pack_panel(key_, packed_, a_.keys, packed_keys_);
       for (int key = packed_; copies_values_ && key < std::min(packed_ + kPanel, a_.keys); ++key)
         for (int panel = 0; panel < value_panels_; ++panel) {
           const float* const from = value_.row(key) + panel_start(panel);
@@ -202,7 +217,8 @@ class HeadWorker {
     int length = visible_length(first, kRows);
     for (;; length = a_.keys) {
       pack(length);
-      multiply_keys<kRows>(first, length);
+      multiply_keys<kRows>(query_, first, packed_keys_, length, scores_, vectors_);
+      if (distance_panels_) add_distances<kRows>(first, length);
       bool skips_no_weight = true;
       for (int row = 0; row < kRows; ++row) {
         largest[row] = finish_scores(row, first + row, length);
@@ -217,16 +233,31 @@ class HeadWorker {
     mix_values<kRows>(first, length, factors);
   }
 
-  // Writes the products of queries with the first `length` keys to the rows of scores.
+  // Writes the products of queries with the first `length` packed keys to rows of `vectors`.
   template <int kRows>
-  __attribute__((noinline)) void multiply_keys(int first, int length) const {
-    const float* const queries = query_.row(first);
-    const size_t vectors = vectors_, stride = query_.row_stride;
+  __attribute__((noinline)) void multiply_keys(const Matrix<const float>& query, int first, const Floats* keys, int length,
+                                               Floats* scores, size_t vectors) const {
+    const float* const queries = query.row(first);
+    const size_t stride = query.row_stride;
     const int size = a_.size;
-    const float* panel = reinterpret_cast<const float*>(packed_keys_);
-    Floats* scores = scores_;
+    const float* panel = reinterpret_cast<const float*>(keys);
     for (int key = 0; key < length; key += kPanel, panel += size_t(kPanel) * size, scores += 2)
       multiply_panel<kRows>(queries, stride, panel, kPanel, size, [&](int row, int half, Floats sum) { scores[row * vectors + half] = sum; });
+  }
+
+  // Adds the term of relative positions to the scores of the first `length` keys.
+  template <int kRows>
+  void add_distances(int first, int length) const {
+    const int of_first = a_.queries - 1 - first;  // the distance key that the first query needs for key 0; later ones, earlier ones
+    const int begin = (of_first - (kRows - 1)) / kPanel * kPanel;
+    const size_t vectors = vectors_ + kSpareVectors;
+    const Floats* const keys = packed_distances_ + size_t(begin / kLanes) * a_.size;
+    multiply_keys<kRows>(distance_query_, first, keys, of_first + length - begin, distance_scores_, vectors);
+    for (int row = 0; row < kRows; ++row) {
+      const float* const terms = reinterpret_cast<const float*>(distance_scores_ + row * vectors) + of_first - row - begin;
+      Floats* const scores = scores_ + size_t(row) * vectors_;
+      for (int i = 0; i * kLanes < length; ++i) scores[i] += load<Floats>(terms + i * kLanes);
+    }
   }
 
   // Applies scale, bias and mask to a row of products; returns the largest score in all lanes.
@@ -276,10 +307,12 @@ class HeadWorker {
   const int padded_keys_, vectors_, value_panels_;
   const bool copies_values_;  // which pays if several tiles read them
   Floats *const scores_, *const packed_keys_, *const packed_values_;
+  const int distance_panels_;  // 0 without relative positions
+  Floats *const packed_distances_, *const distance_scores_;
   PaddedRow<uint8_t> visible_row_;
   PaddedRow<float> bias_row_, fill_row_;
   int packed_ = 0;  // keys
-  Matrix<const float> query_, key_, value_, scale_, bias_, fill_;
+  Matrix<const float> query_, key_, value_, scale_, bias_, fill_, distance_query_, distance_key_;
   Matrix<const uint8_t> visible_;
   Matrix<float> output_;
 };

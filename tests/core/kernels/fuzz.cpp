@@ -44,6 +44,7 @@ static void multiply() {
   const int lowest = between(-255, 0);
   auto x = draw(size_t(rows) * inputs, lowest, lowest + (between(0, 1) ? 255 : 15)), y = draw(size_t(rows) * outputs);
   if (rows && !between(0, 9)) x[between(0, x.size() - 1)] = between(0, 1) ? NAN : INFINITY;  // of a damaged model
+  std::fill(x.end() - size_t(between(0, rows) * between(0, 1)) * inputs, x.end(), 0);  // padding
   int rotation = 32 << between(0, 2);
   if (kind != Inputs::kRounded || inputs % rotation) rotation = 1;
   const Weight weight{lines.data(), has_steps ? steps.data() : nullptr, has_groups ? scales.data() : perhaps(scales),
@@ -119,6 +120,11 @@ static void mix_generally() {
   g.scale = draw_matrices(scale, heads, g.queries, 1, true), g.bias = draw_matrices(bias, heads, g.queries, g.keys, true);
   g.fill = draw_matrices(fill, heads, g.queries, g.keys, true);
   for (float& score : fill) score *= -1e9f;
+  std::vector<float> distance_query, distance_key;
+  if (between(0, 1)) {
+    g.distance_query = draw_matrices(distance_query, heads, g.queries, g.size, false);
+    g.distance_key = draw_matrices(distance_key, heads, g.queries + g.keys - 1, g.size, false);
+  }
   g.output = {output.data(), {size_t(g.queries) * g.value_size}, size_t(g.value_size), 1};
   Attention a{};
   a.general = &g;

@@ -63,7 +63,7 @@ def check_attention(kernels):
 
 
 def check_general_attention(kernels):
-    """Sizes that fill no tile, hidden keys at the end, and a query that sees none."""
+    """Sizes that fill no tile, distances, hidden keys at the end, and a query that sees none."""
     random = np.random.default_rng(0)
     for queries in 3, 20:
         shapes = (queries, 36), (75, 36), (75, 44), (queries, 75), (queries, 44)
@@ -72,13 +72,18 @@ def check_general_attention(kernels):
         visible[1] = False
         scale, fill = np.array([[[0.2]], [[-1e9]]], np.float32)
         fields = b""
-        for x in query, key, value, visible, scale, bias, fill, found:
+        by_distance, distances = (
+            random.normal(size=(n, 36)).astype("f") for n in (queries, queries + 74)
+        )
+        for x in query, key, value, visible, scale, bias, fill, by_distance, distances, found:
             strides = (x.shape[1], 1) if x.size > 1 else (0, 0)
             fields += struct.pack("P64x2N", x.ctypes.data, *strides)
         fields += struct.pack("36x4i?3x", queries, 75, 36, 44, True)
         general = ctypes.create_string_buffer(fields)
         kernels.attend(struct.pack("72xP", ctypes.addressof(general)), None)
-        scores = np.where(visible, 0.2 * query @ key.astype(float).T + bias, -1e9)
+        distance = np.arange(75)[None] - np.arange(queries)[:, None] + queries - 1
+        products = np.einsum("qd,qkd->qk", by_distance, distances[distance].astype(float))
+        scores = np.where(visible, 0.2 * (query @ key.astype(float).T + products) + bias, -1e9)
         np.testing.assert_allclose(found, softmax(scores, axis=1) @ value, atol=1e-5)
 
 
@@ -136,9 +141,9 @@ def check_steps(products):
     steps = np.ascontiguousarray(steps.reshape(3, 2, 32).swapaxes(0, 1), np.int8)
     weight = library._Weight(lines.ctypes.data, steps.ctypes.data, None, None, 4, 96, 64, 96)
     smoothing = np.float32(2.0 ** draw(2, -1, 1, 96))
-    for rows in (1, 19):
+    for rows in (1, 19, 20, 21):
         x, y = np.float32(draw(3, -128, 127, rows, 96)), np.empty((rows, 64), np.float32)
-        x[0] = -128
+        x[0], x[1:2] = -128, 127
         rounded, scale = by_row(
             np.float32((x * smoothing).reshape(-1, 32) @ hadamard(32)).reshape(x.shape)
         )
@@ -150,6 +155,16 @@ def check_steps(products):
             inputs = library._Inputs(x.ctypes.data, smoothing.ctypes.data, rows, kind, 32)
             products.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
             np.testing.assert_array_equal(y, expected)
+    check_padding()
+
+
+def check_padding():
+    """Rows of zeros give the bias, at the end, where they are skipped, as in the middle."""
+    x, w, bias = draw(0, -8, 7, 6, 40), draw(1, -8, 7, 40, 35), np.float32(draw(2, -9, 9, 35))
+    x[[1, 4, 5]], x[3, :-1] = 0, 0
+    for rows in x, 0 * x:
+        found = library.project(rows, library.pack(w, 4), np.ones((1, 35)), bias, rounds=False)
+        np.testing.assert_array_equal(found, rows @ w + bias[None])
 
 
 def check_convolution(kernels):

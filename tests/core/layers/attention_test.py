@@ -5,7 +5,7 @@ import pytest
 import scipy.special
 
 from gossamer.core.kernels import calls, library
-from gossamer.core.layers.attention import attend
+from gossamer.core.layers.attention import attend, attend_relative
 
 
 @pytest.mark.parametrize("queries", [1, 5])
@@ -94,3 +94,45 @@ def test_the_kernel_is_mapped_differentiated_and_left_out_elsewhere(key):
     np.testing.assert_allclose(gradient(*arrays), gradient(*arrays, theirs), atol=1e-4)
     exported = jax.export.export(jax.jit(total), platforms=["tpu"])(*arrays)
     assert "custom_call" not in exported.mlir_module()
+
+
+def relative_by_hand(xp, query, key, value, visible, distance_query, distance_keys):
+    frames = np.arange(query.shape[1])
+    by_pair = distance_keys[frames[None] - frames[:, None] + len(distance_keys) // 2]
+    scores = xp.einsum("bqhd,bkhd->bhqk", query, key)
+    scores += xp.einsum("bqhd,qkhd->bhqk", distance_query, by_pair)
+    weights = xp.exp(scores / query.shape[-1] ** 0.5) * visible[:, None]
+    mixed = xp.einsum("bhqk,bkhd->bqhd", weights / weights.sum(-1, keepdims=True), value)
+    return mixed.reshape(*query.shape[:2], -1)
+
+
+def draw_relative(frames, size, spare):
+    random = np.random.default_rng(0)
+    query, key, value, distance_query = random.normal(size=(4, 2, frames, 3, size)).astype("f")
+    distance_keys = random.normal(size=(2 * (frames + spare) - 1, 3, size)).astype("f")
+    visible = np.arange(frames)[None, None] < np.array([frames, frames // 3 + 1])[:, None, None]
+    return query, key, value, visible, distance_query, distance_keys
+
+
+@pytest.mark.parametrize(("frames", "size", "spare"), [(1, 32, 0), (53, 40, 9), (7, 8, 2)])
+def test_relative_positions_give_the_formula(instructions, frames, size, spare):
+    arrays = draw_relative(frames, size, spare)
+    assert ("gossamer_attention" in attend_relative.lower(*arrays).as_text()) == (size >= 32)
+    np.testing.assert_allclose(attend_relative(*arrays), relative_by_hand(np, *arrays), atol=2e-5)
+
+
+def test_relative_positions_are_mapped_differentiated_and_checked():
+    *others, distance_keys = draw_relative(5, 32, 1)
+
+    def total(distance_keys, function):
+        return jnp.sum(jax.vmap(lambda keys: function(*others, keys))(distance_keys) ** 2)
+
+    two = np.stack([distance_keys, -distance_keys])
+    found = jax.value_and_grad(total)(two, attend_relative)
+    expected = jax.value_and_grad(total)(two, lambda *x: relative_by_hand(jnp, *x))
+    jax.tree.map(
+        lambda *pair: np.testing.assert_allclose(*pair, rtol=1e-5, atol=1e-4), found, expected
+    )
+    np.testing.assert_allclose(total(two, attend_relative), expected[0], rtol=1e-5)
+    with pytest.raises(ValueError, match="at least 9, got 7"):
+        attend_relative(*others, distance_keys[:7])
