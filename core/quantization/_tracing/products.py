@@ -10,6 +10,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.extend.core import JaxprEqn
 
+from ... import depthwise
 from ..convolution import convolve_by
 from ..granularity import CHANNEL
 from ..quantizer import Params, Quantizer
@@ -220,10 +221,8 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
             inputs = x if quantizer is None else quantizer.codes(clips, x)
 
             def convolve(x: jax.Array, kernel: jax.Array) -> jax.Array:
-                bind = jax.lax.conv_general_dilated_p.bind
-                return bind(
-                    x.astype(kernel.dtype), kernel, **options | {"preferred_element_type": None}
-                )
+                in_own_type = options | {"preferred_element_type": None}
+                return depthwise.bind(x.astype(kernel.dtype), kernel, in_own_type)
 
             y = convolve_by(convolve, inputs, _kernel(stored, use), groups=groups, name=name)
         return y

@@ -15,6 +15,7 @@ import jax
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, Literal
 
+from ... import depthwise
 from ...trees import named_leaves
 from ..quantizer import Params
 from . import attention, products, sharding, views
@@ -161,6 +162,8 @@ class _Reader:
         name, options = equation.primitive.name, equation.params
         has_weights = any(isinstance(x, _Weight) for x in operands)
         if not has_weights and not (self.planner and self.planner.encloses_attention(equation)):
+            if self.planner and name == "conv_general_dilated":
+                return [depthwise.bind(*operands, options=options)]
             return bind(equation, operands)
         if name in _CALLS:
             return self._evaluate(options.get("jaxpr") or options["call_jaxpr"], operands)
