@@ -64,13 +64,13 @@ def main(words: list[str]) -> int:
     from rich.progress import Progress, TextColumn
 
     from ..core.files import whole_file
-    from ..speech.families import is_whisper
+    from ..speech.config.pretrained import is_pretrained
     from ..speech.jobs import alternatives
 
     whole_file.check_folder(arguments.output)
     # All models are opened first, so that a wrong name fails before any long decoding.
     opened = {
-        name: (_open_whisper if is_whisper(name) else _open_transducer)(name, arguments)
+        name: (_open_whisper if is_pretrained(name) else _open_transducer)(name, arguments)
         for name in arguments.models
     }
     total = 0

@@ -27,7 +27,7 @@ examples:
   gossamer evaluate english --corpus calls.tsv      the bundled recognizer, on your recordings
   gossamer evaluate english-transducer --corpus calls.tsv
   gossamer evaluate runs/demo --beam 16
-  gossamer evaluate openai/whisper-base --corpus calls.tsv
+  gossamer evaluate parakeet --corpus calls.tsv
   gossamer evaluate runs/demo --corpus my/manifest.tsv
   gossamer evaluate runs/a --combine runs/b runs/c  an ensemble
   gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
@@ -55,7 +55,8 @@ class Arguments(ModelOptions):
 
     run: Annotated[str, tyro.conf.Positional]
     """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
-    `hybrid`), or Whisper by its name or folder. Runs of transducers and Whisper get a report."""
+    `hybrid`), or Parakeet or Whisper by name or folder. Runs of transducers and Whisper get a
+    report."""
     corpus: str | None = None
     """Evaluate on another corpus (a manifest, or `prompts`), without a report: on its test split,
     or on all of it if it has no splits."""
@@ -66,7 +67,7 @@ class Arguments(ModelOptions):
     """Tune language model weights, or a hybrid's acoustic scale, on the dev split."""
     normalizer: Literal["auto", "whisper"] = "auto"
     """`whisper` transcribes as `gossamer transcribe` does, and compares by Whisper's rules for
-    numbers, spellings and contractions; so does `auto` for Whisper and with own words."""
+    numbers, spellings and contractions; so does `auto` for Parakeet, Whisper and own words."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -92,7 +93,7 @@ def main(words: list[str]) -> int:
         return _evaluate_classifier(arguments)
     if (Path(arguments.run) / "translator.safetensors").exists():
         return _evaluate_translator(arguments, words)
-    from ..speech.families import is_whisper
+    from ..speech.config.pretrained import is_pretrained
     from . import _evaluate_written
 
     options = load_options(arguments, arguments.run, words)
@@ -105,7 +106,7 @@ def main(words: list[str]) -> int:
             return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
     # In these cases, transcribe as `gossamer transcribe` does, and compare with written texts.
     if (
-        is_whisper(arguments.run)
+        is_pretrained(arguments.run)
         or arguments.normalizer == "whisper"
         or arguments.words
         or arguments.domain

@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from ..speech.config import bundled, hybrid_folder
 from ..speech.decoding.options import BiasOptions, WhisperOptions
@@ -51,6 +51,8 @@ def check_hybrid(options: SearchOptions, name: str) -> None:
 class ModelOptions(SearchOptions, WhisperOptions, BiasOptions):
     """The decoding options of all families of recognizers."""
 
+    activation_bits: Literal[4, 8] = 8
+    """Bits of the inputs of Parakeet's products; 4 is for experiments, and slower."""
     graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
 
 
@@ -65,14 +67,27 @@ def load_options(options: ModelOptions, model: str | Path, words: list[str]) -> 
     Raises:
         ValueError: if an option belongs to another family than the model's.
     """
-    from ..speech.families import is_whisper
+    from ..speech.config.pretrained import is_parakeet, is_pretrained
 
     search, whisper = _changed(SearchOptions, options), _changed(WhisperOptions, options)
     bias, graph = _changed(BiasOptions, options), _changed(GraphOptions, options.graph)
-    if any(word.partition("=")[0] == "--beam" for word in words):
+    given = {word.partition("=")[0].removeprefix("--").replace("-", "_") for word in words}
+    if "beam" in given:
         search["beam"] = options.beam
 
-    if is_whisper(model):
+    if is_parakeet(model):
+        check_transducer(options.graph, str(model))
+        for name in whisper.keys() - {"bits"}:
+            raise ValueError(
+                f"`--{name.replace('_', '-')}` is for Whisper; Parakeet finds the language itself, "
+                "and translates nothing."
+            )
+        # Its weights have other defaults, so one that is given counts even if it looks unchanged.
+        weights = given & {"language_weight", "source_weight", "length_reward", "activation_bits"}
+        return search | whisper | bias | {name: getattr(options, name) for name in weights}
+    if options.activation_bits != ModelOptions.activation_bits:
+        raise ValueError("`--activation-bits` is for Parakeet; add `--pretrained parakeet`.")
+    if is_pretrained(model):
         if foreign := [*(set(search) - {"beam"}), *(f"graph.{name}" for name in graph)]:
             raise ValueError(
                 f"{model} is Whisper, which has no `--{foreign[0].replace('_', '-')}`; your "

@@ -1,21 +1,27 @@
-"""``gossamer train ngram``: count n-grams of words for a hybrid recognizer."""
+"""``gossamer train ngram``: count n-grams of words, or of a recognizer's tokens."""
 
 import collections
 import dataclasses
+from collections.abc import Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import tyro
 
 from ..core.guards.texts import show
 
+if TYPE_CHECKING:
+    from ..speech.corpora.sentences import Sentences
+
 DESCRIPTION = """Estimate an n-gram language model of words (modified Kneser-Ney) and write it in
-ARPA format, for `gossamer evaluate` and `transcribe` with a hybrid recognizer.
+ARPA format, for `gossamer evaluate` and `transcribe` with a hybrid recognizer or a transducer.
 
 examples:
   gossamer train ngram --order 4 --words-of runs/hybrid --output four.arpa
   gossamer train ngram --text prompts my/sentences.txt.gz --output large.arpa.gz
   gossamer train ngram --text my/sentences.txt.gz --prune 1e-7 --output small.arpa
-  gossamer train ngram --text my/calls.txt --mix novels.arpa --output calls.arpa"""
+  gossamer train ngram --text my/calls.txt --mix novels.arpa --output calls.arpa
+  gossamer train ngram --text my/calls.txt --labels-of parakeet --order 4 --output tokens.arpa"""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -29,6 +35,8 @@ class Arguments:
     """N-gram order."""
     words_of: Path | None = None
     """Run folder of a hybrid whose lexicon is the vocabulary; by default the words of the text."""
+    labels_of: str | None = None
+    """Count the tokens of this Parakeet model instead of words, in the text as it is written."""
     min_count: int = 1
     """Minimum count of a vocabulary word; not with `--words-of`."""
     language: str = "en"
@@ -52,9 +60,7 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(
         Arguments, prog="gossamer train ngram", description=DESCRIPTION, args=words
     )
-    from ..speech.config import hybrid_folder
-    from ..speech.corpora import sentences
-    from ..speech.graphs import arpa, lexicon, mixing, ngram, pruning
+    from ..speech.graphs import arpa, mixing, ngram, pruning
 
     mix_weights = arguments.mix_weight
     if mix_weights and not (
@@ -64,18 +70,8 @@ def main(words: list[str]) -> int:
             "`--mix-weight` must give each model of `--mix` a positive share, together below 1, "
             f"got {' '.join(map(str, mix_weights))} for {len(arguments.mix)} models."
         )
-    texts = sentences.read_sentences(arguments.text, language=arguments.language)
-    # Held-out sentences of a user's text count too, once they have tuned and measured the model.
-    bundled = sentences.read_sentences(["prompts"]).dev if "prompts" in arguments.text else []
-    all_sentences = texts.train + [text for text in texts.dev if text not in bundled]
-    counts = collections.Counter(word for text in all_sentences for word in text.split())
-    vocabulary = {word for word, number in counts.items() if number >= arguments.min_count}
-    if not vocabulary:
-        raise ValueError(f"`--min-count {arguments.min_count}` leaves no word; lower it.")
-    if arguments.words_of is not None:
-        vocabulary = lexicon.read(
-            arguments.words_of / hybrid_folder.LEXICON, language=None
-        ).pronunciations
+    read = _read_words if arguments.labels_of is None else _read_tokens
+    texts, all_sentences, vocabulary = read(arguments)
     # The model that is written sees all sentences. Its twin has not seen the held-out ones, so it
     # can tune the shares of a mixture and measure the perplexity.
     tuning_model, model = (
@@ -105,3 +101,40 @@ def main(words: list[str]) -> int:
         f"perplexity {perplexity.value:.1f}, {100 * perplexity.unknown / total:.1f}% unknown"
     )
     return 0
+
+
+def _read_words(arguments: Arguments) -> tuple["Sentences", list[str], Iterable[str]]:
+    """The sentences by split, all that the model is to count, and its vocabulary."""
+    from ..speech.config import hybrid_folder
+    from ..speech.corpora import sentences
+    from ..speech.graphs import lexicon
+
+    texts = sentences.read_sentences(arguments.text, language=arguments.language)
+    # Held-out sentences of a user's text count too, once they have tuned and measured the model.
+    bundled = sentences.read_sentences(["prompts"]).dev if "prompts" in arguments.text else []
+    all_sentences = texts.train + [text for text in texts.dev if text not in bundled]
+    counts = collections.Counter(word for text in all_sentences for word in text.split())
+    vocabulary = {word for word, number in counts.items() if number >= arguments.min_count}
+    if not vocabulary:
+        raise ValueError(f"`--min-count {arguments.min_count}` leaves no word; lower it.")
+    if arguments.words_of is not None:
+        vocabulary = lexicon.read(
+            arguments.words_of / hybrid_folder.LEXICON, language=None
+        ).pronunciations
+    return texts, all_sentences, vocabulary
+
+
+def _read_tokens(arguments: Arguments) -> tuple["Sentences", list[str], Iterable[str]]:
+    """As `_read_words`, with a recognizer's tokens for words."""
+    from ..speech.corpora import sentences
+    from ..speech.graphs import token_ngrams
+    from ..speech.hub.parakeet_files import open_checkpoint
+
+    if arguments.words_of is not None or arguments.min_count != 1:
+        raise ValueError(
+            "`--labels-of` sets the vocabulary; leave out `--words-of`, `--min-count`."
+        )
+    tokens = open_checkpoint(str(arguments.labels_of)).tokens
+    written = sentences.read_sentences(arguments.text, language=None)
+    train, dev = (token_ngrams.spell(map(tokens.encode, part), tokens.pieces) for part in written)
+    return sentences.Sentences(train, dev), train + dev, token_ngrams.list_words(tokens.pieces)

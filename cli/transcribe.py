@@ -23,9 +23,10 @@ DESCRIPTION = """Transcribe audio files, or folders of them, as text, subtitles,
 
 examples:
   gossamer transcribe recording.wav
-  gossamer transcribe --pretrained openai/whisper-base recording.wav
-  gossamer transcribe --pretrained openai/whisper-small --format srt --output subtitles videos/
-  gossamer transcribe --pretrained openai/whisper-base --words names.txt --language de call.wav
+  gossamer transcribe --pretrained parakeet recording.wav
+  gossamer transcribe --pretrained parakeet --format srt --output subtitles videos/
+  gossamer transcribe --pretrained parakeet --domain minutes.txt meeting.wav
+  gossamer transcribe --pretrained whisper-base --words names.txt --language de call.wav
   gossamer transcribe --run runs/demo --times *.flac
   gossamer transcribe --beam 8 --nbest 5 recording.wav
   gossamer transcribe --beam 8 --language-model runs/external recording.wav
@@ -47,9 +48,10 @@ class Arguments(ModelOptions, Options):
     example: bool = False
     """Transcribe a bundled recording, a telephone prompt."""
     pretrained: str | None = None
-    """Whisper by its name on the Hugging Face hub, such as `openai/whisper-base`, or its folder. Or
-    a bundled model: `english` (default), `english-transducer` (default with `--beam`, `--stream`),
-    the single-speaker `hybrid` and `prompts` (default if `--combine` names one of its kind)."""
+    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub,
+    its folder or its file; by default `$GOSSAMER_MODEL`. Or a bundled model: `english` (default),
+    `english-transducer` (default with `--beam`, `--stream`), the single-speaker `hybrid` and
+    `prompts` (default if `--combine` names one of its kind)."""
     run: Path | None = None
     """Your own model of any family, instead of `pretrained`: run folder, packed file or export."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
@@ -85,7 +87,10 @@ def _has_trunk(name: str) -> bool:
 
 
 def _parse(words: list[str]) -> Arguments:
-    return tyro.cli(Arguments, prog="gossamer transcribe", description=DESCRIPTION, args=words)
+    parsed = tyro.cli(Arguments, prog="gossamer transcribe", description=DESCRIPTION, args=words)
+    if parsed.run or parsed.pretrained:
+        return parsed
+    return dataclasses.replace(parsed, pretrained=os.environ.get("GOSSAMER_MODEL") or None)
 
 
 def main(words: list[str]) -> int:
@@ -130,8 +135,9 @@ def main(words: list[str]) -> int:
     )
     if confidences and statistics.fmean(confidences) < _UNSURE:
         show(
-            "gossamer: the bundled model is unsure of this; `--pretrained openai/whisper-base` is "
-            "far more accurate on everyday speech, and knows 99 languages (a download of 290 MB).",
+            "gossamer: the bundled model is unsure of this; `--pretrained parakeet` is far more "
+            "accurate on everyday speech, and knows 25 European languages (a download of 2.5 GB, "
+            "quantized once). `--pretrained whisper-base` knows 99 (290 MB).",
             file=sys.stderr,
         )
     return status

@@ -12,20 +12,9 @@ import huggingface_hub
 from huggingface_hub import errors
 from huggingface_hub.utils import validate_repo_id
 
+from .hub_names import REVISIONS
+
 _NEWEST = "main"  # the revision for which the hub is always asked
-_REVISIONS = {
-    "distilbert/distilbert-base-uncased-finetuned-sst-2-english": (
-        "714eb0fa89d2f80546fda750413ed43d93601a13"
-    ),
-    "HuggingFaceTB/SmolLM2-135M-Instruct": "12fd25f77366fa6b3b4b768ec3050bf629380bac",
-    "openai/whisper-base": "e37978b90ca9030d5170a5c07aadb050351a65bb",
-    "openai/whisper-base.en": "911407f4214e0e1d82085af863093ec0b66f9cd6",
-    "openai/whisper-small": "973afd24965f72e36ca33b3055d56a652f456b4d",
-    "openai/whisper-tiny.en": "87c7102498dcde7456f24cfd30239ca606ed9063",
-    "openai/whisper-tiny": "169d4a4341b33bc18d8881c4b69c2e104e1cc0af",
-    "sentence-transformers/all-MiniLM-L6-v2": "1110a243fdf4706b3f48f1d95db1a4f5529b4d41",
-    "Xenova/whisper-tiny": "5332fcc35e32a33b86612b9a57a89be7906102b1",
-}
 
 
 def download(repository: str, name: str, *, revision: str | None = None) -> Path:
@@ -47,7 +36,7 @@ def download(repository: str, name: str, *, revision: str | None = None) -> Path
 
 def find_file(repository: str, name: str, revision: str | None = None) -> Path | None:
     """Downloads a file unless it is in the cache; None if the repository has no such file."""
-    revision = revision or _REVISIONS.get(repository)
+    revision = revision or REVISIONS.get(repository)
     try:
         if revision != _NEWEST:
             cached = huggingface_hub.try_to_load_from_cache(repository, name, revision=revision)
@@ -73,7 +62,7 @@ def find_cached(repository: str, name: str, revision: str | None) -> Path | None
 
 def find_commit(repository: str, revision: str | None, names: Sequence[str]) -> str:
     """The commit of a revision, by the first of some files that the repository has."""
-    revision = revision or _REVISIONS.get(repository)
+    revision = revision or REVISIONS.get(repository)
     for find in (find_file,) if revision == _NEWEST else (find_cached, find_file):
         for name in names:
             if path := find(repository, name, revision):
@@ -82,6 +71,11 @@ def find_commit(repository: str, revision: str | None, names: Sequence[str]) -> 
         f"the hub has no such model, or none with a {names[0]}; check the name"
         + (" and the revision." if revision else ".")
     )
+
+
+def cache_folder() -> Path:
+    """Where downloads are kept."""
+    return Path(huggingface_hub.constants.HF_HUB_CACHE)
 
 
 def known_sha256(path: Path) -> str | None:
@@ -134,4 +128,4 @@ def _explain(error: Exception, revision: str | None) -> str:
 
 def pinned_revisions(*repositories: str) -> dict[str, str]:
     """The pinned revisions of some models, for the record of a run."""
-    return {repository: _REVISIONS[repository] for repository in repositories}
+    return {repository: REVISIONS[repository] for repository in repositories}

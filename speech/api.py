@@ -352,17 +352,19 @@ def load(
     """Loads a speech recognizer.
 
     Args:
-        model: a bundled one (`english`, `english-transducer`), Whisper by its name on the Hugging
-            Face hub (`openai/whisper-base`) or its folder, a run folder, a packed transducer, or an
-            export.
-        runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, JAX for Whisper.
+        model: a bundled one (`english`, `english-transducer`); `parakeet`, `whisper-base` and its
+            like; such a model by its name on the Hugging Face hub, its folder or its file; a run
+            folder, a packed transducer, or an export.
+        runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, and JAX for
+            Parakeet and Whisper.
         vad: whether to transcribe only what a voice activity detector takes for speech.
         **options: decoding options, named as in `gossamer transcribe --help`. Every model takes
             hotwords: `words` (a list or a file), `domain` and `boost`. Whisper takes `beam`,
             `bits`, `language`, `translate` and `full_windows`. A transducer takes `beam`,
             `language_model`, `language_weight`, `source_model`, `source_weight`, `length_reward`
-            and `combine`. A hybrid, such as `english`, takes `arpa`, `acoustic_scale`, `rescore`
-            and `graph_beam`, the pruning threshold of its search in nats (14 by default).
+            and `combine`. Parakeet takes these but `source_model` and `combine`, and `bits` and
+            `activation_bits`. A hybrid, such as `english`, takes `arpa`, `acoustic_scale`,
+            `rescore` and `graph_beam`, the pruning threshold of its search in nats (14 by default).
 
     Raises:
         ValueError: if there is no such model, or it has no such option.

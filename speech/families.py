@@ -7,10 +7,7 @@ must start without JAX.
 
 import dataclasses
 import functools
-import json
 import math
-import os
-import re
 import warnings
 from collections.abc import Iterable
 from pathlib import Path
@@ -18,12 +15,19 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from ..core.quantization.files import packed_file
-from .config import bundled, hybrid_folder, packed_recognizer, whisper_folder
-from .decoding.options import BiasOptions, GraphOptions, SearchOptions, WhisperOptions
+from .config import bundled, hybrid_folder, packed_recognizer
+from .config.pretrained import is_parakeet, is_pretrained
+from .decoding.options import (
+    BiasOptions,
+    GraphOptions,
+    ParakeetOptions,
+    SearchOptions,
+    WhisperOptions,
+)
 from .pipeline import transducer
 from .pipeline.engine import Aligned, Engine, Result, one_by_one
 from .transcriber import folder
+from .transcriber.scorers import TextBias
 from .transcriber.transcriber import Search, Transcriber
 from .transcript import join_words
 
@@ -31,7 +35,7 @@ if TYPE_CHECKING:
     from .decoding.biasing import Bias
 
 _BIASED_BEAM = 4  # default beam width with hotwords, for a model that otherwise searches greedily
-_HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER/NAME@REVISION
+_PARAKEET_BEAM = 16  # the same for Parakeet, whose pruning makes a wide beam cheap
 
 
 def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Engine:
@@ -42,20 +46,6 @@ def open_model(model: str | Path, runtime: str, options: dict[str, Any]) -> Engi
         raise ValueError(f"`load` has no option `{name}`; give it to `transcribe`.")
     open_engine = next(opener for is_member, opener in _FAMILIES if is_member(model))
     return open_engine(model, runtime, options)
-
-
-def is_whisper(model: str | Path) -> bool:
-    """Whether a model is one of transformers, PEFT or `gossamer quantize`, or a Whisper run."""
-    names = "adapter_config.json", "quantized.safetensors"
-    if whisper_folder.is_run(model) or any(os.path.isfile(Path(model, name)) for name in names):
-        return True
-    if os.path.isfile(model):
-        return (packed_file.read_format(model) or "").startswith("gossamer-quantized-network")
-    try:
-        return "model_type" in json.loads(Path(model, "config.json").read_bytes())
-    except (OSError, ValueError, TypeError):
-        name = isinstance(model, str) and _HUB_NAME.fullmatch(model)
-        return bool(name) and not Path(name["owner"]).exists()
 
 
 def _open_whisper(model: str | Path, runtime: str, options: dict[str, Any]) -> Engine:
@@ -69,6 +59,24 @@ def _open_whisper(model: str | Path, runtime: str, options: dict[str, Any]) -> E
     from .whisper.recognizer import Whisper
 
     return Whisper(model, whisper_options, beam, bias).engine()
+
+
+def _open_parakeet(model: str | Path, runtime: str, options: dict[str, Any]) -> Engine:
+    """Parakeet, in JAX."""
+    if runtime == "onnx":
+        raise ValueError(f"{model} is Parakeet, not an ONNX export; leave out `--runtime`.")
+    from .graphs.spelling import is_arpa
+
+    # A text of the domain becomes n-grams of the model's tokens; n-grams of words are a bias.
+    domain = options.get("domain")
+    text = {"domain": Path(options.pop("domain"))} if domain and not is_arpa(domain) else {}
+    bias = _pop_bias(options)
+    if (bias or text) and options.setdefault("beam", _PARAKEET_BEAM) == 1:
+        raise ValueError("own words need a beam search; leave out `--beam 1`.")
+    parakeet_options = _as_options(ParakeetOptions, options | text, model)
+    from .parakeet.recognizer import Parakeet
+
+    return Parakeet(model, parakeet_options, bias).engine()
 
 
 def _open_hybrid(model: str | Path, runtime: str, options: dict[str, Any]) -> Engine:
@@ -129,8 +137,8 @@ def _open_transducer(model: str | Path, runtime: str, options: dict[str, Any]) -
             packed_recognizer.run_file(path)  # raises, with the command that makes a run
         raise ValueError(
             f"{model}: there is no such folder or file, nor a bundled model of that name "
-            f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); Whisper's "
-            "names are like openai/whisper-base."
+            f"({', '.join(sorted([*bundled.shipped(), *hybrid_folder.shipped()]))}); pretrained "
+            "ones are named like parakeet, whisper-base or openai/whisper-base."
         )
     if bias:
         options.setdefault("beam", _BIASED_BEAM)
@@ -153,7 +161,8 @@ def _open_transducer(model: str | Path, runtime: str, options: dict[str, Any]) -
 # A test of a model's name, and the function that opens it. The first family that fits is taken.
 _FAMILIES = (
     (hybrid_folder.find, _open_hybrid),
-    (is_whisper, _open_whisper),
+    (is_parakeet, _open_parakeet),
+    (is_pretrained, _open_whisper),  # which also explains a model of another kind
     (lambda _model: True, _open_transducer),  # which also explains a name that nobody knows
 )
 
@@ -201,10 +210,8 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
 def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
     """The engine of a transducer in NumPy or ONNX Runtime, with hotwords and alignment."""
     if bias is not None:
-        from .decoding.hotwords import BiasNetwork
-
-        characters = transcriber.vocabulary.characters
-        transcriber = transcriber.replace(make_bias=lambda: BiasNetwork(bias, characters))
+        texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
+        transcriber = transcriber.replace(bias=TextBias(bias.advance, texts))
 
     def align(blocks: Iterable[np.ndarray], text: str, lexicon: str | None) -> Aligned:
         from . import _aligning

@@ -9,7 +9,7 @@ maps characters to labels; 0 is the transducer's blank.
 import dataclasses
 import re
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import numpy as np
 
@@ -147,3 +147,31 @@ class Vocabulary:
             (self.decode([label]), float(time)) for label, time in zip(labels, seconds, strict=True)
         ]
         return " ".join(self.decode(labels).split()), emitted
+
+
+@dataclasses.dataclass(frozen=True)
+class Pieces(Vocabulary):
+    """The vocabulary of a pretrained recognizer: pieces of words, as they are written.
+
+    Attributes:
+        characters: the text of each label after the blank; a space begins a word.
+        tokenize: gives the labels of a text; None in the file of a language model.
+    """
+
+    tokenize: Callable[[str], np.ndarray] | None = dataclasses.field(default=None, compare=False)
+
+    def __post_init__(self) -> None:
+        """Any texts will do, in the order of their labels."""
+
+    def unknown(self, text: str) -> str:
+        """Nothing: `encode` leaves out what has no label."""
+        return ""
+
+    def encode(self, text: str) -> np.ndarray:
+        """The int32 labels of a text."""
+        assert self.tokenize is not None
+        return self.tokenize(text)
+
+    def decode(self, labels: Iterable[int]) -> str:
+        """The text of labels, with single spaces."""
+        return " ".join(super().decode(labels).split())

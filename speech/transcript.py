@@ -114,6 +114,12 @@ def join_words(
     ]
 
 
+def of_words(words: Sequence[Word], score: float) -> Transcript:
+    """A transcript in which each character has the start of its word as its time."""
+    labels = [(character, word.start) for word in words for character in f" {word.text}"]
+    return Transcript(join_texts(word.text for word in words), labels[1:], score)
+
+
 def is_unspaced(character: str) -> bool:
     """Whether a character's script has no spaces: Chinese, Japanese, Thai, Lao, Khmer, Burmese."""
     return bool(_UNSPACED.match(character))

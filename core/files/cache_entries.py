@@ -14,10 +14,12 @@ from . import caching
 
 ORIGIN = "origin.txt"  # in the folder of a quantized model: the name by which it was opened
 _DEFAULT_GIGABYTES = 10.0  # of quantized models: about ten of the size of whisper-large in 4 bits
-_MODELS = "whisper/" + 32 * "[0-9a-f]" + "*"  # digests; those of release 0.3.0 are longer
+_FAMILIES = "whisper", "parakeet"
+# The folder of a model is named by a digest; those of release 0.3.0 are longer.
+_MODELS = {f"{family}/{32 * '[0-9a-f]'}*": "quantized model" for family in _FAMILIES}
 _KINDS = {  # by a pattern for the path of an entry
-    _MODELS: "quantized model",
-    "whisper/programs": "compiled programs",
+    **_MODELS,
+    **{f"{family}/programs": "compiled programs" for family in _FAMILIES},
     "compiled": "compiled programs of Ray's actors",
     "digests": "checksums of models' files",
     "graphs": "decoding graphs",
@@ -42,7 +44,7 @@ class Entry(NamedTuple):
 
 def list_entries(root: Path) -> list[Entry]:
     """All entries of a cache, the most recent first."""
-    kinds = {path: kind for pattern, kind in _KINDS.items() for path in root.glob(pattern)}
+    kinds = _find_all(root, _KINDS)
     for pattern in _PREPARED:
         for path in root.glob(pattern):
             kinds.setdefault(root / path.relative_to(root).parts[0], "prepared data")
@@ -66,13 +68,17 @@ def keep_within(root: Path, bound: float, newest: Path) -> None:
 
     The model in the folder `newest` stays, and so does one that another process is making.
     """
-    entries = _describe_all(root, dict.fromkeys(root.glob(_MODELS), _KINDS[_MODELS]))
+    entries = _describe_all(root, _find_all(root, _MODELS))
     total = sum(entry.size for entry in entries)
     for entry in reversed(entries):
         if total > bound and entry.path != newest and not caching.is_busy(entry.path):
             with contextlib.suppress(OSError):  # another user's
                 caching.remove(entry.path)
                 total -= entry.size
+
+
+def _find_all(root: Path, patterns: dict[str, str]) -> dict[Path, str]:
+    return {path: kind for pattern, kind in patterns.items() for path in root.glob(pattern)}
 
 
 def _describe_all(root: Path, kinds: dict[Path, str]) -> list[Entry]:

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import tokenizers
 
-from .. import hub
+from .. import hub, hub_names
 from ..files import caching
 from . import lora, tensor_files
 
@@ -75,6 +75,14 @@ class ModelFiles:
         """Whether there are weights in a format of transformers, which are then downloaded."""
         return any(map(self.find, _WEIGHT_FILES))
 
+    def has_downloaded_weights(self) -> bool:
+        """Whether such weights are on this machine; nothing is asked of the hub."""
+        if self._base is not None:
+            return self._base.has_downloaded_weights()
+        if self._commit is None:
+            return self.has_float_weights()
+        return any(_find_cached(self, name) for name in _WEIGHT_FILES)
+
     def read_adapter(self) -> dict[str, np.ndarray]:
         """The tensors of the adapter, by their names in the base; none if this is a whole model."""
         tensors = {} if self._base is None else tensor_files.read(self._find_adapter())
@@ -130,7 +138,8 @@ class ModelFiles:
 def open_model(name: str | Path) -> ModelFiles:
     """Finds a model or a LoRA adapter: in a folder, else on the hub as NAME or NAME@REVISION.
 
-    An adapter has the files of its base, such as the tokenizer, unless it brings its own.
+    NAME may be one of `hub_names.SHORT_NAMES`. An adapter has the files of its base, such as the
+    tokenizer, unless it brings its own.
     """
     files = _open_files(str(name))
     if not _is_adapter(files):
@@ -149,6 +158,7 @@ def open_model(name: str | Path) -> ModelFiles:
 def _open_files(name: str) -> ModelFiles:
     if (folder := Path(name)).is_dir():
         return ModelFiles(name, lambda x: folder / x if (folder / x).is_file() else None)
+    name = hub_names.SHORT_NAMES.get(name, name)
     repository, _, revision = name.partition("@")
     if not hub.is_name(repository):
         raise ValueError(
@@ -166,9 +176,12 @@ def _open_files(name: str) -> ModelFiles:
 def _is_adapter(files: ModelFiles) -> bool:
     """Whether there is an adapter; a whole model in the cache needs no request to tell that."""
     if files._commit is not None:
-        repository = files.name.partition("@")[0]
-        names = *_WEIGHT_FILES, QUANTIZED
-        has_weights = any(hub.find_cached(repository, name, files._commit) for name in names)
-        if has_weights and not hub.find_cached(repository, lora.CONFIG, files._commit):
+        has_weights = files.has_downloaded_weights() or _find_cached(files, QUANTIZED)
+        if has_weights and not _find_cached(files, lora.CONFIG):
             return False
     return files.find(lora.CONFIG) is not None
+
+
+def _find_cached(files: ModelFiles, name: str) -> Path | None:
+    """A file of a model of the hub, if it has been downloaded."""
+    return hub.find_cached(files.name.partition("@")[0], name, files._commit)

@@ -18,7 +18,7 @@ class LanguageModelRun:
     text: tuple[str, ...] = ("prompts",)
     """Training text: `prompts` (bundled) or UTF-8 files, plain or gzipped, one sentence a line."""
     labels_of: str = "prompts"
-    """Recognizer whose labels the model uses: a bundled name, a run folder or a packed file."""
+    """Recognizer whose labels it uses: `parakeet`, a bundled name, a run folder or a file."""
     language: str = "en"
     """Language of the texts, for their normalization."""
     batch_size: int = 32

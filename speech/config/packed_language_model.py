@@ -8,12 +8,14 @@ from typing import NamedTuple
 
 import cattrs
 
-from ..text import Vocabulary
+from ..text import Pieces, Vocabulary
 from .language_model import LanguageModelConfig
 from .run import PolicyName
 
 PACKED = "language_model.safetensors"  # file name in a run folder
-FORMATS = ("gossamer-language-model-1", "gossamer-language-model-2")  # supported for loading
+FORMAT = "gossamer-language-model-2"
+PIECES_FORMAT = "gossamer-language-model-3"  # the same, but its labels are pieces of words
+FORMATS = ("gossamer-language-model-1", PIECES_FORMAT, FORMAT)  # supported for loading
 REMEDY = "train it by `gossamer train language-model`"  # for the missing-file error
 
 
@@ -33,8 +35,9 @@ def find(path: str | os.PathLike) -> Path:
 
 def read_header(header: Mapping[str, str]) -> Header:
     """Parses the configuration, vocabulary and policy from a file header."""
+    vocabulary_class = Pieces if header["format"] == PIECES_FORMAT else Vocabulary
     return Header(
         cattrs.structure(json.loads(header["config"]), LanguageModelConfig),
-        Vocabulary(tuple(json.loads(header["vocabulary"]))),
+        vocabulary_class(tuple(json.loads(header["vocabulary"]))),
         json.loads(header.get("quantize", "null")),
     )

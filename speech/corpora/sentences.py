@@ -28,12 +28,12 @@ class Sentences(NamedTuple):
     dev: list[str]  # no sentence of `train`
 
 
-def read_sentences(sources: Sequence[str], *, language: str = "en") -> Sentences:
+def read_sentences(sources: Sequence[str], *, language: str | None = "en") -> Sentences:
     """Loads and pools the sentences of several sources.
 
     Args:
         sources: ``prompts``, the bundled transcripts, or paths of texts in UTF-8.
-        language: see `text.normalize`.
+        language: see `text.normalize`; None leaves them as they are written.
 
     Returns:
         Distinct sentences, without those of the prompts' test split.
@@ -51,7 +51,10 @@ def read_sentences(sources: Sequence[str], *, language: str = "en") -> Sentences
             dev += [utterance.text for utterance in prompts.dev]
             test |= {utterance.text for utterance in prompts.test}
             continue
-        lines = (normalize(line, language=language) for line in _read_lines(source))
+        lines = (
+            " ".join(line.split()) if language is None else normalize(line, language=language)
+            for line in _read_lines(source)
+        )
         distinct = list(dict.fromkeys(line for line in lines if line))
         dev += distinct[::HELD_OUT]
         train += [line for i, line in enumerate(distinct) if i % HELD_OUT]
@@ -79,10 +82,11 @@ def encode(sentences: Sequence[str], vocabulary: Vocabulary) -> list[np.ndarray]
         ValueError: if every sentence has unknown characters.
     """
     encoded = [
-        vocabulary.encode(piece)
+        labels[:LONGEST]  # a tokenizer adds a label before the first character
         for sentence in sentences
         if not vocabulary.unknown(sentence)
-        for piece in _cut(sentence)
+        for labels in map(vocabulary.encode, _cut(sentence))
+        if len(labels)
     ]
     if not encoded:
         raise ValueError(

@@ -14,15 +14,20 @@ Hypotheses of a beam are distinct, so only two paths can reach the same sequence
 ``y v`` and the label v after ``y``.  The prefix relation is tracked exactly for every pair of a
 beam; nothing is hashed.  Merging precedes pruning, so that equal sequences never take two slots.
 
+With durations, a hypothesis also stays as it is by waiting; `transcriber.durations` explains that.
+
 References:
     Saon, Tueske, Audhkhasi, Alignment-length synchronous decoding for RNN transducer, ICASSP 2020.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
+import numpy as np
+
+from ..transcriber import durations as timing
 
 PredictorStep = Callable[[jax.Array, Any], tuple[jax.Array, Any]]
 Joiner = Callable[[jax.Array, jax.Array], jax.Array]
@@ -68,8 +73,16 @@ class _Search(NamedTuple):
     step: jax.Array  # [] int32, the alignment length
     beam: _Sequences  # places: beam
     starts: jax.Array  # [batch, beam, beam] bool, whether sequence [b, k] starts with [b, j]
+    waiting: jax.Array  # [batch, beam, waits], log share of each score by the steps left to wait
     memory: _Memory
     complete: _Sequences  # places: nbest, the best first
+
+
+class _Waiting(NamedTuple):
+    """How the next score of each hypothesis divides by waits, ``[batch, beam, waits]``."""
+
+    staying: jax.Array  # the scores of keeping its labels
+    after_label: jax.Array  # the log shares, if it takes a label
 
 
 class _Merge(NamedTuple):
@@ -77,6 +90,7 @@ class _Merge(NamedTuple):
 
     scores: jax.Array  # [batch, beam], of staying with the same labels
     parents: jax.Array  # [batch, beam] int32, the hypothesis one label short; `beam` if none
+    arrivals: jax.Array  # [batch, beam], the score of the label path
     is_later: jax.Array  # [batch, beam] bool, whether the label path outscores the blank path
 
 
@@ -93,6 +107,7 @@ def beam_search(
     blank_id: int = 0,
     max_symbols_per_frame: int | None = 4,
     max_labels: int | None = None,
+    durations: Sequence[int] | None = None,
 ) -> NBest:
     """Finds a transducer's likeliest label sequences by beam search; call it inside `jax.jit`.
 
@@ -112,6 +127,8 @@ def beam_search(
             where alignments merged; None for no bound.  Without one, a model that repeats itself
             can fill the beam with labels of one frame.
         max_labels: the longest sequence, U_max of the paper; None is each utterance's frame count.
+        durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
+            last logits are then those of moving on by so many frames.
 
     Returns:
         The sequences, sorted.  A score is the log probability of all alignments that the beam held,
@@ -148,6 +165,7 @@ def beam_search(
     label_limit = lengths if max_labels is None else max_labels
     rows = jnp.arange(batch)[:, None]
     places = jnp.arange(beam)[None]
+    waits = timing.find_waits(timing.check(durations))
 
     def empty(places: int, is_started: jax.Array) -> _Sequences:
         """Slots for sequences; where `is_started`, the first holds the empty one with score 0."""
@@ -189,13 +207,20 @@ def beam_search(
         )
         return memory
 
-    def score(search: _Search) -> jax.Array:
-        """Scores of all extensions, ``[batch, beam, vocabulary]``."""
+    def score(search: _Search) -> tuple[jax.Array, _Waiting]:
+        """Scores of all extensions, ``[batch, beam, vocabulary]``; the blank's is of staying."""
         sequences, memory = search.beam, search.memory
         frame = search.step - sequences.num_labels
         current = encoded[rows, jnp.minimum(frame, num_frames - 1)].reshape(batch * beam, -1)
-        logits = joiner(current, memory.predicted).astype(jnp.float32)
-        gains = (jax.nn.log_softmax(logits) + memory.increments).reshape(batch, beam, -1)
+        log_probs, of_durations = split_logits(joiner(current, memory.predicted), durations)
+        gains = (log_probs + memory.increments).reshape(batch, beam, -1)
+        of_durations = of_durations.reshape(batch, beam, -1)
+        parts = sequences.scores[:, :, None] + search.waiting
+        scores = parts[:, :, :1] + gains  # only the part that is due meets the joiner
+        waited = jnp.pad(parts[:, :, 1:], ((0, 0), (0, 0), (0, 1)), constant_values=-jnp.inf)
+        after_blank = scores[:, :, blank_id, None] + _by_wait(of_durations, waits.after_blank)
+        staying = jnp.logaddexp(waited, after_blank)
+        scores = scores.at[:, :, blank_id].set(jax.nn.logsumexp(staying, axis=2))
         is_allowed = (sequences.num_labels < label_limit)[:, :, None]
         if max_symbols_per_frame is not None:
             emitted = _at(sequences.frames, sequences.num_labels - max_symbols_per_frame)
@@ -203,13 +228,14 @@ def beam_search(
             is_allowed &= ~is_full[:, :, None]
         is_allowed |= (jnp.arange(gains.shape[2]) == blank_id)[None, None]
         is_allowed &= (sequences.scores > -jnp.inf)[:, :, None]
-        return jnp.where(is_allowed, sequences.scores[:, :, None] + gains, -jnp.inf)
+        waiting = _Waiting(staying, _by_wait(of_durations, waits.after_label))
+        return jnp.where(is_allowed, scores, -jnp.inf), waiting
 
     def step(search: _Search) -> _Search:
         """Extends every hypothesis by one symbol, merges equal ones, and keeps the best."""
         old = search.beam
         frame = search.step - old.num_labels
-        scores = score(search)
+        scores, waiting = score(search)
         is_last = frame == lengths - 1
         complete = _best(
             search.complete,
@@ -233,6 +259,13 @@ def beam_search(
         frames = frames.at[rows, places, slot].set(emitted, mode="drop")
         new = _Sequences(kept, num_labels + is_longer, labels, frames)
 
+        arriving = merge.arrivals[:, :, None] + waiting.after_label[rows, merge.parents % beam]
+        merged = jnp.logaddexp(waiting.staying, arriving) - merge.scores[:, :, None]
+        shares = jnp.where(
+            is_longer[:, :, None], waiting.after_label[rows, source], merged[rows, source]
+        )
+        shares = jnp.where(kept[:, :, None] > -jnp.inf, shares, -jnp.inf)  # not NaN in empty slots
+
         flat = (rows * beam + source).reshape(-1)
         memory = jax.tree.map(lambda leaf: leaf[flat] if leaf.ndim else leaf, search.memory)
         memory = extend(is_longer.reshape(-1), token.reshape(-1), memory)
@@ -241,13 +274,14 @@ def beam_search(
             is_done = rest < complete.scores[:, -1:]
             new = new._replace(scores=jnp.where(is_done, -jnp.inf, new.scores))
         starts = _starts(search.starts, new, source, token, is_longer)
-        return _Search(search.step + 1, new, starts, memory, complete)
+        return _Search(search.step + 1, new, starts, shares, memory, complete)
 
     memory = advance(
         jnp.full(batch, blank_id, jnp.int32),
         initial_state,
         None if fusion is None else fusion.initial_state(batch),
     )
+    no_wait = jnp.where(jnp.arange(waits.after_label.shape[1]) == 0, jnp.float32(0), -jnp.inf)
     search = jax.lax.while_loop(
         lambda search: jnp.any(search.beam.scores > -jnp.inf),
         step,
@@ -255,6 +289,7 @@ def beam_search(
             step=jnp.int32(0),
             beam=empty(beam, lengths > 0),
             starts=jnp.broadcast_to(jnp.eye(beam, dtype=bool), (batch, beam, beam)),
+            waiting=jnp.tile(no_wait, (batch, beam, 1)),
             memory=jax.tree.map(
                 lambda leaf: jnp.repeat(leaf, beam, axis=0) if leaf.ndim else leaf, memory
             ),
@@ -284,6 +319,20 @@ def check(encoded: jax.Array, encoded_paddings: jax.Array, **bounds: int | None)
             raise ValueError(f"`{name}` must be positive, got {bound}.")
 
 
+def split_logits(logits: jax.Array, durations: Sequence[int] | None) -> tuple[jax.Array, jax.Array]:
+    """A joiner's output as log probabilities of symbols, and of durations; one 0 without any."""
+    logits = logits.astype(jnp.float32)
+    if durations is None:
+        return jax.nn.log_softmax(logits), jnp.zeros((*logits.shape[:-1], 1), jnp.float32)
+    of_symbols, of_durations = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
+    return jax.nn.log_softmax(of_symbols), jax.nn.log_softmax(of_durations)
+
+
+def _by_wait(of_durations: jax.Array, waits: np.ndarray) -> jax.Array:
+    """Log probabilities ``[batch, beam, durations]`` as those of waits, on the last axis."""
+    return jax.nn.logsumexp(of_durations[..., None] + waits[None, None].astype(np.float32), axis=2)
+
+
 def _best(complete: _Sequences, candidates: _Sequences) -> _Sequences:
     """The highest-scoring sequences of `complete` and `candidates`, in the slots of `complete`."""
     places = complete.scores.shape[1]
@@ -305,7 +354,7 @@ def _merge(search: _Search, scores: jax.Array, blank_id: int) -> _Merge:
     label = jnp.where(has_parent, scores[rows, parents, _last(sequences)], -jnp.inf)
     blank = scores[:, :, blank_id]
     parents = jnp.where(has_parent, parents, parents.shape[1])
-    return _Merge(jnp.logaddexp(blank, label), parents, label > blank)
+    return _Merge(jnp.logaddexp(blank, label), parents, label, label > blank)
 
 
 def _last(sequences: _Sequences) -> jax.Array:

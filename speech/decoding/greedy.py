@@ -13,18 +13,22 @@ which takes about as many iterations as the longest hypothesis has labels, and n
 for another.  Label looping (Bataev et al.) instead searches frame by frame, in an inner loop that
 ends when every utterance has found its label.
 
+With durations, K is 1, and each symbol moves on by its likeliest duration, a blank by at least 1.
+
 References:
     Graves, Sequence transduction with recurrent neural networks, 2012, arXiv:1211.3711.
     Bataev, Xu, Galvez, Lavrukhin, Ginsburg, Label-looping: highly efficient decoding for
     transducers, 2024, arXiv:2406.06220.
 """
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
 
-from .beam import Joiner, PredictorStep, check, select_rows
+from ..transcriber import durations as timing
+from .beam import Joiner, PredictorStep, check, select_rows, split_logits
 
 
 class Hypotheses(NamedTuple):
@@ -60,6 +64,7 @@ def greedy_decode(
     max_symbols_per_frame: int = 4,
     max_labels: int | None = None,
     lookahead: int = 4,
+    durations: Sequence[int] | None = None,
 ) -> Hypotheses:
     """Decodes a transducer by its likeliest symbol at every step; call it inside `jax.jit`.
 
@@ -76,6 +81,8 @@ def greedy_decode(
         max_labels: length of the hypotheses; an utterance that reaches it stops there.  None leaves
             room for ``max_symbols_per_frame`` labels at every frame.
         lookahead: frames K the joiner looks at in one iteration; it changes the speed only.
+        durations: of a token-and-duration transducer, such as ``(0, 1, 2, 3, 4)``. The joiner's
+            last logits are then those of moving on by so many frames.
 
     Example:
         >>> def predictor_step(tokens, state):
@@ -111,6 +118,7 @@ def greedy_decode(
         max_symbols_per_frame=max_symbols_per_frame,
         max_labels=max_labels,
         lookahead=lookahead,
+        durations=durations,
     )
     return hypotheses
 
@@ -126,17 +134,21 @@ def greedy_decode_part(
     max_symbols_per_frame: int = 4,
     max_labels: int | None = None,
     lookahead: int = 4,
+    durations: Sequence[int] | None = None,
 ) -> tuple[Hypotheses, tuple[jax.Array, Any]]:
     """Runs `greedy_decode` on the next chunk of frames; chunking does not change the result.
 
     The chunk may be empty.  `prefix` replaces the initial state: it is the predictor's vector
     ``[batch, P]`` and state as the previous call returned them, or
-    ``predictor_step(blanks, initial_state)`` at first.
+    ``predictor_step(blanks, initial_state)`` at first.  With `durations` alone chunks do matter:
+    no duration reaches into the next one.
 
     Returns:
         The labels of this part, their frames counted from its start, and the new prefix.
     """
     batch, num_frames, _ = encoded.shape
+    steps = jnp.array(timing.check(durations), jnp.int32)
+    lookahead = lookahead if durations is None else 1
     room = num_frames * max_symbols_per_frame if max_labels is None else max_labels
     lengths = jnp.sum(encoded_paddings == 0, axis=1)
     encoded = jnp.pad(encoded, ((0, 0), (0, lookahead), (0, 0)))  # keeps the last window in bounds
@@ -150,7 +162,7 @@ def greedy_decode_part(
         window = jax.vmap(
             lambda frames, first: jax.lax.dynamic_slice_in_dim(frames, first, lookahead)
         )(encoded, search.frame)
-        log_probs = _log_probs(joiner, window, search.predicted)
+        log_probs, of_durations = split_logits(_join(joiner, window, search.predicted), durations)
         best = jnp.argmax(log_probs, axis=2).astype(jnp.int32)
         exhausted = (search.symbols == max_symbols_per_frame)[:, None] & (offsets == 0)
         inside = (search.frame[:, None] + offsets < lengths[:, None]) & is_active(search)[:, None]
@@ -169,9 +181,15 @@ def greedy_decode_part(
         predicted, state = select_rows(
             has_label, predictor_step(label, search.state), (search.predicted, search.state)
         )
+        symbols = jnp.where(first == 0, search.symbols, 0) + has_label
+
+        # Without durations the only one is 0, which is certain.
+        duration = steps[jnp.argmax(of_durations[:, 0], axis=1)]
+        scores += jnp.where(inside[:, 0], jnp.max(of_durations[:, 0], axis=1), 0)
+        further = jnp.where(has_label, duration, jnp.maximum(duration - 1, 0))
         return _Search(
-            frame=frame,
-            symbols=jnp.where(first == 0, search.symbols, 0) + has_label,
+            frame=frame + further,
+            symbols=jnp.where(further > 0, 0, symbols),
             num_labels=search.num_labels + has_label,
             predicted=predicted,
             state=state,
@@ -201,9 +219,9 @@ def greedy_decode_part(
     return hypotheses, (search.predicted, search.state)
 
 
-def _log_probs(joiner: Joiner, window: jax.Array, predicted: jax.Array) -> jax.Array:
+def _join(joiner: Joiner, window: jax.Array, predicted: jax.Array) -> jax.Array:
     """Joins every frame of ``window [batch, K, E]`` with its row of ``predicted [batch, P]``."""
     batch, lookahead, size = window.shape
     repeated = jnp.repeat(predicted, lookahead, axis=0)
     logits = joiner(window.reshape(batch * lookahead, size), repeated)
-    return jax.nn.log_softmax(logits.astype(jnp.float32)).reshape(batch, lookahead, -1)
+    return logits.reshape(batch, lookahead, -1)

@@ -1,7 +1,6 @@
-"""A user's hotwords and domain in the searches of hybrids and transducers; see `biasing`."""
+"""A user's hotwords and domain in decoding graphs and n-grams; see `biasing`."""
 
 import dataclasses
-from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -54,39 +53,6 @@ def mix_ngrams(path: Path, bias: Bias, language: str) -> NGram:
         models.append(model)
         odds.append(bias.boost * (_LIST_ODDS if is_list else _DOMAIN_ODDS))
     return mixing.mix([arpa.read_arpa(path), *models], np.array(odds) / np.sum(odds))
-
-
-class BiasNetwork:
-    """A `Bias` in the form of a character language model, for one beam search of a transducer.
-
-    Its outputs are costs, the negated bonuses, and its weight is -1. The search evaluates a model
-    of negative weight for every hypothesis, before it prunes; a bonus needs that. The state of a
-    network is an array, so the states of the bias are numbered as they come up.
-    """
-
-    def __init__(self, bias: Bias, characters: Sequence[str]):
-        self._bias, self._characters = bias, ("", *characters)  # the label 0 is the blank
-        self._states, self._state_numbers = [""], {"": 0}
-        self.inputs = {"tokens": ["rows"], "state": ["rows", 1]}
-        self.outputs = {"costs": ["rows", len(self._characters)]}
-
-    def __call__(self, **inputs: np.ndarray) -> list[np.ndarray]:
-        """Advances each hypothesis by one character, and scores every character after it.
-
-        The inputs are `tokens` ``[rows]`` and `state` ``[rows, 1]``, an index into the bias states
-        seen so far. Returns the costs (negated bonuses) ``[rows, labels]`` and the next state
-        indices ``[rows, 1]``, both float32.
-        """
-        advance, costs, numbers = self._bias.advance, [], []
-        for token, (number,) in zip(inputs["tokens"], inputs["state"], strict=True):
-            # The token's own bonus is not needed: it was among the costs of the step before.
-            state, _ = advance(self._states[int(number)], self._characters[token])
-            if state not in self._state_numbers:
-                self._state_numbers[state] = len(self._states)
-                self._states.append(state)
-            numbers.append([self._state_numbers[state]])
-            costs.append([-advance(state, character)[1] for character in self._characters])
-        return [np.array(costs, np.float32), np.array(numbers, np.float32)]
 
 
 def _ngram_models(bias: Bias, language: str) -> list[tuple[NGram, bool]]:

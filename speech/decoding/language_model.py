@@ -8,12 +8,12 @@ import cattrs
 
 from ...core.quantization.files import packing
 from ..config.language_model import LanguageModelConfig
-from ..config.packed_language_model import FORMATS, REMEDY, find, read_header
+from ..config.packed_language_model import FORMAT, FORMATS, PIECES_FORMAT, REMEDY, find, read_header
 from ..config.run import PolicyName
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
 from ..runtime import shape_checks
-from ..text import Vocabulary
+from ..text import Pieces, Vocabulary
 
 
 class TrainedLanguageModel(NamedTuple):
@@ -34,7 +34,7 @@ class TrainedLanguageModel(NamedTuple):
 def save(path: str | os.PathLike, trained: TrainedLanguageModel) -> None:
     """Packs a language model into one file, atomically, in half precision or as codes."""
     header = {
-        "format": FORMATS[-1],
+        "format": PIECES_FORMAT if isinstance(trained.vocabulary, Pieces) else FORMAT,
         "config": json.dumps(cattrs.unstructure(trained.config)),
         "quantize": json.dumps(trained.quantize),
         "vocabulary": json.dumps(trained.vocabulary.characters, ensure_ascii=False),

@@ -179,10 +179,43 @@ class WhisperOptions:
     """Options of Whisper models."""
 
     bits: Literal[4, 8, 32] = 4
-    """Bits of Whisper's weights; it is quantized at the first use, and cached."""
+    """Bits of the weights of Whisper or Parakeet; it is quantized at its first use, and cached."""
     language: str | None = None
     """The spoken language, such as `de`; by default the one that the model names, else detected."""
     translate: bool = False
     """Let Whisper translate into English."""
     full_windows: bool = False
     """Pad all audio to 30 s, as Whisper was trained; several times slower on short recordings."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ParakeetOptions:
+    """Options of Parakeet models; `SearchOptions` explains those of the search."""
+
+    bits: Literal[4, 8, 32] = 4
+    activation_bits: Literal[4, 8] = 8
+    beam: int = 1
+    domain: Path | None = None  # a text, whose n-grams are counted and take the next one's place
+    language_model: Path | None = None
+    # Chosen on development recordings, see docs/experiments/parakeet.md.
+    language_weight: float = 0.6
+    source_weight: float = 0.25  # of the transducer's own language model
+    length_reward: float | None = None  # for each token; the default follows the search
+
+    def check(self) -> None:
+        """Raises `ValueError` for inconsistent options."""
+        if self.domain is not None and self.language_model is not None:
+            raise ValueError("give Parakeet a text by `--domain`, or `--language-model`; not both.")
+        SearchOptions(
+            beam=self.beam,
+            language_model=self.language_model or self.domain,
+            language_weight=self.language_weight,
+            source_weight=self.source_weight,
+        ).check()
+        if self.bits not in (4, 8, 32):
+            raise ValueError(f"`bits` must be 4, 8 or 32, got {self.bits}.")
+        if self.activation_bits not in ((4, 8) if self.bits == 4 else (8,)):
+            raise ValueError(
+                f"`activation_bits` must be 8, or 4 with weights of 4 bits; got "
+                f"{self.activation_bits} with {self.bits}."
+            )

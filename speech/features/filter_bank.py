@@ -5,8 +5,10 @@ four are linear, so one matrix ``A`` holds them; ``M`` has the triangular mel fi
 
 References:
     Povey et al., The Kaldi speech recognition toolkit, ASRU 2011.
+    M. Slaney, "Auditory Toolbox", 1998 (another mel scale, and filters of equal area).
 """
 
+import math
 from functools import lru_cache
 
 import numpy as np
@@ -63,6 +65,25 @@ def build(
         len(analysis[0]) // 2, num_filters, low_frequency, high_frequency, nyquist
     )
     return analysis, filters
+
+
+def slaney_filters(frequencies: np.ndarray, num_filters: int, highest: float) -> np.ndarray:
+    """The mel filters of Whisper and Parakeet, ``[bins, num_filters]``.
+
+    Args:
+        frequencies: ``[bins]`` of the spectrum, in Hz.
+        num_filters: triangles, evenly spaced on Slaney's scale from 0 Hz on.
+        highest: upper edge of the last filter in Hz, at least 1,000.
+    """
+    # The scale has 3 mels for 200 Hz up to 1 kHz, and from there 27 for each factor of 6.4.
+    mels = np.linspace(0, 15 + 27 * math.log(highest / 1000, 6.4), num_filters + 2)
+    edges = np.where(mels < 15, 200 * mels / 3, 1000 * 6.4 ** ((mels - 15) / 27))
+    # A triangle reaches from one neighbor's peak to the other's.
+    low, middle, high = (edges[k : k + num_filters] for k in range(3))
+    rising = (frequencies[:, None] - low) / (middle - low)
+    falling = (high - frequencies[:, None]) / (high - middle)
+    # The last factor gives every triangle the same area.
+    return np.maximum(0, np.minimum(rising, falling)) * 2 / (high - low)
 
 
 @lru_cache

@@ -9,7 +9,6 @@ match 16 kHz; filters above the Nyquist frequency see silence.
 References:
     A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
         arXiv:2212.04356.
-    M. Slaney, "Auditory Toolbox", 1998 (the mel scale, and filters of equal area).
 """
 
 import math
@@ -18,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from .filter_bank import frame_size
+from .filter_bank import frame_size, slaney_filters
 
 FILTERS = 80
 RATE = 16000  # samples per second that Whisper expects
@@ -98,22 +97,6 @@ def _constants(
     hann = 0.5 - 0.5 * np.cos(2 * np.pi * np.arange(window) / window)
     # A frame's sum grows with its number of samples; the factor gives the level of 16 kHz.
     spectrum = RATE / sample_rate * np.fft.rfft(np.diag(hann), axis=1)[:, in_band]
-    # Triangles, evenly spaced in mels, reach from one neighbor's peak to the other's.
-    edges = _hertz(np.linspace(0, _mel(RATE / 2), num_filters + 2))
-    low, middle, high = (edges[k : k + num_filters] for k in range(3))
-    bins = frequencies[in_band, None]
-    rising = (bins - low) / (middle - low)
-    falling = (high - bins) / (high - middle)
-    # The last factor gives every triangle the same area.
-    filters = np.maximum(0, np.minimum(rising, falling)) * 2 / (high - low)
+    filters = slaney_filters(frequencies[in_band], num_filters, RATE / 2)
     analysis = np.concatenate([spectrum.real, spectrum.imag], axis=1)
     return analysis.astype(np.float32), filters.astype(np.float32)
-
-
-# Slaney's scale: 3 mels for 200 Hz up to 1 kHz, from there 27 for each factor of 6.4.
-def _mel(frequency: float) -> float:
-    return 3 * frequency / 200 if frequency < 1000 else 15 + 27 * math.log(frequency / 1000, 6.4)
-
-
-def _hertz(mel: np.ndarray) -> np.ndarray:
-    return np.where(mel < 15, 200 * mel / 3, 1000 * 6.4 ** ((mel - 15) / 27))

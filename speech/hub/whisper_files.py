@@ -2,7 +2,6 @@
 
 import dataclasses
 import json
-import os
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,11 +12,12 @@ import safetensors.numpy
 import tokenizers
 
 from ...core.files import whole_folder
-from ...core.models.model_files import QUANTIZED, WEIGHTS, ModelFiles, open_model
+from ...core.models.model_files import WEIGHTS, ModelFiles
+from ...core.models.quantized_files import QuantizedFiles, open_any
 from ..config import whisper_folder
 from .whisper_constants import HEAD
 
-_SETTINGS = "config.json", "generation_config.json"
+SETTINGS = "config.json", "generation_config.json"
 _PROCESSOR = (  # of each line the first file that exists
     ("preprocessor_config.json", "processor_config.json"),
     ("tokenizer_config.json",),
@@ -112,28 +112,8 @@ class Checkpoint(ModelFiles):
 
 
 @dataclasses.dataclass(frozen=True)
-class QuantizedCheckpoint(Checkpoint):
+class QuantizedCheckpoint(QuantizedFiles, Checkpoint):
     """A Whisper in one file, which holds its codes, settings and tokenizer but no float weights."""
-
-    notes: Mapping[str, Any] = dataclasses.field(default_factory=dict)  # from `describe`
-
-    def read_json(self, name: str) -> dict[str, Any]:
-        """The settings that the original had in a file of this name; empty if it had none."""
-        return dict(self.notes["settings"].get(name, {}))
-
-    def load_tokenizer(self) -> tokenizers.Tokenizer:
-        """The tokenizer of the original."""
-        try:
-            return tokenizers.Tokenizer.from_str(self.notes["tokenizer"])
-        except Exception:  # the library has no class of its own
-            raise ValueError(f"{self.name}: its tokenizer is damaged; copy it again.") from None
-
-
-def describe(checkpoint: Checkpoint, bits: int) -> dict[str, Any]:
-    """The notes with which a file of quantized weights opens as a `QuantizedCheckpoint`."""
-    settings = {name: checkpoint.read_json(name) for name in _SETTINGS}
-    tokenizer = checkpoint.load_tokenizer().to_str()
-    return {"whisper": {"bits": bits, "settings": settings, "tokenizer": tokenizer}}
 
 
 def open_checkpoint(name: str | Path) -> Checkpoint:
@@ -148,12 +128,8 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
     """
     if whisper_folder.is_run(name):
         return _open_run(Path(name))
-    if os.path.isfile(name):
-        return _open_quantized(str(name), Path(name))
-    files = open_model(name)
+    files = open_any(name)
     config = files.read_json("config.json")
-    if not (config and files.has_float_weights()) and (path := files.find(QUANTIZED)):
-        return _open_quantized(str(name), path)
     if config.get("model_type") != "whisper":
         raise ValueError(
             f"{name}: not a Whisper model in the format of transformers (its `model_type` is "
@@ -164,23 +140,9 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
         raise ValueError(
             f"{name}: only Whisper's own architecture runs: GELU, and heads of {HEAD}."
         )
+    if isinstance(files, QuantizedFiles):
+        return QuantizedCheckpoint(**vars(files), version="", packed=(files.path,))
     return Checkpoint(**vars(files), version=files.digest_weights())
-
-
-def _open_quantized(name: str, path: Path) -> QuantizedCheckpoint:
-    """Reads the notes of a file; its checksum is verified when its weights are read."""
-    try:
-        with safetensors.safe_open(path, "numpy") as file:
-            notes = json.loads(file.metadata()["contents"])["notes"]["whisper"]
-        is_whole = isinstance(notes["bits"], int) and notes["settings"].keys() == {*_SETTINGS}
-    except (safetensors.SafetensorError, ValueError, LookupError, TypeError, AttributeError):
-        notes, is_whole = {}, False
-    if not is_whole:
-        raise ValueError(
-            f"{name}: is no Whisper that `gossamer quantize` wrote, or is damaged; give such a "
-            "file, or the folder of a model."
-        )
-    return QuantizedCheckpoint(name, lambda _: None, "", (path,), notes)
 
 
 def _open_run(folder: Path) -> Checkpoint:

@@ -23,6 +23,7 @@ from ...core.quantization.sites import deploy_variables
 from ...core.runs import data_digest
 from ...core.training import runner
 from ...core.training.runner import Model
+from ..config import pretrained
 from ..config.language_model_run import LanguageModelRun
 from ..config.packed_language_model import FORMATS as FORMATS
 from ..config.packed_language_model import PACKED
@@ -31,6 +32,7 @@ from ..decoding.language_model import TrainedLanguageModel as TrainedLanguageMod
 from ..decoding.language_model import load as load
 from ..decoding.language_model import save as save
 from ..decoding.recognizer_folder import find_recognizer
+from ..hub.parakeet_files import open_checkpoint
 from ..networks.calibration import calibrate, draw_variables
 from ..networks.language_model import LanguageModel
 from ..networks.policies import named_policy
@@ -61,8 +63,11 @@ def train(config: LanguageModelRun) -> Perplexity:
     folder = config.run or Path("runs/language-model")
     config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
-    vocabulary = find_recognizer(config.labels_of).vocabulary
-    text = sentences.read_sentences(config.text, language=config.language)
+    if pretrained.is_pretrained(config.labels_of):  # which writes capitals and punctuation
+        vocabulary, language = open_checkpoint(config.labels_of).tokens.vocabulary, None
+    else:
+        vocabulary, language = find_recognizer(config.labels_of).vocabulary, config.language
+    text = sentences.read_sentences(config.text, language=language)
     encoded = sentences.encode(text.train, vocabulary)
     held_out = sentences.encode(text.dev, vocabulary)
     model = LanguageModel(config.model, len(vocabulary), named_policy(config.quantize))

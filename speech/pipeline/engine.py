@@ -81,7 +81,7 @@ class Engine:
         max_nbest: length of the longest n-best list, usually the beam width.
         prepare: loads what only transcription needs; it is called before each run of a pipeline.
         find_language: returns the code of a language as a user writes it, or raises `ValueError`.
-            None if the recognizer has only one language.
+            None if the recognizer cannot be told its language.
         start_stream: starts incremental decoding of an utterance, in steps of the given seconds.
             None if the recognizer needs whole utterances.
         frame_seconds: duration of an encoder frame, by which a streamed word outlasts its last

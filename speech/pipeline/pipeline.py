@@ -85,8 +85,8 @@ class Pipeline:
         if language is not None:
             if engine.find_language is None:
                 raise ValueError(
-                    "this model has only one language; leave out `language`, or load "
-                    "openai/whisper-base."
+                    "this model has only one language, or finds it itself; leave out `language`, "
+                    "or load whisper-base."
                 )
             language = engine.find_language(language)
         engine.prepare()

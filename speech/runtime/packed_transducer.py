@@ -55,7 +55,7 @@ def read(
             "joiner": joiner(layers, config.model),
         }
     models = models or {}
-    networks |= {name: _read_language_model(file, vocabulary) for name, (file, _) in models.items()}
+    networks |= {name: read_language_model(file, vocabulary) for name, (file, _) in models.items()}
     manifest = description.describe(config, vocabulary)
     manifest |= {
         "weights": {name: weight for name, (_, weight) in models.items()},
@@ -65,7 +65,7 @@ def read(
     return Transcriber.of(manifest, front_end, networks)
 
 
-def _read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> ArrayNetwork:
+def read_language_model(path: str | os.PathLike, vocabulary: Vocabulary) -> ArrayNetwork:
     """A packed or ARPA language model as a network; it must have the recognizer's labels.
 
     The network reads one label per call, and gives the log probabilities of the next. Raises

@@ -3,35 +3,59 @@
 Gives the n-best lists of `speech.decoding.beam` with a different order of work.  Prefixes are nodes
 of a tree that caches network outputs.  A language model with a positive weight can only lower a
 label's score, so the score without it is an upper bound, and it is evaluated only for prefixes
-whose labels survive under that bound.
+whose labels survive under that bound.  With durations, networks run only for the hypotheses that
+are due; `durations` explains that.
 
-With `prune`, hypotheses that far below the best one are dropped, which the search in JAX does not
+With `prune`, paths that far below the best hypothesis are dropped, which the search in JAX does not
 do; infinity gives its results.
 """
 
 import math
+from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
+from . import durations as timing
+from .durations import Emission
 from .greedy import Hypothesis
 from .networks import Runnable, StepNetwork
-from .prefixes import Prefix, Rows, Table
+from .prefixes import Prefix, Recombination, Rows, Table
+from .scorers import Fused as Fused
+from .scorers import InternalRatio, TextBias
 
 ROWS = 8  # of the tables, for each hypothesis
 
 
-class Fused(NamedTuple):
-    """A language model in the search."""
+class _Text(NamedTuple):
+    """The labels of a hypothesis."""
 
-    network: StepNetwork
-    weight: float  # of its log probability; negative for a source model
+    prefix: Prefix
+    emissions: tuple[Emission, ...] = ()  # on the likeliest alignment, as far as merges tell
+    bias_state: Hashable = ""
 
 
 class _Complete(NamedTuple):
     score: float
-    prefix: Prefix
-    frames: tuple[int, ...]  # of each label
+    text: _Text
+
+
+class _Joined(NamedTuple):
+    """The joiner's verdict on the hypotheses that are due; each array has a row for each."""
+
+    places: np.ndarray  # in the beam
+    log_probs: np.ndarray  # [due, labels], the blank first
+    of_durations: np.ndarray  # [due, durations]
+    scores: np.ndarray  # [due, labels - 1], with each label but without the `Fused` models
+
+
+class _Choice(NamedTuple):
+    """The next beam, best first. A hypothesis either stays as it is, or takes a label."""
+
+    sources: list[int]  # places in the old beam
+    labels: list[int]  # 0 for one that stays
+    scores: np.ndarray  # [beam]
+    arrivals: dict[int, float]  # by its old place, what a hypothesis has gained from its parent
 
 
 class BeamSearch:
@@ -46,6 +70,14 @@ class BeamSearch:
         length_reward: added for each label.
         prune: how far below the best hypothesis others are dropped, in nats.
         max_symbols_per_frame: labels after which a blank is forced.
+        durations: if given, the joiner's second output has the log probabilities of moving on by
+            so many frames; see `durations`.
+        all_durations: if False, each step takes only its likeliest duration. That saves most of
+            the work: paths that differ only in timing mostly give the same text.
+        context: if given, and only one sequence is to be found: of hypotheses that reach a frame
+            with so many equal last labels, only the best goes on; see `prefixes.Recombination`.
+        ratio: a language model that replaces the transducer's own.
+        bias: hotwords.
     """
 
     def __init__(
@@ -59,23 +91,33 @@ class BeamSearch:
         length_reward: float = 0.0,
         prune: float = math.inf,
         max_symbols_per_frame: int = 4,
+        durations: Sequence[int] | None = None,
+        all_durations: bool = True,
+        context: int | None = None,
+        ratio: InternalRatio | None = None,
+        bias: TextBias | None = None,
     ):
         self._joiner, self._beam, self._nbest = joiner, beam, nbest
         self._length_reward, self._prune = length_reward, prune
-        self._max_symbols = max_symbols_per_frame
+        self._max_symbols, self._ratio, self._bias = max_symbols_per_frame, ratio, bias
+        self._has_durations, self._durations = durations is not None, timing.check(durations)
+        self._waits, self._all_durations = timing.find_waits(self._durations), all_durations
+        self._recombination = Recombination(context) if context and nbest == 1 else None
         self._rows = Rows(ROWS * beam)
         self._predictor = Table(predictor, ROWS * beam)
         self._models = [(Table(model.network, ROWS * beam), model.weight) for model in models]
         root = Prefix()
         self._rows.assign([root], [])
-        self._tables = [self._predictor, *(table for table, _ in self._models)]
+        # What every hypothesis that is due needs; a model of negative weight has no upper bound.
+        self._needed = [self._predictor, *(table for table, weight in self._models if weight < 0)]
+        if ratio is not None:
+            self._needed.append(Table(ratio.external, ROWS * beam))
+        self._tables = [*self._needed, *(table for table, weight in self._models if weight >= 0)]
         for table in self._tables:
             table.start(_rows([root])[0])
-        # The beam, as parallel lists.
-        self._prefixes = [root]
-        self._emitted: list[tuple[int, ...]] = [()]
-        self._scores = np.zeros(1)
-        self._counts = np.zeros(1, int)  # labels emitted at the current frame
+        # The beam: its texts, their scores, and the parts of these by the steps left to wait.
+        self._texts, self._scores = [_Text(root)], np.zeros(1)
+        self._waiting = np.where(np.arange(max(self._durations) + 1), -math.inf, 0.0)[None]
         self._complete: list[_Complete] = []
         self._encoded = np.zeros((0, 0), np.float32)  # frames that hypotheses may still need
         self._first = 0  # index of the first of them
@@ -83,7 +125,7 @@ class BeamSearch:
 
     def feed(self, encoded: np.ndarray, *, is_last: bool = False) -> None:
         """Consumes encoder vectors ``[frames, E]``; `is_last` marks the end of the recording."""
-        lengths = [prefix.length for prefix in self._prefixes]
+        lengths = [text.prefix.length for text in self._texts]
         behind = self._step - max(lengths, default=self._step) - self._first  # frames nobody needs
         kept = self._encoded[max(0, behind) :]
         self._first += len(self._encoded) - len(kept)
@@ -91,148 +133,241 @@ class BeamSearch:
         end = self._first + len(self._encoded)
         length = end if is_last else None
         if length == 0:
-            self._complete, self._prefixes = self._held(), []
-        while self._prefixes:
-            needed = self._step - min(prefix.length for prefix in self._prefixes)
+            self._complete, self._texts = self._ranked(), []
+        while self._texts:
+            needed = self._step - min(text.prefix.length for text in self._texts)
             if length is None and needed + 1 >= end:
                 break  # that frame may be the last, or is not there yet
             self._advance(length)
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
         """The best sequences; before the end, those that the beam holds."""
-        ranked = sorted(self._complete or self._held(), key=_loss)
         return [
-            Hypothesis(path.prefix.labels(), list(path.frames), path.score)
-            for path in ranked[:nbest]
+            Hypothesis(text.prefix.labels(), [emission.frame for emission in text.emissions], score)
+            for score, text in self._ranked()[:nbest]
         ]
 
-    def _held(self) -> list[_Complete]:
-        """The unfinished hypotheses in the beam, each with its score and its labels' frames."""
-        held = zip(self._scores.tolist(), self._prefixes, self._emitted, strict=True)
-        return [_Complete(*fields) for fields in held]
+    def emissions(self) -> list[Emission]:
+        """Of each label of the best sequence."""
+        return list(self._ranked()[0].text.emissions)
+
+    def _ranked(self) -> list[_Complete]:
+        """The complete hypotheses, or without any those of the beam; the best first."""
+        held = map(_Complete, self._scores.tolist(), self._texts)
+        return sorted(self._complete or held, key=_loss)
 
     def _advance(self, length: int | None) -> None:
-        """Extends every hypothesis by one symbol, a blank or a label, and keeps the best.
+        """Extends every hypothesis by one step: a label, a blank or a wait. Keeps the best.
 
         All hypotheses have made `self._step` steps, so one with u labels is at frame step - u.
         `length` is the number of frames of the recording, None until its end is known.
         """
-        prefixes, emitted = self._prefixes, self._emitted
-        rows = _rows(prefixes)
-        lengths = np.array([prefix.length for prefix in prefixes])
-        frames = self._step - lengths
-        (log_probs,) = self._joiner(
-            encoded=self._encoded[frames - self._first], predicted=self._predictor.vectors[rows]
-        )
-        # [hypotheses, symbols]; column 0 is the blank, which moves on to the next frame.
-        scores = self._scores[:, None] + log_probs
-        if self._length_reward:
-            scores[:, 1:] += self._length_reward
-        # Closed hypotheses may emit no label: they have used up this frame's quota, or have as many
-        # labels as the recording has frames.
-        is_closed = self._counts >= self._max_symbols
-        if length is not None:
-            is_closed |= lengths == length
-            # A blank at the last frame completes a hypothesis, which leaves the beam.
-            is_last = frames == length - 1
-            for k in np.flatnonzero(is_last):
-                ended = _Complete(float(scores[k, 0]), prefixes[k], emitted[k])
-                self._complete = sorted([*self._complete, ended], key=_loss)[: self._nbest]
-            scores[is_last, 0] = -math.inf
-        scores[is_closed, 1:] = -math.inf
-        # A prefix and its parent can reach the same labels in this step, one by a blank and one by
+        prefixes = [text.prefix for text in self._texts]
+        frames = self._step - np.array([prefix.length for prefix in prefixes])
+        if self._waiting[:, 0].max() == -math.inf and frames.max() + 1 != length:  # all just wait
+            self._waiting = np.roll(self._waiting, -1, axis=1)
+            self._step += 1
+            return
+        joined = self._join(_rows(prefixes), frames, length)
+
+        # A hypothesis stays as it is if it waits, or takes a blank.
+        staying = np.full_like(self._waiting, -math.inf)
+        staying[:, :-1] = self._waiting[:, 1:]
+        blanks = self._waiting[joined.places, :1] + joined.log_probs[:, :1]
+        after_blank = blanks + _by_wait(joined.of_durations, self._waits.after_blank)
+        staying[joined.places] = np.logaddexp(staying[joined.places], after_blank)
+        if length is not None:  # staying at the last frame completes it, and it leaves the beam
+            for place in np.flatnonzero(frames == length - 1):
+                self._finish(self._texts[place], float(np.logaddexp.reduce(staying[place])))
+                staying[place] = -math.inf
+
+        # A prefix and its parent can reach the same labels in this step, one by staying and one by
         # a label. `_choose` adds up the two, for which it must know such pairs.
-        index = {prefix: k for k, prefix in enumerate(prefixes)}
-        parents = {  # of those whose parent is in the beam
-            k: index[prefix.parent] for k, prefix in enumerate(prefixes) if prefix.parent in index
+        due = {prefixes[place]: row for row, place in enumerate(joined.places.tolist())}
+        parents = {
+            place: due[prefix.parent]
+            for place, prefix in enumerate(prefixes)
+            if prefix.parent is not None and prefix.parent in due
         }
-        total, is_later, kept = self._choose(scores, rows, parents)
-        sources, labels = np.divmod(kept, scores.shape[1])
-        self._scores = total.reshape(-1)[kept]
-        self._counts = np.where(labels, self._counts[sources] + 1, 0)
-        self._prefixes, self._emitted = [], []
-        for place, (k, label) in enumerate(zip(sources.tolist(), labels.tolist(), strict=True)):
-            prefix, label_frames = prefixes[k], emitted[k]
-            if label:
-                prefix = prefix.extend(label)
-                label_frames = (*label_frames, int(frames[k]))
-            elif k in is_later:  # the alignment that has just emitted its last label weighs more
-                parent = parents[k]
-                label_frames = (*emitted[parent], int(frames[parent]))
-                self._counts[place] = label_frames.count(label_frames[-1])
-            self._prefixes.append(prefix)
-            self._emitted.append(label_frames)
+        choice = self._choose(np.logaddexp.reduce(staying, axis=1), joined, parents)
+        self._replace_beam(choice, staying, joined, parents, frames)
+        if self._recombination is not None:
+            self._recombine(self._recombination, choice.labels)
         self._remember()
         self._step += 1
-        if not self._models and len(self._complete) == self._nbest and self._prefixes:
+
+        can_gain = self._models or self._ratio or self._bias
+        if not can_gain and len(self._complete) == self._nbest and self._texts:
             rest = np.logaddexp.reduce(self._scores)
             if rest < self._complete[-1].score:  # what is left sums to less than any of the result
-                self._prefixes = []
+                self._texts = []
 
-    def _choose(
-        self, scores: np.ndarray, rows: np.ndarray, parents: dict[int, int]
-    ) -> tuple[np.ndarray, set[int], np.ndarray]:
+    def _join(self, rows: np.ndarray, frames: np.ndarray, length: int | None) -> _Joined:
+        """Runs the joiner for the hypotheses that are due, given the rows and frames of all."""
+        due_scores = self._waiting[:, 0]
+        is_likely = due_scores >= self._scores[0] - self._prune
+        places = np.flatnonzero(is_likely & (due_scores > -math.inf))
+        if not len(places):
+            nothing = np.zeros((0, 1))
+            return _Joined(places, nothing, np.zeros((0, len(self._durations))), nothing)
+        rows = rows[places]
+        for table in self._needed:
+            if table.is_behind[rows].any():
+                table.catch_up(rows[table.is_behind[rows]])
+
+        encoded, predicted = (
+            self._encoded[frames[places] - self._first],
+            self._predictor.vectors[rows],
+        )
+        if self._ratio is not None:  # in the same call, which reads the weights once
+            encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (len(rows), 1))])
+            predicted = np.tile(predicted, (2, 1))
+        all_log_probs, *more = self._joiner(encoded=encoded, predicted=predicted)
+        log_probs = all_log_probs[: len(rows)]
+        of_durations = more[0][: len(rows)] if self._has_durations else np.zeros((len(rows), 1))
+        if not self._all_durations:
+            of_durations = timing.keep_likeliest(of_durations)
+
+        scores = (due_scores[places, None] + self._length_reward) + log_probs[:, 1:]
+        if self._ratio is not None:
+            external = self._needed[-1].vectors[rows]
+            scores += self._ratio.gains(log_probs, external, all_log_probs[len(rows) :])
+        for row, place in enumerate(places.tolist()):
+            text = self._texts[place]
+            if self._is_closed(text, frames[place], length):
+                scores[row] = -math.inf
+            elif self._bias is not None:
+                scores[row] += self._bias.gains(text.bias_state, log_probs[row])
+        return _Joined(places, log_probs, of_durations, scores)
+
+    def _is_closed(self, text: _Text, frame: int, length: int | None) -> bool:
+        """Whether a hypothesis may take no label: this frame has its quota, or the recording."""
+        recent = text.emissions[-self._max_symbols :]
+        if len(recent) == self._max_symbols and recent[0].frame == frame:
+            return True
+        # Frames of transducers with durations are long: fast speech has more labels than frames.
+        return not self._has_durations and len(text.emissions) == length
+
+    def _finish(self, text: _Text, score: float) -> None:
+        """Keeps a complete hypothesis, if it is among the best."""
+        if self._bias is not None:
+            score += self._bias.final_gain(text.bias_state)
+        if score > -math.inf:
+            ranked = sorted([*self._complete, _Complete(score, text)], key=_loss)
+            self._complete = ranked[: self._nbest]
+
+    def _choose(self, staying: np.ndarray, joined: _Joined, parents: dict[int, int]) -> _Choice:
         """The best extensions, evaluating language models only where they matter.
 
-        Returns:
-            Scores with everything added, the children whose last label came later, and the chosen
-            indices into the flattened scores, the best first.
+        Args:
+            staying: ``[beam]``, the score of each hypothesis if it takes no label.
+            joined: the scores of labels.
+            parents: by the place of a hypothesis, the row in `joined` of its parent, if it has one.
         """
+        rows = _rows([self._texts[place].prefix for place in joined.places.tolist()])
         while True:
-            total = scores.copy()
-            for table, weight in self._models:
-                total[:, 1:] += weight * table.vectors[rows, 1:]
-            is_later = set()
+            stays, takes = staying.copy(), joined.scores.copy()
+            for table, weight in self._models if len(rows) else ():
+                takes += weight * table.vectors[rows, 1:]
+            arrivals = {}
             for child, parent in parents.items():
-                label = self._prefixes[child].label
-                stay, come = float(total[child, 0]), float(total[parent, label])
-                if come > stay:
-                    is_later.add(child)
-                total[child, 0] = _add(stay, come)
-                total[parent, label] = -math.inf
-            flat = total.reshape(-1)
-            kept = np.arange(len(flat))
-            if len(flat) > self._beam:
-                kept = np.argpartition(flat, -self._beam)[-self._beam :]
-            kept_scores = flat[kept]
-            best = max([*(path.score for path in self._complete[:1]), float(kept_scores.max())])
-            is_kept = (kept_scores > -math.inf) & (kept_scores >= best - self._prune)
-            kept = kept[np.argsort(-kept_scores, kind="stable")][: int(is_kept.sum())]
-            if not self._models or not self._ask(kept // scores.shape[1], kept, rows, parents):
-                return total, is_later, kept
+                column = self._texts[child].prefix.label - 1
+                arrivals[child] = float(takes[parent, column])
+                stays[child] = _add(float(stays[child]), arrivals[child])
+                takes[parent, column] = -math.inf
 
-    def _ask(
-        self, sources: np.ndarray, kept: np.ndarray, rows: np.ndarray, parents: dict[int, int]
-    ) -> bool:
-        """Runs language models where chosen scores are only bounds; returns whether any ran."""
-        is_label = kept % self._models[0][0].vectors.shape[1] > 0
-        asked = set(sources[is_label].tolist())
-        asked |= {parents[k] for k in sources[~is_label].tolist() if k in parents}
-        pending = rows[sorted(asked)]
-        was_behind = False
-        for table, _ in self._models:
-            if table.is_behind[pending].any():
-                # Memory-bound: one row costs as much as all, and the others will be needed.
-                table.catch_up(rows[table.is_behind[rows]])
-                was_behind = True
-        return was_behind
+            scores = np.concatenate([stays, takes.reshape(-1)])
+            kept = self._find_best(scores)
+            is_label = kept >= len(stays)
+            due_rows, columns = np.divmod(kept[is_label] - len(stays), takes.shape[1])
+            merged = [parents[place] for place in kept[~is_label].tolist() if place in parents]
+            if not self._ask(rows[[*due_rows.tolist(), *merged]], rows):
+                break
+        sources, labels = kept.copy(), np.zeros_like(kept)
+        sources[is_label], labels[is_label] = joined.places[due_rows], columns + 1
+        return _Choice(sources.tolist(), labels.tolist(), scores[kept], arrivals)
+
+    def _find_best(self, scores: np.ndarray) -> np.ndarray:
+        """The indices of the scores that the beam keeps, the best first."""
+        best = max([float(scores.max()), *(path.score for path in self._complete[:1])])
+        lowest = max(best - self._prune, np.finfo(scores.dtype).min)
+        kept = np.flatnonzero(scores >= lowest)
+        if len(kept) > self._beam:
+            kept = kept[np.argpartition(scores[kept], -self._beam)[-self._beam :]]
+        return kept[np.argsort(-scores[kept], kind="stable")]
+
+    def _ask(self, chosen: np.ndarray, rows: np.ndarray) -> bool:
+        """Runs language models if the scores of `chosen` rows are only bounds; True if any ran."""
+        behind = [table for table, _ in self._models if table.is_behind[chosen].any()]
+        for table in behind:
+            # Memory-bound: one row costs as much as all, and the others will be needed.
+            table.catch_up(rows[table.is_behind[rows]])
+        return bool(behind)
+
+    def _replace_beam(
+        self,
+        choice: _Choice,
+        staying: np.ndarray,
+        joined: _Joined,
+        parents: dict[int, int],
+        frames: np.ndarray,
+    ) -> None:
+        """Makes the texts and the waits of the chosen hypotheses; the rest is as in `_advance`."""
+        after_label = _by_wait(joined.of_durations, self._waits.after_label)
+        due_rows = {place: row for row, place in enumerate(joined.places.tolist())}
+
+        def emit(row: int, label: int) -> _Text:
+            place = joined.places[row]
+            prefix, emissions, state = self._texts[place]
+            duration = self._durations[int(joined.of_durations[row].argmax())]
+            emission = Emission(int(frames[place]), duration, float(joined.log_probs[row, label]))
+            if self._bias is not None:
+                state, _ = self._bias.advance(state, self._bias.texts[label])
+            return _Text(prefix.extend(label), (*emissions, emission), state)
+
+        texts, waiting = [], staying[choice.sources]
+        for place, (source, label) in enumerate(zip(choice.sources, choice.labels, strict=True)):
+            text, score = self._texts[source], choice.scores[place]
+            if label:
+                text = emit(due_rows[source], label)
+                waiting[place] = score + after_label[due_rows[source]]
+            elif source in parents:
+                arrival, parent = choice.arrivals[source], parents[source]
+                waiting[place] = np.logaddexp(waiting[place], arrival + after_label[parent])
+                # The alignment that has just emitted the last label may weigh more than the others.
+                if arrival > score - math.log(2):
+                    text = emit(parent, text.prefix.label)
+            texts.append(text)
+        self._texts, self._scores, self._waiting = texts, choice.scores, waiting
+
+    def _recombine(self, recombination: Recombination, labels: list[int]) -> None:
+        """Drops the hypotheses that others have overtaken; `labels` are those just taken."""
+        alive = [text.prefix for text in self._texts]
+        for text, label, score in zip(self._texts, labels, self._scores.tolist(), strict=True):
+            if label and text.prefix in alive:
+                place = text.emissions[-1].frame, text.bias_state
+                alive = recombination.enter(text.prefix, place, score, alive)
+        if len(alive) < len(self._texts):
+            kept = [place for place, text in enumerate(self._texts) if text.prefix in alive]
+            self._texts = [self._texts[place] for place in kept]
+            self._scores, self._waiting = self._scores[kept], self._waiting[kept]
 
     def _remember(self) -> None:
-        """Makes the tables hold every prefix of the beam."""
-        prefixes = self._prefixes
+        """Gives every prefix of the beam its row in the tables."""
+        prefixes = [text.prefix for text in self._texts]
         if all(prefix.row is not None for prefix in prefixes):
             return
         keep = [prefix.parent for prefix in prefixes if prefix.parent is not None]
         new = self._rows.assign(prefixes, keep)
-        rows = _rows(new)
         parents = _rows([prefix.parent for prefix in new if prefix.parent is not None])
         labels = np.array([prefix.label for prefix in new])
         for table in self._tables:
-            table.append(rows, parents, labels)
-        self._predictor.catch_up(rows)
-        for table, weight in self._models:
-            if weight < 0:  # without it there is no bound
-                table.catch_up(rows)
+            table.append(_rows(new), parents, labels)
+
+
+def _by_wait(of_durations: np.ndarray, waits: np.ndarray) -> np.ndarray:
+    """Log probabilities of durations ``[rows, durations]`` as those of waits, ``[rows, waits]``."""
+    return np.logaddexp.reduce(of_durations[:, :, None] + waits, axis=1)
 
 
 def _loss(path: _Complete) -> float:

@@ -1,9 +1,12 @@
 """Streaming greedy search on the host; see `speech.decoding.greedy_decode`."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 
+from . import durations as timing
+from .durations import Emission
 from .networks import Runnable, StepNetwork
 from .prefixes import Table
 
@@ -19,55 +22,80 @@ class Hypothesis(NamedTuple):
 
 
 class GreedySearch:
-    """Takes the most likely symbol at every step, forcing a blank after `max_symbols_per_frame`."""
+    """Takes the most likely symbol at every step.
 
-    def __init__(self, predictor: StepNetwork, joiner: Runnable, *, max_symbols_per_frame: int = 4):
-        self._joiner = joiner
-        self._max_symbols = max_symbols_per_frame
+    Args:
+        predictor: the predictor.
+        joiner: the joiner.
+        max_symbols_per_frame: labels after which a blank is forced.
+        durations: if given, the joiner's second output has the log probabilities of moving on by
+            so many frames; see `durations`.
+    """
+
+    def __init__(
+        self,
+        predictor: StepNetwork,
+        joiner: Runnable,
+        *,
+        max_symbols_per_frame: int = 4,
+        durations: Sequence[int] | None = None,
+    ):
+        self._joiner, self._max_symbols = joiner, max_symbols_per_frame
+        self._durations = timing.check(durations)
+        # A blank leaves the predictor unchanged, so a window of frames can be scored at once. With
+        # durations, most frames of a window would be skipped.
+        self._lookahead = LOOKAHEAD if durations is None else 1
         self._table = Table(predictor, 1)
         self._table.start(0)
         self._labels: list[int] = []
-        self._frames: list[int] = []
-        self.log_probs: list[float] = []  # of each label
-        self._score, self._frame = 0.0, 0
+        self._emissions: list[Emission] = []
+        self._score = 0.0
+        self._frame = 0  # the next one to look at
+        self._num_fed = 0  # frames
+
+    @property
+    def log_probs(self) -> list[float]:
+        """Of each label so far."""
+        return [emission.log_prob for emission in self._emissions]
 
     def feed(self, encoded: np.ndarray, *, is_last: bool = False) -> None:
-        """Extends the hypothesis over encoder vectors ``[frames, E]``; `is_last` is ignored.
-
-        A blank (symbol 0) leaves the predictor unchanged, so a window of frames is scored at once
-        against the same prediction. Scores after the window's first label are discarded.
-        """
+        """Extends the hypothesis over encoder vectors ``[frames, E]``; `is_last` is ignored."""
         del is_last
-        # The predictor's table has a single row, which is its own parent.
-        row = np.zeros(1, int)
-        # `symbols` counts the labels emitted at the current frame.
-        frame, symbols = 0, 0
-        while frame < len(encoded):
-            window = encoded[frame : frame + LOOKAHEAD]
+        first, self._num_fed = self._num_fed, self._num_fed + len(encoded)
+        while self._frame < self._num_fed:
+            window = encoded[self._frame - first :][: self._lookahead]
             predicted = np.repeat(self._table.vectors, len(window), axis=0)
-            (log_probs,) = self._joiner(encoded=window, predicted=predicted)
-            best = log_probs.argmax(axis=1)
-            # Forcing a blank keeps the search from staying at one frame forever.
-            if symbols == self._max_symbols:
-                best[0] = 0
-            is_label = best != 0
-            num_blanks = int(is_label.argmax()) if is_label.any() else len(window)
-            self._score += float(log_probs[:num_blanks, 0].sum())
-            frame += num_blanks
-            symbols = 0 if num_blanks else symbols
-            # A label does not consume its frame: the next window starts at the same one.
-            if num_blanks < len(window):
-                label = int(best[num_blanks])
-                self.log_probs.append(float(log_probs[num_blanks, label]))
-                self._score += self.log_probs[-1]
-                self._labels.append(label)
-                self._frames.append(self._frame + frame)
-                self._table.append(row, row, np.array([label]))
-                self._table.catch_up(row)
-                symbols += 1
-        self._frame += len(encoded)
+            for log_probs, *of_durations in zip(
+                *self._joiner(encoded=window, predicted=predicted), strict=True
+            ):
+                if self._take_step(log_probs, *of_durations):
+                    break  # the rest of the window was scored with the prediction before it
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
         """The hypothesis so far."""
         del nbest
-        return [Hypothesis(list(self._labels), list(self._frames), self._score)]
+        frames = [emission.frame for emission in self._emissions]
+        return [Hypothesis(list(self._labels), frames, self._score)]
+
+    def emissions(self) -> list[Emission]:
+        """Of each label so far."""
+        return list(self._emissions)
+
+    def _take_step(self, log_probs: np.ndarray, of_durations: np.ndarray | None = None) -> bool:
+        """Takes the likeliest symbol and duration at the current frame; True for a label."""
+        # Forcing a blank keeps the search from staying at one frame forever.
+        recent = self._emissions[-self._max_symbols :]
+        is_full = len(recent) == self._max_symbols and recent[0].frame == self._frame
+        label, duration = 0 if is_full else int(log_probs.argmax()), 0
+        self._score += float(log_probs[label])
+        if of_durations is not None:
+            duration = self._durations[int(of_durations.argmax())]
+            self._score += float(of_durations.max())
+        if label:
+            self._labels.append(label)
+            self._emissions.append(Emission(self._frame, duration, float(log_probs[label])))
+            row = np.zeros(1, int)  # the predictor's table has a single one, its own parent
+            self._table.append(row, row, np.array([label]))
+            self._table.catch_up(row)
+        self._frame += duration if label else max(duration, 1)
+        return bool(label)

@@ -4,6 +4,7 @@ A prefix is its parent plus one label, so equal sequences are the same object.  
 states are cached in tables with one row per recently used prefix, and computed in batches.
 """
 
+from collections.abc import Hashable
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -36,6 +37,13 @@ class Prefix:
             child = self._known[key] = Prefix(self, label)
         return child
 
+    def starts_with(self, other: "Prefix") -> bool:
+        """Whether this sequence is `other`, or goes on from it."""
+        prefix = self
+        while prefix.parent is not None and prefix.length > other.length:
+            prefix = prefix.parent
+        return prefix is other
+
     def labels(self) -> list[int]:
         """The sequence."""
         labels, prefix = [], self
@@ -43,6 +51,46 @@ class Prefix:
             labels.append(prefix.label)
             prefix = prefix.parent
         return labels[::-1]
+
+
+class Recombination:
+    """Finds the hypotheses that differ from a better one only in the distant past.
+
+    Without it, a beam fills up with one text in all ways of punctuating its beginning. A predictor
+    hardly looks back further than a few labels (R. Prabhavalkar et al., "Less Is More", 2021,
+    arXiv:2012.06749), so such a hypothesis can be dropped.
+
+    Args:
+        context: the last labels that must be equal.
+    """
+
+    def __init__(self, context: int):
+        self._context = context
+        self._best: dict[Hashable, tuple[float, Prefix]] = {}
+
+    def enter(
+        self, prefix: Prefix, place: Hashable, score: float, beam: list[Prefix]
+    ) -> list[Prefix]:
+        """Notes that a prefix of the beam has taken its last label at a place, such as a frame.
+
+        Returns:
+            The beam without the worse of two that did so with the same last labels, and without all
+            that has grown from it.
+        """
+        labels, ancestor = [], prefix
+        while ancestor.parent is not None and len(labels) < self._context:
+            labels.append(ancestor.label)
+            ancestor = ancestor.parent
+        key = place, *labels
+        rival_score, rival = self._best.get(key, (score, prefix))
+        # Neither the prefix's own beginning is a rival, nor one that has left the beam since.
+        if prefix.starts_with(rival) or not any(other.starts_with(rival) for other in beam):
+            self._best[key] = score, prefix
+            return beam
+        if score > rival_score:
+            self._best[key] = score, prefix
+        loser = rival if score > rival_score else prefix
+        return [other for other in beam if not other.starts_with(loser)] or beam
 
 
 class Table:

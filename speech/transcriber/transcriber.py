@@ -2,7 +2,7 @@
 
 import itertools
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,10 +13,11 @@ from ..audio import pauses
 from ..text import Vocabulary
 from ..transcript import Transcript, Word, join_pieces, join_words
 from . import folder, forced
-from .beam import BeamSearch, Fused
+from .beam import BeamSearch
 from .front_end import Features, FrontEnd
 from .greedy import GreedySearch, Hypothesis
 from .networks import Network, Runnable, StepNetwork
+from .scorers import Fused, TextBias
 
 MODELS = ("external", "source")
 _MAX_CHARACTERS_PER_SECOND = 40  # a denser text cannot have been spoken
@@ -108,26 +109,23 @@ class Transcriber:
         """
         self.manifest, self.front_end, self.networks = manifest, front_end, dict(networks)
         self.vocabulary = Vocabulary(tuple(manifest["vocabulary"]))
-        self._make_bias: Callable[[], Runnable] | None = None
+        self._bias: TextBias | None = None
         self._encoder, self._joiner = networks["encoder"], networks["joiner"]
         self._predictor = StepNetwork(networks["predictor"])
         self._language_models = {
             name: StepNetwork(network) for name, network in networks.items() if name in MODELS
         }
 
-    def replace(
-        self, *, make_bias: Callable[[], Runnable] | None = None, **networks: Runnable
-    ) -> "Transcriber":
+    def replace(self, *, bias: TextBias | None = None, **networks: Runnable) -> "Transcriber":
         """A copy of the recognizer with other or further networks.
 
         Args:
-            make_bias: makes, for each beam search, a network like a language model, whose outputs
-                are subtracted from the scores of labels; see `decoding.hotwords.BiasNetwork`.
+            bias: hotwords for its beam searches.
             **networks: `encoder`, `predictor`, `joiner`, or the language models `external` and
                 `source`. A further language model needs its weight in `Search`.
         """
         copy = self.of(self.manifest, self.front_end, self.networks | networks)
-        copy._make_bias = make_bias or self._make_bias
+        copy._bias = bias or self._bias
         return copy
 
     @property
@@ -197,6 +195,7 @@ class Transcriber:
             models=self._fused(search),
             length_reward=_chosen(search.length_reward, self.manifest["length_reward"]),
             prune=search.prune,
+            bias=self._bias,
         )
 
     def stream(self, search: Search = Search(), *, part_seconds: float = 0.32) -> "Stream":
@@ -252,15 +251,13 @@ class Transcriber:
         return log_probs[np.arange(len(predicted)), hypothesis.labels].tolist()
 
     def _fused(self, search: Search) -> tuple[Fused, ...]:
-        """The language models and the bias of a beam search, with their signed weights."""
+        """The language models of a beam search, with their signed weights."""
         weights = self.manifest["weights"]
         chosen = {
             "external": _chosen(search.external_weight, weights.get("external", 0.0)),
             "source": -_chosen(search.source_weight, weights.get("source", 0.0)),
         }
         fused = [Fused(network, chosen[name]) for name, network in self._language_models.items()]
-        if self._make_bias is not None:
-            fused.append(Fused(StepNetwork(self._make_bias()), -1.0))
         return tuple(model for model in fused if model.weight)
 
     def transcript(self, hypothesis: Hypothesis, offset: float = 0.0) -> Transcript:

@@ -1,6 +1,5 @@
 """The compiled encoder and decoder step of one checkpoint."""
 
-import functools
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -10,13 +9,14 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...core.kernels import calls
+from ...core.models import compiled
 from ...core.quantization import deployed
 from ..hub import whisper
 from ..hub.whisper import KeysValues
-from . import _compiled
 
 FULL_WINDOW = 1500  # encoder frames of 20 ms in the 30 s that Whisper was trained on
 LENGTH = 448  # most tokens of a text with its prefix: the size of Whisper's table of positions
+_SOURCES = "core", "speech/hub", "speech/whisper"  # all that tracing a program runs
 
 
 class Programs:
@@ -30,11 +30,10 @@ class Programs:
 
     def __init__(self, params: Any, bits: int, folder: Path):
         self.filters = params["encoder.conv1.weight"].shape[1]  # mel filters of the features
-        leaves, self._tree = jax.tree.flatten(params)
-        self._leaves = jax.device_put(leaves)  # a flat list is passed faster
-        self._bits, self._folder = bits, folder
+        self._weights = compiled.Weights(params)
         self._dtype = jnp.float32 if bits == 32 else jnp.bfloat16  # of keys and values
-        self._programs: dict[Any, Callable[..., Any]] = {}
+        transform = deployed if bits < 32 else None
+        self._programs = compiled.Programs(folder, _SOURCES, transform, f"{calls.register()}")
 
     def encode(self, features: np.ndarray) -> KeysValues:
         """Encodes one window ``[2 frames, filters]`` into its memory.
@@ -90,27 +89,5 @@ class Programs:
 
         return self._run(step, tokens.shape, cache, memory, tokens, *others, donate=(1,))
 
-    def _run(
-        self, function: Callable[..., Any], size: Any, *inputs: Any, donate: Sequence[int] = ()
-    ) -> Any:
-        """Calls ``function(params, *inputs)``, compiled at the first call with this `size`.
-
-        Args:
-            function: its name tells it from the others.
-            size: any hashable value that determines the shapes of the inputs.
-            *inputs: arrays, or lists of them.
-            donate: positions of the function's arguments whose memory its results may reuse.
-        """
-        key = function.__name__, size
-        if key not in self._programs:
-            name = f"{key} {self._bits} {calls.register()} {self._tree}"
-            on_stored_weights = function if self._bits == 32 else deployed(function)
-
-            @functools.wraps(function, updated=())
-            def flat(leaves: list[Any], *inputs: Any) -> Any:
-                return on_stored_weights(self._tree.unflatten(leaves), *inputs)
-
-            self._programs[key] = _compiled.load(
-                self._folder, name, flat, (self._leaves, *inputs), donate
-            )
-        return self._programs[key](self._leaves, *inputs)
+    def _run(self, function: Callable[..., Any], size: Any, *inputs: Any, **options: Any) -> Any:
+        return self._programs.run(function, self._weights, size, *inputs, **options)

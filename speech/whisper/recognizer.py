@@ -14,7 +14,6 @@ References:
 
 import dataclasses
 import math
-import warnings
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,7 +21,7 @@ from pathlib import Path
 import jax
 import numpy as np
 
-from ...core.kernels import calls
+from ...core.quantization import model_cache
 from ..audio import pauses
 from ..decoding import biasing
 from ..decoding.options import WhisperOptions
@@ -30,7 +29,7 @@ from ..features import whisper_mel
 from ..features.whisper_mel import RATE
 from ..hub.whisper_files import open_checkpoint
 from ..pipeline.engine import Context, Engine, Piece, Result, join_results
-from ..transcript import Transcript, Word, join_texts
+from ..transcript import Transcript, Word, of_words
 from . import _search, _timing, quantized_weights
 from .programs import FULL_WINDOW, LENGTH, Programs
 from .tokens import Tokens
@@ -97,14 +96,10 @@ class Whisper:
         )
         self._full_windows, self._beam, self._bias = options.full_windows, beam, bias
 
-        bits, is_cpu = options.bits, jax.default_backend() == "cpu"
-        if bits < 32 and is_cpu and not calls.register():  # XLA would unpack weights for each token
-            warnings.warn(
-                f"without native kernels {name} runs in 32 bits; install gossamer with a C++ "
-                "compiler.",
-                stacklevel=2,
-            )
-            bits = 32
+        bits, is_cpu = (
+            model_cache.choose_bits(str(name), options.bits),
+            jax.default_backend() == "cpu",
+        )
         params = quantized_weights.load(checkpoint, tokens, bits)
         self._programs = Programs(params, bits, quantized_weights.cache_folder() / "programs")
         greedy_batch = _CPU_BATCH if is_cpu else _ACCELERATOR_BATCH
@@ -224,7 +219,7 @@ class Whisper:
         if self._bias:
             words = self._bias.respell(words)
 
-        transcripts = [_as_transcript(words, best.score)]
+        transcripts = [of_words(words, best.score)]
         for other in others:
             transcripts.append(
                 Transcript(self._tokens.decode(other.tokens).strip(), [], other.score)
@@ -283,9 +278,3 @@ def drop_repeats(words: list[Word], loops: bool) -> tuple[list[Word], bool]:
     if loops:  # the tail of a decoding loop is squeezed into single frames
         kept = [word for word in kept if word.end - word.start > _MIN_LOOP_WORD_SECONDS]
     return kept, bool(unspoken)
-
-
-def _as_transcript(words: list[Word], score: float) -> Transcript:
-    """A transcript in which each character has the start of its word as its time."""
-    labels = [(character, word.start) for word in words for character in f" {word.text}"]
-    return Transcript(join_texts(word.text for word in words), labels[1:], score)

@@ -72,7 +72,7 @@ def test_the_hub_needs_only_that_file(shared, mock_hub):
         ("transcribe --example --pretrained flipped", "its checksum differs"),
         ("transcribe --example --pretrained small --bits 8", "has weights of 4 bits"),
         ("quantize small --output again", "is quantized already"),
-        ("quantize cut --output again", "is no Whisper that `gossamer quantize` wrote"),
+        ("quantize cut --output again", "is no model that `gossamer quantize` wrote"),
         ("train whisper --from small --data.corpus prompts", "has no float weights to train"),
     ],
 )

@@ -6,7 +6,7 @@ from huggingface_hub import constants
 from gossamer.core import hub
 
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"
-PINNED, NEWER = hub._REVISIONS[MINILM], "1" * 40
+PINNED, NEWER = hub.REVISIONS[MINILM], "1" * 40
 
 
 def test_our_models_stay_at_their_revision_and_open_without_a_connection(mock_hub):

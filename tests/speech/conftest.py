@@ -15,6 +15,7 @@ from gossamer.speech import audio, word_error_rate
 from gossamer.speech.corpora.corpus import PROMPTS, prompt_rows
 from gossamer.speech.text import normalize
 
+from .parakeet import miniatures as parakeet_miniatures
 from .whisper import miniatures
 
 
@@ -70,6 +71,24 @@ def whisper_tiny(tmp_path_factory: pytest.TempPathFactory, needs_hub: Any) -> It
 def miniature(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a Whisper with random weights: one layer and head, a token for each byte."""
     return miniatures.write(tmp_path_factory.mktemp("miniature"))
+
+
+@pytest.fixture(scope="session")
+def parakeets(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Path]]:
+    """The folders of a "tdt" and an "rnnt" with random weights, and a cache of their own."""
+    root = tmp_path_factory.mktemp("parakeets")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            "gossamer.speech.parakeet.quantized_weights.cache_dir", lambda: root / "cache"
+        )
+        yield {kind: parakeet_miniatures.write(root / kind, kind) for kind in ("tdt", "rnnt")}
+
+
+@pytest.fixture(scope="session")
+def by_transformers() -> dict[str, np.ndarray]:
+    """What transformers makes of these; see tools/parakeet_outputs.py."""
+    with np.load(Path(__file__).parent / "hub/parakeet.npz") as file:
+        return dict(file)
 
 
 @pytest.fixture(scope="session")

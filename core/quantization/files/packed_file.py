@@ -21,15 +21,15 @@ from ...files import whole_file
 Tensors = dict[str, np.ndarray]
 Table = dict[str, dict[str, Any]]
 
+_PART_BYTES = 2**26  # reading so many takes four times as long as opening a large file
+
 
 def read_tensors(
     path: str | os.PathLike, formats: Sequence[str], kind: str, remedy: str
 ) -> tuple[dict[str, str], Tensors]:
     """The header and the named tensors of a file; see `packing.read`."""
     try:
-        with safe_open(path, framework="numpy") as file:
-            header = file.metadata() or {}
-            tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        header, tensors = _read_in_parts(path)
     except FileNotFoundError as error:
         raise ValueError(f"{os.fspath(path)}: there is no such file; {remedy}.") from error
     except (OSError, SafetensorError, TypeError, AttributeError) as error:  # the last: bad dtypes
@@ -45,6 +45,21 @@ def read_tensors(
         raise ValueError(
             f"{os.fspath(path)}: a damaged {kind} (its checksum differs); copy it again."
         )
+    return header, tensors
+
+
+def _read_in_parts(path: str | os.PathLike) -> tuple[dict[str, str], Tensors]:
+    """Reads a file, and closes it after each part: until then its mapped pages take memory."""
+    with safe_open(path, framework="numpy") as file:
+        header, names = file.metadata() or {}, list(file.keys())
+    tensors: Tensors = {}
+    while len(tensors) < len(names):
+        with safe_open(path, framework="numpy") as file:
+            size = 0
+            while len(tensors) < len(names) and size < _PART_BYTES:
+                name = names[len(tensors)]
+                tensors[name] = file.get_tensor(name)
+                size += tensors[name].nbytes
     return header, tensors
 
 

@@ -64,8 +64,8 @@ def read(path: str | os.PathLike[str], remedy: str) -> Contents:
     header, tensors = packed_file.read_tensors(path, (FORMAT,), KIND, remedy)
 
     def below(prefix: str) -> dict[str, jax.Array]:
-        names = (name for name in tensors if name.startswith(prefix))
-        return {name.removeprefix(prefix): jnp.asarray(tensors[name]) for name in names}
+        names = [name for name in tensors if name.startswith(prefix)]
+        return {name.removeprefix(prefix): _take_out(tensors, name) for name in names}
 
     with packed_file.refuse_damage(path, KIND):
         if "sha256" not in header:
@@ -113,7 +113,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
     """The weight that `_take_apart` described, from the tensors whose names have a prefix."""
 
     def array(suffix: str) -> Any:
-        return jnp.asarray(tensors[prefix + suffix]) if prefix + suffix in tensors else None
+        return _take_out(tensors, prefix + suffix) if prefix + suffix in tensors else None
 
     (*shape,), bits, max_abs_code, width = fields["codes"]
     if f"{prefix}lines" in tensors:
@@ -137,6 +137,11 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
         fields["rotation"],
         convolution=method,
     )
+
+
+def _take_out(tensors: Tensors, name: str) -> jax.Array:
+    """Moves a tensor to the device, so that a file is never held twice."""
+    return jax.block_until_ready(jax.device_put(tensors.pop(name)))
 
 
 def _lowest(codes: np.ndarray, scales: tuple[int, ...]) -> np.ndarray:

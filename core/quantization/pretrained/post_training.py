@@ -51,6 +51,7 @@ def quantize_pretrained(
     weight_bits: int = 4,
     activation_bits: int = 8,
     max_bytes: int | None = None,
+    mixed: bool = True,
     keep: str | None = None,
     logits: bool = True,
     show_progress: bool = True,
@@ -69,6 +70,7 @@ def quantize_pretrained(
         activation_bits: 8, with a scale for each row; 4, with a step for each 32 inputs too; or 32
             for floats. The inputs of 8-bit matrices get at least 8.
         max_bytes: the file size limit; spare bytes go to 8-bit matrices.
+        mixed: if False, all matrices get `weight_bits`, and their sensitivity is not measured.
         keep: a regular expression for the whole names of parameters that stay in float.
         logits: whether to compare logits (the output of that name, else the first) by KL
             divergence; otherwise all outputs are compared by relative squared error.
@@ -103,17 +105,18 @@ def quantize_pretrained(
     spare_bytes = _budget.count_spare_bytes(max_bytes, leaves, sizes[weight_bits])
     warn_without_native_kernels()
 
+    is_mixed = mixed and weight_bits == 4
     cut = CutFunction(compared, params, calibration + held_out, candidates)
     console = Console(stderr=True, quiet=not show_progress)
     folder = None if checkpoints is None else _make_folder(Path(checkpoints))
     with _passes.Progress(cut, console) as progress, tempfile.TemporaryFile(dir=folder) as file:
         streams = [*map(cut.start, calibration)]
         probed = streams[:: max(1, len(streams) // _PROBED_BATCHES)][:_PROBED_BATCHES]
-        tapes = [_sensitivity.Tape(stream, file) for stream in probed if weight_bits == 4]
+        tapes = [_sensitivity.Tape(stream, file) for stream in probed if is_mixed]
         journal = _passes.Journal(folder, calibration, (weight_bits, activation_bits))
         rounder = _passes.Rounder(cut, activation_bits)
         rounded = rounder.round_all(weight_bits, streams, tapes, journal, progress)
-        if weight_bits == 4:
+        if is_mixed:
             costs = _measure_costs(cut, tapes, rounded, progress, logits=logits)
             extra_bytes = {name: sizes[8][name] - sizes[4][name] for name in candidates}
             promoted = set(_budget.choose_for_eight_bits(costs, extra_bytes, spare_bytes))

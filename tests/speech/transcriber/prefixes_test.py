@@ -4,7 +4,7 @@ import weakref
 import numpy as np
 import pytest
 
-from gossamer.speech.transcriber.prefixes import Prefix, Rows, Table
+from gossamer.speech.transcriber.prefixes import Prefix, Recombination, Rows, Table
 
 
 class Sums:
@@ -65,3 +65,14 @@ def test_a_table_runs_when_it_is_asked():
     table.append(np.array([0]), np.array([1]), np.array([1]))
     table.catch_up(np.array([0]))
     assert table.vectors[0] == 12
+
+
+def test_the_worse_of_two_prefixes_with_one_ending_leaves_with_its_children():
+    root, recombination = Prefix(), Recombination(context=1)
+    first, second, third = (root.extend(label).extend(9) for label in (1, 2, 3))
+    beam = [first.extend(5), second, third]
+    assert recombination.enter(first, 7, -2.0, beam) == beam
+    assert recombination.enter(second, 8, -3.0, beam) == beam  # at another frame
+    assert recombination.enter(second, 7, -3.0, beam) == [beam[0], third]
+    assert recombination.enter(third, 7, -1.0, beam) == [second, third]
+    assert recombination.enter(second, 7, -3.0, [second]) == [second]  # its rival has left

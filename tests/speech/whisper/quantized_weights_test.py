@@ -1,11 +1,13 @@
 """The cache of quantized weights; a stand-in quantizes, since only the bookkeeping is tested."""
 
 import concurrent.futures
+import os
 import shutil
 import tempfile
 import threading
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 from gossamer.core.files import caching
@@ -25,16 +27,10 @@ def quantizer(tmp_path, monkeypatch):
         state.names.append(checkpoint.name)
         state.has_begun.set()
         state.may_end.wait()
-        return SimpleNamespace(params="packed", save=lambda path: path.write_bytes(bytes(1000)))
-
-    def load_pretrained(path, _function):
-        if not path.exists():
-            raise ValueError("missing")
-        return SimpleNamespace(params="packed")
+        return {"packed": np.zeros(10_000, np.uint8)}
 
     monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path / "cache")
     monkeypatch.setattr(quantized_weights, "_quantize", quantize)
-    monkeypatch.setattr(quantized_weights, "load_pretrained", load_pretrained)
     return state
 
 
@@ -61,17 +57,19 @@ def test_of_two_first_calls_one_works_and_the_other_waits(quantizer, miniature, 
         quantizer.has_begun.wait()
         second = pool.submit(load, miniature)
         try:
-            assert [second.result(timeout=60), first.result()] == ["packed", "packed"]
+            assert [*second.result(timeout=60), *first.result()] == ["packed", "packed"]
         finally:
             quantizer.may_end.set()
     assert len(quantizer.names) == 1
 
 
 def test_the_model_that_was_unused_for_longest_makes_room(quantizer, tmp_path, monkeypatch):
-    monkeypatch.setenv("GOSSAMER_CACHE_GB", "2.9e-6")  # two models
+    monkeypatch.setenv("GOSSAMER_CACHE_GB", "2.9e-5")  # two models
     a, b, c = (miniatures.write(tmp_path / str(size), hidden=size) for size in (8, 16, 24))
     for folder in (a, b, a, c, a, b):
         load(folder)
+        for entry in tmp_path.glob("cache/whisper/*"):  # time passes, whatever the clock's ticks
+            os.utime(entry, (0, entry.stat().st_mtime - 10))
     assert quantizer.names == [str(folder) for folder in (a, b, c, b)]
 
 

@@ -12,7 +12,7 @@ import json
 import os
 import platform
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,19 +21,84 @@ import jaxlib.version
 from jax.experimental import serialize_executable
 
 from ... import __version__
-from ...core.files import caching, whole_file
+from ..files import caching, whole_file
 
-_SOURCES = "core", "speech/hub", "speech/whisper"  # all that tracing a program runs
+Function = Callable[..., Any]
+
 _FAILURES = OSError, ValueError, jax.errors.JaxRuntimeError
+
+
+class Weights:
+    """Parameters on the device, as a flat list, which a program is passed faster than a tree."""
+
+    def __init__(self, params: Any):
+        leaves, self.tree = jax.tree.flatten(params)
+        self.leaves = jax.device_put(leaves)
+        # Weights with the same digest can share their programs.
+        types = [(leaf.shape, str(leaf.dtype)) for leaf in self.leaves]
+        self.digest = hashlib.sha256(f"{self.tree} {types}".encode()).hexdigest()
+
+
+class Programs:
+    """The functions of a model, each compiled for a shape of its inputs when that first comes up.
+
+    Args:
+        root: keeps the compiled programs for later processes.
+        sources: the folders and files of gossamer with all the code that tracing them runs.
+        transform: is applied to each function, such as `deployed`.
+        variant: anything else that the programs depend on.
+    """
+
+    def __init__(
+        self,
+        root: Path,
+        sources: tuple[str, ...],
+        transform: Callable[[Function], Function] | None,
+        variant: str,
+    ):
+        self._root, self._sources = root, sources
+        self._transform, self._variant = transform, variant
+        self._programs: dict[Hashable, Function] = {}
+
+    def run(
+        self,
+        function: Function,
+        weights: Weights,
+        size: Hashable,
+        *inputs: Any,
+        donate: Sequence[int] = (),
+    ) -> Any:
+        """Calls ``function(params, *inputs)``, compiled at the first call with this `size`.
+
+        Args:
+            function: its name tells it from the others.
+            weights: its parameters.
+            size: determines the shapes of the inputs, and all values that the function closes over.
+            *inputs: arrays, or lists of them.
+            donate: positions of the function's arguments whose memory its results may reuse.
+        """
+        key = function.__name__, size, weights.digest
+        if key not in self._programs:
+            transformed = function if self._transform is None else self._transform(function)
+
+            @functools.wraps(function, updated=())
+            def flat(leaves: list[Any], *inputs: Any) -> Any:
+                return transformed(weights.tree.unflatten(leaves), *inputs)
+
+            name = f"{key} {self._transform is None} {self._variant}"
+            arguments = weights.leaves, *inputs
+            self._programs[key] = load(self._root, self._sources, name, flat, arguments, donate)
+        return self._programs[key](weights.leaves, *inputs)
 
 
 def load(
     root: Path,
+    sources: tuple[str, ...],
     name: str,
-    function: Callable[..., Any],
+    function: Function,
     inputs: Sequence[Any],
     donate: Sequence[int] = (),
-) -> Callable[..., Any]:
+) -> Function:
     """Compiles a function for the shapes of some inputs and the first device, or loads that.
 
     A file that is missing, damaged or of another machine or version is made anew.  Where JAX's
@@ -41,6 +106,7 @@ def load(
 
     Args:
         root: the cache of programs, with a folder for each user.
+        sources: the folders and files of gossamer with all the code that tracing it runs.
         name: tells this function from all others of the folder, with everything that it depends on
             but the shapes of its inputs and the source of gossamer.
         function: what to compile; it must return arrays in (nested) lists, which JSON can outline.
@@ -51,7 +117,7 @@ def load(
     def compile_anew() -> jax.stages.Compiled:
         return jax.jit(function, donate_argnums=donate).lower(*inputs).compile()
 
-    if (folder := caching.open_program_folder(root, _digest_code())) is None:
+    if (folder := caching.open_program_folder(root, _digest_code(sources))) is None:
         return compile_anew()
     leaves, tree = jax.tree.flatten((tuple(inputs), {}))
     key = f"{name} {[(x.shape, str(x.dtype)) for x in leaves]} {_describe_machine()}".encode()
@@ -101,10 +167,10 @@ def _sign(key: bytes, content: bytes) -> bytes:
 
 
 @functools.cache
-def _digest_code() -> str:
+def _digest_code(sources: tuple[str, ...]) -> str:
     """The version of all code in a program, and of its compiler."""
     versions = __version__, jax.__version__, jaxlib.version.__version__
-    return hashlib.sha256(f"{versions} {caching.digest_sources(_SOURCES)}".encode()).hexdigest()
+    return hashlib.sha256(f"{versions} {caching.digest_sources(sources)}".encode()).hexdigest()
 
 
 @functools.cache

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 from jax.experimental.compilation_cache import compilation_cache
 
-from gossamer.speech.whisper import _compiled
+from gossamer.core.models import compiled
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def load(tmp_path):
             traced.append(x)
             return [2 * x, [x + 1]]
 
-        found = _compiled.load(folder, name, double, [x])(x)
+        found = compiled.load(folder, (), name, double, [x])(x)
         assert jax.tree.map(float, jax.tree.map(np.max, found)) == [2 * x.max(), [x.max() + 1]]
         return bool(traced)
 
@@ -34,7 +34,7 @@ def load(tmp_path):
 def test_programs_of_the_cache_of_jax_still_run(tmp_path):
     x = np.ones(3, np.float32)
     for folder in ("a", "b", "b"):
-        (found,) = _compiled.load(tmp_path / folder, "triple", lambda x: [3 * x], [x])(x)
+        (found,) = compiled.load(tmp_path / folder, (), "triple", lambda x: [3 * x], [x])(x)
         assert found.tolist() == [3, 3, 3]
 
 
@@ -81,6 +81,6 @@ def test_programs_of_another_version_go(load, tmp_path, monkeypatch):
     x = np.ones(3, np.float32)
     load(x)
     (former,) = tmp_path.iterdir()
-    monkeypatch.setattr(_compiled, "_digest_code", lambda: "0" * 64)
+    monkeypatch.setattr(compiled, "_digest_code", lambda _: "0" * 64)
     assert load(x)
     assert not former.exists()

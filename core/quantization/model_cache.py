@@ -1,0 +1,134 @@
+"""The quantized weights of named models: made at their first use, cached, and shared as a file."""
+
+import contextlib
+import dataclasses
+import hashlib
+import os
+import sys
+import warnings
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import jax
+import numpy as np
+
+from ..files import cache_entries, caching, whole_file
+from ..guards.texts import show
+from ..kernels import calls
+from ..models.quantized_files import QuantizedFiles
+from ._stepped import Stepped
+from ._tracing.stored import Stored
+from .files import weight_file
+from .granularity import CHANNEL
+from .pretrained.network import deployed
+
+Params = dict[str, Any]
+
+# The code that decides how weights are rounded: its digest is the version of the quantizer.
+_QUANTIZER = "core/quantization/pretrained", "core/quantization/gptq.py"
+
+
+def choose_bits(model_name: str, bits: int) -> int:
+    """The width in which a model runs: `bits`, or with a warning 32 on a CPU without kernels."""
+    # XLA alone would unpack all weights for each token.
+    if bits == 32 or jax.default_backend() != "cpu" or calls.register():
+        return bits
+    warnings.warn(
+        f"without native kernels {model_name} runs in 32 bits; install gossamer with a C++ "
+        "compiler.",
+        stacklevel=3,
+    )
+    return 32
+
+
+def find_folder(root: Path, version: str, recipe: Sequence[str]) -> Path:
+    """The folder of one model's quantized weights.
+
+    Args:
+        root: the folder of its family in the cache.
+        version: tells its float weights from all others.
+        recipe: the source files that choose its calibration and options.
+    """
+    key = f"{version} {caching.digest_sources([*_QUANTIZER, *recipe])}"
+    return root / hashlib.sha256(key.encode()).hexdigest()[:32]
+
+
+def load(path: Path, model_name: str, quantize: Callable[[Path], Params]) -> Params:
+    """Reads quantized parameters from the cache, and makes them first if they are not there.
+
+    Args:
+        path: of their file, in a folder from `find_folder`.
+        model_name: for messages, and for `gossamer cache`.
+        quantize: makes them, given a folder for the `checkpoints` of `quantize_pretrained`.
+    """
+    if (params := _read_cached(path)) is not None:
+        return params
+    folder, bound = path.parent, cache_entries.read_bound()
+    caching.check_writable(folder)
+    with caching.one_at_a_time(folder, f"quantizes {model_name}"):
+        # Another process may have done it while this one waited.
+        if (params := _read_cached(path)) is not None:
+            return params
+        whole_file.write_text(folder / cache_entries.ORIGIN, model_name)
+        blocks = folder / "blocks"  # from which an interrupted call goes on
+        params = {name: _widen(weight) for name, weight in quantize(blocks).items()}
+        write(path, params)
+        caching.remove(blocks)
+    cache_entries.keep_within(folder.parents[1], bound, folder)
+    return params
+
+
+def announce(model_name: str, bits: int) -> None:
+    """Tells the user why the first call takes long."""
+    show(
+        f"{model_name}: quantizing to {bits} bits, once; this takes minutes, and goes on where it "
+        "is interrupted.",
+        file=sys.stderr,
+    )
+
+
+def write(path: Path, params: Params, notes: dict[str, Any] | None = None) -> None:
+    """Atomically writes parameters; with the notes of `quantized_files.describe`, a whole model."""
+    weight_file.write(path, weight_file.Contents(params, {}, notes or {}))
+
+
+def read_shared(files: QuantizedFiles, bits: int) -> Params:
+    """The parameters of a model in one file, with their own width; for 32 bits, dequantized."""
+    if bits == 8 != files.notes["bits"]:
+        raise ValueError(f"{files.name}: has weights of 4 bits; leave out `--bits 8`.")
+    params = weight_file.read(files.path, "write it by `gossamer quantize`").leaves
+    if bits < 32:
+        return params
+    dequantize = jax.jit(deployed(lambda weight: weight.astype(np.float32)))
+    return {name: dequantize(weight) for name, weight in params.items()}
+
+
+def with_four_bit_activations(params: Params) -> Params:
+    """The parameters that `quantize_pretrained` would give with ``activation_bits=4``.
+
+    Their codes are the same, since weights are rounded for float inputs.
+    """
+    return {
+        name: dataclasses.replace(weight, activation=Stepped(4, CHANNEL))
+        if isinstance(weight, Stored) and weight.codes.bits == 4
+        else weight
+        for name, weight in params.items()
+    }
+
+
+def _read_cached(path: Path) -> Params | None:
+    """The parameters in a file of the cache; None if it is missing or damaged."""
+    try:
+        params = weight_file.read(path, "").leaves
+    except ValueError:
+        return None
+    with contextlib.suppress(OSError):  # a read-only cache
+        os.utime(path.parent)  # the bound on the cache spares what was used lately
+    return params
+
+
+def _widen(weight: Any) -> Any:
+    """Whatever the checkpoint's type, what is dequantized shall not be rounded to it once more."""
+    is_stored = isinstance(weight, Stored)
+    return dataclasses.replace(weight, dtype=np.dtype(np.float32)) if is_stored else weight

@@ -1,0 +1,38 @@
+"""Tells the names of pretrained recognizers from those of our own; quick to import."""
+
+import json
+import os
+import re
+from pathlib import Path
+
+from ...core import hub_names
+from ...core.quantization.files import packed_file
+from . import whisper_folder
+
+_HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER/NAME@REVISION
+
+
+def is_parakeet(model: str | Path) -> bool:
+    """Whether a model is Parakeet; for a name on the hub that downloads its settings."""
+    if not is_pretrained(model) or whisper_folder.is_run(model):
+        return False
+    from ...core.models import quantized_files
+
+    model_type = quantized_files.open_any(model).read_json("config.json").get("model_type")
+    return str(model_type).startswith("parakeet")
+
+
+def is_pretrained(model: str | Path) -> bool:
+    """Whether a model is one of transformers, PEFT or `gossamer quantize`, or a Whisper run."""
+    names = "adapter_config.json", "quantized.safetensors"
+    if whisper_folder.is_run(model) or any(os.path.isfile(Path(model, name)) for name in names):
+        return True
+    if os.path.isfile(model):
+        return (packed_file.read_format(model) or "").startswith("gossamer-quantized-network")
+    try:
+        return "model_type" in json.loads(Path(model, "config.json").read_bytes())
+    except (OSError, ValueError, TypeError):
+        if model in hub_names.SHORT_NAMES:
+            return not os.path.exists(Path(model, "config.json"))
+        name = isinstance(model, str) and _HUB_NAME.fullmatch(model)
+        return bool(name) and not Path(name["owner"]).exists()

@@ -1,0 +1,146 @@
+"""Checkpoints of Parakeet as transformers saves them: their settings, tokens and weights."""
+
+import dataclasses
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import tokenizers
+
+from ...core.models import quantized_files
+from ...core.models.model_files import ModelFiles
+from ..text import Pieces
+
+MODEL_TYPES = "parakeet_tdt", "parakeet_rnnt"
+SETTINGS = "config.json", "processor_config.json", "preprocessor_config.json"
+
+# What `hub.parakeet` and `features.parakeet_mel` compute, by the names that transformers gives the
+# settings. These are its defaults too, so a checkpoint may leave them out.
+_FIXED_ENCODER = {
+    "hidden_act": "silu",
+    "subsampler_hidden_act": "relu",
+    "subsampling_factor": 8,
+    "subsampling_conv_stride": 2,
+}
+_FIXED_JOINER = {"hidden_act": "relu"}
+_FIXED_FEATURES = {
+    "sampling_rate": 16000,
+    "hop_length": 160,
+    "win_length": 400,
+    "n_fft": 512,
+    "preemphasis": 0.97,
+}
+_SPECIAL_PIECE = re.compile("<.+>")  # such as <unk> and <|nospeech|>, which spell nothing
+
+
+class Tokens:
+    """The pieces of words that a model emits, numbered as the searches need them.
+
+    A *label* is a token's id, counted from the blank's on and around the end of the vocabulary. So
+    the blank has the label 0, as in all our transducers.
+
+    Attributes:
+        pieces: of each label, as the tokenizer writes it; U+2581 stands for a space.
+        texts: of each label; empty for the blank and for special tokens.
+        vocabulary: the same, as language models take it.
+    """
+
+    def __init__(self, tokenizer: tokenizers.Tokenizer, size: int, blank: int):
+        self.tokenizer, self.blank = tokenizer, blank
+        ids = (np.arange(size) + blank) % size
+        self.pieces = tuple(tokenizer.id_to_token(token) or f"<{token}>" for token in ids.tolist())
+        spelled = (
+            "" if _SPECIAL_PIECE.fullmatch(piece) else piece.replace("\u2581", " ")
+            for piece in self.pieces[1:]
+        )
+        self.texts = ("", *spelled)
+        self.vocabulary = Pieces(self.texts[1:], self.encode)
+
+    def __len__(self) -> int:
+        """Number of labels, the blank included."""
+        return len(self.pieces)
+
+    def encode(self, text: str) -> np.ndarray:
+        """The int32 labels of a text as it is written; what the model cannot spell is left out."""
+        ids = self.tokenizer.encode(text, add_special_tokens=False).ids
+        labels = ((token - self.blank) % len(self) for token in ids)
+        return np.array([label for label in labels if self.texts[label]], np.int32)
+
+
+@dataclasses.dataclass(frozen=True)
+class Checkpoint:
+    """One Parakeet model."""
+
+    files: ModelFiles
+    tokens: Tokens
+    durations: tuple[int, ...] | None  # frames that a step may take; None for a plain transducer
+    max_symbols: int  # labels of one frame
+    num_filters: int  # of the features
+    scales_input: bool
+    approximate_size: int  # weights of the encoder's blocks, known before any is downloaded
+
+    def load_params(self, *, mapped: bool = False) -> dict[str, np.ndarray]:
+        """The parameters of the functions of `parakeet`; if `mapped`, views of their files."""
+        tensors = self.files.read_tensors(mapped=mapped)
+        head = tensors.get("joint.head.weight")
+        if head is None or "encoder.subsampling.linear.weight" not in tensors:
+            raise self.files.lacks("encoder and joiner", "model")
+        if len(head) != len(self.tokens) + len(self.durations or ()):
+            raise ValueError(
+                f"{self.files.name}: its weights are not those of its config.json; save both anew."
+            )
+        return {name: x for name, x in tensors.items() if not name.endswith("num_batches_tracked")}
+
+
+def open_checkpoint(name: str | Path) -> Checkpoint:
+    """Finds a model by its name on the hub, its folder, or its file of `gossamer quantize`.
+
+    Raises:
+        ValueError: if there is none, or it is another kind of model.
+    """
+    files = quantized_files.open_any(name)
+    config = files.read_json("config.json")
+    if config.get("model_type") not in MODEL_TYPES:
+        raise ValueError(
+            f"{name}: not a Parakeet transducer in the format of transformers (its `model_type` "
+            f"is {config.get('model_type')!r:.40}); take nvidia/parakeet-tdt-0.6b-v3."
+        )
+    if (tokenizer := files.read_tokenizer()) is None:
+        raise files.lacks("tokenizer.json", "processor")
+    try:
+        return _read_settings(files, config, tokenizer)
+    except (KeyError, TypeError, AttributeError) as error:
+        raise ValueError(
+            f"{name}: its config.json is incomplete ({error}); save the model anew."
+        ) from None
+
+
+def _read_settings(
+    files: ModelFiles, config: dict[str, Any], tokenizer: tokenizers.Tokenizer
+) -> Checkpoint:
+    encoder = config["encoder_config"]
+    processor = files.read_json("processor_config.json")
+    features = processor.get("feature_extractor") or files.read_json("preprocessor_config.json")
+    heads = encoder["num_attention_heads"]
+    for settings, fixed in (
+        (encoder, _FIXED_ENCODER | {"num_key_value_heads": heads}),
+        (config, _FIXED_JOINER),
+        (features, _FIXED_FEATURES),
+    ):
+        for name, value in fixed.items():
+            if settings.get(name, value) != value:
+                raise ValueError(
+                    f"{files.name}: only Parakeet's own architecture runs, whose `{name}` is "
+                    f"{value}; got {settings[name]!r:.40}."
+                )
+    size, wide = encoder["hidden_size"], encoder["intermediate_size"]
+    return Checkpoint(
+        files,
+        Tokens(tokenizer, config["vocab_size"], config["blank_token_id"]),
+        durations=tuple(config["durations"]) if config["model_type"] == "parakeet_tdt" else None,
+        max_symbols=config["max_symbols_per_step"],
+        num_filters=encoder["num_mel_bins"],
+        scales_input=encoder["scale_input"],
+        approximate_size=encoder["num_hidden_layers"] * size * (4 * wide + 8 * size),
+    )

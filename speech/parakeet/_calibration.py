@@ -1,0 +1,92 @@
+"""Quantizes all of Parakeet after training, calibrated on the bundled recordings."""
+
+import functools
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ...core.quantization import quantize_pretrained
+from ..corpora import calibration_speech
+from ..features import parakeet_mel
+from ..hub import parakeet
+from ..hub.parakeet_files import Checkpoint
+
+# Together seven minutes of speech, and a tenth more that is held out.
+_BATCHES, _RECORDINGS = 11, 4
+_FRAMES = 128  # of the encoder in each recording, 10 s; the predictor reads as many tokens
+_PROMPTS = 4  # in a recording; they last longer than its frames, and are cut off
+_MAX_FRAMES = 384  # whose distances are calibrated: those of the longest piece that is transcribed
+# Filters of a few taps and the two biases of attention, which are no operands of matrix products.
+_KEPT = r".*(depthwise_conv\.weight|subsampling\.layers\.[025]\.weight|bias_[uv])"
+
+
+def quantize(checkpoint: Checkpoint, bits: int, blocks: Path) -> dict[str, Any]:
+    """The parameters with all matrices and tables in `bits`; `blocks` keeps what is done."""
+    # Matrices stay in their files, in the type that they have there.
+    params = {
+        name: tensor.astype(np.float32) if tensor.ndim == 1 else tensor
+        for name, tensor in checkpoint.load_params(mapped=True).items()
+    }
+    network = quantize_pretrained(
+        functools.partial(_apply, len(checkpoint.tokens), checkpoint.scales_input),
+        params,
+        _make_batches(checkpoint),
+        weight_bits=bits,
+        mixed=False,
+        keep=_KEPT,
+        checkpoints=blocks,
+    )
+    return network.params
+
+
+def _apply(
+    num_tokens: int,
+    scales_input: bool,
+    params: parakeet.Params,
+    features: jax.Array,
+    lengths: jax.Array,
+    tokens: jax.Array,
+    pairs: jax.Array,
+) -> jax.Array:
+    """The logits of tokens at each frame, after as many of `tokens` as `pairs` says for it."""
+    encoded, _ = parakeet.encode(
+        params, features, lengths, scales_input=scales_input, max_frames=_MAX_FRAMES
+    )
+    predicted, _ = parakeet.predict(params, tokens, parakeet.initial_state(params, len(tokens)))
+    paired = jnp.take_along_axis(predicted, pairs[..., None], axis=1)
+    return parakeet.join(params, encoded, paired)[..., :num_tokens]
+
+
+def _make_batches(checkpoint: Checkpoint) -> Iterator[tuple[np.ndarray, ...]]:
+    """Yields the inputs of `_apply`."""
+    random = np.random.default_rng(0)
+    num_samples = _FRAMES * parakeet.SUBSAMPLING * parakeet_mel.HOP
+    for _ in range(_BATCHES):
+        waveforms = np.zeros((_RECORDINGS, num_samples), np.float32)
+        lengths = np.zeros(_RECORDINGS, np.int32)
+        tokens, pairs = np.zeros((2, _RECORDINGS, _FRAMES), np.int32)
+        for row in range(_RECORDINGS):
+            speech, text = calibration_speech.draw(random, _PROMPTS, parakeet_mel.RATE, num_samples)
+            waveforms[row, : len(speech)], lengths[row] = speech, len(speech)
+            tokens[row], pairs[row] = _make_tokens(checkpoint, text, random)
+        yield *parakeet_mel.extract(waveforms, lengths, checkpoint.num_filters), tokens, pairs
+
+
+def _make_tokens(
+    checkpoint: Checkpoint, text: str, random: np.random.Generator
+) -> tuple[np.ndarray, np.ndarray]:
+    """What the predictor reads, and for each frame the place in it that the joiner is given.
+
+    The spoken text comes first. Random tokens follow, which stand for the other languages. Half of
+    the frames meet the spoken text about where they are in it, and the others meet any token.
+    """
+    vocabulary = checkpoint.tokens
+    spoken = np.append(0, vocabulary.encode(text))[:_FRAMES]  # the blank starts a text
+    labels = np.append(spoken, random.integers(1, len(vocabulary), _FRAMES - len(spoken)))
+    in_step = np.arange(_FRAMES) * len(spoken) // _FRAMES
+    pairs = np.where(random.random(_FRAMES) < 0.5, in_step, random.integers(_FRAMES, size=_FRAMES))
+    return (labels + vocabulary.blank) % len(vocabulary), pairs

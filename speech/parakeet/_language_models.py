@@ -1,0 +1,36 @@
+"""Language models of a user's text in Parakeet's own tokens: n-grams, or an LSTM."""
+
+from pathlib import Path
+
+from ..decoding import biasing
+from ..graphs import arpa, spelling, token_ngrams
+from ..graphs.ngram import NGram
+from ..hub.parakeet_files import Tokens
+from ..runtime import packed_transducer
+from ..runtime.array_layers import ArrayNetwork
+from ..transcriber.networks import StepNetwork
+
+_ORDER = 4  # of the n-grams that are counted in a text: about two words
+
+
+def read(path: Path, tokens: Tokens) -> StepNetwork:
+    """Opens n-grams of `gossamer train ngram`, or an LSTM of `gossamer train language-model`."""
+    if not spelling.is_arpa(path):
+        return StepNetwork(packed_transducer.read_language_model(path, tokens.vocabulary))
+    model = arpa.read_arpa(path)
+    try:
+        return _as_network(model, tokens)
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from None
+
+
+def count(path: Path, tokens: Tokens) -> StepNetwork:
+    """Counts the n-grams of a text with a sentence on each line."""
+    sentences = [labels for labels in map(tokens.encode, biasing.read_words(path)) if len(labels)]
+    return _as_network(token_ngrams.train(sentences, tokens.pieces, _ORDER), tokens)
+
+
+def _as_network(model: NGram, tokens: Tokens) -> StepNetwork:
+    step, state = token_ngrams.TokenNGrams(model, tokens.pieces), ["rows", token_ngrams.STATE]
+    outputs = {"log_probs": ["rows", step.width], "next_state": state}
+    return StepNetwork(ArrayNetwork({"tokens": ["rows"], "state": state}, outputs, step))

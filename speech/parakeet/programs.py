@@ -1,0 +1,166 @@
+"""The compiled encoder, predictor and joiner of one checkpoint.
+
+The encoder runs block by block, and all blocks share one program. So a new length of recordings
+compiles one block instead of all.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from ...core.kernels import calls
+from ...core.models import compiled
+from ...core.quantization import deployed
+from ..decoding.beam import split_logits
+from ..features import parakeet_mel
+from ..hub import parakeet
+from ..hub.parakeet_files import Checkpoint
+from ..runtime.array_layers import ArrayNetwork
+
+FRAME_SAMPLES = parakeet.SUBSAMPLING * parakeet_mel.HOP
+# Recordings are padded to one of these numbers of frames, since each is compiled once. Padding
+# costs little: native products skip it.
+WINDOWS = (32, 64, 96, 128, 192, 256, 320, 384)
+_CHUNK = 32  # frames that are subsampled at once; their largest activation takes 8 MB
+
+# All that tracing a program runs.
+_SOURCES = "core", "speech/hub", "speech/parakeet", "speech/decoding/beam.py"
+
+
+class Programs:
+    """Parakeet's network, compiled for each shape of its inputs when that first comes up.
+
+    Args:
+        checkpoint: the model's settings.
+        params: from `quantized_weights.load`.
+        bits: of these weights: 4, 8 or 32.
+        folder: keeps the compiled programs for later processes.
+
+    Attributes:
+        predictor: one step of it, as the searches of `transcriber` take it.
+        joiner: likewise. Both number tokens as `Tokens` does.
+    """
+
+    def __init__(self, checkpoint: Checkpoint, params: Any, bits: int, folder: Path):
+        self._checkpoint = checkpoint
+        transform = deployed if bits < 32 else None
+        self._programs = compiled.Programs(folder, _SOURCES, transform, f"{calls.register()}")
+
+        def part(prefix: str) -> compiled.Weights:
+            return compiled.Weights({x: params[x] for x in params if x.startswith(prefix)})
+
+        self._subsampling, self._projector = (
+            part("encoder.subsampling."),
+            part("encoder_projector."),
+        )
+        self._decoder, self._joint = part("decoder."), part("joint.")
+        self._blocks = [*map(compiled.Weights, parakeet.split_blocks(params))]
+
+        def encode_distances(block: Any) -> jax.Array:
+            return parakeet.encode_distances(block, WINDOWS[-1])
+
+        self._distance_keys = [self._programs.run(encode_distances, x, ()) for x in self._blocks]
+
+        size = params["decoder.embedding.weight"].shape[1]
+        self._state_size = 2 * len(parakeet.initial_state(params, 0)) * size
+        vectors, state = ["rows", size], ["rows", self._state_size]
+        self.predictor = ArrayNetwork(
+            {"tokens": ["rows"], "state": state}, {"predicted": vectors}, self._predict
+        )
+        self.joiner = ArrayNetwork({"encoded": vectors, "predicted": vectors}, {}, self._join)
+
+    def encode(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """Encodes recordings of up to 384 frames as one batch, each to ``[frames, size]``."""
+        shape = _round_up(len(waveforms)), find_window(max(map(len, waveforms)))
+        x, valid = self._subsample(waveforms, shape)
+        run = self._programs.run
+        for block, distance_keys in zip(self._blocks, self._distance_keys, strict=True):
+            x = run(parakeet.apply_block, block, shape, x, valid, distance_keys)
+        encoded = np.asarray(run(parakeet.project, self._projector, shape, x))
+        if not np.isfinite(encoded).all():
+            raise FloatingPointError("Parakeet's outputs are not finite; its weights are damaged.")
+        return [encoded[row, valid[row]] for row in range(len(waveforms))]
+
+    def _subsample(
+        self, waveforms: Sequence[np.ndarray], shape: tuple[int, int]
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """The first block's input ``[*shape, size]``, and which of its frames are no padding.
+
+        The convolutions run on short chunks, whose activations stay in the processor's cache. A
+        frame depends on the features of the one before it, so chunks overlap by one frame.
+        """
+        (batch, frames), factor = shape, parakeet.SUBSAMPLING
+        num_filters, scales_input = self._checkpoint.num_filters, self._checkpoint.scales_input
+        features = np.zeros((batch, (frames + _CHUNK) * factor, num_filters), np.float32)
+        lengths = np.zeros(batch, np.int32)
+        for row, waveform in enumerate(waveforms):
+            samples = np.asarray(waveform, np.float32)[None]
+            (own,), (length,) = parakeet_mel.extract(samples, np.array([samples.size]), num_filters)
+            features[row, :length], lengths[row] = own, length
+
+        def subsample(params: Any, features: jax.Array, lengths: jax.Array) -> jax.Array:
+            return parakeet.subsample(params, features, lengths, scales_input=scales_input)[0]
+
+        chunks = []
+        for first in range(0, max(1, int(lengths.max()) - factor), (_CHUNK - 1) * factor):
+            inputs = features[:, first : first + _CHUNK * factor], lengths - first
+            chunk = self._programs.run(subsample, self._subsampling, (batch, scales_input), *inputs)
+            chunks.append(np.asarray(chunk)[:, 1 if first else 0 :])
+        x = np.concatenate(chunks, axis=1)[:, :frames]
+        x = np.pad(x, ((0, 0), (0, frames - x.shape[1]), (0, 0)))
+        return x, factor * np.arange(frames) < lengths[:, None]
+
+    def _predict(self, tokens: np.ndarray, state: np.ndarray) -> list[np.ndarray]:
+        """Reads one label in each row; a state holds those of all layers side by side."""
+
+        def predict(params: Any, tokens: jax.Array, state: jax.Array) -> jax.Array:
+            layers = len(parakeet.initial_state(params, 0))
+            parts = jnp.split(state, 2 * layers, axis=1)
+            before = [*zip(parts[::2], parts[1::2], strict=True)]
+            predicted, after = parakeet.predict(params, tokens[:, None], before)
+            return jnp.concatenate([predicted[:, 0], *jax.tree.leaves(after)], axis=1)
+
+        vocabulary = self._checkpoint.tokens
+        ids = ((tokens + vocabulary.blank) % len(vocabulary)).astype(np.int32)
+        rows = _round_up(len(tokens))
+        both = self._programs.run(predict, self._decoder, rows, _pad(ids, rows), _pad(state, rows))
+        both = np.asarray(both)[: len(tokens)]
+        return [both[:, : -self._state_size], both[:, -self._state_size :]]
+
+    def _join(self, encoded: np.ndarray, predicted: np.ndarray) -> list[np.ndarray]:
+        """Log probabilities of the labels, and of the durations if the model has any."""
+        blank, durations = self._checkpoint.tokens.blank, self._checkpoint.durations
+
+        def join(params: Any, encoded: jax.Array, predicted: jax.Array) -> list[jax.Array]:
+            of_tokens, of_durations = split_logits(
+                parakeet.join(params, encoded, predicted), durations
+            )
+            of_labels = jnp.roll(of_tokens, -blank, axis=1)
+            return [of_labels] if durations is None else [of_labels, of_durations]
+
+        rows = _round_up(len(encoded))
+        inputs = _pad(encoded, rows), _pad(predicted, rows)
+        outputs = self._programs.run(join, self._joint, (rows, blank, durations), *inputs)
+        return [np.asarray(output)[: len(encoded)] for output in outputs]
+
+
+def find_window(num_samples: int) -> int:
+    """The frames to which a recording is padded."""
+    return next(frames for frames in WINDOWS if frames * FRAME_SAMPLES >= num_samples)
+
+
+def _round_up(rows: int) -> int:
+    """The next power of two: each number of rows is compiled once."""
+    return 1 << (rows - 1).bit_length()
+
+
+def _pad(x: np.ndarray, rows: int) -> np.ndarray:
+    if len(x) == rows:
+        return x
+    padded = np.zeros((rows, *x.shape[1:]), x.dtype)
+    padded[: len(x)] = x
+    return padded

@@ -1,0 +1,157 @@
+"""Parakeet as an engine of the pipeline: its batches, its search, and its language models.
+
+With a language model of the user's text, the search scores by the density ratio
+
+    log P(y | x) + language_weight log P_user(y) - source_weight log P_source(y) + reward |y|.
+
+The text that Parakeet was trained on is not to be had. So the transducer's own language model
+stands in for it as the source: the joiner's output without any sound. See `InternalRatio`.
+
+References:
+    A. Fasoli et al., "Accelerating Inference and Language Model Fusion of Recurrent Neural Network
+        Transducers via End-to-End 4-bit Quantization", 2022, arXiv:2206.07882.
+"""
+
+import itertools
+import statistics
+import warnings
+from collections.abc import Sequence
+from pathlib import Path
+
+import jax
+import numpy as np
+
+from ...core.quantization import model_cache
+from ..decoding.biasing import Bias
+from ..decoding.options import ParakeetOptions
+from ..features.parakeet_mel import RATE
+from ..hub.parakeet_files import open_checkpoint
+from ..pipeline.engine import Engine, Piece, Result
+from ..transcriber.beam import BeamSearch
+from ..transcriber.greedy import GreedySearch
+from ..transcriber.networks import StepNetwork
+from ..transcriber.scorers import InternalRatio, TextBias
+from ..transcript import Transcript, Word, of_words
+from . import _language_models, _words, quantized_weights
+from .programs import FRAME_SAMPLES, Programs, find_window
+
+MAX_SECONDS = 30.0  # of a piece
+_FRAME_SECONDS = FRAME_SAMPLES / RATE
+_ACCELERATOR_BATCH = 16  # pieces; a CPU is busy with the frames of one
+
+# Chosen on development recordings, see docs/experiments/parakeet.md.
+_PRUNE = 4.5  # nats below the best hypothesis, at which the beam search drops others
+_CONTEXT = 3  # equal last tokens, by which hypotheses recombine
+# For each token. Without one, a beam finds paths that skip words by blanks of long durations.
+_PLAIN_REWARD, _FUSED_REWARD = 0.3, 1.0
+_UNSURE_CONFIDENCE = 0.6  # mean over the words of a piece, below which its language is doubted
+_UNSURE_WORDS = 8  # the mean of fewer says little
+
+
+class Parakeet:
+    """A Parakeet checkpoint with its search; the first use of 4 or 8 bits quantizes it.
+
+    Args:
+        name: on the Hugging Face hub, a folder, or a file of `gossamer quantize`.
+        options: bits, beam and language models.
+        bias: hotwords that the search prefers.
+    """
+
+    def __init__(self, name: str | Path, options: ParakeetOptions, bias: Bias | None):
+        options.check()
+        self._checkpoint = checkpoint = open_checkpoint(name)
+        self._options, self._bias, tokens = options, bias, checkpoint.tokens
+
+        # Language models are read first: a wrong path shall not wait for the quantization.
+        external = None
+        if options.language_model is not None:
+            external = _language_models.read(options.language_model, tokens)
+        if options.domain is not None:
+            external = _language_models.count(options.domain, tokens)
+
+        bits = model_cache.choose_bits(str(name), options.bits)
+        params = quantized_weights.load(checkpoint, bits)
+        if options.activation_bits == 4:
+            params = model_cache.with_four_bit_activations(params)
+        folder = quantized_weights.cache_folder() / "programs"
+        self._programs = Programs(checkpoint, params, bits, folder)
+        self._predictor = StepNetwork(self._programs.predictor)
+        self._ratio = None
+        if external is not None:
+            # Of an encoder whose output is zero, the joiner gets the bias of its projection.
+            no_sound = np.asarray(params["encoder_projector.bias"], np.float32)
+            reward = _FUSED_REWARD if options.length_reward is None else options.length_reward
+            weights = options.language_weight, options.source_weight
+            self._ratio = InternalRatio(external, *weights, reward, no_sound)
+        self._batch_size = 1 if jax.default_backend() == "cpu" else _ACCELERATOR_BATCH
+
+    def engine(self) -> Engine:
+        """This recognizer as the pipeline takes it."""
+        return Engine(
+            RATE,
+            MAX_SECONDS,
+            self.transcribe,
+            batch_size=self._batch_size,
+            max_nbest=self._options.beam,
+        )
+
+    def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
+        """Decodes a batch of pieces; those of about the same length are encoded together."""
+
+        def window_of(row: int) -> int:
+            return find_window(len(pieces[row].waveform))
+
+        results = {}
+        for _, group in itertools.groupby(sorted(range(len(pieces)), key=window_of), window_of):
+            rows = list(group)
+            waveforms = [pieces[row].waveform for row in rows]
+            for row, encoded in zip(rows, self._programs.encode(waveforms), strict=True):
+                results[row] = self._decode(encoded, len(pieces[row].waveform) / RATE, nbest)
+        return [results[row] for row in range(len(pieces))]
+
+    def _decode(self, encoded: np.ndarray, seconds: float, nbest: int) -> Result:
+        """Searches the encoder's output ``[frames, size]`` of a piece that lasts `seconds`."""
+        tokens, search = self._checkpoint.tokens, self._start_search(nbest)
+        search.feed(encoded, is_last=True)
+        best, *others = search.best(nbest)
+        texts = [tokens.texts[label] for label in best.labels]
+        words = _words.join_labels(texts, search.emissions(), _FRAME_SECONDS, seconds)
+        self._warn_if_unsure(words)
+        if self._bias is not None:
+            words = self._bias.respell(words)
+        alternatives = [
+            Transcript(tokens.vocabulary.decode(other.labels), [], other.score) for other in others
+        ]
+        return Result([of_words(words, best.score), *alternatives], words)
+
+    def _start_search(self, nbest: int) -> GreedySearch | BeamSearch:
+        checkpoint, options, joiner = self._checkpoint, self._options, self._programs.joiner
+        steps = {"max_symbols_per_frame": checkpoint.max_symbols, "durations": checkpoint.durations}
+        if options.beam == 1:
+            return GreedySearch(self._predictor, joiner, **steps)
+        reward = _PLAIN_REWARD if options.length_reward is None else options.length_reward
+        return BeamSearch(
+            self._predictor,
+            joiner,
+            beam=options.beam,
+            nbest=nbest,
+            length_reward=0.0 if self._ratio else reward,
+            prune=_PRUNE,
+            context=_CONTEXT,
+            all_durations=False,
+            ratio=self._ratio,
+            bias=self._bias and TextBias(self._bias.advance, checkpoint.tokens.texts),
+            **steps,
+        )
+
+    def _warn_if_unsure(self, words: list[Word]) -> None:
+        """Parakeet has no way to tell a language that it lacks, other than by being unsure."""
+        if len(words) < _UNSURE_WORDS:
+            return
+        if statistics.fmean(word.confidence or 0.0 for word in words) < _UNSURE_CONFIDENCE:
+            warnings.warn(
+                "Parakeet is unsure of some of this speech. If that is in a language which it "
+                "lacks, the text is nonsense; Whisper knows 99 languages: `--pretrained "
+                "whisper-small`.",
+                stacklevel=2,
+            )
