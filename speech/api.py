@@ -46,6 +46,8 @@ class Transcription:
         path: the recording's file; "samples" for an array, "file" for a file without a name.
         alternatives: the n-best list of each channel in turn, best first; see `nbest` of
             `SpeechRecognizer.transcribe`.
+        skipped: loud sound in which no words were recognized: music and noise, or speech that was
+            missed. Each stretch has its channel, and its start and end in seconds.
 
     Example:
         >>> words = [Word("Good", 0.5, 0.8), Word("morning.", 0.8, 1.4)]
@@ -60,6 +62,9 @@ class Transcription:
     language: str | None = None
     path: Path = dataclasses.field(default=Path("samples"), compare=False)
     alternatives: list[Alternative] = dataclasses.field(
+        default_factory=list, compare=False, repr=False
+    )
+    skipped: list[tuple[int, float, float]] = dataclasses.field(
         default_factory=list, compare=False, repr=False
     )
 
@@ -160,6 +165,7 @@ class SpeechRecognizer:
         *,
         channel: int | None = None,
         language: str | None = None,
+        prompt: str | None = None,
         nbest: int = 1,
         audio_stream: int | None = None,
     ) -> Transcription:
@@ -171,6 +177,7 @@ class SpeechRecognizer:
             channel: counted from 1; by default each channel that is no copy of another, separately.
             language: for Whisper, the code or English name of the language of this recording; by
                 default the one given to `load`, else it is detected.
+            prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
             nbest: length of the n-best lists in `Transcription.alternatives`. For Whisper and
                 transducers it must not exceed the `beam` given to `load`.
             audio_stream: of a video, counted from 1; by default the one that players choose.
@@ -178,7 +185,9 @@ class SpeechRecognizer:
         Raises:
             ValueError: if the audio cannot be read, or the model cannot obey an option.
         """
-        pipeline = Pipeline(self.engine, vad=self._vad, nbest=nbest, language=language)
+        pipeline = Pipeline(
+            self.engine, vad=self._vad, nbest=nbest, language=language, prompt=prompt
+        )
         (recording,) = pipeline.read_all([self._open(audio, sample_rate, audio_stream)], channel)
         return _as_transcription(recording, nbest)
 
@@ -189,6 +198,7 @@ class SpeechRecognizer:
         *,
         channel: int | None = None,
         language: str | None = None,
+        prompt: str | None = None,
         nbest: int = 1,
         audio_stream: int | None = None,
         on_error: Callable[[Exception], object] | None = None,
@@ -204,6 +214,7 @@ class SpeechRecognizer:
             sample_rate: of the arrays among them, in Hz.
             channel: counted from 1; by default each channel that is no copy of another, separately.
             language: for Whisper, the language of all these recordings.
+            prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
             nbest: length of the n-best lists in `Transcription.alternatives`.
             audio_stream: of videos, counted from 1; by default the one that players choose.
             on_error: is given the error of an unreadable recording, which is then skipped. By
@@ -219,7 +230,9 @@ class SpeechRecognizer:
             raise ValueError(
                 "`recordings` must be a list or a folder; give one recording to `transcribe`."
             )
-        pipeline = Pipeline(self.engine, vad=self._vad, nbest=nbest, language=language)
+        pipeline = Pipeline(
+            self.engine, vad=self._vad, nbest=nbest, language=language, prompt=prompt
+        )
 
         def sources() -> Iterator[Source]:
             for audio in recordings:
@@ -300,7 +313,12 @@ class SpeechRecognizer:
         return Alignment(words, phones, seconds)
 
     def stream(
-        self, blocks: Iterable[np.ndarray], sample_rate: int, *, language: str | None = None
+        self,
+        blocks: Iterable[np.ndarray],
+        sample_rate: int,
+        *,
+        language: str | None = None,
+        prompt: str | None = None,
     ) -> Iterator[Segment]:
         """Transcribes live audio, and yields the final segments of an utterance at each pause.
 
@@ -308,8 +326,9 @@ class SpeechRecognizer:
             blocks: samples of one channel as they arrive, in blocks of any size.
             sample_rate: of the samples, in Hz.
             language: for Whisper, the code or English name of the language of this stream.
+            prompt: for Whisper, a text whose names, spelling and style the transcript is to follow.
         """
-        pipeline = Pipeline(self.engine, vad=self._vad, language=language)
+        pipeline = Pipeline(self.engine, vad=self._vad, language=language, prompt=prompt)
         converted = reading.convert_samples(blocks, sample_rate, self.sample_rate)
         results = pipeline.follow(channel_choice.take_one(converted, "samples", None))
         yield from formats.segments(Recording(Path(), "", [results]))
@@ -332,11 +351,14 @@ class SpeechRecognizer:
 def _as_transcription(recording: Recording, nbest: int) -> Transcription:
     """Decodes all of a recording."""
     recording = formats.complete(recording)
-    alternatives = []
+    alternatives, skipped = [], []
     for results in map(list, recording.channels):
+        skipped += [(result.channel, *span) for result in results for span in result.skipped]
         for text, _, score in join_pieces([result.transcripts for result in results], nbest):
             alternatives.append(Alternative(text, float(score), results[0].channel))
-    transcription = Transcription(*formats.collect(recording), recording.path, alternatives)
+    transcription = Transcription(
+        *formats.collect(recording), recording.path, alternatives, skipped
+    )
     # No field, so that `dataclasses.asdict` and `replace` see only what users do.
     vars(transcription)["_original"] = recording
     return transcription
@@ -357,7 +379,8 @@ def load(
             folder, a packed transducer, or an export.
         runtime: `auto` uses NumPy and native kernels, ONNX Runtime for exports, and JAX for
             Parakeet and Whisper.
-        vad: whether to transcribe only what a voice activity detector takes for speech.
+        vad: whether to skip silence, and to keep of sound that a voice activity detector rejects
+            only the phrases of which the recognizer is sure.
         **options: decoding options, named as in `gossamer transcribe --help`. Every model takes
             hotwords: `words` (a list or a file), `domain` and `boost`. Whisper takes `beam`,
             `bits`, `language`, `translate` and `full_windows`. A transducer takes `beam`,

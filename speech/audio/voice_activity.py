@@ -9,9 +9,13 @@ import contextlib
 import importlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
+
+from . import loudness
+
+Span = tuple[float, float]  # start and end, in seconds
 
 STALL = np.zeros(0, np.float32)
 """A marker among live blocks, told by `is`: the sender has stalled, so the utterance is over."""
@@ -23,8 +27,10 @@ _START_PROBABILITY = 0.5  # of speech, above which an utterance may start; Siler
 _START_CHUNKS = 2  # in a row above that probability start an utterance
 _CONTINUE_PROBABILITY = 0.25  # above which a chunk within an utterance is no pause
 _MARGIN_CHUNKS = 16  # are kept before and after speech: half a second
+_LOUD_START_CHUNKS = _MARGIN_CHUNKS + loudness.RECENT_CHUNKS // 2  # loud sound is noticed later
 _SURE_PROBABILITY = 0.9  # above which the next chunks count as speech unseen, which saves time
 _UNSEEN_CHUNKS = 6
+_JOINED_SECONDS = 0.5  # spans of speech or sound with less between them are one
 _IDLE_SECONDS = 30  # of silence, after which the reader is told how far the recording has come
 # Quiet sound is amplified until its recent peak has this level, where full scale is 1.
 _TARGET_PEAK, _MIN_PEAK = 0.3, 0.01
@@ -35,8 +41,48 @@ _ENDED = -1.0  # in place of a probability: the sender has stalled, or the recor
 _SPARE_DETECTORS: dict[int, list[Any]] = collections.defaultdict(list)
 
 
+class Heard(NamedTuple):
+    """What there was in a piece of a channel; times count from its start."""
+
+    speech: list[Span]  # by the detector
+    sound: list[Span]  # that, and whatever else is loud
+
+
+class Activity:
+    """A record of where a channel has speech and loud sound, which `utterances` writes.
+
+    Args:
+        is_live: if True, only speech prolongs an utterance that has any, so that music behind it
+            does not keep a listener waiting.
+    """
+
+    def __init__(self, *, is_live: bool = False):
+        self._is_live, self._meter = is_live, loudness.Meter()
+        self._speech: collections.deque[Span] = collections.deque()
+        self._sound: collections.deque[Span] = collections.deque()
+
+    def note(self, chunk: np.ndarray, span: Span, is_speech: bool, follows_speech: bool) -> bool:
+        """Records the next chunk, and returns whether it is loud and thus to be decoded too."""
+        is_loud = self._meter.is_loud(chunk)
+        for spans in (self._speech,) * is_speech + (self._sound,) * (is_speech or is_loud):
+            is_near = spans and span[0] - spans[-1][1] < _JOINED_SECONDS
+            spans.append((spans.pop()[0] if is_near else span[0], span[1]))
+        return is_loud and not (self._is_live and follows_speech)
+
+    def take(self, start: float, end: float) -> Heard:
+        """What was heard from `start` to `end`, in seconds; all before it is forgotten."""
+
+        def within(spans: collections.deque[Span]) -> list[Span]:
+            while spans and spans[0][1] <= start:
+                spans.popleft()
+            inside = itertools.takewhile(lambda span: span[0] < end, spans)
+            return [(max(first, start) - start, min(last, end) - start) for first, last in inside]
+
+        return Heard(within(self._speech), within(self._sound))
+
+
 def utterances(
-    blocks: Iterable[np.ndarray], sample_rate: int, pause: float
+    blocks: Iterable[np.ndarray], sample_rate: int, pause: float, activity: Activity | None = None
 ) -> Iterator[tuple[int, Iterator[np.ndarray]]]:
     """Finds the stretches of speech in a channel, each with a margin of half a second.
 
@@ -44,6 +90,7 @@ def utterances(
         blocks: the samples in order, ``[samples]`` each.
         sample_rate: in Hz.
         pause: seconds without speech that end an utterance.
+        activity: if given, loud sound counts as speech does, and this records which is which.
 
     Yields:
         The first sample of each utterance, and its samples as they come, which must be consumed
@@ -52,16 +99,26 @@ def utterances(
     """
     judged = _judge(blocks, sample_rate)
     position = 0  # samples that have been judged
-    recent: collections.deque[np.ndarray] = collections.deque(maxlen=_MARGIN_CHUNKS + _START_CHUNKS)
+    recent: collections.deque[np.ndarray] = collections.deque(maxlen=_LOUD_START_CHUNKS)
 
-    def follow_utterance() -> Iterator[np.ndarray]:
+    def advance(chunk: np.ndarray, is_speech: bool, follows_speech: bool) -> bool:
+        """Moves on by a chunk; True if it is loud."""
         nonlocal position
+        span = position / sample_rate, (position + len(chunk)) / sample_rate
+        position += len(chunk)
+        return activity is not None and activity.note(chunk, span, is_speech, follows_speech)
+
+    def follow_utterance(has_speech: bool) -> Iterator[np.ndarray]:
         yield np.concatenate(recent)
         recent.clear()
         quiet_chunks, held = 0, []  # beyond the margin, chunks are held until speech goes on
+        speech_chunks = 0
         for chunk, probability in judged:
-            position += len(chunk)
-            quiet_chunks = 0 if probability > _CONTINUE_PROBABILITY else quiet_chunks + 1
+            speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
+            has_speech |= speech_chunks == _START_CHUNKS
+            is_speech = has_speech and probability > _CONTINUE_PROBABILITY
+            is_loud = advance(chunk, is_speech, has_speech)
+            quiet_chunks = 0 if is_speech or is_loud else quiet_chunks + 1
             held.append(chunk)
             if quiet_chunks <= _MARGIN_CHUNKS:
                 yield np.concatenate(held)
@@ -72,11 +129,14 @@ def utterances(
 
     speech_chunks, reported = 0, 0
     for chunk, probability in judged:
-        position += len(chunk)
         speech_chunks = speech_chunks + 1 if probability > _START_PROBABILITY else 0
+        is_speech = speech_chunks == _START_CHUNKS
+        is_loud = advance(chunk, is_speech, False)
         recent.append(chunk)
-        if speech_chunks == _START_CHUNKS:
-            yield position - sum(map(len, recent)), follow_utterance()
+        if is_speech or is_loud:
+            while is_speech and len(recent) > _MARGIN_CHUNKS + _START_CHUNKS:
+                recent.popleft()
+            yield position - sum(map(len, recent)), follow_utterance(is_speech)
             speech_chunks, reported = 0, position
         elif position - reported > _IDLE_SECONDS * sample_rate:
             reported = position - sum(map(len, recent))

@@ -4,6 +4,7 @@ The encoder runs block by block, and all blocks share one program. So a new leng
 compiles one block instead of all.
 """
 
+import itertools
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -73,9 +74,9 @@ class Programs:
         )
         self.joiner = ArrayNetwork({"encoded": vectors, "predicted": vectors}, {}, self._join)
 
-    def encode(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """Encodes recordings of up to 384 frames as one batch, each to ``[frames, size]``."""
-        shape = _round_up(len(waveforms)), find_window(max(map(len, waveforms)))
+    def encode(self, waveforms: Sequence[np.ndarray], window: int) -> list[np.ndarray]:
+        """Encodes recordings that fit one of `WINDOWS` as a batch, each to ``[frames, size]``."""
+        shape = _round_up(len(waveforms)), window
         x, valid = self._subsample(waveforms, shape)
         run = self._programs.run
         for block, distance_keys in zip(self._blocks, self._distance_keys, strict=True):
@@ -84,6 +85,15 @@ class Programs:
         if not np.isfinite(encoded).all():
             raise FloatingPointError("Parakeet's outputs are not finite; its weights are damaged.")
         return [encoded[row, valid[row]] for row in range(len(waveforms))]
+
+    def compile_all(self, max_batch: int, max_rows: int) -> None:
+        """Runs every program once: for batches, and for rows of a search, up to so many."""
+        for batch, frames in itertools.product({*map(_round_up, range(1, max_batch + 1))}, WINDOWS):
+            self.encode([np.zeros(1, np.float32)] * batch, frames)
+        for rows in {*map(_round_up, range(1, max_rows + 1))}:
+            state = np.zeros((rows, self._state_size), np.float32)
+            predicted, _ = self._predict(np.zeros(rows, int), state)
+            self._join(predicted, predicted)
 
     def _subsample(
         self, waveforms: Sequence[np.ndarray], shape: tuple[int, int]

@@ -93,6 +93,9 @@ class Parakeet:
             self.transcribe,
             batch_size=self._batch_size,
             max_nbest=self._options.beam,
+            compile_all=lambda: self._programs.compile_all(
+                self._batch_size, 2 * self._options.beam
+            ),
         )
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
@@ -102,11 +105,15 @@ class Parakeet:
             return find_window(len(pieces[row].waveform))
 
         results = {}
-        for _, group in itertools.groupby(sorted(range(len(pieces)), key=window_of), window_of):
+        for window, group in itertools.groupby(
+            sorted(range(len(pieces)), key=window_of), window_of
+        ):
             rows = list(group)
             waveforms = [pieces[row].waveform for row in rows]
-            for row, encoded in zip(rows, self._programs.encode(waveforms), strict=True):
+            for row, encoded in zip(rows, self._programs.encode(waveforms, window), strict=True):
                 results[row] = self._decode(encoded, len(pieces[row].waveform) / RATE, nbest)
+                if pieces[row].has_speech:
+                    _warn_if_unsure(results[row].words)
         return [results[row] for row in range(len(pieces))]
 
     def _decode(self, encoded: np.ndarray, seconds: float, nbest: int) -> Result:
@@ -116,7 +123,6 @@ class Parakeet:
         best, *others = search.best(nbest)
         texts = [tokens.texts[label] for label in best.labels]
         words = _words.join_labels(texts, search.emissions(), _FRAME_SECONDS, seconds)
-        self._warn_if_unsure(words)
         if self._bias is not None:
             words = self._bias.respell(words)
         alternatives = [
@@ -144,14 +150,15 @@ class Parakeet:
             **steps,
         )
 
-    def _warn_if_unsure(self, words: list[Word]) -> None:
-        """Parakeet has no way to tell a language that it lacks, other than by being unsure."""
-        if len(words) < _UNSURE_WORDS:
-            return
-        if statistics.fmean(word.confidence or 0.0 for word in words) < _UNSURE_CONFIDENCE:
-            warnings.warn(
-                "Parakeet is unsure of some of this speech. If that is in a language which it "
-                "lacks, the text is nonsense; Whisper knows 99 languages: `--pretrained "
-                "whisper-small`.",
-                stacklevel=2,
-            )
+
+def _warn_if_unsure(words: list[Word]) -> None:
+    """Parakeet has no way to tell a language that it lacks, other than by being unsure."""
+    if len(words) < _UNSURE_WORDS:
+        return
+    if statistics.fmean(word.confidence or 0.0 for word in words) < _UNSURE_CONFIDENCE:
+        warnings.warn(
+            "Parakeet is unsure of some of this speech. If that is in a language which it "
+            "lacks, the text is nonsense; Whisper knows 99 languages: `--pretrained "
+            "whisper-small`.",
+            stacklevel=2,
+        )

@@ -65,7 +65,7 @@ def run(
     engine = reader if isinstance(reader, Engine) else _as_engine(reader)
     vad = options.vad and engine is reader
     nbest = options.nbest if engine is reader else 1  # a `Reader` has its own
-    pipeline = Pipeline(engine, vad=vad, nbest=nbest, progress=progress.show)
+    pipeline = Pipeline(engine, vad=vad, nbest=nbest, prompt=options.prompt, progress=progress.show)
     sources = (_open(file, engine.sample_rate, options) for file in files)
     if options.stream:
         recordings = (_follow(pipeline, live, options.channel, part_seconds) for live in sources)

@@ -24,6 +24,9 @@ class Context:
 
     language: str | None = None  # the code that the caller asked for
     detected_language: str | None = None  # the code that the engine chose for the last piece
+    prompt: str | None = None  # a text whose names and style the transcript is to follow
+    translate: bool = False  # whether the caller asked for English, whatever is spoken
+    open_sentence: str = ""  # the end of the last piece's text, if its sentence goes on
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
@@ -32,14 +35,16 @@ class Piece:
 
     waveform: np.ndarray  # [samples] float32 in [-1, 1], at the engine's sample rate
     context: Context = dataclasses.field(default_factory=Context)
+    has_speech: bool = True  # False if it is merely loud, by the voice activity detector
+    pauses: Sequence[float] = ()  # s, the middle of each short pause between its speech
 
 
 @dataclasses.dataclass(frozen=True)
 class Result:
     """What was said in one piece.
 
-    An engine counts times from the start of the piece, and leaves `channel` and `start` alone. The
-    pipeline sets them, and shifts all times to those of the recording.
+    An engine counts times from the start of the piece, and leaves `channel`, `start` and `skipped`
+    alone. The pipeline sets them, and shifts all times to those of the recording.
     """
 
     transcripts: list[Transcript]  # the n-best list, best first; never empty
@@ -47,6 +52,7 @@ class Result:
     language: str | None = None  # its code, if the engine detects languages
     channel: int = 1  # counted from 1
     start: float = 0.0  # s, where the piece begins
+    skipped: Sequence[tuple[float, float]] = ()  # start and end of loud sound that gave no words
 
     def after(self, seconds: float) -> "Result":
         """The result with all its times shifted by `seconds`."""
@@ -58,6 +64,7 @@ class Result:
                 for word in self.words
             ],
             start=seconds + self.start,
+            skipped=[(seconds + start, seconds + end) for start, end in self.skipped],
         )
 
 
@@ -65,7 +72,8 @@ def join_results(results: Sequence[Result], nbest: int) -> Result:
     """Concatenates the results of consecutive pieces; the language is that of the last one."""
     transcripts = join_pieces([result.transcripts for result in results], nbest)
     words = [word for result in results for word in result.words]
-    return Result(transcripts, words, results[-1].language)
+    skipped = [span for result in results for span in result.skipped]
+    return Result(transcripts, words, results[-1].language, skipped=skipped)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -88,6 +96,10 @@ class Engine:
             label.
         align: given the blocks of a channel, a text and optionally a lexicon, finds the times of
             the text. If None, the text is matched with a transcript.
+        takes_prompt: whether it obeys `Context.prompt`.
+        translates: whether it obeys `Context.translate`.
+        compile_all: compiles its programs for pieces of all lengths, which otherwise happens when
+            each first comes up.
     """
 
     sample_rate: int
@@ -100,6 +112,9 @@ class Engine:
     start_stream: Callable[[float], Follower] | None = None
     frame_seconds: float = 0.0
     align: Callable[[Iterable[np.ndarray], str, str | None], Aligned] | None = None
+    takes_prompt: bool = False
+    translates: bool = False
+    compile_all: Callable[[], object] = lambda: None
 
 
 def one_by_one(

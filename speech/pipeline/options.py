@@ -30,7 +30,9 @@ class Options:
     raw: bool = False
     """Standard input holds raw 16-bit samples at the model's sample rate."""
     vad: bool = True
-    """Transcribe only what a voice activity detector takes for speech."""
+    """Skip silence, and keep of sound that a voice activity detector rejects only what is sure."""
+    prompt: str | None = None
+    """For Whisper: a text whose names, spelling and style the transcript is to follow."""
     line_length: int = 42
     """Most characters in a line of subtitles."""
     lines: int = 2

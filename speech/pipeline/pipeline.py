@@ -8,7 +8,9 @@ recordings are read ahead, and all pieces wait in one queue.
 
 import collections
 import dataclasses
+import functools
 import itertools
+import math
 import queue
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -18,8 +20,8 @@ from typing import Any, TypeVar
 import numpy as np
 
 from ..audio import channel_choice, pauses, voice_activity
-from ..transcript import Transcript, join_words
-from . import terminal
+from ..transcript import Transcript, Word, join_words
+from . import _doubts, terminal
 from .engine import Context, Engine, Piece, Result, join_results
 from .formats import Recording
 
@@ -48,6 +50,7 @@ class _Job:
 
     piece: Piece
     start: float  # s, in its recording
+    heard: voice_activity.Heard | None  # None without a detector
     result: Result | None = None  # None until its batch has been decoded
 
 
@@ -56,13 +59,15 @@ class Pipeline:
 
     Args:
         engine: the recognizer.
-        vad: whether to transcribe only what a voice activity detector takes for speech.
+        vad: whether a voice activity detector decides what is decoded; see `_doubts`.
         nbest: length of the n-best list of each piece.
         language: code or name of the spoken language; by default the engine decides.
+        prompt: a text whose names and style the transcripts are to follow.
+        translate: whether to translate into English.
         progress: is told how many seconds of the current channel are done.
 
     Raises:
-        ValueError: if the engine cannot give that many hypotheses, or lacks the language.
+        ValueError: if the engine cannot give that many hypotheses, or cannot obey an option.
     """
 
     def __init__(
@@ -72,9 +77,11 @@ class Pipeline:
         vad: bool = True,
         nbest: int = 1,
         language: str | None = None,
+        prompt: str | None = None,
+        translate: bool = False,
         progress: Callable[[float], object] | None = None,
     ):
-        """Checks `nbest` and `language` against the engine, and has the engine get ready."""
+        """Checks the options against the engine, and has the engine get ready."""
         if nbest < 1:
             raise ValueError(f"`nbest` must be at least 1, got {nbest}.")
         if nbest > engine.max_nbest:
@@ -89,9 +96,14 @@ class Pipeline:
                     "or load whisper-base."
                 )
             language = engine.find_language(language)
+        if prompt and not engine.takes_prompt:
+            raise ValueError("only Whisper takes a `prompt`; give names and terms to `words`.")
+        if translate and not engine.translates:
+            raise ValueError("this model does not translate; load whisper-small or its like.")
         engine.prepare()
         self._engine, self._vad, self._nbest = engine, vad, nbest
-        self._language, self._progress = language, progress
+        self._context = Context(language, prompt=prompt, translate=translate)
+        self._progress = progress
         # Pieces of audio from all recordings wait here, to be decoded in batches.
         self._queue: list[_Job] = []
 
@@ -130,12 +142,13 @@ class Pipeline:
 
         The first result is empty, so that formats also learn of a channel without speech.
         """
-        context = Context(self._language)
+        context, activity = dataclasses.replace(self._context), None
         utterances = [(0, blocks)]
         if self._vad:
-            utterances = voice_activity.utterances(blocks, self._engine.sample_rate, _PAUSE_SECONDS)
+            activity, rate = voice_activity.Activity(), self._engine.sample_rate
+            utterances = voice_activity.utterances(blocks, rate, _PAUSE_SECONDS, activity)
         jobs = itertools.chain.from_iterable(
-            self._submit(samples, first_sample, context) for first_sample, samples in utterances
+            self._submit(samples, first, context, activity) for first, samples in utterances
         )
         # This queues the first pieces at once, where they can join another recording's batch.
         jobs = _prefetch(jobs, self._engine.batch_size - 1)
@@ -154,30 +167,44 @@ class Pipeline:
                 shows partial results on standard error.
         """
         engine, rate = self._engine, self._engine.sample_rate
-        context = Context(self._language)
+        context, activity = dataclasses.replace(self._context), None
         if self._vad:
-            utterances = voice_activity.utterances(blocks, rate, _LIVE_PAUSE_SECONDS)
+            activity = voice_activity.Activity(is_live=True)
+            utterances = voice_activity.utterances(blocks, rate, _LIVE_PAUSE_SECONDS, activity)
         else:
             short_blocks = itertools.chain.from_iterable(map(terminal.pieces, blocks))
             utterances = pauses.split_stream(short_blocks, rate)
 
         for first_sample, samples in utterances:
             if part_seconds is None or engine.start_stream is None:
-                for job in self._submit(samples, first_sample, context):
+                for job in self._submit(samples, first_sample, context, activity):
                     yield self._finish(job, channel)
             else:
                 start = first_sample / rate
                 best = terminal.follow(engine.start_stream(part_seconds), samples, rate, start)
-                words = join_words(best.labels, engine.frame_seconds)
-                yield Result([best], words, channel=channel).after(start)
+                result = Result([best], join_words(best.labels, engine.frame_seconds))
+                if activity is not None:
+                    result = _doubts.settle(result, activity.take(start, math.inf))
+                yield dataclasses.replace(result.after(start), channel=channel)
 
     def _submit(
-        self, utterance: Iterable[np.ndarray], first_sample: int, context: Context
+        self,
+        utterance: Iterable[np.ndarray],
+        first_sample: int,
+        context: Context,
+        activity: voice_activity.Activity | None,
     ) -> Iterator[_Job]:
         """Cuts an utterance into pieces, and queues each as it is yielded."""
         rate, max_seconds = self._engine.sample_rate, self._engine.max_seconds
         for offset, waveform in pauses.split(utterance, rate, max_seconds=max_seconds):
-            job = _Job(Piece(waveform, context), (first_sample + offset) / rate)
+            start, piece, heard = (first_sample + offset) / rate, Piece(waveform, context), None
+            if activity is not None:
+                heard = activity.take(start, start + len(waveform) / rate)
+                gaps = [
+                    (left[1] + right[0]) / 2 for left, right in itertools.pairwise(heard.speech)
+                ]
+                piece = Piece(waveform, context, has_speech=bool(heard.speech), pauses=gaps)
+            job = _Job(piece, start, heard)
             if len(waveform):
                 self._queue.append(job)
             else:
@@ -199,7 +226,17 @@ class Pipeline:
             for member, result in zip(batch, results, strict=True):
                 member.result = result
             del self._queue[: len(batch)]
-        return dataclasses.replace(job.result.after(job.start), channel=channel)
+        result = job.result
+        if job.heard is not None:
+            result = _doubts.settle(result, job.heard, functools.partial(self._decode_part, job))
+        return dataclasses.replace(result.after(job.start), channel=channel)
+
+    def _decode_part(self, job: _Job, span: voice_activity.Span) -> list[Word]:
+        """The words of a part of a piece, decoded by itself; times count from the piece's start."""
+        first, last = (round(seconds * self._engine.sample_rate) for seconds in span)
+        # A context of its own, since later pieces may have been decoded already.
+        part = Piece(job.piece.waveform[first:last], dataclasses.replace(self._context))
+        return self._engine.transcribe([part], 1)[0].after(span[0]).words
 
 
 def mark_stalls(blocks: Iterable[np.ndarray]) -> Iterator[np.ndarray]:

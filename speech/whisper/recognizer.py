@@ -114,6 +114,8 @@ class Whisper:
             batch_size=self._batch_size,
             max_nbest=self._beam,
             find_language=self._tokens.find_language,
+            takes_prompt=True,
+            translates=bool(self._tokens.languages),
         )
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
@@ -169,7 +171,10 @@ class Whisper:
             self._choose_language(piece.context, first_log_probs[row])
             for row, piece in enumerate(pieces)
         ]
-        prefixes = [tokens.prefix(language, translate=self._translates) for language in languages]
+        prefixes = [
+            tokens.prefix(language, translate=self._translates or piece.context.translate)
+            for piece, language in zip(pieces, languages, strict=True)
+        ]
         limits = [
             min(_MAX_TOKENS, _MAX_TOKENS_PER_SECOND * (len(piece.waveform) + RATE) // RATE)
             for piece in pieces

@@ -47,9 +47,9 @@ def test_the_text_is_that_of_transformers(parakeets, by_transformers, kind):
 def test_chunks_and_batches_change_no_frame(parakeets, by_transformers, tmp_path):
     checkpoint, waveform = open_checkpoint(parakeets["tdt"]), miniatures.waveform()
     programs = Programs(checkpoint, checkpoint.load_params(), 32, tmp_path / "programs")
-    whole, short, none = programs.encode([waveform, waveform[:3000], waveform[:100]])
+    whole, short, none = programs.encode([waveform, waveform[:3000], waveform[:100]], 64)
     np.testing.assert_allclose(whole, by_transformers["tdt/encoded"], atol=1e-3)
-    np.testing.assert_allclose(short, programs.encode([waveform[:3000]])[0], atol=1e-4)
+    np.testing.assert_allclose(short, programs.encode([waveform[:3000]], 32)[0], atol=1e-4)
     assert (len(short), len(none)) == (3, 0)
 
 
@@ -173,7 +173,7 @@ def test_all_of_it_goes_into_four_bits_and_one_file(parakeets, tmp_path, monkeyp
 
     def encode(params, bits):
         return Programs(checkpoint, params, bits, tmp_path / "programs").encode(
-            [miniatures.waveform()]
+            [miniatures.waveform()], 64
         )[0]
 
     exact = encode(floats, 32)
