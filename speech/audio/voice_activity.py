@@ -30,7 +30,7 @@ _MARGIN_CHUNKS = 16  # are kept before and after speech: half a second
 _LOUD_START_CHUNKS = _MARGIN_CHUNKS + loudness.RECENT_CHUNKS // 2  # loud sound is noticed later
 _SURE_PROBABILITY = 0.9  # above which the next chunks count as speech unseen, which saves time
 _UNSEEN_CHUNKS = 6
-_JOINED_SECONDS = 0.5  # spans of speech or sound with less between them are one
+_JOINED_SECONDS = 0.1  # spans of speech or sound with less between them are one
 _IDLE_SECONDS = 30  # of silence, after which the reader is told how far the recording has come
 # Quiet sound is amplified until its recent peak has this level, where full scale is 1.
 _TARGET_PEAK, _MIN_PEAK = 0.3, 0.01
@@ -79,6 +79,15 @@ class Activity:
             return [(max(first, start) - start, min(last, end) - start) for first, last in inside]
 
         return Heard(within(self._speech), within(self._sound))
+
+
+def join_spans(spans: Iterable[Span], seconds: float) -> list[Span]:
+    """Joins consecutive spans that have less than `seconds` between them."""
+    joined: list[Span] = []
+    for start, end in spans:
+        is_near = joined and start - joined[-1][1] < seconds
+        joined.append((joined.pop()[0] if is_near else start, end))
+    return joined
 
 
 def utterances(

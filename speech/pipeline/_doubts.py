@@ -11,7 +11,7 @@ import dataclasses
 import statistics
 from collections.abc import Callable, Iterator, Sequence
 
-from ..audio.voice_activity import Heard, Span
+from ..audio.voice_activity import Heard, Span, join_spans
 from ..transcript import Word, of_words
 from . import _cues
 from .engine import Result
@@ -21,7 +21,7 @@ _MARGIN = 0.5  # s, by which the detector and the times of words may be off
 _MIN_SKIPPED_SECONDS = 2.0  # of sound without words; anything shorter is not reported
 
 # Chosen on development scenes and on music, see docs/experiments/whisper.md.
-_SURE_CONFIDENCE = 0.5  # the mean over a phrase
+_SURE_CONFIDENCE = 0.6  # the mean over the characters of a phrase
 _SURE_WORDS = 3  # a shorter phrase is too easily found in any sound
 
 
@@ -54,7 +54,7 @@ def settle(
 
 def _find_gaps(spans: Sequence[Span], words: Sequence[Word]) -> list[Span]:
     """The long parts of some spans that have no words."""
-    gaps = (gap for span in spans for gap in _without_words(span, words))
+    gaps = (gap for span in join_spans(spans, _MARGIN) for gap in _without_words(span, words))
     return [(start, end) for start, end in gaps if end - start >= _MIN_SKIPPED_SECONDS]
 
 
@@ -70,7 +70,8 @@ def _split(words: Sequence[Word]) -> Iterator[list[Word]]:
 
 
 def _is_sure(phrase: list[Word]) -> bool:
-    confidence = statistics.fmean(word.confidence or 0.0 for word in phrase)
+    lengths = [len(word.text) for word in phrase]
+    confidence = statistics.fmean([word.confidence or 0.0 for word in phrase], lengths)
     return len({word.text for word in phrase}) >= _SURE_WORDS and confidence >= _SURE_CONFIDENCE
 
 
