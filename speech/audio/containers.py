@@ -19,6 +19,7 @@ import soundfile
 
 from ...core.guards.paths import as_bytes
 from . import _ffmpeg, _lengths, sphere
+from ._ffmpeg import TooLongError as TooLongError
 from ._lengths import UNKNOWN as UNKNOWN
 
 MOST_FRAMES = 1 << 40  # a greater length means unknown
@@ -39,19 +40,22 @@ class Sequential(soundfile.SoundFile):
 
 @contextlib.contextmanager
 def open_audio(
-    path: pathlib.Path, *, audio_stream: int | None = None
+    path: pathlib.Path, *, audio_stream: int | None = None, upload_seconds: float | None = None
 ) -> Iterator[soundfile.SoundFile]:
     """Opens a recording; warns if it is truncated.
 
     Args:
         path: a file of any format that libsndfile or an installed ffmpeg reads.
         audio_stream: 1-based index, as in a video; by default the one that players choose.
+        upload_seconds: if given, the file comes from a stranger. It must not refer to other files,
+            and ffmpeg decodes little more than this much sound.
 
     Yields:
         The open file; a `Sequential` one where it cannot seek or its length is unknown.
 
     Raises:
         AudioError: if the file is not readable audio.
+        TooLongError: if ffmpeg finds an upload too long. The caller measures all others.
     """
     if not os.path.isfile(path):
         raise AudioError(f"{path}: there is no such file; correct the path.")
@@ -68,7 +72,8 @@ def open_audio(
             reason = error.error_string.strip()
         if file is None:
             decoded = stack.enter_context(tempfile.TemporaryFile())
-            file = stack.enter_context(_open_decoded(path, decoded, audio_stream, reason))
+            file = _open_decoded(path, decoded, audio_stream, upload_seconds, reason)
+            stack.enter_context(file)
         yield file
 
 
@@ -119,7 +124,11 @@ def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
 
 
 def _open_decoded(
-    path: pathlib.Path, target: BinaryIO, audio_stream: int | None, reason: str
+    path: pathlib.Path,
+    target: BinaryIO,
+    audio_stream: int | None,
+    upload_seconds: float | None,
+    reason: str,
 ) -> soundfile.SoundFile:
     """Decodes with ffmpeg a file that libsndfile refused for `reason`."""
     remedy = sphere.find_remedy(path)
@@ -127,9 +136,11 @@ def _open_decoded(
         remedy = f"{reason}; convert it to FLAC or WAV, or install ffmpeg, which reads most formats"
     if remedy is None:
         try:
-            _ffmpeg.decode(path, target, audio_stream)
+            _ffmpeg.decode(path, target, audio_stream, upload_seconds)
             target.seek(0)
             return soundfile.SoundFile(target)
+        except TooLongError:
+            raise
         except ValueError as error:
             remedy = str(error)
         except soundfile.LibsndfileError:
