@@ -22,6 +22,7 @@ COMMANDS = {
     "translate": "translate sentences",
     "audit": "analyze a quantized model",
     "transcribe": "transcribe audio files",
+    "serve": "transcribe over HTTP, for clients of OpenAI's audio API",
     "align": "force-align a transcript to audio",
     "quantize": "write a Whisper model in four bits into one file",
     "export": "export a recognizer to run without JAX",

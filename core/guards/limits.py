@@ -17,6 +17,14 @@ MODEL_RATES = 1_000, 96_000  # Hz, of a recognizer's input
 HOURS = 200  # of a recording that ffmpeg decodes
 UNPACKED = 64_000_000, 100  # decompressed size: a base in bytes, plus a multiple of bytes read
 
+# Of the server. Its options change the first three.
+UPLOAD_BYTES = 100_000_000  # of a request; four times what OpenAI takes
+UPLOAD_SECONDS = 14_400  # of sound in a request, summed over its channels
+REQUESTS = 32  # that are being received, wait or are being transcribed
+UPLOAD_CHANNELS = 32  # each takes a voice activity detector of its own
+FORM_FIELDS = 200, 65_536  # their number in a request, and the bytes of each but the file
+STALL_SECONDS = 30  # without a byte of an upload
+
 _MANY_DIGITS = re.compile(rf"(?<!\d)\d{{{DIGITS + 1}}}")
 
 

@@ -1,0 +1,100 @@
+"""``gossamer serve``: keep a recognizer loaded, behind OpenAI's audio API."""
+
+import contextlib
+import dataclasses
+import importlib.util
+import os
+import re
+from pathlib import Path
+from typing import Literal
+
+import tyro
+
+from ..speech.config import bundled, hybrid_folder
+from ..speech.server.settings import Limits
+from .search import ModelOptions, load_options, parse_search
+
+DESCRIPTION = """Keep a recognizer loaded, and transcribe for clients of OpenAI's audio API.
+It prints its URL when it is ready. SIGTERM and Ctrl-C end it after the requests that were begun.
+
+examples:
+  gossamer serve --pretrained parakeet
+  gossamer serve --pretrained whisper-base --port 9000 --words names.txt
+  gossamer serve --pretrained parakeet --host 0.0.0.0 --key-file key.txt"""
+_EXTRA_MODULES = ("starlette", "uvicorn", "python_multipart")
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Arguments(ModelOptions, Limits):
+    """Model, address and limits."""
+
+    pretrained: str | None = None
+    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub,
+    its folder or its file; by default `$GOSSAMER_MODEL`, else the bundled `english`."""
+    run: Path | None = None
+    """Your own model of any family, instead of `pretrained`: run folder, packed file or export."""
+    runtime: Literal["auto", "jax", "onnx"] = "auto"
+    """Inference runtime; `onnx` needs `--run` with a folder of `gossamer export`."""
+    vad: bool = True
+    """Skip silence, and keep of sound that a voice activity detector rejects only what is sure."""
+    host: str = "127.0.0.1"
+    """Address to listen on. One that other machines can reach needs a key, or `--without-key`."""
+    port: int = 8000
+    """Port to listen on; 0 takes a free one."""
+    key_file: Path | None = None
+    """File with the key that clients must send; by default the key is `$GOSSAMER_API_KEY`."""
+    without_key: bool = False
+    """Allow an address beyond loopback although there is no key."""
+
+    @property
+    def model(self) -> str:
+        """The name or the path of the model."""
+        default = bundled.ENGLISH if self.is_transducer else hybrid_folder.ENGLISH.name
+        return str(self.run or self.pretrained or os.environ.get("GOSSAMER_MODEL") or default)
+
+
+def _parse(words: list[str]) -> Arguments:
+    return tyro.cli(Arguments, prog="gossamer serve", description=DESCRIPTION, args=words)
+
+
+def main(words: list[str]) -> int:
+    """Runs the command; see the module."""
+    # Set before NumPy loads: thread synchronization would cost more than it saves.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
+    arguments.check()
+    arguments.check_limits()
+    key = _read_key(arguments.key_file)
+    for module in _EXTRA_MODULES:
+        if importlib.util.find_spec(module) is None:
+            raise ValueError(
+                f"the server needs {module}: pip install '.[serve]' in a checkout of gossamer."
+            )
+    from ..speech import api
+    from ..speech.server import app, listening
+    from ..speech.server.recognizer import SharedEngine
+
+    # The address comes first, since loading a model may take minutes.
+    may_be_public = key is not None or arguments.without_key
+    with listening.bind(arguments.host, arguments.port, may_be_public=may_be_public) as listener:
+        model = arguments.run or arguments.model
+        options = load_options(arguments, model, words)
+        engine = api.load(model, runtime=arguments.runtime, **options).engine
+        with contextlib.closing(SharedEngine(engine, vad=arguments.vad)) as recognizer:
+            recognizer.warm_up()
+            listening.run(app.make_app(recognizer, arguments.model, arguments, key), listener)
+    return 0
+
+
+def _read_key(path: Path | None) -> str | None:
+    """The key of a file or of the environment. It is no option, which all users could see."""
+    if path is None:
+        origin, key = "GOSSAMER_API_KEY", os.environ.get("GOSSAMER_API_KEY")
+    else:
+        origin, key = path, path.read_text(encoding="utf-8", errors="replace").strip()
+    if key is not None and not re.fullmatch("[!-~]+", key):
+        raise ValueError(
+            f"{origin}: a key must be one word of ASCII characters; make one by "
+            "`openssl rand -hex 32`."
+        )
+    return key

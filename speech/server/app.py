@@ -1,0 +1,212 @@
+"""The routes of the server, as an ASGI application."""
+
+import asyncio
+import contextlib
+import dataclasses
+import hmac
+import logging
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, TypeVar
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
+
+from . import forms, responses, uploads
+from .errors import ApiError, ClientGoneError, internal_error
+from .recognizer import Recognizer
+from .settings import Limits
+
+Value = TypeVar("Value")
+
+ALIAS = "whisper-1"  # the model that most programs ask for
+_ERROR_HEADERS = {
+    401: {"www-authenticate": "Bearer"},
+    408: {"connection": "close"},
+    429: {"retry-after": "1"},  # s
+    500: {"connection": "close"},  # which uvicorn does after an exception
+}
+_EVENT_HEADERS = [
+    (b"content-type", b"text/event-stream; charset=utf-8"),
+    (b"cache-control", b"no-cache"),
+    (b"x-accel-buffering", b"no"),  # or nginx would hold the events back
+]
+
+
+def make_app(recognizer: Recognizer, name: str, limits: Limits, key: str | None) -> Starlette:
+    """Puts a recognizer behind OpenAI's audio API.
+
+    Args:
+        recognizer: ready for requests.
+        name: by which requests may ask for it, besides `ALIAS`.
+        limits: of the requests.
+        key: that all routes but /health require as a bearer token; None requires none.
+    """
+    service = _Service(recognizer, name, limits, key)
+    routes = [
+        Route("/v1/audio/transcriptions", _Audio(service, translate=False), methods=["POST"]),
+        Route("/v1/audio/translations", _Audio(service, translate=True), methods=["POST"]),
+        Route("/v1/models", service.list_models),
+        Route("/v1/models/{name:path}", service.show_model),
+        Route("/health", service.health),
+    ]
+    handlers = dict.fromkeys([ApiError, HTTPException, Exception], _answer_error)
+    return Starlette(routes=routes, exception_handlers=handlers, lifespan=service.lifespan)
+
+
+class _Service:
+    """What the routes share. Only the event loop changes it, so it needs no lock."""
+
+    def __init__(self, recognizer: Recognizer, name: str, limits: Limits, key: str | None):
+        self._recognizer, self._limits, self._key = recognizer, limits, key
+        self._models = list(dict.fromkeys([name, ALIAS]))
+        self._started = int(time.time())
+        self._num_requests = 0
+        # A thread for each place, so that no request waits for another before the engine.
+        self._workers = ThreadPoolExecutor(limits.max_requests, "request")
+
+    @contextlib.asynccontextmanager
+    async def lifespan(self, _app: Starlette) -> AsyncIterator[None]:
+        """Ends the worker threads after the last request."""
+        with self._workers:
+            yield
+
+    async def health(self, _request: Request) -> Response:
+        """Tells that the server is ready, and how many places of its queue are taken."""
+        return JSONResponse({"status": "ok", "requests": self._num_requests})
+
+    async def list_models(self, request: Request) -> Response:
+        """Lists the names of the one model."""
+        self._check_key(request)
+        return JSONResponse({"object": "list", "data": list(map(self._describe, self._models))})
+
+    async def show_model(self, request: Request) -> Response:
+        """Describes the model by one of its names."""
+        self._check_key(request)
+        forms.check_model(request.path_params["name"], self._models)
+        return JSONResponse(self._describe(request.path_params["name"]))
+
+    async def transcribe(self, request: Request, send: Send, *, translate: bool) -> None:
+        """Receives a recording, and sends its transcript."""
+        recognizer, limits = self._recognizer, self._limits
+        self._check_key(request)
+        forms.check_declared_size(request, limits.max_bytes)
+        async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(self._take_place())
+            form = await stack.enter_async_context(
+                forms.receive(request, self._models, limits.max_bytes, translate=translate)
+            )
+            gone = stack.enter_context(_watch_client(request.receive))
+            sound = await self._in_worker(
+                uploads.decode, form.file, recognizer.sample_rate, limits.max_seconds, gone
+            )
+            stack.enter_context(sound.samples)
+            recording = await self._in_worker(
+                recognizer.transcribe, sound.blocks(gone), form.task, gone
+            )
+            if form.stream:
+                await self._send_events(responses.events(recording), send)
+            else:
+                response = await self._in_worker(responses.render, recording, sound.seconds, form)
+                await response(request.scope, request.receive, send)
+
+    async def _send_events(self, events: Iterator[bytes], send: Send) -> None:
+        """Sends each event as soon as a worker has made it."""
+        await send({"type": "http.response.start", "status": 200, "headers": _EVENT_HEADERS})
+        last = b""
+        try:
+            while event := await self._in_worker(next, events, b""):
+                await send({"type": "http.response.body", "body": event, "more_body": True})
+        except ClientGoneError:
+            raise
+        except Exception:  # the status has been sent, so the error becomes an event
+            logging.getLogger(__name__).exception("A stream of events failed.")
+            last = responses.event(internal_error().body())
+        await send({"type": "http.response.body", "body": last})
+
+    async def _in_worker(self, function: Callable[..., Value], *arguments: Any) -> Value:
+        return await asyncio.wrap_future(self._workers.submit(function, *arguments))
+
+    @contextlib.contextmanager
+    def _take_place(self) -> Iterator[None]:
+        """Holds a place in the queue; raises `ApiError` if there is none."""
+        if self._num_requests >= self._limits.max_requests:
+            raise ApiError(
+                429,
+                f"the server is busy with {self._num_requests} request(s); try again, or start it "
+                "with a higher `--max-requests`.",
+                code="rate_limit_exceeded",
+            )
+        self._num_requests += 1
+        try:
+            yield
+        finally:
+            self._num_requests -= 1
+
+    def _check_key(self, request: Request) -> None:
+        if self._key is None:
+            return
+        scheme, _, token = request.headers.get("authorization", "").partition(" ")
+        # In constant time, or the delay would tell how much of a guess is right.
+        is_right = hmac.compare_digest(token.encode(), self._key.encode())
+        if scheme.lower() != "bearer" or not is_right:
+            raise ApiError(
+                401,
+                "the key is missing or wrong; send the server's as `Authorization: Bearer KEY`.",
+                code="invalid_api_key",
+            )
+
+    def _describe(self, name: str) -> dict[str, Any]:
+        return {"id": name, "object": "model", "created": self._started, "owned_by": "gossamer"}
+
+
+@dataclasses.dataclass(frozen=True)
+class _Audio:
+    """A route for audio. It sends its own response, to hold its place until the last event."""
+
+    service: _Service
+    translate: bool
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        with contextlib.suppress(ClientGoneError):  # nobody is left to be told
+            await self.service.transcribe(Request(scope, receive), send, translate=self.translate)
+
+
+@contextlib.contextmanager
+def _watch_client(receive: Receive) -> Iterator[Future[None]]:
+    """Gives a future that is done once the client disconnects, or the context ends.
+
+    Worker threads can wait for it. The body of the request must have been read.
+    """
+    gone: Future[None] = Future()
+
+    async def watch() -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        gone.set_result(None)
+
+    watcher = asyncio.create_task(watch())
+    try:
+        yield gone
+    finally:
+        watcher.cancel()
+        if not gone.done():
+            gone.set_result(None)
+
+
+async def _answer_error(request: Request, error: Exception) -> Response:
+    """Any error in OpenAI's shape. Starlette passes an unexpected one on to the log."""
+    if isinstance(error, HTTPException):  # of the router
+        error = ApiError(
+            error.status_code,
+            f"there is no route {request.method} {request.scope['path']!r:.80}; POST to "
+            "/v1/audio/transcriptions or /v1/audio/translations, or GET /v1/models or /health.",
+        )
+    elif not isinstance(error, ApiError):
+        error = internal_error()
+    return JSONResponse(error.body(), error.status, _ERROR_HEADERS.get(error.status))

@@ -1,0 +1,87 @@
+"""Uploads are data: they open nothing else, and their sound is bounded."""
+
+import io
+import shutil
+import socket
+import subprocess
+from concurrent.futures import Future
+
+import numpy as np
+import pytest
+import soundfile
+
+from gossamer.speech import audio
+from gossamer.speech.server import uploads
+from gossamer.speech.server.errors import ApiError
+
+TONE = 0.5 * np.sin(2 * np.pi * 440 * np.arange(16_000) / 8000)  # 2 s
+needs_ffmpeg = pytest.mark.skipif(shutil.which("ffmpeg") is None, reason="ffmpeg is missing")
+
+
+def decode(content, max_seconds=10):
+    sound = uploads.decode(io.BytesIO(content), 8000, max_seconds, Future())
+    with sound.samples:
+        return np.concatenate(list(sound.blocks(Future())))
+
+
+def encode(folder, *options):
+    """The tone as ffmpeg writes it to a pipe, where it cannot go back to note the length."""
+    soundfile.write(folder / "tone.wav", TONE, 8000)
+    command = ["ffmpeg", "-nostdin", "-v", "error", "-i", folder / "tone.wav", *options, "-"]
+    return subprocess.run(command, check=True, capture_output=True).stdout
+
+
+@pytest.mark.parametrize("container", ["FLAC", "MP3"])
+def test_the_limit_counts_all_channels(tmp_path, container):
+    path = tmp_path / "a"
+    soundfile.write(path, np.stack([TONE, -TONE], 1), 8000, format=container)
+    expected = np.concatenate(list(audio.stream(path, 8000)))
+    np.testing.assert_array_equal(decode(path.read_bytes(), 4.5), expected)
+    with pytest.raises(ApiError, match="more than 3 s") as caught:
+        decode(path.read_bytes(), 3)
+    assert caught.value.status == 413
+
+
+def test_too_many_channels_are_refused(tmp_path):
+    soundfile.write(tmp_path / "a.wav", np.zeros((10, 33)), 8000)
+    with pytest.raises(ApiError, match=r"^file: has 33 channels"):
+        decode((tmp_path / "a.wav").read_bytes())
+
+
+@needs_ffmpeg
+def test_webm_without_a_length_as_browsers_record_it(tmp_path):
+    content = encode(tmp_path, "-f", "webm", "-live", "1")
+    assert len(decode(content)) == pytest.approx(len(TONE), abs=200)
+    with pytest.raises(ApiError, match="more than 1 s"):
+        decode(content, 1)
+
+
+@needs_ffmpeg
+def test_what_ffmpeg_did_not_finish_is_refused_and_not_shortened(tmp_path):
+    content = encode(tmp_path, "-ar", "192000", "-c:a", "flac", "-f", "matroska")
+    with pytest.raises(ApiError, match="more than 3 s"):
+        decode(content, 3)
+
+
+@needs_ffmpeg
+@pytest.mark.parametrize("kind", ["concat", "hls of a file", "hls of an address"])
+def test_playlists_are_refused(tmp_path, monkeypatch, kind):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # so relative names would be found
+    (tmp_path / "private.ts").write_bytes(encode(tmp_path, "-ar", "16000", "-f", "mpegts"))
+    hls = "#EXTM3U\n#EXT-X-TARGETDURATION:2\n#EXTINF:2,\n{}\n#EXT-X-ENDLIST\n"
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        playlist = {
+            "concat": "ffconcat version 1.0\nfile private.ts\n",
+            "hls of a file": hls.format(tmp_path / "private.ts"),
+            "hls of an address": hls.format(f"http://127.0.0.1:{listener.getsockname()[1]}/a.ts"),
+        }[kind]
+        # Newer releases of ffmpeg do not recognize HLS in a file without its suffix.
+        reason = "it is a playlist" if kind == "concat" else "not readable as audio"
+        with pytest.raises(ApiError, match=reason) as caught:
+            decode(playlist.encode())
+        assert caught.value.status == 400
+        assert str(tmp_path) not in str(caught.value)
+        listener.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            listener.accept()
+    assert not list(tmp_path.glob("gossamer-*"))
