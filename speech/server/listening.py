@@ -1,6 +1,7 @@
 """The address of the server, and its run from the first request to a signal."""
 
 import ipaddress
+import logging
 import signal
 import socket
 
@@ -62,6 +63,8 @@ def base_url(listener: socket.socket) -> str:
 def make_server(app: ASGIApp) -> uvicorn.Server:
     """An HTTP server that logs only failures, and nothing of what clients send."""
     uploads.ignore_warnings()
+    # The parser warns of each malformed form, of which its sender is told anyway.
+    logging.getLogger("python_multipart").setLevel(logging.ERROR)
     config = uvicorn.Config(
         app,
         ws="none",

@@ -86,7 +86,7 @@ def test_each_format_holds_what_the_library_transcribes(serve, prompts_recognize
     ]
 
 
-def test_wrong_requests_name_their_field(serve):
+def test_wrong_requests_name_their_field(serve, caplog):
     client = serve()
     for status, name, fields in [
         (404, "model", {"model": "openai/whisper-base"}),
@@ -118,6 +118,7 @@ def test_wrong_requests_name_their_field(serve):
             response = connection.getresponse()
             assert (response.status, list(json.load(response))) == (400, ["error"])
     wait_for_requests(client, 0)
+    assert not caplog.text  # clients cannot fill the log
 
 
 def test_language_prompt_and_task_reach_the_engine(serve):
