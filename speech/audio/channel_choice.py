@@ -1,19 +1,30 @@
 """Which channels of a recording are transcribed.
 
-The two sides of a call stay apart. Channels that hold the same speech, as those of stereo and
-surround sound do, become one.
+Channels that hold the same speech become one: those of stereo and surround sound, and the
+microphones of a room. The sides of a call stay apart, as do microphones that each belong to one
+talker; what they overhear of each other is removed.
 """
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
+
+from . import crosstalk, excerpts, microphones
+from .microphones import Comparison
 
 _DECISION_SECONDS = 60  # the beginning of a recording that decides whether it has copies
 _MAX_LAG_SECONDS = 0.02  # by which a copy may be early or late
 _MIN_CORRELATION = 0.5  # of a copy, within a second; that of two speakers stays below 0.3
 _MIN_COPIED_SHARE = 0.7  # of the energy of the other channels, for them to be merged
 _ECHO_SHARE = 0.01  # of all energy; fainter copies are an echo on the line of a call
+
+# Chosen on simulated rooms with reverberation times of 0.2 to 0.8 s.
+_MIN_ALIKE_SHARE = 0.7  # of the seconds with sound, in which a room's microphones hear the same
+_MAX_ROOM_DELAY_SECONDS = 0.04  # 14 m of air; a later copy has come through a loudspeaker
+_OWN_MICROPHONE_SWING = 15.0  # dB, by which the balance of two such channels moves with the talker
+_CALL_SWING = 35.0  # dB, the same for a call, whose far side does not hear the near one at all
+_SWING_QUANTILES = (0.1, 0.9)  # of the seconds with sound, so that a single noise does not count
 
 
 def split(
@@ -49,10 +60,11 @@ def take_one(
 
 
 def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
-    """Turns blocks ``[samples, channels]`` into ``[samples, 1]`` if all channels copy the loudest.
+    """Leaves each sound of blocks ``[samples, channels]`` in only one channel.
 
-    The first minute decides. Whatever the other channels later hold of their own is mixed in, so
-    that no speech is lost. Blocks of independent channels are passed on unchanged.
+    If all channels hear the same speech, the result is ``[samples, 1]``; see `microphones.merge`.
+    Otherwise they stay apart, without their echoes of each other; see `crosstalk.remove`. The first
+    minute decides.
     """
     head, head_samples = [], 0
     for block in blocks:
@@ -64,36 +76,66 @@ def merge_copies(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.
     if not head_samples or head[0].shape[1] == 1:
         return all_blocks
 
-    seconds = list(_by_seconds(iter(head), sample_rate))
-    # [seconds, channels], of the differences of samples, which hum and offsets hardly reach
-    energies = np.array([np.square(np.diff(second, axis=0)).sum(0) for second in seconds])
-    main = int(energies.sum(0).argmax())
-    is_copy = [_find_copies(second, main, sample_rate) for second in seconds]
-    other_energies = np.delete(energies, main, axis=1)
-    copied_energy = (other_energies * np.delete(is_copy, main, axis=1)).sum()
-    if copied_energy <= max(_MIN_COPIED_SHARE * other_energies.sum(), _ECHO_SHARE * energies.sum()):
-        return all_blocks
-
-    def mix(second: np.ndarray) -> np.ndarray:
-        independent = second[:, ~_find_copies(second, main, sample_rate)]
-        return np.clip(second[:, [main]] + independent.sum(1, keepdims=True), -1, 1)
-
-    return map(mix, _by_seconds(all_blocks, sample_rate))
+    beginning = np.concatenate([block[: _DECISION_SECONDS * sample_rate] for block in head])
+    seconds = [comparison for _, comparison in microphones.compare_all([beginning], sample_rate)]
+    swing = _least_swing(seconds)
+    is_one = (swing < _CALL_SWING and _are_copies(beginning, sample_rate)) or (
+        swing < _OWN_MICROPHONE_SWING and _is_room(beginning, seconds, sample_rate)
+    )
+    if is_one:
+        return microphones.merge(all_blocks, sample_rate, microphones.find_best(seconds))
+    return crosstalk.remove(all_blocks, sample_rate)
 
 
 def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
     return (block[:, index] for block in blocks)
 
 
-def _by_seconds(blocks: Iterator[np.ndarray], sample_rate: int) -> Iterator[np.ndarray]:
-    """Regroups blocks into ones of a second; the last takes the rest, up to two seconds."""
-    rest = next(blocks)
-    for block in itertools.chain([rest[:0]], blocks):
-        rest = np.concatenate([rest, block])
-        while len(rest) >= 2 * sample_rate:
-            second, rest = np.split(rest, [sample_rate])
-            yield second
-    yield rest
+def _least_swing(seconds: Sequence[Comparison]) -> float:
+    """How far the balance of two channels moves over time, in dB, for the steadiest pair.
+
+    It is large if each channel has a talker of its own. Channels without sound are left out.
+    """
+    levels = 10 * np.log10(np.array([second.power for second in seconds]) + 1e-12)
+    has_sound = np.array([second.has_sound for second in seconds])
+    swings = []
+    for first, second in itertools.combinations(np.flatnonzero(has_sound.any(0)), 2):
+        balance = (levels[:, first] - levels[:, second])[has_sound[:, [first, second]].any(1)]
+        low, high = np.quantile(balance, _SWING_QUANTILES)
+        swings.append(float(high - low))
+    return min(swings, default=0.0)
+
+
+def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
+    """Whether the channels are microphones that hear the same, however reverberant it is."""
+    best = microphones.find_best(seconds)
+    others = np.arange(samples.shape[1]) != best
+    has_sound = np.array([second.has_sound for second in seconds]) & others  # [seconds, channels]
+    is_alike = np.array([second.is_alike[best] for second in seconds]) & has_sound
+    if is_alike.sum() <= _MIN_ALIKE_SHARE * has_sound.sum():
+        return False
+    if has_sound.any(0).sum() > 1:  # too many channels for a call
+        return True
+
+    # A call in which only one side has spoken so far has a faint or late echo on the other.
+    other = int(has_sound.sum(0).argmax())
+    powers = np.sum([second.power[[best, other]] for second in seconds], axis=0)
+    if powers.min() <= _ECHO_SHARE * powers.sum():
+        return False
+    echoes = crosstalk.find_echoes(samples[:, [best, other]], sample_rate)
+    return not echoes or echoes[0].delay <= _MAX_ROOM_DELAY_SECONDS * sample_rate
+
+
+def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
+    """Whether the other channels of ``[samples, channels]`` mostly copy the loudest's waveform."""
+    seconds = [second.samples for second in excerpts.regroup([samples], sample_rate, 0)]
+    # [seconds, channels], of the differences of samples, which hum and offsets hardly reach
+    energies = np.array([np.square(np.diff(second, axis=0)).sum(0) for second in seconds])
+    main = int(energies.sum(0).argmax())
+    is_copy = [_find_copies(second, main, sample_rate) for second in seconds]
+    other_energies = np.delete(energies, main, axis=1)
+    copied = (other_energies * np.delete(is_copy, main, axis=1)).sum()
+    return copied > max(_MIN_COPIED_SHARE * other_energies.sum(), _ECHO_SHARE * energies.sum())
 
 
 def _find_copies(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:
