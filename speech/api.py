@@ -70,13 +70,15 @@ class Transcription:
 
     @property
     def text(self) -> str:
-        """The full text."""
-        return join_texts(segment.text for segment in self.segments)
+        """The full text; where channels speak at once, one's sentence follows the other's."""
+        return join_texts(segment.text for segment in formats.in_reading_order(self.segments))
 
     @property
     def words(self) -> list[Word]:
-        """All words with their start, end and confidence."""
-        return [word for segment in self.segments for word in segment.words]
+        """All words with their start, end and confidence, in the order of `text`."""
+        return [
+            word for segment in formats.in_reading_order(self.segments) for word in segment.words
+        ]
 
     def format(
         self, format: Format, *, line_length: int = 42, lines: int = 2, wrap: bool = True

@@ -8,6 +8,7 @@ import heapq
 import html
 import math
 import operator
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -21,6 +22,11 @@ from .options import Options
 
 PAUSE = 0.6  # s without a word that end a segment
 LONGEST = 80  # characters of a segment, at most
+
+# The silence that ends a sentence without its mark, in seconds; rules of thumb.
+_SENTENCE_PAUSE = 1.0  # of a recognizer that writes no punctuation
+_PUNCTUATED_SENTENCE_PAUSE = 5.0  # of one that does, and would have written a mark
+_PUNCTUATION = re.compile(r"[,.?!\u3001\u3002\uff01\uff0c\uff1f]$")
 
 _start = operator.attrgetter("start")
 
@@ -108,6 +114,24 @@ def segments(recording: Recording) -> Iterator[Segment]:
     return (segment for segment in merged if segment.words)
 
 
+def in_reading_order(by_time: Sequence[Segment]) -> list[Segment]:
+    """Reorders the segments of several channels so that none interrupts another's sentence.
+
+    Sentences follow each other by their start. Segments of one channel keep their order.
+    """
+    is_punctuated = any(_PUNCTUATION.search(segment.text) for segment in by_time)
+    pause = _PUNCTUATED_SENTENCE_PAUSE if is_punctuated else _SENTENCE_PAUSE
+    sentences: list[list[Segment]] = []
+    latest: dict[int, list[Segment]] = {}  # the last sentence of each channel
+    for segment in (segment for segment in by_time if segment.words):
+        sentence = latest.get(segment.channel)
+        if sentence is None or _cues.ends(sentence[-1].words, segment.words[0], pause):
+            sentence = latest[segment.channel] = []
+            sentences.append(sentence)
+        sentence.append(segment)
+    return [segment for sentence in sentences for segment in sentence]
+
+
 def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
     """A line of text for each channel, after the path and a tab if `is_named`."""
     head = f"{texts.one_line(recording.path)}\t" if is_named else ""
@@ -185,7 +209,7 @@ def jsonl(recording: Recording) -> Iterator[str]:
     all_segments, language = collect(recording)
     line = {
         "audio": str(recording.path),
-        "text": join_texts(segment.text for segment in all_segments),
+        "text": join_texts(segment.text for segment in in_reading_order(all_segments)),
         **({"language": language} if language else {}),
         **_confidence([word for segment in all_segments for word in segment.words]),
         "segments": [

@@ -128,3 +128,11 @@ def test_names_break_no_table(name, tmp_path):
     assert table_file.read(tmp_path / "a.tsv", ["audio"])[0].cells["audio"] == name
     assert len(write("ctm", name).split()) == 5
     assert not write("ctm", name).startswith(";;")
+
+
+def test_text_keeps_a_sentence_whole_while_another_channel_speaks():
+    first = part(1, 0.0, Word("Well,", 0.0, 1.0), Word("yes.", 3.0, 4.0), Word("Bye.", 5.0, 6.0))
+    second = part(2, 0.0, Word("Do", 1.5, 2.0), Word("you?", 3.5, 4.5))
+    (line,) = formats.jsonl(Recording(Path("a"), "a", [[first], [second]]))
+    assert json.loads(line)["text"] == "Well, yes. Do you? Bye."
+    assert [segment["channel"] for segment in json.loads(line)["segments"]] == [1, 2, 1, 2, 1]
