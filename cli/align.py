@@ -60,7 +60,7 @@ def main(words: list[str]) -> int:
     if arguments.spell_digits:
         text = spell_digits(text)
     recognizer, progress = api.load(str(arguments.run)), Progress(is_shown=True)
-    progress.begin(str(arguments.audio))
+    progress.begin(str(arguments.audio), arguments.audio)
     try:
         aligned = recognizer.align(
             arguments.audio,

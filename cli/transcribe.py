@@ -12,7 +12,7 @@ import tyro
 from ..core.guards.texts import show
 from ..speech.config import bundled, hybrid_folder
 from ..speech.pipeline.options import Options
-from .search import ModelOptions, load_options, parse_search
+from .search import GraphOptions, ModelOptions, load_options, parse_search
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -132,6 +132,7 @@ def main(words: list[str]) -> int:
         arguments,
         prefix="gossamer: ",
         part_seconds=arguments.part_seconds,
+        model_identity=_identify_model(name, arguments) if arguments.output else None,
     )
     if confidences and statistics.fmean(confidences) < _UNSURE:
         show(
@@ -141,6 +142,28 @@ def main(words: list[str]) -> int:
             file=sys.stderr,
         )
     return status
+
+
+def _identify_model(name: str | Path, arguments: Arguments) -> str:
+    """The state of all files that make up the recognizer: weights, n-grams, hotwords and so on."""
+    from ..speech.config.pretrained import is_pretrained
+    from ..speech.pipeline import journal
+
+    named = [name]
+    for options, options_class in ((arguments, ModelOptions), (arguments.graph, GraphOptions)):
+        for field in dataclasses.fields(options_class):
+            value = getattr(options, field.name)
+            named += value if isinstance(value, tuple | list) else [value]
+    paths = [Path(entry) for entry in named if entry and isinstance(entry, str | Path)]
+    in_cache = None
+    if is_pretrained(name) and not os.path.exists(name):
+        from ..core.models import quantized_files
+
+        # The hub's cache has a folder for each commit of a model.
+        files = quantized_files.open_any(name)
+        is_quantized = isinstance(files, quantized_files.QuantizedFiles)
+        in_cache = files.path if is_quantized else files.find("config.json")
+    return f"{in_cache} {journal.describe_files(paths)}"
 
 
 def _check(arguments: Arguments) -> None:

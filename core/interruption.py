@@ -52,6 +52,26 @@ class Interruption:
 
 
 @contextlib.contextmanager
+def exit_on_sigterm() -> Iterator[None]:
+    """Lets SIGTERM unwind the stack as Ctrl-C does, so that clean-up code runs.
+
+    It does nothing outside the main thread, or if the program has its own way with the signal.
+
+    Raises:
+        SystemExit: with status 143, when the signal comes.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        yield
+        return
+    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+@contextlib.contextmanager
 def closed_pipe() -> Iterator[None]:
     """Ends the program without a traceback when nobody reads its output, as behind ``| head``.
 

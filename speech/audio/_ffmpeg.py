@@ -77,6 +77,19 @@ def decode(
         warnings.warn(f"{path}: is damaged or cut off; ffmpeg says: {message:.200}.", stacklevel=2)
 
 
+def find_seconds(path: pathlib.Path) -> int | None:
+    """The duration that a file claims, in whole seconds; None if ffmpeg finds none."""
+    return _claimed_seconds(_run(path, "info", is_upload=False).stderr.decode(errors="replace"))
+
+
+def _claimed_seconds(description: str) -> int | None:
+    """The duration in ffmpeg's description of a file, if it has one."""
+    if not (duration := _DURATION.search(description)):
+        return None
+    hours, minutes, seconds = map(int, duration.groups())
+    return 3600 * hours + 60 * minutes + seconds
+
+
 def _check_upload(description: str, max_seconds: float) -> None:
     """Refuses an upload, by ffmpeg's description of it, for its format or its claimed length."""
     if re.search(r"^\[[^]]*\] Format not on whitelist", description, re.MULTILINE):
@@ -84,10 +97,8 @@ def _check_upload(description: str, max_seconds: float) -> None:
             "it is a playlist, or of another format that is not taken as an upload; send the sound "
             "itself, as in FLAC or WAV"
         )
-    if duration := _DURATION.search(description):
-        hours, minutes, seconds = map(int, duration.groups())
-        if 3600 * hours + 60 * minutes + seconds > max_seconds:
-            raise TooLongError(f"it claims more than {max_seconds:g} s")
+    if (_claimed_seconds(description) or 0) > max_seconds:
+        raise TooLongError(f"it claims more than {max_seconds:g} s")
 
 
 def _choose_stream(description: str, asked: int | None) -> int:

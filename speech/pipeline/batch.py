@@ -1,10 +1,15 @@
 """Transcription of the files, folders and standard input of a command line.
 
-Each piece's result is written before the next is decoded, so memory stays bounded.
+Each piece's result is written before the next is decoded, so memory stays bounded. A run that
+writes to a folder keeps a `journal`, by which it goes on after an interruption.
 """
 
 import contextlib
+import dataclasses
+import functools
 import itertools
+import os
+import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -14,14 +19,18 @@ import numpy as np
 
 from ...core.files import whole_file
 from ...core.guards import texts
+from ...core.interruption import exit_on_sigterm
 from ..audio import channel_choice
 from ..transcriber.transcriber import Search, Transcriber
 from ..transcript import Transcript, Word
 from . import formats, inputs, terminal, transducer
 from .engine import Engine, Piece, Result, one_by_one
 from .formats import Part, Recording
+from .journal import Journal
 from .options import Options
 from .pipeline import Pipeline, Source, mark_stalls
+
+_INTERRUPTIONS = (KeyboardInterrupt, SystemExit)  # Ctrl-C, and SIGTERM under `exit_on_sigterm`
 
 
 def run(
@@ -31,6 +40,7 @@ def run(
     *,
     prefix: str = "",
     part_seconds: float = 0.32,
+    model_identity: str | None = None,
 ) -> int:
     """Transcribes recordings and writes the results; a failure in one does not stop the others.
 
@@ -40,6 +50,8 @@ def run(
         options: how to read, and what to write.
         prefix: stands before each error message.
         part_seconds: audio per step of a recognizer that streams.
+        model_identity: a text that changes whenever the recognizer or its search does. If given, a
+            run with `options.output` goes on where the same one was interrupted.
 
     Returns:
         The exit status: 0, or 2 if something could not be read.
@@ -65,34 +77,104 @@ def run(
     engine = reader if isinstance(reader, Engine) else _as_engine(reader)
     vad = options.vad and engine is reader
     nbest = options.nbest if engine is reader else 1  # a `Reader` has its own
+    journal = None
+    if options.output is not None and model_identity is not None and not options.stream:
+        journal = Journal(options.output, (paths, options.suffix), (model_identity, options))
+        recorded = functools.partial(journal.transcribe, engine.transcribe)
+        engine = dataclasses.replace(engine, transcribe=recorded)
     pipeline = Pipeline(engine, vad=vad, nbest=nbest, prompt=options.prompt, progress=progress.show)
-    sources = (_open(file, engine.sample_rate, options) for file in files)
-    if options.stream:
-        recordings = (_follow(pipeline, live, options.channel, part_seconds) for live in sources)
-    else:
-        recordings = pipeline.read_all(sources, options.channel)
+
+    def transcribe(chosen: list[inputs.Input]) -> Iterator[Recording]:
+        sources = (_open(file, engine.sample_rate, options) for file in chosen)
+        if options.stream:
+            return (_follow(pipeline, live, options.channel, part_seconds) for live in sources)
+        return pipeline.read_all(sources, options.channel)
 
     if options.output is None:
         texts.show(formats.HEADS.get(options.format, ""), end="")
     status = 0
-    for number, recording in enumerate(recordings, start=1):
-        progress.begin(f"{number} of {len(files)}, {recording.path}")
-        text = "\n"
-        try:
-            with _open_results(options, recording.name) as output:
-                for text in formats.render(recording, options, is_named=shares_output):
-                    progress.clear()
-                    texts.show(text, end="", file=output)
-        except BrokenPipeError:
-            raise
-        except (ValueError, OSError) as error:
-            progress.clear()
-            if options.output is None and not text.endswith("\n"):
-                texts.show()  # ends the line that the failure cut off
-            texts.show(f"{prefix}{error}", file=sys.stderr)
-            status = 2
-    progress.clear()
+    with exit_on_sigterm(), _keeping(journal, prefix):
+        remaining = files
+        if journal is not None:
+            remaining = _find_remaining(files, journal, options, prefix)
+        pairs = zip(remaining, transcribe(remaining), strict=True)
+        for number, (file, recording) in enumerate(pairs, start=len(files) - len(remaining) + 1):
+            progress.begin(f"{number} of {len(files)}, {file.path}", file.path)
+            if not _write(recording, options, progress, prefix, is_named=shares_output):
+                status = 2
+            elif journal is not None:
+                journal.note_finished(file, _results_path(options, file.name))
     return status
+
+
+def _find_remaining(
+    files: list[inputs.Input], journal: Journal, options: Options, prefix: str
+) -> list[inputs.Input]:
+    """The recordings that an interrupted run has not finished; tells if there was such a run."""
+    remaining = [
+        file for file in files if not journal.is_finished(file, _results_path(options, file.name))
+    ]
+    if journal.is_resumed:
+        finished = f"{len(files) - len(remaining)} of {len(files)} recordings are finished"
+        texts.show(f"{prefix}going on with an interrupted run; {finished}.", file=sys.stderr)
+    return remaining
+
+
+@contextlib.contextmanager
+def _keeping(journal: Journal | None, prefix: str) -> Iterator[None]:
+    """Keeps the journal of a run, if it has one, and tells of it at Ctrl-C and SIGTERM."""
+    if journal is None:
+        yield
+        return
+    try:
+        with journal:
+            yield
+    except _INTERRUPTIONS:
+        texts.show(f"{prefix}interrupted; the same command goes on from here.", file=sys.stderr)
+        raise
+
+
+def _write(
+    recording: Recording,
+    options: Options,
+    progress: terminal.Progress,
+    prefix: str,
+    *,
+    is_named: bool,
+) -> bool:
+    """Decodes a recording and writes its results; False if that failed.
+
+    The failure, and loud sound that gave no words, are told on standard error after `prefix`.
+    """
+    skipped: list[tuple[float, float]] = []
+
+    def note_skipped(results: Iterable[Result]) -> Iterator[Result]:
+        for result in results:
+            skipped.extend(result.skipped)
+            yield result
+
+    recording = recording._replace(channels=list(map(note_skipped, recording.channels)))
+    text, notices = "\n", []
+    try:
+        with _open_results(options, recording.name) as output:
+            for text in formats.render(recording, options, is_named=is_named):
+                progress.clear()
+                texts.show(text, end="", file=output)
+    except BrokenPipeError:
+        skipped.clear()  # nobody reads on
+        raise
+    except (ValueError, OSError) as error:
+        notices.append(str(error))
+        return False
+    finally:  # also at Ctrl-C, which is how a live stream ends
+        if skipped:
+            notices.append(terminal.describe_skipped(recording.path, skipped))
+        progress.clear()
+        if notices and options.output is None and not text.endswith("\n"):
+            texts.show()  # ends the line that was cut off
+        for notice in notices:
+            texts.show(f"{prefix}{notice}", file=sys.stderr)
+    return True
 
 
 def _open(file: inputs.Input, sample_rate: int, options: Options) -> Source:
@@ -123,15 +205,34 @@ def _follow(
 
 @contextlib.contextmanager
 def _open_results(options: Options, name: str) -> Iterator[TextIO]:
-    """Standard output, or a file in `options.output` that gets its name when it is complete."""
+    """Standard output, or a file in `options.output` that gets its name when it is complete.
+
+    An interruption leaves what was written so far under that name with ``.part`` after it.
+    """
     if options.output is None:
         yield sys.stdout
         return
-    path = options.output / f"{name}.{options.suffix}"
+    path = _results_path(options, name)
+    unfinished = path.with_name(f"{path.name}.part")
     path.parent.mkdir(parents=True, exist_ok=True)
     with whole_file.draft(path) as draft, draft.open("w", encoding="utf-8") as file:
         file.write(formats.HEADS.get(options.format, ""))
-        yield file
+        head_size = file.tell()
+        try:
+            yield file
+        except _INTERRUPTIONS:
+            if file.tell() > head_size:
+                file.flush()
+                shutil.copyfile(draft, unfinished)
+            raise
+    if os.path.isfile(unfinished):  # unlike `Path`, this accepts a name that is too long
+        unfinished.unlink()
+
+
+def _results_path(options: Options, name: str) -> Path:
+    """The file in `options.output` for the recording of this name."""
+    assert options.output is not None
+    return options.output / f"{name}.{options.suffix}"
 
 
 def _check_names(files: list[inputs.Input]) -> None:

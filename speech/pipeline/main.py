@@ -24,7 +24,7 @@ def main(folder: Path, words: list[str]) -> int:
         words: the command-line arguments.
 
     Returns:
-        The exit status: 0, or 2 if a file could not be read.
+        The exit status: 0, 2 if a file could not be read, or 130 after Ctrl-C.
     """
     arguments = vars(_parser(folder.name).parse_args(words))
     try:
@@ -33,7 +33,11 @@ def main(folder: Path, words: list[str]) -> int:
         options = Options(**_select(Options, arguments))
         if options.stream:
             transcriber.stream(search)  # refuses a model that cannot stream
-        return batch.run(arguments["audio"], transducer.make_engine(transcriber, search), options)
+        engine = transducer.make_engine(transcriber, search)
+        identity = repr((transcriber.manifest, search))  # the manifest has the networks' checksums
+        return batch.run(arguments["audio"], engine, options, model_identity=identity)
+    except KeyboardInterrupt:
+        return 130
     except BrokenPipeError:
         raise
     except (ValueError, OSError) as error:

@@ -15,7 +15,8 @@ class Options:
     """Format of the results: plain text, subtitles (`srt`, `vtt`), a table of segments (`tsv`), an
     object with segments and words for each recording (`jsonl`), or words for sclite (`ctm`)."""
     output: Path | None = None
-    """Folder for a file of results for each recording; by default all go to standard output."""
+    """Folder for a file of results for each recording; by default all go to standard output. After
+    Ctrl-C, the same command goes on with what is left."""
     channel: int | None = None
     """Channel to transcribe, counted from 1; by default each one that is no copy of another."""
     audio_stream: int | None = None

@@ -2,16 +2,19 @@
 
 import json
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
 import numpy as np
 
 from ...core.guards import texts
+from ..audio import duration
 from ..transcript import Transcript, join_characters
 
 PIECE = 800  # samples that a stream is given at once
+_MAX_TOLD_SPANS = 3  # of skipped sound, so that the notice stays one short line
+_TOUCHING_SECONDS = 0.1  # such spans with less between them are told as one
 
 
 class Follower(Protocol):
@@ -77,14 +80,19 @@ class Progress:
     def __init__(self, *, is_shown: bool):
         self._is_live = is_shown and sys.stderr.isatty()
         self._name = ""
+        self._total: float | None = None
 
-    def begin(self, name: str) -> None:
-        """Starts the next recording."""
+    def begin(self, name: str, path: Path | None = None) -> None:
+        """Starts the next recording; its duration is shown too if the file `path` tells it."""
         self._name = texts.one_line(name)
+        self._total = duration.estimate_seconds(path) if path and self._is_live else None
 
     def show(self, seconds: float) -> None:
         """Shows how much of the current recording was processed."""
-        self._print(f"{self._name}, {seconds / 60:.0f} min")
+        if self._total is None or seconds > self._total:
+            self._print(f"{self._name}, {seconds / 60:.0f} min")
+        else:
+            self._print(f"{self._name}, {_clock(seconds)} of {_clock(self._total)}")
 
     def clear(self) -> None:
         """Clears the line for results."""
@@ -125,6 +133,31 @@ def format_line(
     columns = [texts.one_line(path)] if named else []
     columns += [f"{transcript.score:.2f}"] if scored else []
     return "\t".join([*columns, transcript.text])
+
+
+def describe_skipped(path: Path, spans: Sequence[tuple[float, float]]) -> str:
+    """A line on the loud sound of a recording that gave no words; `spans` are in seconds."""
+    joined: list[tuple[float, float]] = []  # spans of several channels or pieces may touch
+    for start, end in sorted(spans):
+        if joined and start <= joined[-1][1] + _TOUCHING_SECONDS:
+            earlier_start, earlier_end = joined.pop()
+            start, end = earlier_start, max(earlier_end, end)
+        joined.append((start, end))
+    total = sum(end - start for start, end in joined)
+    times = ", ".join(f"{_clock(start)}-{_clock(end)}" for start, end in joined[:_MAX_TOLD_SPANS])
+    if len(joined) > _MAX_TOLD_SPANS:
+        times += f" and {len(joined) - _MAX_TOLD_SPANS} more"
+    return (
+        f"{texts.one_line(path)}: {total:.0f} s of loud sound gave no words ({times}); if that is "
+        "speech, try `--no-vad`."
+    )
+
+
+def _clock(seconds: float) -> str:
+    """A time as players show it: ``M:SS``, or ``H:MM:SS``."""
+    minutes, whole = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    return f"{hours}:{minutes:02}:{whole:02}" if hours else f"{minutes}:{whole:02}"
 
 
 def _draw(text: str) -> None:

@@ -171,3 +171,15 @@ def test_numbers_of_a_list_are_compared_as_such_or_with_a_warning(tmp_path, caps
     assert "word error rate 0.0%" in capsys.readouterr().out
     with pytest.warns(UserWarning, match=r"numbers such as \$25 are compared digit by digit"):
         assert main(command) == 0
+
+
+def test_a_model_changes_with_the_files_that_its_options_name(tmp_path):
+    (tmp_path / "model").mkdir()
+    files = tmp_path / "model" / "weights", tmp_path / "names.txt", tmp_path / "words.arpa"
+    graph = transcribe.GraphOptions(arpa=files[2])
+    arguments = transcribe.Arguments(audio=(), words=files[1], graph=graph)
+    identities = {transcribe._identify_model(tmp_path / "model", arguments) for _ in range(2)}
+    for file in files:
+        file.write_text("new")
+        identities.add(transcribe._identify_model(tmp_path / "model", arguments))
+    assert len(identities) == 4

@@ -8,6 +8,7 @@ import pytest
 import soundfile
 
 from gossamer.speech.pipeline import batch
+from gossamer.speech.pipeline.engine import Engine, Result, one_by_one
 from gossamer.speech.pipeline.options import Options
 from gossamer.speech.transcript import Transcript, Word
 
@@ -94,3 +95,14 @@ def test_each_piece_is_flushed(folder, monkeypatch):
     monkeypatch.setattr("sys.stdout", Pipe())
     assert batch.run([folder / "long.wav"], READER, Options()) == 0
     assert [text for text in seen if text][:2] == ["0.1", "0.1 0.2"]
+
+
+def test_loud_sound_without_words_is_told_on_standard_error(prompt, tmp_path, capsys):
+    soundfile.write(tmp_path / "a.wav", prompt("agent-pass"), 8000)
+    deaf = Engine(8000, 12.0, one_by_one(lambda *_: Result([Transcript("", [], 0.0)], [])))
+    assert batch.run([tmp_path / "a.wav"], deaf, Options()) == 0
+    shown = capsys.readouterr()
+    assert shown.out == "\n"
+    assert shown.err.startswith(
+        f"{tmp_path / 'a.wav'}: 3 s of loud sound gave no words (0:00-0:03)"
+    )

@@ -3,6 +3,7 @@ import json
 from pathlib import Path
 
 import numpy as np
+import soundfile
 
 from gossamer.speech.pipeline import terminal
 from gossamer.speech.transcript import Transcript
@@ -63,3 +64,20 @@ def test_lines():
         "text": "hi you",
         "words": [{"word": "hi", "seconds": 0.5}, {"word": "you", "seconds": 1.25}],
     }
+
+
+def test_skipped_sound_is_one_short_line():
+    spans = [(70.0, 75.0), (3.0, 6.0), (6.0, 9.0), (4.0, 5.0), (3600.0, 3604.0), (4000.0, 4002.0)]
+    assert terminal.describe_skipped(Path("a.wav"), spans) == (
+        "a.wav: 17 s of loud sound gave no words (0:03-0:09, 1:10-1:15, 1:00:00-1:00:04 and 1 "
+        "more); if that is speech, try `--no-vad`."
+    )
+
+
+def test_progress_has_a_total(tmp_path, capsys, monkeypatch):
+    soundfile.write(tmp_path / "a.wav", np.zeros(65 * 8000), 8000)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    progress = terminal.Progress(is_shown=True)
+    progress.begin("a.wav", tmp_path / "a.wav")
+    progress.show(12.0)
+    assert capsys.readouterr().err.endswith("a.wav, 0:12 of 1:05")

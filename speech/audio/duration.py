@@ -1,0 +1,20 @@
+"""The length that a recording claims, found without decoding it."""
+
+import pathlib
+
+import soundfile
+
+from ...core.guards.paths import as_bytes
+from . import _ffmpeg
+from .containers import MOST_FRAMES
+
+
+def estimate_seconds(path: pathlib.Path) -> float | None:
+    """The duration by the file's header, which may be wrong; None if it tells none."""
+    if not path.is_file():
+        return None
+    try:
+        with soundfile.SoundFile(as_bytes(path)) as file:
+            return file.frames / file.samplerate if 0 < file.frames < MOST_FRAMES else None
+    except (soundfile.LibsndfileError, TypeError):  # the latter for a name in .raw
+        return _ffmpeg.find_seconds(path) if _ffmpeg.is_installed() else None

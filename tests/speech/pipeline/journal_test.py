@@ -1,0 +1,109 @@
+"""Runs that are interrupted by real signals, with a recognizer that tells how loud a piece is."""
+
+import dataclasses
+import signal
+
+import numpy as np
+import pytest
+import soundfile
+
+from gossamer.speech.pipeline import batch
+from gossamer.speech.pipeline.engine import Engine, Result
+from gossamer.speech.pipeline.options import Options
+from gossamer.speech.transcript import Word, of_words
+
+
+class Command:
+    """Subtitles of two recordings, a.wav and b.wav, of three pieces each."""
+
+    def __init__(self, folder):
+        self.folder, self.output = folder, folder / "subtitles"
+        self.options = Options(format="srt", output=self.output, vad=False)
+        self.record("a", 0.1, 0.2, 0.3)
+        self.record("b", 0.4, 0.5, 0.6)
+
+    def record(self, name, *levels):
+        samples = np.repeat(levels, 12_000) * (np.arange(36_000) % 12_000 > 1600)
+        soundfile.write(self.folder / f"{name}.wav", samples, 8000)
+
+    def run(self, stop_at=None, number=signal.SIGINT, model="model"):
+        """Returns the levels that were decoded; the signal comes at the level `stop_at`."""
+        decoded = []
+
+        def transcribe(pieces, nbest):
+            (piece,) = pieces
+            level = f"{piece.waveform.max():.1f}"
+            if level == stop_at:
+                signal.raise_signal(number)
+            decoded.append(level)
+            words = [Word(f"{piece.context.detected_language}>{level}", 0.25, 0.5, np.float32(1))]
+            piece.context.detected_language = level
+            return [Result([of_words(words, -1.0)], words)]
+
+        engine = Engine(8000, 2.0, transcribe)
+        assert batch.run([self.folder], engine, self.options, model_identity=model) == 0
+        return " ".join(decoded)
+
+    def read(self):
+        return {path.name: path.read_text() for path in self.output.iterdir()}
+
+
+EVERYTHING = "0.1 0.2 0.3 0.4 0.5 0.6"
+
+
+@pytest.fixture
+def interrupted(tmp_path):
+    command = Command(tmp_path)
+    with pytest.raises(KeyboardInterrupt):
+        command.run(stop_at="0.6")
+    return command
+
+
+@pytest.mark.parametrize(
+    ("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit)]
+)
+def test_the_same_command_goes_on(tmp_path, capsys, number, error):
+    command = Command(tmp_path)
+    with pytest.raises(error):
+        command.run(stop_at="0.6", number=number)
+    assert "the same command goes on" in capsys.readouterr().err
+    kept = command.read()
+    assert "b.srt" not in kept
+    assert kept["b.srt.part"].endswith("0.4>0.5\n\n")
+
+    assert command.run() == "0.6"
+    assert "1 of 2 recordings are finished" in capsys.readouterr().err
+    resumed = command.read()
+    assert sorted(resumed) == ["a.srt", "b.srt"]
+    assert command.run() == EVERYTHING
+    assert command.read() == resumed
+
+
+def test_another_model_starts_anew(interrupted):
+    assert interrupted.run(model="other") == EVERYTHING
+
+
+def test_another_option_starts_anew(interrupted):
+    interrupted.options = dataclasses.replace(interrupted.options, line_length=30)
+    assert interrupted.run() == EVERYTHING
+
+
+def test_changed_recordings_get_no_old_results(interrupted):
+    interrupted.record("a", 0.7, 0.8, 0.9)
+    interrupted.record("b", 0.4, 0.5, 0.9)
+    assert interrupted.run() == "0.7 0.8 0.9 0.4 0.5 0.9"
+
+
+def test_results_that_were_replaced_are_written_again(interrupted):
+    expected = interrupted.read()["a.srt"]
+    (interrupted.output / "a.srt").write_text("of another command")
+    interrupted.run()
+    assert interrupted.read()["a.srt"] == expected
+
+
+def test_half_a_line_costs_only_its_piece(interrupted):
+    (journal,) = interrupted.output.glob(".*.journal")
+    journal.write_bytes(journal.read_bytes()[:-20])
+    with pytest.raises(KeyboardInterrupt):
+        interrupted.run(stop_at="0.6")
+    assert interrupted.run() == "0.6"
