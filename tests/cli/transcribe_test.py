@@ -153,7 +153,7 @@ def test_a_terminal_is_told_of_whisper_where_the_default_is_unsure(tmp_path, cap
     ):
         monkeypatch.setattr(sys.stderr, "isatty", lambda answer=is_terminal: answer)
         assert main(["transcribe", str(path)]) == 0
-        assert ("openai/whisper-base" in capsys.readouterr().err) == is_told
+        assert ("--pretrained parakeet" in capsys.readouterr().err) == is_told
 
 
 def test_options_of_whisper_are_refused_for_others(capsys):
