@@ -21,7 +21,7 @@ from ._stepped import Stepped
 from ._tracing.stored import Stored
 from .files import weight_file
 from .granularity import CHANNEL
-from .pretrained.network import deployed
+from .pretrained.network import PretrainedNetwork, deployed
 
 Params = dict[str, Any]
 
@@ -54,7 +54,7 @@ def find_folder(root: Path, version: str, recipe: Sequence[str]) -> Path:
     return root / hashlib.sha256(key.encode()).hexdigest()[:32]
 
 
-def load(path: Path, model_name: str, quantize: Callable[[Path], Params]) -> Params:
+def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwork]) -> Params:
     """Reads quantized parameters from the cache, and makes them first if they are not there.
 
     Args:
@@ -72,8 +72,9 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], Params]) -> Par
             return params
         whole_file.write_text(folder / cache_entries.ORIGIN, model_name)
         blocks = folder / "blocks"  # from which an interrupted call goes on
-        params = {name: _widen(weight) for name, weight in quantize(blocks).items()}
-        write(path, params)
+        network = quantize(blocks)
+        params = {name: _widen(weight) for name, weight in network.params.items()}
+        dataclasses.replace(network, params=params).save(path)
         caching.remove(blocks)
     cache_entries.keep_within(folder.parents[1], bound, folder)
     return params

@@ -3,13 +3,12 @@
 import functools
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ...core.quantization import quantize_pretrained
+from ...core.quantization import PretrainedNetwork, quantize_pretrained
 from ..corpora import calibration_speech
 from ..features import parakeet_mel
 from ..hub import parakeet
@@ -24,14 +23,14 @@ _MAX_FRAMES = 384  # whose distances are calibrated: those of the longest piece 
 _KEPT = r".*(depthwise_conv\.weight|subsampling\.layers\.[025]\.weight|bias_[uv])"
 
 
-def quantize(checkpoint: Checkpoint, bits: int, blocks: Path) -> dict[str, Any]:
-    """The parameters with all matrices and tables in `bits`; `blocks` keeps what is done."""
+def quantize(checkpoint: Checkpoint, bits: int, blocks: Path) -> PretrainedNetwork:
+    """The network with all matrices and tables in `bits`; `blocks` keeps what is done."""
     # Matrices stay in their files, in the type that they have there.
     params = {
         name: tensor.astype(np.float32) if tensor.ndim == 1 else tensor
         for name, tensor in checkpoint.load_params(mapped=True).items()
     }
-    network = quantize_pretrained(
+    return quantize_pretrained(
         functools.partial(_apply, len(checkpoint.tokens), checkpoint.scales_input),
         params,
         _make_batches(checkpoint),
@@ -40,7 +39,6 @@ def quantize(checkpoint: Checkpoint, bits: int, blocks: Path) -> dict[str, Any]:
         keep=_KEPT,
         checkpoints=blocks,
     )
-    return network.params
 
 
 def _apply(

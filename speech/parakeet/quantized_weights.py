@@ -11,7 +11,7 @@ from ...core.files.caching import cache_dir
 from ...core.guards import resources
 from ...core.models import quantized_files
 from ...core.models.quantized_files import QuantizedFiles
-from ...core.quantization import model_cache
+from ...core.quantization import PretrainedNetwork, model_cache
 from ..hub.parakeet_files import SETTINGS, Checkpoint
 
 _RECIPE = "speech/parakeet/_calibration.py", "speech/corpora/calibration_speech.py"
@@ -43,7 +43,7 @@ def load(checkpoint: Checkpoint, bits: int) -> dict[str, Any]:
         tensors = checkpoint.load_params(mapped=True)
         return {name: np.asarray(x, np.float32) for name, x in tensors.items()}
 
-    def quantize(blocks: Path) -> dict[str, Any]:
+    def quantize(blocks: Path) -> PretrainedNetwork:
         from . import _calibration
 
         _check_resources(checkpoint, bits)

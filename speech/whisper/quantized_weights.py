@@ -11,7 +11,7 @@ import numpy as np
 from ...core.files import whole_file
 from ...core.files.caching import cache_dir
 from ...core.models import quantized_files
-from ...core.quantization import model_cache
+from ...core.quantization import PretrainedNetwork, model_cache
 from ...core.quantization.files import weight_file
 from ..corpora import calibration_speech
 from ..features import whisper_mel
@@ -72,7 +72,7 @@ def save(checkpoint: Checkpoint, bits: int, path: Path) -> None:
 
 def _quantize(
     checkpoint: Checkpoint, tokens: Tokens, bits: int, blocks: Path, *, lean: bool
-) -> dict[str, Any]:
+) -> PretrainedNetwork:
     """Quantizes a checkpoint after training, calibrated on the bundled recordings."""
     from ...core.quantization import quantize_pretrained
 
@@ -86,7 +86,7 @@ def _quantize(
             params[name] = tensor.astype(np.float32) if tensor.ndim == 1 else tensor
             size += _BYTES_PER_WEIGHT * tensor.size
     model_cache.announce(checkpoint.name, bits)
-    network = quantize_pretrained(
+    return quantize_pretrained(
         whisper.apply_packed,
         params,
         _calibration_batches(tokens, params["encoder.conv1.weight"].shape[1]),
@@ -95,7 +95,6 @@ def _quantize(
         max_bytes=int(size) if bits == 4 and not lean else None,
         checkpoints=blocks,
     )
-    return network.params
 
 
 def read(path: Path) -> dict[str, Any]:

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 from gossamer.core.files import caching
+from gossamer.core.quantization.pretrained.network import PretrainedNetwork, Report
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.whisper import quantized_weights
 
@@ -27,7 +28,8 @@ def quantizer(tmp_path, monkeypatch):
         state.names.append(checkpoint.name)
         state.has_begun.set()
         state.may_end.wait()
-        return {"packed": np.zeros(10_000, np.uint8)}
+        report = Report({}, 8, 0, 0, 0.0, logits=False)
+        return PretrainedNetwork(print, {"packed": np.zeros(10_000, np.uint8)}, report)
 
     monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path / "cache")
     monkeypatch.setattr(quantized_weights, "_quantize", quantize)
