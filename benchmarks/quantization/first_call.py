@@ -1,6 +1,6 @@
-"""Time and memory of Whisper's first call, which quantizes the model, and of its second call.
+"""Time and memory of a recognizer's first call, which quantizes the model, and of its second call.
 
-    gossamer bench first_call openai/whisper-small openai/whisper-large-v3-turbo
+    gossamer bench first_call parakeet whisper-small whisper-large-v3-turbo
 
 Each call is `gossamer transcribe --example` in a process of its own. The first has an empty cache;
 the model is downloaded beforehand. Memory is the largest resident size, as Linux counts it.
@@ -14,18 +14,18 @@ import tempfile
 import time
 
 from gossamer.benchmarks._harness import plain_errors
-from gossamer.speech.hub.whisper_files import open_checkpoint
+from gossamer.core.models.model_files import open_model
 
 COMMAND = "import sys; from gossamer.cli.main import main; sys.exit(main(sys.argv[1:]))"
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="The first and the second call of Whisper.")
+    parser = argparse.ArgumentParser(description="The first and the second call of a model.")
     parser.add_argument("models", nargs="+")
     parser.add_argument("--cache", help="an empty folder that keeps the quantized models")
     options = parser.parse_args()
     for model in options.models:
-        tensors = open_checkpoint(model).load_params(mapped=True).values()
+        tensors = open_model(model).read_tensors(mapped=True).values()
         print(f"{model}: {sum(tensor.size for tensor in tensors) / 1e6:.0f} million weights")
         with tempfile.TemporaryDirectory() as folder:
             for call in ("first", "second"):
