@@ -11,6 +11,7 @@ _BACKGROUND_CHUNKS = 96  # the quietest of so many is the background
 _ABOVE_BACKGROUND = 9.0  # dB, from which a chunk is loud
 _MIN_LEVEL = -65.0  # dB of full scale, after pre-emphasis; speech at a usual level has -40
 _PREEMPHASIS = 0.9  # which takes out hum and rumble
+_MIN_RANGE = 5.0  # dB between the recent chunks; a noise that has set in, or a tone, has less
 _MIN_LOUD_CHUNKS = 6  # of the recent ones, so that a click is no sound
 RECENT_CHUNKS = 16
 
@@ -29,5 +30,8 @@ class Meter:
         level = 10 * math.log10(float(emphasized @ emphasized) / len(emphasized) + 1e-12)
         self._levels.append(level)
         threshold = max(min(self._levels) + _ABOVE_BACKGROUND, _MIN_LEVEL)
-        recent = itertools.islice(reversed(self._levels), RECENT_CHUNKS)
-        return level > threshold and sum(x > threshold for x in recent) >= _MIN_LOUD_CHUNKS
+        if level <= threshold:
+            return False
+        recent = [*itertools.islice(reversed(self._levels), RECENT_CHUNKS)]
+        is_steady = max(recent) - min(recent) < _MIN_RANGE
+        return not is_steady and sum(x > threshold for x in recent) >= _MIN_LOUD_CHUNKS

@@ -8,11 +8,11 @@ from typing import Protocol
 
 import numpy as np
 
+from .. import languages
 from ..audio import reading
 from ..pipeline.engine import Engine
 from ..pipeline.formats import Recording
 from ..pipeline.pipeline import Pipeline, Source
-from . import languages
 from .batching import Batcher
 from .errors import ApiError
 

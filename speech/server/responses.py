@@ -13,11 +13,11 @@ from typing import Any
 
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
+from .. import languages
 from ..api import Transcription
 from ..pipeline import formats
 from ..pipeline.formats import Recording, Segment
 from ..transcript import Word, join_texts
-from . import languages
 from .forms import Form
 
 _MIN_CONFIDENCE = 1e-10  # keeps a logarithm finite, as JSON needs it

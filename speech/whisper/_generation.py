@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ..hub.whisper_files import Checkpoint
-from . import _languages
+from ..languages import find_code
 
 
 class Generation(NamedTuple):
@@ -57,4 +57,4 @@ def _read_language(written: Any) -> str | None:
     if isinstance(written, list):
         codes = set(map(_read_language, written))
         return codes.pop() if len(codes) == 1 else None
-    return None if written is None else _languages.find_code(str(written))
+    return None if written is None else find_code(str(written))

@@ -1,7 +1,7 @@
 """Beam search of Whisper's decoder on the host, for a batch of windows.
 
 Each step feeds one token per hypothesis, whose keys and values take the next free slots of the
-window's cache: ``slot = position * beam + rank``. The cache is never reordered or copied when
+window's cache, one for each rank in the beam. The cache is never reordered or copied when
 hypotheses are pruned. Instead, a hypothesis lists the slots of its own tokens, and attention is
 masked to those.
 """
@@ -13,7 +13,7 @@ import numpy as np
 
 from ..decoding.biasing import Bias
 from ..hub.whisper import KeysValues
-from .programs import FULL_WINDOW, LENGTH, Programs
+from .programs import FULL_WINDOW, LENGTH, Feed, Programs
 from .tokens import Tokens
 
 # Rules of thumb, which no benchmark varies.
@@ -21,6 +21,8 @@ _TOKEN_MARGIN = 12.0  # nats below the likeliest next token, within which others
 _BIASED_CANDIDATES = 64  # next tokens tried with hotwords, whose bonus can lift an unlikely one
 _MIN_LOOP_COPIES = 3  # of a sequence of tokens, to count as a loop
 _MIN_LOOP_TOKENS = 15  # in all copies together, so that "no, no, no" is none
+_PLAIN_PREFIX = 3  # tokens without a prompt: start, language and task
+_READ_TOKENS = 32  # of a prompt, which the decoder reads at once
 
 
 class Hypothesis(NamedTuple):
@@ -56,11 +58,42 @@ class Decoder:
         self._memory, self._cache = programs.start(memories, beam)
         self._audible = np.arange(FULL_WINDOW) < np.reshape(frames, (-1, 1, 1))
         self._queries: list[np.ndarray] = []  # of each step, [batch, beam, layers, heads, 64]
+        self._prefix_slots = 0  # before those of the first step
 
     @property
-    def position(self) -> int:
-        """Position of the next token in the text."""
-        return len(self._queries)
+    def next_slot(self) -> int:
+        """Where the next token of the first hypothesis goes."""
+        return self._prefix_slots + len(self._queries) * self.beam
+
+    def listen(self, start: int, frames: Sequence[range]) -> np.ndarray:
+        """What follows the token `start` if each window has only some frames; before all steps.
+
+        Returns:
+            Log probabilities ``[batch, vocabulary]``, of languages and of silence.
+        """
+        feed = self._empty_feed(self.beam)
+        for window, heard in enumerate(frames):
+            feed.tokens[window, 0], feed.visible[window, 0, 0] = start, True
+            feed.audible[window, 0, heard.start : heard.stop] = True
+        no_penalties = np.zeros(self._programs.vocabulary_size, np.float32)
+        log_probs, self._cache, _ = self._programs.step(
+            self._cache, self._memory, feed, no_penalties
+        )
+        return np.asarray(log_probs)[:, 0]
+
+    def read(self, prefixes: Sequence[Sequence[int]]) -> None:
+        """Puts tokens of each window into its first slots; before all steps."""
+        longest = max(map(len, prefixes))
+        size = longest if longest <= _PLAIN_PREFIX else _READ_TOKENS
+        for first in range(0, longest, size):
+            feed = self._empty_feed(size)._replace(slot=np.int32(first), audible=self._audible)
+            feed.positions[:] = first + np.arange(size)
+            feed.visible[:] = np.arange(feed.visible.shape[2]) <= feed.positions[:, :, None]
+            for window, prefix in enumerate(prefixes):
+                part = prefix[first : first + size]
+                feed.tokens[window, : len(part)] = part
+            self._cache = self._programs.read(self._cache, self._memory, feed)
+        self._prefix_slots = longest
 
     def step(
         self, rows: Sequence[Sequence[tuple[int, Sequence[int]]]], penalties: np.ndarray
@@ -75,25 +108,28 @@ class Decoder:
         Returns:
             Log probabilities of the next tokens, ``[batch, beam, vocabulary]``.
         """
-        batch, first_slot = len(self._audible), self.position * self.beam
-        tokens = np.zeros((batch, self.beam), np.int32)
-        visible = np.zeros((batch, self.beam, self.beam * LENGTH), bool)  # masks self-attention
-        audible = np.zeros_like(self._audible)  # masks cross-attention
+        feed = self._empty_feed(self.beam)._replace(slot=np.int32(self.next_slot))
         for window, row in enumerate(rows):
             for rank, (token, slots) in enumerate(row):
-                tokens[window, rank] = token
-                visible[window, rank, [*slots, first_slot + rank]] = True
-                audible[window] = self._audible[window]
+                feed.tokens[window, rank], feed.positions[window, rank] = token, len(slots)
+                feed.visible[window, rank, [*slots, self.next_slot + rank]] = True
+                feed.audible[window] = self._audible[window]
         log_probs, self._cache, queries = self._programs.step(
-            self._cache, self._memory, tokens, np.int32(self.position), visible, audible, penalties
+            self._cache, self._memory, feed, penalties
         )
         self._queries.append(np.asarray(queries))
         return np.asarray(log_probs)
 
     def queries(self, window: int, slots: Sequence[int]) -> np.ndarray:
         """Cross-attention queries at the given cache slots, ``[slots, layers, heads, 64]``."""
-        places = (divmod(slot, self.beam) for slot in slots)
-        return np.stack([self._queries[position][window, rank] for position, rank in places])
+        places = (divmod(slot - self._prefix_slots, self.beam) for slot in slots)
+        return np.stack([self._queries[step][window, rank] for step, rank in places])
+
+    def _empty_feed(self, size: int) -> Feed:
+        """For `size` tokens of each window, which see nothing, at the first slot."""
+        tokens, positions = np.zeros((2, len(self._audible), size), np.int32)
+        visible = np.zeros((*tokens.shape, self.beam * LENGTH), bool)
+        return Feed(tokens, positions, np.int32(0), visible, np.zeros_like(self._audible))
 
 
 def search(
@@ -106,9 +142,9 @@ def search(
     """Decodes each window until it has as many finished hypotheses as the beam is wide.
 
     Args:
-        decoder: it must have seen the first token of the prefixes, and no other.
+        decoder: it must have made no step.
         tokens: the vocabulary.
-        prefixes: the tokens before the text of each window; all have the same length.
+        prefixes: the tokens before the text of each window.
         limits: the most tokens of the text of each window.
         bias: hotwords, whose bonuses are added to the scores.
 
@@ -117,18 +153,14 @@ def search(
     """
     penalties, beam = tokens.penalties(), decoder.beam
 
-    def prefix_slots() -> tuple[int, ...]:
-        return tuple(range(0, decoder.position * beam, beam))  # a prefix always has the rank 0
-
-    # The last token of the prefix is fed by the loop below, since it predicts the text.
-    for position in range(1, len(prefixes[0]) - 1):
-        decoder.step([[(prefix[position], prefix_slots())] for prefix in prefixes], penalties)
-    active = [[Hypothesis(prefix_slots())] for _ in prefixes]
+    # The last token of a prefix is fed by the loop below, since it predicts the text.
+    decoder.read([prefix[:-1] for prefix in prefixes])
+    active = [[Hypothesis(tuple(range(len(prefix) - 1)))] for prefix in prefixes]
     finished: list[list[Hypothesis]] = [[] for _ in prefixes]
 
     step_penalties = tokens.penalties(is_first=True)
     while any(active):
-        first_slot = decoder.position * beam
+        first_slot = decoder.next_slot
         rows = [
             [((hypothesis.tokens or prefix)[-1], hypothesis.slots) for hypothesis in hypotheses]
             for prefix, hypotheses in zip(prefixes, active, strict=True)

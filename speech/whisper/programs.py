@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -14,9 +14,20 @@ from ...core.quantization import deployed
 from ..hub import whisper
 from ..hub.whisper import KeysValues
 
-FULL_WINDOW = 1500  # encoder frames of 20 ms in the 30 s that Whisper was trained on
+FRAME_SECONDS = 0.02  # of the encoder; it joins two frames of features
+FULL_WINDOW = 1500  # encoder frames in the 30 s that Whisper was trained on
 LENGTH = 448  # most tokens of a text with its prefix: the size of Whisper's table of positions
 _SOURCES = "core", "speech/hub", "speech/whisper"  # all that tracing a program runs
+
+
+class Feed(NamedTuple):
+    """Tokens for the decoder, and what they may see."""
+
+    tokens: Any  # [batch, tokens] int32
+    positions: Any  # [batch, tokens] int32, of each in its text
+    slot: Any  # [] int32, where in the cache the first of each window goes
+    visible: Any  # [batch, tokens, slots] bool, masks self-attention
+    audible: Any  # [batch, 1, frames] bool, masks cross-attention
 
 
 class Programs:
@@ -30,6 +41,7 @@ class Programs:
 
     def __init__(self, params: Any, bits: int, folder: Path):
         self.filters = params["encoder.conv1.weight"].shape[1]  # mel filters of the features
+        self.vocabulary_size = params["decoder.embed_tokens.weight"].shape[0]
         self._weights = compiled.Weights(params)
         self._dtype = jnp.float32 if bits == 32 else jnp.bfloat16  # of keys and values
         transform = deployed if bits < 32 else None
@@ -64,15 +76,14 @@ class Programs:
         memory = memories[0] if batch == 1 else self._run(join, batch, list(memories))
         return memory, self._run(empty, (batch, beam))
 
-    def step(self, cache: KeysValues, memory: KeysValues, tokens: np.ndarray, *others: Any) -> Any:
+    def step(self, cache: KeysValues, memory: KeysValues, feed: Feed, penalties: np.ndarray) -> Any:
         """Runs the decoder on one token of each hypothesis.
 
         Args:
             cache: keys and values of self-attention; it is consumed.
             memory: keys and values of cross-attention.
-            tokens: ``[batch, beam]``.
-            *others: the tokens' position in the text; the masks ``visible`` of cache slots and
-                ``audible`` of encoder frames; and penalties ``[vocabulary]`` for the logits.
+            feed: the tokens, ``[batch, beam]``.
+            penalties: ``[vocabulary]``, for the logits.
 
         Returns:
             Log probabilities ``[batch, beam, vocabulary]``, the new cache, and the queries of
@@ -80,14 +91,25 @@ class Programs:
         """
 
         def step(params: Any, cache: KeysValues, memory: KeysValues, *inputs: jax.Array) -> Any:
-            tokens, position, visible, audible, penalties = inputs
-            positions, first_slot = jnp.full(tokens.shape, position), position * tokens.shape[1]
-            logits, cache, queries = whisper.decode(
-                params, tokens, positions, cache, visible, memory, audible, first_slot
-            )
+            *fed, penalties = inputs
+            logits, cache, queries = _decode(params, cache, memory, Feed(*fed))
             return [jax.nn.log_softmax(logits + penalties[None, None]), cache, queries]
 
-        return self._run(step, tokens.shape, cache, memory, tokens, *others, donate=(1,))
+        return self._run(step, feed.visible.shape, cache, memory, *feed, penalties, donate=(1,))
+
+    def read(self, cache: KeysValues, memory: KeysValues, feed: Feed) -> KeysValues:
+        """Adds several known tokens of each window to the cache, which is consumed."""
+
+        def read(params: Any, cache: KeysValues, memory: KeysValues, *fed: jax.Array) -> KeysValues:
+            return _decode(params, cache, memory, Feed(*fed)).cache
+
+        return self._run(read, feed.visible.shape, cache, memory, *feed, donate=(1,))
 
     def _run(self, function: Callable[..., Any], size: Any, *inputs: Any, **options: Any) -> Any:
         return self._programs.run(function, self._weights, size, *inputs, **options)
+
+
+def _decode(params: Any, cache: KeysValues, memory: KeysValues, feed: Feed) -> whisper.Decoded:
+    return whisper.decode(
+        params, feed.tokens, feed.positions, cache, feed.visible, memory, feed.audible, feed.slot
+    )

@@ -5,7 +5,10 @@ encoder sees only a piece of speech and a little silence. Where the result looks
 decoded again:
 
     doubtful   unlikely, empty, repetitive or broken     again, with the full window
-    broken     it loops, or skips seconds of sound       if that does not help, in two halves
+    broken     it loops, or skips seconds of sound       if that does not help, cut at its pauses
+    mixed      a part sounds like another language       cut at the pause where the language changes
+    refrain    a phrase comes again and again            cut at all pauses, so that each is counted
+    open       it begins anew within a sentence          again, after the text before it
 
 References:
     A. Radford et al., "Robust Speech Recognition via Large-Scale Weak Supervision", 2022,
@@ -13,8 +16,9 @@ References:
 """
 
 import dataclasses
+import itertools
 import math
-from collections import Counter
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -27,14 +31,15 @@ from ..decoding import biasing
 from ..decoding.options import WhisperOptions
 from ..features import whisper_mel
 from ..features.whisper_mel import RATE
+from ..hub.whisper import KeysValues
 from ..hub.whisper_files import open_checkpoint
-from ..pipeline.engine import Context, Engine, Piece, Result, join_results
-from ..transcript import Transcript, Word, of_words
-from . import _search, _timing, quantized_weights
-from .programs import FULL_WINDOW, LENGTH, Programs
+from ..pipeline.engine import Engine, Piece, Result, join_results
+from ..transcript import Transcript, Word, join_texts, of_words
+from . import _search, _timing, _unspaced, quantized_weights
+from ._language_choice import LanguageChoice, find_cuts
+from ._repeats import drop_repeats, has_refrain
+from .programs import FRAME_SECONDS, FULL_WINDOW, LENGTH, Programs
 from .tokens import Tokens
-
-_FRAME_SECONDS = 0.02  # of the encoder; it joins two frames of features
 
 # The windows were chosen on development recordings, see docs/experiments/whisper.md.
 _WINDOWS = (300, 400, 500, 640, 800, 1000, 1250, FULL_WINDOW)  # frames; each is compiled once
@@ -49,15 +54,25 @@ _NO_SPEECH_PROBABILITY = 0.6  # above it, an unlikely text is dropped
 _MAX_TOKEN_SECONDS = 3.0  # a token that covers more sound has skipped speech
 
 # The rest are rules of thumb, which no benchmark varies.
-_SPLIT_AT_ONCE_SECONDS = 12.0  # a longer broken piece is halved without trying the full window
-_MIN_SPLIT_SECONDS = 4.0  # a shorter piece is never halved
-_MAX_FIRST_HALF = 0.7  # of a piece; it is cut at the best pause between half of this and this
-_MIN_WORD_SECONDS = 0.1  # on average; a repetition of shorter words was not spoken
-_MIN_LOOP_WORD_SECONDS = 1.5 * _FRAME_SECONDS  # in a loop, words of one frame were not spoken
-_SWITCH_PROBABILITY = 0.9  # of another language, above which a recording changes to it
+_SPLIT_AT_ONCE_SECONDS = 12.0  # a longer broken piece is cut without trying the full window
+_MIN_SPLIT_SECONDS = 4.0  # a shorter piece is never cut
+_MAX_FIRST_HALF = 0.7  # of a piece without pauses; it is cut between half of this and this
 _MAX_TOKENS_PER_SECOND = 24  # of a piece, with one second to spare; a longer text is cut off
-_MAX_TOKENS = LENGTH - 8  # leaves room for the prefix
+_MIN_PART_SECONDS = 1.5  # between pauses, for a part to be decoded by itself
+_OPEN_WORDS = 12  # of an open sentence, which the next piece gets as its prompt
+_MIN_KEPT_SHARE = 0.9  # of the words, when a piece is decoded again after that prompt
+_SENTENCE_END = re.compile(r"[.?!\u2026\u3002\uff01\uff1f]\W*$")
 _CPU_BATCH, _ACCELERATOR_BATCH = 4, 16  # pieces of a greedy search; a beam search takes a quarter
+
+
+@dataclasses.dataclass(frozen=True)
+class _Window:
+    """A piece after the encoder."""
+
+    piece: Piece
+    frames: int  # with the silence after the piece
+    features: np.ndarray  # [2 frames, filters]
+    memory: KeysValues
 
 
 @dataclasses.dataclass(frozen=True)
@@ -67,6 +82,10 @@ class _Attempt:
     result: Result
     is_broken: bool  # it loops, or skips speech
     is_doubtful: bool  # it is broken, unlikely or empty, or had unspoken repetitions
+    has_refrain: bool  # a phrase comes again and again, whether it was spoken so or not
+    changes: Sequence[
+        tuple[float, str]
+    ] = ()  # the second from which each further language is heard
 
 
 class Whisper:
@@ -91,9 +110,8 @@ class Whisper:
                 f"{name} knows English only; to translate, take a model without `.en`."
             )
         self._translates = options.translate or tokens.translates
-        self._language = (
-            tokens.find_language(options.language) if options.language else tokens.language
-        )
+        language = tokens.find_language(options.language) if options.language else tokens.language
+        self._languages = LanguageChoice(tokens, language)
         self._full_windows, self._beam, self._bias = options.full_windows, beam, bias
 
         bits, is_cpu = (
@@ -114,84 +132,132 @@ class Whisper:
             batch_size=self._batch_size,
             max_nbest=self._beam,
             find_language=self._tokens.find_language,
-            takes_prompt=True,
+            takes_prompt=self._tokens.takes_prompt,
+            compile_all=self._compile_all,
             translates=bool(self._tokens.languages),
         )
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
         """Decodes a batch of pieces, and once more each piece whose result looks wrong."""
-        windows = [self._choose_window(piece) for piece in pieces]
-        attempts = self._attempt(pieces, windows)
+        windows = [self._encode(piece, self._choose_window(piece)) for piece in pieces]
         results = []
-        for piece, window, attempt in zip(pieces, windows, attempts, strict=True):
-            seconds = len(piece.waveform) / RATE
-            split_at_once = attempt.is_broken and seconds > _SPLIT_AT_ONCE_SECONDS
-            if attempt.is_doubtful and window < FULL_WINDOW and not split_at_once:
-                (attempt,) = self._attempt([piece], [FULL_WINDOW])
-            result = attempt.result
-            if attempt.is_broken and seconds > _MIN_SPLIT_SECONDS:
-                result = self._decode_halves(piece, nbest)
+        for window, attempt in zip(windows, self._attempt(windows), strict=True):
+            result = self._mend(window, attempt, nbest)
+            if result.words:
+                window.piece.context.open_sentence = _find_open_sentence(result.words)
             results.append(dataclasses.replace(result, transcripts=result.transcripts[:nbest]))
         return results
+
+    def _mend(self, window: _Window, attempt: _Attempt, nbest: int) -> Result:
+        """The result of a first attempt, or a better one; the module lists the cases."""
+        piece, seconds = window.piece, len(window.piece.waveform) / RATE
+        if attempt.changes:
+            return self._decode_parts(piece, attempt.changes, nbest)
+        at_pauses = [(second, None) for second in find_cuts(piece, _MIN_PART_SECONDS)]
+        if attempt.has_refrain and at_pauses:
+            return self._decode_parts(piece, at_pauses, nbest)
+
+        split_at_once = attempt.is_broken and seconds > _SPLIT_AT_ONCE_SECONDS
+        is_expected = not (piece.has_speech or attempt.is_broken)  # music gives a doubtful text
+        if (
+            attempt.is_doubtful
+            and window.frames < FULL_WINDOW
+            and not (split_at_once or is_expected)
+        ):
+            window = self._encode(piece, FULL_WINDOW)
+            (attempt,) = self._attempt([window])
+        if attempt.is_broken and seconds > _MIN_SPLIT_SECONDS:
+            cut = pauses.cut(piece.waveform, RATE, max_seconds=_MAX_FIRST_HALF * seconds)[1]
+            return self._decode_parts(piece, at_pauses or [(cut / RATE, None)], nbest)
+
+        words, before = attempt.result.words, piece.context.open_sentence
+        if before and words and words[0].text[0].isupper() and self._tokens.takes_prompt:
+            (going_on,) = self._attempt([window], before)
+            is_whole = len(going_on.result.words) >= _MIN_KEPT_SHARE * len(words)
+            if is_whole and not going_on.is_doubtful:
+                return going_on.result
+        return attempt.result
+
+    def _compile_all(self) -> None:
+        """Runs every program once: each window, and the decoder alone, in a batch and prompted."""
+        piece = Piece(np.zeros(1, np.float32))
+        windows = [self._encode(piece, frames) for frames in _WINDOWS]
+        for rows, prompt in itertools.product({1, self._batch_size}, ("", "A prompt.")):
+            self._attempt(windows[:1] * rows, prompt)
 
     def _choose_window(self, piece: Piece) -> int:
         """The frames of the shortest window that holds a piece and the silence after it."""
         if self._full_windows:
             return FULL_WINDOW
         seconds = len(piece.waveform) / RATE + _MIN_SILENCE_SECONDS
-        return next((size for size in _WINDOWS if size * _FRAME_SECONDS >= seconds), FULL_WINDOW)
+        return next((size for size in _WINDOWS if size * FRAME_SECONDS >= seconds), FULL_WINDOW)
 
-    def _decode_halves(self, piece: Piece, nbest: int) -> Result:
-        """Cuts a piece at a pause near its middle, and decodes both parts with all guards."""
-        max_seconds = _MAX_FIRST_HALF * len(piece.waveform) / RATE
-        cut = pauses.cut(piece.waveform, RATE, max_seconds=max_seconds)[1]
-        (first,) = self.transcribe([Piece(piece.waveform[:cut], piece.context)], nbest)
-        (second,) = self.transcribe([Piece(piece.waveform[cut:], piece.context)], nbest)
-        joined = join_results([first, second.after(cut / RATE)], nbest)
-        return dataclasses.replace(joined, language=first.language)
+    def _encode(self, piece: Piece, frames: int) -> _Window:
+        features = whisper_mel.window(piece.waveform, 2 * frames, self._programs.filters)
+        return _Window(piece, frames, features, self._programs.encode(features))
 
-    def _attempt(self, pieces: Sequence[Piece], windows: Sequence[int]) -> list[_Attempt]:
-        """Encodes each piece in a window of the given frames, and decodes all as one batch."""
-        programs, tokens = self._programs, self._tokens
-        features = [
-            whisper_mel.window(piece.waveform, 2 * window, programs.filters)
-            for piece, window in zip(pieces, windows, strict=True)
-        ]
-        memories = [programs.encode(window_features) for window_features in features]
+    def _decode_parts(
+        self, piece: Piece, cuts: Sequence[tuple[float, str | None]], nbest: int
+    ) -> Result:
+        """Cuts a piece, and decodes each part with all guards.
+
+        A cut is the second at which a part begins, and its language if that is known to be new.
+        """
+        ends = [*(second for second, _ in cuts), len(piece.waveform) / RATE]
+        results = []
+        for (start, language), end in zip([(0.0, None), *cuts], ends, strict=True):
+            if not start and cuts[0][1]:  # what was detected in the whole piece may be a later one
+                piece.context.detected_language = None
+            piece.context.detected_language = language or piece.context.detected_language
+            waveform = piece.waveform[round(start * RATE) : round(end * RATE)]
+            inner = [pause - start for pause in piece.pauses if start < pause < end]
+            part = Piece(waveform, piece.context, piece.has_speech, inner)
+            results.append(self.transcribe([part], nbest)[0].after(start))
+        longest = max(results, key=lambda result: len(result.words))
+        return dataclasses.replace(join_results(results, nbest), language=longest.language)
+
+    def _attempt(self, windows: Sequence[_Window], before: str = "") -> list[_Attempt]:
+        """Decodes windows as one batch; `before` is a text that they go on from."""
+        tokens, pieces = self._tokens, [window.piece for window in windows]
         # The decoder is compiled for one piece and for a full batch. Rows without frames fill up.
-        padding = self._batch_size - len(pieces) if len(pieces) > 1 else 0
-        decoder = _search.Decoder(
-            programs, memories + memories[:1] * padding, [*windows] + [0] * padding, self._beam
-        )
+        padding = self._batch_size - len(windows) if len(windows) > 1 else 0
+        memories = [window.memory for window in (*windows, *windows[:1] * padding)]
+        sizes = [window.frames for window in windows]
+        decoder = _search.Decoder(self._programs, memories, sizes + [0] * padding, self._beam)
 
         # After the start token Whisper predicts the language, or that there is no speech.
-        no_penalties = np.zeros(tokens.size, np.float32)
-        first_log_probs = decoder.step([[(tokens.start, ())]] * len(pieces), no_penalties)[:, 0]
+        first_log_probs = decoder.listen(tokens.start, [*map(range, sizes)])
+        changes = self._languages.find_changes(decoder, pieces)
         languages = [
-            self._choose_language(piece.context, first_log_probs[row])
-            for row, piece in enumerate(pieces)
+            self._languages.choose(piece, first_log_probs[row]) for row, piece in enumerate(pieces)
         ]
         prefixes = [
-            tokens.prefix(language, translate=self._translates or piece.context.translate)
+            tokens.prefix(
+                language,
+                translate=self._translates or piece.context.translate,
+                prompt=f"{piece.context.prompt or ''} {before}",
+            )
             for piece, language in zip(pieces, languages, strict=True)
         ]
+        room = LENGTH - max(map(len, prefixes)) - 1
         limits = [
-            min(_MAX_TOKENS, _MAX_TOKENS_PER_SECOND * (len(piece.waveform) + RATE) // RATE)
-            for piece in pieces
+            0
+            if changed
+            else min(room, _MAX_TOKENS_PER_SECOND * (len(piece.waveform) + RATE) // RATE)
+            for piece, changed in zip(pieces, changes, strict=True)
         ]
         beams = _search.search(decoder, tokens, prefixes, limits, self._bias)
 
         attempts = []
-        for row, hypotheses in enumerate(beams):
-            frames = max(1, math.ceil(len(pieces[row].waveform) / RATE / _FRAME_SECONDS))
+        for row, (window, hypotheses) in enumerate(zip(windows, beams, strict=True)):
+            frames = max(1, math.ceil(len(window.piece.waveform) / RATE / FRAME_SECONDS))
             # The last token of the prefix predicts the first of the text.
             queries = decoder.queries(row, hypotheses[0].slots[len(prefixes[row]) - 1 :])
-            starts = _timing.find_starts(queries, memories[row], tokens.alignment_heads, frames)
+            starts = _timing.find_starts(queries, window.memory, tokens.alignment_heads, frames)
             is_silent = first_log_probs[row, tokens.no_speech] > math.log(_NO_SPEECH_PROBABILITY)
-            audible_features = features[row][: 2 * frames]
-            attempts.append(
-                self._judge(hypotheses, starts, audible_features, languages[row], is_silent)
-            )
+            audible_features = window.features[: 2 * frames]
+            attempt = self._judge(hypotheses, starts, audible_features, languages[row], is_silent)
+            attempts.append(dataclasses.replace(attempt, changes=changes[row]))
         return attempts
 
     def _judge(
@@ -213,11 +279,12 @@ class Whisper:
         """
         best, *others = hypotheses
         is_sound, is_loud = _timing.find_sound(features)
-        words = self._place_words(best, starts, is_loud)
+        words = self._place_words(best, starts, is_loud, language)
         most_frames = max(token_frames.sum() for token_frames in np.split(is_sound, starts[1:]))
-        skips_speech = bool(words and most_frames * _FRAME_SECONDS > _MAX_TOKEN_SECONDS)
+        skips_speech = bool(words and most_frames * FRAME_SECONDS > _MAX_TOKEN_SECONDS)
         is_unlikely = bool(np.mean(best.log_probs) < _MIN_MEAN_LOG_PROB)
 
+        repeats_itself = has_refrain(words)
         words, had_repeats = drop_repeats(words, loops=best.is_cut)
         if is_unlikely and is_silent:
             words = []
@@ -231,55 +298,26 @@ class Whisper:
             )
         is_broken = best.is_cut or skips_speech
         is_doubtful = is_broken or had_repeats or is_unlikely or not words
-        return _Attempt(Result(transcripts, words, language), is_broken, is_doubtful)
-
-    def _choose_language(self, context: Context, log_probs: np.ndarray) -> str:
-        """The requested language, else the detected one.
-
-        A recording changes its language only if Whisper is sure, since a few words are often
-        mistaken. `log_probs` are ``[vocabulary]``, after the start token.
-        """
-        if requested := context.language or self._language:
-            return requested
-        languages = self._tokens.languages
-        probs = np.exp(log_probs[list(languages.values())].astype(float))
-        if context.detected_language is None or probs.max() > _SWITCH_PROBABILITY * probs.sum():
-            context.detected_language = list(languages)[int(probs.argmax())]
-        return context.detected_language
+        return _Attempt(
+            Result(transcripts, words, language), is_broken, is_doubtful, repeats_itself
+        )
 
     def _place_words(
-        self, hypothesis: _search.Hypothesis, starts: np.ndarray, is_loud: np.ndarray
+        self, hypothesis: _search.Hypothesis, starts: np.ndarray, is_loud: np.ndarray, language: str
     ) -> list[Word]:
         """Words with times; a confidence is the geometric mean over tokens, without punctuation."""
         words = []
-        for text, first, spoken_end, end in self._tokens.split_words(hypothesis.tokens):
+        spans = _unspaced.join_to_words(self._tokens.split_words(hypothesis.tokens), language)
+        for text, first, spoken_end, end in spans:
             start, stop = _timing.trim(int(starts[first]), int(starts[end]), is_loud)
             confidence = math.exp(np.mean(hypothesis.log_probs[first:spoken_end]))
-            words.append(Word(text, start * _FRAME_SECONDS, stop * _FRAME_SECONDS, confidence))
+            words.append(Word(text, start * FRAME_SECONDS, stop * FRAME_SECONDS, confidence))
         return words
 
 
-def drop_repeats(words: list[Word], loops: bool) -> tuple[list[Word], bool]:
-    """Removes hallucinated repetitions; returns the other words, and whether there were any.
-
-    Alignment is monotonic, so a phrase that was spoken once and decoded twice has almost no
-    duration in one copy. A real repetition has a normal duration, and stays.
-
-    Args:
-        words: of one piece, with their times.
-        loops: whether the search was cut off in a loop.
-    """
-    texts = [biasing.fold(word.text).strip() for word in words]
-    trigrams = list(zip(texts, texts[1:], texts[2:], strict=False))
-    counts = Counter(trigrams)
-
-    unspoken = set()
-    for first, trigram in enumerate(trigrams):
-        seconds = words[first + 2].end - words[first].start
-        if counts[trigram] > 1 and seconds < 3 * _MIN_WORD_SECONDS:
-            unspoken.update(range(first, first + 3))
-
-    kept = [word for index, word in enumerate(words) if index not in unspoken]
-    if loops:  # the tail of a decoding loop is squeezed into single frames
-        kept = [word for word in kept if word.end - word.start > _MIN_LOOP_WORD_SECONDS]
-    return kept, bool(unspoken)
+def _find_open_sentence(words: Sequence[Word]) -> str:
+    """The last words, if they end no sentence; a text without any punctuation is no model."""
+    is_punctuated = any(_SENTENCE_END.search(word.text) or word.text[-1] == "," for word in words)
+    if _SENTENCE_END.search(words[-1].text) or not is_punctuated:
+        return ""
+    return join_texts(word.text for word in words[-_OPEN_WORDS:])

@@ -8,11 +8,15 @@ from collections.abc import Sequence
 import numpy as np
 
 from ..hub.whisper_files import Checkpoint
+from ..languages import find_code
 from ..transcript import is_unspaced
-from . import _generation, _languages
+from . import _generation
 
 _ENGLISH_VOCABULARY = 51_864  # tokens of the `.en` models; multilingual ones have more
 _MAX_CHARACTER_TOKENS = 8  # bytes that are no character after this many tokens are dropped
+_MAX_PROMPT_TOKENS = 223  # half of Whisper's positions, as in its training
+
+TokenSpan = tuple[str, int, int, int]  # see `Tokens.split_words`
 
 
 class Tokens:
@@ -44,6 +48,7 @@ class Tokens:
             )
         self.end, self.start, self._translate, self._transcribe, self._no_timestamps = special
         self.no_speech = self._no_timestamps - 1  # by position, since its name differs by version
+        self._previous = self.tokenizer.token_to_id("<|startofprev|>")
         self._spelled = {self.end: "\n"}
 
         self.languages: dict[str, int] = {}
@@ -78,7 +83,7 @@ class Tokens:
     def find_language(self, written: str) -> str:
         """The code of a language such as ``pt-BR`` or ``Italian``; ValueError if unknown."""
         known = [*self.languages] or ["en"]
-        if (code := _languages.find_code(written)) not in known:
+        if (code := find_code(written)) not in known:
             remedy = "." if self.languages else "; take a model without `.en`."
             raise ValueError(
                 f"{self._name} knows the language(s) {' '.join(sorted(known))}, not "
@@ -86,11 +91,22 @@ class Tokens:
             )
         return code
 
-    def prefix(self, language: str, *, translate: bool = False) -> list[int]:
-        """The tokens that ask for a text: start, language, task, and "no timestamps"."""
+    @property
+    def takes_prompt(self) -> bool:
+        """Whether the vocabulary has the token that begins a prompt."""
+        return self._previous is not None
+
+    def prefix(self, language: str, *, translate: bool = False, prompt: str = "") -> list[int]:
+        """The tokens that ask for a text: start, language, task, and "no timestamps".
+
+        A `prompt` stands before them as the text of the previous window; of a long one, its end.
+        """
         task = self._translate if translate else self._transcribe
         language_and_task = [self.languages[language], task] if self.languages else []
-        return [self.start, *language_and_task, self._no_timestamps]
+        before = []
+        if prompt.strip() and self._previous is not None:
+            before = [self._previous, *self.encode(f" {prompt.strip()}")[-_MAX_PROMPT_TOKENS:]]
+        return [*before, self.start, *language_and_task, self._no_timestamps]
 
     def penalties(self, *, is_first: bool = False) -> np.ndarray:
         """What is added to the logits, ``[vocabulary]``: minus infinity for forbidden tokens.
@@ -121,7 +137,7 @@ class Tokens:
             self._spelled[token] = self.decode([token])
         return self._spelled[token]
 
-    def split_words(self, tokens: Sequence[int]) -> list[tuple[str, int, int, int]]:
+    def split_words(self, tokens: Sequence[int]) -> list[TokenSpan]:
         """Groups tokens into words; punctuation stays with the word before it.
 
         In scripts without spaces, each token that spells whole characters is a word.

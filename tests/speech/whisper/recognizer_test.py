@@ -13,9 +13,10 @@ import soundfile
 
 import gossamer
 from gossamer.cli.main import main
+from gossamer.speech import audio
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub import whisper
-from gossamer.speech.pipeline.engine import Result
+from gossamer.speech.pipeline.engine import Context, Piece, Result
 from gossamer.speech.text import normalize as plain
 from gossamer.speech.transcript import Transcript, Word
 from gossamer.speech.whisper import quantized_weights, recognizer
@@ -207,19 +208,40 @@ def test_bad_options_get_one_line(whisper_tiny, options, message, capsys):
     assert message in line
 
 
-def test_only_a_copy_without_time_of_its_own_is_dropped():
-    def timed(text, start, step):
-        return [
-            Word(x, start + step * n, start + step * (n + 1)) for n, x in enumerate(text.split())
-        ]
+def join(*parts, seconds):
+    return np.concatenate([np.pad(part, (0, round(8000 * seconds))) for part in parts])
 
-    first = timed("We call it a bear.", 0, 0.3)
-    twice = first + timed("we call it a bear", 1.5, 0.3)
-    assert recognizer.drop_repeats(twice, False) == (twice, False)
-    assert recognizer.drop_repeats(first + timed("we call it a bear", 1.5, 0.01), False) == (
-        first,
-        True,
-    )
+
+@pytest.mark.skipif(shutil.which("espeak-ng") is None, reason="espeak-ng is not installed")
+def test_a_second_language_after_a_short_pause_is_kept(tiny, prompt, tmp_path):
+    text = "Buenos días. Mi casa es muy grande, y tengo un perro que come mucho todos los días."
+    subprocess.run(["espeak-ng", "-v", "es", "-s", "140", "-w", tmp_path / "a", text], check=True)
+    mixed = join(audio.read(tmp_path / "a", 8000), prompt("agent-alreadyon"), seconds=0.8)
+    words = plain(tiny.transcribe(mixed, 8000).text).split()
+    assert {"grande", "casa", "agent", "number"} <= set(words)
+
+
+def test_a_phrase_stands_as_often_as_it_was_said(tiny, prompt):
+    said = join(*[prompt("conf-full")] * 4, prompt("agent-pass"), seconds=0.6)
+    assert plain(tiny.transcribe(said, 8000).text).count("conference") == 4
+
+
+def test_a_prompt_sets_the_spelling_also_in_a_batch_and_if_it_is_long(tiny):
+    glossary = "Our keys are the Pound Key, the Star Key and the Hash Key."
+    assert "Pound Key" not in tiny.transcribe(PATH).text
+    assert "Pound Key" in tiny.transcribe(PATH, prompt=glossary).text
+    long = "".join(f"This is room {number}. " for number in range(99)) + glossary
+    pieces = [Piece(audio.read(PATH, 16_000), Context(prompt=x)) for x in (long, None, glossary)]
+    texts = [result.transcripts[0].text for result in tiny.engine.transcribe(pieces, 1)]
+    assert texts == [tiny.engine.transcribe([x], 1)[0].transcripts[0].text for x in pieces]
+    assert "password" in texts[0]
+
+
+def test_a_sentence_goes_on_in_the_next_piece(tiny, prompt):
+    rest = prompt("agent-pass", 16_000)
+    contexts = Context("en"), Context("en", open_sentence="Hello. If you want to log in,")
+    alone, going_on = (tiny.engine.transcribe([Piece(rest, x)], 1)[0] for x in contexts)
+    assert (alone.words[0].text, going_on.words[0].text) == ("Please", "please")
 
 
 def test_speech_that_is_passed_over_is_decoded_again(tiny, prompt, monkeypatch):

@@ -10,6 +10,7 @@ import scipy.special
 from gossamer.speech.whisper import _search, _timing
 
 END = 3
+PREFIXES = [[9, 8], [7, 6, 9, 8]]
 TOKENS = SimpleNamespace(end=END, penalties=lambda is_first=False: None)
 
 
@@ -17,7 +18,12 @@ class Table:
     """Log probabilities by the text that a hypothesis sees in the cache; three tokens long."""
 
     def __init__(self, beam):
-        self.beam, self.position, self.cache = beam, 1, {(0, 0): 9, (1, 0): 9}
+        self.beam, self.next_slot, self.cache = beam, 0, {}
+
+    def read(self, prefixes):
+        for window, prefix in enumerate(prefixes):
+            self.cache |= {(window, slot): token for slot, token in enumerate(prefix)}
+        self.next_slot = max(map(len, prefixes))
 
     @staticmethod
     def predict(window, text):
@@ -28,11 +34,11 @@ class Table:
         found = np.zeros((len(rows), self.beam, 4))
         for window, row in enumerate(rows):
             for place, (token, slots) in enumerate(row):
-                self.cache[window, self.position * self.beam + place] = token
-                found[window, place] = self.predict(
-                    window, [*(self.cache[window, x] for x in slots), token][2:]
-                )
-        self.position += 1
+                self.cache[window, self.next_slot + place] = token
+                seen = [*(self.cache[window, x] for x in slots), token]
+                assert seen[: len(PREFIXES[window])] == PREFIXES[window]
+                found[window, place] = self.predict(window, seen[len(PREFIXES[window]) :])
+        self.next_slot += self.beam
         return found
 
 
@@ -40,7 +46,7 @@ def test_a_wide_beam_ranks_all_texts_of_each_window_and_one_is_greedy():
     def score(window, text):
         return sum(Table.predict(window, text[:x])[token] for x, token in enumerate((*text, END)))
 
-    wide, greedy = (_search.search(Table(x), TOKENS, [[9, 8]] * 2, [9, 9], None) for x in (27, 1))
+    wide, greedy = (_search.search(Table(x), TOKENS, PREFIXES, [9, 9], None) for x in (27, 1))
     for window in range(2):
         texts = sorted(itertools.product(range(3), repeat=3), key=lambda x: -score(window, x))
         assert [x.tokens for x in wide[window]] == texts

@@ -1,5 +1,8 @@
-"""The one name by which OpenAI's API reports each language, by its code."""
+"""The codes of the languages that Whisper knows, and their English names."""
 
+import re
+
+# As OpenAI's API reports them.
 NAMES = {
     "af": "afrikaans",
     "am": "amharic",
@@ -102,3 +105,24 @@ NAMES = {
     "yue": "cantonese",
     "zh": "chinese",
 }
+# With the other names that transformers accepts, which fine-tuned models may give.
+_CODES = {name: code for code, name in NAMES.items()} | {
+    "burmese": "my",
+    "castilian": "es",
+    "flemish": "nl",
+    "haitian": "ht",
+    "letzeburgesch": "lb",
+    "mandarin": "zh",
+    "moldavian": "ro",
+    "moldovan": "ro",
+    "panjabi": "pa",
+    "pushto": "ps",
+    "sinhalese": "si",
+    "valencian": "ca",
+}
+
+
+def find_code(language: str) -> str:
+    """The code of a language that is written as ``it``, ``it-IT``, ``Italian`` or ``<|it|>``."""
+    plain = language.strip().strip("<|>").lower()
+    return _CODES.get(plain) or re.split("[-_]", plain)[0]
