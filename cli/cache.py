@@ -9,6 +9,7 @@ import tyro
 from ..core.files import cache_entries, caching
 from ..core.files.cache_entries import Entry
 from ..core.guards.texts import show
+from ..core.hub_names import SHORT_NAMES
 
 DESCRIPTION = """List the cache, or remove entries. What is removed is made again when it is needed.
 Models that were downloaded are in the cache of the Hugging Face hub; see `hf cache --help`.
@@ -52,7 +53,8 @@ def _choose(entries: list[Entry], names: tuple[str, ...]) -> list[Entry]:
     """The entries with some names; nothing is removed if one of them is mistyped."""
     chosen = []
     for name in names:
-        matches = [entry for entry in entries if name and name in (entry.name, entry.origin)]
+        known_as = {name, SHORT_NAMES.get(name, name)} - {""}
+        matches = [entry for entry in entries if known_as & {entry.name, entry.origin}]
         if not matches:
             raise ValueError(f"the cache has no entry {name!r}; `gossamer cache` lists them.")
         chosen += matches

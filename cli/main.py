@@ -3,6 +3,8 @@
 Each command is a module with a ``main(arguments)``, imported on demand to keep startup fast.
 """
 
+import atexit
+import gc
 import importlib
 import os
 import sys
@@ -58,6 +60,7 @@ mpi4py, k8s, auto, or HOST:PORT,NUMBER,INDEX: address of the first process, numb
 index of this one.
 `gossamer COMMAND --help` lists the options of a command.
 Set GOSSAMER_DEBUG=1 for the traceback of an error."""
+_YOUNG_OBJECTS = 50_000  # between two collections; Python 3.11 has 700
 
 
 @closed_pipe()
@@ -70,7 +73,9 @@ def main(arguments: list[str] | None = None) -> int:
     Raises:
         SystemExit: see `closed_pipe`; also from a command's parser, after help or usage errors.
     """
-    arguments = sys.argv[1:] if arguments is None else arguments
+    if arguments is None:  # the process is the command's own
+        arguments = sys.argv[1:]
+        _collect_garbage_seldom()
     if not arguments or arguments[0] in ("-h", "--help"):
         show(_usage())
         return 0
@@ -106,6 +111,12 @@ def main(arguments: list[str] | None = None) -> int:
             raise
         show(f"gossamer: {line}", file=sys.stderr)
         return 1 if isinstance(error, FloatingPointError) else 2
+
+
+def _collect_garbage_seldom() -> None:
+    """Saves a tenth of a short command's time: imports make many objects, and none is garbage."""
+    gc.set_threshold(_YOUNG_OBJECTS)
+    atexit.register(gc.freeze)  # or Python would search them all once more as it ends
 
 
 def _join(cluster: str, arguments: list[str]) -> None:

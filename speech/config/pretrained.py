@@ -33,6 +33,6 @@ def is_pretrained(model: str | Path) -> bool:
         return "model_type" in json.loads(Path(model, "config.json").read_bytes())
     except (OSError, ValueError, TypeError):
         if model in hub_names.SHORT_NAMES:
-            return not os.path.exists(Path(model, "config.json"))
+            return not os.path.exists(model)
         name = isinstance(model, str) and _HUB_NAME.fullmatch(model)
         return bool(name) and not Path(name["owner"]).exists()

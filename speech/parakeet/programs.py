@@ -13,6 +13,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...core import blas
 from ...core.kernels import calls
 from ...core.models import compiled
 from ...core.quantization import deployed
@@ -77,7 +78,8 @@ class Programs:
     def encode(self, waveforms: Sequence[np.ndarray], window: int) -> list[np.ndarray]:
         """Encodes recordings that fit one of `WINDOWS` as a batch, each to ``[frames, size]``."""
         shape = _round_up(len(waveforms)), window
-        x, valid = self._subsample(waveforms, shape)
+        with blas.single_threaded():
+            x, valid = self._subsample(waveforms, shape)
         run = self._programs.run
         for block, distance_keys in zip(self._blocks, self._distance_keys, strict=True):
             x = run(parakeet.apply_block, block, shape, x, valid, distance_keys)

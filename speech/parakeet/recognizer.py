@@ -118,8 +118,12 @@ class Parakeet:
 
     def _decode(self, encoded: np.ndarray, seconds: float, nbest: int) -> Result:
         """Searches the encoder's output ``[frames, size]`` of a piece that lasts `seconds`."""
-        tokens, search = self._checkpoint.tokens, self._start_search(nbest)
+        tokens, search = self._checkpoint.tokens, self._start_search(self._options.beam, nbest)
         search.feed(encoded, is_last=True)
+        # Of speech that is hard to make out, each text may be less likely than no text at all.
+        if self._options.beam > 1 and nbest == 1 and not search.emissions():
+            search = self._start_search(1, nbest)
+            search.feed(encoded, is_last=True)
         best, *others = search.best(nbest)
         texts = [tokens.texts[label] for label in best.labels]
         words = _words.join_labels(texts, search.emissions(), _FRAME_SECONDS, seconds)
@@ -130,16 +134,16 @@ class Parakeet:
         ]
         return Result([of_words(words, best.score), *alternatives], words)
 
-    def _start_search(self, nbest: int) -> GreedySearch | BeamSearch:
+    def _start_search(self, beam: int, nbest: int) -> GreedySearch | BeamSearch:
         checkpoint, options, joiner = self._checkpoint, self._options, self._programs.joiner
         steps = {"max_symbols_per_frame": checkpoint.max_symbols, "durations": checkpoint.durations}
-        if options.beam == 1:
+        if beam == 1:
             return GreedySearch(self._predictor, joiner, **steps)
         reward = _PLAIN_REWARD if options.length_reward is None else options.length_reward
         return BeamSearch(
             self._predictor,
             joiner,
-            beam=options.beam,
+            beam=beam,
             nbest=nbest,
             length_reward=0.0 if self._ratio else reward,
             prune=_PRUNE,

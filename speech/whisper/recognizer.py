@@ -25,6 +25,7 @@ from pathlib import Path
 import jax
 import numpy as np
 
+from ...core import blas
 from ...core.quantization import model_cache
 from ..audio import pauses
 from ..decoding import biasing
@@ -139,13 +140,14 @@ class Whisper:
 
     def transcribe(self, pieces: Sequence[Piece], nbest: int) -> list[Result]:
         """Decodes a batch of pieces, and once more each piece whose result looks wrong."""
-        windows = [self._encode(piece, self._choose_window(piece)) for piece in pieces]
-        results = []
-        for window, attempt in zip(windows, self._attempt(windows), strict=True):
-            result = self._mend(window, attempt, nbest)
-            if result.words:
-                window.piece.context.open_sentence = _find_open_sentence(result.words)
-            results.append(dataclasses.replace(result, transcripts=result.transcripts[:nbest]))
+        with blas.single_threaded():  # for features and the times of words
+            windows = [self._encode(piece, self._choose_window(piece)) for piece in pieces]
+            results = []
+            for window, attempt in zip(windows, self._attempt(windows), strict=True):
+                result = self._mend(window, attempt, nbest)
+                if result.words:
+                    window.piece.context.open_sentence = _find_open_sentence(result.words)
+                results.append(dataclasses.replace(result, transcripts=result.transcripts[:nbest]))
         return results
 
     def _mend(self, window: _Window, attempt: _Attempt, nbest: int) -> Result:

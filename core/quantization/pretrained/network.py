@@ -80,8 +80,8 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
     Args:
         function: ``(params, *inputs) -> outputs``, such as one step of generating.
         native_attention: on a CPU, attention that is recognized in the function runs in a native
-            kernel, in float32, and an exact GELU beside it takes a faster form. False leaves both
-            as they are written.
+            kernel, in float32, and an exact GELU beside it and depthwise convolutions take faster
+            forms. False leaves all as they are written.
 
     Example:
         >>> logits, cache = jax.jit(deployed(step))(small.params, token, cache)

@@ -60,6 +60,11 @@ def test_a_piece_without_a_frame_has_no_words(parakeets, beam):
     assert (result.transcripts[0].text, result.words) == ("", [])
 
 
+def test_a_beam_that_finds_no_text_gives_way_to_greedy_search(parakeets):
+    greedy = transcribe(parakeets["tdt"]).text
+    assert transcribe(parakeets["tdt"], beam=4, length_reward=-30.0).text == greedy != ""
+
+
 def test_an_nbest_list_is_sorted_and_distinct(parakeets):
     alternatives = transcribe(parakeets["tdt"], nbest=3, beam=8).alternatives
     assert len({alternative.text for alternative in alternatives}) == 3

@@ -1,0 +1,21 @@
+"""Keeps NumPy's small products from taking cores away from XLA."""
+
+import contextlib
+import functools
+from typing import Any
+
+import threadpoolctl
+
+
+def single_threaded() -> contextlib.AbstractContextManager[Any]:
+    """A context in which NumPy multiplies on one thread.
+
+    After a product, the other threads of OpenBLAS spin for a tenth of a second. An encoder that
+    runs next then has hardly more than one core.
+    """
+    return _find_libraries().limit(limits=1, user_api="blas")
+
+
+@functools.cache
+def _find_libraries() -> threadpoolctl.ThreadpoolController:
+    return threadpoolctl.ThreadpoolController()
