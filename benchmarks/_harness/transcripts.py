@@ -17,6 +17,7 @@ from gossamer.speech.scoring.whisper_normalizer import normalize
 RATE = 16_000
 Transcribe = Callable[[np.ndarray, str], str]  # of samples, and of the code of their language
 _DRAWS = 2000  # of the bootstrap over recordings
+_SETTLING_SECONDS = 0.3  # before a turn, until the threads of the last system have stopped spinning
 
 
 class Row(NamedTuple):
@@ -76,6 +77,8 @@ def compare(
             if system not in opened:
                 opened[system] = open_system(system)
                 opened[system](row.samples[: 60 * RATE], row.language)
+            if not keep:
+                time.sleep(_SETTLING_SECONDS)
             start = time.perf_counter()
             known[system][row.name] = opened[system](row.samples, row.language)
             if system in seconds:

@@ -23,7 +23,7 @@ import gossamer
 from gossamer.benchmarks._harness import peers, plain_errors, transcripts
 from gossamer.benchmarks._harness.transcripts import RATE, Transcribe
 
-OURS = "4", "8", "32", "32-full"
+OURS = "4", "8", "32", "4-full", "32-full"
 PEERS = "faster-whisper", "faster-whisper-batched", "whisper.cpp", "whisper.cpp-short"
 SILENCE_SECONDS = 2  # after a recording in a short window, as ours has
 
@@ -85,7 +85,9 @@ def open_whisper_cpp(path: str, cores: int, *, is_short: bool) -> Transcribe:
     def transcribe(samples: np.ndarray, language: str) -> str:
         frames = math.ceil(50 * (len(samples) / RATE + SILENCE_SECONDS))  # of 20 ms
         window = min(frames, 1500) if is_short else 0  # 0 stands for all 30 s
-        segments = model.transcribe(samples, language=language, audio_ctx=window)
+        # In a short window, timestamps send it into loops.
+        plain = {"no_timestamps": is_short, "single_segment": is_short}
+        segments = model.transcribe(samples, language=language, audio_ctx=window, **plain)
         return " ".join(segment.text for segment in segments)
 
     return transcribe
