@@ -53,8 +53,10 @@ CALLS = [
 
 
 def check(script, words):
-    """Finds the options among some words in the source of a script."""
+    """Finds the options among some words in the source of a script, or of its shared options."""
     source = script.read_text(encoding="utf-8")
+    for module in re.findall(r"(\w+)\.add_options\(", source):
+        source += (ROOT / "benchmarks" / "_harness" / f"{module}.py").read_text(encoding="utf-8")
     for word in words:
         assert not word.startswith("--") or f'"{word.split("=")[0]}"' in source, word
 
