@@ -223,7 +223,7 @@ class Whisper:
         tokens, pieces = self._tokens, [window.piece for window in windows]
         # The decoder is compiled for one piece and for a full batch. Rows without frames fill up.
         padding = self._batch_size - len(windows) if len(windows) > 1 else 0
-        memories = [window.memory for window in (*windows, *windows[:1] * padding)]
+        memories = [window.memory for window in (*windows, *[windows[0]] * padding)]
         sizes = [window.frames for window in windows]
         decoder = _search.Decoder(self._programs, memories, sizes + [0] * padding, self._beam)
 

@@ -16,7 +16,8 @@ def room() -> Callable[..., np.ndarray]:
         response = np.pad(response / np.linalg.norm(response), (round(delay * 8000), 0))
         size = 1 << (len(waveform) + len(response)).bit_length()
         heard = np.fft.irfft(np.fft.rfft(waveform, size) * np.fft.rfft(response, size))
-        return np.float32(heard[: len(waveform)] + 3e-4 * random.normal(size=len(waveform)))
+        noise = 3e-4 * random.normal(size=len(waveform))
+        return (heard[: len(waveform)] + noise).astype(np.float32)
 
     return hear
 
