@@ -151,10 +151,23 @@ def _respell(word: Word, listed: str) -> Word:
 def read_words(words: str | Path | Sequence[str] | None) -> list[str]:
     """Hotwords from a file with one entry on each line, or from a list; blank ones are dropped."""
     lines = table_file.read_text(words).splitlines() if isinstance(words, str | Path) else words
-    entries = [" ".join(line.split()) for line in lines or () if fold(line).strip()]
+    entries = _lines_with_words(lines or ())
     if words is not None and not entries:
         raise ValueError(f"{words}: holds no word; write a name or term on each line.")
     return entries
+
+
+def read_sentences(path: str | Path) -> list[str]:
+    """The sentences of a text with one on each line; blank lines are dropped."""
+    sentences = _lines_with_words(table_file.read_text(path).splitlines())
+    if not sentences:
+        raise ValueError(f"{path}: holds no word; write a sentence of your field on each line.")
+    return sentences
+
+
+def _lines_with_words(lines: Sequence[str]) -> list[str]:
+    """The lines that have a word, with single spaces between their words."""
+    return [" ".join(line.split()) for line in lines if fold(line).strip()]
 
 
 def read_domain(path: str | Path | None) -> NGram | None:
@@ -162,7 +175,7 @@ def read_domain(path: str | Path | None) -> NGram | None:
     if path is None:
         return None
     if not spelling.is_arpa(path):
-        return ngram.train([_key(line) for line in read_words(Path(path))], order=3)
+        return ngram.train([_key(line) for line in read_sentences(path)], order=3)
     model = arpa.read_arpa(path)
     num_folded = sum(fold(word) == word for word in model.words)
     if num_folded < len(model.words) / 2 - len(SPECIAL):

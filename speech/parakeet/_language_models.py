@@ -26,7 +26,8 @@ def read(path: Path, tokens: Tokens) -> StepNetwork:
 
 def count(path: Path, tokens: Tokens) -> StepNetwork:
     """Counts the n-grams of a text with a sentence on each line."""
-    sentences = [labels for labels in map(tokens.encode, biasing.read_words(path)) if len(labels)]
+    encoded = map(tokens.encode, biasing.read_sentences(path))
+    sentences = [labels for labels in encoded if len(labels)]
     return _as_network(token_ngrams.train(sentences, tokens.pieces, _ORDER), tokens)
 
 

@@ -66,3 +66,12 @@ def test_each_kind_of_model_finds_a_listed_word_and_keeps_its_own(
     assert word in set(biased) - set(plain)
     assert {"the", "conference"} <= set(biased)
     assert not {"kubernetes", "weather", "rains"} & set(biased)
+
+
+def test_an_empty_file_is_refused_with_the_remedy_of_its_kind(tmp_path):
+    empty = tmp_path / "empty.txt"
+    empty.write_text(" \n\n")
+    with pytest.raises(ValueError, match="a name or term on each line"):
+        biasing.read_words(empty)
+    with pytest.raises(ValueError, match="a sentence of your field on each line"):
+        biasing.read_domain(empty)
