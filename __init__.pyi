@@ -10,6 +10,9 @@ from .core.gossip import topology as topology
 from .core.gossip.local_sgd import local_steps as local_steps
 from .core.gradient_compression import power_sgd as power_sgd
 from .core.gradient_compression import scalecom as scalecom
+from .core.gradient_compression import sparse_adamw as sparse_adamw
+from .core.gradient_compression import sparse_sgd as sparse_sgd
+from .core.gradient_compression.low_rank import low_rank as low_rank
 from .core.learners import average as average
 from .core.learners import parallelize as parallelize
 from .core.learners import replicate as replicate

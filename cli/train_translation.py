@@ -16,8 +16,8 @@ English and German sentences.
 
 examples:
   gossamer train translation --run runs/translation
-  gossamer train translation --learners.algorithm ssgd --compression.scheme scalecom \\
-      --compression.rate 47 --run runs/scalecom
+  gossamer train translation --learners.algorithm ssgd --compression.scheme sparse \\
+      --compression.rate 47 --run runs/sparse
   gossamer train translation --data my/pairs.tsv --run runs/mine
   gossamer train translation --data my/text.en --data.targets my/text.de --run runs/mine
   gossamer train translation --data wmt14/en-de --model base --data.vocabulary 37000 \\

@@ -29,6 +29,7 @@ import numpy as np
 from jax.core import Tracer
 
 from . import processes
+from .models.cluster_programs import keep_programs
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
 
@@ -63,7 +64,7 @@ def parallelize(
 
     Returns:
         The jitted function, over arguments and results with a leading axis [num_learners, ...] on
-        every leaf.
+        every leaf. In a cluster of CPUs it keeps its compiled programs for the next start.
 
     Example:
         >>> shift = lambda x: jax.lax.ppermute(x, "learner", [(0, 1), (1, 2), (2, 0)])
@@ -109,7 +110,8 @@ def parallelize(
             return over_all(_on_slices(per_learner))(*_lay_on_axis(arrays, placement))
         return over_all(per_learner)(*arrays)
 
-    return jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
+    jitted = jax.jit(run, donate_argnums=donate_argnums, static_argnums=static_argnums)
+    return jitted if placement is None else keep_programs(jitted, placement.mesh, static)
 
 
 spread = parallelize  # its name in release 0.1.0

@@ -22,7 +22,17 @@ TopologyName = Literal[
     "random_matching",
     "base_graph",
 ]
-Scheme = Literal["none", "scalecom", "local_top_k", "gtop_k", "random_k", "power_sgd", "one_bit"]
+Scheme = Literal[
+    "none",
+    "sparse",
+    "low_rank",
+    "scalecom",
+    "local_top_k",
+    "gtop_k",
+    "random_k",
+    "power_sgd",
+    "one_bit",
+]
 
 
 @dataclass(frozen=True)
@@ -126,35 +136,51 @@ class LearnersConfig:
 
 @dataclass(frozen=True)
 class CompressionConfig:
-    """What synchronous learners send of their gradients (`core.gradient_compression`).
+    """What synchronous learners send of gradients or weights (`core.gradient_compression`).
 
     Example:
-        >>> compression = CompressionConfig(scheme="power_sgd", rate=100)
+        >>> compression = CompressionConfig(scheme="sparse", rate=100)
         >>> compression.check(LearnersConfig(algorithm="ssgd"))
     """
 
     scheme: Scheme = "none"
-    """`scalecom`, `local_top_k`, `gtop_k` and `random_k` send one element of `rate`, `power_sgd`
-    sends matrices of low rank, `one_bit` signs. Needs `--learners.algorithm ssgd`."""
+    """`sparse` (ScaleCom) and `low_rank` (PowerSGD) also adapt the optimizer to the compression,
+    and need no option but `rate`: take one of them. The others are as their papers have them:
+    `scalecom`, `local_top_k`, `gtop_k` and `random_k` send one element of `rate`, `power_sgd`
+    sends matrices of low rank, `one_bit` signs. All need `--learners.algorithm ssgd`."""
     rate: float = 100.0
     """Compression rate: gradient elements for each element sent."""
     beta: float = 1.0
     """Low-pass filter of the residual (error feedback), in (0, 1]; 0.1 for learning rates scaled up
     to large batches."""
     dense_steps: float = 0.1
-    """Fraction of the steps, at the start, without compression."""
+    """Fraction of the steps, at the start, without compression; `sparse` and `low_rank` have
+    none."""
     of: Annotated[
         Literal["gradients", "updates"],
         tyro.conf.arg(name="target", aliases=["--compression.of"]),
     ] = "gradients"
-    """Compress `gradients` before the optimizer, or the `updates` of each learner's own optimizer.
-    With Adam try both: it hardly moves weights whose gradients arrive once in `rate` steps."""
+    """Compress `gradients` before the optimizer, or the `updates` of each learner's own."""
     every_array: bool = False
     """Compress arrays of fewer than 1,000 elements too, such as biases and norms: fewer bytes, but
     it may cost accuracy."""
+    gossip_bits: Literal[4, 8, 32] = 32
+    """Bits for each weight in the messages of `dpsgd`; below 32 it sends changes of the weights
+    after the update (CHOCO-SGD), whatever `learners.order` says."""
+
+    @property
+    def adapts_optimizer(self) -> bool:
+        """Whether the optimizer is one of `sparse_adamw` and `sparse_sgd`, which average too."""
+        return self.scheme in ("sparse", "low_rank")
 
     def check(self, learners: LearnersConfig) -> None:
-        """Refuses learners that do not average gradients."""
+        """Refuses learners that do not send what is to be compressed."""
+        gossips = learners.algorithm == "dpsgd" and learners.local_steps == 1
+        if self.gossip_bits < 32 and (learners.asynchronous or not gossips):
+            raise ValueError(
+                "`compression.gossip_bits` needs synchronous learners that gossip in every step: "
+                "`--learners.algorithm dpsgd`, without local steps, threads or Ray."
+            )
         if self.scheme != "none" and (learners.asynchronous or learners.algorithm != "ssgd"):
             raise ValueError(
                 f"`compression.scheme` {self.scheme} needs synchronous learners that average "
@@ -164,4 +190,22 @@ class CompressionConfig:
             raise ValueError(
                 "`learners.diagnose_every` measures gradients, which `compression.target updates` "
                 "does not send; leave it out."
+            )
+        if self.adapts_optimizer:
+            self._check_unused(learners)
+
+    def _check_unused(self, learners: LearnersConfig) -> None:
+        """Refuses options that a scheme with its own optimizer would ignore."""
+        is_given = {
+            "compression.beta": self.beta != CompressionConfig.beta,
+            "compression.dense_steps": self.dense_steps not in (0, CompressionConfig.dense_steps),
+            "compression.target": self.of != CompressionConfig.of,
+            "learners.local_steps": learners.local_steps > 1,
+            "learners.diagnose_every": learners.diagnose_every > 0,
+        }
+        if given := [name for name in is_given if is_given[name]]:
+            plain = "scalecom" if self.scheme == "sparse" else "power_sgd"
+            raise ValueError(
+                f"`{given[0]}` does not go with `compression.scheme` {self.scheme}; leave it out, "
+                f"or choose the scheme {plain}."
             )

@@ -27,8 +27,8 @@ SHUTDOWN_SECONDS = 30  # that a process which failed waits for the others, which
 def join(cluster: str) -> None:
     """Initializes ``jax.distributed``; call it before anything else touches JAX.
 
-    On CPUs it disables the compilation cache: with jax 0.12, cached programs hang in their first
-    collective.
+    On CPUs it disables JAX's compilation cache, which only the first process would write, and whose
+    programs hang in jax 0.12. `learners.parallelize` keeps each process's programs instead.
 
     Args:
         cluster: the launcher, one of `DETECTED` ("auto" lets JAX detect it, including TPU pods), or

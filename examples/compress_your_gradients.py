@@ -1,13 +1,12 @@
-"""Adds ScaleCom to a data-parallel optax training loop by changing two lines.
+"""Adds gradient compression to a data-parallel optax training loop by changing two lines.
 
     python examples/compress_your_gradients.py
 
 `train` is a plain data-parallel loop of eight devices. With another optimizer, and its import, it
 sends one element in 32 of the large matrix instead of a `pmean` of all:
 
-    - optimizer = optax.chain(dense_mean(), optax.adam(1e-2))
-    + optimizer = optax.chain(gossamer.scalecom(32, beta=0.1, warmup_steps=60),
-                              optax.adam(1e-2))
+    - optimizer = optax.chain(dense_mean(), optax.adamw(1e-2))
+    + optimizer = gossamer.sparse_adamw(1e-2, rate=32)
 
 Each device keeps its residual in its optimizer state, which thus has a leading axis of devices, as
 under ``jax.pmap``; here ``jax.vmap`` simulates them. Weights stay the same on all devices.
@@ -78,8 +77,8 @@ def main():
     kernels = map(jax.nn.initializers.glorot_normal(), jax.random.split(keys[0], 3), sizes)
     weights = [(kernel, jnp.zeros(size[1])) for kernel, size in zip(kernels, sizes, strict=True)]
     optimizers = {
-        "dense mean": optax.chain(dense_mean(), optax.adam(1e-2)),
-        "ScaleCom": optax.chain(gossamer.scalecom(32, beta=0.1, warmup_steps=60), optax.adam(1e-2)),
+        "dense mean": optax.chain(dense_mean(), optax.adamw(1e-2)),
+        "ScaleCom": gossamer.sparse_adamw(1e-2, rate=32),
     }
     for (name, optimizer), rate in zip(optimizers.items(), (1, 32), strict=True):
         learned = train(optimizer, weights, batches)

@@ -38,6 +38,7 @@ NAMES = {
     "core.gossip.topology": "complete one_peer_exponential random_ring ring",
     "core.gossip.topology_algebra": "lazy",
     "core.gradient_compression.low_rank": "power_sgd",
+    "core.gradient_compression.optimizers": "sparse_adamw",
     "core.gradient_compression.sparsification": "scalecom",
     "core.quantization": "CHANNEL fixed gates max_abs pact_plus sawb sawb_plus",
     "core.quantization.policy": "Policy deploy fake_quantize weight_paths",

@@ -55,7 +55,9 @@ def optimizer(
     """SGD with momentum and what the learners exchange, as one optax chain."""
     options = config.optimizer
 
-    def rule(rate: distribute.Rate) -> optax.GradientTransformation:
+    def rule(
+        rate: distribute.Rate, optimizers: distribute.Optimizers = distribute.OPTAX
+    ) -> optax.GradientTransformation:
         momentum = options.momentum or None
         decay = optax.add_decayed_weights(
             options.weight_decay,
@@ -64,8 +66,8 @@ def optimizer(
         # Quantizers' clips have a rate of their own and never decay; float models have none.
         return optax.partition(
             {
-                "weights": optax.chain(decay, optax.sgd(rate(), momentum=momentum)),
-                "clips": optax.sgd(rate(options.clip_rate), momentum=momentum),
+                "weights": optax.chain(decay, optimizers.sgd(rate(), momentum=momentum)),
+                "clips": optimizers.sgd(rate(options.clip_rate), momentum=momentum),
             },
             quantization.clip_labels,
         )

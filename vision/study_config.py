@@ -46,6 +46,8 @@ MethodName = Literal[
     "scalecom_400_all",
     "clt_k_65_all",
     "clt_k_400_all",
+    "sparse_65",
+    "sparse_400",
 ]
 Scale = Literal["toy", "small", "cifar", "imagenet"]
 
@@ -82,6 +84,10 @@ METHODS |= {
     f"{name}_all": _compressed(f"{title}, all arrays", **options, every_array=True)
     for name, (title, _, options) in METHODS.items()
     if "rate" in options
+}
+METHODS |= {
+    f"sparse_{rate}": _compressed(f"sparse SGD, {rate}", scheme="sparse", rate=float(rate))
+    for rate in (65, 400)
 }
 
 SCALES: dict[str, VisionConfig] = {
@@ -130,8 +136,8 @@ class StudyConfig:
     networks: tuple[NetworkName, ...] = ()
     """Networks; by default the ten of CIFAR, the six of ImageNet, or ResNet-6 for `small`."""
     methods: tuple[MethodName, ...] = ("ssgd", "ssgd_star", "dpsgd")
-    """Training methods; `clt_k` is ScaleCom without its low-pass filter, numbers are compression
-    rates, and `all` compresses small arrays too."""
+    """Training methods; `clt_k` is ScaleCom without its low-pass filter, `sparse` is also without
+    momentum, numbers are compression rates, and `all` compresses small arrays too."""
     batches: tuple[int, ...] = (1, 4, 16)
     """Factors of the base batch size; learning rates scale linearly, at constant epochs."""
     rates: tuple[float, ...] = (1.0,)
@@ -208,6 +214,8 @@ class Run(NamedTuple):
         steps = max(round(study.epochs * base.optimizer.steps / self.batch), 1)
         log_every = max(base.log_every // self.batch, 1)
         num_learners = study.learners or base.learners.number
+        compression = replace(CompressionConfig(rate=study.compression), **method.compression)
+        can_diagnose = not compression.adapts_optimizer
         return replace(
             base,
             data=replace(
@@ -228,10 +236,10 @@ class Run(NamedTuple):
             learners=replace(
                 base.learners,
                 number=num_learners,
-                diagnose_every=log_every if study.diagnose else 0,
+                diagnose_every=log_every if can_diagnose and study.diagnose else 0,
                 **method.learners,
             ),
-            compression=replace(CompressionConfig(rate=study.compression), **method.compression),
+            compression=compression,
             seed=self.seed,
             log_every=log_every,
             validate_every=steps,

@@ -2,7 +2,7 @@
 
 import dataclasses
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import jax
@@ -11,115 +11,119 @@ import numpy as np
 import optax
 
 from ...core import learners, processes
-from ...core.asynchrony import runtime, simulation
-from ...core.training import asynchronous, distribute, loop
-from ...language.config import MINILM
-from ...language.hub import minilm
-from ...language.networks import Encoder
+from ...core.gradient_compression.error_feedback import ErrorFeedbackState
+from ...core.training import distribute, host_memory, loop
 from . import task
-from .methods import Method
+from .job import Job, Run
+from .methods import METHODS
+
+
+def join(address: str, number: int, index: int) -> None:
+    """Makes this process one of a cluster; a single one simulates all learners."""
+    host_memory.keep_freed_memory(1 / 8)
+    if number > 1:
+        processes.join(f"{address},{number},{index}")
 
 
 class Learners:
-    """Synchronous learners: devices of this process, or one in each process."""
+    """Synchronous learners: simulated in this process, or one in each process."""
 
-    def __init__(self, method: Method, table: str, number: int, steps: int, seed: int):
-        rows = task.read(table, "train")
-        optimizer, self._step = _program(method, number, steps)
-        self._place = functools.partial(learners.place, num_learners=number, engine="shard_map")
-        self._draw = functools.partial(task.draw_batch, rows, number, seed, slice(None))
-        state = loop.init_state(_first_params(rows, seed), optimizer, jax.random.key(seed))
+    def __init__(self, job: Job, rows: task.Batch, seed: int):
+        number, self._is_shared = job.run.number, _shares_weights(job.run)
+        optimizer, self._step = _program(job.task, job.run)
+        self._place = functools.partial(learners.place, num_learners=number, engine="auto")
+        params: dict[str, Any] = task.draw_weights(job.task, rows, seed)
+        if job.task.is_fine_tuning:
+            from ...language.hub import minilm
+
+            params["encoder"] = minilm.load_minilm(task.WIDTH).params
+        state = loop.init_state(params, optimizer, jax.random.key(seed))
+        if self._is_shared:
+
+            def spread(axis: int | None, part: Any) -> Any:
+                if axis is None:
+                    return jax.tree.map(jnp.copy, part)  # the step would donate MiniLM itself
+                return learners.replicate(part, number)
+
+            self._state = jax.tree.map(spread, _axes(state), state, is_leaf=lambda x: x is None)
+            return
         copies = jax.tree.map(
             lambda x: np.broadcast_to(x, (number, *x.shape)), state._replace(key=None)
         )
         self._state = self._place(copies._replace(key=jax.random.split(state.key, number)))
 
-    def step(self, number: int) -> float:
+    def step(self, number: int, batch: task.Batch) -> float:
         """Takes a step; returns the loss of this process's first learner."""
-        stepped = self._step(self._state, self._place(self._draw(number)))
-        self._state, metrics = jax.block_until_ready(stepped)
+        del number
+        self._state, metrics = jax.block_until_ready(self._step(self._state, self._place(batch)))
         return float(np.ravel(processes.local(metrics["loss"]))[0])
 
-    def accuracy(self, rows: task.Batch) -> float:
-        """Of the mean of the learners."""
-        return _accuracy(self._state.params, rows)
+    def logits(self) -> Callable[[task.Batch], Any]:
+        """The predictions of the mean of the learners."""
+        params = self._state.params
+        return functools.partial(_logits, params if self._is_shared else learners.average(params))
 
 
-def train_asynchronously(
-    method: Method, table: str, number: int, stops: dict[int, task.Batch], seed: int
-) -> Iterator[float]:
-    """Accuracies of learners in threads, by updates per learner and the rows to score then."""
-    threads, state = open_runtime(runtime.Threads, method, table, number, max(stops), seed)
-    snapshots = []
-    with threads:
-        threads.start(state)
-        for stop in stops:
-            threads.advance(number * stop)
-            snapshots.append(threads.snapshot().state.params)
-    return map(_accuracy, snapshots, stops.values())
+def _shares_weights(run: Run) -> bool:
+    """Whether learners are simulated and stay equal, so that one copy of the weights will do."""
+    return METHODS[run.method].compression.adapts_optimizer and not processes.are_several()
 
 
-def open_runtime(
-    kind: Callable[..., runtime.Runtime],
-    method: Method,
-    table: str,
-    number: int,
-    steps: int,
-    seed: int,
-) -> tuple[runtime.Runtime, Any]:
-    """An asynchronous runtime, and the state to start it with."""
-    rows, optimizer = task.read(table, "train"), _program(method, number, steps)[0]
-    opened = kind(
-        _gradient,
-        optimizer,
-        jax.random.key(seed),
-        dataclasses.replace(method.learners, number=number).build(),
-        batches=functools.partial(task.draw_batch, rows, number, seed),
-        num_updates=number * steps,
-        has_aux=True,
-        seed=seed,
+def _axes(state: Any) -> Any:
+    """For ``jax.vmap``: what is each learner's own in a state whose weights are shared."""
+
+    def is_feedback(node: Any) -> bool:
+        return isinstance(node, ErrorFeedbackState)
+
+    own_residual: Any = ErrorFeedbackState._make((None, 0, None))
+    axes = jax.tree.map(
+        lambda x: own_residual if is_feedback(x) else None, state, is_leaf=is_feedback
     )
-    params = learners.replicate(_first_params(rows, seed), number)
-    return opened, simulation.init_state(params, optimizer)
+    return axes._replace(skipped=0)
 
 
 @functools.cache
-def _program(method: Method, number: int, steps: int) -> tuple[Any, Callable[..., Any]]:
-    """The optimizer and the synchronous step."""
-    rates = task.learning_rates(steps, method.peak)
+def _program(kind: task.Task, run: Run) -> tuple[Any, Callable[..., Any]]:
+    """The optimizer and the step."""
+    method = METHODS[run.method]
+    period = run.steps if method.is_alone else method.learners.local_steps
+    rates = task.learning_rates(kind, run.steps, run.learning_rate)
+
+    def rule(rate: distribute.Rate, optimizers: Any = optax) -> optax.GradientTransformation:
+        return optimizers.adamw(rate(), *task.BETAS, weight_decay=task.WEIGHT_DECAY)
+
+    def loss(params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
+        del key
+        total = -jnp.sum(batch["targets"] * jax.nn.log_softmax(_logits(params, batch)))
+        return total * run.number / kind.rows, {}
+
     optimizer = distribute.learner_optimizer(
-        lambda rate: optax.adamw(rate(), *task.BETAS, weight_decay=task.WEIGHT_DECAY),
+        rule,
         lambda: lambda step: jnp.asarray(rates)[step],
-        dataclasses.replace(method.learners, number=number),
+        dataclasses.replace(method.learners, number=run.number, local_steps=period),
         method.compression,
-        num_steps=steps,
+        num_steps=run.steps,
     )
-    step = loop.train_step(_loss, optimizer, axis_name="learner", global_messages=False)
-    return optimizer, learners.parallelize(step, number, engine="shard_map", donate_argnums=0)
+    step = loop.train_step(loss, optimizer, axis_name="learner", global_messages=False)
 
+    def step_with_shared_weights(state: Any, batch: Any) -> Any:
+        axes = _axes(state), 0
+        return jax.vmap(step, axes, axes, axis_name="learner")(state, batch)
 
-def _first_params(rows: task.Batch, seed: int) -> Any:
-    return {"encoder": minilm.load_minilm(task.WIDTH).params, "head": task.draw_head(rows, seed)}
+    if _shares_weights(run):
+        return optimizer, jax.jit(step_with_shared_weights, donate_argnums=0)
+    return optimizer, learners.parallelize(step, run.number, engine="auto", donate_argnums=0)
 
 
 @jax.jit
 def _logits(params: Any, batch: Any) -> jax.Array:
+    if "encoder" not in params:
+        return task.predict_letters(params, batch["ids"], jax.nn.relu)
+    from ...language.config import MINILM
+    from ...language.networks import Encoder
+
     encoder = Encoder(MINILM, len(params["encoder"]["tokens"]))
     states = encoder.apply(
         {"params": params["encoder"]}, batch["ids"], positions=batch["positions"]
     )
     return batch["pool"] @ states @ params["head"]
-
-
-def _loss(params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
-    del key
-    losses = optax.softmax_cross_entropy(_logits(params, batch), batch["targets"])
-    return jnp.sum(losses) / len(batch["ids"]), {}
-
-
-_gradient = asynchronous.gradient_of(_loss)
-
-
-def _accuracy(params: Any, rows: task.Batch) -> float:
-    mean = jax.tree.map(lambda x: jnp.asarray(np.asarray(x).mean(0)), params)  # on one device
-    return task.accuracy(lambda batch: np.asarray(_logits(mean, batch)), rows)

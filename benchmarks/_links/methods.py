@@ -2,51 +2,50 @@
 
 from typing import Literal, NamedTuple
 
-from ...core.learners_config import CompressionConfig, LearnersConfig, Scheme
-from . import task
+from ...core.learners_config import CompressionConfig, LearnersConfig
+
+LOCAL_STEPS = 16
 
 
 class Method(NamedTuple):
     """A way to train on several learners."""
 
     title: str
-    engine: Literal["jax", "ray", "torch"] = "jax"
+    library: Literal["jax", "torch"] = "jax"
     learners: LearnersConfig = LearnersConfig(algorithm="ssgd")
     compression: CompressionConfig = CompressionConfig()
     hook: Literal["none", "float16", "power_sgd"] = "none"  # of PyTorch's DDP
-    rank: int = 4  # of that PowerSGD
-    peak: float = task.PEAK  # learning rate
+    has_momentum: bool = True  # in AdamW
+    is_alone: bool = False  # its learners take one mean, after the last step
     learns_as: str = ""  # the method that computes the same, up to rounding
-    dense_steps: int = 0  # to begin with, or for the mean of the learners at the end
+    scored_with: int = 0  # learners whose runs stand for any number: only the mean gradient matters
 
 
-def _local(steps: int) -> LearnersConfig:
-    return LearnersConfig(
-        algorithm="ssgd", local_steps=steps, outer_learning_rate=1.0, outer_momentum=0.0
-    )
-
-
-def _compressed(scheme: Scheme, rate: float) -> CompressionConfig:
-    return CompressionConfig(scheme, rate, dense_steps=0.0)
-
+_LOCAL = LearnersConfig(
+    algorithm="ssgd", local_steps=LOCAL_STEPS, outer_learning_rate=1.0, outer_momentum=0.0
+)
+_GOSSIP = LearnersConfig(topology="one_peer_exponential", order="atc")
 
 METHODS = {
-    "dense": Method("dense"),
-    "gossip": Method(
-        "gossip", learners=LearnersConfig(topology="one_peer_exponential"), dense_steps=1
+    "dense": Method("dense", scored_with=1),
+    "sparse": Method("sparse_adamw", compression=CompressionConfig("sparse", 100)),
+    "low_rank": Method(
+        "sparse_adamw, PowerSGD", compression=CompressionConfig("low_rank", 100), scored_with=1
     ),
-    "asynchronous": Method(
-        "asynchronous gossip", "ray", LearnersConfig(engine="ray"), dense_steps=1
+    "scalecom": Method(
+        "scalecom before AdamW", compression=CompressionConfig("scalecom", 100, dense_steps=0.0)
     ),
-    "scalecom": Method("ScaleCom", compression=_compressed("scalecom", 8)),
-    "power_sgd": Method("PowerSGD", compression=_compressed("power_sgd", 100)),
-    "local": Method("local steps", learners=_local(16)),
-    "local_power_sgd": Method(
-        "local steps, PowerSGD", learners=_local(8), compression=_compressed("power_sgd", 32)
+    "local": Method("local steps", learners=_LOCAL),
+    "gossip": Method("gossip", learners=_GOSSIP),
+    "gossip_4_bits": Method(
+        "gossip, 4 bits", learners=_GOSSIP, compression=CompressionConfig(gossip_bits=4)
     ),
+    "alone": Method("no message", learners=_LOCAL, is_alone=True),
     "ddp": Method("PyTorch DDP", "torch", learns_as="dense"),
     "ddp_float16": Method("PyTorch DDP, float16", "torch", hook="float16", learns_as="dense"),
-    # With error feedback PyTorch allows no fewer dense steps.
-    "ddp_power_sgd": Method("PyTorch DDP, PowerSGD", "torch", hook="power_sgd", dense_steps=2),
-    "torch_local": Method("PyTorch local SGD", "torch", _local(16), learns_as="local"),
+    "ddp_power_sgd": Method("PyTorch PowerSGD", "torch", hook="power_sgd", scored_with=2),
+    "ddp_power_sgd_no_momentum": Method(
+        "PyTorch PowerSGD, b1 = 0", "torch", hook="power_sgd", has_momentum=False, scored_with=2
+    ),
+    "torch_local": Method("PyTorch local SGD", "torch", _LOCAL, learns_as="local"),
 }

@@ -6,6 +6,8 @@ import shutil
 import signal
 import socket
 import subprocess
+import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -54,13 +56,55 @@ def limit(host: str, megabits: float) -> None:
 
 
 @contextlib.contextmanager
+def delay(hosts: Sequence[str], milliseconds: float) -> Iterator[None]:
+    """Gives the links between the hosts of `open_hosts` a round trip of so many milliseconds.
+
+    Each host's packets pass through VDE's wirefilter, since not every kernel has netem.
+    """
+    if not (shutil.which("vde_switch") and shutil.which("wirefilter")):
+        raise ValueError("a delay needs VDE (Debian: vde-switch and vde-wirefilter).")
+    switch = f"{hosts[0].rpartition('-')[0]}-{len(hosts)}"
+    quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    with contextlib.ExitStack() as stack:
+        sockets = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        for i in range(len(hosts)):
+            # The way of a packet: port, a bridge of its own, near tap, filter, far tap, bridge.
+            for line in (
+                f"tuntap add near{i} mode tap",
+                f"tuntap add far{i} mode tap",
+                f"link add own{i} up type bridge",
+                f"link set port{i} master own{i}",
+                f"link set near{i} master own{i} up",
+                f"link set far{i} master bridge up",
+            ):
+                _run(f"ip -n {switch} {line}")
+            plug = sockets / str(i)
+            hub = ["vde_switch", "--hub", "--tap", f"near{i}", "--sock", str(plug)]
+            running = stack.enter_context(_start(switch, hub, **quiet))
+            while not (plug / "ctl").exists():
+                if running.poll() is not None:
+                    raise ValueError("vde_switch failed; it needs /dev/net/tun.")
+                time.sleep(0.05)
+            # A round trip passes two filters in each direction.
+            wire = ["wirefilter", "-v", f"{plug}:tap://far{i}", "-d", str(milliseconds / 4)]
+            stack.enter_context(_start(switch, wire, **quiet))
+        time.sleep(2)  # until the bridges see their ports' carriers
+        yield
+
+
 def start(
     hosts: Sequence[str], index: int, command: Sequence[str], **options: Any
-) -> Iterator[subprocess.Popen]:
+) -> contextlib.AbstractContextManager[subprocess.Popen]:
     """A process on a host and on one core; it ends with the context, and so do its children."""
     cores = sorted(os.sched_getaffinity(0))
-    enter = ["ip", "netns", "exec", hosts[index], "taskset", "-c", str(cores[index % len(cores)])]
-    with subprocess.Popen([*enter, *command], start_new_session=True, **options) as process:
+    pinned = ["taskset", "-c", str(cores[index % len(cores)]), *command]
+    return _start(hosts[index], pinned, **options)
+
+
+@contextlib.contextmanager
+def _start(host: str, command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen]:
+    whole = ["ip", "netns", "exec", host, *command]
+    with subprocess.Popen(whole, start_new_session=True, **options) as process:
         try:
             yield process
         finally:

@@ -1,123 +1,117 @@
-"""Time to accuracy, from the accuracies of runs and the times of steps: tables and a figure."""
+"""The tables and the figure of a `Study`, which measures what they ask for."""
 
-from collections.abc import Iterator, Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-import numpy as np
-from matplotlib.figure import Figure
-from matplotlib.ticker import LogLocator
-
-from . import task
+from .job import Run
 from .methods import METHODS
-
-Results = dict[str, Any]  # see `run_name` and `step_name`
-MARGIN = 0.005  # of accuracy, below that of dense training
-
-
-class Setting(NamedTuple):
-    """Where a step is timed."""
-
-    number: int  # of processes
-    megabits: float
-    delay: float = 0.0  # seconds that one of them idles in every step
-
-    def __str__(self) -> str:
-        return f"{self.number} at {self.megabits:g} Mbit/s" + (", one slow" if self.delay else "")
+from .study import PROBE_STEPS, NotMeasuredError, Study
+from .worker import Link
 
 
-def trained_as(method: str, number: int) -> tuple[str, int]:
-    """The method and number of learners whose runs give the accuracy."""
-    method = METHODS[method].learns_as or method
-    # These are linear in the learners' gradients, so that only their mean matters.
-    return method, {"dense": 1, "power_sgd": 2, "ddp_power_sgd": 2}.get(method, number)
+def scores(
+    study: Study, methods: Sequence[str], numbers: Sequence[int], longest: float, *, tuned: bool
+) -> Iterator[str]:
+    """Mean and deviation of the test scores, and the steps that reach dense training's."""
+
+    def cell(method: str, number: int) -> str:
+        learning_rate = study.tune(method if tuned else "dense")
+        found = study.scores(run := Run(method, number, study.task.steps, learning_rate))
+        if study.task.is_fine_tuning:
+            text = f"{100 * found.mean():.1f} ± {100 * found.std(ddof=1):.1f}"
+        else:
+            text = f"{found.mean():.3f} ± {found.std(ddof=1):.3f}"
+        if longest > 1 and not study.reaches(run):
+            with contextlib.suppress(NotMeasuredError):
+                run = study.shortest(method, number, learning_rate, longest)
+                text += f" ({_over(study, run)}{run.steps:,})"
+        return text
+
+    methods = [name for name in methods if not METHODS[name].learns_as]
+    return _tabulate("Learners", methods, numbers, cell)
 
 
-def run_name(method: str, number: int) -> str:
-    """The key of accuracies [seeds, stops], by the steps of a run."""
-    return "accuracy: {}, {}".format(*trained_as(method, number))
+def times(
+    study: Study, methods: Sequence[str], number: int, links: Sequence[Link], longest: float
+) -> Iterator[str]:
+    """Seconds of the shortest run to the target, with its start-up in parentheses."""
+
+    def cell(method: str, link: Link) -> str:
+        run = study.shortest(method, number, study.tune(method), longest)
+        starts = (True, False) if _has_second_start(study, method) else (False,)
+        found = [study.clock(run, link, cached=cached) for cached in starts][::-1]
+        parts = (f"{_over(study, run)}{x['seconds']:,.0f} ({x['start_up']:.0f})" for x in found)
+        return "; again ".join(parts)
+
+    return _tabulate(f"{number} processes", methods, links, cell)
 
 
-def step_name(method: str, setting: Setting) -> str:
-    """The key of a timing."""
-    return "time: {}, {}, {:g}, {:g}".format(method, *setting)
+def steps(
+    study: Study, methods: Sequence[str], number: int, links: Sequence[Link]
+) -> Iterator[str]:
+    """Seconds of a single step, the last of a few."""
+
+    def cell(method: str, link: Link) -> str:
+        run = Run(method, number, PROBE_STEPS, study.task.learning_rate)
+        return f"{study.clock(run, link)['last_step']:.2f}"
+
+    return _tabulate(f"{number} processes", methods, links, cell)
 
 
-def target(results: Results) -> float:
-    """The mean final accuracy that a method has to reach."""
-    return _runs(results, "dense", 1)[task.STEPS][:, -1].mean() - MARGIN
+def draw(
+    study: Study,
+    methods: Sequence[str],
+    number: int,
+    links: Sequence[Link],
+    longest: float,
+    path: Path,
+) -> None:
+    """A bar for the first start of each method that reaches the target, a panel for each link."""
+    from matplotlib.figure import Figure
 
-
-def _reaches(results: Results, accuracy: float) -> bool:
-    return round(accuracy, 3) >= round(target(results), 3)  # as the table prints them
-
-
-def curve(results: Results, method: str, setting: Setting) -> tuple[np.ndarray, np.ndarray]:
-    """Seconds and mean accuracies of the shortest run that reaches the target, else the longest."""
-    runs = _runs(results, method, setting.number)
-    steps = min((n for n in runs if _reaches(results, runs[n][:, -1].mean())), default=max(runs))
-    accuracies = runs[steps].mean(0)
-    step = results[step_name(method, setting)]["step"]
-    seconds = step * steps * np.linspace(0, 1, len(accuracies) + 1)[1:]
-    if (count := METHODS[method].dense_steps) and METHODS[method].engine == "torch":
-        seconds += count * (results[step_name("ddp", setting)]["step"] - step)
-    elif count:
-        seconds += count * results[step_name("dense", setting)]["step"]
-    return seconds, accuracies
-
-
-def tabulate(results: Results, settings: Sequence[Setting]) -> Iterator[str]:
-    """Lines of Markdown: accuracies, then seconds to the target with those of a step."""
-
-    def accuracies(method: str, number: int) -> str:
-        runs = _runs(results, method, number).items()
-        finals = [(steps, 100 * x[:, -1]) for steps, x in sorted(runs)]
-        return "; ".join(f"{steps}: {x.mean():.1f} ± {x.std(ddof=1):.1f}" for steps, x in finals)
-
-    def seconds(method: str, setting: Setting) -> str:
-        step = results.get(step_name(method, setting), {}).get("step")
-        if not _is_known(results, method, setting):
-            return f"({step:.2f})" if step else ""
-        times, accuracies = curve(results, method, setting)
-        return (
-            f"{'' if _reaches(results, accuracies[-1]) else 'over '}{times[-1]:,.0f} ({step:.2f})"
-        )
-
-    numbers = sorted({setting.number for setting in settings})
-    tables: list[Any] = [("Learners", numbers, accuracies), ("Processes", settings, seconds)]
-    for head, columns, cell in tables:
-        yield f"\n| {head} | {' | '.join(map(str, columns))} |\n|---{'|---' * len(columns)}|"
-        for name, method in METHODS.items():
-            if cell is seconds or not method.learns_as:
-                cells = (cell(name, column) for column in columns)
-                yield f"| {method.title} | {' | '.join(cells)} |"
-
-
-def draw(results: Results, settings: Sequence[Setting], path: Path) -> None:
-    """Accuracy against wall time, a panel for each setting."""
-    rows = -(-len(settings) // 2)
-    figure = Figure(figsize=(9, 1 + 2.8 * rows), layout="constrained")
-    lines = {}
-    for place, setting in enumerate(settings, start=1):
-        axes = figure.add_subplot(rows, 2, place, xscale="log", title=f"Processes: {setting}")
-        axes.set(xlabel="wall time (s)", ylabel="accuracy (%)")
-        axes.xaxis.set(major_locator=LogLocator(subs=(1, 2, 5)), minor_formatter="")
-        axes.xaxis.set_major_formatter("{x:g}")
-        axes.axhline(100 * target(results), color="black", linewidth=0.7)
-        for color, (name, method) in enumerate(METHODS.items()):
-            if _is_known(results, name, setting):
-                seconds, accuracies = curve(results, name, setting)
-                style = f"C{color}.{'--' if method.engine == 'torch' else '-'}"
-                (lines[method.title],) = axes.plot(seconds, 100 * accuracies, style)
-    figure.legend(lines.values(), lines, loc="outside lower center", ncols=4, frameon=False)
+    figure = Figure(figsize=(8, 0.6 + 2.2 * len(links)), layout="constrained")
+    panels = figure.subplots(len(links), 1, sharex=True, squeeze=False)[:, 0]
+    for axes, link in zip(panels, links, strict=True):
+        found = {}
+        for method in methods:
+            with contextlib.suppress(NotMeasuredError):
+                if study.reaches(
+                    run := study.shortest(method, number, study.tune(method), longest)
+                ):
+                    found[METHODS[method].title] = study.clock(run, link)
+        titles = sorted(found, key=lambda title: -found[title]["seconds"])
+        whole = axes.barh(titles, [found[x]["seconds"] for x in titles], label="steps")
+        axes.barh(titles, [found[x]["start_up"] for x in titles], label="start-up")
+        axes.bar_label(whole, fmt="{:,.0f}", padding=3)
+        axes.set_title(str(link), loc="left", fontsize="medium")
+        axes.spines[["top", "right"]].set_visible(False)
+    panels[0].legend(frameon=False, loc="upper right")
+    panels[-1].set_xlabel("seconds from the launch to the score of dense training")
     figure.savefig(path, dpi=90)
 
 
-def _runs(results: Results, method: str, number: int) -> dict[int, np.ndarray]:
-    return {int(n): np.array(x) for n, x in results.get(run_name(method, number), {}).items()}
+def _has_second_start(study: Study, method: str) -> bool:
+    """Whether compiling is a large part of a run, so that it is timed with the cache too."""
+    return study.task.is_fine_tuning and METHODS[method].compression.adapts_optimizer
 
 
-def _is_known(results: Results, method: str, setting: Setting) -> bool:
-    dense = "ddp" if METHODS[method].engine == "torch" else "dense"
-    needed = {run_name(method, setting.number), *(step_name(x, setting) for x in (method, dense))}
-    return needed <= set(results) and task.STEPS in _runs(results, "dense", 1)
+def _over(study: Study, run: Run) -> str:
+    return "" if study.reaches(run) else "over "
+
+
+def _tabulate(
+    head: str, methods: Sequence[str], columns: Sequence[Any], cell: Callable[[str, Any], str]
+) -> Iterator[str]:
+    """Lines of Markdown; a cell that was not measured is empty."""
+
+    def known(method: str, column: Any) -> str:
+        with contextlib.suppress(NotMeasuredError):
+            return cell(method, column)
+        return ""
+
+    yield f"\n| {head} | {' | '.join(map(str, columns))} |\n|---{'|---' * len(columns)}|"
+    for method in methods:
+        if any(cells := [known(method, column) for column in columns]):
+            yield f"| {METHODS[method].title} | {' | '.join(cells)} |"

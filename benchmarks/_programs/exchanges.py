@@ -10,7 +10,14 @@ import numpy as np
 import optax
 
 from ...core.gossip import gossip, local_sgd, push_sum, topology
-from ...core.gradient_compression import compressed_gossip, low_rank, scalecom, sign, sparsification
+from ...core.gradient_compression import (
+    compressed_gossip,
+    low_rank,
+    optimizers,
+    scalecom,
+    sign,
+    sparsification,
+)
 from ...core.gradient_compression.error_feedback import error_feedback
 from .program import SGD, Program, step
 
@@ -29,6 +36,7 @@ _OPTIMIZERS: dict[str, Callable[[int], optax.GradientTransformation]] = {
     ),
     "local_steps": lambda n: local_sgd.local_steps(SGD, 10),
     "scalecom": lambda n: optax.chain(scalecom(100), SGD),
+    "sparse_adamw": lambda n: optimizers.sparse_adamw(1e-3),
     "top_k": lambda n: optax.chain(error_feedback(sparsification.local_top_k(), 100), SGD),
     "power_sgd": lambda n: optax.chain(error_feedback(low_rank.power_sgd(), 100), SGD),
     "signs": lambda n: optax.chain(error_feedback(sign.sign_compressor(), 32), SGD),

@@ -51,9 +51,15 @@ class Method(NamedTuple):
     beta: float = 1.0
     of: Literal["gradients", "updates"] = "gradients"
 
+    @property
+    def every_array(self) -> bool:
+        """Whether small arrays are compressed too; `sparse_adamw` runs with its default."""
+        return self.scheme != "sparse"
+
 
 METHODS = {
     "dense": Method("none", sparsification.clt_k()),
+    "sparse Adam": Method("sparse", sparsification.clt_k()),
     "ScaleCom, beta 1": Method("scalecom", sparsification.clt_k()),
     "ScaleCom, beta 0.1": Method("scalecom", sparsification.clt_k(), 0.1),
     "ScaleCom of updates, beta 1": Method("scalecom", sparsification.clt_k(), of="updates"),
@@ -64,7 +70,7 @@ METHODS = {
     "PowerSGD": Method("power_sgd", power_sgd()),
     "1 bit": Method("one_bit", sign_compressor()),
 }
-DEFAULT = ["dense", "ScaleCom, beta 1", "ScaleCom, beta 0.1", "local top-k", "random k"]
+DEFAULT = ["dense", "sparse Adam", "ScaleCom, beta 1", "ScaleCom, beta 0.1", "local top-k"]
 WITHOUT_RATE = ("dense", "1 bit")
 SCALES = {"standard": 1, "scaled": 4}
 NUM_LEARNERS = 4
@@ -132,7 +138,7 @@ def configure(
         ),
         learners=LearnersConfig(number=NUM_LEARNERS, algorithm="ssgd"),
         compression=CompressionConfig(
-            method.scheme, rate, method.beta, of=method.of, every_array=True
+            method.scheme, rate, method.beta, of=method.of, every_array=method.every_array
         ),
         seed=seed,
         validate_every=max(1, steps // 4),
@@ -191,7 +197,8 @@ def bytes_of_step(method: Method, rate: float, params: Any) -> tuple[float, floa
         return dense, dense
     # "1 bit" has no rate, but is no dense gradient, which a rate of 1 would be.
     rate = max(rate, 2.0)
-    sent = error_feedback.traffic(method.compressor, rate, params, NUM_LEARNERS, dense=False)
+    whole = False if method.every_array else None
+    sent = error_feedback.traffic(method.compressor, rate, params, NUM_LEARNERS, dense=whole)
     return sent, dense
 
 

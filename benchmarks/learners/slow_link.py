@@ -1,91 +1,91 @@
-"""Wall time to dense training's accuracy on slow links, for our methods and those of PyTorch.
+"""Scores of compressed training, and wall time to dense training's on slow links, beside PyTorch.
 
-    pip install '.[ray]' 'torch>=2.13' transformers
+    pip install 'torch>=2.13' transformers
+    python benchmarks/learners/slow_link.py sst2.tsv --table scores --methods dense sparse
     sudo "$(command -v python)" benchmarks/learners/slow_link.py sst2.tsv
 
-MiniLM is fine-tuned on a table with the columns text, label and split.  Accuracies come from three
-seeds on fast links; steps are timed between processes in network namespaces whose links are held to
-a bandwidth, on an idle machine.  What the file of results has is not measured again.  Without a
-table only steps are timed, on generated phrases.
+A table with the columns text, label and split fine-tunes MiniLM; a plain text trains a model of
+letters from scratch. Learning rates are tuned on development rows, and three seeds are scored on
+the test rows. The shortest run that reaches dense training's score is then timed as a whole, in
+processes whose network namespaces are joined by slow links. What the file of results has is not
+measured again.
 """
 
 import argparse
-import itertools
-import json
-import sys
-from collections.abc import Iterator
+import tempfile
 from pathlib import Path
 
 from gossamer.benchmarks._harness import peers, plain_errors
-from gossamer.benchmarks._links import report, task, worker
+from gossamer.benchmarks._links import report, task
+from gossamer.benchmarks._links.job import Job, Run
 from gossamer.benchmarks._links.methods import METHODS
-from gossamer.benchmarks._links.report import Results, Setting
-from gossamer.core.files import whole_file
+from gossamer.benchmarks._links.study import LONGER, Study
+from gossamer.benchmarks._links.worker import Link
+
+USUAL = ["dense", "sparse", "low_rank", "local", "alone", "ddp_power_sgd", "torch_local"]
 
 
-def train(options: argparse.Namespace, results: Results) -> Iterator[Results]:
-    """The accuracies that are missing."""
-    for name, number, steps in itertools.product(options.methods, options.processes, options.steps):
-        key = report.run_name(name, number)
-        if str(steps) not in (known := results.get(key, {})):
-            job = worker.Job(options.table, *report.trained_as(name, number), steps, options.split)
-            yield {key: known | {str(steps): worker.run(job)}}
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Compressed training, and its time on slow links.")
+    parser.add_argument("data", type=Path, help="a table of labeled texts, or a plain text")
+    parser.add_argument(
+        "--table",
+        choices=["times", "scores", "steps"],
+        default="times",
+        help="whole runs, test scores, or single steps",
+    )
+    parser.add_argument("--methods", nargs="+", choices=METHODS, default=USUAL)
+    parser.add_argument("--processes", nargs="+", type=int, default=[2], help="learners")
+    parser.add_argument("--megabits", nargs="+", type=float, default=[100])
+    parser.add_argument("--round-trips", nargs="+", type=float, default=[0, 50], help="in ms")
+    parser.add_argument(
+        "--longest", type=float, choices=LONGER, default=2, help="run, over that of dense training"
+    )
+    parser.add_argument(
+        "--dense-learning-rate", action="store_true", help="for the scores of all methods"
+    )
+    parser.add_argument("--results", type=Path, default=Path("runs/slow_link.json"))
+    parser.add_argument("--stored", action="store_true", help="measure nothing, show the results")
+    parser.add_argument("--figure", type=Path)
+    options = parser.parse_args()
+    if min(options.processes) < 2:
+        raise ValueError(f"`--processes` must be at least 2, got {min(options.processes)}.")
+    return options
 
 
-def time(
-    options: argparse.Namespace, results: Results, settings: list[Setting]
-) -> Iterator[Results]:
-    """The times of steps that are missing."""
-    for number, name in itertools.product(options.processes, options.methods):
-        links = {
-            key: (setting.megabits, setting.delay)
-            for setting in settings
-            if setting.number == number and (key := report.step_name(name, setting)) not in results
-        }
-        if links:
-            job = worker.Job(options.table, name, number, links=tuple(links.values()))
-            yield dict(zip(links, worker.run(job), strict=True))
+def show(study: Study, options: argparse.Namespace) -> None:
+    """Prints the table that the options ask for, line by line as it is measured."""
+    methods, longest = options.methods, options.longest
+    links = [Link(x, delay) for x in options.megabits for delay in options.round_trips]
+    if options.table == "scores":
+        tuned = not options.dense_learning_rate
+        tables = [report.scores(study, methods, options.processes, longest, tuned=tuned)]
+    elif options.table == "steps":
+        tables = [report.steps(study, methods, number, links) for number in options.processes]
+    else:
+        tables = [report.times(study, methods, n, links, longest) for n in options.processes]
+    for table in tables:
+        for line in table:
+            print(line, flush=True)
+    if options.figure:
+        report.draw(study, methods, options.processes[0], links, longest, options.figure)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Time to accuracy on slow links.")
-    parser.add_argument("table", nargs="?", default="")
-    parser.add_argument("--processes", nargs="+", type=int, default=[2, 4])
-    parser.add_argument("--megabits", nargs="+", type=float, default=[100, 1000])
-    parser.add_argument("--delay", type=float, default=2.0, help="seconds of the slow learner")
-    parser.add_argument("--methods", nargs="+", choices=METHODS, default=list(METHODS))
-    parser.add_argument("--steps", nargs="+", type=int, default=[task.STEPS], help="of a run")
-    parser.add_argument("--split", choices=["dev", "test"], default="test")
-    parser.add_argument("--only", choices=["accuracy", "time"])
-    parser.add_argument("--results", type=Path, help="by default in runs/, named after the table")
-    parser.add_argument("--figure", type=Path)
-    options = parser.parse_args()
-    if any(number < 2 or task.ROWS % number for number in options.processes):
-        raise ValueError(f"`--processes` must be at least 2 and divide {task.ROWS} rows.")
-    period = max(METHODS[name].learners.local_steps for name in options.methods)
-    if any(steps < worker.STOPS or steps % period for steps in options.steps):
-        raise ValueError(f"`--steps` must be at least {worker.STOPS} and multiples of {period}.")
-    options.methods = [name for name in options.methods if peers.find(METHODS[name].engine)]
-    task.fetch()
-    task.read(options.table, options.split)
-    name = Path(options.table).stem or "phrases"
-    path = options.results or Path("runs") / f"slow-link-{name}-{options.split}.json"
-    path.parent.mkdir(parents=True, exist_ok=True)
-    results = json.loads(path.read_text()) if path.exists() else {}
-    settings = [Setting(n, megabits) for n in options.processes for megabits in options.megabits]
-    slow = [Setting(min(options.processes), max(options.megabits), options.delay)]
-    slow = slow if options.delay else []
-    for measurement in itertools.chain(
-        train(options, results) if options.table and options.only != "time" else (),
-        time(options, results, settings + slow) if options.only != "accuracy" else (),
-    ):
-        print(measurement, file=sys.stderr)
-        results |= measurement
-        lines = (json.dumps({key: results[key]})[1:-1] for key in sorted(results))
-        whole_file.write_text(path, "{\n" + ",\n".join(lines) + "\n}\n")
-    print(*report.tabulate(results, settings + slow), sep="\n")
-    if options.figure:
-        report.draw(results, settings, options.figure)
+    options = parse_options()
+    kind = task.describe(options.data)
+    with tempfile.TemporaryDirectory() as rows:
+        encoder = ""
+        if not options.stored:
+            options.methods = [x for x in options.methods if peers.find(METHODS[x].library)]
+            options.results.parent.mkdir(parents=True, exist_ok=True)
+            task.prepare(options.data, Path(rows))
+            encoder = str(task.fetch()) if kind.is_fine_tuning else ""
+
+        def make_job(run: Run, seeds: tuple[int, ...], split: str) -> Job:
+            return Job(kind, run, rows, encoder, seeds, split)
+
+        show(Study(kind, options.results, make_job, measures=not options.stored), options)
 
 
 if __name__ == "__main__":

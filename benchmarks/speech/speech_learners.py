@@ -32,7 +32,8 @@ def main() -> None:
     parser.add_argument("recordings", type=Path, help="list of recordings, see docs/data.md")
     parser.add_argument("--run", type=Path, default=Path("runs/speech-study"))
     usual = ["ssgd", "ssgd_star", "dpsgd", "dpsgd_random"]
-    parser.add_argument("--methods", nargs="+", choices=METHODS, default=usual)
+    methods = [name for name in METHODS if not name.startswith("sparse")]  # which need other SGD
+    parser.add_argument("--methods", nargs="+", choices=methods, default=usual)
     parser.add_argument("--batches", nargs="+", type=int, default=[1, 4, 16, 32], help="factors")
     parser.add_argument("--rates", nargs="+", type=float, default=[1.0], help="further factors")
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2])

@@ -15,6 +15,7 @@ on these functions.
 
 import functools
 import itertools
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -22,7 +23,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from . import surroundings
+from . import collectives, surroundings
 from .messages import Message, find_messages
 from .mixing_matrix import Exchange, Topology
 from .surroundings import have_devices
@@ -53,14 +54,17 @@ def pull(
     """
 
     def branch(mixing):
-        if _is_uniform(mixing, topology.num_learners):
-            if topology.num_learners > _FEW and not surroundings.are_simulated(axis_name):
-                return functools.partial(_pull_by_all_reduce, axis_name=axis_name)
+        is_uniform = _is_uniform(mixing, topology.num_learners)
+        is_large = topology.num_learners > _FEW and not surroundings.are_simulated(axis_name)
+        if is_uniform and is_large:
+            return functools.partial(_pull_by_all_reduce, axis_name=axis_name)
+        if is_uniform:
             move = functools.partial(_pull_to_mean, axis_name=axis_name)
-            return functools.partial(jax.tree.map, move)
-        messages = find_messages(mixing)
-        move = functools.partial(_pull_to_neighbors, messages=messages, axis_name=axis_name)
-        if together and have_devices(axis_name):
+        else:
+            messages = find_messages(mixing)
+            move = functools.partial(_pull_to_neighbors, messages=messages, axis_name=axis_name)
+        is_packed = together and not is_uniform and have_devices(axis_name)
+        if is_packed or collectives.use_gloo(axis_name):
             return functools.partial(map_packed, move, axis_name=axis_name)
         return functools.partial(jax.tree.map, move)
 
@@ -106,20 +110,26 @@ def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any
 
     def mean(x: jax.Array) -> jax.Array:
         sent = x.dtype if dtype is None else dtype
-        if jnp.dtype(sent) != jnp.float16:
-            return jax.lax.pmean(x.astype(sent), axis_name, axis_index_groups=groups)
-        part = x / (len(groups[0]) if groups else jax.lax.axis_size(axis_name))
-        return jax.lax.psum(part.astype(sent), axis_name, axis_index_groups=groups)
+        number = len(groups[0]) if groups else jax.lax.axis_size(axis_name)
+        if jnp.dtype(sent) == jnp.float16:
+            return total((x / number).astype(sent)).astype(x.dtype)
+        return (total(x.astype(sent)) / number).astype(x.dtype)
 
-    return jax.tree.map(lambda x: mean(x).astype(x.dtype), tree)
+    def total(x: jax.Array) -> jax.Array:
+        if groups is None:
+            return collectives.psum(x, axis_name)
+        return jax.lax.psum(x, axis_name, axis_index_groups=groups)
+
+    if collectives.use_gloo(axis_name):  # where each array would wait for round trips of its own
+        return _map_vectors(mean, tree)
+    return jax.tree.map(mean, tree)
 
 
 def packed_mean(tree: Any, axis_name: str) -> Any:
     """Averages many small arrays as one message, unless a learner's devices may share them."""
-    mesh = jax.sharding.get_abstract_mesh()
-    if set(mesh.axis_names) - set(mesh.manual_axes) or not have_devices(axis_name):
+    if not have_devices(axis_name) or collectives.use_gloo(axis_name):  # which packs any mean
         return mean_over_learners(tree, axis_name)
-    return _map_vectors(lambda x: mean_over_learners(x, axis_name), tree, _split_apart)
+    return _map_vectors(lambda x: mean_over_learners(x, axis_name), tree)
 
 
 def rounded(x: jax.Array) -> jax.Array:
@@ -168,43 +178,41 @@ def map_packed(
     """
     if axis_name is not None and not have_devices(axis_name):
         return jax.tree.map(lambda leaf: _unpack(move(leaf.ravel()), leaf.shape), tree)
-    return _map_vectors(move, tree, _split)
+    return _map_vectors(move, tree)
 
 
-def _map_vectors(
-    move: Callable[[jax.Array], jax.Array], tree: Any, split: Callable[..., list[jax.Array]]
-) -> Any:
-    """Applies `move` once for each dtype, to all leaves of that dtype joined into one vector.
-
-    ``split(vector, leaves)`` cuts the result back into arrays of the shapes of those leaves.
-    """
+def _map_vectors(move: Callable[[jax.Array], jax.Array], tree: Any) -> Any:
+    """Applies `move` once for each dtype, to all leaves of that dtype joined into one vector."""
     leaves, structure = jax.tree.flatten(tree)
     moved = list(leaves)
     for dtype in dict.fromkeys(leaf.dtype for leaf in leaves):
         group = [i for i, leaf in enumerate(leaves) if leaf.dtype == dtype]
         vector = move(jnp.concatenate([leaves[i].ravel() for i in group]))
-        for i, part in zip(group, split(vector, [leaves[i] for i in group]), strict=True):
+        for i, part in zip(group, split(vector, [leaves[i].shape for i in group]), strict=True):
             moved[i] = part
     return structure.unflatten(moved)
 
 
-def _split(vector: jax.Array, like: list[jax.Array]) -> list[jax.Array]:
-    """Cuts the last axis of a packed vector into arrays with the shapes of `like`."""
-    parts = jnp.split(vector, np.cumsum([x.size for x in like])[:-1], axis=-1)
-    return [_unpack(part, x.shape) for part, x in zip(parts, like, strict=True)]
+def split(vector: jax.Array, shapes: list[tuple[int, ...]]) -> list[jax.Array]:
+    """Cuts the last axis of a packed vector into arrays of these shapes."""
+    sizes = [math.prod(shape) for shape in shapes]
+    starts = np.cumsum([0, *sizes[:-1]], dtype=np.uint32)
 
+    def at_known_offsets(vector: jax.Array) -> list[jax.Array]:
+        return jnp.split(vector, starts[1:], axis=-1)
 
-def _split_apart(vector: jax.Array, like: list[jax.Array]) -> list[jax.Array]:
-    """`_split` in a branch, which XLA for CPUs does not fuse with what follows.
+    # XLA for CPUs fuses a slice with what follows, and compiles that anew for each offset that it
+    # knows. Offsets that come out of a branch are unknown to it, so equal layers share kernels.
+    # A vector of zeros may be cut anywhere; the product keeps XLA from dissolving the branch.
+    def at_unknown_offsets(vector: jax.Array) -> list[jax.Array]:
+        vector, offsets = jax.lax.cond(
+            vector.any(), lambda x: (x, list(starts)), lambda x: (x * x, list(0 * starts)), vector
+        )
+        cut = functools.partial(jax.lax.dynamic_slice_in_dim, vector, axis=vector.ndim - 1)
+        return list(map(cut, offsets, sizes))
 
-    Fused, each offset makes kernels of its own: equal layers no longer share those of an optimizer.
-    """
-    split = functools.partial(_split, like=like)
-
-    def in_branch(vector: jax.Array) -> list[jax.Array]:
-        return jax.lax.cond(vector.any(), split, lambda x: split(jnp.zeros_like(x)), vector)
-
-    return jax.lax.platform_dependent(vector, cpu=in_branch, default=split)
+    parts = jax.lax.platform_dependent(vector, cpu=at_unknown_offsets, default=at_known_offsets)
+    return list(map(_unpack, parts, shapes))
 
 
 def _unpack(vector: jax.Array, shape: tuple[int, ...]) -> jax.Array:
@@ -296,7 +304,7 @@ def _pull_to_neighbors(
     """
     wide = jnp.promote_types(x.dtype, jnp.float32)
     if sources is None:
-        received = [_receive(x, message.sources, axis_name) for message in messages]
+        received = [collectives.receive(x, message.sources, axis_name) for message in messages]
     else:
         gathered = jax.lax.all_gather(x, axis_name)
         received = [gathered[row[jax.lax.axis_index(axis_name)]] for row in sources]
@@ -311,21 +319,17 @@ def _pull_to_neighbors(
     return functools.reduce(jnp.add, terms) if terms else jnp.zeros_like(x, wide)
 
 
-def _receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array:
-    return jax.lax.ppermute(x, axis_name, [(source, i) for i, source in enumerate(sources)])
-
-
 def _pull_by_all_reduce(tree: Any, axis_name: str) -> Any:
     """mean_j x_j - x_i on devices; a sum of half precision would round by more than a step."""
     wide = jax.tree.map(lambda x: x.astype(jnp.promote_types(x.dtype, jnp.float32)), tree)
-    return jax.tree.map(jnp.subtract, jax.lax.pmean(wide, axis_name), wide)
+    return jax.tree.map(jnp.subtract, mean_over_learners(wide, axis_name), wide)
 
 
 @functools.partial(jax.jit, static_argnames="axis_name")
 def _pull_to_mean(x: jax.Array, axis_name: str) -> jax.Array:
     """mean_j x_j - x_i of few or simulated learners, gathered and summed in their order."""
     wide = jnp.promote_types(x.dtype, jnp.float32)
-    gathered = jax.lax.all_gather(x, axis_name)  # [num_learners, ...]
+    gathered = collectives.all_gather(x, axis_name)  # [num_learners, ...]
     first = gathered[0].astype(wide)
     # A loop: XLA would compute a sum of n terms anew for every learner that `vmap` simulates. It
     # starts from zeros that vary over the learners, as the type checks of `shard_map` ask.

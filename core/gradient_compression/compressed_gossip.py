@@ -10,12 +10,15 @@ difference to it only:
 
 The sum over neighbors is kept up to date by the q_j that arrive.  Over all learners it is zero, so
 the mean of the weights moves as without compression.  A state has twice the size of the weights.
+A graph that changes needs such a state for each of its matrices W, since only the neighbors of that
+matrix follow the copy.
 
 References:
     A. Koloskova, S. U. Stich, M. Jaggi, "Decentralized Stochastic Optimization and Gossip
         Algorithms with Compressed Communication", 2019, arXiv:1902.00340.
 """
 
+import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -24,8 +27,8 @@ import jax.numpy as jnp
 import optax
 
 from .. import integers
-from ..gossip import mixing, surroundings
-from ..gossip.messages import find_messages
+from ..gossip import collectives, mixing, surroundings
+from ..gossip.messages import Message, find_messages
 from ..gossip.mixing_matrix import Topology
 from .selection import CHUNKWISE, Selection
 
@@ -39,11 +42,30 @@ class Code(NamedTuple):
     """(what `encode` gave, an array like x) -> about x"""
 
 
+class _LaggingCode(Code):
+    """A code that leaves most elements for later. It still unpacks into two."""
+
+    lag: float  # exchanges for which an element may have to wait until it is sent
+
+
+def _with_lag(code: Code, lag: float) -> Code:
+    lagging = _LaggingCode(*code)
+    lagging.lag = lag
+    return lagging
+
+
 class CompressedState(NamedTuple):
     """State of `compressed_mix`."""
 
     public: Any  # p, shapes of the parameters, float32 or better
     pull: Any  # sum_j W_ij (p_j - p_i), of the same shapes and dtypes as `public`
+
+
+class ChangingState(NamedTuple):
+    """State of `compressed_mix` on a graph that changes."""
+
+    step: jax.Array  # [] int32: number of updates so far; selects the mixing matrix
+    copies: tuple[CompressedState, ...]  # one for each distinct matrix of the period
 
 
 def few_bits(bits: int = 8) -> Code:
@@ -67,7 +89,8 @@ def few_bits(bits: int = 8) -> Code:
         codes, unit = message
         return unit * integers.unpack(codes, bits, (like.size,), axis=0).reshape(like.shape)
 
-    return Code(encode, decode)
+    # Two bits round all but the largest changes to zero, and are as stable as one element of four.
+    return _with_lag(Code(encode, decode), 3.0 if bits == 2 else 0.0)
 
 
 def largest(rate: float, selection: Selection = CHUNKWISE) -> Code:
@@ -88,7 +111,7 @@ def largest(rate: float, selection: Selection = CHUNKWISE) -> Code:
         where = selection.locate(names, like.size, rate)
         return jnp.zeros(like.size, like.dtype).at[where].set(values).reshape(like.shape)
 
-    return Code(encode, decode)
+    return _with_lag(Code(encode, decode), rate - 1)
 
 
 def compressed_mix(
@@ -103,53 +126,78 @@ def compressed_mix(
     Start all learners from identical parameters.
 
     Args:
-        topology: who averages with whom, the same in every step.
+        topology: who averages with whom. The state holds two copies of the weights for each of its
+            distinct matrices: 2 for a ring, 6 for `topology.one_peer_exponential` of eight.
         code: how weights are sent, such as `few_bits(4)` or `largest(100)`.
-        rate: g in (0, 1]: how far a learner goes towards its neighbors.  Coarser codes need less:
-            1 for 8 bits, some 0.1 for one element of a hundred.
+        rate: g in (0, 1]: how far a learner goes towards its neighbors, at most. `largest` and two
+            bits limit it to what is stable, `largest(100)` on a ring to 0.02.
         axis_name: the axis of learners; None for a single learner, where this is the identity.
 
     Example:
         >>> optimizer = optax.chain(optax.adam(1e-3), compressed_mix(topology.ring(8), few_bits(4)))
     """
-    if topology.period > 1:
-        raise ValueError(
-            f"`topology` must be the same in every step, got one of period {topology.period}: "
-            "public copies follow fixed neighbors."
-        )
     if not 0.0 < rate <= 1.0:
         raise ValueError(f"`rate` must be above 0 and at most 1, got {rate}.")
-    messages = find_messages(topology.mixings[0])
+    matrices = list(dict.fromkeys(topology.mixings))
+    # Learners that move towards stale copies overshoot. In simulations of rings, pairs and complete
+    # graphs they agree at this limit, and begin to diverge at 1.5 times as much.
+    lag = code.lag if isinstance(code, _LaggingCode) else 0.0
+    lag *= len(matrices)  # a copy is updated only in the steps of its own matrix
+    rate = min(rate, 2 / (2 + lag))
 
     def init(params):
-        wide = jax.tree.map(_widen, params)
-        return CompressedState(wide, jax.tree.map(jnp.zeros_like, wide))
+        def start():
+            wide = jax.tree.map(lambda x: jnp.copy(_widen(x)), params)  # none is donated twice
+            return CompressedState(wide, jax.tree.map(jnp.zeros_like, wide))
+
+        if len(matrices) == 1:
+            return start()
+        return ChangingState(jnp.zeros([], jnp.int32), tuple(start() for _ in matrices))
 
     def update(updates, state, params=None, **extra_args):
         del extra_args
         if axis_name is None:
             return updates, state
+        axis: str = axis_name
         params = surroundings.check_average(params)
-        mixing.check_learners(params, topology.num_learners, axis_name)
+        mixing.check_learners(params, topology.num_learners, axis)
         updates = mixing.leave_out_bad(updates)
+        local = optax.tree.add(jax.tree.map(_widen, params), updates)
 
-        def exchange(x, u, public, pull):
-            local = _widen(x) + u
-            sent = code.encode(local - public)
-            change = code.decode(sent, public)
-            for sources, weights in messages:
-                pairs = [(source, i) for i, source in enumerate(sources)]
-                received = jax.lax.ppermute(sent, axis_name, pairs)
-                weight = jnp.asarray(weights, public.dtype)[jax.lax.axis_index(axis_name)]
-                pull = pull + weight * (code.decode(received, public) - change)
-            moved = local + rate * pull - _widen(x)
-            return moved.astype(u.dtype), public + change, pull
+        def exchange_by(matrix):
+            def exchange(copies):
+                place = matrices.index(matrix)
+                copy = _exchange(local, copies[place], code, find_messages(matrix), axis)
+                return copy.pull, (*copies[:place], copy, *copies[place + 1 :])
 
-        results = jax.tree.map(exchange, params, updates, state.public, state.pull)
-        updates, public, pull = jax.tree.transpose(jax.tree.structure(params), None, results)
-        return updates, CompressedState(public, pull)
+            return exchange
+
+        if isinstance(state, ChangingState):
+            pull, copies = mixing.choose(exchange_by, topology, state.step, axis)(state.copies)
+            state = ChangingState(jnp.asarray(optax.safe_increment(state.step)), copies)
+        else:
+            pull, (state,) = exchange_by(matrices[0])((state,))
+        return jax.tree.map(lambda u, p: (u + rate * p).astype(u.dtype), updates, pull), state
 
     return optax.GradientTransformationExtraArgs(init, update)
+
+
+def _exchange(
+    local: Any, copy: CompressedState, code: Code, messages: tuple[Message, ...], axis_name: str
+) -> CompressedState:
+    """Sends the difference of the weights `local` to their public copy, and hears the neighbors."""
+    sent = jax.tree.map(lambda y, p: code.encode(y - p), local, copy.public)
+
+    def decode(encoded: Any) -> Any:
+        return jax.tree.map(lambda like, x: code.decode(x, like), copy.public, encoded)
+
+    change, pull = decode(sent), copy.pull
+    for sources, weights in messages:
+        receive = functools.partial(collectives.receive, sources=sources, axis_name=axis_name)
+        difference = optax.tree.sub(decode(mixing.map_packed(receive, sent, axis_name)), change)
+        weight = jnp.asarray(weights)[jax.lax.axis_index(axis_name)]
+        pull = optax.tree.add_scale(pull, weight, difference)
+    return CompressedState(optax.tree.add(copy.public, change), pull)
 
 
 def _widen(x: jax.Array) -> jax.Array:

@@ -8,8 +8,8 @@ get the same mean; the rest stays in the residual m_i, through a low-pass filter
 beta = 1 is classic error feedback, where nothing is lost: the sum of all means plus the mean
 residual is the sum of all mean gradients.  A smaller beta keeps (1 - beta) of the residual of what
 was sent and lets beta of each new gradient in, which calms residuals at large learning rates.
-Momentum, Adam and clipping come after it and see the mean.  A gradient that is not finite
-counts as zero, so that it enters no residual.
+The optimizer comes after it and sees the mean; it should have no momentum, see `optimizers`.  A
+gradient that is not finite counts as zero, so that it enters no residual.
 
 How c_i is chosen and summed is the compressor's matter: see `sparsification` for the indices of
 ScaleCom and its relatives, `low_rank` and `sign` for others.  Residuals take the memory of the
@@ -133,7 +133,7 @@ def error_feedback(
         step = mixing.share_step(state.step, axis)
 
         def plain(gradients, residual, memory):
-            return jax.lax.pmean(gradients, axis), residual, memory
+            return mixing.mean_over_learners(gradients, axis), residual, memory
 
         def sparse(gradients, residual, memory):
             sums = optax.tree.add(residual, gradients)

@@ -14,23 +14,58 @@ References:
 """
 
 import math
+from typing import Any
 
 import jax
 import jax.numpy as jnp
+import optax
 
 from ..accelerators import precise
 from ..gossip import mixing
-from .error_feedback import Compressor, Reduced, all_reduce_bytes
+from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
 
 _TINY = 1e-20
 
 
-def power_sgd(seed: int = 0) -> Compressor:
-    """PowerSGD as a compressor for `error_feedback.error_feedback`, which takes the rate.
+def low_rank(
+    rate: Rate,
+    *,
+    axis_name: str | None = "learner",
+    warmup_steps: int = 0,
+    dense: Any = None,
+    seed: int = 0,
+) -> optax.GradientTransformationExtraArgs:
+    """PowerSGD, the first transform of an optax chain: mean gradients of low rank.
 
-    Unlike `scalecom` it is no optax transform. An array is read as the matrix [all other axes, last
-    axis], and sent at the largest rank that reaches the rate, at least 1. Vectors are sent whole,
-    and so are matrices that are no larger than their factors of rank 1.
+    Put no momentum after it, since its residual is one. `sparse_adamw` and `sparse_sgd` see to
+    that, with ``compressor=power_sgd()``.
+
+    Args:
+        rate: elements of a matrix for each element of its two factors; a number, a tree of them
+            for the layers, or a function from the parameters to the tree.
+        axis_name: the axis of learners; None for a single learner, where this is the identity.
+        warmup_steps: number of first steps that are dense.
+        dense: which arrays are not compressed; by default the small ones, see
+            `error_feedback.error_feedback`.
+        seed: of the random factors from which the power iteration starts.
+
+    Returns:
+        A transform of local gradients; its output is the same on all learners.
+
+    Example:
+        >>> optimizer = optax.chain(low_rank(100), optax.rmsprop(1e-3))
+    """
+    return error_feedback(
+        power_sgd(seed), rate, axis_name=axis_name, dense=dense, warmup_steps=warmup_steps
+    )
+
+
+def power_sgd(seed: int = 0) -> Compressor:
+    """PowerSGD as a compressor, for `sparse_adamw`, `sparse_sgd` and `error_feedback`.
+
+    Those take the rate; the optax transform is `low_rank`. An array is read as the matrix [all
+    other axes, last axis], and sent at the largest rank that reaches the rate, at least 1. Vectors
+    are sent whole, and so are matrices that are no larger than their factors of rank 1.
 
     Args:
         seed: of the random factors Q from which the power iteration starts.
@@ -39,16 +74,14 @@ def power_sgd(seed: int = 0) -> Compressor:
         A compressor. Its memory is the list of the factors Q, with None for arrays sent whole.
 
     Example:
-        >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
-        >>> optimizer = optax.chain(error_feedback(power_sgd(), 100), optax.sgd(0.1))
+        >>> optimizer = sparse_adamw(1e-3, rate=100, compressor=power_sgd())
     """
 
     def init(arrays, rates=None):
         if rates is None:  # optax calls `init(params)`
             raise TypeError(
                 "`power_sgd` is a compressor, not an optax transform, and its argument is a seed. "
-                "For a rate of 100, chain `error_feedback(power_sgd(), 100)`, from "
-                "gossamer.core.gradient_compression.error_feedback."
+                "For a rate of 100, chain `gossamer.low_rank(100)`."
             )
         key = jax.random.key(seed)
         ranks = [choose_rank(x.shape, rate) for x, rate in zip(arrays, rates, strict=True)]
@@ -68,7 +101,7 @@ def power_sgd(seed: int = 0) -> Compressor:
         ]
         # None is no leaf: these trees hold compressed matrices only.
         p = mixing.packed_mean(jax.tree.map(lambda m, q: m @ q, matrices, memory), axis_name)
-        p = jax.tree.map(orthonormalize, p)
+        p = _orthonormalize_by_shape(p)
         whole = [x if q is None else None for x, q in zip(arrays, memory, strict=True)]
         q, whole_mean = mixing.packed_mean(
             (jax.tree.map(lambda m, p: m.T @ p, matrices, p), whole), axis_name
@@ -107,6 +140,21 @@ def choose_rank(shape: tuple[int, ...], rate: float) -> int:
     if rows * columns <= rows + columns:
         return 0
     return max(1, int(rows * columns / (rate * (rows + columns))))
+
+
+def _orthonormalize_by_shape(factors: list[jax.Array | None]) -> list[jax.Array | None]:
+    """`orthonormalize` of each factor; those of one shape share a loop, which is compiled once."""
+    places: dict[Any, list[int]] = {}
+    for place, factor in enumerate(factors):
+        if factor is not None:
+            places.setdefault((factor.shape, factor.dtype), []).append(place)
+    results = list(factors)
+    for alike in places.values():
+        stack = jax.vmap(orthonormalize)(jnp.stack([jnp.asarray(factors[i]) for i in alike]))
+        unstacked = mixing.split(stack.ravel(), [stack.shape[1:]] * len(alike))
+        for place, factor in zip(alike, unstacked, strict=True):
+            results[place] = factor
+    return results
 
 
 @precise

@@ -16,7 +16,7 @@ import jax
 import jax.numpy as jnp
 
 from ..accelerators import precise
-from ..gossip import mixing
+from ..gossip import collectives, mixing
 from .error_feedback import Compressor, Reduced
 
 
@@ -38,7 +38,7 @@ def sign_compressor() -> Compressor:
             x - jnp.where(x >= 0, magnitude, -magnitude)
             for x, magnitude in zip(arrays, magnitudes, strict=True)
         ]
-        gather = functools.partial(jax.lax.all_gather, axis_name=axis_name)
+        gather = functools.partial(collectives.all_gather, axis_name=axis_name)
         all_bits, all_magnitudes = mixing.map_packed(gather, (bits, magnitudes), axis_name)
         mean = list(map(_decode, all_bits, all_magnitudes, arrays))
         return Reduced(mean, rest, memory)

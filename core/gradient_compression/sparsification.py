@@ -30,7 +30,7 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from ..gossip import mixing
+from ..gossip import collectives, mixing
 from . import selection
 from .error_feedback import Compressor, Rate, Reduced, all_reduce_bytes, error_feedback
 from .selection import CHUNKWISE, SORTED, Selection
@@ -51,12 +51,12 @@ def scalecom(
     """ScaleCom, the first transform of an optax chain: sparse mean gradients at constant traffic.
 
     At step t learner t mod n leads.  All send their u = residual + gradient at the leader's indices
-    and go on from the residual (1 - beta) residual + beta (u - sent).  Begin with dense steps, a
-    tenth of training or less, leave first layers dense, and lower `beta` to 0.1 where the learning
-    rate is scaled up for large batches.
+    and go on from the residual (1 - beta) residual + beta (u - sent).  This is the paper's
+    algorithm, which begins with dense steps and lowers `beta` to 0.1 where the learning rate is
+    scaled up for large batches.
 
-    Last in a chain it sends each learner's own updates instead.  Adam needs that: it divides by
-    the size of what it sees, so that what arrives rarely moves the weights too little.
+    Put no momentum after it: the residual is one, and a second one makes training unstable.
+    `sparse_adamw` and `sparse_sgd` are whole optimizers that see to that.
 
     Args:
         rate: elements for each element sent, 65 to 400 in the paper; a number, a tree of them for
@@ -73,8 +73,7 @@ def scalecom(
         A transform of local gradients; its output is the same on all learners.
 
     Example:
-        >>> optimizer = optax.chain(scalecom(100, beta=0.1), optax.sgd(0.1, momentum=0.9))
-        >>> optimizer = optax.chain(optax.adam(1e-3), scalecom(100, beta=0.1))
+        >>> optimizer = optax.chain(scalecom(100), optax.sgd(1.0))
     """
     return error_feedback(
         clt_k(selection),
@@ -128,7 +127,7 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
     def reduce(arrays, rates, memory, step, axis_name):
         leads = jax.lax.axis_index(axis_name) == step % jax.lax.axis_size(axis_name)
         names = mixing.map_packed(
-            lambda x: jax.lax.psum(jnp.where(leads, x, jnp.zeros_like(x)), axis_name),
+            lambda x: collectives.psum(jnp.where(leads, x, jnp.zeros_like(x)), axis_name),
             _choose(selection, arrays, rates),
             axis_name,
         )
@@ -157,7 +156,7 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
         names = _choose(selection, arrays, rates)
         positions = _locate(selection, names, arrays, rates)
         values = _values(arrays, positions)
-        gather = functools.partial(jax.lax.all_gather, axis_name=axis_name)
+        gather = functools.partial(collectives.all_gather, axis_name=axis_name)
         all_positions = _locate(
             selection, mixing.map_packed(gather, names, axis_name), arrays, rates
         )
@@ -188,7 +187,7 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
 
     def reduce(arrays, rates, memory, step, axis_name):
         del step
-        means = jax.lax.pmean(arrays, axis_name)
+        means = mixing.mean_over_learners(arrays, axis_name)
         positions = _locate(selection, _choose(selection, means, rates), arrays, rates)
         kept = _scatter_all(arrays, positions, _values(means, positions))
         return Reduced(kept, _without(arrays, positions), memory)
@@ -225,8 +224,8 @@ def gtop_k() -> Compressor:
         own_positions = _choose(SORTED, arrays, rates)
         positions, values = own_positions, _values(arrays, own_positions)
         for bit in range(n.bit_length() - 1):
-            pairs = [(i, i ^ (1 << bit)) for i in range(n)]
-            swap = functools.partial(jax.lax.ppermute, axis_name=axis_name, perm=pairs)
+            partners = tuple(i ^ (1 << bit) for i in range(n))
+            swap = functools.partial(collectives.receive, sources=partners, axis_name=axis_name)
             theirs = zip(
                 arrays,
                 mixing.map_packed(swap, positions, axis_name),
@@ -309,7 +308,7 @@ def _message_bytes(selection: Selection, arrays, rates) -> int:
 def _mean_at(positions, arrays, memory, axis_name: str) -> Reduced:
     """The mean over the learners of elements at common positions."""
     values = _values(arrays, positions)
-    means = mixing.map_packed(lambda x: jax.lax.pmean(x, axis_name), values, axis_name)
+    means = mixing.map_packed(lambda x: mixing.mean_over_learners(x, axis_name), values, axis_name)
     return Reduced(_scatter_all(arrays, positions, means), _without(arrays, positions), memory)
 
 

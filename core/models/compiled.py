@@ -25,7 +25,7 @@ from ..files import caching, whole_file
 
 Function = Callable[..., Any]
 
-_FAILURES = OSError, ValueError, jax.errors.JaxRuntimeError
+_FAILURES = OSError, ValueError, NotImplementedError, jax.errors.JaxRuntimeError
 
 
 class Weights:
@@ -134,27 +134,59 @@ def load(
     return program
 
 
-def _read(path: Path, key: bytes, inputs: Any) -> jax.stages.Compiled | None:
-    """The program of a file, given the structure of its inputs; None unless it can be trusted."""
+def load_lowered(
+    root: Path, lowered: jax.stages.Lowered, devices: Sequence[Any]
+) -> jax.stages.Compiled:
+    """Compiles this process's part of a program for devices of several processes, or loads that.
+
+    Args:
+        root: the cache of programs, with a folder for each user.
+        lowered: the traced program.
+        devices: all that it runs on, in the order of its mesh.
+    """
+    text = lowered.as_text()
+    folder = caching.open_program_folder(root, _digest_code(()))
+    if folder is None or "callback" in text:  # a function of Python is known to one process only
+        return lowered.compile()
+    types = jax.tree.leaves(lowered.in_avals)
+    places = jax.process_index(), [(device.id, device.process_index) for device in devices]
+    key = hashlib.sha256(f"{text} {types} {places} {_describe_machine()}".encode())
+    path = folder / f"{key.hexdigest()[:32]}.program"
+    if program := _read(path, key.digest(), lowered.in_tree, lowered.out_tree, devices):
+        return program
+    program = lowered.compile()
+    _write(path, key.digest(), program, outlines=False)
+    return program
+
+
+def _read(
+    path: Path, key: bytes, inputs: Any, outputs: Any = None, devices: Sequence[Any] = ()
+) -> jax.stages.Compiled | None:
+    """The program of a file; None unless it can be trusted.
+
+    `inputs` and `outputs` are their structures; by default the latter is taken from the file, and
+    the program is for the first device.
+    """
     with contextlib.suppress(*_FAILURES), path.open("rb") as file:
         if not caching.is_private(os.fstat(file.fileno())):
             return None
         digest, _, content = file.read().partition(b"\n")
         if digest == _sign(key, content):
             outline, _, program = content.partition(b"\n")
-            outputs = jax.tree.structure(json.loads(outline))
+            if outputs is None:
+                outputs = jax.tree.structure(json.loads(outline))
             return serialize_executable.deserialize_and_load(
-                program, inputs, outputs, execution_devices=jax.local_devices()[:1]
+                program, inputs, outputs, execution_devices=devices or jax.local_devices()[:1]
             )
     return None
 
 
-def _write(path: Path, key: bytes, compiled: jax.stages.Compiled) -> None:
-    """Stores a program, readable by this user only."""
+def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool = True) -> None:
+    """Stores a program, readable by this user only; with `outlines`, its outputs' structure too."""
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
     with contextlib.suppress(*_FAILURES):
         program, _, outputs = serialize_executable.serialize(compiled)
-        outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves))
+        outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves) if outlines else None)
         content = outline.encode() + b"\n" + program
         path.unlink(missing_ok=True)  # a link would be followed
         whole_file.write_bytes(path, _sign(key, content) + b"\n" + content)

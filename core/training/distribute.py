@@ -12,13 +12,16 @@ References:
         Communication-Efficient Distributed Training", 2020, arXiv:2104.11125.
 """
 
+import functools
+import inspect
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import optax
 
 from ..gossip import gossip, local_sgd
-from ..gradient_compression import error_feedback, low_rank, sign, sparsification
+from ..gradient_compression import compressed_gossip, error_feedback, low_rank, sign, sparsification
+from ..gradient_compression.optimizers import sparse_adamw, sparse_sgd
 from ..learners_config import CompressionConfig, LearnersConfig
 from . import asynchronous, gradient_similarity, landscape, loop, weight_noise
 from .moving_average import moving_average
@@ -27,8 +30,24 @@ from .step import Loss, sampled_consensus_distance
 Rate = Callable[..., optax.ScalarOrSchedule]  # rate(factor=1.0): the learning rate times a factor
 
 
+class Optimizers(NamedTuple):
+    """What a rule builds its optimizer from: those of optax, or ones that also compress."""
+
+    adamw: Callable[..., optax.GradientTransformation] = optax.adamw
+    sgd: Callable[..., optax.GradientTransformation] = optax.sgd
+
+    def adam(self, *arguments: Any, **options: Any) -> optax.GradientTransformation:
+        """``optax.adam``, or AdamW without decay where that is another one."""
+        if self.adamw is optax.adamw:
+            return optax.adam(*arguments, **options)  # whose state has no place for a decay
+        return self.adamw(*arguments, weight_decay=0.0, **options)
+
+
+OPTAX = Optimizers()
+
+
 def learner_optimizer(
-    rule: Callable[[Rate], optax.GradientTransformation],
+    rule: Callable[..., optax.GradientTransformation],
     rate: Callable[..., optax.Schedule],
     learners: LearnersConfig,
     compression: CompressionConfig,
@@ -43,7 +62,9 @@ def learner_optimizer(
 
     Args:
         rule: builds one learner's optimizer, ``rule(rate)``; it calls ``rate()``, or
-            ``rate(factor)`` for parameters with their own learning rate.
+            ``rate(factor)`` for parameters with their own learning rate. The schemes "sparse" and
+            "low_rank" call ``rule(rate, optimizers=...)``; it must then take its ``adamw``,
+            ``adam`` and ``sgd`` from that argument, not from optax.
         rate: builds the schedule, ``rate(factor) -> schedule``.
         learners: their number and mixing algorithm.
         compression: of gradients or updates.
@@ -61,14 +82,41 @@ def learner_optimizer(
         pace = asynchronous.scale_by_progress(rate(), learners.number)
         unit_rate_rule = rule(lambda factor=1.0: factor)
         return asynchronous.guard(optax.chain(unit_rate_rule, pace, *averaging))
-    chain = distribute(
-        optax.with_extra_args_support(rule(rate)),
-        learners,
-        compression,
-        num_steps=num_steps,
-        axis_name=axis_name,
-    )
+    if compression.adapts_optimizer:
+        chain = _with_sparse_optimizers(rule, rate, compression, axis_name)
+    else:
+        chain = distribute(
+            optax.with_extra_args_support(rule(rate)),
+            learners,
+            compression,
+            num_steps=num_steps,
+            axis_name=axis_name,
+        )
     return optax.chain(chain, *averaging) if averaging else chain
+
+
+def _with_sparse_optimizers(
+    rule: Callable[..., optax.GradientTransformation],
+    rate: Rate,
+    config: CompressionConfig,
+    axis_name: str | None,
+) -> optax.GradientTransformationExtraArgs:
+    """The optimizer of a rule, built from `sparse_adamw` and `sparse_sgd`."""
+    if "optimizers" not in inspect.signature(rule).parameters:
+        raise TypeError(
+            f"`rule` must have an argument `optimizers` for the scheme {config.scheme}, as in "
+            "lambda rate, optimizers=optax: optimizers.adamw(rate())."
+        )
+    options = {
+        "rate": config.rate,
+        "compressor": low_rank.power_sgd() if config.scheme == "low_rank" else None,
+        "dense": False if config.every_array else None,
+        "axis_name": axis_name,
+    }
+    optimizers = Optimizers(
+        functools.partial(sparse_adamw, **options), functools.partial(sparse_sgd, **options)
+    )
+    return optax.with_extra_args_support(rule(rate, optimizers=optimizers))
 
 
 def distribute(
@@ -80,6 +128,11 @@ def distribute(
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
     """Chains an optimizer with synchronous communication; see `learner_optimizer`."""
+    if compression.adapts_optimizer:
+        raise ValueError(
+            f"`compression.scheme` {compression.scheme} changes the optimizer, and `rule` is built "
+            "already; call `learner_optimizer`."
+        )
     if learners.local_steps > 1:
         exchange = learners.build() if learners.algorithm == "dpsgd" else None
         return local_sgd.local_steps(
@@ -96,6 +149,10 @@ def distribute(
         return optax.chain(*links)
     if learners.algorithm == "delay_by_one":
         return gossip.delay_by_one(rule, learners.number, axis_name=axis_name)
+    if compression.gossip_bits < 32:
+        code = compressed_gossip.few_bits(compression.gossip_bits)
+        mix = compressed_gossip.compressed_mix(learners.build(), code, axis_name=axis_name)
+        return optax.chain(rule, mix)
     # Not `dpsgd`, which looks for bad gradients: `train_step` already skips those.
     return optax.chain(rule, gossip.mix(learners.build(), axis_name, learners.order))
 

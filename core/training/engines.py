@@ -98,11 +98,12 @@ def _warn_of_backlog(config: RunConfig, num_steps: int) -> None:
     """Says if the filter of a compressor delays gradients for much of a run."""
     options = config.compression
     delay = options.rate / options.beta * config.learners.local_steps if options.beta > 0 else 0
-    is_sparse = options.scheme not in ("none", "power_sgd", "one_bit")
+    is_sparse = options.scheme in ("scalecom", "local_top_k", "gtop_k", "random_k")
     if is_sparse and num_steps < 5 * delay and processes.is_first():
         show(
             f"Compression delays gradients by about {delay:.0f} steps (rate / beta), and the run "
-            f"has {num_steps}; a part of them will not arrive. Train longer, or lower the rate.",
+            f"has {num_steps}; a part of them will not arrive. Train longer, lower the rate, or "
+            "choose `--compression.scheme sparse`.",
             file=sys.stderr,
         )
 

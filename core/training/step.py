@@ -283,14 +283,27 @@ def _weighted(
 
 def sampled_consensus_distance(state: TrainState, every: int, axis_name: str) -> jax.Array:
     """`gossip.consensus_distance` after each `every` steps, else NaN."""
-    kinds = set(map(type, _links(state.opt_state)))
-    are_equal = kinds & {gossip.MeanState, ErrorFeedbackState} and gossip.MixState not in kinds
+    are_equal = _keeps_learners_equal(state.opt_state)
 
     def measure(params: Any) -> jax.Array:
         return _widen(0.0) if are_equal else gossip.consensus_distance(params, axis_name)
 
     is_due = mixing.share_step(state.step, axis_name) % every == 0 if every > 1 else True
     return measure_if(is_due, measure, state.params)
+
+
+def _keeps_learners_equal(opt_state: Any) -> bool:
+    """Whether an optax chain has a mean over all learners, for each part of a partition."""
+    links = _links(opt_state)
+    kinds = set(map(type, links))
+    if gossip.MixState in kinds:
+        return False
+    partitions: list[Any] = [
+        x.inner_states.values() for x in links if isinstance(x, optax.PartitionState)
+    ]
+    return bool(kinds & {gossip.MeanState, ErrorFeedbackState}) or any(
+        all(_keeps_learners_equal(part.inner_state) for part in parts) for parts in partitions
+    )
 
 
 def _links(opt_state: Any) -> list[Any]:

@@ -206,7 +206,7 @@ def make_step(
 def optimizer(config: LanguageRun) -> optax.GradientTransformation:
     """AdamW and what the learners exchange, as one optax chain."""
     return distribute.learner_optimizer(
-        lambda rate: _rule(config, rate()),
+        lambda rate, optimizers=distribute.OPTAX: _rule(config, rate(), optimizers),
         lambda: _schedule(config),
         config.learners,
         config.compression,
@@ -218,11 +218,15 @@ def _schedule(config: LanguageRun) -> optax.Schedule:
     return optax.cosine_onecycle_schedule(config.steps, config.peak_learning_rate)
 
 
-def _rule(config: LanguageRun, rate: optax.ScalarOrSchedule) -> optax.GradientTransformation:
+def _rule(
+    config: LanguageRun,
+    rate: optax.ScalarOrSchedule,
+    optimizers: distribute.Optimizers = distribute.OPTAX,
+) -> optax.GradientTransformation:
     """The optimizer of one learner."""
     return optax.chain(
         optax.clip_by_global_norm(1.0),
-        optax.adamw(rate, b2=0.98, weight_decay=config.weight_decay),
+        optimizers.adamw(rate, b2=0.98, weight_decay=config.weight_decay),
     )
 
 
@@ -232,10 +236,12 @@ def _one_learner(config: LanguageRun, start: TrainedClassifier, run: Trained) ->
     def is_adam(node: Any) -> bool:
         return isinstance(node, optax.ScaleByAdamState)
 
-    learned = next(filter(is_adam, jax.tree.leaves(run.state.opt_state, is_leaf=is_adam)))
-    mu, nu = learners.average((learned.mu, learned.nu))
     _, state = make_step(config, start, optax.constant_schedule(0.0))
     step = jnp.full_like(state.step, config.steps)
+    if config.compression.adapts_optimizer:  # which keeps no moments of compressed arrays
+        return state._replace(params=run.model.params, step=step)
+    learned = next(filter(is_adam, jax.tree.leaves(run.state.opt_state, is_leaf=is_adam)))
+    mu, nu = learners.average((learned.mu, learned.nu))
     opt_state = jax.tree.map(
         lambda node: node._replace(count=step, mu=mu, nu=nu) if is_adam(node) else node,
         state.opt_state,

@@ -40,7 +40,7 @@ def optimizer(
     """Adam as in the paper and what the learners exchange, as one optax chain."""
     options = config.optimizer
     return distribute.learner_optimizer(
-        lambda rate: optax.adam(rate(), b2=0.98, eps=1e-9),
+        lambda rate, optimizers=optax: optimizers.adam(rate(), b2=0.98, eps=1e-9),
         lambda: schedule(options),
         config.learners,
         config.compression,

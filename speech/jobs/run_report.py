@@ -117,5 +117,7 @@ def _describe_exchange(config: LearnersConfig, compression: CompressionConfig) -
         return f"{method}, after {config.local_steps} local steps"
     if compression.scheme != "none":
         return f"{compression.scheme}, one element of {compression.rate:g}"
+    if compression.gossip_bits < 32:
+        return f"{config.topology}, changes in {compression.gossip_bits} bits"
     global_means = {"ssgd": "mean of gradients", "delay_by_one": "mean of weights, delayed by one"}
     return global_means.get(config.algorithm, f"{config.topology}, {config.order.upper()}")

@@ -54,7 +54,7 @@ def optimizer(
     """
     options = config.optimizer
     return distribute.learner_optimizer(
-        lambda rate: _descent(options, rate(), rate(options.clip_rate)),
+        functools.partial(_descent, options),
         functools.partial(schedule, options),
         config.learners,
         config.compression,
@@ -77,17 +77,19 @@ def make_task(config: Any, **parts: Any) -> Task:
 
 
 def _descent(
-    config: OptimizerConfig, rate: optax.ScalarOrSchedule, clip_rate: optax.ScalarOrSchedule
+    config: OptimizerConfig,
+    rate: distribute.Rate,
+    optimizers: distribute.Optimizers = distribute.OPTAX,
 ) -> optax.GradientTransformationExtraArgs:
     """One learner's local optimizer."""
-    adamw = optax.adamw(
-        rate,
+    adamw = optimizers.adamw(
+        rate(),
         b2=0.98,
         weight_decay=config.weight_decay,
         mask=lambda params: jax.tree.map(lambda leaf: leaf.ndim > 1, params),
     )
     # Quantizers' clips have a rate of their own and never decay; float models have none.
-    clips = optax.adam(clip_rate, b2=0.98)
+    clips = optimizers.adam(rate(config.clip_rate), b2=0.98)
     rule = optax.partition({"weights": adamw, "clips": clips}, policy.clip_labels)
     return optax.chain(optax.clip_by_global_norm(config.clip_norm), rule)
 

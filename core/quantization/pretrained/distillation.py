@@ -130,7 +130,11 @@ def distill(
         loss=loss,
         params=_no_changes(small.params),
         optimizer=distribute.learner_optimizer(
-            lambda rate: optax.adam(rate()), schedule, learners, config.compression, num_steps=steps
+            lambda rate, optimizers=optax: optimizers.adam(rate()),
+            schedule,
+            learners,
+            config.compression,
+            num_steps=steps,
         ),
         schedule=schedule(),
         batches=_TaughtBatches(small.function, params, training, config, logits=logits),

@@ -12,7 +12,7 @@ from gossamer.core.gradient_compression import compressed_gossip
 from gossamer.core.gradient_compression.compressed_gossip import Code, compressed_mix
 
 N = 8
-RING = topology.ring(N)
+RING, CHANGING = topology.ring(N), topology.one_peer_exponential(N)
 WHOLE = Code(lambda x: x, lambda message, like: message)
 CODES = {
     "8 bits": (compressed_gossip.few_bits(8), 1.0),
@@ -44,9 +44,10 @@ def run(transform, steps, pushes=1, engine="vmap"):
     return params, learners.average(total)
 
 
-def test_without_compression_it_is_gossip():
-    found, _ = run(compressed_mix(RING, WHOLE), 5, pushes=5)
-    expected, _ = run(gossip.mix(RING, order="atc"), 5, pushes=5)
+@pytest.mark.parametrize(("graph", "engine"), [(RING, "vmap"), (CHANGING, "shard_map")])
+def test_without_compression_it_is_gossip(graph, engine):
+    found, _ = run(compressed_mix(graph, WHOLE), 5, pushes=5, engine=engine)
+    expected, _ = run(gossip.mix(graph, order="atc"), 5, pushes=5)
     jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=1e-5), found, expected)
 
 
@@ -72,9 +73,40 @@ def test_on_devices_few_bytes_travel(name):
     assert not any("f32[64,64]" in line or "f32[4096]" in line for line in sent)
 
 
+@pytest.mark.parametrize(
+    ("graph", "code", "rate"),
+    [
+        (RING, compressed_gossip.largest(100), 0.1),
+        (topology.complete(N), compressed_gossip.largest(10), 1.0),
+        (topology.complete(N), compressed_gossip.few_bits(2), 1.0),
+        (CHANGING, compressed_gossip.largest(10), 1.0),
+        (CHANGING, compressed_gossip.few_bits(4), 1.0),
+    ],
+)
+def test_no_rate_makes_a_coarse_code_diverge(graph, code, rate):
+    link = compressed_mix(graph, code, rate=rate)
+
+    def average(nudge):
+        def step(carry, number):
+            update, state = link.update(nudge * (number == 0), carry[1], carry[0])
+            return (carry[0] + update, state), None
+
+        start = jnp.zeros_like(nudge)
+        return jax.lax.scan(step, (start, link.init(start)), jnp.arange(2000))[0][0]
+
+    nudges = jax.random.normal(jax.random.key(0), (N, 200))
+    found = learners.parallelize(average, N)(nudges)
+    np.testing.assert_allclose(found, jnp.broadcast_to(nudges.mean(0), found.shape), atol=1e-2)
+
+
+def test_a_hundred_arrays_take_two_messages_to_each_neighbor():
+    link, params = compressed_mix(RING, compressed_gossip.few_bits(4)), [jnp.ones((8, 8))] * 100
+    shapes = jax.eval_shape(lambda: learners.replicate((params, link.init(params)), N))
+    step = learners.parallelize(lambda x, state: link.update(x, state, x), N, engine="shard_map")
+    assert step.lower(*shapes).as_text().count("collective_permute") == 4  # codes and scales
+
+
 def test_refusals():
-    with pytest.raises(ValueError, match="the same in every step, got one of period 16"):
-        compressed_mix(topology.random_ring(N, seed=0), WHOLE)
     with pytest.raises(ValueError, match="`rate` must be above 0"):
         compressed_mix(RING, WHOLE, rate=0.0)
     with pytest.raises(ValueError, match="`bits` must be one of"):

@@ -7,8 +7,12 @@ import optax
 import pytest
 
 from gossamer.core import learners
-from gossamer.core.gradient_compression.error_feedback import error_feedback
-from gossamer.core.gradient_compression.low_rank import choose_rank, orthonormalize, power_sgd
+from gossamer.core.gradient_compression.low_rank import (
+    choose_rank,
+    low_rank,
+    orthonormalize,
+    power_sgd,
+)
 
 N = 4
 
@@ -99,7 +103,7 @@ def test_devices_send_three_arrays_and_only_their_mean_gradient_matters():
     draw = np.random.default_rng(0).normal
     shapes = [(40, 30), (30, 50), (60, 20), (30,), (50,)]
     gradients = [draw(size=(4, *shape)).astype(np.float32) for shape in shapes]
-    link = error_feedback(power_sgd(), 8)
+    link = low_rank(8)
 
     def compress(gradients):
         return link.update(gradients, link.init(gradients))[0]
@@ -111,7 +115,23 @@ def test_devices_send_three_arrays_and_only_their_mean_gradient_matters():
         np.testing.assert_allclose(np.asarray(found)[:1], expected, atol=1e-6)
 
 
+def test_matrices_of_one_shape_share_a_loop_and_keep_their_own_results(key):
+    matrices = list(jax.random.normal(key, (6, 1, 40, 30)))
+    link = low_rank(4)
+    state = learners.replicate(link.init([x[0] for x in matrices]), 1)
+    step = learners.parallelize(link.update, 1)
+    alone = state._replace(residual=state.residual[4:5], memory=state.memory[4:5])
+    np.testing.assert_allclose(
+        step(matrices, state)[0][4], step(matrices[4:5], alone)[0][0], atol=1e-5
+    )
+    loops = [
+        step.lower(*x).as_text().count("stablehlo.while")
+        for x in ((matrices, state), (matrices[4:5], alone))
+    ]
+    assert loops[0] == loops[1]
+
+
 def test_a_compressor_in_a_chain_names_the_transform_to_use():
     optimizer = optax.chain(power_sgd(100), optax.sgd(0.1))
-    with pytest.raises(TypeError, match=r"is a seed.*error_feedback\(power_sgd\(\), 100\)"):
+    with pytest.raises(TypeError, match=r"is a seed.*gossamer.low_rank\(100\)"):
         optimizer.init({"kernel": jnp.zeros((100, 100))})

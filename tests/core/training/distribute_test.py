@@ -6,9 +6,10 @@ import numpy as np
 import optax
 import pytest
 
+import gossamer
 from gossamer.core.gossip.topology import ring
 from gossamer.core.learners_config import CompressionConfig, LearnersConfig
-from gossamer.core.training.distribute import distribute, noisy_loss
+from gossamer.core.training.distribute import distribute, learner_optimizer, noisy_loss
 
 GRADIENTS = jnp.array([[1.0], [2.0], [6.0]])
 START = jnp.array([[0.0], [3.0], [6.0]])
@@ -80,3 +81,56 @@ def test_without_noise_the_loss_is_itself():
     assert noisy_loss(loss, LearnersConfig()) is loss
     noisy = noisy_loss(loss, LearnersConfig(weight_noise=0.1))
     assert noisy(jnp.zeros(5), None, jax.random.key(0))[0] != 0
+
+
+def test_gossip_in_eight_bits_is_gossip_up_to_their_rounding(key):
+    updates = jax.random.uniform(key, (3, 50))
+    config = CompressionConfig(gossip_bits=8)
+    optimizer = distribute(RULE, LearnersConfig(number=3), config, num_steps=1)
+
+    def step(gradient):
+        return optimizer.update(gradient, optimizer.init(0 * gradient), 0 * gradient)[0]
+
+    error = jax.vmap(step, axis_name="learner")(-updates) - ring(3).matrix(0) @ updates
+    assert 1e-4 < jnp.abs(error).max() < 1 / 127
+
+
+@pytest.mark.parametrize("scheme", ["sparse", "low_rank"])
+def test_two_schemes_give_a_rule_their_optimizers(scheme, key):
+    learners, config = LearnersConfig(number=2, algorithm="ssgd"), CompressionConfig(scheme, 10)
+
+    def build(rule):
+        return learner_optimizer(rule, lambda: lambda step: 0.1, learners, config, num_steps=9)
+
+    def first_update(optimizer):
+        def step(x):
+            return optimizer.update(x, optimizer.init(x), x)[0]
+
+        return jax.jit(jax.vmap(step, axis_name="learner"))(jax.random.normal(key, (2, 40, 50)))
+
+    compressor = gossamer.power_sgd() if scheme == "low_rank" else None
+    expected = gossamer.sparse_adamw(0.1, weight_decay=0.0, rate=10, compressor=compressor)
+    found = build(lambda rate, optimizers=optax: optimizers.adam(rate()))
+    np.testing.assert_allclose(first_update(found), first_update(expected), rtol=1e-6)
+    with pytest.raises(TypeError, match="`rule` must have an argument `optimizers`"):
+        build(lambda rate: optax.adam(rate()))
+    with pytest.raises(ValueError, match="call `learner_optimizer`"):
+        distribute(RULE, learners, config, num_steps=9)
+
+
+@pytest.mark.parametrize(
+    ("compression", "learners", "match"),
+    [
+        ({"scheme": "sparse", "beta": 0.1}, {}, "`compression.beta` does not go.*scheme scalecom"),
+        ({"scheme": "sparse", "dense_steps": 0.5}, {}, "`compression.dense_steps` does not go"),
+        ({"scheme": "low_rank"}, {"local_steps": 4}, "`learners.local_steps`.*scheme power_sgd"),
+        (
+            {"gossip_bits": 4},
+            {},
+            "`compression.gossip_bits` needs synchronous learners that gossip",
+        ),
+    ],
+)
+def test_options_that_would_be_ignored_are_refused(compression, learners, match):
+    with pytest.raises(ValueError, match=match):
+        CompressionConfig(**compression).check(LearnersConfig(algorithm="ssgd", **learners))

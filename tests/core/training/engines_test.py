@@ -29,6 +29,7 @@ def loss(params, batch, key):
     [
         ({"algorithm": "ssgd"}, "none", REDUCED, REDUCED),
         ({"algorithm": "ssgd"}, "scalecom", SPARSE, SPARSE),
+        ({"algorithm": "ssgd"}, "sparse", SPARSE, SPARSE),
         ({}, "none", 2, 2),
         ({"topology": "random_ring"}, "none", 0, 2),
         ({"topology": "one_peer_exponential"}, "none", 0, 1),
@@ -46,7 +47,11 @@ def test_a_step_sends_only_what_its_algorithm_needs(options, scheme, always, at_
     )
     rate = optax.constant_schedule(0.1)
     optimizer = distribute.learner_optimizer(
-        lambda _: optax.adam(0.1), lambda: rate, config.learners, config.compression, num_steps=100
+        lambda _, optimizers=optax: optimizers.adam(0.1),
+        lambda: rate,
+        config.learners,
+        config.compression,
+        num_steps=100,
     )
     parts = {"optimizer": optimizer, "schedule": rate, "batches": None, "num_steps": 100}
     task = Task(loss=loss, params=jnp.zeros(SIZE), num_parts=2, **parts)

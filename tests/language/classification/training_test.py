@@ -8,7 +8,7 @@ import numpy as np
 import optax
 import pytest
 
-from gossamer.core.learners_config import LearnersConfig
+from gossamer.core.learners_config import CompressionConfig, LearnersConfig
 from gossamer.core.runs import checkpoint, run_folder
 from gossamer.core.training import engines
 from gossamer.language.classification import training
@@ -61,6 +61,18 @@ def test_several_learners_learn_with_and_without_a_barrier(phrases, tmp_path, mo
         learners = LearnersConfig(2, engine=engine)
         config = dataclasses.replace(phrases["config"], learners=learners, run=tmp_path / engine)
         assert training.train(config).accuracy > 0.9
+
+
+@pytest.mark.slow
+def test_learners_learn_from_sparse_gradients(phrases, tmp_path, monkeypatch):
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
+    config = dataclasses.replace(
+        phrases["config"],
+        learners=LearnersConfig(2, "ssgd"),
+        compression=CompressionConfig("sparse", 10),
+        run=tmp_path / "run",
+    )
+    assert training.train(config).accuracy > 0.9
 
 
 @pytest.mark.slow

@@ -122,6 +122,7 @@ def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monk
     "words",
     [
         "--engine threads",
+        "--learners.algorithm ssgd --compression.scheme sparse --compression.rate 2",
         "--learners.algorithm ssgd --compression.scheme power_sgd --compression.dense-steps 0",
     ],
 )

@@ -1,0 +1,94 @@
+"""Sums, gathers and permutations over the learners, in few round trips between CPU processes.
+
+JAX connects CPU processes by gloo, which sends an all-reduce around a ring: 2 (n - 1) round trips,
+however small the array. Its all-to-all reaches all learners in one. So small arrays take
+
+    one round     every learner sends its array to all others, and sums what it receives
+    two rounds    learner j receives and sums the j-th n-th of all arrays, and sends that to all
+
+The second sends the bytes of a ring. Large arrays stay on the ring, because gloo uses a connection
+in both directions at once only in an all-reduce: elsewhere, the notice that a learner is ready to
+receive waits behind what it is sending. For the same reason two peers swap arrays by an all-reduce.
+
+Simulated learners, devices of one process, GPUs and TPUs get the collectives of JAX unchanged.
+"""
+
+import jax
+import jax.numpy as jnp
+
+from . import surroundings
+
+# About what a link of 100 Mbit/s carries in a round trip of 50 ms. Sending this much more, or
+# waiting for as much to arrive, is worth a round trip there, and takes 4 ms at 1 Gbit/s.
+ROUND_TRIP_BYTES = 2**19
+
+
+def use_gloo(axis_name: str) -> bool:
+    """Whether the learners of the program being traced are CPUs in a run of several processes."""
+    if not surroundings.have_devices(axis_name) or jax.process_count() == 1:
+        return False
+    return jax.default_backend() == "cpu"
+
+
+def psum(x: jax.Array, axis_name: str) -> jax.Array:
+    """``jax.lax.psum`` of one array; all learners get the same bits."""
+    n = jax.lax.axis_size(axis_name)
+    num_bytes = x.size * x.dtype.itemsize
+    if not _may_go_direct(axis_name) or not num_bytes:
+        return jax.lax.psum(x, axis_name)
+    # Outside an all-reduce two learners may send in turn, so bytes count twice.
+    if 2 * (n - 1) * num_bytes <= ROUND_TRIP_BYTES:
+        return jnp.sum(_send_to_all(x, axis_name), axis=0, dtype=x.dtype)
+    round_trips_saved = 2 * (n - 1) - 2
+    if 2 * num_bytes > round_trips_saved * ROUND_TRIP_BYTES:
+        return jax.lax.psum(x, axis_name)
+    parts = jnp.pad(x.ravel(), (0, -x.size % n)).reshape(n, -1)
+    own_part = jnp.sum(jax.lax.all_to_all(parts, axis_name, 0, 0), axis=0, dtype=x.dtype)
+    return _send_to_all(own_part, axis_name).ravel()[: x.size].reshape(x.shape)
+
+
+def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
+    """``jax.lax.all_gather`` of one array: those of all learners, [num_learners, ...]."""
+    if not use_gloo(axis_name):
+        return jax.lax.all_gather(x, axis_name)
+    if jax.lax.axis_size(axis_name) == 2:
+        other = receive(x, (1, 0), axis_name)
+        is_first = jax.lax.axis_index(axis_name) == 0
+        return jnp.where(is_first, jnp.stack([x, other]), jnp.stack([other, x]))
+    if x.size * x.dtype.itemsize > ROUND_TRIP_BYTES:
+        return jax.lax.all_gather(x, axis_name)
+    return _send_to_all(x, axis_name)
+
+
+def receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array:
+    """For learner i, the array of learner ``sources[i]``; `sources` is a permutation."""
+    are_pairs = all(sources[source] == i for i, source in enumerate(sources))
+    if are_pairs and x.size * x.dtype.itemsize > ROUND_TRIP_BYTES and _may_go_direct(axis_name):
+        return _swap(x, sources, axis_name)
+    return jax.lax.ppermute(x, axis_name, [(source, i) for i, source in enumerate(sources)])
+
+
+def _may_go_direct(axis_name: str) -> bool:
+    """Whether gloo is used, and ``jax.shard_map`` does not check types.
+
+    Its checks know that the result of ``psum`` is the same everywhere, but not that ours is.
+    """
+    if not use_gloo(axis_name):
+        return False
+    return axis_name not in jax.typeof(jax.lax.axis_index(axis_name)).manual_axis_type.varying
+
+
+def _send_to_all(x: jax.Array, axis_name: str) -> jax.Array:
+    """An all-gather in one round."""
+    copies = jnp.broadcast_to(x, (jax.lax.axis_size(axis_name), *x.shape))
+    return jax.lax.all_to_all(copies, axis_name, 0, 0)
+
+
+def _swap(x: jax.Array, partners: tuple[int, ...], axis_name: str) -> jax.Array:
+    """The partner's array: the sum of both as integers, which wrap around, less one's own."""
+    groups = [sorted({i, partner}) for i, partner in enumerate(partners) if i <= partner]
+    bits = jax.lax.bitcast_convert_type(x, jnp.dtype(f"uint{8 * x.dtype.itemsize}"))
+    total = jax.lax.psum(bits, axis_name, axis_index_groups=groups)
+    index = jax.lax.axis_index(axis_name)
+    is_alone = jnp.asarray(partners)[index] == index
+    return jax.lax.bitcast_convert_type(jnp.where(is_alone, bits, total - bits), x.dtype)

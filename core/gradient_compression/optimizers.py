@@ -1,0 +1,231 @@
+"""AdamW and SGD for learners that compress their gradients, at the learning rate of dense training.
+
+Error feedback holds each element of a gradient back for about `rate` steps and then delivers the
+sum. That is a momentum already; a second one behind it makes training unstable. So compressed
+arrays get none, while small arrays are averaged whole and get the optimizer of optax as it is.
+
+For SGD, what arrives is multiplied by 1 / (1 - momentum), the sum of all that a momentum would have
+made of it. For AdamW, a matrix A of compressed mean gradients moves its weights in the direction
+
+    D = clip(1.5 A / sqrt(V), -sqrt(rate), sqrt(rate)),    scaled down if its RMS is above 1.
+
+V is the product of the second moments of A's rows and of its columns. Those of single elements
+would be poor, since few arrive twice within Adam's memory. If one element of `rate` moves by
+sqrt(rate), the step has the length of Adam's, an RMS of 1.
+
+References:
+    N. Shazeer, M. Stern, "Adafactor: Adaptive Learning Rates with Sublinear Memory Cost", 2018,
+        arXiv:1804.04235 (second moments by rows and columns, and the limit of the RMS).
+"""
+
+import math
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates
+from .sparsification import clt_k
+
+# On development rows, short fine-tunings are best at 1.5 to 2; from scratch 1 to 1.5 do alike.
+_GAIN = 1.5
+
+
+class FactoredState(NamedTuple):
+    """Moving averages of the squares of compressed gradients; float32 or better."""
+
+    step: jax.Array  # [] int32: number of updates so far
+    rows: Any  # for each array [..., 1]: the mean over its last axis
+    columns: Any  # for each array [1, ..., 1, last axis]: the mean over all other axes
+
+
+def sparse_adamw(
+    learning_rate: optax.ScalarOrSchedule,
+    b1: float = 0.9,
+    b2: float = 0.999,
+    eps: float = 1e-8,
+    eps_root: float = 0.0,
+    mu_dtype: Any = None,
+    weight_decay: optax.ScalarOrSchedule = 1e-4,
+    mask: Any = None,
+    *,
+    nesterov: bool = False,
+    rate: float = 100,
+    compressor: Compressor | None = None,
+    dense: Any = None,
+    axis_name: str | None = "learner",
+    specs: Any = None,
+) -> optax.GradientTransformationExtraArgs:
+    """``optax.adamw`` for learners that send only a small part of their gradients.
+
+    It takes each learner's own gradient and averages it, so leave out your ``pmean``. Keep the
+    learning rate that dense training had. Clipping goes in front of it in a chain.
+
+    Args:
+        learning_rate: as for ``optax.adamw``, like the arguments up to `nesterov`.
+        b1: decay of the momentum, which only dense arrays have.
+        b2: decay of the second moments.
+        eps: is added to the root of the second moments.
+        eps_root: is added to the second moments.
+        mu_dtype: of the momentum.
+        weight_decay: is multiplied by the learning rate.
+        mask: which arrays decay; by default all.
+        nesterov: whether the momentum is Nesterov's.
+        rate: elements of the gradient for each element that is sent; 1 is dense AdamW.
+        compressor: what is sent: by default ScaleCom's largest elements, with ``power_sgd()``
+            matrices of low rank.
+        dense: which arrays are sent whole: a tree of booleans that is a prefix of the parameters',
+            or a function from the parameters to it. By default those under 1,000 elements.
+        axis_name: the axis of learners; None for a single learner, which gets ``optax.adamw``.
+        specs: how a learner's devices share the arrays, see `error_feedback.error_feedback`.
+
+    Returns:
+        An optimizer whose updates are the same on all learners. Its state is each learner's own.
+
+    Example:
+        >>> optimizer = sparse_adamw(1e-3, rate=100)
+        >>> optimizer = sparse_adamw(1e-3, rate=100, compressor=power_sgd())
+    """
+    is_dense = _find_dense(rate, dense, axis_name)
+    adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
+    without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
+    return optax.chain(
+        _compressed_mean(compressor, rate, is_dense, axis_name, specs),
+        _partition(is_dense, adam, without_momentum),
+        optax.add_decayed_weights(weight_decay, mask),
+        optax.scale_by_learning_rate(learning_rate),
+    )
+
+
+def sparse_sgd(
+    learning_rate: optax.ScalarOrSchedule,
+    momentum: float | None = None,
+    nesterov: bool = False,
+    accumulator_dtype: Any = None,
+    *,
+    rate: float = 100,
+    compressor: Compressor | None = None,
+    dense: Any = None,
+    axis_name: str | None = "learner",
+    specs: Any = None,
+) -> optax.GradientTransformationExtraArgs:
+    """``optax.sgd`` for learners that send only a small part of their gradients.
+
+    It takes each learner's own gradient and averages it, so leave out your ``pmean``. Keep the
+    learning rate and the momentum that dense training had. Weight decay goes in front of it.
+
+    Args:
+        learning_rate: as for ``optax.sgd``.
+        momentum: in [0, 1); compressed arrays get none, and steps that are as much longer.
+        nesterov: whether the momentum is Nesterov's.
+        accumulator_dtype: of the momentum.
+        rate: elements of the gradient for each element that is sent; 1 is dense SGD.
+        compressor: what is sent, see `sparse_adamw`.
+        dense: which arrays are sent whole, see `sparse_adamw`.
+        axis_name: the axis of learners; None for a single learner, which gets ``optax.sgd``.
+        specs: how a learner's devices share the arrays, see `error_feedback.error_feedback`.
+
+    Returns:
+        An optimizer whose updates are the same on all learners. Its state is each learner's own.
+
+    Example:
+        >>> optimizer = sparse_sgd(0.1, momentum=0.9, rate=100)
+    """
+    if isinstance(momentum, int | float) and not 0 <= momentum < 1:
+        raise ValueError(f"`momentum` must be at least 0 and below 1, got {momentum}.")
+    is_dense = _find_dense(rate, dense, axis_name)
+    links = [_compressed_mean(compressor, rate, is_dense, axis_name, specs)]
+    if momentum is not None:
+        trace = optax.trace(momentum, nesterov, accumulator_dtype)
+        links.append(_partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
+    return optax.chain(*links, optax.scale_by_learning_rate(learning_rate))
+
+
+def _find_dense(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
+    """A function that tells for each array of the parameters whether it is sent whole."""
+    if callable(rate) or not jax.tree_util.all_leaves([rate]):
+        raise TypeError(
+            f"`rate` must be one number, got {type(rate).__name__}; choose the arrays that are not "
+            "compressed by `dense`."
+        )
+    resolve_rates(0.0, rate)  # refuses a bad rate now, not at the first step
+
+    def is_dense(params: Any) -> Any:
+        small = jax.tree.map(lambda x: math.prod(jnp.shape(x)) < SMALL, params)
+        rates = resolve_rates(params, rate, small if dense is None else dense)
+        return jax.tree.structure(params).unflatten([r == 1 or axis_name is None for r in rates])
+
+    return is_dense
+
+
+def _compressed_mean(
+    compressor: Compressor | None,
+    rate: float,
+    is_dense: Callable[[Any], Any],
+    axis_name: str | None,
+    specs: Any,
+) -> optax.GradientTransformationExtraArgs:
+    if compressor is None:
+        compressor = clt_k()
+    if not isinstance(compressor, Compressor):
+        raise TypeError(
+            f"`compressor` must be a compressor, got {type(compressor).__name__}; write "
+            "`compressor=gossamer.power_sgd()` for low rank, or leave it out for ScaleCom."
+        )
+    return error_feedback(compressor, rate, axis_name=axis_name, dense=is_dense, specs=specs)
+
+
+def _partition(
+    is_dense: Callable[[Any], Any],
+    for_dense: optax.GradientTransformation,
+    for_compressed: optax.GradientTransformation,
+) -> optax.GradientTransformationExtraArgs:
+    """One transform for the arrays that are sent whole, and another for the others."""
+
+    def label(params: Any) -> Any:
+        return jax.tree.map(lambda whole: "dense" if whole else "compressed", is_dense(params))
+
+    return optax.partition({"dense": for_dense, "compressed": for_compressed}, label)
+
+
+def _scale_by_factored_rms(
+    b2: float, eps: float, eps_root: float, *, largest: float
+) -> optax.GradientTransformation:
+    """Turns compressed gradients A into the directions D above, with elements up to `largest`."""
+
+    def init(params: Any) -> FactoredState:
+        def zeros(x: Any, shape: tuple[int, ...]) -> jax.Array:
+            return jnp.zeros(shape, jnp.promote_types(x.dtype, jnp.float32))
+
+        rows = jax.tree.map(lambda x: zeros(x, (*x.shape[:-1], 1)[: x.ndim]), params)
+        columns = jax.tree.map(lambda x: zeros(x, (1,) * (x.ndim - 1) + x.shape[-1:]), params)
+        return FactoredState(jnp.zeros([], jnp.int32), rows, columns)
+
+    @jax.jit  # traced once for a shape
+    def find_direction(
+        gradient: jax.Array, rows: jax.Array, columns: jax.Array, step: jax.Array
+    ) -> tuple[jax.Array, jax.Array, jax.Array]:
+        wide = gradient.astype(rows.dtype)
+        axes = tuple(range(wide.ndim))
+        rows = b2 * rows + (1 - b2) * jnp.mean(wide**2, axes[-1:], keepdims=True)
+        columns = b2 * columns + (1 - b2) * jnp.mean(wide**2, axes[:-1], keepdims=True)
+        overall = jnp.mean(rows)
+        column_factors = columns / jnp.where(overall > 0, overall, 1)
+        second_moments = optax.tree.bias_correction(rows, b2, step) * column_factors
+        direction = _GAIN * wide / (jnp.sqrt(second_moments + eps_root) + eps)
+        direction = jnp.clip(direction, -largest, largest)
+        rms = jnp.sqrt(jnp.mean(direction**2))
+        return (direction / jnp.maximum(rms, 1)).astype(gradient.dtype), rows, columns
+
+    def update(updates: Any, state: Any, params: Any = None) -> tuple[Any, FactoredState]:
+        del params
+        step = jnp.asarray(optax.safe_increment(state.step))
+        gradients, tree = jax.tree.flatten(updates)
+        moments = map(jax.tree.leaves, (state.rows, state.columns))
+        found = [find_direction(*arrays, step) for arrays in zip(gradients, *moments, strict=True)]
+        updates, rows, columns = (tree.unflatten([x[i] for x in found]) for i in range(3))
+        return updates, FactoredState(step, rows, columns)
+
+    return optax.GradientTransformation(init, update)

@@ -1,0 +1,57 @@
+"""Compiled steps of a cluster of CPUs, which each process keeps for its next start.
+
+JAX's own cache serves only the first process there: no other writes to it, and each looks for a key
+of its own. So these programs are kept beside it, or in gossamer's cache folder if JAX has none.
+"""
+
+import functools
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any
+
+import jax
+from jax.core import Tracer
+
+from .. import processes
+from ..files import caching
+from . import compiled
+
+
+def keep_programs(
+    jitted: jax.stages.Wrapped, mesh: Any, static_argnums: Collection[int]
+) -> jax.stages.Wrapped:
+    """A jitted function that loads its programs from the cache, if `mesh` is a cluster of CPUs."""
+    devices = list(mesh.devices.flat)
+    if not processes.are_several() or devices[0].platform != "cpu":
+        return jitted
+    programs: dict[Any, jax.stages.Compiled] = {}
+
+    @functools.wraps(jitted, updated=())
+    def call(*arguments: Any) -> Any:
+        arrays = [x for i, x in enumerate(arguments) if i not in static_argnums]
+        leaves, tree = jax.tree.flatten(arrays)
+        if any(isinstance(x, Tracer) for x in leaves):  # part of another program
+            return jitted(*arguments)
+        static = tuple(x for i, x in enumerate(arguments) if i in static_argnums)
+        key = static, tree, *map(_describe, leaves)
+        if key not in programs:
+            programs[key] = compiled.load_lowered(_find_root(), jitted.lower(*arguments), devices)
+        return programs[key](*arrays)
+
+    kept: Any = call
+    for name in ("lower", "trace", "eval_shape", "clear_cache"):
+        setattr(kept, name, getattr(jitted, name))
+    return kept
+
+
+def _describe(leaf: Any) -> tuple[Any, ...]:
+    """All of an argument that a compiled program depends on."""
+    kind = jax.typeof(leaf)
+    return kind.shape, kind.dtype, kind.weak_type, getattr(leaf, "sharding", None)
+
+
+def _find_root() -> Path:
+    """The folder of the programs; JAX's cache may also be a bucket, which has no such folder."""
+    of_jax = jax.config.values["jax_compilation_cache_dir"]
+    is_local = of_jax and "://" not in of_jax
+    return (Path(of_jax) if is_local else caching.cache_dir()) / "cluster-programs"
