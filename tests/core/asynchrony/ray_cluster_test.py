@@ -113,5 +113,5 @@ def test_nothing_else_starts_ray():
     sources.remove(Path(__file__))
     texts = {path: path.read_text(encoding="utf-8") for path in sources}
     starters = {path for path, text in texts.items() if re.search(r"ray\.(init\(|scripts)", text)}
-    assert {path.name for path in starters} == {"_ray_cluster.py", "ray_node.py"}
+    assert {path.name for path in starters} == {"_ray_cluster.py"}
     assert all("isolated(" in texts[path] for path in starters)
