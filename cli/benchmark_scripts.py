@@ -9,7 +9,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 OWN = Path(__file__).parents[1] / "benchmarks"  # of a checkout; a wheel has none
-SHARED = ("_harness", "_links", "_programs", "analysis", "attribution_methods")  # no scripts
+# Folders and modules that are no scripts.
+SHARED = (
+    "_churn",
+    "_harness",
+    "_links",
+    "_programs",
+    "analysis",
+    "attribution_methods",
+)  # no scripts
 
 
 class Script(NamedTuple):

@@ -18,6 +18,8 @@ from . import _messages
 COMMANDS = {
     "demo": "transcribe, quantize and adapt a recognizer, in five minutes",
     "train": "train a model and write a run folder",
+    "head": "start the meeting point of peers that train without a barrier",
+    "node": "lend this machine to the learners of `train --engine ray`",
     "evaluate": "evaluate a model on held-out data",
     "explain": "explain a text classifier by its training texts",
     "suspects": "find the texts of a table whose labels look wrong",

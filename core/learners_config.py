@@ -64,9 +64,9 @@ class LearnersConfig:
         tyro.conf.arg(aliases=["--engine"]),
     ] = "vmap"
     """`vmap` simulates the learners on one device, `shard_map` and `pmap` run each on its own one,
-    `auto` chooses by the available devices. `threads` and `ray` (experimental) train asynchronously
-    by AD-PSGD, in threads or in Ray actors, on the cluster at RAY_ADDRESS if it is set; a step is
-    then `number` updates of any learners."""
+    `auto` chooses by the available devices. `threads` and `ray` train asynchronously by AD-PSGD,
+    in threads or in Ray actors; a step is then `number` updates of any learners. On the cluster at
+    RAY_ADDRESS, as many of them train as there is room for at the time."""
     local_steps: int = 1
     """Steps from one exchange to the next (DiLoCo), which is by gossip for `dpsgd`, and dense or
     compressed for `ssgd`."""
@@ -104,7 +104,7 @@ class LearnersConfig:
             return
         # Asynchronous engines run AD-PSGD alone, so these options must keep their defaults.
         needed = {"algorithm": "dpsgd", "order": "awc", "diagnose_every": 0}
-        needed |= {"local_steps": 1, "elastic": False}
+        needed["local_steps"] = 1
         for name, value in needed.items():
             if getattr(self, name) != value:
                 raise ValueError(
@@ -119,10 +119,9 @@ class LearnersConfig:
                 "or exponential."
             )
         if self.engine == "ray":
-            from .asynchrony.ray_actor import import_ray
+            from .asynchrony._ray_cluster import require_ray
 
-            # Raises here, before any work, if Ray is not installed.
-            import_ray()
+            require_ray()  # before any work
 
     def build(self) -> "Topology":
         """The `Topology` of the configured name and number of learners."""
@@ -175,6 +174,8 @@ class CompressionConfig:
 
     def check(self, learners: LearnersConfig) -> None:
         """Refuses learners that do not send what is to be compressed."""
+        if self.scheme != "none" and not self.rate >= 1:
+            raise ValueError(f"`compression.rate` must be at least 1, got {self.rate}.")
         gossips = learners.algorithm == "dpsgd" and learners.local_steps == 1
         if self.gossip_bits < 32 and (learners.asynchronous or not gossips):
             raise ValueError(

@@ -11,6 +11,7 @@ import functools
 import gc
 import os
 import socket
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -68,6 +69,30 @@ def free_address() -> Callable[[], str]:
             return f"127.0.0.1:{probe.getsockname()[1]}"
 
     return find
+
+
+@pytest.fixture
+def ray_head(tmp_path, monkeypatch, free_address) -> Callable[..., Any]:
+    """``ray_head(*options)`` is the context of ``gossamer head``, for a user who is new to Ray."""
+    address = free_address()
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RAY_ADDRESS", address)
+    for name in "RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH":
+        monkeypatch.delenv(name, raising=False)
+
+    @contextlib.contextmanager
+    def head(*options):
+        command = [sys.executable, "-c", "from gossamer.cli.main import main; main()", "head"]
+        command += ["--port", address.rpartition(":")[2], *options]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert any(f"export RAY_ADDRESS={address}" in line for line in process.stdout)
+                yield process
+            finally:
+                process.terminate()
+                process.communicate()
+
+    return head
 
 
 @pytest.fixture(scope="session")

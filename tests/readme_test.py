@@ -1,6 +1,7 @@
 """What the documents say holds: examples run and counts are true; `docs_test` follows the links."""
 
 import ast
+import contextlib
 import csv
 import re
 import textwrap
@@ -56,12 +57,14 @@ def test_there_are_examples():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", EXAMPLES)
-def test_examples_run(page, monkeypatch, tmp_path, needs_hub):
+def test_examples_run(page, monkeypatch, tmp_path, needs_hub, request):
     for name in re.findall(r'"((?:openai|distilbert)/[\w.-]+)"', EXAMPLES[page]):
         with needs_hub():
             hub.download(name, "model.safetensors")
     monkeypatch.chdir(tmp_path)  # an empty folder: users have no checkout
-    exec(compile(EXAMPLES[page], page, "exec"), {"__name__": "example"})
+    has_peers = "gossamer.join(" in EXAMPLES[page]
+    with request.getfixturevalue("ray_head")() if has_peers else contextlib.nullcontext():
+        exec(compile(EXAMPLES[page], page, "exec"), {"__name__": "example"})
 
 
 @pytest.mark.parametrize("split", ["train", "dev", "test"])

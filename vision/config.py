@@ -132,11 +132,6 @@ class VisionConfig:
         self.data.changes.check()
         self.learners.check()
         self.compression.check(self.learners)
-        if self.learners.asynchronous and not self.statistics_images:
-            raise ValueError(
-                f"`statistics_images` must be positive with the engine {self.learners.engine}, "
-                "whose learners keep no moving averages of batch norm; 5000 is the default."
-            )
         if self.data.batch_size % self.learners.number:
             raise ValueError(
                 f"`data.batch_size` must be divisible by the number of learners, got "

@@ -153,9 +153,9 @@ def averaged(config: VisionConfig, data: ImageData, state: loop.TrainState) -> C
 
 
 def _pack(config: VisionConfig, data: ImageData, model: Model) -> Classifier:
-    """The classifier of a mean model; its statistics are {} without batch norm."""
+    """The classifier of a mean model; its statistics are empty without batch norm."""
     variables, statistics = model
-    if statistics != {} and config.statistics_images:
+    if statistics and config.statistics_images:
         statistics = calibration.estimate(
             config,
             len(data.class_names),

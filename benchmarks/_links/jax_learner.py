@@ -58,6 +58,20 @@ class Learners:
         self._state, metrics = jax.block_until_ready(self._step(self._state, self._place(batch)))
         return float(np.ravel(processes.local(metrics["loss"]))[0])
 
+    def save(self) -> Any:
+        """The state of this process's learner, for `restore`."""
+        return jax.tree.map(processes.local, self._state._replace(key=None))
+
+    def restore(self, saved: Any) -> None:
+        """Goes on from a state; all processes must call it."""
+        number = len(self._state.step)
+        rows = jax.tree.map(lambda x: np.broadcast_to(x, (number, *x.shape[1:])), saved)
+        self._state = self._place(rows)._replace(key=self._state.key)
+
+    def weights(self) -> dict[str, np.ndarray]:
+        """The perceptron of this process's learner."""
+        return {name: processes.local(x)[0] for name, x in self._state.params.items()}
+
     def logits(self) -> Callable[[task.Batch], Any]:
         """The predictions of the mean of the learners."""
         params = self._state.params
@@ -86,7 +100,7 @@ def _axes(state: Any) -> Any:
 def _program(kind: task.Task, run: Run) -> tuple[Any, Callable[..., Any]]:
     """The optimizer and the step."""
     method = METHODS[run.method]
-    period = run.steps if method.is_alone else method.learners.local_steps
+    period = run.steps if method.is_alone else run.period or method.learners.local_steps
     rates = task.learning_rates(kind, run.steps, run.learning_rate)
 
     def rule(rate: distribute.Rate, optimizers: Any = optax) -> optax.GradientTransformation:

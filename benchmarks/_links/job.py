@@ -12,9 +12,11 @@ class Run(NamedTuple):
     number: int  # of learners
     steps: int
     learning_rate: float
+    period: int = 0  # local steps, if they are not the method's usual ones
 
     def __str__(self) -> str:
-        return f"{self.method}, {self.number} learners, {self.steps} steps, {self.learning_rate:g}"
+        method = f"{self.method} {self.period}" if self.period else self.method
+        return f"{method}, {self.number} learners, {self.steps} steps, {self.learning_rate:g}"
 
 
 class Job(NamedTuple):

@@ -1,6 +1,7 @@
 """Hosts with slow links on one machine: network namespaces on a bridge, behind token buckets."""
 
 import contextlib
+import math
 import os
 import shutil
 import signal
@@ -56,14 +57,15 @@ def limit(host: str, megabits: float) -> None:
 
 
 @contextlib.contextmanager
-def delay(hosts: Sequence[str], milliseconds: float) -> Iterator[None]:
+def delay(hosts: Sequence[str], milliseconds: float, loss: float = 0.0) -> Iterator[None]:
     """Gives the links between the hosts of `open_hosts` a round trip of so many milliseconds.
 
-    Each host's packets pass through VDE's wirefilter, since not every kernel has netem.
+    Each host's packets pass through VDE's wirefilter, since not every kernel has netem. It also
+    drops the share `loss` of the packets from one host to another.
     """
     if not (shutil.which("vde_switch") and shutil.which("wirefilter")):
         raise ValueError("a delay needs VDE (Debian: vde-switch and vde-wirefilter).")
-    switch = f"{hosts[0].rpartition('-')[0]}-{len(hosts)}"
+    switch = _switch_of(hosts)
     quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     with contextlib.ExitStack() as stack:
         sockets = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -87,9 +89,25 @@ def delay(hosts: Sequence[str], milliseconds: float) -> Iterator[None]:
                 time.sleep(0.05)
             # A round trip passes two filters in each direction.
             wire = ["wirefilter", "-v", f"{plug}:tap://far{i}", "-d", str(milliseconds / 4)]
+            wire += ["-l", str(100 * (1 - math.sqrt(1 - loss)))] if loss else []
             stack.enter_context(_start(switch, wire, **quiet))
         time.sleep(2)  # until the bridges see their ports' carriers
         yield
+
+
+@contextlib.contextmanager
+def partition(hosts: Sequence[str], cut_off: Sequence[int]) -> Iterator[None]:
+    """Within `delay`: some hosts reach only each other, and their packets to others vanish."""
+    switch = _switch_of(hosts)
+    _run(f"ip -n {switch} link add island up type bridge")
+    for i in cut_off:
+        _run(f"ip -n {switch} link set far{i} master island")
+    try:
+        yield
+    finally:
+        for i in cut_off:
+            _run(f"ip -n {switch} link set far{i} master bridge")
+        _run(f"ip -n {switch} link del island")
 
 
 def start(
@@ -101,6 +119,18 @@ def start(
     return _start(hosts[index], pinned, **options)
 
 
+def list_processes(host: str) -> list[int]:
+    """The ids of all processes on a host."""
+    return [int(word) for word in subprocess.check_output(["ip", "netns", "pids", host]).split()]
+
+
+def kill_all(host: str) -> None:
+    """Kills the processes of a host, also those that have left the group of their parent."""
+    for process in list_processes(host):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process, signal.SIGKILL)
+
+
 @contextlib.contextmanager
 def _start(host: str, command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen]:
     whole = ["ip", "netns", "exec", host, *command]
@@ -110,6 +140,10 @@ def _start(host: str, command: Sequence[str], **options: Any) -> Iterator[subpro
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
+
+
+def _switch_of(hosts: Sequence[str]) -> str:
+    return f"{hosts[0].rpartition('-')[0]}-{len(hosts)}"
 
 
 def _run(command: str) -> None:

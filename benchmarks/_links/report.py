@@ -7,7 +7,8 @@ from typing import Any
 
 from .job import Run
 from .methods import METHODS
-from .study import PROBE_STEPS, NotMeasuredError, Study
+from .results import NotMeasuredError
+from .study import PROBE_STEPS, Study
 from .worker import Link
 
 

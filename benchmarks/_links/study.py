@@ -4,20 +4,17 @@ Each is looked up in a file of results, and made only if it is missing there and
 """
 
 import functools
-import json
 import math
-import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
-from ...core.files import caching, whole_file
 from . import worker
 from .job import Job, Run
 from .methods import LOCAL_STEPS, METHODS
+from .results import Results
 from .task import Task
 from .worker import Link
 
@@ -27,10 +24,6 @@ ACCURACY_MARGIN, LOSS_MARGIN = 0.005, 0.005
 LONGER = 1, 1.25, 1.5, 2, 3  # the lengths of the runs that are tried, over that of dense training
 TUNED_WITH = 2  # learners
 PROBE_STEPS = 6  # enough for connections to be made, and for PyTorch's dense steps
-
-
-class NotMeasuredError(LookupError):
-    """A result is missing, and was not asked for."""
 
 
 class Study:
@@ -45,7 +38,7 @@ class Study:
 
     def __init__(self, task: Task, path: Path, make_job: Callable[..., Job], measures: bool):
         self.task, self.measures = task, measures
-        self._path, self._make_job = path, make_job
+        self._results, self._make_job = Results(path, task.name, measures), make_job
 
     def tune(self, method: str) -> float:
         """The learning rate whose half and double both have a higher development loss."""
@@ -84,35 +77,14 @@ class Study:
         with tempfile.TemporaryDirectory() as cache:
             measure = functools.partial(worker.clock, job, link, Path(cache))
             if not cached:
-                return self._look_up(first, measure)
-            if self._is_missing(first + second) and self.measures:
-                self._store(first, measure())  # fills the cache
-            return self._look_up(first + second, measure)
+                return self._results.look_up(first, measure)
+            if self._results.is_missing(first + second) and self.measures:
+                self._results.store(first, measure())  # fills the cache
+            return self._results.look_up(first + second, measure)
 
     def _score(self, run: Run, seeds: tuple[int, ...], split: str) -> list[dict[str, float]]:
         job = self._make_job(run, seeds, split)
-        return self._look_up(f"{run}; {split}", lambda: worker.score(job))
-
-    def _look_up(self, name: str, measure: Callable[[], Any]) -> Any:
-        if self._is_missing(name):
-            if not self.measures:
-                raise NotMeasuredError(name)
-            self._store(name, measure())
-        return self._read()[f"{self.task.name}: {name}"]
-
-    def _is_missing(self, name: str) -> bool:
-        return f"{self.task.name}: {name}" not in self._read()
-
-    def _read(self) -> dict[str, Any]:
-        return json.loads(self._path.read_text()) if self._path.exists() else {}
-
-    def _store(self, name: str, found: Any) -> None:
-        rounded = json.loads(json.dumps(found), parse_float=lambda x: round(float(x), 4))
-        print(f"{self.task.name}: {name}: {rounded}", file=sys.stderr)
-        with caching.one_at_a_time(caching.cache_dir() / "slow-link"):
-            results = self._read() | {f"{self.task.name}: {name}": rounded}
-            lines = (json.dumps({key: results[key]})[1:-1] for key in sorted(results))
-            whole_file.write_text(self._path, "{\n" + ",\n".join(lines) + "\n}\n")
+        return self._results.look_up(f"{run}; {split}", lambda: worker.score(job))
 
 
 def _as_scored(run: Run) -> Run:

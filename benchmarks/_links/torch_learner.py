@@ -35,7 +35,7 @@ class Learners:
             weight_decay=task.WEIGHT_DECAY,
             fused=True,
         )
-        if (period := method.learners.local_steps) > 1:
+        if (period := job.run.period or method.learners.local_steps) > 1:
             averagers = peers.require("torch.distributed.algorithms.model_averaging.averagers")
             self._shared = self._model
             self._optimizer = peers.require("torch.distributed.optim").PostLocalSGDOptimizer(
@@ -55,6 +55,19 @@ class Learners:
         loss.backward()
         self._optimizer.step()
         return loss.item()
+
+    def save(self) -> Any:
+        """See `jax_learner.Learners.save`."""
+        return self._model.state_dict(), self._optimizer.state_dict()
+
+    def restore(self, saved: Any) -> None:
+        """See `jax_learner.Learners.restore`."""
+        self._model.load_state_dict(saved[0])
+        self._optimizer.load_state_dict(saved[1])
+
+    def weights(self) -> dict[str, Any]:
+        """See `jax_learner.Learners.weights`."""
+        return {name: x.detach().numpy() for name, x in self._model.weights.items()}
 
     def logits(self) -> Callable[[task.Batch], Any]:
         """The predictions of this learner, which all equal after an exchange."""

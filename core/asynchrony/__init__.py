@@ -1,7 +1,4 @@
-"""Asynchronous training: exact simulation, threads and Ray actors.
-
-Threads and Ray actors are experimental.
-"""
+"""Asynchronous training: peers in one's own loop, threads, Ray actors, and exact simulation."""
 
 import lazy_loader
 

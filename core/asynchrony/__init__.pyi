@@ -3,6 +3,9 @@ from . import runtime as runtime
 from . import schemes as schemes
 from . import stragglers as stragglers
 from . import traces as traces
+from ._optimizers import with_statistics as with_statistics
+from .peer import Peer as Peer
+from .peer import join as join
 from .simulation import Scheme as Scheme
 from .simulation import replay as replay
 from .simulation import simulate as simulate

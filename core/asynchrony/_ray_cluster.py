@@ -16,18 +16,58 @@ Left alone, Ray 2.61 reaches out in four ways, whether or not its dashboard is o
 import contextlib
 import functools
 import importlib
+import importlib.util
 import json
 import os
 import secrets
 import site
+import socket
 import warnings
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from .ray_actor import import_ray
-
 LOOPBACK = "127.0.0.1"
+_CONNECT_SECONDS = 15.0  # in which TCP tries five times
+
+
+def require_ray() -> None:
+    """Raises a ValueError if Ray, an optional dependency, is not installed."""
+    if importlib.util.find_spec("ray") is None:
+        raise ValueError(
+            "peers and learners in Ray actors need Ray: pip install '.[ray]' in a checkout of "
+            "gossamer."
+        )
+
+
+def import_ray() -> Any:
+    """Imports Ray, see `require_ray`."""
+    require_ray()
+    return importlib.import_module("ray")
+
+
+def find_own_address(head: str) -> str:
+    """The address from which this machine reaches the head of a cluster, HOST:PORT."""
+    host, _, port = head.rpartition(":")
+    if not (host and "/" not in host and port.isdecimal() and int(port) < 2**16):
+        raise ValueError(
+            f"the head's address must be HOST:PORT, as `gossamer head` prints it, got {head!r}."
+        )
+    try:
+        with socket.socket() as connection:
+            connection.settimeout(_CONNECT_SECONDS)
+            connection.connect((host, int(port)))
+            return connection.getsockname()[0]
+    except OSError as error:
+        raise ConnectionError(
+            f"no head answers at {head} ({error.strerror or error}); start `gossamer head` there, "
+            "with `--host` if it is another machine."
+        ) from error
+
+
+def token_path() -> Path:
+    """Where Ray looks for the token of a cluster, if no variable names it."""
+    return Path.home() / ".ray" / "auth_token"
 
 
 @contextlib.contextmanager
@@ -40,10 +80,14 @@ def cluster(num_cpus: int) -> Iterator[None]:
     with warnings.catch_warnings():
         # JAX warns of forks; Ray's are followed by an exec at once.
         warnings.filterwarnings("ignore", message=r"os\.fork")
-        if os.environ.get("RAY_ADDRESS"):
-            ray.init(address="auto")
-        else:
+        head = os.environ.get("RAY_ADDRESS")
+        if not head:
             _start_temporary(ray, num_cpus)
+        elif ":" in head and "://" not in head:
+            with _own_address(find_own_address(head)):
+                ray.init(head)
+        else:
+            ray.init("auto")
     try:
         yield
     finally:
@@ -69,7 +113,6 @@ def isolated(address: str) -> Iterator[None]:
 
     Its processes have no home folder, and it offers no TPUs unless `RAY_OVERRIDE_RESOURCES` does.
     """
-    services = importlib.import_module("ray._private.services")
     resources = json.loads(os.environ.get("RAY_OVERRIDE_RESOURCES") or "{}")
     variables = {
         # 1. A head asks the clouds only if opening ~/ray_bootstrap_config.yaml raises
@@ -87,11 +130,18 @@ def isolated(address: str) -> Iterator[None]:
         "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
     }
     # 4. This process has read that switch already, when it imported Ray.
+    with _own_address(address), _environment(variables):
+        yield
+
+
+@contextlib.contextmanager
+def _own_address(address: str) -> Iterator[None]:
+    """Tells Ray in this process the address that it would look for."""
+    services = importlib.import_module("ray._private.services")
     detect_address = services.node_ip_address_from_perspective
     vars(services)["node_ip_address_from_perspective"] = lambda *_: address
     try:
-        with _environment(variables):
-            yield
+        yield
     finally:
         vars(services)["node_ip_address_from_perspective"] = detect_address
 
@@ -100,9 +150,8 @@ def _token_variables() -> dict[str, str]:
     """Names the token of the cluster, which Ray would otherwise create in ``~/.ray``."""
     if os.environ.get("RAY_AUTH_TOKEN") or os.environ.get("RAY_AUTH_TOKEN_PATH"):
         return {}
-    stored = Path.home() / ".ray" / "auth_token"
-    if stored.is_file():
-        return {"RAY_AUTH_TOKEN_PATH": str(stored)}
+    if token_path().is_file():
+        return {"RAY_AUTH_TOKEN_PATH": str(token_path())}
     return {"RAY_AUTH_TOKEN": _random_token()}
 
 

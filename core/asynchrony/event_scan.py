@@ -14,6 +14,7 @@ import jax.numpy as jnp
 import optax
 
 from . import exchange
+from ._optimizers import with_common_schedule
 from .traces import ALL, NOBODY, Read
 
 Gradient = Callable[[Any, Any, jax.Array], Any]
@@ -77,6 +78,8 @@ def scan(events, differences, gradient, optimizer, state, key, batches, observe,
         kinds: what the events are.
     """
     num_learners = len(state.steps)
+    if not kinds.rounds:
+        optimizer = with_common_schedule(optimizer, num_learners)
     update = optax.with_extra_args_support(optimizer).update
 
     def learn(state, learner, progress):

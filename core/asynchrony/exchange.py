@@ -46,6 +46,9 @@ import numpy as np
 from .journal import Journal, Update
 from .traces import NOBODY, Read, Trace
 
+Name = int | str  # of a learner: its number in a run with a log, else any word
+_NO_OFFER = (-1, -1)  # before the life and number of any offer
+
 
 def widen(tree: Any) -> Any:
     """The tree in float32 or better, in which differences are taken."""
@@ -64,9 +67,15 @@ def settle(mine: Any, half: Any) -> Any:
     return jax.tree.map(lambda x, d: (x.astype(d.dtype) + d).astype(x.dtype), mine, half)
 
 
+@jax.jit
+def is_finite(tree: Any) -> jax.Array:
+    """[] bool: whether all elements of all arrays are finite."""
+    return jnp.all(jnp.array([jnp.all(jnp.isfinite(x)) for x in jax.tree.leaves(tree)]))
+
+
 def check_finite(params: Any) -> None:
     """Refuses weights that are not finite, before a learner shares them."""
-    if not _is_finite(params):
+    if not is_finite(params):
         raise FloatingPointError(
             "an update made weights that are not finite; lower the learning rate, or let "
             "`optax.apply_if_finite` around the optimizer leave out such updates."
@@ -76,10 +85,10 @@ def check_finite(params: Any) -> None:
 class Offer(NamedTuple):
     """The weights that a learner sends to a neighbor."""
 
-    learner: int
+    learner: Name
     life: int  # number of the learner's restarts
     number: int  # of the offer in that life
-    weights: Any  # pytree of one learner's arrays
+    weights: Any  # pytree of one learner's arrays; None asks only for an answer that was lost
 
 
 class Receipt(NamedTuple):
@@ -155,29 +164,32 @@ class Member:
         update: ``update(gradients, opt_state, params, progress) -> (params, opt_state)``.
         write: submits its arguments to `Log.add` without waiting and returns a receipt.
         steps: updates made before.
+        respond: takes the place of the function `answer`, for offers that are compressed.
     """
 
     def __init__(
         self,
-        learner: int,
+        learner: Name,
         life: int,
         params: Any,
         opt_state: Any,
         update: Any,
         write: Any,
         steps: int = 0,
+        *,
+        respond: Callable[[Any, Any], tuple[Any, Any]] | None = None,
     ):
         self.learner, self.life, self._steps = learner, life, steps
         self.snapshot = self._params = params
         self._opt_state = opt_state
-        self._update = update
+        self._update, self._respond = update, respond or _answer
         self._write: Callable[..., Any] = write
         self._lock = threading.Lock()
         self._num_offers = 0
         # By neighbor: its last offer's name, the half sent back, and the log's receipt.
-        self._answers: dict[int, tuple[tuple[int, int], Any, Any]] = {}
+        self._answers: dict[Name, tuple[tuple[int, int], Any, Any]] = {}
         # By neighbor: the earliest life whose offers are still answered; see `retire`.
-        self._least_lives: dict[int, int] = collections.defaultdict(int)
+        self._least_lives: dict[Name, int] = collections.defaultdict(int)
 
     def offer(self) -> Offer:
         """The offer that the last event made; before any event, the initial weights."""
@@ -205,7 +217,6 @@ class Member:
             mine = self._params if half is None else _settle(self._params, half)
             seen = np.int32(progress)
             mine, opt_state = self._update(gradients, self._opt_state, mine, seen)
-            check_finite(mine)
             self._params, self._opt_state = mine, opt_state
             self.snapshot = mine
             self._steps += 1
@@ -215,7 +226,7 @@ class Member:
             return self._log(self.learner, (self.life, self._num_offers), **event)
 
     def settle(self, half: Any) -> Any:
-        """Settles without a gradient, after the last one."""
+        """Settles between two gradients, or after the last one."""
         with self._lock:
             self._params = _settle(self._params, half)
             return self._log(self.learner, settles=True)
@@ -223,17 +234,19 @@ class Member:
     def answer(self, offer: Offer) -> tuple[Any, Any]:
         """Answers an offer: returns the half to send back, and the receipt of the log.
 
-        An offer that comes twice gets its first answer again; one from before a restart of its
-        sender gets None.
+        An offer that comes twice gets its first answer again. One that a later offer of its sender
+        has overtaken gets None, and so does one from before a restart of its sender.
         """
         with self._lock:
             name = offer.life, offer.number
-            known, half, receipt = self._answers.get(offer.learner, (None, None, None))
-            if offer.life < self._least_lives[offer.learner]:
+            known, half, receipt = self._answers.get(offer.learner, (_NO_OFFER, None, None))
+            if offer.life < self._least_lives.get(offer.learner, 0) or name < known:
                 return None, None
-            if name != known:
-                self._params, half = _answer(self._params, offer.weights)
-                receipt = self._log(self.learner, name, answers=offer.learner)
+            if name > known:
+                half = receipt = None
+                if offer.weights is not None:
+                    self._params, half = self._respond(self._params, offer.weights)
+                    receipt = self._log(self.learner, name, answers=offer.learner)
                 self._answers[offer.learner] = name, half, receipt
             return half, receipt
 
@@ -253,12 +266,18 @@ class Member:
             _, _, receipt = self._answers.pop(learner, (None, None, None))
             return receipt
 
+    def forget(self, learner: Name) -> None:
+        """Frees the half that was kept for a learner; to ask for it again then gets None."""
+        with self._lock:
+            if learner in self._answers:
+                self._answers[learner] = self._answers[learner][0], None, None
+
     def state(self) -> tuple[Any, Any, Any, int]:
         """Weights, snapshot, optimizer state and number of updates."""
         with self._lock:
             return self._params, self.snapshot, self._opt_state, self._steps
 
-    def _log(self, learner: int, offer: tuple[int, int] | None = None, **event) -> Any:
+    def _log(self, learner: Name, offer: tuple[int, int] | None = None, **event) -> Any:
         return self._write(self.learner, self.life, learner, offer, **event)
 
 
@@ -298,11 +317,6 @@ class Deadline:
         median = statistics.median(self._times)
         deviation = float(np.median(np.abs(np.asarray(self._times) - median)))
         return max(self._floor, median + self._factor * deviation)
-
-
-@jax.jit
-def _is_finite(tree: Any) -> jax.Array:
-    return jnp.all(jnp.array([jnp.all(jnp.isfinite(x)) for x in jax.tree.leaves(tree)]))
 
 
 _answer = jax.jit(answer)

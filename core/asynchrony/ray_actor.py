@@ -1,13 +1,14 @@
-"""An AD-PSGD learner as a Ray actor: one thread computes, another communicates; experimental.
+"""An AD-PSGD learner as a Ray actor: one thread computes, one offers, and one answers.
 
-While the actor computes a gradient of the weights it read, its offer of these weights travels to a
-random neighbor, see `exchange`.  `ray_runtime` starts and watches the actors.
+While the actor computes gradients, its offer travels to a random neighbor, see `exchange`; the half
+is settled with the first update after it has come. The log's receipt for an update also travels
+beside the next gradient. `ray_runtime` starts and watches the actors.
 """
 
+import concurrent.futures
 import contextlib
 import fcntl
 import functools
-import importlib
 import os
 import pathlib
 import time
@@ -20,9 +21,10 @@ import numpy as np
 import optax
 
 from . import event_scan, runtime, threads
-from .exchange import Deadline, Member, Offer
+from ._ray_cluster import import_ray as import_ray
+from .exchange import Member, Offer, check_finite
 
-_SECONDS_BETWEEN_LOOKS = 5.0
+_RETRY_SECONDS = 0.5
 
 
 class Task(NamedTuple):
@@ -34,7 +36,7 @@ class Task(NamedTuple):
     key_impl: str
     batches: Callable[[int, int], Any] | None  # None for those that each learner is given
     before_gradient: Callable[[int, int], None] | None
-    deadline: tuple[float, float]
+    deadline: tuple[float, float]  # not used: no learner waits for an answer
     seed: int
 
 
@@ -53,21 +55,27 @@ class Learner:
 
     def __init__(self, task: Task, i: int, life: Life, batches: Any, log: Any):
         """Sets up learner `i` from the state in `life`; `log` is the actor that orders events."""
-        self._task, self._i, self._batches = task, i, batches
-        self._step, self._progress = life.steps, life.progress
-        update = jax.jit(functools.partial(threads.apply, task.optimizer))
-        params, opt_state = jax.device_put((life.params, life.opt_state))
-        write = log.add.remote
-        self._member = Member(i, life.number, params, opt_state, update, write, life.steps)
+        self._task, self._i, self._batches, self._log = task, i, batches, log
+        self._apply = jax.jit(functools.partial(threads.apply, task.optimizer))
         self._peers: dict[int, Any] = {}
-        self._deadline = Deadline(*task.deadline)
-        # Each learner has its own random stream, and a new one after each restart.
-        self._generator = np.random.default_rng([task.seed, i, life.number])
+        self._offering = concurrent.futures.ThreadPoolExecutor(1)
         self._key = jax.random.wrap_key_data(jnp.asarray(task.key_data), impl=task.key_impl)
         self._ray = import_ray()
         self._gradient = jax.jit(task.gradient)
         self._shapes: set[Any] = set()
+        self.reset(life)
         self._evaluate(self._sample())  # Compiled before anybody waits for the learner.
+
+    def reset(self, life: Life) -> None:
+        """Takes another state to begin with, before `meet` and `live`."""
+        self._step, self._progress = life.steps, life.progress
+        params, opt_state = jax.device_put((life.params, life.opt_state))
+        write = self._log.add.remote
+        self._member = Member(
+            self._i, life.number, params, opt_state, self._update, write, life.steps
+        )
+        # Each learner has its own random stream, and a new one after each restart.
+        self._generator = np.random.default_rng([self._task.seed, self._i, life.number])
 
     def meet(self, peer: int, life: int, handle: Any) -> None:
         """Registers a neighbor's actor and restart count; a None handle marks it as dead."""
@@ -91,32 +99,39 @@ class Learner:
         """Weights, snapshot, optimizer state and number of updates."""
         return jax.device_get(self._member.state())
 
-    def ping(self) -> None:
-        """A liveness check."""
+    def ping(self) -> str:
+        """A liveness check; returns the name of the actor's node."""
+        return self._ray.get_runtime_context().get_node_id()
 
     def live(self) -> None:
         """The training loop, until the log reports the end of the run."""
-        exchange = self._exchange(self._choose())
-        finished = False
-        while not finished:
+        receipt = None
+        answer = self._offer(self._choose(), receipt)
+        while True:
             gradients, metrics = self._next_gradients()
-            settled, half = True, None
-            if exchange is not None:
-                settled, half = exchange.outcome(self._deadline)
-            peer = self._choose() if settled else None
+            if receipt is not None:
+                finished, self._progress, _ = self._ray.get(receipt)
+                if finished:
+                    break
+            is_free = answer.done()
+            peer = self._choose() if is_free else None
             receipt = self._member.advance(
                 gradients,
-                half,
+                answer.result() if is_free else None,
                 offers=peer is not None,
                 progress=self._progress,
                 metrics=runtime.as_floats(metrics),
             )
             self._step += 1
-            finished, self._progress, _ = self._ray.get(receipt)
-            if settled:
-                exchange = None if finished else self._exchange(peer)
-        if exchange is not None and (half := exchange.last_outcome()) is not None:
+            if is_free:
+                answer = self._offer(peer, receipt)
+        if (half := answer.result()) is not None:
             self._ray.get(self._member.settle(half))
+
+    def _update(self, *arguments: Any) -> tuple[Any, Any]:
+        params, opt_state = self._apply(*arguments)
+        check_finite(params)
+        return params, opt_state
 
     def _next_gradients(self) -> Any:
         if self._task.before_gradient is not None:
@@ -143,59 +158,28 @@ class Learner:
         peers = list(self._peers.values())
         return peers[self._generator.integers(len(peers))] if peers else None
 
-    def _exchange(self, peer: Any) -> "_Exchange | None":
+    def _offer(self, peer: Any, receipt: Any) -> concurrent.futures.Future:
+        """The future half for the offer of the last event, whose receipt this is."""
+        return self._offering.submit(self._ask, peer, self._member.offer(), receipt)
+
+    def _ask(self, peer: Any, offer: Offer, receipt: Any) -> Any:
+        """Waits for a neighbor's half; None if there is no neighbor, or if it dies."""
         if peer is None:
             return None
-        offer = self._member.offer()
-        return _Exchange(self._ray, peer, offer._replace(weights=jax.device_get(offer.weights)))
+        offer = offer._replace(weights=self._confirmed(receipt, offer.weights))
+        while True:
+            try:
+                return peer.answer.remote(offer).future().result()
+            except self._ray.exceptions.ActorUnavailableError:
+                time.sleep(_RETRY_SECONDS)  # If it has answered, it gives the same answer again.
+            except self._ray.exceptions.RayActorError:
+                return None
 
     def _confirmed(self, receipt: Any, message: Any = None) -> Any:
         """The message, once the entry it stems from is in the log."""
         if receipt is not None:
             self._ray.get(receipt)
         return jax.device_get(message)
-
-
-class _Exchange:
-    """An offer in flight to a neighbor, and its outcome."""
-
-    def __init__(self, ray: Any, peer: Any, offer: Offer):
-        self._ray, self._peer, self._offer = ray, peer, offer
-        self._start = time.monotonic()
-        self._stop = None
-        self._ask()
-
-    def _ask(self) -> None:
-        def note(_):
-            self._stop = time.monotonic()
-
-        self._answer = self._peer.answer.remote(self._offer).future()
-        self._answer.add_done_callback(note)
-
-    def outcome(self, deadline: Deadline) -> tuple[bool, Any]:
-        """Whether the exchange is over by the deadline, and the half, None if it is lost."""
-        left = self._start + deadline.seconds - time.monotonic()
-        try:
-            half = self._answer.result(max(left, 0.0))
-        except TimeoutError:
-            return False, None
-        except self._ray.exceptions.ActorUnavailableError:
-            self._ask()  # It may have answered: it will then give the same answer.
-            return False, None
-        except self._ray.exceptions.RayActorError:
-            return True, None
-        if self._stop is not None:
-            deadline.observe(self._stop - self._start)
-        return True, half
-
-    def last_outcome(self) -> Any:
-        """Waits without a deadline for the answering half; None if the neighbor died."""
-        settled, half = False, None
-        forever = Deadline(0.0, _SECONDS_BETWEEN_LOOKS)
-        while not settled:
-            settled, half = self.outcome(forever)
-            time.sleep(0.0 if settled else 0.01)
-        return half
 
 
 @contextlib.contextmanager
@@ -212,13 +196,3 @@ def _turn():
     with open(pathlib.Path(folder) / "learners.lock", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)  # released by closing, also by death
         yield
-
-
-def import_ray() -> Any:
-    """Imports Ray, an optional dependency; raises a ValueError if it is not installed."""
-    try:
-        return importlib.import_module("ray")
-    except ImportError as error:
-        raise ValueError(
-            "learners in Ray actors need Ray: pip install '.[ray]' in a checkout of gossamer."
-        ) from error

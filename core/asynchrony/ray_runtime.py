@@ -1,14 +1,15 @@
-"""AD-PSGD with one Ray actor per learner, across processes and hosts; experimental.
+"""AD-PSGD with one Ray actor per learner, across processes and hosts.
 
-While an actor computes a gradient of the weights it read, its offer of these weights travels to a
-random neighbor; another thread of the actor answers such offers all the time (see `exchange` for
-the exchange, and for why the log of a run replays to its weights).  A learner that has its gradient
-waits for the answer no longer than median + factor * MAD of past exchange times, then goes on: the
-half comes late and is settled then, or is lost with the neighbor.
+While an actor computes gradients, its offer travels to a random neighbor; another thread of the
+actor answers such offers all the time (see `exchange` for the exchange, and for why the log of a
+run replays to its weights).  No learner waits for an answer: the half is settled when it comes, or
+is lost with the neighbor.
 
-The driver starts the actors, notices those that died, tells the others, and starts them again with
-the weights and the optimizer state of a living neighbor.  Weights travel as immutable snapshots.
-The driver, and the actor that keeps the log, must survive.
+The driver asks Ray for an actor for each learner.  A run begins with those for which the cluster
+has room.  The others begin when machines join, and one that died begins again, each with the
+weights and the optimizer state of a living neighbor.  The neighbors of an absent learner are
+neighbors of each other meanwhile.  The driver, and the actor that keeps the log on its machine,
+must survive; peers of `gossamer.join` need neither.
 
 References:
     X. Lian et al., "Asynchronous Decentralized Parallel Stochastic Gradient Descent", 2017,
@@ -17,8 +18,9 @@ References:
 
 import contextlib
 import math
+import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import jax
@@ -27,7 +29,9 @@ import numpy as np
 import optax
 
 from ..gossip.topology import Topology
+from ..guards.texts import show
 from . import _ray_cluster, runtime, simulation
+from ._optimizers import with_common_schedule
 from .event_scan import AsyncState, Batches, Gradient
 from .exchange import Deadline, Log
 from .journal import Update
@@ -71,7 +75,7 @@ class Actors:
         self._ray = import_ray()
         self._task = Task(
             gradient if has_aux else runtime.without_metrics(gradient),
-            optimizer,
+            with_common_schedule(optimizer, n),
             np.asarray(jax.random.key_data(key)),
             str(jax.random.key_impl(key)),
             batches if callable(batches) else None,
@@ -95,10 +99,15 @@ class Actors:
         self._neighbors, self._num_updates = neighbors(topology), num_updates
         self._max_restarts, self._patience = max_restarts, patience
         self._lives = [0] * n
-        self._actors: dict[int, Any] = {}
+        self._first_lives: list[Life] = []
+        self._called: dict[Any, tuple[int, Any]] = {}  # learner and actor, by its first ping
+        self._actors: dict[int, Any] = {}  # of the learners that have begun
+        self._contacts: dict[int, set[int]] = {}  # whom each of those has met
+        self._nodes: dict[int, str] = {}  # where each of those runs
         self._living: dict[Any, int] = {}  # the learner by the end of its life
         self._pings: dict[int, tuple[float, Any]] = {}  # since when, by learner
         self._failures: list[list[Exception]] = [[] for _ in range(n)]
+        self._failed_on: list[list[str | None]] = [[] for _ in range(n)]  # the node of each failure
         self._finished = False
         self._log: Any = None
         self._resources = contextlib.ExitStack()
@@ -110,7 +119,8 @@ class Actors:
     def __exit__(self, *exception) -> None:
         """See `Runtime.__exit__`."""
         with self._resources:
-            for actor in (*self._actors.values(), self._log):
+            called = [actor for _, actor in self._called.values()]
+            for actor in (*self._actors.values(), *called, self._log):
                 if actor is not None:
                     self._ray.kill(actor)
 
@@ -118,15 +128,25 @@ class Actors:
         """See `Runtime.start`."""
         n = len(self._lives)
         steps = [int(step) for step in state.steps]
-        self._log = self._ray.remote(num_cpus=0)(Log).remote(n, self._num_updates, steps)
+        here = self._ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(
+            self._ray.get_runtime_context().get_node_id(), soft=False
+        )
+        log = self._ray.remote(num_cpus=0, scheduling_strategy=here)(Log)
+        self._log = log.remote(n, self._num_updates, steps)
         rows = jax.device_get((state.params, state.opt_state))
         for i in range(n):
             params, opt_state = jax.tree.map(lambda x, i=i: x[i], rows)
-            self._start(i, Life(0, params, opt_state, steps[i], sum(steps)))
-        started = [actor.ping.remote() for actor in self._actors.values()]
-        self._ray.wait(started, num_returns=n)  # Processes start one by one, learners together.
-        for i in range(n):
-            self._begin(i)
+            self._first_lives.append(Life(0, params, opt_state, steps[i], sum(steps)))
+            self._call(i)
+        if (places := min(self._count_places(), n)) < n:
+            show(
+                f"The cluster has room for {places} of {n} learners; the others begin when "
+                "`gossamer node` adds machines.",
+                file=sys.stderr,
+            )
+        # Processes start one by one, learners together.
+        ready, _ = self._ray.wait(list(self._called), num_returns=max(places, 1))
+        self._begin(dict(filter(None, map(self._receive, ready))))
 
     def advance(self, num_updates: int) -> list[Update]:
         """See `Runtime.advance`."""
@@ -163,30 +183,47 @@ class Actors:
         *columns, steps = zip(*(states[i] for i in range(n)), strict=True)
         params, snapshots, opt_state = map(runtime.stack, columns)
         state = AsyncState(params, snapshots, opt_state, jnp.asarray(steps, jnp.int32))
-        return Run(state, trace, self.failures())
+        return Run(simulation.in_step(state), trace, self.failures())
 
     def failures(self) -> dict[int, list[Exception]]:
         """See `Runtime.failures`."""
         return {i: list(errors) for i, errors in enumerate(self._failures) if errors}
 
-    def _start(self, i: int, life: Life) -> None:
-        """Starts the actor of learner `i` from the state in `life`, with its part of the data."""
+    def _call(self, i: int) -> None:
+        """Asks Ray for an actor of learner `i`, which compiles as soon as it has a place."""
         rows = jax.tree.map(lambda x: x[i], self._batches)
-        actor = self._ray.remote(concurrency_groups={"compute": 1}, **self._options)(Learner)
-        self._actors[i] = actor.remote(self._task, i, life, rows, self._log)
+        kind = self._ray.remote(concurrency_groups={"compute": 1}, **self._options)(Learner)
+        actor = kind.remote(self._task, i, self._first_lives[i], rows, self._log)
+        self._called[actor.ping.remote()] = i, actor
 
-    def _begin(self, i: int) -> None:
-        """Connects a learner with its neighbors, and starts its training loop."""
-        actor = self._actors[i]
-        for j, peer in self._actors.items():
-            if j in self._neighbors[i]:
-                actor.meet.remote(j, self._lives[j], peer)
-            if i in self._neighbors[j]:
-                peer.meet.remote(i, self._lives[i], actor)
-        self._living[actor.live.options(concurrency_group="compute").remote()] = i
+    def _receive(self, ping: Any) -> tuple[int, Any] | None:
+        """The learner and the actor that have answered their first ping; None if that failed."""
+        i, actor = self._called.pop(ping)
+        try:
+            self._nodes[i] = self._ray.get(ping)
+        except self._ray.exceptions.RayError as failure:
+            self._record_failure(i, failure)
+            self._ray.kill(actor)
+            return None
+        return i, actor
+
+    def _begin(self, actors: dict[int, Any]) -> None:
+        """Connects learners with their neighbors, and starts their training loops."""
+        self._actors |= actors
+        self._introduce()
+        for i, actor in actors.items():
+            self._living[actor.live.options(concurrency_group="compute").remote()] = i
+
+    def _introduce(self) -> None:
+        """Tells each learner how its neighbors have changed."""
+        for i, actor in self._actors.items():
+            contacts = _bridge(self._neighbors, set(self._actors), i)
+            for j in contacts ^ self._contacts.get(i, set()):
+                actor.meet.remote(j, self._lives[j], self._actors[j] if j in contacts else None)
+            self._contacts[i] = contacts
 
     def _look_after_all(self) -> None:
-        """Waits briefly for learners to end, and restarts those that died."""
+        """Waits briefly for learners to end, buries those that died, and lets others begin."""
         self._ping()
         ready, _ = self._ray.wait(list(self._living), timeout=_SECONDS_BETWEEN_LOOKS)
         for reference in ready:
@@ -196,11 +233,40 @@ class Actors:
                 # A learner returns only when the run is over.
                 self._finished = True
             except self._ray.exceptions.RayError as failure:
-                steps = self._bury(i, failure)
-                if not self._finished and len(self._failures[i]) <= self._max_restarts:
-                    params, opt_state, progress = self._inherit(i)
-                    self._start(i, Life(self._lives[i], params, opt_state, steps, progress))
-                    self._begin(i)
+                self._bury(i, failure)
+        if not self._finished and self._living:
+            self._call_absent()
+            self._admit()
+
+    def _call_absent(self) -> None:
+        """Calls for the learners that have restarts left; the loss of a machine takes none."""
+        present = {*self._actors, *(i for i, _ in self._called.values())}
+        if absent := set(range(len(self._lives))) - present:
+            lost = {node["NodeID"] for node in self._ray.nodes() if not node["Alive"]}
+            for i in absent:
+                if sum(node not in lost for node in self._failed_on[i]) <= self._max_restarts:
+                    self._call(i)
+
+    def _admit(self) -> None:
+        """Lets an actor that has got its place begin, with the state of a living learner."""
+        ready = self._ray.wait(list(self._called), timeout=0)[0] if self._called else []
+        for i, actor in filter(None, map(self._receive, ready)):
+            params, opt_state, progress = self._inherit(i)
+            steps = self._ray.get(self._log.steps.remote())[i]
+            life = Life(self._lives[i], params, opt_state, steps, progress)
+            # If this fails, so does `live`; that runs in another thread, and must not come first.
+            self._ray.wait([actor.reset.remote(life)], timeout=self._patience)
+            self._begin({i: actor})
+
+    def _count_places(self) -> int:
+        """The actors that the machines of the cluster can hold."""
+        needs = {"CPU": self._options.get("num_cpus"), "GPU": self._options.get("num_gpus")}
+        needs |= self._options.get("resources") or {}
+        needs = {name: amount for name, amount in needs.items() if amount}
+        if not needs:
+            return len(self._lives)
+        nodes = [node["Resources"] for node in self._ray.nodes() if node["Alive"]]
+        return sum(min(int(has.get(x, 0) / need) for x, need in needs.items()) for has in nodes)
 
     def _ping(self) -> None:
         """Kills learners that do not answer any more; `_look_after_all` finds them dead."""
@@ -213,15 +279,21 @@ class Actors:
             elif now - since > self._patience:
                 self._ray.kill(actor)
 
-    def _bury(self, i: int, failure: Exception) -> int:
-        """Makes sure that a learner is dead and that all others know; returns its updates."""
-        self._failures[i].append(failure)
+    def _bury(self, i: int, failure: Exception) -> None:
+        """Makes sure that a learner is dead, and that all others know."""
+        self._record_failure(i, failure)
         self._ray.kill(self._actors.pop(i))
         self._pings.pop(i, None)
+        self._contacts.pop(i)
         self._lives[i] += 1
         life = self._lives[i]
         self._ask({j: actor.meet.remote(i, life, None) for j, actor in self._actors.items()})
-        return self._ray.get(self._log.close.remote(i))
+        self._ray.get(self._log.close.remote(i))
+        self._introduce()
+
+    def _record_failure(self, i: int, failure: Exception) -> None:
+        self._failures[i].append(failure)
+        self._failed_on[i].append(self._nodes.pop(i, None))
 
     def _inherit(self, i: int) -> tuple[Any, Any, int]:
         """State and progress of a living learner, of a neighbor if one lives."""
@@ -245,6 +317,16 @@ class Actors:
         return answers
 
 
+def _bridge(neighbors: Sequence[Sequence[int]], present: set[int], i: int) -> set[int]:
+    """The present learners that learner `i` reaches directly, or by way of absent ones."""
+    reached, frontier = {i}, [i]
+    while frontier:
+        fresh = set(neighbors[frontier.pop()]) - reached
+        reached |= fresh
+        frontier += fresh - present
+    return (reached & present) - {i}
+
+
 def run_ray(
     gradient: Gradient,
     optimizer: optax.GradientTransformation,
@@ -255,7 +337,7 @@ def run_ray(
     num_updates: int,
     **options: Any,
 ) -> Run:
-    """Trains learners in Ray actors until they have made `num_updates` updates; experimental.
+    """Trains learners in Ray actors until they have made `num_updates` updates.
 
     It joins the cluster of `RAY_ADDRESS`, or one that the program has joined already; without any
     it starts one on this machine, which contacts no other, and shuts it down at the end.  gossamer
@@ -263,7 +345,7 @@ def run_ray(
 
     Args:
         gradient: see `asynchrony.replay`; sent to the actors, like all functions here.
-        optimizer: the optimizer that each learner runs.
+        optimizer: see `runtime.run_threads`.
         params: pytree [num_learners, ...].
         key: typed random key.
         topology: whose edges are the pairs that average.
@@ -272,9 +354,9 @@ def run_ray(
             batches, see `asynchrony.replay`; each actor receives its own, or calls the function.
             has_aux and before_gradient, see `runtime.run_threads`.
             max_restarts, per learner, after its process died or its gradient raised; 1 by default.
-            deadline_factor and deadline_floor, see `exchange.Deadline`; 5, and 1 second.
-            patience, seconds after which an unresponsive learner is killed, even while it compiles
-            after a restart; 60 by default.
+            A learner whose machine leaves the cluster begins again wherever there is room.
+            deadline_factor and deadline_floor, which have no effect: no learner waits.
+            patience, seconds after which an unresponsive learner is killed; 60 by default.
             num_threads, that XLA may use in each actor, on the CPU; 1 by default.
             environment, variables of the actors' processes; "JAX_PLATFORMS" is "cpu" unless given.
             Under a "JAX_COMPILATION_CACHE_DIR" one learner of a host compiles for all.

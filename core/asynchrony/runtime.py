@@ -1,4 +1,4 @@
-"""AD-PSGD with one thread per learner, on local JAX devices; experimental.
+"""AD-PSGD with one thread per learner, on local JAX devices.
 
 A learner computes a gradient of the weights it read, averages its weights with those of a random
 neighbor, d = (x_j - x_i) / 2, x_i <- x_i + d, x_j <- x_j - d, and applies its update to x_i.  The
@@ -26,6 +26,7 @@ import optax
 
 from ..gossip.topology import Topology
 from . import event_scan, simulation, threads
+from ._optimizers import with_common_schedule
 from .event_scan import AsyncState, Batches, Gradient
 from .journal import Update
 from .threads import Board
@@ -94,6 +95,7 @@ class Threads:
         seed: int = 0,
     ):
         self._gradient = jax.jit(gradient if has_aux else without_metrics(gradient))
+        optimizer = with_common_schedule(optimizer, topology.num_learners)
         self._update = jax.jit(functools.partial(threads.apply, optimizer))
         self._key, self._topology, self._num_updates = key, topology, num_updates
         self._batches, self._before_gradient = batches, before_gradient
@@ -157,7 +159,8 @@ class Threads:
             columns = list(board.params), list(board.snapshots), list(board.opt_states)
             steps, trace = jnp.asarray(board.steps, jnp.int32), board.journal.trace()
         params, snapshots, opt_state = map(stack, columns)
-        return Run(AsyncState(params, snapshots, opt_state, steps), trace, self.failures())
+        state = simulation.in_step(AsyncState(params, snapshots, opt_state, steps))
+        return Run(state, trace, self.failures())
 
     def failures(self) -> dict[int, list[Exception]]:
         """See `Runtime.failures`."""
@@ -193,14 +196,15 @@ def run_threads(
     num_updates: int,
     **options: Any,
 ) -> Run:
-    """Trains learners in threads until they have made `num_updates` updates; experimental.
+    """Trains learners in threads until they have made `num_updates` updates.
 
     A learner whose gradient raises, or whose update is not finite, dies, and the others continue.
     While it has restarts left, it restarts with a living neighbor's weights and optimizer state.
 
     Args:
         gradient: see `asynchrony.replay`; it is jitted here, once for each shape of batches.
-        optimizer: the optimizer that each learner runs.
+        optimizer: the optimizer that each learner runs. Its schedules count n updates of any
+            learners as a step. For batch normalization see `asynchrony.with_statistics`.
         params: pytree [num_learners, ...].
         key: typed random key.
         topology: whose edges are the pairs that average.

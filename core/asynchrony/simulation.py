@@ -7,8 +7,9 @@ deterministic and differentiable.  A trace may also come from a real run, see `r
 synchronous schemes one event is a round of all learners, so one replay compares all schemes.
 
 The k-th gradient of learner i sees the key ``fold_in(fold_in(key, i), k)`` and the k-th of its
-batches, whatever the order of events: two schemes train on the same data.  An optimizer that takes
-it as an extra argument receives the `progress` of the run, see `traces.progress`.
+batches, whatever the order of events: two schemes train on the same data.  The schedules of an
+optimizer follow the `progress` of the run, n updates a step, see `traces.progress`; an optimizer
+that takes it as an extra argument receives it too.
 
 References:
     X. Lian et al., "Asynchronous Decentralized Parallel Stochastic Gradient Descent", 2017,
@@ -25,6 +26,7 @@ import numpy as np
 import optax
 
 from . import exchange, traces
+from ._optimizers import set_schedules
 from .event_scan import AsyncState, Batches, Events, Gradient, Kinds, scan
 from .schemes import Pairwise, Ring, Setting, Synchronous
 from .stragglers import Link, Pace
@@ -146,8 +148,16 @@ def replay(
         return scan(events, differences, gradient, optimizer, state, key, batches, observe, kinds)
 
     if callable(batches):
-        return _run_one_by_one(run, events, state, batches)
-    return run(events, state, batches)
+        final, observed = _run_one_by_one(run, events, state, batches)
+    else:
+        final, observed = run(events, state, batches)
+    return final if rounds else in_step(final), observed
+
+
+def in_step(state: AsyncState) -> AsyncState:
+    """The state with all schedules at the step that the learners have reached together."""
+    step = jnp.sum(state.steps) // len(state.steps)
+    return state._replace(opt_state=set_schedules(state.opt_state, step))
 
 
 def _run_one_by_one(run, events: Events, state: AsyncState, batches) -> tuple[AsyncState, Any]:

@@ -1,4 +1,4 @@
-"""AD-PSGD learners as threads, and their shared state; experimental.
+"""AD-PSGD learners as threads, and their shared state.
 
 See `runtime`, which starts and watches the threads.
 """

@@ -98,7 +98,7 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         folder: the folder given to `save`.
         template: pytree of the structure, shapes and dtypes of the saved state, of arrays or of
             `jax.ShapeDtypeStruct`; arrays that are committed to devices give their sharding.  A
-            `TrainState` of another number of learners gets the mean of the stored ones in each, and
+            state of another number of learners gets the mean of the stored ones in each, and
             float32 takes what was stored in half precision.
 
     Returns:
@@ -242,9 +242,14 @@ def _unflatten(template, leaves, manifest, path):
     for name in stored.keys() & expected.keys():
         if stored[name]["dtype"].endswith("float16") and expected[name]["dtype"] == "float32":
             leaves[name], stored[name]["dtype"] = leaves[name].astype(np.float32), "float32"
-    # "skipped" has one entry for each learner, so it tells how many the run continues with.
-    if all(len(x.get("skipped", {}).get("shape", ())) == 1 for x in (stored, expected)):
-        leaves = _for_learners(leaves, stored, expected["skipped"]["shape"][0], path)
+    if counter := _find_learner_counter(stored, expected):
+        leaves = _for_learners(leaves, stored, counter, expected[counter]["shape"][0], path)
+    if counter == "steps" and not any(map(_is_statistic, stored)):
+        # Asynchronous runs up to release 0.3 stored no statistics; they take the template's.
+        fresh = {name: x for name, x in _flatten(template).items() if _is_statistic(name)}
+        leaves = leaves | fresh
+        stored |= {name: expected[name] for name in fresh}
+        manifest = manifest | {name: {"random_key": None} for name in fresh}
     if expected != stored:
         raise ValueError(
             f"`template` must have the tree of the checkpoint {path}, but "
@@ -258,11 +263,29 @@ def _unflatten(template, leaves, manifest, path):
     return jax.tree.unflatten(jax.tree.structure(template), restored)
 
 
+def _find_learner_counter(stored: dict[str, Any], expected: dict[str, Any]) -> str | None:
+    """The leaf with one count for each learner, of a `TrainState` or of an asynchronous run."""
+    if not any(name.partition(".")[0] == "params" for name in stored):
+        return None
+    for name in ("skipped", "steps"):
+        if all(len(x.get(name, {}).get("shape", ())) == 1 for x in (stored, expected)):
+            return name
+    return None
+
+
+def _is_statistic(name: str) -> bool:
+    return name.partition(".")[0] == "statistics"
+
+
 def _for_learners(
-    leaves: dict[str, np.ndarray], stored: dict[str, Any], num_learners: int, path: Path
+    leaves: dict[str, np.ndarray],
+    stored: dict[str, Any],
+    counter: str,
+    num_learners: int,
+    path: Path,
 ) -> dict[str, np.ndarray]:
     """Gives each of `num_learners` the mean of the stored ones, and updates `stored` to match."""
-    if (before := stored["skipped"]["shape"][0]) == num_learners:
+    if (before := stored[counter]["shape"][0]) == num_learners:
         return leaves
     if processes.is_first():
         show(
@@ -272,6 +295,8 @@ def _for_learners(
         entry["shape"] = [num_learners, *entry["shape"][1:]]
 
     def spread(name: str, x: np.ndarray) -> np.ndarray:
+        if name == "steps":  # Asynchronous learners go on from the step that they made together.
+            return np.full(num_learners, x.sum() // before, x.dtype)
         is_key = stored[name]["dtype"].startswith("key")
         mean = learners.average(jax.random.wrap_key_data(jnp.asarray(x)) if is_key else x)
         rows = learners.replicate(mean, num_learners)

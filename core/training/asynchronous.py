@@ -10,6 +10,9 @@ Data follow a learner's own count, so its k-th batch is the same in any order of
 
 A learner whose loss or gradient is not finite skips that update (`guard`), but still averages.
 
+Statistics of batch normalization are averaged with the weights: in the runtime the two are a pair,
+see `asynchrony.with_statistics`, and in checkpoints they stand apart, see `StateWithStatistics`.
+
 A resumed run restores weights, optimizer states and counts of all learners. Gradients and messages
 in flight are recomputed in another order of events, so resuming is not bit-exact.
 """
@@ -17,7 +20,7 @@ in flight are recomputed in another order of events, so resuming is not bit-exac
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import jax.numpy as jnp
@@ -27,12 +30,24 @@ import optax
 from ..asynchrony import traces
 from ..asynchrony.event_scan import AsyncState
 from ..asynchrony.journal import Update
-from ..asynchrony.runtime import Run, Runtime
+from ..asynchrony.runtime import Runtime
 from ..gossip import gossip
 from ..guards.texts import show
 from .step import Loss, gradient_in_parts
 
 _NEVER = np.iinfo(np.int32).max
+
+
+class StateWithStatistics(NamedTuple):
+    """An `AsyncState` between steps, of a network with statistics; leaves [num_learners, ...]."""
+
+    params: Any
+    opt_state: Any
+    steps: jax.Array
+    statistics: Any
+
+
+State = AsyncState | StateWithStatistics
 
 
 def scale_by_progress(
@@ -63,20 +78,25 @@ def guard(optimizer: optax.GradientTransformation) -> optax.GradientTransformati
 
 
 def gradient_of(
-    loss: Loss, *, num_parts: int = 1
+    loss: Loss, *, num_parts: int = 1, has_statistics: bool = False
 ) -> Callable[..., tuple[Any, dict[str, jax.Array]]]:
     """The gradient of one learner's loss, see `training.train_step`, with its report.
 
     Returns:
         ``gradient(params, batch, key) -> (gradients, metrics)``.  Metrics are those of the loss and
-        "loss", "grad_norm" and "finite" (1, or 0 where gradients are NaN, for `guard`).
+        "loss", "grad_norm" and "finite" (1, or 0 where gradients are NaN, for `guard`). With
+        `has_statistics`, `params` and `gradients` are the pairs of `asynchrony.with_statistics`.
     """
     value_and_gradient = gradient_in_parts(loss, num_parts)
 
     def gradient(params, batch, key):
-        (value, details), gradients = value_and_gradient(params, batch, key)
+        weights = params[0] if has_statistics else params
+        (value, details), gradients = value_and_gradient(weights, batch, key)
         grad_norm = optax.tree.norm(gradients)
         finite = jnp.isfinite(value) & jnp.isfinite(grad_norm)
+        if has_statistics:
+            details, statistics = details
+            gradients = gradients, statistics
         gradients = jax.tree.map(lambda x: jnp.where(finite, x, jnp.nan), gradients)
         return gradients, details | {"loss": value, "grad_norm": grad_norm, "finite": finite}
 
@@ -105,17 +125,17 @@ class Steps:
         self._steps = np.zeros(num_learners, np.int64)  # updates of each learner
         self._mark = (0, 0.0)  # updates and seconds at the last log line
         self._time = 0.0  # of the last update
-        self._snapshot: Run | None = None  # the snapshot of this step
+        self._snapshot: State | None = None  # the snapshot of this step
         self._distance: float | None = None  # consensus distance of a snapshot, not logged yet
         self._num_failures: dict[int, int] = {}
 
-    def __call__(self, state: AsyncState, number: int) -> tuple[AsyncState, dict[str, float]]:
+    def __call__(self, state: State, number: int) -> tuple[State, dict[str, float]]:
         """Waits for the updates of a step; returns `state` unchanged, see `read`."""
         if self._first is None:
             self._first = number
             self._steps += np.asarray(state.steps)
             self._mark = (int(self._steps.sum()), 0.0)
-            self._runtime.start(state)
+            self._runtime.start(_for_runtime(state))
         self._snapshot = None
         self._queue += self._runtime.advance(number * self._num_learners)
         self._report_failures(self._runtime.failures())
@@ -126,7 +146,7 @@ class Steps:
             self._time = update.time
         return state, _means(updates)
 
-    def read(self, state: AsyncState) -> AsyncState:
+    def read(self, state: State) -> State:
         """The state of all learners in this step, without the gradients in flight.
 
         It may be some updates ahead of the step, by those made since.  The trace is written, too.
@@ -134,10 +154,11 @@ class Steps:
         if self._first is None:
             return state
         if self._snapshot is None:
-            self._snapshot = self._runtime.snapshot()
-            self._distance = float(_consensus_distance(self._snapshot.state.params))
-            _store(self._folder / f"{self._first - 1:06d}.npz", self._snapshot.trace)
-        return self._snapshot.state._replace(snapshots=None)
+            run = self._runtime.snapshot()
+            self._snapshot = _from_runtime(run.state, like=state)
+            self._distance = float(_consensus_distance(self._snapshot.params))
+            _store(self._folder / f"{self._first - 1:06d}.npz", run.trace)
+        return self._snapshot
 
     def totals(self) -> Mapping[str, float]:
         """Updates, their speed since the last call, and the consensus distance of a snapshot."""
@@ -160,6 +181,19 @@ class Steps:
                 line = f"learner {i} died ({reason[0]:.200}); the others go on."
                 show(line, file=sys.stderr)
             self._num_failures[i] = len(errors)
+
+
+def _for_runtime(state: State) -> AsyncState:
+    if isinstance(state, AsyncState):
+        return state
+    return AsyncState((state.params, state.statistics), None, state.opt_state, state.steps)
+
+
+def _from_runtime(state: AsyncState, like: State) -> State:
+    if isinstance(like, AsyncState):
+        return state._replace(snapshots=None)
+    params, statistics = state.params
+    return StateWithStatistics(params, state.opt_state, state.steps, statistics)
 
 
 def _means(updates: list[Update]) -> dict[str, float]:

@@ -16,7 +16,7 @@ import jax
 import optax
 
 from .. import learners, processes, trees
-from ..asynchrony import simulation
+from ..asynchrony import simulation, with_statistics
 from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.runtime import Runtime, Threads
 from ..files import caching
@@ -26,7 +26,7 @@ from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
 
 MAX_RESTARTS = 3  # of a learner that failed
-PATIENCE = 600.0  # s: a restarted learner compiles while others compute
+PATIENCE = 600.0  # s: a learner may compile a new shape of batches meanwhile
 
 
 class Engine(NamedTuple):
@@ -85,8 +85,11 @@ def initial_state(
     """The state of a run before its first step, and the template of its checkpoints."""
     number = config.learners.number
     if config.learners.asynchronous:
-        rows = learners.replicate(params, number)
-        return simulation.init_state(rows, optimizer)._replace(snapshots=None)
+        rows, statistics = learners.replicate((params, statistics), number)
+        state = simulation.init_state(rows, optimizer)
+        if not jax.tree.leaves(statistics):
+            return state._replace(snapshots=None)
+        return asynchronous.StateWithStatistics(rows, state.opt_state, state.steps, statistics)
 
     def start(params, key, statistics):
         return loop.init_state(params, optimizer, key, num_learners=number, statistics=statistics)
@@ -119,15 +122,20 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
             f"`first` needs learners in step, got the engine {config.learners.engine}; train with "
             "that loss before, and start from the result."
         )
-    loss = task.loss if task.statistics_decay is None else _without_statistics(task.loss)
-    arguments = (
-        asynchronous.gradient_of(
-            distribute.noisy_loss(loss, config.learners), num_parts=task.num_parts
-        ),
-        task.optimizer,
-        _key(config),
-        config.learners.build(),
+    loss, optimizer = task.loss, task.optimizer
+    has_statistics = bool(jax.tree.leaves(task.statistics))
+    if has_statistics:
+        if task.statistics_decay is None:
+            raise ValueError("a task with `statistics` must have a `statistics_decay`, got None.")
+        optimizer = with_statistics(optimizer, task.statistics_decay)
+    elif task.statistics_decay is not None:
+        loss = _without_statistics(loss)
+    gradient = asynchronous.gradient_of(
+        distribute.noisy_loss(loss, config.learners),
+        num_parts=task.num_parts,
+        has_statistics=has_statistics,
     )
+    arguments = gradient, optimizer, _key(config), config.learners.build()
     num_learners = config.learners.number
     options: dict[str, Any] = {
         "batches": task.batches if callable(task.batches) else LearnerRows(task.batches.load),
@@ -149,7 +157,7 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
 
 
 def _without_statistics(loss: Callable[..., Any]) -> Callable[..., Any]:
-    """Drops the statistics of a loss: asynchronous learners keep no batch statistics."""
+    """Drops the empty statistics of a network without batch normalization."""
 
     def plain(params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, Any]:
         value, (metrics, _) = loss(params, batch, key)

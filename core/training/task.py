@@ -14,7 +14,7 @@ class Model(NamedTuple):
     """The mean over the learners, which is what one evaluates, stores and uses."""
 
     params: Any  # pytree like `Task.params`; of moving averages, if the optimizer keeps any
-    statistics: Any = ()  # pytree like `Task.statistics`; () for asynchronous learners
+    statistics: Any = ()  # pytree like `Task.statistics`
 
 
 @dataclass(frozen=True, kw_only=True)

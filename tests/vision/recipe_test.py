@@ -105,10 +105,6 @@ def test_update_is_momentum_with_decay_of_kernels_alone():
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        (
-            {"learners": LearnersConfig(engine="threads"), "statistics_images": 0},
-            "`statistics_images` must be positive with the engine threads",
-        ),
         ({"learners": LearnersConfig(number=3)}, "divisible by the number of learners, got 128"),
         ({"optimizer": OptimizerConfig(microbatches=3)}, "`optimizer.microbatches` must be"),
         ({"optimizer": OptimizerConfig(warmup=1.0)}, r"`optimizer.warmup` must be in \[0, 1\)"),

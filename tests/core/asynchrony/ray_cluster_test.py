@@ -103,6 +103,43 @@ def test_a_temporary_cluster_keeps_to_itself(tmp_path):
     assert list(home.iterdir()) == []
 
 
+HEAD = """
+import os, pathlib, sys, time
+import ray
+from ray._private import services
+from ray._private.accelerators import TPUAcceleratorManager
+from gossamer.core.asynchrony import _ray_nodes as nodes
+
+TPUAcceleratorManager.get_current_node_num_accelerators = staticmethod(lambda: 4)
+services.node_ip_address_from_perspective = None  # it would open a socket to a public address
+
+with nodes.open_head("localhost", int(sys.argv[1]), 0) as head, nodes.make_folder() as folder:
+    with nodes.open_node(head.address, folder, 1) as node, nodes.drive(node, "run"):
+        switch = ray.remote(lambda: ray._private.ray_constants.ENABLE_RAY_CLUSTER)
+        assert not ray.get(switch.remote())
+        assert [x["NodeManagerAddress"] for x in ray.nodes()] == ["127.0.0.1"] * 2
+    log = pathlib.Path(head.get_logs_dir_path(), "dashboard.log")
+    while "Usage reporting is" not in log.read_text():
+        time.sleep(0.1)
+    assert "Usage reporting is disabled" in log.read_text()
+"""
+
+
+@pytest.mark.slow
+def test_a_head_and_its_nodes_keep_to_themselves(tmp_path, free_address):
+    log = tmp_path / "requests.log"
+    (tmp_path / "requests.py").write_text(REQUESTS)
+    variables = {
+        "HOME": str(tmp_path),
+        "PYTHONPATH": os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")]),
+        "REQUESTS_LOG": str(log),
+    }
+    command = [sys.executable, "-c", HEAD, free_address().rpartition(":")[2]]
+    subprocess.run(command, env=os.environ | variables, timeout=300, check=True)
+    assert "imported by dashboard.py" in log.read_text()
+    assert "request " not in log.read_text()
+
+
 @pytest.mark.checkout
 def test_nothing_else_starts_ray():
     root = Path(__file__).parents[3]
@@ -112,6 +149,10 @@ def test_nothing_else_starts_ray():
     ]
     sources.remove(Path(__file__))
     texts = {path: path.read_text(encoding="utf-8") for path in sources}
-    starters = {path for path, text in texts.items() if re.search(r"ray\.(init\(|scripts)", text)}
-    assert {path.name for path in starters} == {"_ray_cluster.py"}
+    starters = {
+        path
+        for path, text in texts.items()
+        if re.search(r"ray\.(init\(|scripts|_private\.node)", text)
+    }
+    assert {path.name for path in starters} == {"_ray_cluster.py", "_ray_nodes.py"}
     assert all("isolated(" in texts[path] for path in starters)

@@ -103,8 +103,8 @@ def assert_same(found, replayed):
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_the_log_replays_to_the_same_weights(cluster):
-    # Learners wait for every answer, so that slow ones do not lower the number of exchanges.
-    found, replayed = run(num_updates=60, deadline_floor=PATIENCE)
+    # No learner waits for an answer, so gradients must take some time if exchanges are to be many.
+    found, replayed = run(num_updates=60, before_gradient=lambda learner, step: time.sleep(0.2))
     assert not found.failures
     assert 60 <= found.trace.applies.sum() < 60 + N
     assert (np.diff(found.trace.time) >= 0.0).all()

@@ -193,3 +193,33 @@ def test_an_elastic_run_goes_on_with_another_number_of_learners(tmp_path):
     mean = 1.5 + 3.5 * 0.9**20  # of the four; then one step of each toward its own target
     np.testing.assert_allclose(found.params["x"], mean + 0.1 * (TARGETS[:3] - mean), rtol=1e-6)
     assert len({*map(bytes, np.asarray(jax.random.key_data(found.key)))}) == 3
+
+
+def with_statistics(config):
+    """A task whose batches all have the statistic 3; the running one starts at 0."""
+    task = make_task(config, statistics={"mean": jnp.zeros(())}, statistics_decay=0.5)
+
+    def loss(params, batch, key):
+        value, metrics = task.loss(params, batch, key)
+        return value, (metrics, {"mean": jnp.full((), 3.0)})
+
+    return dataclasses.replace(task, loss=loss)
+
+
+def test_asynchronous_learners_keep_statistics_and_go_on_in_another_number(tmp_path):
+    def train(make, steps, number):
+        config = Config(LearnersConfig(number, engine="threads", elastic=True), steps=steps)
+        return runner.train(make(config), config, tmp_path, show_progress=False)
+
+    # Checkpoints up to release 0.3 are those of a task without statistics.
+    before = train(make_task, 40, 4)
+    opened = train(with_statistics, 40, 4)
+    np.testing.assert_array_equal(opened.state.params["x"], before.state.params["x"])
+    assert opened.model.statistics == {"mean": 0}
+    after = train(with_statistics, 100, 2)
+    assert after.state.steps.shape == (2,)
+    assert after.state.steps.sum() == 200
+    assert after.state.steps.min() >= 40
+    # A learner that made no update has still been averaged with one that made all.
+    np.testing.assert_allclose(after.model.statistics["mean"], 3, rtol=1e-3)
+    assert 0 <= after.model.params["x"] <= 1

@@ -1,0 +1,104 @@
+"""Wall time to a target loss on eight machines that are unequal, or come and go.
+
+    pip install '.[ray]' 'torch>=2.13' torchft
+    sudo "$(command -v python)" benchmarks/learners/unequal_machines.py books.txt
+
+A perceptron learns from scratch to predict the next letter of a plain text. Each machine is a
+process in a network namespace, behind a link of 100 Mbit/s with a round trip of 50 ms, and its
+gradient takes a pause, as if a device were working. What the file of results has is not measured
+again.
+"""
+
+import argparse
+import contextlib
+import tempfile
+from pathlib import Path
+
+from gossamer.benchmarks._churn.machine import LIBRARIES
+from gossamer.benchmarks._churn.race import SETTINGS, TITLES, Race
+from gossamer.benchmarks._harness import peers, plain_errors
+from gossamer.benchmarks._links import task
+from gossamer.benchmarks._links.job import Job, Run
+from gossamer.benchmarks._links.results import NotMeasuredError, Results
+
+Found = dict[tuple[str, str], tuple[Run, dict[str, float]]]  # by setting and method
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Training on unequal machines that come and go.")
+    parser.add_argument("text", type=Path, help="a plain text of at least 100,000 letters")
+    parser.add_argument("--methods", nargs="+", choices=TITLES, default=list(TITLES))
+    parser.add_argument("--settings", nargs="+", choices=SETTINGS, default=list(SETTINGS))
+    parser.add_argument("--target", type=float, default=1.7, help="loss on the development rows")
+    parser.add_argument("--pause", type=float, default=0.1, help="seconds of a gradient")
+    parser.add_argument("--results", type=Path, default=Path("runs/unequal_machines.json"))
+    parser.add_argument("--stored", action="store_true", help="measure nothing, show the results")
+    parser.add_argument("--figure", type=Path)
+    return parser.parse_args()
+
+
+def tabulate(found: Found) -> None:
+    heads = (
+        "Setting",
+        "Method",
+        "Seconds",
+        "Start-up",
+        "In gradients",
+        "Steps",
+        "Period",
+        "Test loss",
+    )
+    print(f"| {' | '.join(heads)} |\n{'|---' * len(heads)}|")
+    for (setting, method), (run, figures) in found.items():
+        again = f"; again {figures['return']:.0f}" if figures["return"] else ""
+        cells = [SETTINGS[setting].title, TITLES[method], f"{figures['seconds']:.0f}"]
+        cells += [f"{figures['start_up']:.0f}{again}", f"{figures['share']:.0%}", f"{run.steps:,}"]
+        print(f"| {' | '.join(cells)} | {run.period or ''} | {figures['test']:.3f} |")
+
+
+def draw(found: Found, target: float, path: Path) -> None:
+    """A bar for each method, a panel for each setting."""
+    from matplotlib.figure import Figure
+
+    settings = list(dict.fromkeys(setting for setting, _ in found))
+    figure = Figure(figsize=(8, 0.6 + 1.8 * len(settings)), layout="constrained")
+    panels = figure.subplots(len(settings), 1, sharex=True, squeeze=False)[:, 0]
+    for axes, setting in zip(panels, settings, strict=True):
+        bars = {TITLES[method]: x for (name, method), (_, x) in found.items() if name == setting}
+        titles = sorted(bars, key=lambda title: -bars[title]["seconds"])
+        whole = axes.barh(titles, [bars[x]["seconds"] for x in titles], label="training")
+        axes.barh(titles, [bars[x]["start_up"] for x in titles], label="first start-up")
+        axes.bar_label(whole, fmt="{:,.0f}", padding=3)
+        axes.set_title(SETTINGS[setting].title, loc="left", fontsize="medium")
+        axes.spines[["top", "right"]].set_visible(False)
+    panels[0].legend(frameon=False, loc="upper right")
+    panels[-1].set_xlabel(f"seconds from the launch to a loss of {target:g}")
+    figure.savefig(path, dpi=90)
+
+
+def main() -> None:
+    options = parse_options()
+    kind = task.describe(options.text)
+    if kind.is_fine_tuning:
+        raise ValueError(f"{options.text} must be a plain text, not a table.")
+    found: Found = {}
+    with tempfile.TemporaryDirectory() as rows:
+        if not options.stored:
+            options.methods = [x for x in options.methods if peers.find(LIBRARIES[x])]
+            options.results.parent.mkdir(parents=True, exist_ok=True)
+            task.prepare(options.text, Path(rows))
+        results = Results(options.results, kind.name, measures=not options.stored)
+        race = Race(
+            results, lambda run: Job(kind, run, rows, "", (0,), ""), options.target, options.pause
+        )
+        for setting in options.settings:
+            for method in options.methods:
+                with contextlib.suppress(NotMeasuredError):
+                    found[setting, method] = race.measure(method, setting)
+    tabulate(found)
+    if options.figure:
+        draw(found, options.target, options.figure)
+
+
+if __name__ == "__main__":
+    plain_errors.run(main)

@@ -1,0 +1,53 @@
+"""``gossamer head``: the meeting point of peers that train without a barrier."""
+
+import dataclasses
+import os
+
+import tyro
+
+from ..core.asynchrony import _ray_cluster, _ray_nodes
+from ..core.guards.texts import show
+from ..core.interruption import exit_on_sigterm
+
+DESCRIPTION = """Start the head of a Ray cluster, where peers of `gossamer.join` find each other.
+It runs until Ctrl-C. Whoever has its token can run code on all machines of the cluster.
+
+examples:
+  gossamer head
+  gossamer head --host 192.168.0.7 --port 6380"""
+
+
+@dataclasses.dataclass(frozen=True)
+class _Arguments:
+    port: int = 6379
+    """The port at which peers find the head."""
+    host: str = _ray_cluster.LOOPBACK
+    """The address of this machine in your network; by default only its own programs can join."""
+    cpus: int = 0
+    """Learners of `gossamer train --engine ray` that this machine takes."""
+
+
+def main(words: list[str]) -> int:
+    """Runs ``gossamer head`` with the words after it; returns the exit status."""
+    arguments = tyro.cli(_Arguments, prog="gossamer head", description=DESCRIPTION, args=words)
+    with (
+        exit_on_sigterm(),
+        _ray_nodes.open_head(arguments.host, arguments.port, arguments.cpus) as head,
+    ):
+        show("The head runs until Ctrl-C. Before you start a peer, type in its terminal:\n")
+        show(f"    export RAY_ADDRESS={head.address}\n")
+        show(_advise(head.node_ip_address))
+        _ray_nodes.watch(head)
+
+
+def _advise(address: str) -> str:
+    """What else peers need. The token itself is not shown, since terminals are logged."""
+    variables = [name for name in ("RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH") if os.environ.get(name)]
+    lines = [f"Peers need the token that {name} gives this command." for name in variables[:1]]
+    if address == _ray_cluster.LOOPBACK:
+        lines.append("Only this machine can join; `--host ADDRESS` admits others.")
+    elif not variables:
+        lines.append(
+            f"Other machines need a copy of {_ray_cluster.token_path()}, as ~/.ray/auth_token."
+        )
+    return "\n".join(lines)

@@ -1,0 +1,37 @@
+"""``gossamer node``: lend a machine to the learners of a run."""
+
+import dataclasses
+import os
+
+import tyro
+
+from ..core.asynchrony import _ray_nodes
+from ..core.guards.texts import show
+from ..core.interruption import exit_on_sigterm
+
+DESCRIPTION = """Add this machine to the cluster of `gossamer head`, until Ctrl-C. A run of
+`gossamer train --engine ray` that has fewer learners than it wants starts more of them here, and
+goes on without them when the machine leaves. Peers of `gossamer.join` do not need this command.
+
+example:
+  gossamer node 192.168.0.7:6379 --cpus 2"""
+
+
+@dataclasses.dataclass(frozen=True)
+class _Arguments:
+    head: tyro.conf.Positional[str]
+    """HOST:PORT, as `gossamer head` prints it."""
+    cpus: int = os.cpu_count() or 1
+    """Learners that this machine takes."""
+
+
+def main(words: list[str]) -> int:
+    """Runs ``gossamer node`` with the words after it; returns the exit status."""
+    arguments = tyro.cli(_Arguments, prog="gossamer node", description=DESCRIPTION, args=words)
+    with (
+        exit_on_sigterm(),
+        _ray_nodes.make_folder() as folder,
+        _ray_nodes.open_node(arguments.head, folder, arguments.cpus) as node,
+    ):
+        show(f"This machine has room for {arguments.cpus} learners, until Ctrl-C.")
+        _ray_nodes.watch(node)

@@ -1,0 +1,164 @@
+"""A peer's way to the others: it starts a courier, watches it, and replaces one that is cut off."""
+
+import concurrent.futures
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Protocol
+
+from ..guards.texts import show
+from . import _courier, _ray_nodes
+from ._ray_cluster import find_own_address
+
+Serve = Callable[[bytes], bytes]  # the reply to the message of another peer
+
+_LOOK_SECONDS = 2.0  # between two lists of the peers, and between two tries to reach the head
+_SILENT_SECONDS = 30.0  # without a list; by then Ray's head counts this node as dead, too
+_START_SECONDS = 180.0  # of a courier; it takes five on an idle machine
+_STOP_SECONDS = 5.0  # in which a courier tells the head that it leaves
+_COMMAND = f"from {_courier.__name__} import main; main()"
+
+
+class Post(Protocol):
+    """What carries a peer's messages. It may lose a message or its reply, or deliver it twice."""
+
+    peers: list[str]
+    """The names of the others, a few seconds old; some may be dead."""
+
+    def find_peers(self) -> list[str]:
+        """The names of the others, as of now."""
+        ...
+
+    def send(self, peer: str, message: bytes) -> concurrent.futures.Future:
+        """The reply of a peer, or a ConnectionError."""
+        ...
+
+    def close(self) -> None:
+        """Leaves the run."""
+
+
+class RayPost:
+    """The `Post` of a Ray cluster.
+
+    Args:
+        head: HOST:PORT.
+        run: the name that the peers share.
+        name: this peer's own.
+        serve: is called in a new thread for each message that comes.
+    """
+
+    def __init__(self, head: str, run: str, name: str, serve: Serve):
+        self.peers: list[str] = []
+        self._head, self._run, self._name, self._serve = head, run, name, serve
+        self._closing = threading.Event()
+        self._courier = contextlib.ExitStack()
+        self._channel = self._start_courier()
+        self._watcher = threading.Thread(target=self._watch, name="gossamer post", daemon=True)
+        self._watcher.start()
+
+    def find_peers(self) -> list[str]:
+        """See `Post.find_peers`."""
+        try:
+            names = self._channel.call(None, None).result(_SILENT_SECONDS)
+        except OSError as error:
+            raise ConnectionError(f"the head at {self._head} does not answer.") from error
+        self.peers = [name for name in names if name != self._name]
+        return self.peers
+
+    def send(self, peer: str, message: bytes) -> concurrent.futures.Future:
+        """See `Post.send`."""
+        return self._channel.call(peer, message)
+
+    def close(self) -> None:
+        """See `Post.close`."""
+        self._closing.set()
+        self._channel.close()
+        self._watcher.join(2 * _STOP_SECONDS)
+
+    def _watch(self) -> None:
+        """Keeps `peers` up to date, and a courier at work."""
+        while True:
+            with self._courier, contextlib.suppress(ConnectionError):
+                while not self._closing.wait(_LOOK_SECONDS):
+                    self.find_peers()
+            self.peers = []
+            if self._closing.is_set():
+                return
+            say(f"lost the head at {self._head}; this peer trains on alone until it is back.")
+            if not self._restart_courier():
+                return
+            say(f"the head at {self._head} is back.")
+
+    def _restart_courier(self) -> bool:
+        """Tries until it works, or the post is closed."""
+        while not self._closing.wait(_LOOK_SECONDS):
+            with contextlib.suppress(OSError):
+                self._channel = self._start_courier()
+                return True
+        return False
+
+    def _start_courier(self) -> _courier.Channel:
+        """The channel to a new courier, which ends with the context `_courier`."""
+        find_own_address(self._head)  # fails sooner than a process
+        with contextlib.ExitStack() as stack:
+            folder = Path(stack.enter_context(_ray_nodes.make_folder()))
+            door = stack.enter_context(socket.socket(socket.AF_UNIX))
+            door.bind(str(folder / _courier.SOCKET))
+            door.listen()
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-c", _COMMAND, self._head, self._run, self._name, folder],
+                stdin=subprocess.DEVNULL,
+                stdout=stack.enter_context((folder / "output").open("wb")),
+                stderr=subprocess.STDOUT,
+                start_new_session=True,  # Ctrl-C is for the program, which may want to save.
+            )
+            stack.callback(_kill, process)
+            channel = _courier.Channel(self._accept(door, process, folder), self._serve)
+            stack.callback(_wait, process)
+            stack.callback(channel.close)
+            threading.Thread(target=channel.listen, name="gossamer channel", daemon=True).start()
+            self._courier = stack.pop_all()
+        return channel
+
+    def _accept(
+        self, door: socket.socket, process: subprocess.Popen, folder: Path
+    ) -> socket.socket:
+        """The connection from a courier's mailbox; raises the courier's error if it has one."""
+        door.settimeout(0.2)
+        end = time.monotonic() + _START_SECONDS
+        while process.poll() is None and time.monotonic() < end and not self._closing.is_set():
+            with contextlib.suppress(TimeoutError):
+                connection, _ = door.accept()
+                connection.settimeout(None)
+                return connection
+        if (folder / _courier.ERROR).exists():
+            raise ConnectionError((folder / _courier.ERROR).read_text(encoding="utf-8"))
+        last_words = (folder / "output").read_text(errors="replace").strip().rpartition("\n")[2]
+        raise ConnectionError(
+            f"no node of Ray could join {self._head} ({last_words or 'it said nothing'}); the head "
+            "must reach all ports of this machine, and have the same versions of Python and Ray."
+        )
+
+
+def say(line: str) -> None:
+    """Tells the user of a peer what has happened to it."""
+    show(f"gossamer: {line}", file=sys.stderr)
+
+
+def _wait(process: subprocess.Popen) -> None:
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(_STOP_SECONDS)
+
+
+def _kill(process: subprocess.Popen) -> None:
+    """Ends a courier that is still there, with the processes of its node."""
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()

@@ -1,0 +1,181 @@
+"""Nodes of a Ray cluster that lasts longer than one program: its head, and those that join it.
+
+Each node lives in a context, has a temporary folder of its own, and dies with its process. All
+start under `_ray_cluster.isolated`.
+"""
+
+import contextlib
+import importlib
+import ipaddress
+import os
+import secrets
+import socket
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NoReturn
+
+from ._ray_cluster import LOOPBACK, find_own_address, import_ray, isolated, token_path
+
+# Ray sends a message of more than 100 kB through its object store, which takes several round
+# trips. Up to this size, in bytes, messages travel inside the call.
+_LARGEST_INLINE = 2**26
+_OBJECT_STORE_BYTES = 2**28  # Ray puts what does not fit on the disk.
+
+
+def make_folder() -> tempfile.TemporaryDirectory[str]:
+    """A private folder for a node, whose path leaves room for Ray's sockets (104 bytes in all)."""
+    parent = os.environ.get("RAY_TMPDIR", "/tmp")
+    return tempfile.TemporaryDirectory(prefix="ray-", dir=parent, ignore_cleanup_errors=True)
+
+
+@contextlib.contextmanager
+def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
+    """The head of a cluster, as Ray's ``Node``. It stores a token if there is none."""
+    import_ray()
+    address = _check_free(host, port)
+    if _needs_token(address) and not _has_token():
+        _store_token()
+    config = {
+        "max_direct_call_object_size": _LARGEST_INLINE,
+        "task_rpc_inlined_bytes_limit": _LARGEST_INLINE,
+        "worker_niceness": 0,  # or a busy training would starve its own mailbox
+    }
+    options = {"gcs_server_port": port, "include_dashboard": False, "no_monitor": True}
+    with (
+        make_folder() as folder,
+        _open(address, folder, num_cpus, _system_config=config, **options) as node,
+    ):
+        yield node
+
+
+@contextlib.contextmanager
+def open_node(head: str, folder: str, num_cpus: int) -> Iterator[Any]:
+    """A node of the cluster at `head`, HOST:PORT, as Ray's ``Node``."""
+    ray = import_ray()
+    address = find_own_address(head)
+    if _needs_token(address) and not _has_token():
+        raise PermissionError(
+            f"the head at {head} admits only those who have its token; copy {token_path()} from "
+            "its machine, or set RAY_AUTH_TOKEN."
+        )
+    try:
+        with isolated(address):
+            address = _address_in_cluster(head, address)
+        with _open(address, folder, num_cpus, gcs_address=head) as node:
+            yield node
+    except ray.exceptions.AuthenticationError as error:
+        raise PermissionError(
+            f"the head at {head} has another token; copy {token_path()} from its machine, or set "
+            "RAY_AUTH_TOKEN."
+        ) from error
+
+
+def watch(node: Any) -> NoReturn:
+    """Waits for as long as a node works."""
+    while True:
+        if dead := {kind for kind, _ in node.dead_processes()} & {"gcs_server", "raylet"}:
+            raise ConnectionError(
+                f"Ray's {min(dead)} has ended, as it does after a minute without its head or when "
+                "it is killed; start this command again."
+            )
+        time.sleep(1.0)
+
+
+@contextlib.contextmanager
+def drive(node: Any, namespace: str) -> Iterator[None]:
+    """Makes this process a driver of Ray on a node that it has opened."""
+    ray = import_ray()
+    with isolated(node.node_ip_address):
+        ray.init(node.address, namespace=namespace, log_to_driver=False, _temp_dir=node.temp_dir)
+    try:
+        yield
+    finally:
+        ray.shutdown()
+
+
+@contextlib.contextmanager
+def _open(address: str, folder: str, num_cpus: int, **options: Any) -> Iterator[Any]:
+    """A head, or with the option ``gcs_address`` another node."""
+    if num_cpus < 0:
+        raise ValueError(f"`cpus` must be at least 0, got {num_cpus}.")
+    parameters = importlib.import_module("ray._private.parameter").RayParams(
+        node_ip_address=address,
+        temp_dir=folder,
+        num_cpus=num_cpus,
+        object_store_memory=_OBJECT_STORE_BYTES,
+        include_log_monitor=False,
+        env_vars={"HOME": str(Path.home())},  # Actors get back the home that `isolated` hides.
+        **options,
+    )
+    is_head = "gcs_address" not in options
+    with isolated(address):
+        node = importlib.import_module("ray._private.node").Node(
+            parameters, head=is_head, shutdown_at_exit=False
+        )
+    try:
+        yield node
+    finally:
+        node.kill_all_processes(check_alive=False, allow_graceful=True)
+
+
+def _address_in_cluster(head: str, address: str) -> str:
+    """The address by which others reach this machine, given that by which it reaches the head.
+
+    The two differ on the head's own machine, where its name often stands for a loopback address.
+    """
+    nodes = importlib.import_module("ray._raylet").GcsClient(head).get_all_node_info().values()
+    if not _is_loopback(address):
+        return address
+    return next(node.node_manager_address for node in nodes if node.is_head_node)
+
+
+def _check_free(host: str, port: int) -> str:
+    """The numeric address of `host`, if this machine can listen there."""
+    if not 0 < port < 2**16:
+        raise ValueError(f"`port` must be from 1 to 65535, got {port}.")
+    try:
+        address = socket.gethostbyname(host)
+        socket.create_server((address, port)).close()
+    except OSError as error:
+        reason = (
+            error.strerror if isinstance(error, socket.gaierror) else os.strerror(error.errno or 0)
+        )
+        raise ValueError(
+            f"cannot listen at {host}:{port} ({reason}); `host` must be an address of this "
+            "machine, and `port` a free one."
+        ) from error
+    if ipaddress.ip_address(address).is_unspecified:
+        raise ValueError(f"`host` must be the address by which others reach this one, got {host}.")
+    return LOOPBACK if _is_loopback(address) else address
+
+
+def _needs_token(address: str) -> bool:
+    """Whether Ray asks for a token. Whoever reaches a node without one can run code on it."""
+    if os.environ.setdefault("RAY_AUTH_MODE", "token").lower() != "disabled":
+        return True
+    if not _is_loopback(address):
+        raise PermissionError(
+            f"without a token, everybody who reaches {address} could run code on this machine; "
+            "unset RAY_AUTH_MODE."
+        )
+    return False
+
+
+def _has_token() -> bool:
+    is_named = os.environ.get("RAY_AUTH_TOKEN") or os.environ.get("RAY_AUTH_TOKEN_PATH")
+    return bool(is_named) or token_path().is_file()
+
+
+def _store_token() -> None:
+    """Writes a random token where Ray looks for it, readable by this user alone."""
+    path = token_path()
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    with tempfile.NamedTemporaryFile("w", dir=path.parent, delete=False) as draft:
+        draft.write(secrets.token_hex(32))
+    Path(draft.name).replace(path)
+
+
+def _is_loopback(address: str) -> bool:
+    return ipaddress.ip_address(address).is_loopback

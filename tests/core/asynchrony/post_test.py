@@ -1,0 +1,131 @@
+"""Peers and learners on a real head, on this machine's loopback address."""
+
+import contextlib
+import os
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import jax.numpy as jnp
+import numpy as np
+import pytest
+
+import gossamer
+from gossamer.core.asynchrony import _post
+
+pytestmark = pytest.mark.slow
+
+GOSSAMER = [sys.executable, "-c", "import sys, gossamer.cli.main as m; sys.exit(m.main())"]
+EXAMPLE = Path(__file__).parents[3] / "examples" / "gossip_without_waiting.py"
+PATIENCE = 300.0  # seconds, which only a test that fails waits out
+
+
+@contextlib.contextmanager
+def running(*command, until=""):
+    """A process, once it has printed a line with these words."""
+    options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(command, **options) as process:
+        try:
+            if until:
+                read_until(process, until)
+            yield process
+        finally:
+            process.terminate()
+
+
+def read_until(process, words):
+    lines = []
+    for line in process.stdout:
+        lines.append(line)
+        if words in line:
+            return "".join(lines)
+    raise AssertionError("".join(lines))
+
+
+@pytest.mark.checkout
+def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx):
+    peer = sys.executable, str(EXAMPLE), "--updates", "1000"
+    with ray_head(), running(*peer) as first, running(*peer, until="2 peers") as killed:
+        killed.kill()
+        with running(*peer) as newcomer:
+            outputs = [x.communicate(timeout=PATIENCE)[0] for x in (first, newcomer)]
+    assert re.search(r"joins with the weights of \S+, after [1-9]", outputs[1]), outputs
+    for output in outputs:
+        assert float(re.search(r"accuracy of the mean (.*)%", output)[1]) > 78
+
+
+def test_peers_train_on_without_their_head_and_meet_again(ray_head, monkeypatch, capsys):
+    monkeypatch.setattr(_post, "_SILENT_SECONDS", 8.0)
+
+    def mix_until(condition):
+        end = time.monotonic() + PATIENCE
+        while not condition():
+            assert time.monotonic() < end
+            trees[:] = [peer.mix(x) for peer, x in zip(peers, trees, strict=True)]
+            time.sleep(0.02)
+
+    with contextlib.ExitStack() as stack:
+        with ray_head() as first_head:
+            assert (Path.home() / ".ray" / "auth_token").stat().st_mode & 0o077 == 0
+            with monkeypatch.context() as stranger:
+                stranger.setenv("RAY_AUTH_TOKEN", "guessed")
+                with pytest.raises(ConnectionError, match="has another token; copy"):
+                    gossamer.join("run")
+            peers = [stack.enter_context(gossamer.join("run")) for _ in range(2)]
+            trees = [peer.start(jnp.zeros(100_000), None)[0] for peer in peers]
+            trees[0] += 2
+            mix_until(lambda: np.allclose(trees, 1, atol=1e-3))
+            first_head.kill()
+        mix_until(lambda: [peer.num_peers for peer in peers] == [1, 1])
+        trees[0] += 2
+        np.testing.assert_allclose(peers[0].mix(trees[0]), peers[0].average(), rtol=1e-6)
+        with ray_head():
+            mix_until(lambda: np.allclose(trees, 2, atol=1e-3))
+            stack.close()
+    said = capsys.readouterr().err
+    assert said.count("trains on alone") == len(re.findall(r"\d is back", said)) == 2
+
+
+LEARNERS = """
+import os, pathlib, sys, time
+import jax, jax.numpy as jnp, optax
+import gossamer
+from gossamer.core.asynchrony import ray_runtime, simulation
+
+folder = pathlib.Path(sys.argv[1])
+start, key, optimizer = jnp.arange(3.0)[:, None], jax.random.key(0), optax.sgd(0.01)
+gradient = lambda x, batch, key: x - jax.random.normal(key, x.shape)
+
+def pause(learner, step):
+    (folder / "home").write_text(os.environ["HOME"])
+    time.sleep(0.02)
+
+options = {"num_updates": 10**6, "before_gradient": pause, "max_restarts": 0}
+with ray_runtime.Actors(gradient, optimizer, key, gossamer.topology.ring(3), **options) as run:
+    run.start(simulation.init_state(start, optimizer))
+    total = 0
+    for number in 1, 3, 1, 3:
+        seen = set()
+        while len(seen) != number:
+            updates = run.advance(total + 30)
+            total, seen = total + len(updates), {update.learner for update in updates[-20:]}
+        print("learners:", number, flush=True)
+"""
+
+
+def test_a_run_takes_learners_as_machines_come_and_go(ray_head, tmp_path):
+    node = *GOSSAMER, "node", os.environ["RAY_ADDRESS"], "--cpus", "2"
+    with (
+        ray_head("--cpus", "1"),
+        running(sys.executable, "-c", LEARNERS, str(tmp_path)) as run,
+    ):
+        assert "room for 1 of 3 learners" in read_until(run, "learners: 1")
+        with running(*node):
+            read_until(run, "learners: 3")
+        read_until(run, "learners: 1")
+        with running(*node):  # although no learner may restart after a failure of its own
+            read_until(run, "learners: 3")
+            assert run.wait(PATIENCE) == 0
+    assert (tmp_path / "home").read_text() == os.environ["HOME"]
