@@ -44,7 +44,7 @@ def shipped_folders() -> list[Path]:
         and not path.name.startswith((".", "__"))
         and path.suffix != ".egg-info"
     ]
-    shared = ("analysis", "_harness", "_links", "_programs")
+    shared = ("analysis", "_churn", "_harness", "_links", "_programs")
     return [*top, *(ROOT / "benchmarks" / x for x in shared)]
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 import sys
+import time
 from typing import Any
 
 import jax
@@ -39,13 +40,16 @@ def train(machine: Machine) -> None:
 
     params: Any = task.draw_weights(job.task, rows, seed=0)
     state = jax.jit(optimizer(1.0).init)(params)
-    with join("letters", f"{FIRST}:{HEAD_PORT}", bits=4 if run.method == "peers" else 32) as peer:
+    with join("letters", f"{FIRST}:{HEAD_PORT}") as peer:
         params, state = peer.start(params, state)
+        mixing = 0.0  # seconds of the last `mix`
         for number in itertools.count():
             if (common_step := peer.progress // run.number) >= run.steps:
                 break
             batch = machine.draw_batch(rows, number)
             params, state, value = step(params, state, batch, rates[common_step])
-            machine.compute(peers=peer.num_peers, loss=float(value))
-            params = peer.mix(params, state)
+            machine.compute(peers=peer.num_peers, loss=float(value), mixing=mixing)
+            begin = time.perf_counter()
+            params = jax.block_until_ready(peer.mix(params, state))
+            mixing = time.perf_counter() - begin
         machine.finish(peer.average())

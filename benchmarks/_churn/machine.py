@@ -22,7 +22,6 @@ FIRST = network.address(0)
 HEAD_PORT, GROUP_PORT = 6379, 7177
 LIBRARIES = {
     "peers": "gossamer",
-    "peers_32": "gossamer",
     "local": "jax",
     "sparse": "jax",
     "torch_local": "torch",
@@ -35,7 +34,7 @@ class Machine(NamedTuple):
     """What a process is told."""
 
     job: Job
-    index: int
+    rank: int  # its number, from 0
     life: int  # the number of its restarts
     pause: float  # seconds of a gradient
     folder: str  # of diaries, checkpoints and weights
@@ -46,19 +45,17 @@ class Machine(NamedTuple):
         begin = time.time()
         time.sleep(self.pause)
         entry = {"life": self.life, "time": begin, "pause": self.pause} | facts
-        with diary_path(self.folder, self.index).open("a") as file:
+        with diary_path(self.folder, self.rank).open("a") as file:
             print(json.dumps(entry), file=file)
 
     def draw_batch(self, rows: task.Batch, step: int) -> task.Batch:
         """The rows of this machine, for methods in which it counts its own steps."""
         batch = task.draw_batch(self.job.task, rows, self.job.run.number, self.life, step)
-        return {name: x[self.index] for name, x in batch.items()}
+        return {name: x[self.rank] for name, x in batch.items()}
 
     def finish(self, weights: dict[str, Any]) -> None:
         """Writes the result of the run."""
-        _write(
-            weights_path(self.folder, self.index), {k: np.asarray(x) for k, x in weights.items()}
-        )
+        _write(weights_path(self.folder, self.rank), {k: np.asarray(x) for k, x in weights.items()})
 
 
 def diary_path(folder: str | Path, index: int) -> Path:
@@ -86,12 +83,12 @@ def _train_in_step(machine: Machine, library: str) -> None:
     """A method with a barrier and a fixed number of machines; after a failure all start again."""
     job = machine.job
     learner = importlib.import_module(f".._links.{library}_learner", __package__)
-    learner.join(f"{FIRST}:{GROUP_PORT}", job.run.number, machine.index)
+    learner.join(f"{FIRST}:{GROUP_PORT}", job.run.number, machine.rank)
     rows = task.read(job.rows, "train")
     learners = learner.Learners(job, rows, seed=0)
 
     def checkpoint(step: int) -> Path:
-        return Path(machine.folder) / f"{step}.checkpoint{machine.index}"
+        return Path(machine.folder) / f"{step}.checkpoint{machine.rank}"
 
     if machine.first_step:
         learners.restore(pickle.loads(checkpoint(machine.first_step).read_bytes()))

@@ -24,7 +24,6 @@ LINK = Link(megabits=100, round_trip=50)
 KILL_SECONDS = 60.0
 TITLES = {
     "peers": "gossamer.join",
-    "peers_32": "gossamer.join, 32 bits",
     "local": "local_steps",
     "sparse": "sparse_adamw",
     "torch_local": "PyTorch local SGD",
@@ -78,7 +77,7 @@ class Race:
         """The run that should be fastest."""
         if method == "sparse":
             return self._shortest("sparse", period=0)
-        if method.startswith("peers"):
+        if method == "peers":
             # No simulation has their order of events. They mix about as often as this one does.
             return self._shortest("local", period=4)._replace(method=method, period=0)
         probe = Run(method, NUMBER, _PROBE_STEPS, _FIRST_RATE, _PROBE_PERIOD)
@@ -132,18 +131,19 @@ class Race:
 
 
 def _read_diaries(machines: fleet.Fleet) -> dict[str, float]:
-    """Seconds of start-up, of a return and of a step, and the share of the time in gradients.
+    """Seconds of start-up, of a return and of a step, and the shares of pauses and of `mix`.
 
-    Start-up ends with a machine's first update. The share counts from then to its death or its
+    Start-up ends with a machine's first update. Shares count from then to its death or its
     last update; the steps are those of the first machine.
     """
-    start_ups, returns, computing, alive = [], [], 0.0, 0.0
+    start_ups, returns, computing, mixing, alive = [], [], 0.0, 0.0, 0.0
     for index, launches in enumerate(machines.launches):
         for life, entries in enumerate(machines.read_lives(index)):
             if len(entries) < 2:
                 continue
             (returns if life else start_ups).append(entries[1]["time"] - launches[life])
             computing += sum(entry["pause"] for entry in entries[1:-1])
+            mixing += sum(entry.get("mixing", 0.0) for entry in entries[2:])
             alive += entries[-1]["time"] - entries[1]["time"]
     times = [entry["time"] for entry in machines.read_lives(0)[0]]
     later = times[len(times) // 2 // _PROBE_PERIOD * _PROBE_PERIOD :][::_PROBE_PERIOD]
@@ -152,4 +152,5 @@ def _read_diaries(machines: fleet.Fleet) -> dict[str, float]:
         "return": max(returns, default=0.0),
         "step": float(np.mean(np.diff(later))) / _PROBE_PERIOD,
         "share": computing / alive,
+        "mixing": mixing / alive,
     }

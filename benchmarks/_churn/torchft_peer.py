@@ -31,7 +31,7 @@ def train(machine: Machine) -> None:
     """Trains until the rounds of all machines together have the updates of the run."""
     job, run = machine.job, machine.job.run
     # torchft tells others the name of its host, which all namespaces share.
-    vars(socket)["gethostname"] = lambda: network.address(machine.index)
+    socket.gethostname = lambda: network.address(machine.rank)
     torch, torchft = peers.require("torch"), peers.require("torchft")
     rows = task.read(job.rows, "train")
     rates = task.learning_rates(job.task, run.steps, run.learning_rate)
@@ -67,7 +67,7 @@ def train(machine: Machine) -> None:
         store_addr=socket.gethostname(),
         store_port=store.port,
         lighthouse_addr=f"http://{FIRST}:{HEAD_PORT}",
-        replica_id=f"machine{machine.index}",
+        replica_id=f"machine{machine.rank}",
         init_sync=False,  # All start from the same weights.
     )
     with peers.require("torchft.local_sgd").LocalSGD(manager, model, optimizer, run.period):

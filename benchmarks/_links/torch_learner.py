@@ -64,6 +64,9 @@ class Learners:
         """See `jax_learner.Learners.restore`."""
         self._model.load_state_dict(saved[0])
         self._optimizer.load_state_dict(saved[1])
+        if inner := getattr(self._optimizer, "optim", None):
+            # Loading gives the wrapped optimizer new groups; `step` sets the learning rate there.
+            self._optimizer.param_groups = inner.param_groups
 
     def weights(self) -> dict[str, Any]:
         """See `jax_learner.Learners.weights`."""

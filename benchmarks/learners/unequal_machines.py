@@ -43,7 +43,7 @@ def tabulate(found: Found) -> None:
         "Method",
         "Seconds",
         "Start-up",
-        "In gradients",
+        "In pauses",
         "Steps",
         "Period",
         "Test loss",
@@ -54,6 +54,8 @@ def tabulate(found: Found) -> None:
         cells = [SETTINGS[setting].title, TITLES[method], f"{figures['seconds']:.0f}"]
         cells += [f"{figures['start_up']:.0f}{again}", f"{figures['share']:.0%}", f"{run.steps:,}"]
         print(f"| {' | '.join(cells)} | {run.period or ''} | {figures['test']:.3f} |")
+    if shares := [figures["mixing"] for _, figures in found.values() if figures.get("mixing")]:
+        print(f"\nPeers spent {min(shares):.1%} to {max(shares):.1%} of their time in `mix`.")
 
 
 def draw(found: Found, target: float, path: Path) -> None:
