@@ -17,6 +17,7 @@ from .core.gradient_compression.low_rank import low_rank as low_rank
 from .core.learners import average as average
 from .core.learners import parallelize as parallelize
 from .core.learners import replicate as replicate
+from .core.onnx_graphs import from_onnx as from_onnx
 from .core.quantization import Policy as Policy
 from .core.quantization import deployed as deployed
 from .core.quantization import distill as distill

@@ -28,7 +28,7 @@ COMMANDS = {
     "transcribe": "transcribe audio files",
     "serve": "transcribe over HTTP, for clients of OpenAI's audio API",
     "align": "force-align a transcript to audio",
-    "quantize": "write a Whisper model in four bits into one file",
+    "quantize": "write a network of the hub or an ONNX file in four bits",
     "export": "export a recognizer to run without JAX",
     "corpus": "prepare speech corpora, licensed or synthetic",
     "alternatives": "decode n-best lists of a corpus",

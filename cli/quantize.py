@@ -8,28 +8,86 @@ import tyro
 
 from ..core.guards.texts import show
 
-DESCRIPTION = """Write Parakeet or Whisper in four bits into one file, with settings and tokenizer.
-Whoever gets the file needs neither the float checkpoint nor the time to quantize it. On the Hugging
-Face hub, name it quantized.safetensors; then the repository's name opens it.
+DESCRIPTION = """Write a network in four bits into one file, which runs without the original.
+
+An encoder or a classifier of the hub, or any ONNX file, is calibrated on your samples. Its
+.safetensors file opens by `gossamer.load_pretrained`, and its .onnx file in ONNX Runtime.
+Parakeet and Whisper need no samples. On the Hugging Face hub, name their file
+quantized.safetensors; then the repository's name opens it.
 
 examples:
-  gossamer quantize parakeet --output parakeet.safetensors
-  gossamer transcribe --pretrained parakeet.safetensors recording.wav"""
+  gossamer quantize intfloat/e5-small-v2 --samples texts.txt --output e5.safetensors
+  gossamer quantize model.onnx --samples inputs.npz --output small.onnx
+  gossamer quantize parakeet --output parakeet.safetensors"""
 
 
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     model: tyro.conf.Positional[str]
-    """The model: its name on the hub, its folder, a LoRA adapter, or a fine-tuning run."""
+    """An ONNX file, or a model's name on the hub or its folder; for a recognizer also a LoRA
+    adapter or a fine-tuning run."""
     output: Path
     """The file to write."""
+    samples: Path | None = None
+    """Typical inputs: a file with a text on each line (for a reranker a query, a tab and a
+    passage), a folder of images, or an .npz file of arrays by input name."""
     bits: Literal[4, 8] = 4
-    """The width of the weights. With 4, the most sensitive matrices of Whisper still get 8."""
+    """The width of the weights. With 4, the most sensitive matrices still get 8."""
+    activation_bits: Literal[4, 8, 32] = 8
+    """The width of the inputs of products; 32 leaves them in float."""
+    max_bytes: int | None = None
+    """The size of the weights, which is filled with matrices of 8 bits."""
+    mixed: bool = True
+    """Whether sensitive matrices get 8 bits."""
+    keep: str | None = None
+    """A regular expression for the names of weights that stay in float."""
+    logits: bool | None = None
+    """Whether outputs are compared as distributions; by default if the model has logits."""
+    checkpoints: Path | None = None
+    """A folder that keeps each rounded block, so that the command goes on after an interruption."""
+
+
+_OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkpoints"
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(_Arguments, prog="gossamer quantize", description=DESCRIPTION, args=words)
+    options = {name: getattr(arguments, name) for name in _OF_SAMPLES}
+    if arguments.samples is not None:
+        from ..core.quantization.standalone.job import quantize_model
+
+        model, samples, output = arguments.model, arguments.samples, arguments.output
+        show(
+            "\n".join(quantize_model(model, samples, output, weight_bits=arguments.bits, **options))
+        )
+        return 0
+    has_options = any(value != getattr(_Arguments, name) for name, value in options.items())
+    if has_options or not _may_be_recognizer(arguments.model):
+        raise ValueError(
+            "`--samples` is missing: texts, a folder of images, or an .npz file of arrays. Only "
+            "Parakeet and Whisper need none, and of the other options take only `--bits`."
+        )
+    _quantize_recognizer(arguments)
+    return 0
+
+
+def _may_be_recognizer(model: str) -> bool:
+    """False for what surely is none; the recognizers' own messages tell all other faults."""
+    from ..core.models import model_files
+
+    if model.lower().endswith(".onnx"):
+        return False
+    try:
+        config = model_files.open_model(model).read_json("config.json")
+    except ValueError:
+        return True
+    return "pretrained_cfg" not in config and config.get("model_type", "whisper").startswith(
+        ("whisper", "parakeet")
+    )
+
+
+def _quantize_recognizer(arguments: _Arguments) -> None:
     from ..core.models.model_files import QUANTIZED
     from ..speech.config.pretrained import is_parakeet
 
@@ -46,4 +104,3 @@ def main(words: list[str]) -> int:
     checkpoint: Any = open_checkpoint(model)
     save(checkpoint, arguments.bits, output)
     show(f"{output}: {output.stat().st_size / 1e6:,.1f} MB")
-    return 0

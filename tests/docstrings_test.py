@@ -25,6 +25,7 @@ from gossamer.core import hub, quantization
 from gossamer.core.training import init_state, train_step
 from gossamer.speech.corpora.corpus import PROMPTS
 
+from . import onnx_models
 from .physics.spins.crystals.files_test import tb2j
 from .vision.models.torch_weights_test import state_of
 
@@ -277,6 +278,7 @@ def classifier_run(path, request):
 FILES = {
     "reviews.csv": lambda path, _: path.write_text("text,label\nFine.,positive\n"),
     "greeting.flac": lambda path, _: shutil.copy(PROMPTS / "agent-pass.flac", path),
+    "model.onnx": lambda path, _: onnx_models.write_perceptron(path),
     "model.safetensors": lambda path, _: small().save(path),
     "exported": lambda path, request: imported("speech.deployment.export.export")(
         streaming(request), path

@@ -24,6 +24,8 @@ _KINDS = {  # by a pattern for the path of an entry
     "digests": "checksums of models' files",
     "graphs": "decoding graphs",
     "indexes/index-*": "index of training texts",
+    f"onnx/{32 * '[0-9a-f]'}": "export to ONNX",
+    "standalone/programs": "compiled programs",
     "packages": "packages with public texts",
     "trunks": "encoded recordings",
 }

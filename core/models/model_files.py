@@ -35,6 +35,16 @@ class ModelFiles:
     _commit: str | None = None  # on the hub
     _base: "ModelFiles | None" = None  # of a LoRA adapter, the model that it changes
 
+    @property
+    def commit(self) -> str | None:
+        """The commit of a model of the hub; None for a folder."""
+        return self._commit
+
+    @property
+    def is_adapter(self) -> bool:
+        """Whether it is a LoRA adapter, whose other files are those of its base."""
+        return self._base is not None
+
     def read_json(self, name: str) -> dict[str, Any]:
         """A file of settings; empty if there is none."""
         if (path := self.find(name)) is None:

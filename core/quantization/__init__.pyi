@@ -20,7 +20,6 @@ from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
 from .pretrained.network import PretrainedNetwork as PretrainedNetwork
 from .pretrained.network import deployed as deployed
-from .pretrained.network import load_pretrained as load_pretrained
 from .pretrained.post_training import quantize_pretrained as quantize_pretrained
 from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
@@ -31,6 +30,8 @@ from .quantizers import pact_plus as pact_plus
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
 from .sites import deploy_variables as deploy_variables
+from .standalone.model import StandaloneModel as StandaloneModel
+from .standalone.model import load_pretrained as load_pretrained
 from .tensor import matmul as matmul
 from .tensor import pack as pack
 

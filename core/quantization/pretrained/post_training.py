@@ -87,6 +87,7 @@ def quantize_pretrained(
         >>> small.save("model.safetensors")
     """
     _check_bits(weight_bits, activation_bits)
+    _refuse_other_frameworks(apply, params)
     calibration, held_out = split_batches(batches)
     params = check_params(params)
     leaves, tree = dict(named_leaves(params)), jax.tree.structure(params)
@@ -147,6 +148,23 @@ def _check_bits(weight_bits: int, activation_bits: int) -> None:
         raise ValueError(f"`weight_bits` must be 4 or 8, got {weight_bits}; `quantize` has others.")
     if activation_bits not in _passes.ACTIVATIONS:
         raise ValueError(f"`activation_bits` must be 4, 8 or 32, got {activation_bits}.")
+
+
+def _refuse_other_frameworks(apply: Any, params: Any) -> None:
+    """Names the way for a file, and for a module or the `state_dict` of PyTorch."""
+    if isinstance(apply, str | os.PathLike):
+        raise TypeError(
+            f"`apply` must be a function, got the path {os.fspath(apply)!r}; take `apply, params = "
+            "gossamer.from_onnx(path)`, or run `gossamer quantize PATH --samples ...`."
+        )
+    tensors = [*params.values()] if isinstance(params, Mapping) else []
+    classes = [kind for x in (apply, *tensors) for kind in type(x).__mro__]
+    if any(kind.__module__.partition(".")[0] == "torch" for kind in classes):
+        raise TypeError(
+            "`apply` and `params` must be of JAX, got PyTorch's; write the module by "
+            "`torch.onnx.export`, and take `apply, params = gossamer.from_onnx(path)`. For a model "
+            "of transformers, run `gossamer quantize NAME --samples ...`."
+        )
 
 
 def split_batches(batches: Iterable[Any]) -> tuple[list[Batch], list[Batch]]:

@@ -1,0 +1,5 @@
+"""Networks in the ONNX format, as functions of JAX."""
+
+import lazy_loader
+
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

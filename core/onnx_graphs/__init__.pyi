@@ -1,0 +1,2 @@
+from .function import OnnxNetwork as OnnxNetwork
+from .function import from_onnx as from_onnx

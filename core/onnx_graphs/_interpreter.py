@@ -1,0 +1,126 @@
+"""Checks a `Graph`, and runs it node by node while JAX traces.
+
+Exports compute the shapes of their arrays by nodes. Those run in NumPy at once, since all their
+inputs are known, and leave nothing in JAX's program. So one graph serves every batch size.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.core import Tracer
+
+from ._operators import elementwise, layers, reductions, resizing, shapes, signature, windows
+from .graph import Graph, Node
+
+OPERATORS = {
+    name: operator
+    for module in (elementwise, layers, reductions, resizing, shapes, windows)
+    for name, operator in module.OPERATORS.items()
+}
+_BRANCHES = "then_branch", "else_branch"  # of the operator If
+_OF_SHAPES = "Shape", "Size"  # the operators that read no value of their input
+
+
+def check(graph: Graph, parameters: Collection[str] = ()) -> None:
+    """Raises a ValueError that names all that is not supported, or a name that nothing defines."""
+    unsupported = set()
+    for node in graph.all_nodes():
+        if node.operator == "If" and len(node.branches()) == len(_BRANCHES):
+            continue
+        if node.operator not in OPERATORS:
+            unsupported.add(node.operator)
+        elif what := signature.find_unsupported(OPERATORS[node.operator], node, graph.opset):
+            unsupported.add(f"{node.operator} {what}")
+    if unsupported:
+        raise ValueError(
+            f"these operators are not supported: {', '.join(sorted(unsupported))}. Take the plain "
+            "export in float of an encoder or a vision network, not an optimized or quantized one."
+        )
+    _check_names(graph, set(parameters))
+
+
+def find_static_names(graph: Graph) -> set[str]:
+    """The names whose values decide a shape, directly or by way of other nodes."""
+    static = set()
+    for node in reversed(list(graph.all_nodes())):
+        if node.operator in OPERATORS:
+            positions = signature.static_positions(OPERATORS[node.operator])
+            static |= {name for i, name in enumerate(node.inputs) if i in positions}
+        if static.intersection(node.outputs) and node.operator not in _OF_SHAPES:
+            static |= {*node.inputs, *(x for branch in node.branches() for x in branch.outputs)}
+    return static - {""}
+
+
+def run(graph: Graph, given: Mapping[str, Any]) -> list[Any]:
+    """The outputs of a graph, from its inputs and from the arrays that it does not hold itself."""
+    values = {"": None, **given, **graph.arrays}
+    for node in graph.nodes:
+        if node.operator == "If":
+            results = _choose(node, values)
+        else:
+            results = _apply(node, [values[name] for name in node.inputs], graph.opset)
+        values.update((name, x) for name, x in zip(node.outputs, results, strict=False) if name)
+    return [values[name] for name in graph.outputs]
+
+
+def narrow(x: Any) -> Any:
+    """An array of NumPy in the dtype that JAX would give it; integers saturate, and do not wrap."""
+    if not isinstance(x, np.ndarray):
+        return x
+    dtype = jax.dtypes.canonicalize_dtype(x.dtype)
+    if dtype != x.dtype and jnp.issubdtype(dtype, jnp.integer):
+        x = np.clip(x, jnp.iinfo(dtype).min, jnp.iinfo(dtype).max)
+    return np.asarray(x, dtype)
+
+
+def _apply(node: Node, inputs: list[Any], opset: int) -> tuple[Any, ...]:
+    operator = OPERATORS[node.operator]
+    static = signature.static_positions(operator)
+    where = f"{node.operator}, which makes {node.outputs[0]!r}"
+    if any(isinstance(x, Tracer) for i, x in enumerate(inputs) if i in static):
+        raise ValueError(
+            f"the shapes of {where}, depend on the values of the network's inputs, which JAX "
+            "cannot compile; export the network without that part."
+        )
+    is_known = not any(isinstance(x, jax.Array) for i, x in enumerate(inputs) if i not in static)
+    for i, x in enumerate(inputs):
+        if x is not None and i in static:
+            inputs[i] = np.asarray(x)
+        elif not is_known:
+            inputs[i] = narrow(x)
+    try:
+        with np.errstate(all="ignore"), jax.numpy_rank_promotion("allow"):
+            keywords = signature.keywords(operator, node, opset)
+            results = operator(np if is_known else jnp, *inputs, **keywords)
+    except (ArithmeticError, AttributeError, IndexError, TypeError, ValueError) as error:
+        reason = (str(error).splitlines() or [type(error).__name__])[0].rstrip(".")
+        raise ValueError(f"the network fails at {where}: {reason}.") from error
+    results = results if isinstance(results, tuple) else (results,)
+    return tuple(np.asarray(x) if isinstance(x, np.generic) else x for x in results)
+
+
+def _choose(node: Node, values: Mapping[str, Any]) -> list[Any]:
+    """The operator If. Its branches see the names around them."""
+    condition = values[node.inputs[0]].reshape(())
+    if_true, if_false = (node.attributes[name] for name in _BRANCHES)
+    if not isinstance(condition, Tracer):
+        return run(if_true if condition else if_false, values)
+    return jax.lax.cond(condition, lambda: run(if_true, values), lambda: run(if_false, values))
+
+
+def _check_names(graph: Graph, outer: set[str]) -> None:
+    defined = {"", *outer, *graph.arrays, *(given.name for given in graph.inputs)}
+
+    def require(names: tuple[str, ...]) -> None:
+        if missing := [name for name in names if name not in defined]:
+            raise ValueError(f"it uses {missing[0]!r} before anything makes it; export it again.")
+
+    for node in graph.nodes:
+        require(node.inputs)
+        for branch in node.branches():
+            _check_names(branch, defined)
+        defined.update(node.outputs)
+    require(graph.outputs)

@@ -1,0 +1,121 @@
+"""Images as the input of a network, prepared as the processors of transformers and timm do it."""
+
+import dataclasses
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from ._texts import Batch
+
+_ROWS = 4  # of a batch
+_FILTERS = {"nearest": 0, "bilinear": 2, "bicubic": 3}  # by Pillow's numbers
+_HALVES = 0.5, 0.5, 0.5
+_CONVNEXT_WARPS = 384  # From this size on, its processor does not crop.
+# What the processors of transformers do where their file says nothing, by the start of their name.
+_DEFAULTS: dict[str, dict[str, Any]] = {
+    "vit": {"resample": 2},
+    "deit": {"resample": 3, "do_center_crop": True, "crop_size": 224},
+    "convnext": {"resample": 3, "crop_pct": 224 / 256},
+    "bit": {"resample": 3, "do_center_crop": True, "crop_size": 224},
+    "mobilenetv2": {"resample": 2, "do_center_crop": True, "crop_size": 224},
+}
+_KEEP_PROPORTIONS = "convnext", "bit", "mobilenetv2"  # One number is their shorter side.
+
+
+@dataclasses.dataclass(frozen=True)
+class ImageReader:
+    """How a model takes images: resized, cropped around the center, and standardized."""
+
+    name: str  # of the network's input, [images, 3, height, width]
+    size: Sequence[int]  # height and width after resizing, or the shorter side alone
+    crop: Sequence[int]  # height and width
+    resample: int  # Pillow's filter
+    mean: Sequence[float]  # of pixels from 0 to 255
+    deviation: Sequence[float]
+    rounds_crop: bool = False  # torchvision rounds the corner of a crop; transformers rounds down
+
+    def prepare(self, image: Any) -> np.ndarray:
+        """[3, height, width] of a path, an image of Pillow, or uint8 pixels [height, width, 3]."""
+        picture = _open(image)
+        if len(self.size) == 2:
+            height, width = self.size
+        else:
+            width, height = (self.size[0] * side // min(picture.size) for side in picture.size)
+        picture = picture.resize((width, height), self.resample)
+        halve = (lambda x: round(x / 2)) if self.rounds_crop else (lambda x: x // 2)
+        top, left = halve(height - self.crop[0]), halve(width - self.crop[1])
+        pixels = np.asarray(picture.crop((left, top, left + self.crop[1], top + self.crop[0])))
+        return ((pixels - np.array(self.mean)) / self.deviation).astype("f4").transpose(2, 0, 1)
+
+    def batches(self, images: Sequence[Any]) -> Iterator[tuple[list[int], Batch]]:
+        """The positions of some images, and their batch; the last ones come one by one."""
+        start = 0
+        while start < len(images):
+            end = start + (_ROWS if start + _ROWS <= len(images) else 1)
+            positions, start = list(range(start, end)), end
+            yield positions, {self.name: np.stack([self.prepare(images[i]) for i in positions])}
+
+
+def of_timm(name: str, config: Mapping[str, Any]) -> ImageReader:
+    """The reader of a ``pretrained_cfg``."""
+    channels, height, width = config["input_size"]
+    if channels != 3 or height != width or config.get("crop_mode", "center") == "border":
+        raise ValueError(f"its images, {config['input_size']}, are not square crops in color")
+    side = int(height / config.get("crop_pct", 0.875))
+    size = (side, side) if config.get("crop_mode") == "squash" else (side,)
+    mean, deviation = ([255 * x for x in config[key]] for key in ("mean", "std"))
+    resample = _FILTERS[config.get("interpolation", "bilinear")]
+    return ImageReader(name, size, (height, width), resample, mean, deviation, rounds_crop=True)
+
+
+def of_transformers(name: str, config: Mapping[str, Any], model_type: str) -> ImageReader:
+    """The reader of a ``preprocessor_config.json``."""
+    kind = config.get("image_processor_type") or config.get("feature_extractor_type") or model_type
+    family = kind.lower().partition("imageprocessor")[0].partition("featureextractor")[0]
+    if family not in _DEFAULTS or not config.get("do_resize", True):
+        raise ValueError(f"gossamer does not know how its {kind} prepares images")
+    config = _DEFAULTS[family] | {key: x for key, x in config.items() if x is not None}
+    size = _sides(config["size"], is_square=family not in _KEEP_PROPORTIONS)
+    crop = _sides(config["crop_size"], is_square=True) if config.get("do_center_crop") else size
+    if family == "convnext":
+        crop = size[0], size[0]
+        size = crop if size[0] >= _CONVNEXT_WARPS else (int(size[0] / config["crop_pct"]),)
+    if len(crop) != 2:
+        raise ValueError("its images keep their proportions, so that they have no common size")
+    unit = 1 / config.get("rescale_factor", 1 / 255) if config.get("do_rescale", True) else 1
+    mean, deviation = config.get("image_mean", _HALVES), config.get("image_std", _HALVES)
+    if not config.get("do_normalize", True):
+        mean, deviation = (0, 0, 0), (1, 1, 1)
+    mean, deviation = ((unit * np.broadcast_to(x, 3)).tolist() for x in (mean, deviation))
+    return ImageReader(name, size, crop, config["resample"], mean, deviation)
+
+
+def _sides(size: Any, *, is_square: bool) -> tuple[int, ...]:
+    if isinstance(size, int):
+        return (size, size) if is_square else (size,)
+    return (size["height"], size["width"]) if size.get("height") else (size["shortest_edge"],)
+
+
+def _open(image: Any) -> Any:
+    """An upright image of Pillow, in RGB."""
+    from PIL import Image, ImageOps
+
+    if isinstance(image, np.ndarray) and image.dtype == np.uint8:
+        image = Image.fromarray(image)
+    if isinstance(image, Image.Image):
+        if image.mode.startswith("I;16"):  # Pillow would clip such pixels at 255.
+            image = Image.fromarray((np.asarray(image) >> 8).astype(np.uint8))
+        return image.convert("RGB")
+    if not isinstance(image, str | os.PathLike):
+        raise TypeError(
+            f"this model takes paths, images of Pillow or uint8 arrays, got {type(image).__name__}."
+        )
+    try:
+        with Image.open(image) as file:
+            return _open(ImageOps.exif_transpose(file))
+    except FileNotFoundError:
+        raise
+    except (OSError, SyntaxError, Image.DecompressionBombError) as error:
+        raise ValueError(f"{os.fspath(image)}: is no readable image; leave it out.") from error

@@ -1,0 +1,273 @@
+"""A quantized network as an ONNX file for stock ONNX Runtime, with the very codes of gossamer.
+
+A weight is W = diag(s) H (codes * steps * scale), see `Stored`. It becomes
+
+    a product    x W = MatMulNBits((x * s) H, codes, steps * scale)
+    a lookup     W[i] = GatherBlockQuantized(codes, i, steps * scale) H * s
+    else         W itself, by plain operators that ONNX Runtime evaluates when it loads the file.
+
+Steps stay bytes in the file in the same way. Inputs and outputs are those of the original.
+"""
+
+import importlib
+import itertools
+import math
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import jax.numpy as jnp
+import numpy as np
+
+from ...files import whole_file
+from ...onnx_graphs.graph import DTYPES, Graph, Node
+from .._tracing.reader import is_stored
+from .._tracing.stored import Stored, rotate
+from ..native.packed_codes import GROUP
+from ._sources import Source
+
+_DOMAIN = "com.microsoft"
+_INT8_ACTIVATIONS, _FLOAT_ACTIVATIONS = 4, 0  # values of `accuracy_level`
+_NUMBERS = {dtype: number for number, dtype in DTYPES.items()}
+_FLOAT = _NUMBERS[np.dtype(np.float32)]
+_LARGEST_FILE = 2**31 - 1  # of protobuf
+
+
+def write(path: Path, source: Source, graph: Graph, params: Mapping[str, Any]) -> None:
+    """Atomically writes the `graph` of a source, with quantized `params` as its weights."""
+    onnx = importlib.import_module("onnx")
+    writer = _Writer(onnx, {name: x for name, x in params.items() if is_stored(x)})
+    nodes, arrays = writer.convert(graph)
+    original = onnx.load(source.path, load_external_data=False)
+    names = {given.name for given in graph.inputs}
+    inputs = [value for value in original.graph.input if value.name in names]
+    converted = onnx.helper.make_graph(nodes, "quantized", inputs, original.graph.output, arrays)
+    opsets = [onnx.helper.make_opsetid("", graph.opset), onnx.helper.make_opsetid(_DOMAIN, 1)]
+    # The oldest version that has the opset, since runtimes refuse those that they do not know.
+    version = onnx.helper.find_min_ir_version_for(opsets[:1])
+    model = onnx.helper.make_model(
+        converted, opset_imports=opsets, ir_version=version, producer_name="gossamer"
+    )
+    model.metadata_props.extend(original.metadata_props)
+    if sum(len(x.raw_data) for x in arrays) > _LARGEST_FILE:
+        raise ValueError(
+            f"{path}: would exceed the 2 GB of an ONNX file; write a .safetensors file."
+        )
+    whole_file.write_bytes(path, model.SerializeToString())
+
+
+class _Writer:
+    """Collects the nodes and the arrays of a converted graph."""
+
+    def __init__(self, onnx: Any, weights: Mapping[str, Stored]):
+        self._onnx, self._weights = onnx, weights
+        self._nodes: list[Any] = []
+        self._numbers = itertools.count()  # for the names of values
+        self._arrays: dict[str, np.ndarray] = {}
+        self._codes: dict[str, tuple[str, str]] = {}  # names of a weight's codes and scales
+
+    def convert(self, graph: Graph) -> tuple[list[Any], list[Any]]:
+        """The nodes and the initializers."""
+        views = self._find_views(graph)
+        for node in graph.nodes:
+            if not (self._multiply(node, views) or self._look_up(node, views)):
+                self._nodes.append(self._copy(node))
+        self._drop_unused(graph.outputs)
+        used, rest = self._used_names(graph.outputs), self._nodes
+        self._nodes, self._codes = [], {}  # These nodes come first, and need codes before them.
+        for name in (name for name in self._weights if name in used):
+            self._dequantize(name)
+        self._nodes += rest
+        used = self._used_names(graph.outputs)
+        arrays = {name: x for name, x in graph.arrays.items() if name not in self._weights}
+        tensors = [
+            self._tensor(x, name) for name, x in (arrays | self._arrays).items() if name in used
+        ]
+        return self._nodes, tensors
+
+    def _find_views(self, graph: Graph) -> dict[str, tuple[str, bool]]:
+        """By the names of plain matrices: the weight, and whether its first axis is the inputs."""
+        views = {}
+        for name, weight in self._weights.items():
+            layout = weight.layout
+            is_plain = layout and layout.shape == weight.shape and len(weight.shape) == 2
+            if layout and is_plain and weight.codes.shape == layout.matrices:  # without padding
+                views[name] = name, layout.axes.inputs == (0,)
+        for node in graph.nodes:
+            if node.operator in ("Identity", "Transpose") and node.inputs[0] in views:
+                name, has_inputs_first = views[node.inputs[0]]
+                turns = node.operator == "Transpose" and node.attributes.get("perm") != (0, 1)
+                views[node.outputs[0]] = name, has_inputs_first != turns
+        return views
+
+    def _multiply(self, node: Node, views: Mapping[str, tuple[str, bool]]) -> bool:
+        """Writes a node that is a product with a weight; returns whether it is one."""
+        if node.operator not in ("MatMul", "Gemm") or node.inputs[1] not in views:
+            return False
+        (name, has_inputs_first), options = views[node.inputs[1]], node.attributes
+        is_scaled = options.get("alpha", 1) != 1 or options.get("beta", 1) != 1
+        if is_scaled or options.get("transA") or has_inputs_first == bool(options.get("transB")):
+            return False
+        weight = self._weights[name]
+        x = self._cast(node.inputs[0], np.float32, weight.dtype)
+        if weight.smoothing is not None:
+            x = self._rotate(self._add("Mul", x, self._constant(weight.smoothing)), weight.rotation)
+        (inputs, outputs), is_float = weight.codes.shape, weight.activation is None
+        y = self._add_quantized(
+            "MatMulNBits",
+            weight,
+            (x, *self._write_codes(name)),
+            K=inputs,
+            N=outputs,
+            accuracy_level=_FLOAT_ACTIVATIONS if is_float else _INT8_ACTIVATIONS,
+        )
+        y = self._cast(y, weight.dtype, np.float32)
+        self._add(
+            "Add" if node.inputs[2:] else "Identity", y, *node.inputs[2:], name=node.outputs[0]
+        )
+        return True
+
+    def _look_up(self, node: Node, views: Mapping[str, tuple[str, bool]]) -> bool:
+        """Writes a node that takes rows of a table; returns whether it is one."""
+        if node.operator != "Gather" or node.attributes.get("axis") or node.inputs[0] not in views:
+            return False
+        name, has_inputs_first = views[node.inputs[0]]
+        if has_inputs_first:
+            return False
+        weight = self._weights[name]
+        codes, scales = self._write_codes(name)
+        inputs = self._reshape(codes, (weight.codes.shape[1], -1)), node.inputs[1], scales
+        rows = self._add_quantized(
+            "GatherBlockQuantized", weight, inputs, gather_axis=0, quantize_axis=1
+        )
+        if weight.smoothing is not None:
+            rows = self._add(
+                "Mul", self._rotate(rows, weight.rotation), self._constant(weight.smoothing)
+            )
+        self._add("Identity", self._cast(rows, weight.dtype, np.float32), name=node.outputs[0])
+        return True
+
+    def _dequantize(self, name: str) -> None:
+        """Writes the nodes that make a weight in float, under its own name."""
+        weight = self._weights[name]
+        assert weight.layout is not None
+        *stack, padded, outputs = weight.codes.shape
+        codes, scales = self._write_codes(name)
+        numbers = self._add("Cast", self._reshape(codes, (-1, 1)), to=_FLOAT)
+        if weight.codes.bits == 4:
+            high = self._add("Floor", self._add("Div", numbers, self._constant(np.float32(16))))
+            low = self._add("Sub", numbers, self._add("Mul", high, self._constant(np.float32(16))))
+            numbers = self._add("Concat", low, high, axis=1)
+        zero = self._constant(np.float32(2 ** (weight.codes.bits - 1)))
+        groups = self._add("Sub", self._reshape(numbers, (-1, GROUP)), zero)
+        numbers = self._add("Mul", groups, self._reshape(scales, (-1, 1)))
+        numbers = self._reshape(numbers, (math.prod(stack), outputs, padded))
+        if weight.smoothing is not None:
+            factors = self._constant(weight.smoothing.reshape(-1, 1, padded))
+            numbers = self._add("Mul", self._rotate(numbers, weight.rotation), factors)
+
+        bounds = (self._constant(np.array([x])) for x in (0, weight.layout.matrices[-2], 2))
+        numbers = self._add("Slice", numbers, *bounds)
+        axes = weight.layout.axes
+        order = *axes.stack, *axes.outputs, *axes.inputs
+        numbers = self._reshape(numbers, [weight.layout.shape[axis] for axis in order])
+        numbers = self._add("Transpose", numbers, perm=np.argsort(order).tolist())
+        numbers = self._cast(self._reshape(numbers, weight.shape), weight.dtype, np.float32)
+        self._add("Identity", numbers, name=name)
+
+    def _write_codes(self, name: str) -> tuple[str, str]:
+        """Unsigned codes [outputs, groups, bytes of a group], and scales [outputs, groups]."""
+        if name not in self._codes:
+            quantized = self._weights[name].codes
+            packed: Any = quantized.codes
+            *_, inputs, outputs = quantized.shape
+            whole = np.asarray(packed.astype(jnp.int8)).swapaxes(-1, -2)  # code times step
+            whole = whole.reshape(-1, inputs // GROUP, GROUP)
+            steps = np.ones(whole.shape[:2], np.int8)
+            if packed.steps is not None:
+                steps = np.asarray(packed.steps).swapaxes(-1, -2)
+                steps = steps.reshape(-1, math.prod(steps.shape[-3:-1]), steps.shape[-1])
+                steps = steps[:, :outputs].reshape(whole.shape[:2])
+            codes = whole // steps[..., None].astype(np.int16) + 2 ** (quantized.bits - 1)
+            if quantized.bits == 4:
+                codes = codes[..., ::2] | codes[..., 1::2] << 4
+            scales = self._add(
+                "Mul",
+                self._add("Cast", self._constant(steps), to=_FLOAT),
+                self._constant(np.asarray(quantized.scale).reshape(-1, 1)),
+            )
+            self._codes[name] = self._constant(codes.astype(np.uint8)), scales
+        return self._codes[name]
+
+    def _rotate(self, x: str, size: int) -> str:
+        if size == 1:
+            return x
+        name = f"gossamer/hadamard_{size}"
+        if name not in self._arrays:
+            self._arrays[name] = np.asarray(rotate(jnp.eye(size), size), np.int8)
+        matrix = self._add("Cast", name, to=_FLOAT)
+        rotated = self._add("MatMul", self._reshape(x, (-1, size)), matrix)
+        return self._add("Reshape", rotated, self._add("Shape", x))
+
+    def _reshape(self, x: str, shape: Any) -> str:
+        return self._add("Reshape", x, self._constant(np.array(shape, np.int64)))
+
+    def _cast(self, x: str, to: Any, of: Any) -> str:
+        return (
+            x if np.dtype(to) == np.dtype(of) else self._add("Cast", x, to=_NUMBERS[np.dtype(to)])
+        )
+
+    def _constant(self, value: Any) -> str:
+        name = f"gossamer/array_{len(self._arrays)}"
+        self._arrays[name] = np.asarray(value)
+        return name
+
+    def _add(self, operator: str, *inputs: str, name: str = "", **attributes: Any) -> str:
+        name = name or f"gossamer/value_{next(self._numbers)}"
+        self._nodes.append(self._onnx.helper.make_node(operator, inputs, [name], **attributes))
+        return name
+
+    def _add_quantized(self, operator: str, weight: Stored, inputs: Any, **attributes: Any) -> str:
+        attributes |= {"domain": _DOMAIN, "bits": weight.codes.bits, "block_size": GROUP}
+        return self._add(operator, *inputs, **attributes)
+
+    def _copy(self, node: Node) -> Any:
+        attributes = {
+            name: self._attribute(x) for name, x in node.attributes.items() if not _is_empty(x)
+        }
+        return self._onnx.helper.make_node(node.operator, node.inputs, node.outputs, **attributes)
+
+    def _attribute(self, value: Any) -> Any:
+        if isinstance(value, np.ndarray):
+            return self._tensor(value, "")
+        if not isinstance(value, Graph):
+            return value
+        helper = self._onnx.helper
+        outputs = [helper.make_empty_tensor_value_info(name) for name in value.outputs]
+        tensors = [self._tensor(x, name) for name, x in value.arrays.items()]
+        return helper.make_graph([*map(self._copy, value.nodes)], "branch", [], outputs, tensors)
+
+    def _tensor(self, array: np.ndarray, name: str) -> Any:
+        return self._onnx.numpy_helper.from_array(np.asarray(array), name)
+
+    def _drop_unused(self, outputs: tuple[str, ...]) -> None:
+        """Removes the nodes that only turned a weight for a product that now takes its codes."""
+        used, kept = set(outputs), []
+        for node in reversed(self._nodes):
+            if used.intersection(node.output):
+                kept.append(node)
+                used |= _read_names(node)
+        self._nodes = kept[::-1]
+
+    def _used_names(self, outputs: tuple[str, ...]) -> set[str]:
+        return set(outputs).union(*map(_read_names, self._nodes))
+
+
+def _read_names(node: Any) -> set[str]:
+    """The names that a node of ONNX reads, in its branches too."""
+    inner = (x for attribute in node.attribute for x in attribute.g.node)
+    return set(node.input).union(*map(_read_names, inner))
+
+
+def _is_empty(attribute: Any) -> bool:
+    return type(attribute) is tuple and not attribute

@@ -1,0 +1,77 @@
+"""Texts as the inputs of a network: tokens, in batches of few shapes."""
+
+import dataclasses
+import functools
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import numpy as np
+import tokenizers
+
+Batch = dict[str, np.ndarray]
+Text = str | tuple[str, str]  # a pair is a query and a passage
+
+MASK = "attention_mask"
+# The inputs of transformers' encoders, by the field of a tokenizer's encoding that fills them.
+FIELDS = {"input_ids": "ids", MASK: "attention_mask", "token_type_ids": "type_ids"}
+_SHORTEST = 16  # of the lengths that texts are padded to
+_TOKENS = 512  # of a batch; the products of a CPU gain nothing from more
+
+
+@dataclasses.dataclass(frozen=True)
+class TextReader:
+    """How a model takes texts."""
+
+    tokenizer: str = dataclasses.field(repr=False)  # the content of tokenizer.json
+    max_length: int  # in tokens; the rest of a longer text is left out
+    pad_id: int
+    names: Sequence[str]  # of the network's inputs
+
+    def encode(self, texts: Sequence[Any]) -> list[tokenizers.Encoding]:
+        """The tokens of texts, or of pairs of texts."""
+        for text in texts:
+            is_pair = isinstance(text, tuple | list) and len(text) == 2
+            if not all(isinstance(x, str) for x in (text if is_pair else [text])):
+                raise TypeError(f"this model takes texts or pairs of texts, got {text!r:.60}.")
+        return self._tokenizer.encode_batch([x if isinstance(x, str) else tuple(x) for x in texts])
+
+    def stack(self, encodings: Sequence[tokenizers.Encoding], rows: int, length: int) -> Batch:
+        """Arrays [rows, length]; spare rows repeat the last text."""
+        batch = {name: np.zeros((rows, length), np.int32) for name in self.names}
+        batch["input_ids"][:] = self.pad_id
+        for row in range(rows):
+            encoding = encodings[min(row, len(encodings) - 1)]
+            for name, array in batch.items():
+                array[row, : len(encoding)] = getattr(encoding, FIELDS[name])
+        return batch
+
+    def batches(self, texts: Sequence[Any]) -> Iterator[tuple[list[int], Batch]]:
+        """The positions of some texts, and their batch; texts of similar lengths share one."""
+        encodings = self.encode(texts)
+        lengths = [self._padded_length(len(encoding)) for encoding in encodings]
+        order = sorted(range(len(texts)), key=lengths.__getitem__)
+        for length, group in itertools.groupby(order, lengths.__getitem__):
+            positions, most_rows = list(group), max(_TOKENS // length, 1)
+            for start in range(0, len(positions), most_rows):
+                chosen = positions[start : start + most_rows]
+                # Two shapes for each length: one text by itself, and a full batch.
+                parts = [[i] for i in chosen] if 3 * len(chosen) <= most_rows else [chosen]
+                for part in parts:
+                    rows = 1 if len(part) == 1 else most_rows
+                    yield part, self.stack([encodings[i] for i in part], rows, length)
+
+    @functools.cached_property
+    def _tokenizer(self) -> tokenizers.Tokenizer:
+        tokenizer = tokenizers.Tokenizer.from_str(self.tokenizer)
+        tokenizer.no_padding()
+        tokenizer.enable_truncation(self.max_length)
+        return tokenizer
+
+    def _padded_length(self, length: int) -> int:
+        """The next of 16, 24, 32, 48, 64, ...; without a mask, padding would change the result."""
+        if MASK not in self.names:
+            return length
+        power = max(_SHORTEST, 1 << (length - 1).bit_length())
+        between = 3 * power // 4
+        return min(between if length <= between and power > _SHORTEST else power, self.max_length)

@@ -1,0 +1,215 @@
+"""`gossamer quantize` on small models, against their float graphs in ONNX Runtime."""
+
+import errno
+import shutil
+import subprocess
+import sys
+
+import jax
+import numpy as np
+import onnx
+import onnxruntime
+import pytest
+import tokenizers
+from PIL import Image
+
+import gossamer
+from gossamer.cli.main import main
+from gossamer.core.files import whole_file
+from gossamer.core.kernels import calls
+from gossamer.core.quantization.standalone import _samples, _sources
+
+from .... import onnx_models
+from ....onnx_models import draw_texts, write_json
+
+TEXTS = draw_texts(50, lengths=(1, 5, 15, 60))
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
+    (tmp_path / "texts.txt").write_text("\r\n".join(draw_texts(200, (12,))), encoding="utf-16")
+
+
+def quantize(model, samples, output, *options):
+    return main(["quantize", str(model), "--samples", samples, "--output", output, *options])
+
+
+def run_one_by_one(folder, texts, path=None):
+    """The first output for each text, without any padding."""
+    tokenizer = tokenizers.Tokenizer.from_file(str(folder / "tokenizer.json"))
+    tokenizer.no_padding()
+    tokenizer.enable_truncation(40)
+    session = onnxruntime.InferenceSession(path or folder / "onnx" / "model.onnx")
+    rows = [np.array([x.ids]) for x in tokenizer.encode_batch(texts)]
+    return [session.run(None, {"input_ids": x, "attention_mask": 0 * x + 1})[0][0] for x in rows]
+
+
+def error(found, right):
+    return np.sum((np.asarray(found) - right) ** 2) / np.sum(np.square(right))
+
+
+def test_a_file_gives_embeddings_without_its_model_and_without_onnx(tmp_path, capsys):
+    folder = onnx_models.write_text_model(tmp_path / "model")
+    modules = [{"type": f"models.{x}", "path": x} for x in ("Transformer", "Pooling", "Normalize")]
+    write_json(folder, "modules.json", modules)
+    write_json(folder, "Pooling/config.json", {"pooling_mode_mean_tokens": True})
+    assert quantize(folder, "texts.txt", "small.safetensors") == 0
+    size, divergence, speed = capsys.readouterr().out.splitlines()
+    assert size.startswith("small.safetensors: 0.0 MB; in float 0.1 MB")
+    assert divergence.endswith("of the mean square")
+    assert "ms in gossamer; in float" in speed
+
+    right = np.stack([states.mean(0) for states in run_one_by_one(folder, TEXTS)])
+    right /= np.linalg.norm(right, axis=1, keepdims=True)
+    shutil.rmtree(folder)
+    model = gossamer.load_pretrained("small.safetensors")
+    found = model(TEXTS)
+    assert error(found, right) < 0.02  # two roundings in a row, each a hundredth of the variance
+    np.testing.assert_allclose(model(TEXTS[7:8])[0], found[7], atol=1e-3)
+    if calls.register():
+        batch = next(model.reader.batches(TEXTS))[1]
+        assert "gossamer_attention" in jax.jit(model.apply).lower(model.params, batch).as_text()
+    with pytest.raises(TypeError, match=r"as in model\(\[x\]\)"):
+        model("one text")
+    with pytest.raises(ValueError, match="has no labels"):
+        model.classify(TEXTS)
+
+    program = "import sys; sys.modules['onnx'] = sys.modules['torch'] = None; import gossamer;"
+    program += f"print(gossamer.load_pretrained('small.safetensors')({TEXTS[7:8]})[0, 0])"
+    printed = subprocess.check_output([sys.executable, "-c", program])
+    np.testing.assert_allclose(float(printed), found[7, 0], atol=1e-3)
+
+    damaged = bytearray((tmp_path / "small.safetensors").read_bytes())
+    damaged[-1] ^= 1
+    (tmp_path / "small.safetensors").write_bytes(damaged)
+    with pytest.raises(ValueError, match="its checksum differs"):
+        gossamer.load_pretrained("small.safetensors")
+
+
+@pytest.mark.parametrize("answer", ["text", "tokens", "score"])
+def test_classifiers_give_labels_and_rerankers_scores(answer, tmp_path):
+    folder = onnx_models.write_text_model(tmp_path / "model", answer)
+    assert quantize(folder, "texts.txt", "small.safetensors", "--bits", "8") == 0
+    model, texts = gossamer.load_pretrained("small.safetensors"), draw_texts(6, (4, 9))
+    if answer == "score":
+        pairs = list(zip(texts, texts[::-1], strict=True))
+        assert error(model(pairs), np.ravel(run_one_by_one(folder, pairs))) < 1e-3
+        return
+    labels = [np.array(["a", "b", "c"])[x.argmax(-1)] for x in run_one_by_one(folder, texts)]
+    if answer == "tokens":
+        labels = [
+            list(zip(x.split(), y[1:-1], strict=True)) for x, y in zip(texts, labels, strict=True)
+        ]
+    assert model.classify(texts) == labels
+
+
+@pytest.mark.parametrize("bits", ["4", "8"])
+def test_onnx_runtime_gets_the_very_weights(bits, tmp_path):
+    folder = onnx_models.write_text_model(tmp_path / "model")
+    for name in "small.onnx", "small.safetensors":
+        assert quantize(folder, "texts.txt", name, "--bits", bits, "--activation-bits", "32") == 0
+    operators = [node.op_type for node in onnx.load("small.onnx").graph.node]
+    assert (operators.count("MatMulNBits"), operators.count("GatherBlockQuantized")) == (3, 1)
+    ids = np.arange(4, 24).reshape(2, 10)
+    batch = {"input_ids": ids, "attention_mask": np.ones_like(ids)}
+    (found,) = onnxruntime.InferenceSession("small.onnx").run(None, batch)
+    ours = gossamer.load_pretrained("small.safetensors")(batch)
+    np.testing.assert_allclose(found, ours, atol=1e-4)
+
+
+def test_images_and_convolutions(tmp_path):
+    folder, photos = tmp_path / "model", tmp_path / "photos"
+    config = {
+        "architectures": ["ResNetForImageClassification"],
+        "id2label": {0: "a", 1: "b", 2: "c"},
+    }
+    write_json(folder, "config.json", config)
+    processor = {"image_processor_type": "ConvNextImageProcessor", "size": 16, "crop_pct": 0.5}
+    write_json(folder, "preprocessor_config.json", processor)
+    path = onnx_models.write_convolutions(folder / "model.onnx")
+    pixels = np.random.default_rng(0).integers(256, size=(12, 32, 40, 3), dtype=np.uint8)
+    photos.mkdir()
+    for number, image in enumerate(pixels):
+        Image.fromarray(image).save(photos / f"{number}.PNG")
+    for name in "small.onnx", "small.safetensors":
+        assert quantize(folder, "photos", name, "--activation-bits", "32") == 0
+
+    # The shorter side is 16 / 0.5 already, so that these images are only cropped.
+    batch = {
+        "pixel_values": (pixels[:, 8:24, 12:28] / 127.5 - 1).astype("f4").transpose(0, 3, 1, 2)
+    }
+    right, rounded = (
+        onnxruntime.InferenceSession(x).run(None, batch)[0] for x in (path, "small.onnx")
+    )
+    found = gossamer.load_pretrained("small.safetensors")([photos / "0.PNG", *pixels[1:]])
+    assert error(found, right) < 0.01
+    np.testing.assert_allclose(rounded, found, atol=1e-4)
+    assert (tmp_path / "small.onnx").stat().st_size < path.stat().st_size / 3
+
+
+def test_a_bare_file_takes_arrays(tmp_path, capsys):
+    path = onnx_models.write_perceptron(tmp_path / "model.onnx")
+    rows = np.random.default_rng(0).normal(size=(400, 64))
+    np.savez("inputs.npz", rows)
+    assert quantize(path, "inputs.npz", "small.onnx") == 0
+    assert float(capsys.readouterr().out.splitlines()[1].split()[-2]) < 0.01
+    assert quantize(path, "inputs.npz", "small.safetensors") == 0
+    apply, params = gossamer.from_onnx(path)
+    assert error(gossamer.load_pretrained("small.safetensors")(rows), apply(params, rows)) < 0.03
+
+
+def test_calibration_sees_no_padding_and_every_closing_token(tmp_path):
+    source = _sources.open_source(str(onnx_models.write_text_model(tmp_path / "model")))
+    (tmp_path / "texts.txt").write_text("\n".join(draw_texts(300, range(1, 30))))
+    batches = _samples.read_batches(tmp_path / "texts.txt", source)
+    assert len({batch["input_ids"].shape for batch in batches}) == 3
+    for batch in batches:
+        assert batch["attention_mask"].all()
+        assert (batch["input_ids"][:, -1] == 2).all()
+
+
+def test_bad_input_gets_one_line_and_leaves_no_file(tmp_path, capsys, monkeypatch):
+    def refused(words, model, samples, output="small.onnx"):
+        assert quantize(model, samples, output) == 2
+        assert words in capsys.readouterr().err.splitlines()[-1]
+
+    path = onnx_models.write_perceptron(tmp_path / "model.onnx")
+    np.savez("narrow.npz", x=np.ones((40, 3)))
+    np.savez("other.npz", a=np.ones((40, 64)), b=np.ones(3))
+    np.savez("nan.npz", x=np.full((40, 64), np.nan))
+    np.savez("fine.npz", x=np.random.default_rng(0).normal(size=(40, 64)))
+    shutil.copy("texts.txt", "texts.npz")
+    refused("takes x float32[batch, 64], got float32[4, 3]", path, "narrow.npz")
+    refused("got a [40, 64], b [3]", path, "other.npz")
+    refused("x must be finite", path, "nan.npz")
+    refused("is no file of arrays", path, "texts.npz")
+    refused("for texts or images, give the model's name or folder", path, "texts.txt")
+    refused("must end in .safetensors or .onnx", path, "fine.npz", "small.bin")
+    refused("is a file of the model itself", path, "fine.npz", "model.onnx")
+    refused("No such file", "typo.onnx", "fine.npz")
+
+    folder = onnx_models.write_text_model(tmp_path / "model")
+    refused("must be a file with a text on each line", folder, ".")
+    assert main(["quantize", str(folder), "--output", "small.onnx"]) == 2
+    assert "`--samples` is missing" in capsys.readouterr().err
+    write_json(folder, "modules.json", [{"type": "models.Dense", "path": "2_Dense"}])
+    refused("its embeddings need Dense", folder, "texts.txt")
+    write_json(folder, "config.json", {"architectures": ["GPT2LMHeadModel"]})
+    refused("is a GPT2LMHeadModel, not an encoder", folder, "texts.txt")
+
+    def fill_disk(path, content):
+        with whole_file.draft(path):
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(whole_file, "write_bytes", fill_disk)
+    refused("small.onnx: No space left on device; make room", path, "fine.npz")
+    assert not list(tmp_path.glob("*small*"))
+
+
+def test_a_path_or_pytorch_is_shown_the_way():
+    tensor = type("Tensor", (), {"__module__": "torch"})()
+    for apply, params in ("model.onnx", None), (lambda params, x: x, {"weight": tensor}):
+        with pytest.raises(TypeError, match=r"gossamer\.from_onnx\(path\)"):
+            gossamer.quantize_pretrained(apply, params, [np.ones(3)] * 2)
