@@ -134,9 +134,10 @@ def curve(trace: Trace) -> Curve:
     )
     losses = np.asarray(losses)[: len(trace.time)]
     times = trace.time - trace.time[np.argmax(trace.applies)] + MEAN
-    late = times > times[-1] / 2
+    end = times[trace.applies][-1]  # A slow learner may settle a half long after the last update.
+    late = times > end / 2
     updates = np.where(trace.learner == traces.ALL, N, 1) * trace.applies
-    return times, losses, updates[late].sum() / (times[-1] - times[-1] / 2)
+    return times, losses, updates[late].sum() / (end / 2)
 
 
 def padded(trace: Trace, length: int = 4096) -> Trace:

@@ -33,7 +33,7 @@ def make_folder() -> tempfile.TemporaryDirectory[str]:
 @contextlib.contextmanager
 def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
     """The head of a cluster, as Ray's ``Node``. It stores a token if there is none."""
-    import_ray()
+    _import_quietly()
     address = _check_free(host, port)
     if _needs_token(address) and not _has_token():
         _store_token()
@@ -53,7 +53,7 @@ def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
 @contextlib.contextmanager
 def open_node(head: str, folder: str, num_cpus: int) -> Iterator[Any]:
     """A node of the cluster at `head`, HOST:PORT, as Ray's ``Node``."""
-    ray = import_ray()
+    ray = _import_quietly()
     address = find_own_address(head)
     if _needs_token(address) and not _has_token():
         raise PermissionError(
@@ -118,6 +118,12 @@ def _open(address: str, folder: str, num_cpus: int, **options: Any) -> Iterator[
         yield node
     finally:
         node.kill_all_processes(check_alive=False, allow_graceful=True)
+
+
+def _import_quietly() -> Any:
+    """Ray, whose gRPC would otherwise report each connection that a stopping node closes."""
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+    return import_ray()
 
 
 def _address_in_cluster(head: str, address: str) -> str:

@@ -25,7 +25,8 @@ order of the run, which `asynchrony.replay` therefore repeats:
    and those that they had answered are in the log.
 
 Offers are numbered and an answer is kept until the next, so that to ask twice is harmless.  A crash
-loses the weights of the killed learner and at most one half for each of its neighbors.
+loses the weights of the killed learner and at most one half for each of its neighbors.  Peers of
+`gossamer.join` are members too, without a log and with compressed messages.
 
 References:
     X. Lian et al., "Asynchronous Decentralized Parallel Stochastic Gradient Descent", 2017,

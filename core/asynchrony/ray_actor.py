@@ -63,6 +63,7 @@ class Learner:
         self._ray = import_ray()
         self._gradient = jax.jit(task.gradient)
         self._shapes: set[Any] = set()
+        self._is_stopped = False
         self.reset(life)
         self._evaluate(self._sample())  # Compiled before anybody waits for the learner.
 
@@ -103,16 +104,21 @@ class Learner:
         """A liveness check; returns the name of the actor's node."""
         return self._ray.get_runtime_context().get_node_id()
 
+    def stop(self) -> None:
+        """Tells of the end of the run, of which a slow learner's receipt is too old to know."""
+        self._is_stopped = True
+
     def live(self) -> None:
-        """The training loop, until the log reports the end of the run."""
+        """The training loop, until the end of the run."""
         receipt = None
         answer = self._offer(self._choose(), receipt)
         while True:
             gradients, metrics = self._next_gradients()
+            finished = False
             if receipt is not None:
                 finished, self._progress, _ = self._ray.get(receipt)
-                if finished:
-                    break
+            if finished or self._is_stopped:
+                break
             is_free = answer.done()
             peer = self._choose() if is_free else None
             receipt = self._member.advance(

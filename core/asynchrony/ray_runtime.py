@@ -153,14 +153,15 @@ class Actors:
         updates = []
         target = min(num_updates, self._num_updates)
         while True:
-            # All learners learn of the end with an update of their own, after the last of the run.
-            last = target == self._num_updates
+            last = target == self._num_updates  # Then all learners must have ended.
             total, fresh = self._ray.get(self._log.drain.remote())
             updates += fresh
             if total >= target and not (last and self._living):
                 return updates
             if not self._living:
                 runtime.give_up(self.failures(), len(self._lives))
+            if total >= self._num_updates:
+                self._finish()
             self._look_after_all()
 
     def snapshot(self) -> Run:
@@ -230,13 +231,19 @@ class Actors:
             i = self._living.pop(reference)
             try:
                 self._ray.get(reference)
-                # A learner returns only when the run is over.
-                self._finished = True
+                self._finish()  # A learner returns only when the run is over.
             except self._ray.exceptions.RayError as failure:
                 self._bury(i, failure)
         if not self._finished and self._living:
             self._call_absent()
             self._admit()
+
+    def _finish(self) -> None:
+        """Lets no learner begin another gradient."""
+        if not self._finished:
+            for actor in self._actors.values():
+                actor.stop.remote()
+        self._finished = True
 
     def _call_absent(self) -> None:
         """Calls for the learners that have restarts left; the loss of a machine takes none."""

@@ -57,3 +57,8 @@ def test_a_missing_engine_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "ray", None)
     with pytest.raises(ValueError, match=r"pip install '\.\[ray\]' in a checkout"):
         LearnersConfig(engine="ray").check()
+
+
+def test_a_rate_below_one_is_refused_before_a_run_begins():
+    with pytest.raises(ValueError, match=r"`compression.rate` must be at least 1, got 0\.5"):
+        CompressionConfig("sparse", rate=0.5).check(LearnersConfig(algorithm="ssgd"))
