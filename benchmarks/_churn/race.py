@@ -75,8 +75,9 @@ class Race:
 
     def _plan(self, method: str, setting: Setting) -> Run:
         """The run that should be fastest."""
-        if method == "sparse":
-            return self._shortest("sparse", period=0)
+        if method == "sparse":  # It has no period, and computes the same in every setting.
+            is_first = setting == SETTINGS["equal"]
+            return self._shortest(method, 0) if is_first else self.measure(method, "equal")[0]
         if method == "peers":
             # No simulation has their order of events. They mix about as often as this one does.
             return self._shortest("local", period=4)._replace(method=method, period=0)
