@@ -86,7 +86,7 @@ def ray_head(tmp_path, monkeypatch, free_address) -> Callable[..., Any]:
         command += ["--port", address.rpartition(":")[2], *options]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
             try:
-                assert any(f"export RAY_ADDRESS={address}" in line for line in process.stdout)
+                assert any(f"export RAY_ADDRESS={address}" in x for x in process.stdout or ())
                 yield process
             finally:
                 process.terminate()

@@ -190,9 +190,9 @@ def _label_words(
     text: str, encoding: Any, logits: np.ndarray, labels: Sequence[str]
 ) -> list[tuple[str, str]]:
     """Each word as it stands in the text, with the label of its first token."""
-    words, numbers = encoding.word_ids, logits.argmax(-1).tolist()
+    words, of_tokens = encoding.word_ids, [labels[int(number)] for number in logits.argmax(-1)]
     return [
-        (text[slice(*encoding.word_to_chars(word))], labels[numbers[words.index(word)]])
+        (text[slice(*encoding.word_to_chars(word))], of_tokens[words.index(word)])
         for word in dict.fromkeys(words)
         if word is not None
     ]

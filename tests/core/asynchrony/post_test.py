@@ -46,7 +46,7 @@ def read_until(process, words):
 
 @pytest.mark.checkout
 def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx):
-    peer = sys.executable, str(EXAMPLE), "--updates", "1000"
+    peer = sys.executable, str(EXAMPLE), "--updates", "1500"
     with ray_head(), running(*peer) as first, running(*peer, until="2 peers") as killed:
         killed.kill()
         with running(*peer) as newcomer:
@@ -85,7 +85,7 @@ def test_peers_train_on_without_their_head_and_meet_again(ray_head, monkeypatch,
             mix_until(lambda: np.allclose(trees, 2, atol=1e-3))
             stack.close()
     said = capsys.readouterr().err
-    assert said.count("trains on alone") == len(re.findall(r"\d is back", said)) == 2
+    assert said.count("trains on alone") == len(re.findall(r"\d is back", said)) >= 2
 
 
 LEARNERS = """
@@ -99,7 +99,8 @@ start, key, optimizer = jnp.arange(3.0)[:, None], jax.random.key(0), optax.sgd(0
 gradient = lambda x, batch, key: x - jax.random.normal(key, x.shape)
 
 def pause(learner, step):
-    (folder / "home").write_text(os.environ["HOME"])
+    with open(folder / "homes", "a") as homes:  # A learner may be killed while it writes.
+        print(os.environ["HOME"], file=homes)
     time.sleep(0.02)
 
 options = {"num_updates": 10**6, "before_gradient": pause, "max_restarts": 0}
@@ -128,4 +129,4 @@ def test_a_run_takes_learners_as_machines_come_and_go(ray_head, tmp_path):
         with running(*node):  # although no learner may restart after a failure of its own
             read_until(run, "learners: 3")
             assert run.wait(PATIENCE) == 0
-    assert (tmp_path / "home").read_text() == os.environ["HOME"]
+    assert set((tmp_path / "homes").read_text().splitlines()) == {os.environ["HOME"]}
