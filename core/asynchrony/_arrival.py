@@ -1,7 +1,9 @@
 """How a peer enters a run: with the weights of a living peer, or as the first one."""
 
+import collections
 import threading
 import time
+from collections.abc import Container
 
 import numpy as np
 
@@ -56,17 +58,19 @@ class Arrival:
         self, calls: Calls, description: Description, request: _calls.Fetch, seconds: float
     ) -> tuple[str, Weights] | None:
         end = time.monotonic() + _UNREACHABLE_SECONDS
+        failed = collections.Counter[str]()  # tries by peer; its weights may not be finite
         while True:
             with self._lock:
                 self._rivals.clear()
             others = calls.post.find_peers()
-            standings = _greet(calls, others)
+            standings = _greet(calls, others, failed)
             started = [peer for peer, standing in standings.items() if standing.description]
             if started:
-                donor = started[-1]
+                donor = min(reversed(started), key=failed.__getitem__)
                 _check(description, standings[donor].description or {}, donor)
                 if (weights := _try_to_fetch(calls, donor, request, seconds)) is not None:
                     return donor, weights
+                failed[donor] += 1
             elif len(standings) == len(others) and self._begins(calls.name, standings):
                 return None
             if time.monotonic() > end:
@@ -85,12 +89,12 @@ class Arrival:
             return self._is_first
 
 
-def _greet(calls: Calls, others: list[str]) -> dict[str, Standing]:
-    """The standings of the others, up to the first one that trains: it is the nearest."""
+def _greet(calls: Calls, others: list[str], failed: Container[str]) -> dict[str, Standing]:
+    """The standings of the others, up to the nearest that trains and has not `failed` to send."""
     standings = {}
     for peer, standing in calls.ask_all(others, _calls.Greeting(), _GREETING_SECONDS):
         standings[peer] = standing
-        if standing.updates:
+        if standing.updates and peer not in failed:
             break
     return standings
 

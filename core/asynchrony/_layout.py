@@ -7,7 +7,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
-from jax.sharding import Mesh, SingleDeviceSharding
+from jax.sharding import Mesh
 
 Description = dict[str, str]  # what peers must agree on, by its name
 _MOST_NAMED = 3  # differences in one message
@@ -79,9 +79,9 @@ def gather(arrays: list[Any], rest: Rest) -> list[Any]:
     Such a program must run under ``jax.set_mesh(None)``, since the user may have set a mesh.
     """
     shardings = {like.sharding for like in rest.shared.values()} - {None}
-    if len(shardings) < 2 and all(isinstance(x, SingleDeviceSharding) for x in shardings):
-        return arrays
     devices = {device for sharding in shardings for device in sharding.device_set}
+    if len(devices) < 2 and not any(isinstance(x, jax.NamedSharding) for x in shardings):
+        return arrays
     first = Mesh([min(devices, key=lambda device: device.id)], ("peer",))
     return jax.device_put(arrays, jax.NamedSharding(first, jax.P()))
 

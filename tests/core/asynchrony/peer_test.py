@@ -235,6 +235,8 @@ def test_weights_that_are_not_finite_reach_nobody_and_end_their_peer(network, ca
     trees[1] = bad.mix(start | {"bias": np.full(5, np.nan, np.float32)})
     with pytest.raises(FloatingPointError, match="weights that are not finite"):
         gossip([good, bad], trees, lambda: False)
+    # A newcomer greets the spoilt peer first.
+    network.serves[good.name] = network.serves.pop(good.name)
     for found in good.mix(trees[0]), good.average(), network.join().mix(draw(2)[1]):
         jax.tree.map(np.testing.assert_array_equal, found, start)
     assert "the mean is that of 1 of 2 peers" in capsys.readouterr().err
