@@ -25,6 +25,7 @@ DTYPES: dict[int, np.dtype] = {
         16: ml_dtypes.bfloat16,
     }.items()
 }
+DTYPE_NUMBERS = {dtype: number for number, dtype in DTYPES.items()}
 
 
 class Input(NamedTuple):

@@ -8,9 +8,7 @@ import numpy as np
 
 from . import _interpreter
 from .function import GraphFunction
-from .graph import DTYPES, Graph, Input, Node
-
-_NUMBERS = {dtype: number for number, dtype in DTYPES.items()}
+from .graph import DTYPE_NUMBERS, DTYPES, Graph, Input, Node
 
 
 def encode(function: GraphFunction) -> Any:
@@ -28,7 +26,7 @@ def decode(encoded: Any, parameters: Collection[str]) -> GraphFunction:
 def _encode(value: Any) -> Any:
     if isinstance(value, Graph):
         return {
-            "inputs": [[x.name, _NUMBERS[x.dtype], x.shape] for x in value.inputs],
+            "inputs": [[x.name, DTYPE_NUMBERS[x.dtype], x.shape] for x in value.inputs],
             "outputs": value.outputs,
             "nodes": [[*node[:3], _encode_all(node.attributes)] for node in value.nodes],
             "arrays": _encode_all(value.arrays),
@@ -36,7 +34,7 @@ def _encode(value: Any) -> Any:
         }
     if isinstance(value, np.ndarray):
         content = base64.b64encode(value.tobytes()).decode()
-        return {"dtype": _NUMBERS[value.dtype], "shape": value.shape, "bytes": content}
+        return {"dtype": DTYPE_NUMBERS[value.dtype], "shape": value.shape, "bytes": content}
     return value
 
 

@@ -20,7 +20,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...files import whole_file
-from ...onnx_graphs.graph import DTYPES, Graph, Node
+from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored, rotate
 from ..native.packed_codes import GROUP
@@ -28,8 +28,7 @@ from ._sources import Source
 
 _DOMAIN = "com.microsoft"
 _INT8_ACTIVATIONS, _FLOAT_ACTIVATIONS = 4, 0  # values of `accuracy_level`
-_NUMBERS = {dtype: number for number, dtype in DTYPES.items()}
-_FLOAT = _NUMBERS[np.dtype(np.float32)]
+_FLOAT = DTYPE_NUMBERS[np.dtype(np.float32)]
 _LARGEST_FILE = 2**31 - 1  # of protobuf
 
 
@@ -214,7 +213,9 @@ class _Writer:
 
     def _cast(self, x: str, to: Any, of: Any) -> str:
         return (
-            x if np.dtype(to) == np.dtype(of) else self._add("Cast", x, to=_NUMBERS[np.dtype(to)])
+            x
+            if np.dtype(to) == np.dtype(of)
+            else self._add("Cast", x, to=DTYPE_NUMBERS[np.dtype(to)])
         )
 
     def _constant(self, value: Any) -> str:
