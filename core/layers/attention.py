@@ -15,6 +15,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ..kernels import calls
+from ..kernels.choice import native_on_cpu
 from ..quantization.tensor import product_of_numbers
 
 _HIDDEN_SCORE = -1e9
@@ -74,11 +75,8 @@ def _plain(
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
 def _native(heads_first: bool, *arrays: jax.Array) -> jax.Array:
     call = jax.ffi.ffi_call(calls.ATTENTION, jax.typeof(arrays[0]), vmap_method="broadcast_all")
-    return jax.lax.platform_dependent(
-        *arrays,
-        cpu=functools.partial(call, heads_first=heads_first),
-        default=functools.partial(_plain, heads_first),
-    )
+    native = functools.partial(call, heads_first=heads_first)
+    return native_on_cpu(native, functools.partial(_plain, heads_first), *arrays)
 
 
 _native.defjvp(lambda heads_first, *both: jax.jvp(functools.partial(_plain, heads_first), *both))
@@ -165,7 +163,7 @@ def _native_relative(*arrays: jax.Array) -> jax.Array:
         )
         return call(*operands, **axes, is_shifted=True)
 
-    return jax.lax.platform_dependent(*arrays, cpu=in_kernel, default=_plain_relative)
+    return native_on_cpu(in_kernel, _plain_relative, *arrays)
 
 
 _native_relative.defjvp(lambda *both: jax.jvp(_plain_relative, *both))

@@ -19,6 +19,7 @@ from jax.custom_derivatives import SymbolicZero
 from jax.extend.core import JaxprEqn, Literal
 
 from ...kernels import calls
+from ...kernels.choice import native_on_cpu
 from . import gelu, labels
 from .attention_patterns import Attention, Operand, find_attention
 from .inlining import FlatProgram, inline_calls, is_plain_call, variables_among
@@ -100,7 +101,7 @@ class AttentionStep:
 
         @jax.custom_jvp
         def attend(*arrays: Any) -> jax.Array:
-            return jax.lax.platform_dependent(*arrays, cpu=native, default=plain)
+            return native_on_cpu(native, plain, *arrays)
 
         attend.defjvp(functools.partial(_jvp, plain), symbolic_zeros=True)
         return attend(*operands)

@@ -24,6 +24,7 @@ import numpy as np
 from jax.lax import ConvDimensionNumbers
 
 from ...kernels import calls, library
+from ...kernels.choice import native_on_cpu
 from ..native import convolution
 from ..native.packed_codes import GROUP, PackedCodes
 from ..tensor import Quantized, dequantize, mark, unmarked_matmul
@@ -141,7 +142,7 @@ def gather_patches(x: jax.Array, window: Window) -> jax.Array:
     ):
         corners = np.add.outer(corners * size, np.arange(0, size - (width - 1) * spacing, stride))
         taps = np.add.outer(taps * size, np.arange(width) * spacing)
-    pixels = x.reshape(len(x), -1, x.shape[-1])
+    pixels = x.reshape(x.shape[0], -1, x.shape[-1])
     return pixels[:, jnp.asarray(corners)[..., None] + taps.reshape(*[1] * corners.ndim, -1)]
 
 
@@ -194,7 +195,7 @@ def _convolve(plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array)
             by_pixel=plan.by_pixel,
         )
 
-    return jax.lax.platform_dependent(cpu=native, default=plain)
+    return native_on_cpu(native, plain)
 
 
 @_convolve.defjvp

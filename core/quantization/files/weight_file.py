@@ -8,7 +8,7 @@ metadata in JSON. A weight's tensors are named by its path plus these suffixes:
     .offsets    with a zero point, the offset of these codes in each block
     .steps, .scale, .smoothing      see `Stored`
 
-Other parameters are stored as they are, in their names dtype.
+Other parameters are stored as they are, in their own dtype.
 """
 
 import json

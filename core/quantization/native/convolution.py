@@ -81,7 +81,7 @@ def _call(geometry: Geometry, outputs: int, bits: int, rotation: int, by_pixel: 
     }
 
     def run(x: jax.Array, *weight: jax.Array) -> jax.Array:
-        result = jax.ShapeDtypeStruct((len(x), *geometry.results, outputs), x.dtype)
+        result = jax.ShapeDtypeStruct((x.shape[0], *geometry.results, outputs), x.dtype)
         call = jax.ffi.ffi_call(calls.CONVOLUTION, result, vmap_method="sequential")
         return call(x, *weight, **options)
 

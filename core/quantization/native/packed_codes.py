@@ -1,8 +1,8 @@
 """Weights that stay packed in JAX programs, and are multiplied by native kernels on a CPU.
 
-On other platforms, or without the kernels, they are unpacked for XLA's product, which gives the
-same sums; `few_rows` spares GPUs and TPUs that. The choice is made when a program is compiled for a
-platform.
+On other platforms, in exported programs, or without the kernels, they are unpacked for XLA's
+product, which gives the same sums; `few_rows` spares GPUs and TPUs that. The choice is made when a
+program is compiled for a platform.
 """
 
 import functools
@@ -18,6 +18,7 @@ from jax.typing import DTypeLike
 
 from ...integers import exact_sums
 from ...kernels import calls, library
+from ...kernels.choice import native_on_cpu
 from ...kernels.library import MAX_INPUTS, WIDE
 
 GROUP = 32  # inputs that share a step
@@ -142,7 +143,7 @@ class PackedCodes:
             y = _call(outputs, self.bits, kind, rotation)(rows, weight)
             return y.reshape(*x.shape[:-1], outputs)
 
-        return jax.lax.platform_dependent(cpu=native, **branches, default=plain)
+        return native_on_cpu(native, plain, **branches)
 
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
         """The codes ``[..., in]`` of some outputs; `matrices` are flat indices into the stack."""
@@ -176,7 +177,8 @@ def _call(outputs: int, bits: int, kind: int, rotation: int) -> Callable[..., ja
 
     @jax.custom_batching.custom_vmap
     def multiply(x: jax.Array, weight: tuple[jax.Array, ...]) -> jax.Array:
-        call = jax.ffi.ffi_call(calls.MULTIPLY, jax.ShapeDtypeStruct((len(x), outputs), x.dtype))
+        result = jax.ShapeDtypeStruct((x.shape[0], outputs), x.dtype)
+        call = jax.ffi.ffi_call(calls.MULTIPLY, result)
         return call(
             x, *weight, bits=np.int32(bits), kind=np.int32(kind), rotation=np.int32(rotation)
         )

@@ -1,0 +1,59 @@
+"""Lets `jax.export` serialize programs that take quantized parameters.
+
+Such a program holds the structure of its arguments, and so the static fields of their nodes.
+"""
+
+import dataclasses
+import json
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from .._tracing.layouts import Axes, Layout
+from .._tracing.stored import Stored
+from ..native.packed_codes import PackedCodes
+from ..policy import decode_quantizer, encode_quantizer
+from ..tensor import Quantized
+
+Conversion = Callable[[Any], Any]
+
+# The fields that JSON does not keep as they are: how each is written, and how it is read.
+_CONVERSIONS: dict[str, tuple[Conversion, Conversion]] = {
+    "shape": (list, tuple),
+    "dtype": (lambda dtype: jnp.dtype(dtype).name, jnp.dtype),
+    "layout": (
+        lambda layout: layout and (layout.shape, *layout.axes),
+        lambda parts: parts and Layout(tuple(parts[0]), Axes(*map(tuple, parts[1:]))),
+    ),
+    "activation": (encode_quantizer, decode_quantizer),
+}
+_UNCHANGED = (lambda x: x,) * 2
+
+
+def register() -> None:
+    """Makes the nodes of quantized parameters known to `jax.export`."""
+    for kind in Stored, Quantized, PackedCodes:
+        _register(kind)
+
+
+def _register(kind: Any) -> None:
+    fields = dataclasses.fields(kind)
+    static = [field.name for field in fields if field.metadata.get("static")]
+    dynamic = [field.name for field in fields if field.name not in static]
+
+    def convert(values: Sequence[Any], way: int) -> list[Any]:
+        pairs = zip(static, values, strict=True)
+        return [_CONVERSIONS.get(name, _UNCHANGED)[way](value) for name, value in pairs]
+
+    def rebuild(values: Sequence[Any], children: Sequence[Any]) -> Any:
+        return kind(**dict(zip([*static, *dynamic], [*values, *children], strict=True)))
+
+    jax.export.register_pytree_node_serialization(
+        kind,
+        serialized_name=f"gossamer.{kind.__name__}",
+        serialize_auxdata=lambda values: json.dumps(convert(values, 0)).encode(),
+        deserialize_auxdata=lambda data: tuple(convert(json.loads(data), 1)),
+        from_children=rebuild,
+    )
