@@ -45,9 +45,12 @@ class _Arguments:
     """Whether outputs are compared as distributions; by default if the model has logits."""
     checkpoints: Path | None = None
     """A folder that keeps each rounded block, so that the command goes on after an interruption."""
+    nbits: bool = False
+    """For an .onnx file: multiply by MatMulNBits, which keeps four bits in memory too. On a
+    processor with AVX2 that is slower than the default, which unpacks matrices to bytes."""
 
 
-_OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkpoints"
+_OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkpoints", "nbits"
 
 
 def main(words: list[str]) -> int:

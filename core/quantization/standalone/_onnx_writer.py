@@ -2,11 +2,13 @@
 
 A weight is W = diag(s) H (codes * steps * scale), see `Stored`. It becomes
 
-    a product    x W = MatMulNBits((x * s) H, codes, steps * scale)
+    a product    x W = DynamicQuantizeMatMul((x * s) H, codes * steps, scale)
+                 or    MatMulNBits((x * s) H, codes, steps * scale)
     a lookup     W[i] = GatherBlockQuantized(codes, i, steps * scale) H * s
-    else         W itself, by plain operators that ONNX Runtime evaluates when it loads the file.
+    else         W itself
 
-Steps stay bytes in the file in the same way. Inputs and outputs are those of the original.
+The file has codes and steps as they are; plain operators make the rest of them, which ONNX Runtime
+evaluates when it loads the file. Inputs and outputs are those of the original.
 """
 
 import importlib
@@ -28,14 +30,20 @@ from ._sources import Source
 
 _DOMAIN = "com.microsoft"
 _INT8_ACTIVATIONS, _FLOAT_ACTIVATIONS = 4, 0  # values of `accuracy_level`
+_BYTE_ZERO = 128  # Weights are unsigned, since sums with signed ones saturate without VNNI.
 _FLOAT = DTYPE_NUMBERS[np.dtype(np.float32)]
 _LARGEST_FILE = 2**31 - 1  # of protobuf
 
 
-def write(path: Path, source: Source, graph: Graph, params: Mapping[str, Any]) -> None:
-    """Atomically writes the `graph` of a source, with quantized `params` as its weights."""
+def write(
+    path: Path, source: Source, graph: Graph, params: Mapping[str, Any], *, nbits: bool = False
+) -> None:
+    """Atomically writes the `graph` of a source, with quantized `params` as its weights.
+
+    With `nbits`, all products are MatMulNBits; else only those of float inputs.
+    """
     onnx = importlib.import_module("onnx")
-    writer = _Writer(onnx, {name: x for name, x in params.items() if is_stored(x)})
+    writer = _Writer(onnx, {name: x for name, x in params.items() if is_stored(x)}, nbits)
     nodes, arrays = writer.convert(graph)
     original = onnx.load(source.path, load_external_data=False)
     names = {given.name for given in graph.inputs}
@@ -58,12 +66,13 @@ def write(path: Path, source: Source, graph: Graph, params: Mapping[str, Any]) -
 class _Writer:
     """Collects the nodes and the arrays of a converted graph."""
 
-    def __init__(self, onnx: Any, weights: Mapping[str, Stored]):
-        self._onnx, self._weights = onnx, weights
+    def __init__(self, onnx: Any, weights: Mapping[str, Stored], nbits: bool):
+        self._onnx, self._weights, self._nbits = onnx, weights, nbits
         self._nodes: list[Any] = []
         self._numbers = itertools.count()  # for the names of values
         self._arrays: dict[str, np.ndarray] = {}
-        self._codes: dict[str, tuple[str, str]] = {}  # names of a weight's codes and scales
+        self._constants: dict[Any, str] = {}  # names by contents
+        self._codes: dict[str, tuple[str, str]] = {}  # names of a weight's codes and steps
 
     def convert(self, graph: Graph) -> tuple[list[Any], list[Any]]:
         """The nodes and the initializers."""
@@ -73,7 +82,7 @@ class _Writer:
                 self._nodes.append(self._copy(node))
         self._drop_unused(graph.outputs)
         used, rest = self._used_names(graph.outputs), self._nodes
-        self._nodes, self._codes = [], {}  # These nodes come first, and need codes before them.
+        self._nodes = []  # The weights in float come first.
         for name in (name for name in self._weights if name in used):
             self._dequantize(name)
         self._nodes += rest
@@ -111,20 +120,33 @@ class _Writer:
         x = self._cast(node.inputs[0], np.float32, weight.dtype)
         if weight.smoothing is not None:
             x = self._rotate(self._add("Mul", x, self._constant(weight.smoothing)), weight.rotation)
-        (inputs, outputs), is_float = weight.codes.shape, weight.activation is None
-        y = self._add_quantized(
-            "MatMulNBits",
-            weight,
-            (x, *self._write_codes(name)),
-            K=inputs,
-            N=outputs,
-            accuracy_level=_FLOAT_ACTIVATIONS if is_float else _INT8_ACTIVATIONS,
-        )
+        takes_bytes = weight.activation is not None and not self._nbits
+        y = self._multiply_bytes(x, name) if takes_bytes else self._multiply_packed(x, name)
         y = self._cast(y, weight.dtype, np.float32)
         self._add(
             "Add" if node.inputs[2:] else "Identity", y, *node.inputs[2:], name=node.outputs[0]
         )
         return True
+
+    def _multiply_bytes(self, x: str, name: str) -> str:
+        """The product with codes times steps, which ONNX Runtime holds as a byte each."""
+        quantized = self._weights[name].codes
+        (inputs, outputs), zero = quantized.shape, self._constant(np.float32(_BYTE_ZERO))
+        unsigned = self._cast(self._add("Add", self._unpack(name), zero), np.uint8, np.float32)
+        matrix = self._add("Transpose", self._reshape(unsigned, (outputs, inputs)))
+        scale = self._constant(np.ravel(quantized.scale))
+        zeros = self._constant(np.full(outputs, _BYTE_ZERO, np.uint8))
+        return self._add("DynamicQuantizeMatMul", x, matrix, scale, zeros, domain=_DOMAIN)
+
+    def _multiply_packed(self, x: str, name: str) -> str:
+        """The product with codes that stay packed in memory."""
+        weight = self._weights[name]
+        inputs, outputs = weight.codes.shape
+        level = _FLOAT_ACTIVATIONS if weight.activation is None else _INT8_ACTIVATIONS
+        operands = x, self._write_codes(name)[0], self._scales(name)
+        return self._add_quantized(
+            "MatMulNBits", weight, operands, K=inputs, N=outputs, accuracy_level=level
+        )
 
     def _look_up(self, node: Node, views: Mapping[str, tuple[str, bool]]) -> bool:
         """Writes a node that takes rows of a table; returns whether it is one."""
@@ -134,7 +156,7 @@ class _Writer:
         if has_inputs_first:
             return False
         weight = self._weights[name]
-        codes, scales = self._write_codes(name)
+        codes, scales = self._write_codes(name)[0], self._scales(name)
         inputs = self._reshape(codes, (weight.codes.shape[1], -1)), node.inputs[1], scales
         rows = self._add_quantized(
             "GatherBlockQuantized", weight, inputs, gather_axis=0, quantize_axis=1
@@ -151,15 +173,8 @@ class _Writer:
         weight = self._weights[name]
         assert weight.layout is not None
         *stack, padded, outputs = weight.codes.shape
-        codes, scales = self._write_codes(name)
-        numbers = self._add("Cast", self._reshape(codes, (-1, 1)), to=_FLOAT)
-        if weight.codes.bits == 4:
-            high = self._add("Floor", self._add("Div", numbers, self._constant(np.float32(16))))
-            low = self._add("Sub", numbers, self._add("Mul", high, self._constant(np.float32(16))))
-            numbers = self._add("Concat", low, high, axis=1)
-        zero = self._constant(np.float32(2 ** (weight.codes.bits - 1)))
-        groups = self._add("Sub", self._reshape(numbers, (-1, GROUP)), zero)
-        numbers = self._add("Mul", groups, self._reshape(scales, (-1, 1)))
+        numbers = self._reshape(self._unpack(name), (-1, padded))
+        numbers = self._add("Mul", numbers, self._scale(name))
         numbers = self._reshape(numbers, (math.prod(stack), outputs, padded))
         if weight.smoothing is not None:
             factors = self._constant(weight.smoothing.reshape(-1, 1, padded))
@@ -174,8 +189,29 @@ class _Writer:
         numbers = self._cast(self._reshape(numbers, weight.shape), weight.dtype, np.float32)
         self._add("Identity", numbers, name=name)
 
+    def _unpack(self, name: str) -> str:
+        """Codes times steps in float, [outputs x groups, inputs of a group]."""
+        (codes, steps), bits = self._write_codes(name), self._weights[name].codes.bits
+        numbers = self._add("Cast", self._reshape(codes, (-1, 1)), to=_FLOAT)
+        if bits == 4:
+            high = self._add("Floor", self._add("Div", numbers, self._constant(np.float32(16))))
+            low = self._add("Sub", numbers, self._add("Mul", high, self._constant(np.float32(16))))
+            numbers = self._add("Concat", low, high, axis=1)
+        zero = self._constant(np.float32(2 ** (bits - 1)))
+        signed = self._add("Sub", self._reshape(numbers, (-1, GROUP)), zero)
+        return self._add("Mul", signed, self._add("Cast", self._reshape(steps, (-1, 1)), to=_FLOAT))
+
+    def _scale(self, name: str) -> str:
+        """The scale of each output, [outputs, 1]."""
+        return self._constant(np.asarray(self._weights[name].codes.scale).reshape(-1, 1))
+
+    def _scales(self, name: str) -> str:
+        """Steps times scale, [outputs, groups]."""
+        steps = self._add("Cast", self._write_codes(name)[1], to=_FLOAT)
+        return self._add("Mul", steps, self._scale(name))
+
     def _write_codes(self, name: str) -> tuple[str, str]:
-        """Unsigned codes [outputs, groups, bytes of a group], and scales [outputs, groups]."""
+        """Unsigned codes [outputs, groups, bytes of a group], and steps [outputs, groups]."""
         if name not in self._codes:
             quantized = self._weights[name].codes
             packed: Any = quantized.codes
@@ -190,12 +226,7 @@ class _Writer:
             codes = whole // steps[..., None].astype(np.int16) + 2 ** (quantized.bits - 1)
             if quantized.bits == 4:
                 codes = codes[..., ::2] | codes[..., 1::2] << 4
-            scales = self._add(
-                "Mul",
-                self._add("Cast", self._constant(steps), to=_FLOAT),
-                self._constant(np.asarray(quantized.scale).reshape(-1, 1)),
-            )
-            self._codes[name] = self._constant(codes.astype(np.uint8)), scales
+            self._codes[name] = self._constant(codes.astype(np.uint8)), self._constant(steps)
         return self._codes[name]
 
     def _rotate(self, x: str, size: int) -> str:
@@ -219,8 +250,11 @@ class _Writer:
         )
 
     def _constant(self, value: Any) -> str:
-        name = f"gossamer/array_{len(self._arrays)}"
-        self._arrays[name] = np.asarray(value)
+        """The name of an array; equal ones share it."""
+        array = np.asarray(value)
+        key = array.dtype, array.shape, array.tobytes()
+        name = self._constants.setdefault(key, f"gossamer/{len(self._constants)}")
+        self._arrays[name] = array
         return name
 
     def _add(self, operator: str, *inputs: str, name: str = "", **attributes: Any) -> str:

@@ -2,7 +2,6 @@
 
 import dataclasses
 import functools
-import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -15,8 +14,8 @@ Text = str | tuple[str, str]  # a pair is a query and a passage
 MASK = "attention_mask"
 # The inputs of transformers' encoders, by the field of a tokenizer's encoding that fills them.
 FIELDS = {"input_ids": "ids", MASK: "attention_mask", "token_type_ids": "type_ids"}
-_SHORTEST = 16  # of the lengths that texts are padded to
-_TOKENS = 512  # of a batch; the products of a CPU gain nothing from more
+_SHORTEST = 8  # of the lengths that texts are padded to
+_TOKENS = 256  # of a batch; the products of a CPU gain nothing from more
 
 
 @dataclasses.dataclass(frozen=True)
@@ -50,16 +49,19 @@ class TextReader:
         """The positions of some texts, and their batch; texts of similar lengths share one."""
         encodings = self.encode(texts)
         lengths = [self._padded_length(len(encoding)) for encoding in encodings]
-        order = sorted(range(len(texts)), key=lengths.__getitem__)
-        for length, group in itertools.groupby(order, lengths.__getitem__):
-            positions, most_rows = list(group), max(_TOKENS // length, 1)
-            for start in range(0, len(positions), most_rows):
-                chosen = positions[start : start + most_rows]
-                # Two shapes for each length: one text by itself, and a full batch.
-                parts = [[i] for i in chosen] if 3 * len(chosen) <= most_rows else [chosen]
-                for part in parts:
-                    rows = 1 if len(part) == 1 else most_rows
-                    yield part, self.stack([encodings[i] for i in part], rows, length)
+        order = sorted(range(len(texts)), key=lambda i: -lengths[i])
+        start = 0
+        while start < len(order):
+            length = lengths[order[start]]
+            rows = max(_TOKENS // length, 1)
+            chosen = order[start : start + rows]  # Shorter texts fill the spare rows.
+            if MASK not in self.names:
+                chosen = [i for i in chosen if lengths[i] == length]
+            # Each length has two shapes. A text by itself costs twice its share of a full batch.
+            if 2 * len(chosen) <= rows:
+                chosen, rows = chosen[:1], 1
+            start += len(chosen)
+            yield chosen, self.stack([encodings[i] for i in chosen], rows, length)
 
     @functools.cached_property
     def _tokenizer(self) -> tokenizers.Tokenizer:
@@ -69,7 +71,7 @@ class TextReader:
         return tokenizer
 
     def _padded_length(self, length: int) -> int:
-        """The next of 16, 24, 32, 48, 64, ...; without a mask, padding would change the result."""
+        """The next of 8, 12, 16, 24, 32, ...; without a mask, padding would change the result."""
         if MASK not in self.names:
             return length
         power = max(_SHORTEST, 1 << (length - 1).bit_length())

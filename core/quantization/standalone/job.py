@@ -25,7 +25,13 @@ _ROUNDS = 5  # of timing, of which the fastest counts
 
 
 def quantize_model(
-    name: str, samples: Path, output: Path, *, logits: bool | None = None, **options: Any
+    name: str,
+    samples: Path,
+    output: Path,
+    *,
+    logits: bool | None = None,
+    nbits: bool = False,
+    **options: Any,
 ) -> list[str]:
     """Quantizes a model and writes it; returns lines on its size, its divergence and its speed.
 
@@ -34,6 +40,7 @@ def quantize_model(
         samples: texts, a folder of images, or an .npz file of arrays by input name.
         output: a .safetensors file for `load_pretrained`, or an .onnx file for ONNX Runtime.
         logits: see `quantize_pretrained`; by default, whether the model or its outputs say so.
+        nbits: whether the products of an .onnx file are MatMulNBits.
         **options: of `quantize_pretrained`.
     """
     _check_output(name, output)
@@ -55,7 +62,7 @@ def quantize_model(
     held_out = [batch for (batch,) in split_batches(batches)[1]]
 
     if output.suffix.lower() == ".onnx":
-        _onnx_writer.write(output, source, read_checked(source.path), small.params)
+        _onnx_writer.write(output, source, read_checked(source.path), small.params, nbits=nbits)
         where = "ONNX Runtime"
         exact, rounded = _in_onnx_runtime(source.path, source), _in_onnx_runtime(output, source)
         divergence = np.mean([_compare(exact(x), rounded(x), logits) for x in held_out])

@@ -119,6 +119,20 @@ def test_onnx_runtime_gets_the_very_weights(bits, tmp_path):
     np.testing.assert_allclose(found, ours, atol=1e-4)
 
 
+@pytest.mark.parametrize("bits", ["4", "8"])
+def test_both_kinds_of_integer_products_follow_gossamer(bits, tmp_path):
+    path = onnx_models.write_perceptron(tmp_path / "model.onnx")
+    rows = np.random.default_rng(0).normal(size=(400, 64)).astype("f4")
+    np.savez("inputs.npz", rows)
+    assert quantize(path, "inputs.npz", "small.safetensors", "--bits", bits) == 0
+    ours = gossamer.load_pretrained("small.safetensors")(rows)
+    for operator, options in ("DynamicQuantizeMatMul", []), ("MatMulNBits", ["--nbits"]):
+        assert quantize(path, "inputs.npz", "small.onnx", "--bits", bits, *options) == 0
+        assert {x.op_type for x in onnx.load("small.onnx").graph.node if x.domain} == {operator}
+        (found,) = onnxruntime.InferenceSession("small.onnx").run(None, {"x": rows})
+        assert error(found, ours) < 2e-3  # Each rounds its inputs to bytes in a way of its own.
+
+
 def test_images_and_convolutions(tmp_path):
     folder, photos = tmp_path / "model", tmp_path / "photos"
     config = {
