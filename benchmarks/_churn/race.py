@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 import numpy as np
 
+from .._harness.results import Results
 from .._links import worker
 from .._links.job import Job, Run
-from .._links.results import Results
 from .._links.worker import Link
 from . import fleet
 

@@ -39,9 +39,9 @@ class Results:
 
     def store(self, name: str, found: Any) -> None:
         """Shows a result, and writes it into the file."""
-        rounded = json.loads(json.dumps(found), parse_float=lambda x: round(float(x), 4))
+        rounded = json.loads(json.dumps(found), parse_float=lambda x: float(f"{float(x):.6g}"))
         print(f"{self._task}: {name}: {rounded}", file=sys.stderr)
-        with caching.one_at_a_time(caching.cache_dir() / "slow-link"):
+        with caching.one_at_a_time(caching.cache_dir() / "results"):
             results = self._read() | {f"{self._task}: {name}": rounded}
             lines = (json.dumps({key: results[key]})[1:-1] for key in sorted(results))
             whole_file.write_text(self._path, "{\n" + ",\n".join(lines) + "\n}\n")

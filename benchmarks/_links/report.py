@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from .._harness.results import NotMeasuredError
 from .job import Run
 from .methods import METHODS
-from .results import NotMeasuredError
 from .study import PROBE_STEPS, Study
 from .worker import Link
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import numpy as np
 
+from .._harness.results import Results
 from . import worker
 from .job import Job, Run
 from .methods import LOCAL_STEPS, METHODS
-from .results import Results
 from .task import Task
 from .worker import Link
 

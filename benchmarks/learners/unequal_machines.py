@@ -17,9 +17,9 @@ from pathlib import Path
 from gossamer.benchmarks._churn.machine import LIBRARIES
 from gossamer.benchmarks._churn.race import SETTINGS, TITLES, Race
 from gossamer.benchmarks._harness import peers, plain_errors
+from gossamer.benchmarks._harness.results import NotMeasuredError, Results
 from gossamer.benchmarks._links import task
 from gossamer.benchmarks._links.job import Job, Run
-from gossamer.benchmarks._links.results import NotMeasuredError, Results
 
 Found = dict[tuple[str, str], tuple[Run, dict[str, float]]]  # by setting and method
 

@@ -3,9 +3,9 @@
 import math
 
 from gossamer.benchmarks._churn import machine, race
+from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._links import worker
 from gossamer.benchmarks._links.job import Job, Run
-from gossamer.benchmarks._links.results import Results
 
 
 def test_a_method_gets_its_fastest_period_and_runs_longer_until_it_reaches_the_target(
