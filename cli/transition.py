@@ -4,8 +4,10 @@ import contextlib
 import dataclasses
 import hashlib
 import json
+import os
 import shlex
 import sys
+import time
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,7 +50,7 @@ class Arguments:
     """Easy-axis anisotropy along z in meV, added to each site; negative for an easy plane. A
     monolayer needs one to order."""
     sites: int = 200
-    """Minimum spins in the smaller of two supercells; the other is twice as long and wide."""
+    """Spins in the smaller of two supercells, roughly; the other is twice as long and wide."""
     measurements: int = 600
     """Measurements at each temperature; more for smaller errors."""
     replicas: int = 4
@@ -76,6 +78,38 @@ class _StoppedError(Exception):
     """Carries a signal out of the simulation, which saves itself on the way."""
 
 
+class _Outlook:
+    """The share of a scan that is done, and the time that the rest takes at the recent pace."""
+
+    _PACE, _LOG = 5.0, 10.0  # seconds over which the pace is taken, and between lines of a log
+
+    def __init__(self) -> None:
+        self._recent: list[tuple[float, float]] = []  # times and shares
+        self._last_line = time.monotonic()
+
+    def update(self, share: float) -> None:
+        """Notes the share of now."""
+        now = time.monotonic()
+        # A share that has fallen is of a larger whole, and not comparable with those before.
+        earlier = [x for x in self._recent if self._recent[-1][1] < share]
+        old = [x for x in earlier if x[0] < now - self._PACE]
+        self._recent = [*earlier[max(len(old) - 1, 0) :], (now, share)]
+
+    def is_due(self) -> bool:
+        """Whether a log should get a line; if so, the next one is due later."""
+        if is_due := time.monotonic() > self._last_line + self._LOG:
+            self._last_line = time.monotonic()
+        return is_due
+
+    def __str__(self) -> str:
+        (then, earlier), (now, share) = self._recent[0], self._recent[-1]
+        if not earlier < share < 1:
+            return f"{share:.0%} of the scan"
+        seconds = (1 - share) * (now - then) / (share - earlier)
+        left = f"{seconds:.0f} s" if seconds < 100 else f"{seconds / 60:.0f} min"
+        return f"{share:.0%} of the scan, about {left} left"
+
+
 def main(words: list[str]) -> int:
     """Runs ``gossamer transition``: finds a magnet's ordering temperature from its couplings.
 
@@ -84,6 +118,8 @@ def main(words: list[str]) -> int:
     the signal that stopped it.
     """
     arguments = tyro.cli(Arguments, prog="gossamer transition", description=DESCRIPTION, args=words)
+    # Set before NumPy loads: its threads gain nothing on matrices of this size, and slow XLA's.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     from ..physics.spins import crystals
     from ..physics.spins.crystals import hamiltonian, transition_report
 
@@ -231,11 +267,13 @@ def _simulate(crystal: "Crystal", arguments: Arguments, folder: Path | None) -> 
 
     console = Console(stderr=True)
     with interruption.Interruption() as stop, console.status("Simulating ...") as status:
+        outlook = _Outlook()
 
         def progress(title: str, done: int, total: int) -> None:
-            status.update(f"{title}: {done} of {total} steps")
-            if done == total and not console.is_terminal:
-                show(f"simulated {title}", file=sys.stderr)
+            status.update(f"{outlook}; {title}")
+            if not console.is_terminal and (done == total or outlook.is_due()):
+                verb = "simulated" if done == total else "simulating"
+                show(f"{verb} {title}; {outlook}", file=sys.stderr)
             if stop.received:
                 raise _StoppedError(stop.received)
 
@@ -247,6 +285,7 @@ def _simulate(crystal: "Crystal", arguments: Arguments, folder: Path | None) -> 
             replicas=arguments.replicas,
             folder=None if folder is None else folder / "parts",
             progress=progress,
+            share=outlook.update,
         )
 
 

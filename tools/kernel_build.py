@@ -18,7 +18,14 @@ from typing import NamedTuple
 from kernel_compilers import Compiler
 
 FOLDER = Path("core/kernels")
-KERNEL_SOURCES = ["products.cpp", "numbers.cpp", "convolution.cpp", "lstm.cpp", "attention.cpp"]
+KERNEL_SOURCES = [
+    "products.cpp",
+    "numbers.cpp",
+    "convolution.cpp",
+    "lstm.cpp",
+    "attention.cpp",
+    "spins.cpp",
+]
 COMPILE_FLAGS = [
     "-std=c++17",
     "-O3",

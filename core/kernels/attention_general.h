@@ -12,7 +12,7 @@
 #include <utility>
 
 #include "attention.h"
-#include "attention_math.h"
+#include "vector_math.h"
 #include "vectors.h"
 
 namespace {

@@ -1,4 +1,4 @@
-// XLA's FFI handlers for products of codes, convolutions, attention and LSTM layers.  Each checks its buffers and calls a kernel.
+// XLA's FFI handlers for products of codes, convolutions, attention, LSTM layers and spins.  Each checks its buffers and calls a kernel.
 
 #include "calls.h"
 
@@ -7,6 +7,7 @@
 
 #include "attention.h"
 #include "convolution.h"
+#include "spins.h"
 #include "xla/ffi/api/ffi.h"
 
 namespace ffi = xla::ffi;
@@ -24,10 +25,13 @@ static LSTMForward* forward = nullptr;
 static LSTMBackward* backward = nullptr;
 static Attend* attention = nullptr;
 static Convolve* convolution = nullptr;
+static SweepSpins* spin_sweep = nullptr;
 
 // Points the handlers at the kernels of the library that suits this processor.
-extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend, Convolve* convolve) {
+extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend, Convolve* convolve,
+                    SweepSpins* sweep) {
   product = project, forward = lstm_forward, backward = lstm_backward, attention = attend, convolution = convolve;
+  spin_sweep = sweep;
 }
 
 static Helpers helpers_of(ffi::ThreadPool& pool) {
@@ -83,6 +87,7 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_product, RunProduct,
 
 #include "attention_call.h"
 #include "convolution_call.h"
+#include "spins_call.h"
 
 // The sizes of a layer whose gates are [..., batch, frames, directions, 4 size].
 static LSTMShape shape_of(const Numbers& gates, const ffi::Buffer<ffi::S32>& lengths) {

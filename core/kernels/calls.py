@@ -12,6 +12,7 @@ CONVOLUTION = "gossamer_convolution"
 ATTENTION = "gossamer_attention"
 LSTM_FORWARD = "gossamer_lstm_forward"
 LSTM_BACKWARD = "gossamer_lstm_backward"
+SWEEP = "gossamer_sweep"
 
 
 @functools.cache
@@ -27,6 +28,7 @@ def register() -> bool:
         ATTENTION: calls.run_attention,
         LSTM_FORWARD: calls.run_lstm_forward,
         LSTM_BACKWARD: calls.run_lstm_backward,
+        SWEEP: calls.run_sweep,
     }
     try:
         # Start the CPU backend first: a deferred registration that fails would block its start.
@@ -45,7 +47,7 @@ def register() -> bool:
 def use(code: ctypes.CDLL) -> None:
     """Points the FFI targets at the library of one instruction set."""
     functions = code.project, code.lstm_forward, code.lstm_backward, code.attend, code.convolve
-    pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)
+    pointers = (ctypes.cast(x, ctypes.c_void_p) for x in (*functions, code.sweep_spins))
     targets = library.load("calls")
     assert targets is not None
     targets.use(*pointers)

@@ -2,6 +2,7 @@
 
 import csv
 import errno
+import re
 import signal
 from pathlib import Path
 
@@ -72,6 +73,9 @@ def test_ising_spins_are_those_of_onsager_also_after_a_stop(square, capsys, monk
     assert main([*words, "stopped"]) == 128 + signal.SIGTERM
     assert "the same command continues" in capsys.readouterr().err
     assert main([*words, "stopped"]) == 0
+    shares = [*map(int, re.findall(r"(\d+)% of the scan", log := capsys.readouterr().err))]
+    assert 10 < shares[0] < shares[-1] == 100  # What the first call did counts.
+    assert re.search(r"about \d+ s left", log)
     together = len(pieces)
     assert main([*words, "whole"]) == 0
     assert len(pieces) == 2 * together  # nothing was computed twice

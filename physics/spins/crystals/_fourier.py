@@ -13,6 +13,7 @@ References:
         Science 49, 433, 1975.
 """
 
+import collections
 import itertools
 
 import numpy as np
@@ -34,9 +35,14 @@ def transform(crystal: Crystal, vectors: np.ndarray, *, on_site: bool = True) ->
     """
     sites = len(crystal.positions)
     total = np.zeros((len(vectors), sites, 3, sites, 3), complex)
-    for source, target, cell, exchange in crystal.bonds:
-        phases = np.exp(2j * np.pi * vectors @ np.array(cell))
-        total[:, source, :, target] += phases[:, None, None] * exchange
+    by_pair = collections.defaultdict(list)
+    for bond in crystal.bonds:
+        by_pair[bond.source, bond.target].append(bond)
+    for (source, target), bonds in by_pair.items():
+        _, _, cells, exchange = map(np.array, zip(*bonds, strict=True))
+        total[:, source, :, target] = np.tensordot(
+            np.exp(2j * np.pi * (vectors @ cells.T)), exchange, 1
+        )
     if crystal.dipoles:
         total += transform_dipoles(crystal, vectors)
     # Ising spins have only z components, and their anisotropy is a constant.

@@ -10,6 +10,9 @@ couplings a square, D = R R - shift, and
 
 (Hubbard and Stratonovich).  A sweep draws the Gaussian x for its spins, which then feel only the
 field R x.  This is exact at any strength, and R is applied by fast Fourier transforms.
+
+On a CPU a native kernel does the same with the same random numbers: XLA takes longer to start the
+work on a color than to do it.
 """
 
 import functools
@@ -21,8 +24,10 @@ import jax.numpy as jnp
 import numpy as np
 
 from ....core.accelerators import precise
+from ....core.kernels.choice import native_on_cpu
 from ...units import BOLTZMANN
 from ..samplers.sampler import direction_in_field, dot, three_uniforms, threefry, words
+from . import _native
 from ._tables import Dipoles, Tables
 
 MIRRORS = 3  # over-relaxations after each heat bath
@@ -45,18 +50,32 @@ def run(
     """Continues spins ``[sites, components, states]`` at temperatures ``[states]`` in K."""
     beta = 1 / (BOLTZMANN * temperatures)
     moments = jnp.ones(len(spins), spins.dtype) if tables.moments is None else tables.moments
+    native = _native.make_sweep(tables, FLIPS if spins.shape[1] == 1 else MIRRORS, spins, beta)
+    plain = functools.partial(sweep, tables)
 
-    def measure(spins, key):
-        spins = _sweep(tables, spins, key, beta)
+    def measure(state, key):
+        spins, inner = state
+        outer = _outer_field(tables, spins, jax.random.fold_in(key, 1), beta)
+        operands = spins, words(key), beta, outer
+        spins, change = native_on_cpu(native, plain, *operands) if native else plain(*operands)
+        inner += change  # which spares a pass over all bonds
+        energies = (inner + _outer_energy(tables, spins)) / len(spins)
         amplitudes = jnp.einsum("mnc,ncs->ms", tables.modes, spins)
         total = jnp.linalg.norm(jnp.einsum("n,ncs->cs", moments, spins), axis=0)
-        return spins, Measured(energy(tables, spins), jnp.sum(amplitudes**2, 0), total / len(spins))
+        return (spins, inner), Measured(energies, jnp.sum(amplitudes**2, 0), total / len(spins))
 
-    return jax.lax.scan(measure, spins, jax.random.split(key, measurements))
+    start = spins, _inner_energy(tables, spins)
+    (spins, _), measured = jax.lax.scan(measure, start, jax.random.split(key, measurements))
+    return spins, measured
 
 
 def energy(tables: Tables, spins: jax.Array) -> jax.Array:
     """The mean energy of a spin in meV, ``[states]``, of spins ``[sites, components, states]``."""
+    return (_inner_energy(tables, spins) + _outer_energy(tables, spins)) / len(spins)
+
+
+def _inner_energy(tables: Tables, spins: jax.Array) -> jax.Array:
+    """The summed energy of the bonds and the anisotropies."""
 
     def add(total, color):
         here = _of_color(tables, spins, color)
@@ -67,24 +86,33 @@ def energy(tables: Tables, spins: jax.Array) -> jax.Array:
         return total - jnp.sum(gain, 0), None
 
     colors = jnp.arange(len(tables.neighbors))
-    total = jax.lax.scan(add, jnp.zeros(spins.shape[-1], spins.dtype), colors)[0]
+    return jax.lax.scan(add, jnp.zeros(spins.shape[-1], spins.dtype), colors)[0]
+
+
+def _outer_energy(tables: Tables, spins: jax.Array) -> jax.Array:
+    """The summed energy in the applied field, and of the dipoles."""
+    total = jnp.zeros(spins.shape[-1], spins.dtype)
     if tables.zeeman is not None:
         total -= jnp.einsum("nc,ncs->s", tables.zeeman, spins)
     if tables.dipoles is not None:
         # The dipolar couplings are R R - shift, so S D S = |R S|^2 - shift N for N unit spins.
         square = jnp.sum(_convolve(tables.dipoles, spins) ** 2, (0, 1))
         total -= (square - tables.dipoles.shift * len(spins)) / 2
-    return total / len(spins)
+    return total
 
 
-def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) -> jax.Array:
+def sweep(
+    tables: Tables, spins: jax.Array, seed: jax.Array, beta: jax.Array, outer: jax.Array | None
+) -> tuple[jax.Array, jax.Array]:
     """One Monte Carlo sweep of spins ``[sites, components, states]`` at `beta` ``[states]``.
 
     All sites get a heat bath, then `MIRRORS` over-relaxations, or `FLIPS` Metropolis steps if they
     are Ising spins. Sites of one color are not coupled, and are updated together.
+
+    Returns:
+        The spins, and the change of their summed energy ``[states]`` without the `outer` field.
     """
     sites_per_color, (_, components, states) = tables.neighbors.shape[2], spins.shape
-    seed, outer = words(key), _outer_field(tables, spins, jax.random.fold_in(key, 1), beta)
     site = jax.lax.broadcasted_iota(jnp.uint32, (sites_per_color, states), 0)
     state = jax.lax.broadcasted_iota(jnp.uint32, (sites_per_color, states), 1)
     is_linear = all(term is None for term in (tables.anisotropy, tables.cubic, tables.biquadratic))
@@ -122,11 +150,12 @@ def _sweep(tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array) ->
         if components == 1
         else (_heat_bath, _over_relax, MIRRORS)
     )
-    return jax.lax.scan(
+    swept = jax.lax.scan(
         lambda spins, turn: (all_colors(spins, turn, follow_up), None),
         all_colors(spins, np.uint32(0), heat_bath),
         jnp.arange(1, 1 + turns, dtype=jnp.uint32),
     )[0]
+    return swept, _inner_energy(tables, swept) - _inner_energy(tables, spins)
 
 
 # The proposals: each makes new spins ``[components, sites, states]`` from the old ones, their field

@@ -67,11 +67,14 @@ def find_order(crystal: Crystal, size: Sequence[int], *, within: float = EQUAL) 
         [[0.5, 0.5, 0.0]]
     """
     vectors = list_cells(size) / np.array(size)
-    values, states = np.linalg.eigh(transform(crystal, vectors))
+    matrices = transform(crystal, vectors)
+    # Eigenvectors take most of the time, and are needed only for the few q of the lowest energy.
+    leading = np.linalg.eigvalsh(matrices)[:, -1]
+    largest = float(leading.max())
+    is_lowest = leading > largest - EQUAL * abs(largest)
+    vectors, (values, states) = vectors[is_lowest], np.linalg.eigh(matrices[is_lowest])
     values, states = values[:, ::-1], states[:, :, ::-1]  # the lowest energy first
-    largest = float(values.max())
-    lowest = values[:, :1] > largest - EQUAL * abs(largest)
-    where, which = np.nonzero(lowest & (values > largest - within * abs(largest)))
+    where, which = np.nonzero(values > largest - within * abs(largest))
     shapes = states[where, :, which].reshape(len(where), len(crystal.positions), 3)
     return Order(vectors[where], shapes, largest)
 

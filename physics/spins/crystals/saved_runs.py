@@ -109,6 +109,30 @@ def splice(run: Run) -> np.ndarray:
     return np.where(run.supercell.is_left[..., None], run.spins[:, :, 0], run.spins[:, :, -1])
 
 
+def count_steps(measurements: int) -> int:
+    """The steps of a run, with those of its equilibration."""
+    return measurements + measurements // 2
+
+
+def has_begun(folder: Path | None, name: str, size: Sequence[int]) -> bool:
+    """Whether a folder holds a run of a block of this size."""
+    return folder is not None and (folder / f"{_name_run(name, size)}.npz").exists()
+
+
+@dataclasses.dataclass
+class Work:
+    """The steps of a whole scan, each counted once for every site of its block."""
+
+    report: Callable[[float], None]  # gets the share that is done
+    planned: int = 0
+    done: int = 0
+
+    def advance(self, more: int) -> None:
+        """Counts and reports work that has just been done."""
+        self.done += more
+        self.report(self.done / self.planned)
+
+
 @dataclasses.dataclass(frozen=True)
 class Runner:
     """Simulates the runs of a scan, and resumes those that its folder holds."""
@@ -116,6 +140,7 @@ class Runner:
     key: jax.Array  # of the whole scan
     folder: Path | None  # None keeps nothing
     progress: Callable[[str, int, int], None] | None  # gets a title, steps done and all steps
+    work: Work | None = None
 
     def run(
         self,
@@ -136,12 +161,12 @@ class Runner:
             measurements: of each copy.
             start: spins ``[sites, components, replicas]``; by default the block's ordered ones.
         """
-        name = f"{name}-{'x'.join(map(str, supercell.size))}"
+        name = _name_run(name, supercell.size)
         key = jax.random.fold_in(self.key, zlib.crc32(name.encode()))
         start = np.repeat(supercell.ordered[..., None], replicas, 2) if start is None else start
         spins = np.tile(start, len(temperatures)).astype(np.float32)
         states = np.repeat(temperatures, replicas).astype(np.float32)
-        total = measurements + measurements // 2
+        total = count_steps(measurements)
         path = None if self.folder is None else self.folder / f"{name}.npz"
         # A stored run is resumed only if it had these couplings, start, temperatures and key.
         origin = _digest((supercell.tables, spins, states, jax.random.bits(key, (2,))))
@@ -152,6 +177,8 @@ class Runner:
         )
         # One value, so that an interruption never finds spins without their measurements.
         state, first, last_save = (spins, [series]), series.shape[1], time.monotonic()
+        if self.work is not None:
+            self.work.done += len(spins) * min(first, total)
         try:
             for done in range(first, total, PIECE):
                 spins, measured = _sweeps.run(
@@ -162,6 +189,8 @@ class Runner:
                 if time.monotonic() > last_save + SECONDS:
                     _save(path, origin, *state)
                     last_save = time.monotonic()
+                if self.work is not None:
+                    self.work.advance(len(spins) * min(PIECE, total - done))
                 if self.progress is not None:
                     self.progress(title, min(done + PIECE, total), total)
         finally:
@@ -172,6 +201,10 @@ class Runner:
         energy, order, magnetization = series.transpose(0, 2, 1).reshape(3, *shape, -1)
         spins = state[0].reshape(*supercell.ordered.shape, *shape)
         return Run(supercell, temperatures, energy, order, magnetization, spins)
+
+
+def _name_run(name: str, size: Sequence[int]) -> str:
+    return f"{name}-{'x'.join(map(str, size))}"
 
 
 def _digest(arrays: object) -> str:

@@ -35,7 +35,7 @@ from ._analysis.curves import average, join
 from ._symmetry import isolate
 from .crystal import Crystal
 from .order import EQUAL, find_period, reduce_cell
-from .saved_runs import LEAST, Run, Runner, check_counts, prepare
+from .saved_runs import LEAST, Run, Runner, Work, check_counts, count_steps, has_begun, prepare
 
 ATTEMPTS = searches.ATTEMPTS
 ORDERED = searches.ORDERED
@@ -127,7 +127,7 @@ def transition_temperature(
     Args:
         crystal: the spins and their couplings.
         key: random key.
-        sites: least number of sites of the smaller block.  The larger one is twice as long.
+        sites: of the smaller block, as nearly as can be.  The larger one is twice as long.
         measurements: of each replica at each temperature around the transition.
         replicas: independent runs at each of these temperatures.
         num: number of these temperatures.
@@ -170,13 +170,14 @@ def scan_transition(
     width: float = 0.12,
     folder: str | os.PathLike[str] | None = None,
     progress: Callable[[str, int, int], None] | None = None,
+    share: Callable[[float], None] | None = None,
 ) -> Scan:
     """Finds the transition of a crystal and its kind, with curves of order against temperature.
 
     Args:
         crystal: the spins and their couplings.
         key: random key.
-        sites: least number of sites of the smaller block.  The larger one is twice as long.
+        sites: of the smaller block, as nearly as can be.  The larger one is twice as long.
         measurements: of each replica at each temperature around the transition; the scans over all
             temperatures take half as many.
         replicas: independent runs at each temperature around the transition.
@@ -185,6 +186,8 @@ def scan_transition(
         folder: keeps the runs.  The same call resumes from it, with bit-identical results.
         progress: is called with the title of a run, its steps so far and its steps in all.  It may
             raise an exception to stop the scan.
+        share: is called before that with the share of the whole scan that is done.  It falls back
+            whenever the search needs one more window of temperatures.
 
     Warns:
         UserWarning: if runs are so short that they depend on their start, or if a layer is nearly
@@ -213,7 +216,10 @@ def scan_transition(
 
     crystal, lengths = reduce_cell(crystal)
     period = find_period(crystal)
+    folder = None if folder is None else Path(folder)
     small = choose_size(crystal, period, sites, lengths)
+    if not has_begun(folder, "survey", small):  # which keeps its blocks
+        small = choose_size(crystal, period, sites, lengths, nearest=True)
     large = _double(crystal, small)
 
     # An anisotropy holds the order of a block only if it exceeds kT for all its spins together.
@@ -232,10 +238,14 @@ def scan_transition(
 
     # The survey and the wide scan simulate as many states (temperatures times replicas) as a
     # window does, so that one compiled program for each block serves all stages.
-    runner = Runner(key, None if folder is None else Path(folder), progress)
     num_states = max(num * replicas, 10)
     wide_replicas = max(replicas // 2, 1)
     wide_measurements = max(measurements // 2, LEAST["measurements"])
+    small_sites, large_sites = (len(block.ordered) for block in blocks)
+    of_window = (small_sites + large_sites) * count_steps(measurements)
+    of_scans = (2 * small_sites + large_sites) * count_steps(wide_measurements)
+    work = Work(share or (lambda _: None), planned=of_scans + of_window)
+    runner = Runner(key, folder, progress, work)
     grid = expectations.upper_bound(crystal) * np.geomspace(*_SURVEY, num_states)
     survey = runner.run("survey", blocks[0], grid, 1, wide_measurements)
     center = searches.locate(survey, kind, is_held)
@@ -247,7 +257,7 @@ def scan_transition(
 
     def run_window(center: float, width: float, start: np.ndarray | None = None) -> list[Run]:
         """Simulates both blocks around `center` in K, the larger one from the spins `start`."""
-        name = f"window-{len(history)}"
+        name, work.planned = f"window-{len(history)}", of_scans + len(history) * of_window
         temperatures = center * np.linspace(1 - width, 1 + width, num)
         runs = [
             runner.run(name, block, temperatures, replicas, measurements, spins)
@@ -268,7 +278,12 @@ def scan_transition(
 
 
 def choose_size(
-    crystal: Crystal, period: Sequence[int], sites: int, lengths: np.ndarray
+    crystal: Crystal,
+    period: Sequence[int],
+    sites: int,
+    lengths: np.ndarray,
+    *,
+    nearest: bool = False,
 ) -> tuple[int, int, int]:
     """Chooses the cells of the smallest compact block that has `sites` and holds whole periods.
 
@@ -280,6 +295,7 @@ def choose_size(
         period: cells along each lattice vector after which the order repeats.
         sites: least number of sites.
         lengths: ``[3]``, of the lattice vectors, divided by the root of the spin stiffness.
+        nearest: whether a compact block with fewer sites is taken, if it is nearer by their ratio.
     """
     grows = np.array(crystal.dimensions)
     # Sides grow by whole periods, or by two cells: even sides need fewer colors in a sweep.
@@ -287,6 +303,7 @@ def choose_size(
     lengths = step * lengths
     reach = np.abs([bond.cell for bond in (*crystal.bonds, *crystal.biquadratic)]).max(0)
     least_steps, size = reach // step + 1, step  # no site sees its own image
+    smaller = None  # the last compact size
     # Try, in ascending order, every length that a side of up to 63 steps can have.
     for side in np.unique(np.outer(lengths[grows], np.arange(1, 64))):
         size = np.where(
@@ -296,6 +313,10 @@ def choose_size(
         is_compact = side >= (least_steps * lengths)[grows].max()
         if num_sites >= sites and (is_compact or num_sites >= ROOM * sites):
             break
+        smaller = size if is_compact else smaller
+    if nearest and smaller is not None:
+        is_nearer = size.prod() * smaller.prod() * len(crystal.positions) ** 2 > sites**2
+        size = smaller if is_nearer else size
     return int(size[0]), int(size[1]), int(size[2])
 
 

@@ -25,6 +25,7 @@ from .parsing import (
     RYDBERG,
     Sites,
     assemble,
+    beyond_model,
     direction,
     find_site,
     invert,
@@ -145,12 +146,15 @@ def _active_blocks(
         )
     # Fortran's true is written t, true or .true.; no spelling of false has a t.
     if "t" in keywords.get("spin_glass", ""):
-        raise ValueError("`spin_glass` makes its couplings random, and no crystal; turn it off.")
+        raise beyond_model("the random couplings of `spin_glass`", "ESpinS")
     if keywords.get("boundary", "").startswith("open"):
         remarks.append("its open `boundary` is left out: the crystal is endless.")
     unknown = (keywords.keys() - {*SWITCHES, "spin_glass", "boundary"}) | (blocks.keys() - PARTS)
     if unknown := sorted(name for name in unknown if not IRRELEVANT.fullmatch(name)):
-        raise ValueError(f"it has a part {unknown[0]!r:.60}, which is not read; take it out.")
+        raise ValueError(
+            f"it has a part {unknown[0]!r:.60}, which is unknown; if that is spelled right, "
+            "it may change the material, so simulate it by ESpinS."
+        )
     blocks = dict(blocks)
     for switch, names in SWITCHES.items():
         present = [name for name in names if name in blocks]
@@ -263,5 +267,5 @@ def _field(blocks: dict[str, Block], atoms: Atoms) -> np.ndarray | None:
     axes = _axes(blocks, "field_axes", atoms)
     fields = np.array([-size * direction(axis) if size else np.zeros(3) for size, axis in axes])
     if fields.any() and not np.allclose(fields, fields[0]):
-        raise ValueError("its field_axes differ between atoms; give all the same field.")
+        raise beyond_model("field_axes that differ between atoms", "ESpinS")
     return fields[0] if fields.any() else None

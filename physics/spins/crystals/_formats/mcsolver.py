@@ -17,7 +17,7 @@ import numpy as np
 
 from ....units import BOHR_MAGNETON, BOLTZMANN, DIPOLE
 from ..crystal import Bond, Crystal
-from .parsing import ANGSTROM, Sites, assemble, integer, number, numbers, steps
+from .parsing import ANGSTROM, Sites, assemble, beyond_model, integer, number, numbers, steps
 
 COMPONENTS = ("x", "y", "z", "xy", "xz", "yz", "yx", "zx", "zy")  # as mcsolver counts them
 HEADINGS = {"lattice", "orbitals", "bonds", "field", "dipole", "model"}
@@ -194,7 +194,7 @@ def _field(below: dict[str, list[str]], orbitals: list[Orbital], remarks: list[s
     """H, K; the `h` of the orbitals counts in files that have no scan of fields."""
     if "field" not in below:
         if len({orbital.field for orbital in orbitals}) > 1:
-            raise ValueError("`h` differs between its orbitals; give all the same field.")
+            raise beyond_model("an `h` that differs between its orbitals", "mcsolver")
         return orbitals[0].field
     first, last, count = numbers(below["field"][0].split()[1::2], 3)
     if count > 1 and first != last:

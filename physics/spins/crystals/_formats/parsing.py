@@ -100,6 +100,14 @@ def uniaxial(strength: float, axis: np.ndarray) -> np.ndarray:
     return strength * np.outer(direction(axis), direction(axis)) if strength else np.zeros((3, 3))
 
 
+def beyond_model(what: str, program: str) -> ValueError:
+    """The refusal of a setting that belongs to the material, and so must not be left out."""
+    return ValueError(
+        f"it has {what}, which gossamer's ordered crystals do not have; without that it would be "
+        f"another material, so simulate it by {program}."
+    )
+
+
 def invert(cell: np.ndarray) -> np.ndarray:
     """The matrix that takes Cartesian rows to lattice vectors."""
     if abs(np.linalg.det(cell)) < 1e-12:

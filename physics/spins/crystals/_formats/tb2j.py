@@ -23,6 +23,7 @@ from .parsing import (
     NUMBER,
     Sites,
     assemble,
+    beyond_model,
     direction,
     invert,
     number,
@@ -145,7 +146,7 @@ def _pairs(lines: Iterator[str]) -> Pairs:
         elif label and label[1] == "J_ani":
             anisotropic[-1] = np.array([numbers(_words(next(lines)), 3) for _ in range(3)])
         elif label and not IRRELEVANT.fullmatch(label[1]):
-            raise ValueError(f"it has a part {label[1]!r:.60}, which is not read; take it out.")
+            raise beyond_model(f"a part {label[1]!r:.60}", "a program that has this term")
         elif label and label[1] == "J_iso" and number(label[2]) != isotropic[-1]:
             raise ValueError(
                 f"{line.strip()!r:.40} differs from the {isotropic[-1]} of the pair above it; "

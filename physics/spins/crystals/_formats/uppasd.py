@@ -26,6 +26,7 @@ from .parsing import (
     RYDBERG,
     Sites,
     assemble,
+    beyond_model,
     integer,
     invert,
     number,
@@ -38,12 +39,13 @@ from .parsing import (
 INPUT = "inpsd.dat"
 REACH = 0.1  # in the units of `cell`: how far from a site the vector of a coupling may end
 FILES = ("posfile", "momfile", "exchange", "dm", "pd", "bq", "anisotropy")
+_OTHER_FORMS = ("positions", "moments", "do_read_elk")  # of input
 REFUSED = {  # unless they are off; all other keywords steer a run or its output
     *("do_ralloy", "do_cluster", "ea_model", "rdm_model", "random_anisotropy"),  # disorder
     *("do_lsf", "ind_mom_flag", "do_fixed_mom", "do_ld", "exc_inter", "exchangedlm"),
     *("sa", "chir", "fourx", "ring", "biqdm", "mult_axis"),  # terms that a crystal has not
     *("demag", "locfield", "siteatomfield", "do_efield", "multiscale"),
-    *("positions", "moments", "do_read_elk"),  # other forms of input
+    *_OTHER_FORMS,
 }
 OFF = ("0", "n", "f", "false", ".false.", ".f.")
 
@@ -103,8 +105,14 @@ def read(text: str, path: Path, remarks: list[str]) -> Crystal:
     What is assumed or left out is added to `remarks`.
     """
     given = Input(path.parent, _keywords(text))
-    if refused := sorted(name for name in REFUSED if given.is_on(name)):
-        raise ValueError(f"it has `{refused[0]}`, which is not read; take it out.")
+    if refused := sorted(
+        name for name in REFUSED if given.is_on(name) and name not in _OTHER_FORMS
+    ):
+        raise beyond_model(f"`{refused[0]}`", "UppASD")
+    if others := [name for name in _OTHER_FORMS if given.is_on(name)]:
+        raise ValueError(
+            f"`{others[0]}` is not read; give the same sites by `posfile` and `momfile`."
+        )
     lattice = _lattice(given)
     # Exchange, Dzyaloshinskii-Moriya and pseudo-dipolar couplings all add to the matrix J.
     names = [name for name in ("exchange", "dm", "pd") if name in given.values]
@@ -339,14 +347,12 @@ def _anisotropy(given: Input, sites: int) -> tuple[np.ndarray, np.ndarray]:
         return anisotropy, cubic
     for site, (kind, k1, k2, *axis, ratio) in enumerate(_by_site(given, "anisotropy", sites, 7)):
         if kind not in (0, 1, 2, 7) or (kind and k2):
-            raise ValueError(
-                f"its anisotropy of type {kind:g} with K2 = {k2:g} is not read; give K1 alone, of "
-                "type 1 (uniaxial) or 2 (cubic)."
-            )
+            raise beyond_model(f"an anisotropy of type {kind:g} with K2 = {k2:g}", "UppASD")
         if kind == 7 and k1 * ratio:
             raise ValueError(
                 "the cubic part of its anisotropy of type 7 has opposite signs in the Monte Carlo "
-                "and the dynamics of UppASD; give type 1 (uniaxial) or 2 (cubic)."
+                "and the dynamics of UppASD; simulate it there, or write what you mean as type 1 "
+                "or 2."
             )
         if kind == 2:  # the sign is that of UppASD's code; its manual has the other
             cubic[site] = -given.energy * k1 / 2

@@ -27,6 +27,7 @@ from .parsing import (
     NUMBER,
     Sites,
     assemble,
+    beyond_model,
     integer,
     number,
     numbers,
@@ -321,7 +322,7 @@ def _biquadratic(
     else:
         return []
     if any((pair.exchange != pair.exchange[0, 0] * np.eye(3)).any() for pair in block.pairs):
-        raise ValueError("its biquadratic interactions are not isotropic; give one number each.")
+        raise beyond_model("biquadratic interactions that are not isotropic", "VAMPIRE")
     if not block.normalized:
         if has_constants:
             remarks.append(f"as in VAMPIRE, `{BIQUADRATIC}` is left out: the cell has its own.")

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ....units import BOHR_MAGNETON, HARTREE
-from .parsing import ANGSTROM, JOULE, RYDBERG, direction, integer, number, uniaxial
+from .parsing import ANGSTROM, JOULE, RYDBERG, beyond_model, direction, integer, number, uniaxial
 
 LARGEST = 1e-17 * JOULE  # meV; VAMPIRE refuses more
 ENERGIES = {  # meV
@@ -83,7 +83,7 @@ def read_materials(text: str, remarks: list[str]) -> dict[int, Material]:
             if number(value) != 1:
                 remarks.append(f"`{name}` is left out: temperatures are those of classical spins.")
         elif not IRRELEVANT.fullmatch(name) and not _is_neutral(name, value, kind):
-            raise ValueError(f"its materials have `{name:.60}`, which is not read; take it out.")
+            raise beyond_model(f"`{name:.60}` in its materials", "VAMPIRE")
     return {kind: _material(values) for kind, values in by_kind.items()}
 
 

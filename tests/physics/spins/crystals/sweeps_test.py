@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 from scipy.special import softmax
 
-from gossamer.physics.spins.crystals import _sweeps, _tables
+from gossamer.core.kernels import calls, library
+from gossamer.physics.spins.crystals import _native, _sweeps, _tables
 from gossamer.physics.spins.observables.errors import estimate
 from gossamer.physics.units import BOLTZMANN
 
@@ -49,6 +50,44 @@ def test_the_energy_is_the_sum_over_all_terms():
     found = jax.jit(_sweeps.energy)(make_tables(crystal, size), jnp.asarray(stored, jnp.float32))
     # Terms of some meV cancel in float32.
     np.testing.assert_allclose(found, sum_energy(crystal, spins) / 12, atol=5e-6)
+
+
+@pytest.fixture(params=[library.load("plain"), library.load()], ids=["plain", "best"])
+def kernels(request):
+    if not calls.register():
+        pytest.skip("the native kernels are not built")
+    calls.use(request.param)
+    yield
+    calls.use(library.load())
+
+
+@pytest.mark.parametrize(
+    "crystal",
+    [
+        everything(),
+        dataclasses.replace(everything(), ising=True),
+        layer("square", 1.0),
+        bravais(np.eye(3), {(1, 0, 0): np.diag([1.0, 0.5, -2.0])}),
+    ],
+)
+def test_the_native_sweep_is_that_of_xla(crystal, kernels):
+    tables, states = make_tables(crystal, (4, 2, 1)), 21  # a whole task and a part of one
+    random = np.random.default_rng(0)
+    spins, outer = random.normal(size=(2, *tables.modes.shape[1:], states)).astype("f4")
+    spins /= np.linalg.norm(spins, axis=1, keepdims=True)
+    operands = spins, np.uint32([7, 2**31]), np.geomspace(1e-3, 5, states, dtype="f4"), outer
+    native = _native.make_sweep(tables, _sweeps.FLIPS if crystal.ising else _sweeps.MIRRORS)
+    (found, energy), right = jax.jit(native)(*operands), jax.jit(_sweeps.sweep)(tables, *operands)
+    # In a weak field, 1 - exp(-2 h) keeps few digits; each over-relaxation enlarges a difference.
+    np.testing.assert_allclose(found, right[0], atol=5e-3)
+    np.testing.assert_allclose(energy, right[1], atol=2e-2)
+
+
+def test_the_kernel_refuses_a_neighbor_that_is_not_there(kernels):
+    tables = make_tables(layer("square", 1.0), (2, 2, 1))
+    native = _native.make_sweep(tables._replace(neighbors=tables.neighbors + 1), 1)
+    with pytest.raises(Exception, match="do not fit each other"):
+        jax.block_until_ready(native(jnp.ones((4, 3, 2)), np.uint32([0, 0]), jnp.ones(2), None))
 
 
 @pytest.mark.slow

@@ -157,6 +157,20 @@ def test_blocks_hold_whole_periods():
     assert choose_size(cubic(1.0), (1, 1, 1), 100, np.array([1, 1, 99])) == (18, 18, 2)
 
 
+def test_the_nearest_block_is_taken_unless_a_run_has_begun(key, tmp_path):
+    assert choose_size(cubic(1.0), (1, 1, 1), 70, np.ones(3), nearest=True) == (4, 4, 4)
+    assert choose_size(cubic(1.0), (1, 1, 1), 130, np.ones(3), nearest=True) == (6, 6, 6)
+
+    def stop(title, *_):
+        raise InterruptedError(title)
+
+    with pytest.raises(InterruptedError, match=r"^4 x 4 x 4"):
+        scan_transition(cubic(1.0), key=key, sites=70, progress=stop)
+    (tmp_path / "survey-6x6x6.npz").touch()
+    with pytest.raises(InterruptedError, match=r"^6 x 6 x 6"):
+        scan_transition(cubic(1.0), key=key, sites=70, progress=stop, folder=tmp_path)
+
+
 def test_numbers_that_are_too_small_are_refused():
     for name in ("sites", "measurements", "replicas", "num"):
         with pytest.raises(ValueError, match=f"`{name}` must be at least"):

@@ -90,7 +90,7 @@ def test_what_is_set_aside_is_named(more, message, read_text):
         (text(model="XY"), "its model is XY"),
         (text([BOND.replace("Jy", "Jq")]), "Jq"),
         (text().replace("Bonds:\n1", "Bonds:\n2"), "announces 2"),
-        (text().replace("h 0", "h 1", 1), "same field"),
+        (text().replace("h 0", "h 1", 1), "another material"),
     ],
 )
 def test_refusals(content, message, read_text):
