@@ -26,14 +26,19 @@ for each field. The header names the units: `state, energy (eV)`, `wavelength (n
 Writes parameters.csv, lines.csv, the figure fit.png and the page fit.html. lines.csv can be edited
 and fitted again.
 
+Several files, or columns such as `10 K`, are a series against temperature, power or gate voltage.
+Its lines are followed, and written to series.csv, series.png and series.html.
+
 examples:
   gossamer fit-exciton lines.csv --material WSe2/hBN
   gossamer fit-exciton absorption.txt --material MoS2/hBN --window 1.8eV 2.2eV --lines 2s 2.11eV
-  gossamer fit-exciton flake.csv --reference substrate.csv --material WS2/SiO2 --oxide 285"""
+  gossamer fit-exciton flake.csv --reference substrate.csv --material WS2/SiO2 --oxide 285
+  gossamer fit-exciton 4K.asc 50K.asc 100K.asc 200K.asc --unit nm --material WSe2/SiO2"""
 
 DEFAULT = "WSe2/hBN"
 FAR = 80.0  # meV: further off, the lines are those of another material
 NAMES = {"mass": "reduced_mass"}
+_MARKS = {"point": ".", "comma": ",", None: None}
 Parameter = Literal["band-gap", "dielectric", "screening-length", "mass", "p-shift"]
 
 
@@ -60,7 +65,7 @@ class Arguments:
     field: str | None = None
     """Fields of the spectra in V/um, as START:STOP:STEP or one number, if not in the header."""
     column: str | None = None
-    """Column with the spectrum, if there are several."""
+    """Name or number of the column with the spectrum, if there are several."""
     output: Path | None = None
     """Output folder; by default `runs/fit-FILE`."""
     band_gap: Energy | None = None
@@ -85,6 +90,11 @@ class Arguments:
     """R0 was measured beside the hBN too."""
     aperture: float | None = None
     """Numerical aperture of the objective, 0 for normal incidence; by default fitted."""
+    more: Annotated[tuple[Path, ...], tyro.conf.Positional] = ()
+    """Further spectra of a series."""
+    at: Annotated[tuple[str, ...], tyro.conf.arg(metavar="VALUE ...")] = ()
+    """Of each spectrum of a series, as `4K 50K`, `20nW 1uW` or `m2V 0V` for -2 V; by default read
+    from the titles of the columns, the names of the files, or their headers."""
 
 
 def main(words: list[str]) -> int:
@@ -102,12 +112,18 @@ def main(words: list[str]) -> int:
     from rich.console import Console
 
     from ..core.files import text_table
+    from ..physics.excitons.files.series_file import has_series
     from ..physics.excitons.fitting import FREE
     from ..physics.excitons.measured import fit_figure
     from ..physics.excitons.measured import study as fit_study
 
     start = _find_start(arguments)
-    setup, measured = _set_up(arguments, start), _read(arguments)
+    setup, command = _set_up(arguments, start), shlex.join(["gossamer", "fit-exciton", *words])
+    is_chosen = arguments.field is not None or arguments.column is not None
+    if arguments.more or arguments.at or (not is_chosen and has_series(arguments.file)):
+        _fit_series(arguments, start, setup, command)
+        return 0
+    measured = _read(arguments)
     if measured.lines and any(setup):
         raise ValueError(
             f"{arguments.file}: holds lines; `--kind`, `--window`, `--lines` and the stack are for "
@@ -130,7 +146,6 @@ def main(words: list[str]) -> int:
     folder = arguments.output or Path("runs") / f"fit-{arguments.file.stem}"
     folder.mkdir(parents=True, exist_ok=True)
     figure = fit_study.write_study(study, folder, aside)
-    command = shlex.join(["gossamer", "fit-exciton", *words])
     page = fit_figure.write_page(study, aside, figure, arguments.file, command)
     for note in study.notes:
         show(f"note: {note}", file=sys.stderr)
@@ -141,6 +156,43 @@ def main(words: list[str]) -> int:
     show(text_table.align([("parameter", "value", "error", "unit"), *rows], right=(1,)))
     show(f"{figure}\n{page}")
     return 0
+
+
+def _fit_series(arguments: Arguments, start: "Material", setup: "Setup", command: str) -> None:
+    """Follows the lines through several spectra, prints their table, and writes all files."""
+    import jax
+
+    from ..core.files import text_table
+    from ..core.runs.progress import Amount
+    from ..physics.excitons.files.series_file import read_series
+    from ..physics.excitons.measured import fit_figure, series_report
+    from ..physics.excitons.measured.series import fit_series
+
+    if arguments.free or arguments.field is not None:
+        raise ValueError("a series gives lines, and no material; leave out `--free` and `--field`.")
+    series = read_series(
+        [arguments.file, *arguments.more],
+        arguments.at,
+        unit=arguments.unit,
+        decimal=_MARKS[arguments.decimal],
+        column=arguments.column,
+        reference=arguments.reference,
+    )
+    name = f"{series.quantity}-series" if arguments.more else arguments.file.stem
+    folder = arguments.output or Path("runs") / f"fit-{name}"
+    with jax.enable_x64(True), Amount(len(series.spectra), "spectra") as amount:
+        fit = fit_series(start, series, setup, lambda: amount.advance(1))
+    folder.mkdir(parents=True, exist_ok=True)
+    paths = series_report.write_series(fit, folder, command)
+    for note in fit.notes:
+        show(f"note: {note}", file=sys.stderr)
+    header, *rows = series_report.tabulate_series(fit)
+    header, rows = fit_figure.join_errors(header, rows)
+    table = [[*row[:4], row[6]] for row in (header, *rows)]  # without the parts of the width
+    show(text_table.align(table, right=(0, 2, 3, 4)), end="\n\n")
+    if fit.varshni:
+        show(text_table.align(series_report.tabulate_varshni(fit), right=(2, 3)))
+    show("\n".join(map(str, paths)))
 
 
 def _find_start(arguments: Arguments) -> "Material":
@@ -165,7 +217,7 @@ def _read(arguments: Arguments) -> "Measured":
     return read_spectra(
         arguments.file,
         unit=arguments.unit,
-        decimal={"point": ".", "comma": ",", None: None}[arguments.decimal],
+        decimal=_MARKS[arguments.decimal],
         fields=None if arguments.field is None else parse_fields(arguments.field).tolist(),
         column=arguments.column,
         reference=arguments.reference,

@@ -167,3 +167,76 @@ def test_bad_options(hydrogen, tmp_path, capsys, options, message):
     assert main(words) == 2
     assert message in capsys.readouterr().err
     assert not (tmp_path / "fit").exists()
+
+
+def read_rows(path):
+    return [*csv.DictReader(path.read_text(encoding="utf-8-sig").splitlines())]
+
+
+@pytest.mark.slow
+def test_the_width_of_a_gaussian_line_and_a_gap_that_is_not_measured(fit, tmp_path):
+    energy = np.arange(1600.0, 1800.0, 0.5)
+    fit(as_text("energy (meV),PL\n", energy, samples.warmed(energy, 72)), "--material", "WSe2/SiO2")
+    line = read_rows(tmp_path / "fit" / "lines.csv")[0]
+    assert float(line["half width (meV)"]) == pytest.approx(8, abs=0.3)
+    assert float(line["full width (meV)"]) == pytest.approx(16, abs=0.5)
+    assert float(line["Lorentzian width (meV)"]) < 3
+    assert "The band gap is not measured" in (tmp_path / "fit" / "fit.html").read_text()
+
+
+@pytest.mark.slow
+def test_the_lines_of_another_material_are_named_so(fit):
+    energy = np.arange(1700.0, 2300.0, 4.0)
+    values = samples.noisy(samples.peaks(energy, [(1900, 30, 1), (2050, 60, 0.8)]), 0.01)
+    found, _, notes = fit(as_text("energy (meV),OD\n", energy, values), "--material", "WSe2/SiO2")
+    assert "from that of WSe2, and near that of MoS2" in notes
+    assert found["band_gap"][1] > 10
+
+
+@pytest.mark.slow
+def test_a_faint_exciton_above_a_bright_band_is_found(fit):
+    energy = np.arange(1500.0, 1900.0, 1.0)
+    # No few Voigt lines have this steep edge and this ripple, whose misfit dwarfs the exciton.
+    band = np.exp((energy - 1700) / 30) / (1 + np.exp((energy - 1705) / 2.5))
+    light = 3e4 * band * (1 + 0.05 * np.sin(energy / 2)) + samples.gaussians(
+        energy, [(1758, 14, 350)]
+    )
+    counts = np.random.default_rng(0).poisson(light + 400)
+    assert fit(as_text("energy (meV),counts\n", energy, counts))[1]["1s"] == pytest.approx(
+        1758, abs=1
+    )
+
+
+@pytest.mark.slow
+def test_a_series_of_temperatures(tmp_path, capsys):
+    wavelengths, temperatures = np.arange(690.0, 800.0, 0.5), [10, 100, 200, 300]
+    counts = [samples.warmed(samples.PLANCK / wavelengths, x) for x in temperatures]
+    header = "wavelength (nm),10 K,100 K,200 K,300 K,301 K\n"
+    (tmp_path / "a.csv").write_text(as_text(header, wavelengths, *counts, counts[3]))
+    assert main(["fit-exciton", str(tmp_path / "a.csv"), "--output", str(tmp_path)]) == 0
+    assert "series.html" in capsys.readouterr().out
+    rows = read_rows(tmp_path / "series.csv")
+    for row, temperature in zip(rows, temperatures, strict=False):
+        assert (row["state"], row["temperature (K)"]) == ("1s", str(temperature))
+        assert float(row["energy (meV)"]) == pytest.approx(samples.varshni(temperature), abs=1)
+        assert float(row["full width (meV)"]) == pytest.approx(10 + temperature / 12, rel=0.1)
+    assert "trion" in {row["state"] for row in rows}
+    for row, right in zip(read_rows(tmp_path / "varshni.csv"), (1740, 0.44, 168), strict=False):
+        assert abs(float(row["value"]) - right) < 4 * float(row["error"])
+
+
+@pytest.mark.slow
+def test_a_line_is_followed_until_it_fades_and_is_not_made_up(tmp_path, capsys):
+    energy, paths = np.arange(1600.0, 1850.0, 1.0), []
+    for power, height in (1, 0), (3, 25), (10, 200), (100, 2000), (0, None):
+        lines = [] if height is None else [(1690, 30, 5000), (1758, 12, height)]
+        counts = np.random.default_rng(power).poisson(
+            samples.gaussians(energy, lines) + 0 * energy + 100
+        )
+        paths.append(tmp_path / f"{power}uW.csv")
+        paths[-1].write_text(as_text("energy (meV),PL\n", energy, counts))
+    assert main(["fit-exciton", *map(str, paths), "--output", str(tmp_path)]) == 0
+    rows = [row for row in read_rows(tmp_path / "series.csv") if row["state"] == "1s"]
+    assert [row["power (uW)"] for row in rows] == ["3", "10", "100"]
+    assert [float(row["energy (meV)"]) for row in rows] == pytest.approx([1758] * 3, abs=2.5)
+    assert "1s does not stand out of 2 of the 5 spectra" in capsys.readouterr().err

@@ -5,12 +5,13 @@ import re
 from ...units import UNITS
 
 NAMES = {  # of columns, without their unit
+    "shape": r"(((half|full|lorentzian|gaussian) |line ?)?width|[fh]whm|height|amplitude|area"
+    r"|(oscillator )?strength)( error)?",
     "error": r"(.* )?(errors?|uncertainty|sigma|std|standard deviation)( .*)?|d ?e|±.*",
     "field": r"((in plane|electric) )*field|f",
     "energy": r"(photon |transition |exciton |line )*(energy|energies|position)|e|hv|ħω|hw",
     "wavelength": r"wave ?length|lambda|λ|wl",
     "computed": r"computed",  # in tables of fitted lines
-    "shape": r"(half |line ?)?width|[fh]whm|height|amplitude|area|(oscillator )?strength",
 }
 _AXIS = re.compile(
     r"energ|wave ?length|bias|volt|(?<![a-z])(m?e?V|nm|[uv]_?(sd|ds))\b", re.IGNORECASE

@@ -29,7 +29,7 @@ from ._number_table import NumberTable, find_marks, find_table, refuse_failed
 
 PLAUSIBLE = (300.0, 10_000.0)  # photon energies, meV
 _LARGEST_ERROR = 100.0  # meV: near the distance from 1s to 2s, so a larger one has a wrong unit
-_NO_NUMBERS = (
+NO_NUMBERS = (
     "has no rows of numbers; it must have columns such as `state, energy (meV)` or "
     "`energy (eV), absorption`."
 )
@@ -64,6 +64,7 @@ def read(
     decimal: str | None = None,
     fields: Sequence[float] | None = None,
     column: str | None = None,
+    has_fields: bool = True,
 ) -> Measured:
     """Reads a file of measured lines or spectra.
 
@@ -72,17 +73,18 @@ def read(
         unit: of the energies or wavelengths, if the header does not name it.
         decimal: the decimal mark, if ambiguous.
         fields: of the columns of a spectrum, V/um, if the header does not name them.
-        column: name of the column with the spectrum, if there are several.
+        column: name or number of the column with the spectrum, if there are several.
+        has_fields: False takes all spectra without a field, however many there are.
 
     Raises:
         ValueError: if it is unreadable or ambiguous; the message names the remedy.
     """
-    table = find_table(path, states=True, when_empty=_NO_NUMBERS)
+    table = find_table(path, states=True, when_empty=NO_NUMBERS)
     marks = [decimal] if decimal else find_marks(table)
     readings, faults = [], []
     for mark in marks:
         try:
-            readings.append(_interpret(table, mark, unit, fields, column))
+            readings.append(_interpret(table, mark, unit, fields, column, has_fields))
         except ValueError as error:
             faults.append(error)
     if len(readings) > 1:
@@ -102,6 +104,7 @@ def _interpret(
     unit: str | None,
     fields: Sequence[float] | None,
     column: str | None,
+    has_fields: bool,
 ) -> Measured:
     """Reads a table as lines if it has a column of states, else as spectra.
 
@@ -120,30 +123,35 @@ def _interpret(
         if index not in state_columns
     }
     kinds = {index: kind_of(table.header[index]) if table.header else None for index in values}
-    axis = _find_axis(table, kinds)
-    refuse_failed(table, axis)
+    axes, notes = _find_axes(table, kinds, bool(state_columns)), [*table.notes]
 
-    notes = [*table.notes]
-    title = table.header[axis] if table.header else ""
-    base_unit, factor = _energy_unit(table.path, title, unit, bool(state_columns), notes)
-    is_wavelength = base_unit == "nm"
-    energy = PLANCK / (values[axis] * factor) if is_wavelength else values[axis] * factor
-    _check_energies(table, energy, values[axis], title)
+    def with_axis(axis: int) -> _Columns:
+        refuse_failed(table, axis)
+        title = table.header[axis] if table.header else ""
+        base_unit, factor = _energy_unit(table.path, title, unit, bool(state_columns), notes)
+        is_wavelength = base_unit == "nm"
+        energy = PLANCK / (values[axis] * factor) if is_wavelength else values[axis] * factor
+        _check_energies(table, energy, values[axis], title)
+        return _Columns(table, mark, values, kinds, axis, is_wavelength, factor, energy)
 
-    columns = _Columns(table, mark, values, kinds, axis, is_wavelength, factor, energy)
+    by_axis = [*map(with_axis, axes)]
     if state_columns:
-        return Measured(_lines(columns, cells[state_columns[0]], notes), [], notes)
-    return Measured([], _spectra(columns, fields, column, notes), notes)
+        return Measured(_lines(by_axis[0], cells[state_columns[0]], notes), [], notes)
+    return Measured([], _spectra(by_axis, fields, column, has_fields, notes), notes)
 
 
-def _find_axis(table: NumberTable, kinds: dict[int, str | None]) -> int:
-    """The column that is named as energies or wavelengths, else the first one of numbers."""
+def _find_axes(table: NumberTable, kinds: dict[int, str | None], has_states: bool) -> list[int]:
+    """The columns that are named as energies or wavelengths, else the first one of numbers.
+
+    There may be several if spectra follow each of them.
+    """
     energies = [index for index, kind in kinds.items() if kind in ("energy", "wavelength")]
     of_photons = [index for index in energies if "photon" in table.header[index].lower()]
-    candidates = of_photons or energies or [min(kinds)]
-    if len(candidates) > 1:
+    axes = of_photons or energies or [min(kinds)]
+    lead_spectra = axes[0] == 0 and all(axis + 1 in kinds.keys() - energies for axis in axes)
+    if len(axes) > 1 and (has_states or not lead_spectra):
         raise ValueError(f"{table.path}: has several columns of energies; leave one of them.")
-    return candidates[0]
+    return axes
 
 
 def _lines(columns: _Columns, states: Sequence[str], notes: list[str]) -> list[Line]:
@@ -228,16 +236,27 @@ def _note_rows(table: NumberTable, unused: np.ndarray, reason: str, notes: list[
 
 
 def _spectra(
-    columns: _Columns, fields: Sequence[float] | None, column: str | None, notes: list[str]
+    by_axis: Sequence[_Columns],
+    fields: Sequence[float] | None,
+    column: str | None,
+    has_fields: bool,
+    notes: list[str],
 ) -> list[Spectrum]:
-    """A spectrum for each column but the axis, in ascending order of energy; adds to `notes`."""
-    table, energy = columns.table, columns.energy
+    """A spectrum for each column but the axes, in ascending order of energy; adds to `notes`."""
+    columns, energies = by_axis[0], {each.axis: each.energy for each in by_axis}
+    table = columns.table
     titles = table.header or [f"column {index + 1}" for index in range(len(table.rows[0]))]
-    signals = [index for index in columns.values if index != columns.axis]
+    signals = [index for index in columns.values if index not in energies]
     if column is not None:
+        numbers = {str(table.columns[index] + 1): index for index in signals}
         signals = [index for index in signals if fold_name(titles[index]) == fold_name(column)]
+        signals = signals or [numbers[number] for number in numbers if number == column]
         if not signals:
-            raise ValueError(f"{table.path}: `--column` must be one of {', '.join(titles)}.")
+            raise ValueError(
+                f"{table.path}: `--column` must be one of {', '.join(titles)}, or one of the "
+                f"numbers {', '.join(numbers)}."
+            )
+    fields = fields if has_fields else [0.0] * len(signals)
     if any(columns.kinds[index] == "field" for index in signals):
         raise ValueError(f"{table.path}: give each field a column of its own, as `2 V/um`.")
 
@@ -254,12 +273,13 @@ def _spectra(
         raise ValueError(
             f"{table.path}: has {len(signals)} columns besides the energies ({names}) and "
             f"{len(fields)} fields; choose a column by `--column`, or give a field for each by "
-            "`--field 0:20:10`, or in the header as `10 kV/cm`."
+            "`--field 0:20:10`, or in the header as `10 kV/cm`; for a series, `--at 4K 50K`."
         )
 
     spectra = []
     for index, field in zip(signals, fields, strict=True):
         values = columns.values[index]
+        energy = energies[max((axis for axis in energies if axis < index), default=columns.axis)]
         is_valid = np.isfinite(energy) & np.isfinite(values)
         _note_rows(table, ~is_valid, f"no value of {titles[index]!r}", notes)
         order = np.argsort(energy[is_valid], kind="stable")

@@ -2,7 +2,7 @@
 
 import functools
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -28,7 +28,7 @@ def read_spectra(
         unit: "meV", "eV" or "nm", if the header does not name that of the energies or wavelengths.
         decimal: the decimal mark, "." or ",", where a number such as 1,234 leaves it open.
         fields: of the spectra in V/um, if the header does not name them.
-        column: name of the column with the spectrum, to read only that one.
+        column: name or number of the column with the spectrum, to read only that one.
         reference: the file, or the column of `path`, with the reflection R0 beside the monolayer.
             The spectra are then reflections R, and the contrast (R - R0) / R0 is returned.
 
@@ -49,6 +49,17 @@ def read_spectra(
     if decimal not in (None, ".", ","):
         raise ValueError(f"`decimal` must be '.' or ',', got {decimal!r}.")
     read = functools.partial(measured_file.read, unit=unit, decimal=decimal)
+    return read_with_reference(read, path, fields, column, reference)
+
+
+def read_with_reference(
+    read: Callable[..., Measured],
+    path: str | os.PathLike[str],
+    fields: Sequence[float] | None,
+    column: str | None,
+    reference: str | os.PathLike[str] | None,
+) -> Measured:
+    """`read_spectra` by `read`, which is `measured_file.read` with some options."""
     if reference is None:
         return read(path, fields=fields, column=column)
     reference = os.fspath(reference)

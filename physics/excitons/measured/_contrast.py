@@ -17,7 +17,7 @@ from scipy.optimize import least_squares
 
 from ..fitting import remember_last
 from . import _search, _stack
-from ._search import Resonance, Trial
+from ._search import Components, Resonance, Trial
 
 FILMS = ("upper hBN", "lower hBN", "oxide")
 _UNKNOWN = np.arange(5.0, 160.0, 10.0)  # nm of hBN to try: a period of the interference
@@ -204,7 +204,8 @@ def _describe(
     residuals = computed - measured
     freedom = max(len(measured) - len(values), 1)
     noise = np.sqrt(np.sum(residuals**2) / freedom * _search.correlation_length(residuals))
-    errors = _search.deviations(np.vstack([slopes / noise, prior_rows]))[_HELD + 1 :: 3]
+    spread = _search.find_spread(np.vstack([slopes / noise, prior_rows]))[_HELD:]
+    errors = np.linalg.norm(spread[1::3], axis=1)
     positions, widths, strengths = values[_HELD + 1 :].reshape(-1, 3).T
     # Aperture, share and thicknesses stand in for each other, and leave the radiative shift open.
     errors = np.hypot(errors, _SHARE[1] * strengths)
@@ -214,4 +215,17 @@ def _describe(
     rows = zip(positions, errors, widths, heights, breadths, strengths, strict=True)
     lines = [Resonance(*map(float, row)) for row in rows]
     background = model.linearize(values[: _HELD + 1])[0]
-    return Trial(values, lines, computed, background, residuals, response[None], model.smooth)
+
+    # As it is seen, a line has its radiative width too, and an amplitude in units of the contrast.
+    places = np.c_[np.zeros(len(lines), int), 1 + np.arange(3 * len(lines)).reshape(-1, 3)]
+    seen, moves = values[_HELD:][places], spread[places]
+    gains = np.interp(positions, model.energy, np.abs(response))
+    for array in seen[..., None], moves:
+        array[:, 2] += emission[:, None] * array[:, 3]
+        array[:, 3] *= gains[:, None]
+    components = Components(
+        seen, moves.reshape(seen.size, -1), slopes[:, _HELD + 3 :: 3] * strengths
+    )
+    return Trial(
+        values, lines, computed, background, residuals, response[None], model.smooth, components
+    )

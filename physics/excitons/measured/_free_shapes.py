@@ -5,6 +5,9 @@ reflectance shows both, absorption the first.  Only E_k, gamma_k and the Gaussia
 for; a, b and the background follow from them by linear least squares (variable projection).
 Lest lines grow huge and cancel, a is positive where b is 0, and otherwise both have a cost.
 
+Symmetric peaks each have a Gaussian of their own, as a band of traps and the exciton beside it do.
+Lines of any phase share one: they have so much freedom already.
+
 References:
     G. H. Golub, V. Pereyra, "Separable nonlinear least squares: the variable projection method and
         its applications", Inverse Problems 19, R1, 2003.
@@ -18,7 +21,7 @@ from scipy.optimize import least_squares, nnls
 
 from ..fitting import remember_last
 from . import _search
-from ._search import Resonance, Trial
+from ._search import Components, Resonance, Trial
 
 FEWEST_POINTS = 20  # that a spectrum must have to be fitted
 
@@ -27,7 +30,7 @@ class _Shapes(NamedTuple):
     """The linear part of the fit for given positions and widths."""
 
     residuals: np.ndarray  # computed less measured, weighted; then the cost of the heights
-    slopes: np.ndarray  # [num_residuals, num_nonlinear], with the linear part adapted
+    slopes: np.ndarray  # [num_residuals, 3 num_lines], with the linear part adapted
     amplitudes: np.ndarray  # [num_lines]: b + i a
     lines: np.ndarray  # [num, num_lines]
 
@@ -40,6 +43,7 @@ def fit_shapes(
     weights: np.ndarray | None = None,
     degree: int = _search.BACKGROUND,
     hints: Sequence[float] = (),
+    known: Sequence[tuple[float, float]] = (),
 ) -> Trial:
     """Finds and fits the lines of a spectrum.
 
@@ -50,6 +54,10 @@ def fit_shapes(
         weights: ``[num]``, proportional to one over the noise; by default all equal.
         degree: of the polynomial that is the background.
         hints: photon energies in meV at which a line is fitted, however little it explains.
+        known: the position and the half width in meV of each line that the search starts with.
+
+    Returns:
+        A fit whose `values` are [num_lines, 3]: the Gaussian's variance, position, half width.
     """
     check_spectrum(energy, values)
     weights = np.ones(len(energy)) if weights is None else weights
@@ -57,56 +65,80 @@ def fit_shapes(
     responses = np.array([1j, 1])[: 1 + dispersive, None] * weights
     smooth = np.linalg.qr(_search.polynomials(energy, degree) * weights[:, None])[0]
     low, high = _search.limits(energy)
+    if not dispersive:  # A Gaussian of its own may be as broad as a Lorentzian.
+        high[0] = high[2] ** 2 / (2 * np.log(2))
     spacing = np.median(np.diff(energy))
     # A line as high as the whole spectrum costs as much as the noise of some hundred points.
     damping = 10 * np.median(np.abs(np.diff(weights * values))) if dispersive else None
 
     @remember_last
-    def project(nonlinear: np.ndarray) -> _Shapes:
-        return _project(nonlinear, energy, values, weights, smooth, damping)
+    def project(table: np.ndarray) -> _Shapes:
+        return _project(table.reshape(-1, 3), energy, values, weights, smooth, damping)
 
-    def describe(nonlinear: np.ndarray) -> Trial:
-        """The fit for given nonlinear parameters: the variance, then position and width by line."""
-        shapes = project(nonlinear)
+    def describe(table: np.ndarray) -> Trial:
+        shapes, ties = project(table.ravel()), _tie(len(table), shares_gaussian=dispersive)
         residuals, amplitudes = shapes.residuals[: len(energy)], shapes.amplitudes
-        freedom = max(len(energy) - 2 * len(nonlinear), 1)
+        freedom = max(len(energy) - ties.shape[1] - len(responses) * len(table) - degree, 1)
         noise = np.sqrt(np.sum(residuals**2) / freedom * _search.correlation_length(residuals))
+        variances, positions, widths = table.T
         columns = (
-            nonlinear[1::2],
-            noise * _search.deviations(shapes.slopes)[1::2],
-            nonlinear[2::2],
+            positions,
+            noise * (ties @ _search.deviations(shapes.slopes @ ties))[1::3],
+            widths,
             np.max(np.abs(shapes.lines), axis=0),
-            _search.half_width(nonlinear[2::2], nonlinear[0]),
+            _search.half_width(widths, variances),
             np.abs(amplitudes),
         )
         lines = [Resonance(*map(float, row)) for row in zip(*columns, strict=True)]
         computed = values + residuals / weights
         background = computed - shapes.lines.sum(axis=1)
-        return Trial(nonlinear, lines, computed, background, residuals, responses, smooth)
+        components = _find_components(energy, table, shapes, weights / noise, smooth, dispersive)
+        return Trial(table, lines, computed, background, residuals, responses, smooth, components)
 
     def refine(guess: np.ndarray) -> Trial:
-        """Fits the nonlinear parameters, starting from `guess`."""
-        num_lines = len(guess) // 2
-        least, most = (np.append(end[0], np.tile(end[1:], num_lines)) for end in (low, high))
+        """Fits the nonlinear parameters, starting from a table of them."""
+        ties = _tie(len(guess), shares_gaussian=dispersive)
+        free = ties.argmax(axis=0)  # the first place of each in the table
+        least, most, scale = (
+            np.tile(x, len(guess))[free] for x in (low, high, spacing ** np.r_[2, 1, 1])
+        )
         solution = least_squares(
-            lambda nonlinear: project(nonlinear).residuals,
-            np.clip(guess, least * (1 + 1e-9), most * (1 - 1e-9)),
-            jac=lambda nonlinear: project(nonlinear).slopes,  # pyright: ignore[reportArgumentType]
+            lambda x: project(ties @ x).residuals,
+            np.clip(guess.ravel()[free], least * (1 + 1e-9), most * (1 - 1e-9)),
+            jac=lambda x: project(ties @ x).slopes @ ties,  # pyright: ignore[reportArgumentType]
             bounds=(least, most),
-            x_scale=np.append(spacing**2, np.tile([spacing, spacing], num_lines)),
+            x_scale=scale if dispersive else "jac",
             max_nfev=40,
         )
-        return describe(solution.x)
+        return describe((ties @ solution.x).reshape(-1, 3))
 
     def add(fewer: Trial, position: float, width: float) -> Trial:
         """Fits again with one more line, which starts at a position and a half width in meV."""
-        guesses = [np.append(fewer.values, [position, width])]
-        if fewer.values[0] > width**2:  # The Gaussian of broad lines leaves no room for this one.
-            known = [(line.energy, line.breadth) for line in fewer.lines]
-            guesses.append(np.append(width**2 / 4, [*known, (position, width)]))
+        if not dispersive:
+            return refine(np.vstack([fewer.values, _guess([(position, width)])]))
+        variance = fewer.values[0, 0] if fewer.lines else (spacing / 2) ** 2
+        guesses = [np.vstack([fewer.values, [variance, position, width]])]
+        if variance > width**2:  # The Gaussian of broad lines leaves no room for this one.
+            rows = [(line.energy, line.breadth) for line in fewer.lines] + [(position, width)]
+            guesses.append(np.array([(width**2 / 4, *row) for row in rows]))
         return min(map(refine, guesses), key=_search.noise)
 
-    return _search.add_lines(energy, describe(np.array([(spacing / 2) ** 2])), add, hints)
+    narrowest_first = sorted(known, key=lambda line: line[1])  # whose Gaussian all may share
+    first = refine(_guess(narrowest_first)) if known else describe(np.zeros((0, 3)))
+    return _search.add_lines(energy, first, add, hints)
+
+
+def _guess(lines: Sequence[tuple[float, float]]) -> np.ndarray:
+    """A table for lines of given positions and half widths, of which either part has about half."""
+    return np.array([((width / 2) ** 2, position, 0.6 * width) for position, width in lines])
+
+
+def _tie(num_lines: int, *, shares_gaussian: bool, width: int = 3) -> np.ndarray:
+    """The matrix that makes a flat table of its free numbers; each row begins with a variance."""
+    sources = np.arange(num_lines * width)
+    if shares_gaussian:
+        sources[::width] = 0
+    return (sources[:, None] == np.unique(sources)).astype(float)
 
 
 def check_spectrum(energy: np.ndarray, values: np.ndarray) -> None:
@@ -119,8 +151,26 @@ def check_spectrum(energy: np.ndarray, values: np.ndarray) -> None:
         raise ValueError("Most photon energies occur twice; give one spectrum, with all digits.")
 
 
+def _find_components(
+    energy: np.ndarray,
+    table: np.ndarray,
+    shapes: _Shapes,
+    weights: np.ndarray,
+    smooth: np.ndarray,
+    dispersive: bool,
+) -> Components:
+    """The lines with the covariance of all their parameters; `weights` are one over the noise."""
+    kernels, amplitudes = _search.voigt(energy, *table.T), np.abs(shapes.amplitudes)
+    phases = np.exp(1j * np.angle(shapes.amplitudes)) * (amplitudes > 0)  # Others are left out.
+    ties = _tie(len(table), shares_gaussian=dispersive, width=4)
+    slopes = [_search.component_slopes(kernels, amplitudes, phases) @ ties]
+    slopes += [(1j * phases * kernels[0]).real] * dispersive  # by the phases
+    spread = _search.find_spread(np.hstack([np.hstack(slopes) * weights[:, None], smooth]))
+    return Components(np.c_[table, amplitudes], ties @ spread[: ties.shape[1]], shapes.lines)
+
+
 def _project(
-    nonlinear: np.ndarray,
+    table: np.ndarray,
     energy: np.ndarray,
     values: np.ndarray,
     weights: np.ndarray,
@@ -130,14 +180,14 @@ def _project(
     """Solves for the heights of the lines and the background by linear least squares.
 
     Args:
-        nonlinear: the Gaussian's variance, then position and half width of each line.
+        table: the Gaussian's variance, the position and the half width of each line.
         energy: meV, ``[num]``.
         values: the spectrum, ``[num]``.
         weights: ``[num]``, proportional to one over the noise.
         smooth: an orthonormal basis of the weighted background, ``[num, num_terms]``.
         damping: the ridge penalty on heights of lines of any phase; None fits positive peaks.
     """
-    kernel, first, second = _search.voigt(energy, nonlinear[0], nonlinear[1::2], nonlinear[2::2])
+    kernel, first, second = _search.voigt(energy, *table.T)
     size = 1 / np.max(np.abs(kernel) * weights[:, None], axis=0)  # gives columns the height 1
     phases = np.array([1j] if damping is None else [1j, 1])
     design = np.hstack([(phase * size * kernel).real for phase in phases]) * weights[:, None]
@@ -150,14 +200,9 @@ def _project(
     else:
         heights = np.linalg.solve(triangle, projected)
     amplitudes = phases @ heights.reshape(len(phases), -1) * size
-    slopes = np.empty((len(energy), len(nonlinear)))
-    slopes[:, 0] = (amplitudes * second).real.sum(axis=1) / 2  # dK / dvariance = K'' / 2
-    slopes[:, 1::2] = -(amplitudes * first).real
-    slopes[:, 2::2] = (1j * amplitudes * first).real
-    slopes *= weights[:, None]
-    slopes = np.vstack(
-        [slopes - smooth @ (smooth.T @ slopes), np.zeros((len(cost), len(nonlinear)))]
-    )
+    by_table = amplitudes * second / 2, -amplitudes * first, 1j * amplitudes * first
+    slopes = np.real(np.stack(by_table, axis=-1)).reshape(len(energy), -1) * weights[:, None]
+    slopes = np.vstack([slopes - smooth @ (smooth.T @ slopes), np.zeros((len(cost), table.size))])
     slopes -= basis @ (basis.T @ slopes)
     residuals = np.append(design @ heights - target, cost @ heights)
     return _Shapes(residuals, slopes, amplitudes, (amplitudes * kernel).real)

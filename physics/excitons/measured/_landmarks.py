@@ -20,6 +20,8 @@ class Landmarks(NamedTuple):
     splitting: float  # from there to the B exciton
 
 
+# meV from the known 1s. Room temperature lowers it by up to 90, and the surroundings move it by 30.
+_FAR = 130.0
 _KNOWN = {
     "WSe2": Landmarks(1729.0, 430.0),
     "WS2": Landmarks(2059.0, 390.0),
@@ -32,3 +34,17 @@ _KNOWN = {
 def find_landmarks(material: Material) -> Landmarks | None:
     """The landmarks of the formula that begins a material's name, such as WSe2; None if unknown."""
     return _KNOWN.get(material.name.partition("/")[0])
+
+
+def doubt_material(material: Material, ground: float) -> str | None:
+    """A note if a measured 1s in meV is not that of the material; it names one that fits."""
+    landmarks = find_landmarks(material)
+    if landmarks is None or abs(ground - landmarks.ground) < _FAR:
+        return None
+    nearest = min(_KNOWN, key=lambda formula: abs(_KNOWN[formula].ground - ground))
+    fits = abs(_KNOWN[nearest].ground - ground) < _FAR
+    distance, formula = abs(ground - landmarks.ground), material.name.partition("/")[0]
+    return (
+        f"the material does not fit: 1s at {ground:.0f} meV lies {distance:.0f} meV from that of "
+        f"{formula}{f', and near that of {nearest}' * fits}; check `--material`"
+    )

@@ -54,6 +54,8 @@ _SHOULDER_RATE = 20.0  # strays are this many times as frequent beside a more pr
 _SHOULDER_REACH = 5.0  # half widths of that line, over which its shoulders extend
 _STRAY_PENALTY = 20.0  # log odds against a stray that is the most prominent line
 _BRIGHT_EMISSION = 0.1  # share of the top prominence, from which a stray above 1s pays all of it
+_DEEPEST_TRAP = 100.0  # meV by which localized excitons lie below 1s; 2s is further above it
+_SHARP_ABOVE = 4.0  # log odds against a sharp stray within that distance above 1s, however faint
 
 # States that are seen or missed, as log odds.
 _SEEN = 1.0  # for each named state: one that lies within the spectrum is usually found
@@ -172,7 +174,11 @@ class _Scorer(NamedTuple):
         share = _prominence(line) / max(map(_prominence, self.lines))
         if self.emitted:  # Excitons relax before they shine: little comes from above 1s.
             is_above = line.energy > self.anchor.energy + self.anchor.breadth
-            return _STRAY_PENALTY * min(1.0, share / _BRIGHT_EMISSION) * is_above
+            distance, breadth = line.energy - self.anchor.energy, self.anchor.breadth
+            is_apart = _SHOULDER_REACH * line.breadth < distance < _DEEPEST_TRAP
+            may_be_ground = is_apart and line.breadth < _BROAD_ANCHOR * breadth
+            penalty = _STRAY_PENALTY * min(1.0, share / _BRIGHT_EMISSION) * is_above
+            return penalty + _SHARP_ABOVE * may_be_ground
         return _STRAY_PENALTY * share**2
 
     def _log_likelihood_ratio(self, name: str, line: Resonance, naming: dict[str, int]) -> float:

@@ -6,40 +6,28 @@ absorption, reflectance or luminescence, fits lines of the shape which that kind
 below are rules of thumb, chosen by hand.
 """
 
-import re
 import warnings
-from collections.abc import Iterator, Mapping
-from typing import Literal, NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import numpy as np
-from scipy.ndimage import median_filter
 
 from ..fitting import Line
 from ..materials import Material
 from ..solver import Basis, solve_exciton
-from . import _contrast, _naming, _search, _stack
+from . import _contrast, _kinds, _naming, _search, _stack
 from ._free_shapes import FEWEST_POINTS, check_spectrum, fit_shapes
+from ._kinds import Kind
 from ._landmarks import find_landmarks
 from ._search import Resonance, Trial
 from ._stack import Stack
 
 STILL = ("1s", "2s", "3s", "4s")  # states that are seen without an electric field
 DRIVEN = ("1s", "2p", "2s")  # states that are seen in an electric field
-SYMMETRIC = re.compile(r"absor|current|optical density|\babs\b|\bod\b|\bpc\b", re.IGNORECASE)
-Kind = Literal["absorption", "reflectance", "luminescence"]
-_TITLES: dict[Kind, re.Pattern[str]] = {
-    "absorption": re.compile(rf"{SYMMETRIC.pattern}|\bple\b|excitation", re.IGNORECASE),
-    "reflectance": re.compile(r"refl|contrast|transm|r ?/ ?r|\brc\b", re.IGNORECASE),
-    "luminescence": re.compile(r"lumin|fluoresc|emission|\b[pe]l\b", re.IGNORECASE),
-}
 _MARGIN_BELOW = 280.0  # meV that the default window reaches below 1s
 _MARGIN_ABOVE = 150.0  # meV that it reaches above the band gap and the B exciton
 _MARGIN_NAMED = 50.0  # meV that it reaches at least beyond each line that the user names
 _MOST_POINTS = 2000  # more are averaged: the time of the search for lines grows as their square
-_DARK = 0.05  # share of a spectrum's height, below which there is no light
-_WIDEST_EMISSION = 200.0  # meV, full width at half maximum of a band that may be luminescence
-_CAMERA_NOISE = 0.02  # share of the height of luminescence whose shot noise equals the camera's
-_SPIKE = 10.0  # times the local scatter by which a cosmic ray exceeds its neighbors
 _PEAKS_MISFIT = 2.0  # symmetric peaks may leave this multiple of the residuals of free shapes
 _STACK_MISFIT = 1.5  # a stack may leave this multiple of the residuals of free shapes
 
@@ -81,20 +69,21 @@ class Reading(NamedTuple):
     namings: list[list[Line]]  # the states to fit: the most likely naming, then its rivals
     aside: list[Line]  # named lines that the material is not fitted to: trion, B exciton, 4s
     notes: list[str]  # for the user: what was assumed or left out
+    kind: Kind
 
 
 def read_spectrum(spectrum: Spectrum, start: Material, setup: Setup) -> Reading:
     """Fits the lines of a spectrum, and names them by the states of a material."""
     check_spectrum(spectrum.photon_energy, spectrum.values)
-    series, window = _predict_series(start, spectrum.field)
+    series, window = predict_series(start, spectrum.field)
     names = _check_names(setup.names or {}, series)
     notes: list[str] = []
     if names:
         low, high = min(names.values()) - _MARGIN_NAMED, max(names.values()) + _MARGIN_NAMED
         window = min(window[0], low), max(window[1], high)
     kind = _guess_kind(spectrum, setup)
-    spectrum = _crop(spectrum, setup.window, window, notes)
-    trial, kind = _fit_lines(spectrum, kind, setup, [*names.values()], notes)
+    spectrum = crop(spectrum, setup.window, window, notes)
+    trial, kind = fit_lines(spectrum, kind, setup, [*names.values()], notes)
     ends = float(spectrum.photon_energy[0]), float(spectrum.photon_energy[-1])
     given = {name: _index_of_line(trial.lines, name, energy) for name, energy in names.items()}
     if len(set(given.values())) < len(given):
@@ -123,10 +112,11 @@ def read_spectrum(spectrum: Spectrum, start: Material, setup: Setup) -> Reading:
     rivals = [lines for lines in reversed(distinct.values()) if lines and lines != best]
     if emitted:
         notes += _luminescence_notes(trial.lines, best)
-    return Reading(spectrum, trial, [best, *rivals], to_lines(namings[0], is_fitted=False), notes)
+    aside = to_lines(namings[0], is_fitted=False)
+    return Reading(spectrum, trial, [best, *rivals], aside, notes, kind)
 
 
-def _predict_series(start: Material, field: float) -> tuple[_naming.Series, tuple[float, float]]:
+def predict_series(start: Material, field: float) -> tuple[_naming.Series, tuple[float, float]]:
     """The lines that a material has in a field (V/um), and the window in meV that holds them."""
     names = DRIVEN if field else STILL
     basis = None if field else Basis(angular=2, rotation=0)
@@ -159,7 +149,7 @@ def _check_names(names: Mapping[str, float], series: _naming.Series) -> dict[str
     return {known[name.lower()]: energy for name, energy in names.items()}
 
 
-def _crop(
+def crop(
     spectrum: Spectrum,
     chosen: tuple[float, float] | None,
     default: tuple[float, float],
@@ -187,10 +177,14 @@ def _crop(
     if len(energy) > _MOST_POINTS:
         size = -(-len(energy) // _MOST_POINTS)
         notes.append(f"{size} neighbors at a time are averaged; a narrower `--window` keeps them")
-        starts = np.arange(0, len(energy), size)
-        counts = np.diff(starts, append=len(energy))
-        energy, values = (np.add.reduceat(array, starts) / counts for array in (energy, values))
+        energy, values = average_neighbors(energy, size), average_neighbors(values, size)
     return spectrum._replace(photon_energy=energy, values=values)
+
+
+def average_neighbors(array: np.ndarray, size: int) -> np.ndarray:
+    """The mean of each `size` points."""
+    starts = np.arange(0, len(array), size)
+    return np.add.reduceat(array, starts) / np.diff(starts, append=len(array))
 
 
 def _guess_kind(spectrum: Spectrum, setup: Setup) -> Kind | None:
@@ -199,50 +193,41 @@ def _guess_kind(spectrum: Spectrum, setup: Setup) -> Kind | None:
         raise ValueError(f"A stack is for reflectance contrast; leave it out for {setup.kind}.")
     if setup.kind or setup.stack:
         return setup.kind or "reflectance"
-    title = spectrum.name.replace("_", " ")
-    for kind, words in _TITLES.items():
-        if words.search(title):
-            return kind
-    return "luminescence" if _looks_like_luminescence(spectrum) else None
+    return _kinds.guess_kind(spectrum.name, spectrum.photon_energy, spectrum.values)
 
 
-def _looks_like_luminescence(spectrum: Spectrum) -> bool:
-    """Whether a spectrum is a narrow band of counts with darkness at the energies above it.
-
-    Absorption, in contrast, goes on above its lines.
-    """
-    values = median_filter(spectrum.values, 5)
-    level, top = (values - values.min()) / (np.ptp(values) or 1.0), spectrum.values.max()
-    last_tenth = level[-(len(level) // 10) :]
-    is_dark = np.median(last_tenth) < _DARK and values.min() > -_DARK * top
-    is_narrow = np.ptp(spectrum.photon_energy[level >= level.max() / 2]) < _WIDEST_EMISSION
-    is_counts = top > 100 or np.isclose(top, [1, 100]).any()  # raw, or normalized to 1 or 100
-    return bool(is_dark and is_narrow and is_counts)
-
-
-def _fit_lines(
-    spectrum: Spectrum, kind: Kind | None, setup: Setup, hints: list[float], notes: list[str]
+def fit_lines(
+    spectrum: Spectrum,
+    kind: Kind | None,
+    setup: Setup,
+    hints: list[float],
+    notes: list[str],
+    known: Sequence[tuple[float, float]] = (),
 ) -> tuple[Trial, Kind]:
     """Fits lines of the shape that a kind of spectrum has; returns the fit and the kind.
 
     A spectrum of unknown kind is absorption if symmetric peaks fit it, and else reflectance.
-    `hints` are photon energies in meV at which the user expects lines.
+    `hints` are photon energies in meV at which lines are expected; for `known` see `fit_shapes`.
     """
     energy, values = spectrum.photon_energy, spectrum.values
     if kind == "luminescence":
-        values = _remove_spikes(energy, values, notes)
-        level = median_filter(values, 5) - values.min()
-        weights = 1 / np.sqrt(level + _CAMERA_NOISE * np.ptp(values))  # one over the shot noise
-        trial = fit_shapes(energy, values, dispersive=False, weights=weights, degree=1, hints=hints)
+        values = _kinds.remove_spikes(energy, values, notes)
+        weights, hints = (
+            _kinds.weigh_by_shot_noise(values),
+            hints + _kinds.find_faint_maxima(energy, values),
+        )
+        trial = fit_shapes(
+            energy, values, dispersive=False, weights=weights, degree=1, hints=hints, known=known
+        )
         return trial, kind
     if kind == "absorption":
         # The sign of a photocurrent is only that of the wiring: its lines may point down.
         sign = -1 if "current" in spectrum.name.lower() and -values.min() > values.max() else 1
-        trial = fit_shapes(energy, sign * values, dispersive=False, hints=hints)
-        return trial._replace(
-            computed=sign * trial.computed, background=sign * trial.background
-        ), kind
-    free = fit_shapes(energy, values, dispersive=True, hints=hints)
+        trial = fit_shapes(energy, sign * values, dispersive=False, hints=hints, known=known)
+        components = trial.components._replace(curves=sign * trial.components.curves)
+        computed, background = sign * trial.computed, sign * trial.background
+        return trial._replace(computed=computed, background=background, components=components), kind
+    free = fit_shapes(energy, values, dispersive=True, hints=hints, known=known)
     if setup.stack:
         return _fit_stack(energy, values, setup.stack, free, hints, notes), "reflectance"
     if kind is None:
@@ -302,19 +287,6 @@ def _fit_stack(
     parts += [stack.substrate, f"aperture {np.sqrt(trial.values[3]):.2f}"]
     notes.append(f"fitted through the stack: {', '.join(parts)}")
     return trial
-
-
-def _remove_spikes(energy: np.ndarray, values: np.ndarray, notes: list[str]) -> np.ndarray:
-    """Replaces what cosmic rays leave: one or two points far above all their neighbors."""
-    smoothed = median_filter(values, 5)
-    scatter = np.maximum(median_filter(np.abs(np.gradient(values)), 21), np.ptp(smoothed) / 1000)
-    # The top of a sharp line exceeds its neighbors too, but it also lifts the short median.
-    line_height = np.abs(smoothed - median_filter(values, 21))
-    is_spike = values - smoothed > _SPIKE * scatter + 2 * line_height
-    if is_spike.any():
-        places = ", ".join(f"{place:.0f}" for place in energy[is_spike][:5])
-        notes.append(f"spikes of one or two points are left out, at {places} meV")
-    return np.where(is_spike, smoothed, values)
 
 
 def _index_of_line(lines: list[Resonance], name: str, energy: float) -> int:

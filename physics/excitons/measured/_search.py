@@ -1,8 +1,8 @@
 """The search for lines that all models of a spectrum share.
 
 A line enters a spectrum as Re g(E) K(E - E_k + i gamma_k), where K(z) is 1 / z folded with a
-Gaussian and the response g is that of the model.  The Gaussian, of the instrument and of disorder,
-is that of all lines.  Lines are added one by one, each where it explains most, while they explain
+Gaussian and the response g is that of the model.  The Gaussian is that of the instrument and of
+disorder.  Lines are added one by one, each where it explains most, while they explain
 more than noise does.
 """
 
@@ -32,6 +32,14 @@ class Resonance(NamedTuple):
         return abs(self.energy - energy) < max(self.breadth, 3.0)
 
 
+class Components(NamedTuple):
+    """The K Voigt profiles of a fit, whatever its model."""
+
+    values: np.ndarray  # [K, 4]: the Gaussian's variance, position, half width, amplitude
+    spread: np.ndarray  # [4 K, any]: times its transpose, the covariance of the flat values
+    curves: np.ndarray  # [num, K]: what each adds to the background
+
+
 class Trial(NamedTuple):
     """A model with some lines, fitted."""
 
@@ -42,6 +50,8 @@ class Trial(NamedTuple):
     residuals: np.ndarray  # [num]: computed less measured, weighted
     responses: np.ndarray  # [1, num]: g of a line of positive strength; [2, num]: of any phase
     smooth: np.ndarray  # [num, num_terms]: the terms of the background, weighted
+    components: Components
+    blends: Sequence[list[int]] = ()  # of a finished fit, the components of each line
 
 
 def add_lines(
@@ -54,7 +64,7 @@ def add_lines(
 
     Args:
         energy: meV, ``[num]``, ascending.
-        empty: the fit without lines.
+        empty: the fit without lines, or with those that are known.
         add: fits again, with one more line that starts at a position and a width.
         hints: positions in meV at which a line is fitted, however little it explains.
     """
@@ -63,7 +73,7 @@ def add_lines(
     # of the Bayesian information criterion for its position, width and one or two amplitudes.
     needed = 2 * (2 + len(empty.responses)) * np.log(num)
     trials, gains = [empty], [np.inf]
-    while len(trials) <= MOST and gains[-1] >= needed:
+    while len(trials[-1].lines) < MOST and gains[-1] >= needed:
         trials.append(add(trials[-1], *_strongest(energy, trials[-1])))
         gains.append(2 * num * np.log(noise(trials[-2]) / noise(trials[-1])))
     # The residual of the richest fit is noise, and gives the number of correlated points.
@@ -77,11 +87,14 @@ def add_lines(
             trial = add(trial, *_strongest(energy, trial, hint))
     if not any(line.height for line in trial.lines):
         raise ValueError("There is no line that stands out of the noise.")
-    return trial._replace(lines=_merge_blends(trial.lines, hints))
+    lines, blends = zip(*_merge_blends(trial.lines, hints), strict=True)
+    return trial._replace(lines=[*lines], blends=blends)
 
 
-def _merge_blends(lines: Sequence[Resonance], hints: Sequence[float] = ()) -> list[Resonance]:
-    """Lines as they are seen, in ascending order: those that are not resolved become one.
+def _merge_blends(
+    lines: Sequence[Resonance], hints: Sequence[float] = ()
+) -> list[tuple[Resonance, list[int]]]:
+    """Lines as they are seen, in ascending order, each with the indices of its unresolved parts.
 
     Real lines are no Voigt profiles, and take several.  Their center is weighted by height, and its
     error includes the distance from the highest.  Lines nearest to hints stay apart.
@@ -99,7 +112,7 @@ def _merge_blends(lines: Sequence[Resonance], hints: Sequence[float] = ()) -> li
             center = float(np.average(energies, weights=heights))
             error = np.hypot(min(errors.min(), highest.breadth / 2), center - highest.energy)
             highest = highest._replace(energy=center, error=float(error), strength=sum(strengths))
-        merged.append(highest)
+        merged.append((highest, [lines.index(part) for part in parts]))
     return sorted(merged)
 
 
@@ -110,7 +123,7 @@ def _blends(line: Resonance, higher: Resonance) -> bool:
 
 
 def voigt(
-    energy: np.ndarray, variance: float, positions: np.ndarray, widths: np.ndarray
+    energy: np.ndarray, variance: float | np.ndarray, positions: np.ndarray, widths: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """The complex Voigt kernel K and two derivatives by energy, each ``[num, num_lines]``.
 
@@ -123,7 +136,17 @@ def voigt(
     return kernel, first, -(2 * kernel + 2 * z * root * first) / root**2
 
 
-def half_width(widths: np.ndarray, variance: float) -> np.ndarray:
+def component_slopes(
+    kernels: tuple[np.ndarray, np.ndarray, np.ndarray], amplitudes: np.ndarray, phases: np.ndarray
+) -> np.ndarray:
+    """The slopes ``[num, 4 K]`` of sum Re(phase amplitude K), in the order of `Components`."""
+    kernel, first, second = (phases * array for array in kernels)
+    # The derivative by the variance of a Gaussian is half the second derivative by energy.
+    slopes = second * amplitudes / 2, -first * amplitudes, 1j * first * amplitudes, kernel
+    return np.stack(slopes, axis=-1).real.reshape(len(kernel), -1)
+
+
+def half_width(widths: np.ndarray, variance: float | np.ndarray) -> np.ndarray:
     """Half width at half maximum of Voigt lines, by Olivero and Longbothum (1977)."""
     return 0.5346 * widths + np.sqrt(0.2166 * widths**2 + 2 * np.log(2) * variance)
 
@@ -157,8 +180,13 @@ def correlation_length(residuals: np.ndarray) -> float:
 
 def deviations(slopes: np.ndarray) -> np.ndarray:
     """Standard deviations of parameters, for slopes ``[num, num_parameters]`` in unit noise."""
+    return np.linalg.norm(find_spread(slopes), axis=1)
+
+
+def find_spread(slopes: np.ndarray) -> np.ndarray:
+    """How the parameters follow unit noise: times its transpose, their covariance."""
     sizes = np.maximum(np.linalg.norm(slopes, axis=0), 1e-100)
-    return np.linalg.norm(np.linalg.pinv(slopes / sizes), axis=1) / sizes
+    return np.linalg.pinv(np.linalg.qr(slopes / sizes, mode="r")) / sizes[:, None]
 
 
 def _strongest(energy: np.ndarray, trial: Trial, at: float | None = None) -> tuple[float, float]:

@@ -10,7 +10,10 @@ import numpy as np
 from ....core.files import page, whole_file
 from ...panels import COOL, GRAY, INK, WARM, make_panels, tidy
 from ..fitting import Line
+from ._naming import STRETCH
 from ._result import Study
+from ._shapes import Shape
+from .peaks import Peak, PeakFit
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -24,32 +27,107 @@ _PARAMETERS = {
 }
 _NOTES = "What was assumed, and what is in doubt. Errors take the kept parameters as exact."
 _FIGURE = """The material is fitted to the lines marked in orange. In a spectrum, lines named in
-black are set aside, and those with a question mark have no name."""
-_LINES = "As in `lines.csv`, which can be edited and fitted again."
+black are set aside, and those with a question mark have no name. Each line is shaded."""
+_LINES = """As in `lines.csv`, which can be edited and fitted again. Widths are at half the maximum;
+the full width is about 0.53 L + sqrt(0.22 L^2 + G^2) of its Lorentzian and Gaussian parts."""
+SHAPE_COLUMNS = [
+    f"{name}{error}{unit}"
+    for name, unit in zip(
+        ("full width", "Lorentzian width", "Gaussian width", "area"),
+        [" (meV)"] * 3 + [""],
+        strict=True,
+    )
+    for error in ("", " error")
+]
 
 
 def tabulate_lines(study: Study, aside: Sequence[Line]) -> list[list[str]]:
     """All lines under a header; those that the material was not fitted to have no state."""
-    peaks = {
-        (spectrum.field, peak.energy): peak
-        for spectrum, peak_fit in study.spectra
-        for peak in peak_fit.peaks
-    }
+    peaks = _index_peaks(study)
     remarks = {(line.field, line.photon_energy): line.state for line in aside}
     rows = [["state", "energy (meV)", "error (meV)", "field (V/um)", "computed (meV)"]]
-    rows[0] += ["half width (meV)", "remark"] * bool(peaks)
+    rows[0] += ["half width (meV)", "remark", *SHAPE_COLUMNS] * bool(peaks)
     for line, residual in zip(study.lines, study.fit.residuals, strict=True):
         energies = f"{line.photon_energy:.3f}", f"{line.error:.3g}"
         computed = f"{line.photon_energy + residual:.3f}"
         # Fitted lines are taken out, so that the loop below lists the other peaks.
         peak = peaks.pop((line.field, line.photon_energy), None)
-        more = [f"{peak.width:.3g}", ""] if peak else []
+        more = _tabulate_peak(*peak, "") if peak else []
         rows.append([line.state, *energies, f"{line.field:g}", computed, *more])
-    for (field, energy), peak in peaks.items():
+    for (field, energy), (peak, shape) in peaks.items():
         remark = f"{remarks[field, energy]}, set aside" if (field, energy) in remarks else "no name"
         energies = f"{energy:.3f}", f"{peak.error:.3g}"
-        rows.append(["-", *energies, f"{field:g}", "", f"{peak.width:.3g}", remark])
+        rows.append(["-", *energies, f"{field:g}", "", *_tabulate_peak(peak, shape, remark)])
     return rows
+
+
+def tabulate_shape(shape: Shape | None) -> list[str]:
+    """The cells of `SHAPE_COLUMNS`."""
+    if shape is None:
+        return [""] * len(SHAPE_COLUMNS)
+    estimates = shape.width, shape.lorentzian, shape.gaussian, shape.area
+    return [cell for value, error in estimates for cell in (f"{value:.4g}", f"{error:.2g}")]
+
+
+def with_error(value: float, error: float) -> str:
+    """A number to the second digit of its error."""
+    digits = int(np.clip(1 - np.floor(np.log10(np.clip(error, 1e-9, 1e9))), 0, 9))
+    return f"{value:.{digits}f} ± {error:.{digits}f}"
+
+
+def join_errors(header: list[str], rows: list[list[str]]) -> tuple[list[str], list[list[str]]]:
+    """A table for reading, in which each error stands in the cell of its value."""
+    is_error = [" error" in f" {title}" for title in header]
+    joined = [
+        [
+            with_error(float(cell), float(after)) if has_error and cell else cell
+            for cell, after, skip, has_error in zip(
+                row, [*row[1:], ""], is_error, [*is_error[1:], False], strict=True
+            )
+            if not skip
+        ]
+        for row in rows
+    ]
+    return [title for title, skip in zip(header, is_error, strict=True) if not skip], joined
+
+
+def _tabulate_peak(peak: Peak, shape: Shape | None, remark: str) -> list[str]:
+    half_width = peak.width if shape is None else shape.width.value / 2
+    return [f"{half_width:.3g}", remark, *tabulate_shape(shape)]
+
+
+def _with_shapes(fit: PeakFit) -> list[tuple[Peak, Shape | None]]:
+    """Only the fits of this package have shapes, not those that a user puts together."""
+    return list(zip(fit.peaks, getattr(fit, "shapes", [None] * len(fit.peaks)), strict=True))
+
+
+def _index_peaks(study: Study) -> dict[tuple[float, float], tuple[Peak, Shape | None]]:
+    """All peaks by field and energy."""
+    return {
+        (spectrum.field, peak.energy): (peak, shape)
+        for spectrum, fit in study.spectra
+        for peak, shape in _with_shapes(fit)
+    }
+
+
+def _summarize(study: Study, gap: str) -> page.Markup:
+    """What was measured, at the lowest field, and then what follows from it."""
+    peaks, field, parts = _index_peaks(study), min(abs(x.field) for x in study.lines), []
+    for line in (line for line in study.lines if abs(line.field) == field):
+        _, shape = peaks.get((line.field, line.photon_energy), (None, None))
+        width = "" if shape is None else f", {with_error(*shape.width)} meV wide"
+        energy = with_error(line.photon_energy, line.error)
+        parts.append(page.markup("{} at <strong>{} meV</strong>{}. ", line.state, energy, width))
+    material, first = study.start.name or "the initial material", study.lines[0]
+    parts += [f"{note[0].upper()}{note[1:]}. " for note in study.notes if "does not fit:" in note]
+    if [*study.fit.errors] != ["band_gap"]:
+        return page.markup("{}Starting at {}, that gives a band gap of {}.", parts, material, gap)
+    binding = float(study.fit.material.band_gap) - first.photon_energy
+    return page.markup(
+        "{}The band gap is not measured: {} plus the binding energy of {:.0f} ± {:.0f} meV that is "
+        "computed for {} would give {}.",
+        *(parts, first.state, binding, STRETCH * binding, material, gap),
+    )
 
 
 def write_page(
@@ -69,26 +147,26 @@ def write_page(
             values[title] = f"{value} ± {error}{unit}"
         else:
             values[title] = f"{value}{unit}, {error}"
-    header, *rows = tabulate_lines(study, aside)
-    states = ", ".join(dict.fromkeys(line.state for line in study.lines))
-    verdict = page.markup(
-        "From {}, starting at {}: a band gap of <strong>{}</strong>.",
-        states,
-        study.start.name or "the initial material",
-        values["Band gap"],
-    )
+    # The page has no room for a column that repeats another, or that is zero throughout.
+    hidden = "half width (meV)", "field (V/um)" * (not any(line.field for line in study.lines))
+    columns = [x for x in zip(*tabulate_lines(study, aside), strict=True) if x[0] not in hidden]
+    header, *rows = map(list, zip(*columns, strict=True))
+    header = [title.replace("n width", "n") for title in header]
     description = "The measurement with the fit over it, and their difference"
     text = page.render(
-        page.section("Notes", page.lead(_NOTES), page.bullets(study.notes or ["None."])),
         page.section(
             "Measurement and fit", page.lead(_FIGURE), page.image(figure.read_bytes(), description)
         ),
-        page.section("Lines", page.lead(page.with_code(_LINES)), page.table(header, rows)),
+        page.section(
+            "Lines", page.lead(page.with_code(_LINES)), page.table(*join_errors(header, rows))
+        ),
+        page.section("Notes", page.lead(_NOTES), page.bullets(study.notes or ["None."])),
+        page.section("Parameters", page.facts(values)),
         title=f"Fit of {Path(source).name}",
         topic="exciton fitted to a measurement",
         heading=Path(source).name,
-        verdict=verdict,
-        overview=page.facts(values),
+        verdict=_summarize(study, values["Band gap"]),
+        overview="",
         footer=page.command_line(command),
     )
     whole_file.write_text(figure.with_suffix(".html"), text)
@@ -142,10 +220,15 @@ def _draw_window(
         if len(study.spectra) > 1:
             top.annotate(f"{spectrum.field:g} V/$\\mu$m", (energy[0], computed[0] + shift))
         names = {line.photon_energy: line for line in (*study.lines, *aside)}
-        for peak in peak_fit.peaks:
+        base = peak_fit.background[inside] + shift
+        for peak, shape in _with_shapes(peak_fit):
+            line = names.get(peak.energy)
+            color = GRAY if line is None else WARM if line in study.lines else INK
+            if shape is not None:
+                top.fill_between(
+                    energy, base, base + shape.curve[inside], color=color, alpha=0.2, lw=0
+                )
             if energy[0] <= peak.energy <= energy[-1]:
-                line = names.get(peak.energy)
-                color = GRAY if line is None else WARM if line in study.lines else INK
                 distances = np.abs(energy - peak.energy)
                 near = distances <= max(np.ptp(energy) / 80, distances.min())
                 top.annotate(

@@ -15,7 +15,8 @@ from ._naming import Series, name_lines
 from ._search import BACKGROUND as BACKGROUND
 from ._search import MOST as MOST
 from ._search import START_WIDTHS as START_WIDTHS
-from ._search import Resonance
+from ._search import Resonance, Trial
+from ._shapes import Shape, describe_lines
 
 
 class Peak(NamedTuple):
@@ -35,6 +36,19 @@ class PeakFit(NamedTuple):
     background: np.ndarray  # [num]
 
 
+class ShapedFit(PeakFit):
+    """A `PeakFit` that also knows the widths and the area of each peak; it unpacks as one does."""
+
+    shapes: tuple[Shape, ...]
+
+    @classmethod
+    def of(cls, trial: Trial) -> "ShapedFit":
+        """The lines of a finished fit."""
+        fit = cls(tuple(Peak(*line[:4]) for line in trial.lines), trial.computed, trial.background)
+        fit.shapes = describe_lines(trial)
+        return fit
+
+
 def fit_peaks(photon_energy: np.ndarray, values: np.ndarray, *, dispersive: bool) -> PeakFit:
     """Finds and fits the lines of a spectrum.
 
@@ -49,8 +63,7 @@ def fit_peaks(photon_energy: np.ndarray, values: np.ndarray, *, dispersive: bool
     Raises:
         ValueError: if there are too few points, or no line.
     """
-    trial = fit_shapes(photon_energy, values, dispersive=dispersive)
-    return PeakFit(tuple(Peak(*line[:4]) for line in trial.lines), trial.computed, trial.background)
+    return ShapedFit.of(fit_shapes(photon_energy, values, dispersive=dispersive))
 
 
 def name_peaks(peaks: tuple[Peak, ...], states: dict[str, tuple[float, float]]) -> dict[str, Peak]:

@@ -13,16 +13,17 @@ from ....core.files import page, whole_file
 from ..fitting import FREE, Fit, Line, choose_free, fit_material
 from ..materials import Material
 from . import fit_figure
+from ._kinds import SYMMETRIC as SYMMETRIC
+from ._landmarks import doubt_material
 from ._naming import STRETCH
 from ._reading import DRIVEN as DRIVEN
 from ._reading import STILL as STILL
-from ._reading import SYMMETRIC as SYMMETRIC
 from ._reading import Reading, read_spectrum
 from ._reading import Setup as Setup
 from ._reading import Spectrum as Spectrum
 from ._result import Study as Study
 from ._stack import Stack as Stack
-from .peaks import Peak, PeakFit
+from .peaks import PeakFit, ShapedFit
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -152,8 +153,7 @@ def _read(spectra: Sequence[Spectrum], start: Material, setup: Setup) -> list[Re
 
 
 def _to_peaks(reading: Reading) -> tuple[Spectrum, PeakFit]:
-    peaks = tuple(Peak(*line[:4]) for line in reading.trial.lines)
-    return reading.spectrum, PeakFit(peaks, reading.trial.computed, reading.trial.background)
+    return reading.spectrum, ShapedFit.of(reading.trial)
 
 
 def _rivals(readings: list[Reading]) -> Iterator[tuple[list[Line], list[Line]]]:
@@ -199,8 +199,8 @@ def _screening_notes(fit: Fit, lines: Sequence[Line]) -> Iterator[str]:
 def _fit(start: Material, lines: Sequence[Line], free: Sequence[str]) -> tuple[Fit, list[str]]:
     """Fits a material to lines; returns the fit and notes for the user.
 
-    The errors grow if the lines scatter more than theirs allow, or if a single state leaves the
-    binding energy unmeasured.
+    The errors grow if the lines scatter more than theirs allow, or if they leave the binding
+    energy unmeasured.
     """
     if not lines:
         raise ValueError("`lines` must hold a line of a state such as 1s, got none.")
@@ -218,11 +218,18 @@ def _fit(start: Material, lines: Sequence[Line], free: Sequence[str]) -> tuple[F
                 f"the lines lie {scatter:.1f} times further from the model than their errors say, "
                 "and the errors of the parameters are as much larger: check the names of the lines"
             )
-    if [*fit.errors] == ["band_gap"] and len({line.state for line in lines}) == 1:
-        binding = float(fit.material.band_gap) - lines[0].photon_energy
-        fit = fit._replace(errors={"band_gap": np.hypot(fit.errors["band_gap"], STRETCH * binding)})
+    states = [*dict.fromkeys(line.state for line in lines)]
+    if [*fit.errors] == ["band_gap"] and (len(states) == 1 or not free):
+        # The gap is a line plus a binding energy of the parameter set; the best such sum counts.
+        bindings = [float(fit.material.band_gap) - line.photon_energy for line in lines]
+        error = np.hypot(errors * (len(states) > 1), STRETCH * np.array(bindings)).min()
+        fit = fit._replace(errors={"band_gap": float(np.hypot(fit.errors["band_gap"], error))})
+        subject = f"{states[0]} alone does" if len(states) == 1 else "these lines do"
         notes.append(
-            f"{lines[0].state} alone does not measure the band gap: its binding energy of "
-            f"{binding:.0f} meV is that of the parameter set, with an error of {STRETCH:.0%}"
+            f"{subject} not measure the band gap: the binding energy of {bindings[0]:.0f} meV of "
+            f"{states[0]} is that of the parameter set, with an error of {STRETCH:.0%}"
         )
+    ground = next((line.photon_energy for line in lines if line.state == "1s"), 0.0)
+    if ground > 0 and (doubt := doubt_material(start, ground)):
+        notes.insert(0, doubt)
     return fit, notes

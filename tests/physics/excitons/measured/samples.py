@@ -56,3 +56,19 @@ def reflectances(energy, lines, top, bottom, oxide, aperture=0.0):
     indices = [hbn, slab(energy, lines), hbn, silica, silicon]
     sample = reflect(energy, indices, [top, 0.65, bottom, oxide], aperture)
     return sample, reflect(energy, [hbn, silica, silicon], [top + bottom, oxide], aperture)
+
+
+def gaussians(energy, lines):
+    """Of (position, full width, height)."""
+    return sum(height * 0.5 ** ((2 * (energy - at) / width) ** 2) for at, width, height in lines)
+
+
+def varshni(temperature):
+    return 1740 - 0.44 * temperature**2 / (temperature + 168)
+
+
+def warmed(energy, temperature):
+    """Counts of 1s, whose width is 10 meV and a twelfth of the temperature, and of a trion."""
+    at, width = varshni(temperature), 10 + temperature / 12
+    lines = [(at, width, 3000), (at - 31, 1.4 * width, 2000 * np.exp(-temperature / 150))]
+    return np.random.default_rng(temperature).poisson(gaussians(energy, lines) + 350)
