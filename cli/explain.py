@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 DESCRIPTION = """Explain a text classifier's prediction by supporting and opposing training texts.
 
 Prints them with the important spans highlighted, and writes an HTML page. With a file of texts,
-writes an explanation of each as a line of JSON. For a BERT, DistilBERT, RoBERTa, XLM-R or MiniLM
-the first call makes an index of the training texts, which later calls use.
+writes an explanation of each as a line of JSON. For a classifier of transformers the first call
+makes an index of the training texts, which later calls use.
 
 examples:
   gossamer explain distilbert/distilbert-base-uncased-finetuned-sst-2-english \\
@@ -68,6 +68,8 @@ class Arguments:
     sketch_size: int = 64
     """Side k of a gradient sketch; the index takes k x k bytes for each text and dense layer."""
     columns: Columns = dataclasses.field(default_factory=Columns)
+    against: str | None = None
+    """Another class, to ask why the text has its class and not that one; needs an index."""
 
 
 class _Method(NamedTuple):
@@ -77,7 +79,7 @@ class _Method(NamedTuple):
     corpus: str
     columns: Columns
     folder: Path  # of results
-    explain: Callable[[str, int | None], "Explanation"]  # of a text and a class
+    explain: Callable[..., "Explanation"]  # of a text, with a `label` and if `indexed` `against`
     explain_all: Callable[[list[str]], Iterator["Explanation"]]
     indexed: bool = False
 
@@ -87,8 +89,8 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(Arguments, prog="gossamer explain", description=DESCRIPTION, args=words)
     if (arguments.text is None) == (arguments.texts is None):
         raise ValueError("give one text, or a file of them by `--texts`.")
-    if arguments.texts is not None and (arguments.span or arguments.label):
-        raise ValueError("`--span` and `--label` are of one text, not of `--texts`.")
+    if arguments.texts is not None and (arguments.span or arguments.label or arguments.against):
+        raise ValueError("`--span`, `--label` and `--against` are of one text, not of `--texts`.")
     method = _by_variants(arguments) if _is_packed(arguments) else _by_index(arguments)
     if arguments.texts is not None:
         show(_explain_file(arguments.texts, arguments, method))
@@ -144,7 +146,7 @@ def _by_index(arguments: Arguments) -> _Method:
         explainer.corpus,
         arguments.columns,
         arguments.run if is_run else Path(),
-        lambda text, label: explain(text, label=label),
+        explain,
         explain_all,
         indexed=True,
     )
@@ -167,6 +169,11 @@ def _by_variants(arguments: Arguments) -> _Method:
         raise ValueError(
             f"{run}: a packed classifier takes no `--corpus`, `--classes`, `--index` or "
             "`--columns`; of a model of transformers give the folder."
+        )
+    if arguments.against:
+        raise ValueError(
+            f"{run}: a packed classifier takes no `--against`; explain the other class by "
+            "`--label`, or train with an `--encoder` of the hub."
         )
     model, columns = classifier.load(run), classifier.load_columns(run)
     train = data.load_corpus(model.corpus, columns=columns).train
@@ -208,24 +215,32 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
 
     path = arguments.page or method.folder / "explanation.html"
     whole_file.check_folder(path)
-    label = None
-    if arguments.label is not None:
-        # `--label` is matched exactly if it can be, else without regard to case.
-        names, wanted = list(method.classes), arguments.label
-        if wanted not in names:
-            names, wanted = [name.casefold() for name in names], wanted.casefold()
-        if wanted not in names:
-            raise ValueError(
-                f"`--label` must be one of {', '.join(method.classes)}, got {arguments.label!r}."
-            )
-        label = names.index(wanted)
-    explanation = method.explain(text, label)
-    page.show(explanation, Console())
+    label = _find_class("--label", arguments.label, method.classes)
+    against = _find_class("--against", arguments.against, method.classes)
+    explanation = method.explain(
+        text, label=label, **({"against": against} if method.indexed else {})
+    )
+    page.show(explanation, Console(), indexed=method.indexed, against=against)
     command = shlex.join(["gossamer", "explain", *words])
     page.write_page(
-        explanation, path, command=command, corpus=method.corpus, indexed=method.indexed
+        explanation,
+        path,
+        command=command,
+        corpus=method.corpus,
+        indexed=method.indexed,
+        against=against,
     )
     return path
+
+
+def _find_class(option: str, name: str | None, classes: Sequence[str]) -> int | None:
+    """The class of a name, which is matched exactly if it can be, else without regard to case."""
+    if name is None:
+        return None
+    for spell in str, str.casefold:
+        if spell(name) in (names := [*map(spell, classes)]):
+            return names.index(spell(name))
+    raise ValueError(f"`{option}` must be one of {', '.join(classes)}, got {name!r}.")
 
 
 def _explain_file(texts: Path, arguments: Arguments, method: _Method) -> Path:

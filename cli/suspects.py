@@ -71,9 +71,14 @@ def main(words: list[str]) -> int:
         whole_file.check_folder(arguments.output)
         if arguments.output.suffix.lower() in data.TABLE_SUFFIXES:
             raise ValueError(f"`--output` must be a .csv or .tsv, got {arguments.output}.")
-    if (arguments.run / "model/config.json").is_file():
+    configs = [arguments.run / name for name in ("config.json", "model/config.json")]
+    is_of_hub = configs[1].is_file() or (
+        configs[0].is_file() and any(arguments.run.glob("*model.*"))
+    )
+    if is_of_hub or (arguments.run / "adapter_config.json").is_file():
         raise ValueError(
-            f"{arguments.run}: is the run of a hub's encoder; give its table of texts."
+            f"{arguments.run}: is a classifier of transformers, which has memorized its labels and "
+            "is not needed to judge them; give its table of texts."
         )
     # The argument is a table, or a trained classifier, which knows the table that it learned.
     model = classifier.load(arguments.run) if _is_classifier(arguments.run) else None
@@ -86,24 +91,29 @@ def main(words: list[str]) -> int:
     # Each fold trains a model on word n-grams and, unless `--words-only`, one on MiniLM.
     models_per_fold = 1 if arguments.words_only else 2
     with Amount(arguments.folds * models_per_fold, "models") as amount:
-        suspicions = suspects.judge_labels(
-            review.texts,
+        features = suspects.word_features(review.texts)
+        verdict = label_review.judge(
+            review,
+            features,
+            is_exact=model is not None or arguments.columns.exact_labels,
             encoder=encoder,
             folds=arguments.folds,
             report=lambda done, _: amount.report(done),
         )
+    review, suspicions = verdict.review, verdict.suspicions
     # The evidence is similar texts or, with a classifier, training texts that oppose the label.
     rows = suspicions.first(arguments.number)
     if model is None:
-        _show(review, suspicions, label_review.find_similar(review.texts, suspicions, rows))
+        similar = label_review.find_similar(review.texts, features, suspicions, rows)
+        _show(review, suspicions, similar)
     elif arguments.number:
         most_suspect = [review.texts[row] for row in rows]
         _show(review, suspicions, suspects.find_opposing(model, train, most_suspect))
     _show_conflicts(review, label_review.find_conflicts(review.texts), arguments.number)
+    count = f"about {verdict.num_wrong:,} of {len(review.texts):,}" if verdict.num_wrong else "none"
+    show(f"Labels that are probably wrong: {count}.", file=sys.stderr)
     if arguments.output is not None:
-        relabeled = label_review.choose_relabeled(
-            review, suspicions, arguments.relabel, arguments.folds
-        )
+        relabeled = label_review.choose_relabeled(verdict, arguments.relabel, arguments.folds)
         if arguments.relabel:
             show(f"Labels changed: {len(relabeled):,}.", file=sys.stderr)
         lines = label_review.tabulate(review, suspicions, relabeled)

@@ -106,6 +106,7 @@ def write_text_model(folder, answer="states"):
     config["id2label"] = dict(enumerate(["a", "b", "c"][: 1 if answer == "score" else 3]))
     write_json(folder, "config.json", config | {"max_position_embeddings": 40})
     vocabulary = {word: i for i, word in enumerate(["[PAD]", "[CLS]", "[SEP]", "[UNK]", *WORDS])}
+    vocabulary["[MASK]"] = len(vocabulary)
     tokenizer = tokenizers.Tokenizer(tokenizers.models.WordLevel(vocabulary, "[UNK]"))
     tokenizer.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
     tokenizer.post_processor = tokenizers.processors.BertProcessing(("[SEP]", 2), ("[CLS]", 1))

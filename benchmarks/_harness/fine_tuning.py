@@ -9,7 +9,6 @@ import numpy as np
 import optax
 
 from ...core.training import loop
-from ...language.explanation import _sketches
 from ...language.hub import bert, text_packing
 from ...language.texts import data
 
@@ -46,7 +45,8 @@ class Trainer:
         for step, rate in enumerate([*rates, *[1 / 50] * more]):
             state.opt_state.hyperparams["learning_rate"] = np.float32(rate * self._peak)
             batch = self._pack(batches[step % len(batches)].tolist())
-            targets = _sketches.place_targets(batch, self._labels)
+            targets = np.full(batch.rows["ids"].size, -1, np.int32)  # a label at each first token
+            targets[batch.firsts] = [self._labels[number] for number in batch.texts]
             state, _ = self._step(state, (tokens, batch.rows, targets))
             yield self._start._replace(params=_with_tokens(state.params, tokens))
 

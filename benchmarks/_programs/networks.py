@@ -59,12 +59,13 @@ def _start_bert(key: jax.Array) -> tuple[Any, ...]:
 
 def _text_index(n: int) -> Program:
     def moments_and_sketches(params: Any, rows: Any) -> Any:
-        targets = jnp.where(rows["positions"] == 0, rows["label"][:, None], -1).ravel()
-        signals, _ = _sketches.find_signals(_BERT, params, rows, targets)
+        of_texts = 2 * jax.nn.one_hot(rows["label"][:, None], CLASSES, dtype=int) - 1
+        signs = jnp.where(rows["positions"][..., None] == 0, of_texts, 0).reshape(-1, CLASSES)
+        signals, _ = _sketches.find_signals(_BERT, params, rows, signs, is_exclusive=True)
         zeros = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2), signals)
         moments = {name: _sketches.add_moments(zeros[name], x) for name, x in signals.items()}
         projections = jax.tree.map(lambda x: x[:, :CLASSES], moments)
-        return _sketches.project_gradients(_BERT, params, rows, targets, projections)
+        return _sketches.project_gradients(_BERT, params, rows, signs, True, projections)
 
     return Program(moments_and_sketches, _start_bert)
 

@@ -24,7 +24,7 @@ from gossamer.core.training import host_memory
 from gossamer.core.trees import named_leaves
 from gossamer.language import Explainer
 from gossamer.language.explanation import _index, _sketches, evidence, spans
-from gossamer.language.explanation.explainer import keep_span
+from gossamer.language.explanation.explainer import mask
 from gossamer.language.hub import bert, minilm
 from gossamer.language.texts import data
 
@@ -154,9 +154,10 @@ def main() -> None:
     explainer = Explainer(folder / "final", train, folder=folder)
     ours = kept("index", lambda: by_index(explainer, texts))
     labels, encoded = ours["labels"], [explainer.model.tokenizer.encode(x) for x in texts]
+    asked = [spans.find_span(x, *span) for x, span in zip(encoded, ours["asked"], strict=True)]
     alone = [
-        keep_span(explainer.model, x, spans.find_span(x, *span))
-        for x, span in zip(encoded, ours["asked"], strict=True)
+        mask(explainer.model, x, spans.Span(0, span.start), spans.Span(span.end, len(x.ids)))
+        for x, span in zip(encoded, asked, strict=True)
     ]
     both = [*(x.ids for x in encoded), *alone], 2 * labels
     scores = {

@@ -26,6 +26,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import cross_val_predict
 
 from gossamer.benchmarks._harness import peers, plain_errors
+from gossamer.cli.suspects import main as main_of_suspects
 from gossamer.core.attribution import Blocks, faithfulness, sketch_gradients
 from gossamer.core.files import whole_file
 from gossamer.language.classification import classifier, training
@@ -94,6 +95,7 @@ def main():
                 (text.text, corpus.classes[text.label], split) for text in getattr(corpus, split)
             ]
         whole_file.write_table(table, rows, separator="\t")
+        main_of_suspects([str(table), "--number", "0"])  # which says how many it takes for wrong
         config = LanguageRun(corpus=str(table), steps=options.steps, run=Path(folder) / "run")
         start = time.perf_counter()
         training.train(config)

@@ -9,53 +9,58 @@ from collections.abc import Callable
 from typing import Any
 
 import jax
+from jax.core import eval_jaxpr
 from jax.extend.core import Primitive
 from jax.interpreters import batching, mlir
 
-Branch = Callable[..., jax.Array]
+Branch = Callable[..., Any]
 
 
-def native_on_cpu(native: Branch, plain: Branch, *arrays: Any, **branches: Branch) -> jax.Array:
+def native_on_cpu(native: Branch, plain: Branch, *arrays: Any, **branches: Branch) -> Any:
     """``native(*arrays)`` on a CPU, and ``plain(*arrays)`` elsewhere and in exported programs.
 
     Like the kernels it has no derivative. `branches` serve other platforms, by their names.
     """
     plain = jax.jit(plain)  # so that it is traced once
 
-    def on_cpu(*arrays: Any) -> jax.Array:
+    def on_cpu(*arrays: Any) -> Any:
         return _bind(*(functools.partial(branch, *arrays) for branch in (native, plain)))
 
     return jax.lax.platform_dependent(*arrays, cpu=on_cpu, **branches, default=plain)
 
 
-def _bind(native: Callable[[], jax.Array], plain: Callable[[], jax.Array]) -> jax.Array:
+def _bind(native: Branch, plain: Branch) -> Any:
     """The primitive, whose operands are what the two functions close over."""
-    first, second = (jax.make_jaxpr(function)() for function in (native, plain))
-    return _choice.bind(*first.consts, *second.consts, native=first.jaxpr, plain=second.jaxpr)
+    first = jax.make_jaxpr(native)()
+    second, shapes = jax.make_jaxpr(plain, return_shape=True)()
+    results = _choice.bind(*first.consts, *second.consts, native=first.jaxpr, plain=second.jaxpr)
+    return jax.tree.unflatten(jax.tree.structure(shapes), results)
 
 
-def _run(*operands: Any, native: Any, plain: Any, is_exported: bool = False) -> jax.Array:
+def _run(*operands: Any, native: Any, plain: Any, is_exported: bool = False) -> list[Any]:
     count = len(operands) - len(plain.constvars)
     jaxpr, own = (plain, operands[count:]) if is_exported else (native, operands[:count])
-    return jax.core.eval_jaxpr(jaxpr, own)[0]
+    return eval_jaxpr(jaxpr, own)
 
 
 def _lower(context: mlir.LoweringRuleContext, *values: Any, **jaxprs: Any) -> Any:
     is_exported = context.module_context.lowering_parameters.for_export
     run = functools.partial(_run, is_exported=is_exported, **jaxprs)
-    return mlir.lower_fun(run, multiple_results=False)(context, *values)
+    return mlir.lower_fun(run, multiple_results=True)(context, *values)
 
 
-def _batch(operands: Any, axes: Any, **jaxprs: Any) -> tuple[jax.Array, int]:
-    def mapped(is_exported: bool) -> Callable[[], jax.Array]:
+def _batch(operands: Any, axes: Any, **jaxprs: Any) -> tuple[list[Any], list[int]]:
+    def mapped(is_exported: bool) -> Branch:
         run = functools.partial(_run, is_exported=is_exported, **jaxprs)
         return lambda: jax.vmap(run, tuple(axes))(*operands)
 
-    return _bind(mapped(is_exported=False), mapped(is_exported=True)), 0
+    results = _bind(mapped(is_exported=False), mapped(is_exported=True))
+    return results, [0] * len(results)
 
 
 _choice = Primitive("native_unless_exported")
+_choice.multiple_results = True
 _choice.def_impl(_run)
-_choice.def_abstract_eval(lambda *_, native, plain: plain.outvars[0].aval)
+_choice.def_abstract_eval(lambda *_, native, plain: [x.aval for x in plain.outvars])
 batching.primitive_batchers[_choice] = _batch
 mlir.register_lowering(_choice, _lower)

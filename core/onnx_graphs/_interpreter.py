@@ -4,7 +4,7 @@ Exports compute the shapes of their arrays by nodes. Those run in NumPy at once,
 inputs are known, and leave nothing in JAX's program. So one graph serves every batch size.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 import jax
@@ -20,6 +20,8 @@ OPERATORS = {
     for module in (elementwise, layers, reductions, resizing, shapes, windows)
     for name, operator in module.OPERATORS.items()
 }
+# Gets the name of a product, its first factor and its result; returns what replaces that result.
+Tap = Callable[[str, Any, Any], Any]
 _BRANCHES = "then_branch", "else_branch"  # of the operator If
 _OF_SHAPES = "Shape", "Size"  # the operators that read no value of their input
 
@@ -54,7 +56,7 @@ def find_static_names(graph: Graph) -> set[str]:
     return static - {""}
 
 
-def run(graph: Graph, given: Mapping[str, Any]) -> list[Any]:
+def run(graph: Graph, given: Mapping[str, Any], tap: Tap | None = None) -> list[Any]:
     """The outputs of a graph, from its inputs and from the arrays that it does not hold itself."""
     values = {"": None, **given, **graph.arrays}
     for node in graph.nodes:
@@ -62,6 +64,8 @@ def run(graph: Graph, given: Mapping[str, Any]) -> list[Any]:
             results = _choose(node, values)
         else:
             results = _apply(node, [values[name] for name in node.inputs], graph.opset)
+        if tap is not None and node.operator in ("MatMul", "Gemm"):
+            results = [tap(node.outputs[0], values[node.inputs[0]], results[0])]
         values.update((name, x) for name, x in zip(node.outputs, results, strict=False) if name)
     return [values[name] for name in graph.outputs]
 

@@ -27,11 +27,14 @@ class GraphFunction:
         """Name, dtype and shape of each input, in order."""
         return self.graph.inputs
 
-    def __call__(self, params: Mapping[str, Any], *inputs: Any) -> Any:
-        """See `OnnxNetwork.apply`."""
+    def __call__(
+        self, params: Mapping[str, Any], *inputs: Any, tap: _interpreter.Tap | None = None
+    ) -> Any:
+        """See `OnnxNetwork.apply`; `tap` sees and replaces the results of products."""
         given = {name: jnp.asarray(x) for name, x in params.items()}
         given |= _name_inputs(self.graph.inputs, inputs)
-        outputs = [jnp.asarray(_interpreter.narrow(x)) for x in _interpreter.run(self.graph, given)]
+        results = _interpreter.run(self.graph, given, tap)
+        outputs = [jnp.asarray(_interpreter.narrow(x)) for x in results]
         if len(outputs) == 1:
             return outputs[0]
         return dict(zip(self.graph.outputs, outputs, strict=True))

@@ -19,18 +19,18 @@ from typing import Any, NamedTuple
 
 import jax
 
+from . import _serialization
 from ._tracing import activations, weights
 from ._tracing.products import Use
 from ._tracing.reader import Program, is_stored
 from ._tracing.stored import Stored as Stored
 from .audit import site_of
-from .files import exported
 from .granularity import CHANNEL
 from .policy import Policy, is_quantized, weight_paths
 from .quantizer import Params, Quantizer
 from .tensor import warn_without_native_kernels
 
-exported.register()  # here, since whatever runs quantized parameters imports this module
+_serialization.register()  # here, since whatever runs quantized parameters imports this module
 
 LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some tracked ops
 Clips = dict[str, Any]

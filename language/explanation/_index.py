@@ -36,6 +36,7 @@ from ...core.attribution.blocks import fingerprint
 from ...core.files import caching, whole_file
 from ..hub.bert import PretrainedClassifier
 from . import _sketches
+from ._sketches import Labels
 
 FORMAT = "gossamer-index-1"
 TEXTS_PER_PART = 256  # bounds the memory: one part is read or made at a time
@@ -90,7 +91,7 @@ def open_index(
     owner: str,
     model: PretrainedClassifier,
     texts: Sequence[np.ndarray],
-    labels: Sequence[int],
+    labels: Labels,
     recipe: Recipe,
     report: Callable[[int, str], None],
 ) -> Index:
@@ -106,7 +107,11 @@ def open_index(
         recipe: sizes and dampings.
         report: called with the number of finished texts and a remark, only if there is work to do.
     """
-    contents = model.params, np.concatenate(texts), np.array([[*map(len, texts)], labels])
+    contents = (
+        model.params,
+        np.concatenate(texts),
+        np.vstack([[*map(len, texts)], np.transpose(labels)]),
+    )
     settings = f"{FORMAT} {recipe} {model.network!r} {TEXTS_PER_PART}"
     prefix = f"index-{hashlib.sha256(ascii(owner).encode()).hexdigest():.16}"
     folder = root / f"{prefix}-{fingerprint(contents, settings):.16}"
@@ -149,7 +154,7 @@ def sketch(
     model: PretrainedClassifier,
     projections: _sketches.LayerPairs,
     texts: Sequence[np.ndarray],
-    labels: Sequence[int],
+    labels: Labels,
 ) -> tuple[np.ndarray, np.ndarray]:
     """The sketches [N, D] of texts, before `Index.whiten`, and the log odds [N] of their labels.
 
@@ -166,14 +171,14 @@ def sketch(
 
 
 def _fit_basis(
-    model: PretrainedClassifier, texts: Sequence[np.ndarray], labels: Sequence[int], recipe: Recipe
+    model: PretrainedClassifier, texts: Sequence[np.ndarray], labels: Labels, recipe: Recipe
 ) -> dict[str, np.ndarray]:
     """Fits both stages of whitening to a sample; returns the tensors of basis.safetensors."""
     shuffled = np.random.default_rng(0).permutation(len(texts))
     sample_size = np.searchsorted(np.cumsum([len(texts[row]) for row in shuffled]), recipe.sample)
     # The sketches of n texts span at most n directions, so long texts need more tokens.
     rows = shuffled[: np.clip(sample_size, recipe.directions, _MAX_SAMPLE_TEXTS)]
-    sample = [texts[row] for row in rows], [labels[row] for row in rows]
+    sample = [texts[row] for row in rows], np.asarray(labels)[rows]
 
     projections = _sketches.fit_projections(
         model, *sample, size=recipe.size, damping=recipe.factor_damping
@@ -202,7 +207,7 @@ def _principal_directions(sketches: np.ndarray, num_texts: int, recipe: Recipe) 
 
 
 def _make_part(
-    model: PretrainedClassifier, index: Index, texts: Sequence[np.ndarray], labels: Sequence[int]
+    model: PretrainedClassifier, index: Index, texts: Sequence[np.ndarray], labels: Labels
 ) -> np.ndarray:
     """The records of some training texts: their whitened sketches, quantized to int8."""
     sketches, log_odds = sketch(model, index.projections, texts, labels)

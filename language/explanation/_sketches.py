@@ -31,14 +31,15 @@ import numpy as np
 import scipy.linalg
 
 from ...core.accelerators import precise
-from ...core.trees import join, named_leaves, nest
-from ..hub import text_packing
+from ..hub import bert, text_packing
 from ..hub.bert import PretrainedClassifier
-from ..networks import FirstTokenClassifier
+from . import _odds
 
 # By the name of a dense layer, a pair of arrays for its input side and its output side: the
 # activations and deltas (a, d), the Kronecker factors (A, S), or the projections (P, R).
 LayerPairs = dict[str, tuple[Any, Any]]
+Labels = Sequence[int] | np.ndarray  # the class of each text, or its signs, see `_odds`
+_ALL = slice(None)
 
 
 class Factors(NamedTuple):
@@ -48,9 +49,9 @@ class Factors(NamedTuple):
     deltas: np.ndarray  # [layers, T, k]: R^T d_t
     log_odds: float  # of the text's label
 
-    def sketch(self) -> np.ndarray:
-        """The sketches P^T G R of all layers as one vector, [layers * k * k]."""
-        return (self.activations.mT @ self.deltas).ravel()
+    def sketch(self, tokens: slice = _ALL) -> np.ndarray:
+        """The sketches P^T G R of all layers, [layers * k * k]; or the terms of some tokens."""
+        return (self.activations[:, tokens].mT @ self.deltas[:, tokens]).ravel()
 
     def token_scores(self, query: np.ndarray) -> np.ndarray:
         """Splits the inner product of the sketch with a `query` sketch into its T tokens' terms."""
@@ -61,7 +62,7 @@ class Factors(NamedTuple):
 def fit_projections(
     model: PretrainedClassifier,
     texts: Sequence[np.ndarray],
-    labels: Sequence[int],
+    labels: Labels,
     *,
     size: int,
     damping: float,
@@ -79,9 +80,9 @@ def fit_projections(
         P [in + 1, size] and R [out, size] of each dense layer.
     """
     sums: Any = None  # of a a^T and of d d^T over all tokens, by layer
-    for batch in text_packing.pack(model.tokenizer, texts):
+    for batch, signs in _batches_with_signs(model, texts, labels):
         signals, _ = find_signals(
-            model.network, model.params, batch.rows, place_targets(batch, labels)
+            model.network, model.params, batch.rows, signs, model.is_exclusive
         )
         if sums is None:
             sums = jax.tree.map(lambda x: jnp.zeros((x.shape[1],) * 2, x.dtype), signals)
@@ -121,29 +122,33 @@ def factorize(
     model: PretrainedClassifier,
     projections: LayerPairs,
     texts: Sequence[np.ndarray],
-    labels: Sequence[int],
+    labels: Labels,
 ) -> Iterator[tuple[int, Factors]]:
     """Yields the index in `texts` and the `Factors` of each text, in the order of their batches."""
-    for batch in text_packing.pack(model.tokenizer, texts):
+    for batch, signs in _batches_with_signs(model, texts, labels):
         activations, deltas, log_odds = jax.device_get(
             project_gradients(
-                model.network, model.params, batch.rows, place_targets(batch, labels), projections
+                model.network, model.params, batch.rows, signs, model.is_exclusive, projections
             )
         )
         for index, tokens in zip(batch.texts, batch.places, strict=True):
             yield index, Factors(activations[:, tokens], deltas[:, tokens], log_odds[tokens.start])
 
 
-def place_targets(batch: text_packing.Packed, labels: Sequence[int]) -> np.ndarray:
-    """The label of each text at its first token, and -1 elsewhere; [tokens]."""
-    targets = np.full(batch.rows["ids"].size, -1, np.int32)
-    targets[batch.firsts] = [labels[index] for index in batch.texts]
-    return targets
+def _batches_with_signs(
+    model: PretrainedClassifier, texts: Sequence[np.ndarray], labels: Labels
+) -> Iterator[tuple[text_packing.Packed, np.ndarray]]:
+    """Each batch, and the signs of its texts at their first tokens, [tokens, classes]."""
+    signs = _odds.as_signs(labels, len(model.classes))
+    for batch in bert.make_batches(model, texts):
+        by_token = np.zeros((batch.rows["ids"].size, signs.shape[1]), signs.dtype)
+        by_token[batch.firsts] = signs[batch.texts]
+        yield batch, by_token
 
 
-@jax.jit(static_argnums=0)
+@jax.jit(static_argnums=(0, 4))
 def find_signals(
-    network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any], targets: jax.Array
+    network: Any, params: Any, rows: Mapping[str, Any], signs: jax.Array, is_exclusive: bool
 ) -> tuple[LayerPairs, jax.Array]:
     """Runs the forward and the backward pass of a batch of packed texts.
 
@@ -151,30 +156,23 @@ def find_signals(
         The activations [tokens, in + 1] and deltas [tokens, out] of each dense layer; and log odds
         [tokens], which hold the log odds of a text's label at its first token.
     """
-    num_tokens = len(targets)
+    num_tokens = len(signs)
 
     def summed_log_odds(taps: Any) -> tuple[jax.Array, Any]:
-        logits, sown = network.apply({"params": params, "taps": taps}, rows, mutable=["inputs"])
-        logits = jnp.reshape(logits, (num_tokens, -1))
-        is_label = jax.nn.one_hot(jnp.maximum(targets, 0), logits.shape[1], dtype=bool)
-        log_odds = jnp.sum(logits, 1, where=is_label) - jax.nn.logsumexp(logits, 1, where=~is_label)
+        logits, inputs = bert.apply_tapped(network, params, rows, taps)
+        log_odds = _odds.log_odds(logits.reshape(signs.shape), signs, is_exclusive=is_exclusive)
         # Texts do not attend to each other, so the gradient of the sum gives each its own deltas.
-        return jnp.sum(log_odds, where=targets >= 0), (sown["inputs"], log_odds)
+        return jnp.sum(log_odds, where=jnp.any(signs, axis=1)), (inputs, log_odds)
 
     # A tap is a zero that is added to the output of a layer: its gradient is the layer's delta.
-    taps = {
-        name.removesuffix("kernel") + "y": jnp.zeros((*rows["ids"].shape, x.shape[1]), x.dtype)
-        for name, x in named_leaves(params)
-        if name.endswith("kernel")
-    }
-    deltas, (inputs, log_odds) = jax.grad(summed_log_odds, has_aux=True)(nest(taps))
-    deltas = dict(named_leaves(deltas))
+    sizes = bert.count_outputs(network, params)
+    taps = {layer: jnp.zeros((*rows["ids"].shape, size), "f4") for layer, size in sizes.items()}
+    deltas, (inputs, log_odds) = jax.grad(summed_log_odds, has_aux=True)(taps)
 
     signals = {}
-    for path, x in jax.tree.leaves_with_path(inputs):
-        layer = join(path[:-2])  # Flax stores what a layer sows at LAYER/x/0
+    for layer, x in inputs.items():
         activations = jnp.pad(x.reshape(num_tokens, -1), ((0, 0), (0, 1)), constant_values=1)
-        signals[layer] = activations, deltas[f"{layer}/y"].reshape(num_tokens, -1)
+        signals[layer] = activations, deltas[layer].reshape(num_tokens, -1)
     return signals, log_odds
 
 
@@ -190,16 +188,17 @@ def add_moments(sums: tuple[Any, Any], signals: tuple[Any, Any]) -> tuple[Any, A
     return sums[0] + transposed[0] @ activations, sums[1] + transposed[1] @ deltas
 
 
-@jax.jit(static_argnums=0)
+@jax.jit(static_argnums=(0, 4))
 def project_gradients(
-    network: FirstTokenClassifier,
+    network: Any,
     params: Any,
     rows: Mapping[str, Any],
-    targets: jax.Array,
+    signs: jax.Array,
+    is_exclusive: bool,
     projections: LayerPairs,
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
     """P^T a_t and R^T d_t, both [layers, tokens, k], and the log odds [tokens] of a batch."""
-    signals, log_odds = find_signals(network, params, rows, targets)
+    signals, log_odds = find_signals(network, params, rows, signs, is_exclusive)
     projected = jax.tree.map(precise(jnp.matmul), signals, projections)
     activations, deltas = zip(*projected.values(), strict=True)
     return jnp.stack(activations), jnp.stack(deltas), log_odds

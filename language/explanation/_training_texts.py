@@ -10,8 +10,10 @@ import cattrs
 
 from ..classification.fine_tuning import RECORD
 from ..config import Columns
-from ..texts import data, label_names, stored_columns
+from ..texts import data, label_names, label_sets, stored_columns
 from ..texts.data import Text
+
+_YES = "1", "true", "yes"  # the labels that a single logit stands for, beside its own name
 
 
 def read(corpus: str | os.PathLike[str], classes: Sequence[str], columns: Columns) -> list[Text]:
@@ -19,7 +21,30 @@ def read(corpus: str | os.PathLike[str], classes: Sequence[str], columns: Column
 
     All labeled rows of a table count, except those that its column of splits marks as dev or test.
     """
-    corpus = os.fspath(corpus)
+    rows = _read_rows(os.fspath(corpus), columns)
+    class_of = _match_labels(corpus, {label for _, _, label in rows}, classes)
+    return [Text(name, text, class_of[label]) for name, text, label in rows]
+
+
+def read_sets(
+    corpus: str | os.PathLike[str], classes: Sequence[str], columns: Columns
+) -> list[Text]:
+    """As `read`, for independent logits: bit c of a label says whether the text has class c."""
+    rows = _read_rows(os.fspath(corpus), columns)
+    cells = [cell for _, _, cell in rows]
+    if len(classes) == 1:
+        positive = _find_positive(corpus, set(cells), classes[0])
+        return [Text(name, text, int(cell == positive)) for name, text, cell in rows]
+    sets = label_sets.read(cells, classes)
+    class_of = _match_labels(corpus, set().union(*sets), classes)
+    return [
+        Text(name, text, sum({1 << class_of[label] for label in labels}))
+        for (name, text, _), labels in zip(rows, sets, strict=True)
+    ]
+
+
+def _read_rows(corpus: str, columns: Columns) -> list[tuple[str, str, str]]:
+    """The name, the text and the label of each training text."""
     if corpus in data.CORPORA:
         loaded = data.load_corpus(corpus)
         rows = [(name, text, loaded.classes[label]) for name, text, label in loaded.train]
@@ -35,8 +60,24 @@ def read(corpus: str | os.PathLike[str], classes: Sequence[str], columns: Column
         raise ValueError(
             f"{corpus}: has no labeled training texts; `--columns.split ''` takes all."
         )
-    class_of = _match_labels(corpus, {label for _, _, label in rows}, classes)
-    return [Text(name, text, class_of[label]) for name, text, label in rows]
+    return rows
+
+
+def _find_positive(corpus: str | os.PathLike[str], labels: set[str], name: str) -> str:
+    """The one of two labels for which a single logit is high."""
+    if len(labels) > 2:
+        raise ValueError(
+            f"{corpus}: has {len(labels):,} different labels, and the model one logit, so that it "
+            "is a regression and no classifier; `gossamer.core.attribution` explains any loss."
+        )
+    folded = {label_names.fold_label(label): label for label in labels}
+    for wanted in (label_names.fold_label(name), *_YES):
+        if wanted in folded:
+            return folded[wanted]
+    raise ValueError(
+        f"{corpus}: has the labels {sorted(labels)!s:.200}; name the one that the model's only "
+        "logit stands for by `--classes`."
+    )
 
 
 def recall(model: str) -> tuple[str, list[Text]]:
@@ -54,7 +95,9 @@ def recall(model: str) -> tuple[str, list[Text]]:
     return corpus, train
 
 
-def _match_labels(corpus: str, labels: set[str], classes: Sequence[str]) -> dict[str, int]:
+def _match_labels(
+    corpus: str | os.PathLike[str], labels: set[str], classes: Sequence[str]
+) -> dict[str, int]:
     """Maps the labels of a table to indices into the model's `classes`.
 
     The first rule that fits all labels holds: they are the exact names of the classes, their names

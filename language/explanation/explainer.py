@@ -8,9 +8,12 @@ Here g is the gradient of the log odds of a text's label, and p_n the probabilit
 that (1 - p_n) g_n is the negative gradient of the training loss.  H is the damped Gauss-Newton
 matrix of the dense layers.  `_index` holds a sketch of H^(-1/2) g_n for every training text.
 
-As in `prediction`, the query is the span that decides a class, with all other words masked, and
-texts rank by relative influence: their influence over the norm of their whitened loss gradient.
-The influence of a text is a sum over its tokens; a span gets the terms of its own tokens.
+Texts rank by relative influence, as in `prediction`: their influence over the norm of their
+whitened loss gradient.  A gradient is a sum over tokens, so a span gets the terms of its own.
+
+The query has three parts of equal length: the gradient of the whole text, the terms of the span
+that decides its class, and the gradient of that span as a text of its own.  The first keeps the
+class, which among many classes a few words rarely do, and the last finds a shortcut.
 
 References:
     P. W. Koh, P. Liang, "Understanding Black-box Predictions via Influence Functions", 2017,
@@ -26,6 +29,7 @@ import sys
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 from scipy.special import expit, softmax
@@ -38,7 +42,7 @@ from ..hub import bert
 from ..texts import data
 from ..texts.data import Text
 from ..texts.tokens import Encoded
-from . import _index, _sketches, _training_texts, spans
+from . import _index, _odds, _sketches, _training_texts, spans
 from .evidence import Evidence, make_evidence, raise_norms, rank
 from .prediction import Explanation, Question
 from .spans import Span
@@ -51,8 +55,18 @@ _MAX_PHRASES = 12  # spans of several words that are masked in turn
 _MIN_NORM = 1e-300  # if the model is certain of most texts, even their median norm can be 0
 
 
+class _Target(NamedTuple):
+    """What is explained of a text."""
+
+    classes: tuple[str, ...]
+    probabilities: np.ndarray
+    label: int  # index into `classes`
+    signs: np.ndarray  # [logits] of the log odds whose gradient is the query, see `_odds`
+    weights: np.ndarray  # [logits] of the sum whose drop is the importance of a span
+
+
 class Explainer:
-    """Explains a classifier of BERT's family, such as RoBERTa, by the texts it was trained on.
+    """Explains a classifier of transformers, such as a RoBERTa, by the texts it was trained on.
 
     It needs only the final weights and the training texts.  Its first use sketches the gradient of
     every training text into an index on disk, with progress on standard error.  Later uses, in
@@ -63,7 +77,8 @@ class Explainer:
             `hub.bert.load`.
         corpus: the path of a table of the training texts, or the texts themselves.  A model that
             `gossamer train language` wrote knows its own.  The labels of a table are the model's
-            classes, by name or by number.
+            classes, by name or by number.  If its logits do not exclude each other, bit c of a
+            `Text`'s label says whether the text has class c.
         columns: the table's columns, if they have unusual names or hold pairs of texts.
         classes: new names for the model's classes, in the order of its logits.
         folder: where the index is kept; by default in the cache.
@@ -102,12 +117,7 @@ class Explainer:
         if not 1 <= sketch_size <= 256:
             raise ValueError(f"`sketch_size` must be from 1 to 256, got {sketch_size}.")
         self._recipe = _index.Recipe(sketch_size)
-        model = model if isinstance(model, bert.PretrainedClassifier) else bert.load(model)
-        if not model.is_exclusive:
-            raise ValueError(
-                f"{model.name}: gives a number, or several labels of a text, not one class; "
-                "`gossamer.core.attribution` explains any loss."
-            )
+        model = model if isinstance(model, bert.PretrainedClassifier) else bert.load_any(model)
         if classes and not len(set(classes)) == len(classes) == len(model.classes):
             raise ValueError(f"`classes` must be {len(model.classes)} different names.")
         self.model = model._replace(classes=tuple(classes) or model.classes)
@@ -116,13 +126,13 @@ class Explainer:
             self.corpus, self.train = _training_texts.recall(model.name)
         elif isinstance(corpus, str | os.PathLike):
             self.corpus = os.fspath(corpus)
-            self.train = _training_texts.read(corpus, self.model.classes, columns or Columns())
+            read = _training_texts.read if model.is_exclusive else _training_texts.read_sets
+            self.train = read(corpus, self.model.classes, columns or Columns())
         else:
             self.corpus, self.train = "", corpus
         if not self.train:
             raise ValueError("`corpus` must have at least one text.")
-        self._labels = [text.label for text in self.train]
-        self._check_labels(self._labels)
+        self._labels = self._as_targets([text.label for text in self.train])
         self._ids = model.tokenizer.encode_ids([text.text for text in self.train])
         self._folder = cache_dir() / "indexes" if folder is None else Path(folder)
 
@@ -134,6 +144,7 @@ class Explainer:
         label: int | None = None,
         top: int = 5,
         longest: int = 4,
+        against: int | None = None,
     ) -> Explanation:
         """Finds the span that decides a text's class, and training texts for and against it.
 
@@ -141,16 +152,41 @@ class Explainer:
             text: the text whose class is explained; of a pair, ``"first [SEP] second"``.
             span: the span to explain, by its characters (from, to) or by its words as they stand in
                 the text; by default the span whose masking lowers the logit of the class most.
-            label: index of the class to explain; by default the predicted one.
+            label: index of the class to explain; by default the predicted one.  If logits do not
+                exclude each other, the classes of the result are its absence and its presence.
             top: number of supporting texts to return, and of opposing ones.
             longest: maximum words in a span.
+            against: index of another class, to ask why the text has `label` and not that one.
         """
         if top < 1:
             raise ValueError(f"`top` must be at least 1, got {top}.")
-        question = self._ask(text, span, label, longest)
-        span_alone = keep_span(self.model, question.encoded, question.span)
-        (query,) = self._sketch([span_alone], [question.label])
-        query /= np.linalg.norm(query) or 1
+        encoded = self.model.tokenizer.encode(text)
+        text_spans = spans.enumerate_spans(text, encoded, longest=longest)
+        if not text_spans:
+            raise ValueError(f"`text` must have at least one word, got {text!r:.40}.")
+        requested = None if span is None else spans.locate(text, encoded, span)
+        (logits,) = bert.logits_of_ids(self.model, [encoded.ids])
+        target = self._choose_target(logits, label, against)
+        factors = self._factorize(encoded.ids, target.signs)
+        importances = _measure_spans(
+            self.model, encoded, text_spans, requested, factors, logits, target.weights
+        )
+        question = Question(
+            text,
+            encoded,
+            target.classes,
+            target.probabilities,
+            target.label,
+            importances,
+            requested,
+        )
+        query = self._make_query(encoded, question.span, factors, target.signs)
+        if against is not None:
+            # Not the gradient of the difference of two logits: to that one, texts of `label` often
+            # seem opposed, since they are trained against a third class, their nearest rival.
+            (signs,) = _odds.as_signs([against], len(logits))
+            of_other = self._factorize(encoded.ids, signs)
+            query = _normalize(query - self._make_query(encoded, question.span, of_other, signs))
 
         # 1 - p turns the gradient of a text's log odds into that of its loss.
         residuals = expit(-self.index.log_odds.astype(float))
@@ -161,6 +197,12 @@ class Explainer:
         is_duplicate = np.array([ids.tobytes() == test_ids for ids in self._ids])
         supporting, opposing = (rank(sign * scores, is_duplicate)[:top] for sign in (1, -1))
         evidence = self._examine([*supporting, *opposing], query, weights, scores, longest)
+        if not self.model.is_exclusive:  # A text is shown with or without the one label.
+            has_label = self._labels[:, np.flatnonzero(target.signs)[0]] > 0
+            evidence = {
+                row: item._replace(text=item.text._replace(label=int(has_label[row])))
+                for row, item in evidence.items()
+            }
         return question.answer(
             [evidence[row] for row in supporting if row in evidence],
             [evidence[row] for row in opposing if row in evidence],
@@ -183,11 +225,14 @@ class Explainer:
         if isinstance(texts, str) or not 0 < len(texts) == len(labels):
             raise ValueError("`texts` must be a list of texts, with as many `labels`.")
         self._check_labels(labels)
+        signs = _odds.as_signs(labels, len(self.model.classes))
+        signs = signs if self.model.is_exclusive else np.maximum(signs, 0)
         ids = self.model.tokenizer.encode_ids(texts)
         products = []
         for start in range(0, len(ids), _index.TEXTS_PER_PART):  # bounds the sketches in memory
             group = slice(start, start + _index.TEXTS_PER_PART)
-            products.append(self.index.products(self._sketch(ids[group], labels[group])))
+            queries, _ = _index.sketch(self.model, self.index.projections, ids[group], signs[group])
+            products.append(self.index.products(self.index.whiten(queries)))
         return np.vstack(products) * expit(-self.index.log_odds)
 
     @functools.cached_property
@@ -210,7 +255,7 @@ class Explainer:
                 self._folder, owner, self.model, self._ids, self._labels, self._recipe, report
             )
         # A model that does worse than chance on its training texts was not trained on these labels.
-        if (share := np.mean(index.log_odds > 0)) < 1 / len(self.model.classes):
+        if (share := np.mean(index.log_odds > 0)) < 1 / max(len(self.model.classes), 2):
             warnings.warn(
                 f"the model is sure of the labels of only {share:.0%} of the texts; are they its "
                 "training texts, with the classes in its order? `--classes` sets that.",
@@ -226,55 +271,50 @@ class Explainer:
                     f"{label!r}."
                 )
 
-    def _sketch(self, texts: Sequence[np.ndarray], labels: Sequence[int]) -> np.ndarray:
-        """The whitened sketches [Q, D] of queries, given by their token ids and classes."""
-        sketches, _ = _index.sketch(self.model, self.index.projections, texts, labels)
-        return self.index.whiten(sketches)
+    def _as_targets(self, labels: Sequence[int]) -> np.ndarray:
+        """The classes [N] of training texts; or their signs [N, classes], of the labels' bits."""
+        if self.model.is_exclusive:
+            self._check_labels(labels)
+            return np.array(labels)
+        num_classes = len(self.model.classes)
+        if any(label >> num_classes for label in labels):
+            raise ValueError(f"a label must have a bit for each of {num_classes} classes, no more.")
+        return np.array(
+            [[2 * (label >> c & 1) - 1 for c in range(num_classes)] for label in labels]
+        )
 
-    def _ask(
-        self, text: str, span: tuple[int, int] | str | None, label: int | None, longest: int
-    ) -> Question:
-        """Predicts the class of a text, and measures the importance of its most promising spans.
+    def _choose_target(self, logits: np.ndarray, label: int | None, against: int | None) -> _Target:
+        chosen, classes = int(logits.argmax()) if label is None else label, self.model.classes
+        self._check_labels([chosen, *([] if against is None else [against])])
+        weights = np.eye(len(classes), dtype=int)[chosen]
+        if not self.model.is_exclusive:
+            if against is not None:
+                raise ValueError("this model's labels do not compete; leave out `against`.")
+            is_present = label is not None or logits[chosen] > 0
+            names, signs = (
+                (f"not {classes[chosen]}", classes[chosen]),
+                weights * (2 * is_present - 1),
+            )
+            probabilities = expit([-logits[chosen], logits[chosen]])
+            return _Target(names, probabilities, int(is_present), signs, signs)
+        if against == chosen:
+            raise ValueError(f"`against` must be another class than {classes[chosen]!r}.")
+        signs = 2 * weights - 1
+        weights -= np.arange(len(classes)) == against
+        return _Target(classes, softmax(logits), chosen, signs, weights)
 
-        Masking every span would take too long in a large model.  Single words are masked first, and
-        then those longer spans whose words were the most important.
-        """
-        encoded = self.model.tokenizer.encode(text)
-        text_spans = spans.enumerate_spans(text, encoded, longest=longest)
-        if not text_spans:
-            raise ValueError(f"`text` must have at least one word, got {text!r:.40}.")
-        requested = None if span is None else spans.locate(text, encoded, span)
-        (logits,) = bert.logits_of_ids(self.model, [encoded.ids])
-        label = int(logits.argmax()) if label is None else label
-        self._check_labels([label])
+    def _factorize(self, ids: np.ndarray, signs: np.ndarray) -> _sketches.Factors:
+        return next(_sketches.factorize(self.model, self.index.projections, [ids], signs[None]))[1]
 
-        def measure(tried: list[Span]) -> dict[Span, float]:
-            masked = [_mask(self.model, encoded, hidden) for hidden in tried]
-            drops = logits[label] - bert.logits_of_ids(self.model, masked)[:, label]
-            return dict(zip(tried, drops, strict=True))
-
-        word_of = encoded.words  # by token
-        words = [word for word in text_spans if word_of[word.start] == word_of[word.end - 1]]
-        phrases = sorted(set(text_spans) - set(words))
-        if len(words) > _MAX_WORDS:  # keep those that contribute most to the text's own gradient
-            projections = self.index.projections
-            ((_, factors),) = _sketches.factorize(self.model, projections, [encoded.ids], [label])
-            token_scores = factors.token_scores(factors.sketch())
-            words.sort(key=lambda word: -_sum_over(token_scores, word))
-        importances = measure(words[:_MAX_WORDS])
-
-        by_token = np.zeros(len(encoded.ids))  # each word's importance, at its first token
-        for word, importance in importances.items():
-            by_token[word.start] = importance
-
-        def promise(phrase: Span) -> float:
-            # A plain sum would favor the longest phrases, and a mean the shortest.
-            return _sum_over(by_token, phrase) / (phrase.end - phrase.start) ** 0.5
-
-        phrases = sorted(phrases, key=promise, reverse=True)[:_MAX_PHRASES]
-        importances |= measure([requested, *phrases] if requested else phrases)
-        classes = self.model.classes
-        return Question(text, encoded, classes, softmax(logits), label, importances, requested)
+    def _make_query(
+        self, encoded: Encoded, span: Span, factors: _sketches.Factors, signs: np.ndarray
+    ) -> np.ndarray:
+        """The whitened sketch [D] that the module describes; `factors` are the text's."""
+        is_kept = self.model.tokenizer.is_special(encoded.ids)
+        is_kept[span.start : span.end] = True
+        alone = self._factorize(encoded.ids[is_kept], signs).sketch()
+        parts = self.index.whiten(np.stack([factors.sketch(), factors.sketch(slice(*span)), alone]))
+        return _normalize(sum(map(_normalize, parts), np.zeros_like(alone)))
 
     def _examine(
         self,
@@ -299,7 +339,7 @@ class Explainer:
         # The index has no single tokens, so the texts are sketched again, without stage 2 of the
         # whitening W.  As W is symmetric, the query takes it instead: <q, W x> = <W q, x>.
         query = self.index.whiten(query)
-        texts, labels = [self._ids[row] for row in rows], [self._labels[row] for row in rows]
+        texts, labels = [self._ids[row] for row in rows], self._labels[rows]
         evidence = {}
         for at, factors in _sketches.factorize(self.model, self.index.projections, texts, labels):
             row = rows[at]
@@ -312,12 +352,51 @@ class Explainer:
         return evidence
 
 
-def keep_span(model: bert.PretrainedClassifier, encoded: Encoded, span: Span) -> np.ndarray:
-    """The token ids of a text with all words outside a span masked."""
-    return _mask(model, encoded, Span(0, span.start), Span(span.end, len(encoded.ids)))
+def _measure_spans(
+    model: bert.PretrainedClassifier,
+    encoded: Encoded,
+    text_spans: Sequence[Span],
+    requested: Span | None,
+    factors: _sketches.Factors,
+    logits: np.ndarray,
+    weights: np.ndarray,
+) -> dict[Span, float]:
+    """How far a sum of a text's `logits` drops without each of its most promising spans.
+
+    Masking every span would take too long in a large model.  Single words are masked first, and
+    then those longer spans whose words were the most important.
+    """
+
+    def measure(tried: list[Span]) -> dict[Span, float]:
+        masked = [mask(model, encoded, hidden) for hidden in tried]
+        drops = (logits - bert.logits_of_ids(model, masked)) @ weights
+        return dict(zip(tried, drops, strict=True))
+
+    word_of = encoded.words  # by token
+    words = [word for word in text_spans if word_of[word.start] == word_of[word.end - 1]]
+    phrases = sorted(set(text_spans) - set(words))
+    if len(words) > _MAX_WORDS:  # keep those that contribute most to the text's own gradient
+        token_scores = factors.token_scores(factors.sketch())
+        words.sort(key=lambda word: -_sum_over(token_scores, word))
+    importances = measure(words[:_MAX_WORDS])
+
+    by_token = np.zeros(len(encoded.ids))  # each word's importance, at its first token
+    for word, importance in importances.items():
+        by_token[word.start] = importance
+
+    def promise(phrase: Span) -> float:
+        # A plain sum would favor the longest phrases, and a mean the shortest.
+        return _sum_over(by_token, phrase) / (phrase.end - phrase.start) ** 0.5
+
+    phrases = sorted(phrases, key=promise, reverse=True)[:_MAX_PHRASES]
+    return importances | measure([requested, *phrases] if requested else phrases)
 
 
-def _mask(model: bert.PretrainedClassifier, encoded: Encoded, *hidden: Span) -> np.ndarray:
+def _normalize(x: np.ndarray) -> np.ndarray:
+    return x / (np.linalg.norm(x) or 1)
+
+
+def mask(model: bert.PretrainedClassifier, encoded: Encoded, *hidden: Span) -> np.ndarray:
     """The token ids of a text with some spans masked; [CLS] and [SEP] always stay."""
     ids = encoded.ids.copy()
     for span in hidden:

@@ -1,17 +1,22 @@
 """The review of a table's labels, for `gossamer suspects`: conflicts, relabeling, the output."""
 
 import collections
-from collections.abc import Iterator, Sequence
+import functools
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from ..config import Columns
-from ..texts import data
+from ..hub.minilm import SentenceEncoder
+from ..texts import data, label_sets
 from ..texts.column_choice import Table
 from ..texts.data import Text
 from ..texts.label_names import open_labeled
-from .suspects import Suspicions, word_features
+from ..texts.label_sets import LabelSets
+from . import cross_validation, suspects
+from .cross_validation import Words
+from .suspects import Suspicions
 
 _ADDED_COLUMNS = ("suggested", "suspicion", "line", "relabeled_from", "conflicts_with")
 _NUM_SIMILAR = 2  # texts that are shown beside a suspect
@@ -30,6 +35,15 @@ class Review(NamedTuple):
         splits = self.table.splits("text")
         pairs = zip(self.texts, self.rows, strict=True)
         return [text for text, row in pairs if splits[row] == "train"]
+
+
+class Verdict(NamedTuple):
+    """What the cross-validation says of a review's labels."""
+
+    review: Review  # with several labels a text, each set of them is a class, suggested ones too
+    suspicions: Suspicions
+    num_wrong: int  # an estimate, of texts
+    members: np.ndarray  # [classes, labels] bool: the labels that make up each class
 
 
 def open_review(corpus: str, columns: Columns) -> Review:
@@ -52,6 +66,59 @@ def open_review(corpus: str, columns: Columns) -> Review:
     return Review(table, classes, texts, rows)
 
 
+def judge(
+    review: Review,
+    words: Words,
+    *,
+    is_exact: bool,
+    encoder: SentenceEncoder | None,
+    folds: int,
+    report: cross_validation.Report,
+) -> Verdict:
+    """Judges the labels; several of a text one by one, unless each cell `is_exact`ly one class."""
+    predict = functools.partial(
+        cross_validation.predict, review.texts, words, encoder=encoder, folds=folds, report=report
+    )
+    labels = np.array([text.label for text in review.texts])
+    if not is_exact and (sets := label_sets.find([review.classes[label] for label in labels])):
+        return _judge_sets(review, sets, predict)
+    probabilities = predict(labels)
+    num_wrong = int(suspects.find_confidently_wrong(probabilities, labels).sum())
+    members = np.eye(len(review.classes), dtype=bool)
+    return Verdict(review, suspects.compare(probabilities, labels), num_wrong, members)
+
+
+def _judge_sets(
+    review: Review, given: LabelSets, predict: Callable[[np.ndarray], np.ndarray]
+) -> Verdict:
+    """A text is as suspect as its most suspect label, be that one too many or missing."""
+    sets = [labels or frozenset() for labels in given.sets]
+    names = np.array(sorted(frozenset().union(*sets)), object)
+    review.table.tell(
+        f"texts have several of {len(names):,} labels, which are judged one by one; "
+        "`--columns.exact-labels` takes each cell for one class."
+    )
+
+    def as_rows(sets: Iterable[frozenset[str]]) -> np.ndarray:
+        return np.array([[name in labels for name in names] for labels in sets])
+
+    has_label = as_rows(sets)
+    probabilities = predict(has_label)
+    doubts = np.where(has_label, 1 - 2 * probabilities, 2 * probabilities - 1)
+    is_changed = (doubts > 0) | (doubts == doubts.max(1, keepdims=True))
+    suggested = [frozenset(names[row]) for row in has_label ^ is_changed]
+    is_wrong = [
+        suspects.find_confidently_wrong(np.stack([1 - p, p], 1), has.astype(int))
+        for p, has in zip(probabilities.T, has_label.T, strict=True)
+    ]
+
+    numbers = {labels: number for number, labels in enumerate(dict.fromkeys(sets + suggested))}
+    texts = [text._replace(label=numbers[x]) for text, x in zip(review.texts, sets, strict=True)]
+    review = review._replace(classes=[*map(given.spell, numbers)], texts=texts)
+    suspicions = Suspicions(np.array([numbers[labels] for labels in suggested]), doubts.max(1))
+    return Verdict(review, suspicions, int(np.any(is_wrong, axis=0).sum()), as_rows(numbers))
+
+
 def find_conflicts(texts: Sequence[Text]) -> list[list[Text]]:
     """Groups of texts that are equal but for case and blanks, yet differ in their labels."""
     groups = collections.defaultdict(list)
@@ -66,11 +133,10 @@ def first_lines(group: Sequence[Text]) -> dict[int, str]:
 
 
 def find_similar(
-    texts: Sequence[Text], suspicions: Suspicions, rows: np.ndarray
+    texts: Sequence[Text], words: Words, suspicions: Suspicions, rows: np.ndarray
 ) -> list[list[Text]]:
     """For each of the `rows` of `texts`, the texts of its suggested class most like it in words."""
-    _, tf_idf = word_features(texts)
-    labels = np.array([text.label for text in texts])
+    tf_idf, labels = words.tf_idf, np.array([text.label for text in texts])
 
     def most_similar(row: int) -> list[Text]:
         cosines = (tf_idf @ tf_idf[row].T).toarray()[:, 0] * (labels == suspicions.suggested[row])
@@ -80,7 +146,7 @@ def find_similar(
     return [most_similar(row) for row in rows]
 
 
-def choose_relabeled(review: Review, suspicions: Suspicions, number: int, folds: int) -> set[int]:
+def choose_relabeled(verdict: Verdict, number: int, folds: int) -> set[int]:
     """Chooses which of the `number` most suspect texts get their suggested class.
 
     Cross-validation knows a rare class too little to judge it, so each class keeps half of its
@@ -89,15 +155,16 @@ def choose_relabeled(review: Review, suspicions: Suspicions, number: int, folds:
     Returns:
         Indices into `review.texts`.
     """
-    class_sizes = np.bincount([text.label for text in review.texts])
+    review, suspicions, _, members = verdict
+    class_sizes = members[[text.label for text in review.texts]].sum(0)
     may_lose = np.minimum(class_sizes // 2, class_sizes - folds)  # texts, by class
     is_held_out = np.array(review.table.held_out())[review.rows]
     ranking = suspicions.first(len(review.texts))
     relabeled = set()
     for index in ranking[~is_held_out[ranking]][:number]:
-        label = review.texts[index].label
-        if suspicions.scores[index] > 0 and may_lose[label] > 0:
-            may_lose[label] -= 1
+        is_lost = members[review.texts[index].label] & ~members[suspicions.suggested[index]]
+        if suspicions.scores[index] > 0 and np.all(may_lose[is_lost] > 0):
+            may_lose[is_lost] -= 1
             relabeled.add(int(index))
     return relabeled
 

@@ -1,8 +1,7 @@
 """Training texts whose labels look wrong.
 
-A model that has memorized a text repeats its label, so labels are checked by cross-validation.  Two
-linear models, on word uni- and bigrams and on MiniLM sentence embeddings, make different errors,
-and their mean finds more than either.  Suspicion is p(best other class) - p(label).
+A model that has memorized a text repeats its label, so labels are checked by `cross_validation`.
+Suspicion is p(best other class) - p(label).
 
 The evidence for a suspect is the training texts whose gradients oppose its own most.
 
@@ -11,7 +10,6 @@ References:
         Labels", 2021, arXiv:1911.00068.
 """
 
-import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -20,14 +18,12 @@ import numpy as np
 from ...core.attribution import Blocks, directional_scores, example_gradients
 from ..classification.classifier import TrainedClassifier
 from ..classification.losses import Nll
-from ..hub.minilm import SentenceEncoder, embed
+from ..hub.minilm import SentenceEncoder
 from ..texts.data import Corpus, Text, as_arrays
-from ..texts.tokens import TEXTS, split_words
+from ..texts.tokens import TEXTS
+from . import cross_validation
+from .cross_validation import word_features as word_features
 from .evidence import raise_norms
-
-# Scaling features by s is the same as dividing the L2 penalty by s^2: the model of words gets a
-# tenth of scikit-learn's default.  docs/experiments/language.md measures no other value.
-_WORD_FEATURE_SCALE = np.sqrt(10)
 
 
 class Suspicions(NamedTuple):
@@ -62,38 +58,31 @@ def judge_labels(
         >>> suspicions = judge_labels(corpus.train, encoder=load_minilm())
         >>> [corpus.train[row].text for row in suspicions.first(20)]
     """
-    if not 2 <= folds <= len(train):
-        raise ValueError(f"`folds` must be from 2 to {len(train)} training texts, got {folds}.")
-    from sklearn.linear_model import LogisticRegression
-
     labels = np.array([text.label for text in train])
-    folded, tf_idf = word_features(train)
-    feature_sets = [_WORD_FEATURE_SCALE * tf_idf]
-    if encoder is not None:
-        feature_sets.append(embed(encoder, [text.text for text in train]))
+    probabilities = cross_validation.predict(
+        train, word_features(train), labels, encoder=encoder, folds=folds, seed=seed, report=report
+    )
+    return compare(probabilities, labels)
 
-    # Equal texts share a fold, or they would judge each other.
-    _, group = np.unique(folded, return_inverse=True)
-    fold_of = np.random.default_rng(seed).permutation(group.max() + 1)[group] % folds
 
-    probabilities = np.zeros((len(train), labels.max() + 1))  # out of fold, mean of the models
-    for done, (features, fold) in enumerate(itertools.product(feature_sets, range(folds)), 1):
-        held_out = fold_of == fold
-        seen_classes = np.unique(labels[~held_out])  # a rare class may be held out entirely
-        if len(seen_classes) < 2:
-            raise ValueError("`train` must hold several different texts of two classes or more.")
-        if held_out.any():
-            model = LogisticRegression(solver="saga", tol=1e-3, random_state=seed)
-            model.fit(features[~held_out], labels[~held_out])
-            predicted = model.predict_proba(features[held_out])
-            probabilities[np.ix_(held_out, seen_classes)] += predicted / len(feature_sets)
-        if report is not None:
-            report(done, len(feature_sets) * folds)
+def compare(probabilities: np.ndarray, labels: np.ndarray) -> Suspicions:
+    """The suspicions of labels [N], from out-of-fold probabilities [N, classes]."""
+    is_label = np.eye(probabilities.shape[1], dtype=bool)[labels]
+    of_others = np.where(is_label, -1, probabilities)
+    return Suspicions(of_others.argmax(1), of_others.max(1) - probabilities[is_label])
 
-    given = np.arange(len(train)), labels
-    of_label = probabilities[given]
-    probabilities[given] = -1  # so that the maximum is over the other classes
-    return Suspicions(probabilities.argmax(1), probabilities.max(1) - of_label)
+
+def find_confidently_wrong(probabilities: np.ndarray, labels: np.ndarray) -> np.ndarray:
+    """Which labels [N] confident learning counts as wrong.
+
+    Those are the texts for which another class is the most probable, and as probable as it is on
+    average for its own texts. So it does not matter whether the models are too sure, or too unsure.
+    """
+    of_label = probabilities[np.arange(len(labels)), labels]
+    sums, sizes = (np.bincount(labels, x, probabilities.shape[1]) for x in (of_label, None))
+    means = np.where(sizes > 0, sums / np.maximum(sizes, 1), np.inf)
+    best = probabilities.argmax(1)
+    return (best != labels) & (probabilities.max(1) >= means[best])
 
 
 def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Sequence[Any]]:
@@ -118,14 +107,6 @@ def find_evidence(
 ) -> list[list[Text]]:
     """For each of the `rows` of `train`, up to `number` texts that oppose its label most."""
     return find_opposing(model, train, [train[row] for row in rows], number)
-
-
-def word_features(texts: Sequence[Text]) -> tuple[list[str], Any]:
-    """The texts without case and accents, and their TF-IDF of words and bigrams, of unit norm."""
-    from sklearn.feature_extraction.text import TfidfVectorizer
-
-    folded = [" ".join(split_words(text.text)) for text in texts]
-    return folded, TfidfVectorizer(ngram_range=(1, 2), token_pattern=r"\S+").fit_transform(folded)
 
 
 def find_opposing(

@@ -1,4 +1,4 @@
-"""What transformers calls the sizes and the weights of BERT, DistilBERT, RoBERTa and XLM-R."""
+"""What transformers calls the sizes and the weights of BERT, DistilBERT, RoBERTa and their like."""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -30,10 +30,13 @@ _DISTILLED = {
     "output_norm": "output_layer_norm",
 }
 _EMBEDDINGS = {"tokens": "word", "positions": "position", "segments": "token_type"}
-_OTHER_WAY = (
-    "BERT, DistilBERT, RoBERTa, XLM-R and MiniLM are read; `gossamer.core.attribution` explains "
-    "any other network that is written as a function of JAX."
-)
+# The encoder here implements only these values; a key that is absent has them.
+_USUAL = {
+    "hidden_act": "gelu",
+    "activation": "gelu",
+    "position_embedding_type": "absolute",
+    "is_decoder": False,
+}
 
 
 class Family(NamedTuple):
@@ -61,19 +64,27 @@ FAMILIES = {
         "relu",
     ),
     "roberta": _ROBERTA,
+    "camembert": _ROBERTA._replace(title="Camembert"),
     "xlm-roberta": _ROBERTA._replace(title="XLMRoberta"),
 }
 
 
+def find_difference(config: dict[str, Any]) -> str | None:
+    """The first setting of a config.json that the encoder here does not implement."""
+    if config.get("model_type") not in tuple(FAMILIES):
+        return "model_type"
+    return next((key for key, value in _USUAL.items() if config.get(key, value) != value), None)
+
+
 def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstTokenClassifier:
     """The network of a config.json, without dropout; ValueError for another architecture."""
-    if (kind := config.get("model_type")) not in tuple(FAMILIES):
-        raise ValueError(f"{name}: has the `model_type` {kind!r:.40}. {_OTHER_WAY}")
-    # The encoder here implements only these values; a key that is absent has them.
-    usual = {"hidden_act": "gelu", "activation": "gelu", "position_embedding_type": "absolute"}
-    for key, value in (usual | {"is_decoder": False}).items():
-        if config.get(key, value) != value:
-            raise ValueError(f"{name}: has the `{key}` {config[key]!r:.40}. The usual {_OTHER_WAY}")
+    if key := find_difference(config):
+        raise ValueError(
+            f"{name}: has the `{key}` {config.get(key)!r:.40}, but only the usual BERT, "
+            "DistilBERT, RoBERTa, CamemBERT, XLM-R and MiniLM can be trained here; train it by "
+            "transformers, and explain that by `gossamer explain` or `gossamer.core.attribution`."
+        )
+    kind = config["model_type"]
     keys = "num_hidden_layers", "hidden_size", "num_attention_heads", "intermediate_size"
     keys = ("n_layers", "dim", "n_heads", "hidden_dim") if kind == "distilbert" else keys
     keys += "max_position_embeddings", "vocab_size"
@@ -145,7 +156,8 @@ def to_tensors(config: dict[str, Any], params: Any) -> dict[str, np.ndarray]:
 
 def _first_position(config: dict[str, Any]) -> int:
     """The embedding row of a text's first position: 0, but in RoBERTa the padding id plus 1."""
-    return config.get("pad_token_id", 1) + 1 if "roberta" in config["model_type"] else 0
+    is_roberta = FAMILIES[config["model_type"]].prefix == _ROBERTA.prefix
+    return config.get("pad_token_id", 1) + 1 if is_roberta else 0
 
 
 def _tensor_name(path: str, family: Family) -> str:

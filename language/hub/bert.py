@@ -1,7 +1,8 @@
 """Text classifiers of BERT's family, from the Hugging Face hub or a `save_pretrained` folder.
 
-BERT, MiniLM, DistilBERT, RoBERTa and XLM-R are one network, `networks.Encoder` under two dense
-layers, and differ in their sizes, their tokenizers and the names of their weights.
+BERT, DistilBERT, RoBERTa and their like are one network, `networks.Encoder` under two dense
+layers, and differ in their sizes, their tokenizers and the names of their weights.  `load_any`
+also takes other architectures, as their ONNX graphs.
 
 References:
     V. Sanh et al., "DistilBERT, a distilled version of BERT", 2019, arXiv:1910.01108.
@@ -9,10 +10,11 @@ References:
         arXiv:1907.11692.
 """
 
+import dataclasses
 import json
 import os
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,21 +23,24 @@ import jax.numpy as jnp
 import numpy as np
 import safetensors.numpy
 
-from ...core.models import lora
+from ...core.models import lora, onnx_files
 from ...core.models.model_files import WEIGHTS, ModelFiles, open_model
+from ...core.trees import join, named_leaves, nest
 from ..networks import FirstTokenClassifier
-from . import _families, text_packing
+from . import _families, graph_classifier, text_packing
 from ._tokenizer import PretrainedTokenizer
+from .graph_classifier import GraphClassifier
 
 MODEL_FOLDER = "model"  # the folder of a run that holds its result
 _EXCLUSIVE = "single_label_classification"
+_LONGEST_GRAPH_INPUT = 512  # tokens; a backward pass keeps their square for every head
 _VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt", "added_tokens.json")
 
 
 class PretrainedClassifier(NamedTuple):
     """A classifier, ready to predict and to be explained."""
 
-    network: FirstTokenClassifier
+    network: Any  # a `FirstTokenClassifier`; of `load_any` also a `GraphClassifier`
     params: Any
     tokenizer: PretrainedTokenizer
     classes: tuple[str, ...]  # in the order of the logits
@@ -56,23 +61,56 @@ def load(name: str | os.PathLike[str]) -> PretrainedClassifier:
     """
     files, config = open_files(name)
     config = config | _describe_adapted_head(files, config)
-    labels = config.get("id2label") or {"0": "LABEL_0", "1": "LABEL_1"}
-    network = _families.build_network(files.name, config, len(labels))
-    kind = (config.get("architectures") or ["ForSequenceClassification"])[0]
-    if not kind.endswith("ForSequenceClassification"):
-        raise ValueError(
-            f"{name}: is a {kind:.60}, no classifier of texts; make one of it by `gossamer train "
-            f"language --encoder {name}`."
-        )
-    if set(labels) != set(map(str, range(len(labels)))):
-        raise ValueError(f"{name}: `id2label` of config.json must number the classes from 0.")
-    classes = tuple(str(labels[str(number)]) for number in range(len(labels)))
+    classes, is_exclusive = _read_classes(files, config)
+    network = _families.build_network(files.name, config, len(classes))
     params = _families.from_tensors(
         files.name, config, _read_tensors(files, config), _shapes(network)
     )
-    is_exclusive = len(classes) > 1 and config.get("problem_type") in (None, _EXCLUSIVE)
     tokenizer = _tokenizer(files, network)
     return PretrainedClassifier(network, params, tokenizer, classes, files.name, is_exclusive)
+
+
+def load_any(name: str | os.PathLike[str]) -> PretrainedClassifier:
+    """As `load`, but a classifier of another architecture is read from its ONNX file or export."""
+    files, config = open_files(name)
+    if not _families.find_difference(config):
+        return load(name)
+    if files.is_adapter:
+        raise ValueError(
+            f"{name}: is an adapter of a {config.get('model_type')!s:.40}, which is read whole, "
+            "through ONNX; merge it by PEFT's `merge_and_unload`, and save."
+        )
+    classes, is_exclusive = _read_classes(files, config)
+    path, find = onnx_files.find_own(files), files.find
+    if path is None or not find("tokenizer.json"):
+        folder = onnx_files.export_once(files, "AutoModelForSequenceClassification")
+        path, exported = folder / "model.onnx", {"tokenizer.json": folder / "tokenizer.json"}
+        files = dataclasses.replace(files, find=lambda x: exported.get(x) or find(x))
+    positions = config.get("max_position_embeddings") or _LONGEST_GRAPH_INPUT
+    tokenizer = PretrainedTokenizer(files, min(positions, _LONGEST_GRAPH_INPUT))
+    network, params = graph_classifier.read(path)
+    return PretrainedClassifier(network, params, tokenizer, classes, files.name, is_exclusive)
+
+
+def _read_classes(files: ModelFiles, config: dict[str, Any]) -> tuple[tuple[str, ...], bool]:
+    """The classes of a classifier of texts, and whether they exclude each other."""
+    kind = (config.get("architectures") or ["ForSequenceClassification"])[0]
+    if not kind.endswith("ForSequenceClassification"):
+        if files.find("model_head.pkl"):
+            raise ValueError(
+                f"{files.name}: is a model of SetFit, whose head is a pickle of scikit-learn and "
+                "whose encoder learned from pairs, not from labels; `gossamer suspects` judges "
+                "its table without it."
+            )
+        raise ValueError(
+            f"{files.name}: is a {kind:.60}, no classifier of texts; make one of it by `gossamer "
+            f"train language --encoder {files.name}`."
+        )
+    labels = config.get("id2label") or {"0": "LABEL_0", "1": "LABEL_1"}
+    if set(labels) != set(map(str, range(len(labels)))):
+        raise ValueError(f"{files.name}: `id2label` of config.json must number the classes from 0.")
+    classes = tuple(str(labels[str(number)]) for number in range(len(labels)))
+    return classes, len(classes) > 1 and config.get("problem_type") in (None, _EXCLUSIVE)
 
 
 def logits(model: PretrainedClassifier, texts: Sequence[str]) -> np.ndarray:
@@ -85,16 +123,44 @@ def logits(model: PretrainedClassifier, texts: Sequence[str]) -> np.ndarray:
 def logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> np.ndarray:
     """Logits [N, classes] of texts that are given by their token ids, without padding."""
     of_texts = np.zeros((len(texts), len(model.classes)), np.float32)
-    for batch in text_packing.pack(model.tokenizer, texts):
+    for batch in make_batches(model, texts):
         of_tokens = np.asarray(apply_rows(model.network, model.params, batch.rows))
         of_texts[batch.texts] = of_tokens.reshape(-1, len(model.classes))[batch.firsts]
     return of_texts
 
 
+def make_batches(
+    model: PretrainedClassifier, texts: Sequence[np.ndarray]
+) -> Iterator[text_packing.Packed]:
+    """Texts, given by their token ids, in the batches that the model's network takes."""
+    is_graph = isinstance(model.network, GraphClassifier)
+    return (text_packing.pad if is_graph else text_packing.pack)(model.tokenizer, texts)
+
+
 @jax.jit(static_argnums=0)
-def apply_rows(network: FirstTokenClassifier, params: Any, rows: Mapping[str, Any]) -> jax.Array:
+def apply_rows(network: Any, params: Any, rows: Mapping[str, Any]) -> jax.Array:
     """The logits ``[rows, tokens, classes]`` at every token of packed texts."""
-    return jnp.asarray(network.apply({"params": params}, rows))
+    return apply_tapped(network, params, rows, {})[0]
+
+
+def count_outputs(network: Any, params: Any) -> Mapping[str, int]:
+    """The size of each dense layer, by its name."""
+    if isinstance(network, GraphClassifier):
+        return network.layers
+    kernels = ((name.rpartition("/"), x) for name, x in named_leaves(params))
+    return {layer: x.shape[1] for (layer, _, leaf), x in kernels if leaf == "kernel"}
+
+
+def apply_tapped(
+    network: Any, params: Any, rows: Mapping[str, Any], taps: Mapping[str, jax.Array]
+) -> tuple[jax.Array, dict[str, jax.Array]]:
+    """The logits, and the inputs of dense layers, to whose outputs `taps` are added by name."""
+    if isinstance(network, GraphClassifier):
+        return network.run(params, rows, taps)
+    variables = {"params": params, "taps": nest({f"{name}/y": x for name, x in taps.items()})}
+    logits, sown = network.apply(variables, rows, mutable=["inputs"])
+    # Flax stores what a layer sows at LAYER/x/0.
+    return logits, {join(path[:-2]): x for path, x in jax.tree.leaves_with_path(sown["inputs"])}
 
 
 def with_new_head(name: str, classes: Sequence[str], key: jax.Array) -> PretrainedClassifier:

@@ -9,6 +9,7 @@ from ._tokenizer import PretrainedTokenizer
 
 WIDTH = 128  # tokens of a row, if all remaining texts fit into one
 TOKENS = 512  # of a batch; for longer texts a row is a multiple of this wide
+_PADDED_TOKENS, _NARROWEST = 256, 32  # of a batch with one text in a row, and of its rows
 
 
 class Packed(NamedTuple):
@@ -46,6 +47,17 @@ def pack(tokenizer: PretrainedTokenizer, texts: Sequence[np.ndarray]) -> Iterato
         rows = [list(fill(width))]
         if waiting:
             rows += [list(fill(width)) for _ in range(TOKENS // width - 1)]
+        yield lay_out(tokenizer, texts, rows, width)
+
+
+def pad(tokenizer: PretrainedTokenizer, texts: Sequence[np.ndarray]) -> Iterator[Packed]:
+    """Batches with one text in a row, whose width is a power of two, and of one shape for each."""
+    waiting = sorted(range(len(texts)), key=lambda number: len(texts[number]))
+    while waiting:
+        width = max(_NARROWEST, 1 << (len(texts[waiting[-1]]) - 1).bit_length())
+        width = min(width, tokenizer.max_length)
+        num_rows = max(_PADDED_TOKENS // width, 1)
+        rows = [[waiting.pop()] if waiting else [] for _ in range(num_rows)]
         yield lay_out(tokenizer, texts, rows, width)
 
 

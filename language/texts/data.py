@@ -20,7 +20,7 @@ from ...core.files import table_file
 from ...core.files.data_folder import default_data_dir
 from ...core.runs import data_digest
 from ..config import Columns
-from . import column_choice, corpora, label_names, records
+from . import column_choice, corpora, label_names, label_sets, records
 from .corpora import Row
 from .tokens import Tokenizer
 
@@ -154,6 +154,8 @@ def read_table(path: str | os.PathLike[str], columns: Columns | None = None) -> 
         if set(table.splits("text")) != {"train"}:
             remedy = "label them, or split the rest by `--columns.split '' --columns.no-label -1`"
         raise ValueError(f"{path}: no texts for dev or test; {remedy}.")
+    if label_sets.find(labels):
+        table.tell("texts seem to have several labels, but each cell is learned as one class.")
     if unknown := sorted({row.label for row in rows} - trained):
         table.tell(f"classes without a training text cannot be learned: {unknown!s:.200}.")
     return rows

@@ -134,6 +134,8 @@ def unread(text: str, encoded: Encoded) -> int | None:
 
 def fold(word: str) -> str:
     """A word in lower case and without accents."""
+    if word.isascii():  # most are, and this is ten times as fast
+        return word.lower()
     decomposed = unicodedata.normalize("NFD", word.lower())
     return "".join(character for character in decomposed if unicodedata.category(character) != "Mn")
 

@@ -1,6 +1,9 @@
 """A table is judged without a training, and comes back whole."""
 
 import csv
+import json
+import re
+import tracemalloc
 
 import pytest
 
@@ -50,6 +53,47 @@ def test_rows_for_evaluation_keep_their_labels(tmp_path, rows):
     assert {row["split"] for row in found if row["relabeled_from"]} == {"train"}
     assert float(found[0]["suspicion"]) > 0
     assert (found[0]["suggested"], found[0]["review_suggested"]) == ("phrase-0", PHRASES[0].label)
+
+
+def test_the_wrong_labels_are_counted(tmp_path, rows, capsys):
+    review(tmp_path, ["ID", "text", "label"], rows)
+    count = re.search(r"probably wrong: about (\d+) of 400", capsys.readouterr().err)
+    assert len(WRONG) / 2 <= int(count[1]) <= 1.2 * len(WRONG)
+
+
+def test_one_long_text_does_not_pad_the_others(tmp_path, rows):
+    review(tmp_path, ["ID", "text", "label"], rows)  # which imports all
+    rows[0][1] = "word " * 20_000
+    tracemalloc.start()
+    review(tmp_path, ["ID", "text", "label"], rows)
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert peak < 40e6  # 400 texts of that length would take 160 MB
+
+
+@pytest.mark.parametrize("spell", [json.dumps, ", ".join])
+def test_several_labels_are_judged_one_by_one(spell, tmp_path):
+    sets = [[x.label, *["food"] * ("soup" in x.text or "coffee" in x.text)] for x in PHRASES]
+    lacking = [i for i, labels in enumerate(sets) if len(labels) == 2][:40:10]
+    cells = [spell(x[:1] if i in lacking else x[:: (-1) ** i]) for i, x in enumerate(sets)]
+    rows = [[x.text, cell] for x, cell in zip(PHRASES, cells, strict=True)]
+    found = review(tmp_path, ["text", "labels"], rows, "--relabel", "30")
+    assert [i for i, row in enumerate(found) if float(row["suspicion"]) > 0] == lacking
+    for i in lacking:
+        assert set(re.findall(r"\w+", found[i]["labels"])) == set(sets[i])
+
+
+def test_a_comma_in_the_name_of_a_class_parts_nothing(tmp_path, rows):
+    names = {"positive": "good, or fine", "negative": "bad, or worse"}
+    found = review(tmp_path, ["text", "label"], [[text, names[x]] for _, text, x in rows])
+    assert {row["suggested"] for row in found} == set(names.values())
+
+
+def test_a_classifier_of_transformers_is_not_needed(tmp_path, capsys):
+    for name in "config.json", "model.safetensors":
+        (tmp_path / name).touch()
+    assert main(["suspects", str(tmp_path)]) == 2
+    assert "give its table of texts" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

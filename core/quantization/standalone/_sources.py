@@ -1,28 +1,20 @@
 """Finds the ONNX graph of a model, and how the model takes its inputs and gives its answer."""
 
-import hashlib
-import importlib.util
 import json
-import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...files import cache_entries, caching, whole_folder
-from ...guards.texts import show
-from ...models import model_files, tensor_files
+from ...models import model_files, onnx_files, tensor_files
 from ...models.model_files import ModelFiles
 from ...onnx_graphs import OnnxNetwork, from_onnx
-from . import _export, _images
+from . import _images
 from ._heads import Head
 from ._images import ImageReader
 from ._texts import FIELDS, TextReader
 
 Reader = TextReader | ImageReader
 
-OWN_GRAPHS = "onnx/model.onnx", "model.onnx"
-_DATA_SUFFIXES = "_data", ".data"  # of external data, as optimum and PyTorch name them
 _AUTO_CLASSES = {  # of transformers, by the end of an architecture's name
     "ForSequenceClassification": "AutoModelForSequenceClassification",
     "ForTokenClassification": "AutoModelForTokenClassification",
@@ -55,10 +47,10 @@ def open_source(name: str) -> Source:
     reader = _find_image_reader(files, config)
     recipe = _read_pooling(files, is_image=reader is not None) if auto_class == "AutoModel" else {}
 
-    path = _find_own_graph(files)
+    path = onnx_files.find_own(files)
     tokenizer = None if reader else files.find("tokenizer.json")
     if path is None or not (reader or tokenizer):
-        folder = _export_once(files, auto_class, reader)
+        folder = onnx_files.export_once(files, auto_class, reader.crop if reader else ())
         path, tokenizer = folder / "model.onnx", folder / "tokenizer.json"
         config |= json.loads((folder / "labels.json").read_text(encoding="utf-8"))
     network = from_onnx(path)
@@ -123,44 +115,6 @@ def _read_pooling(files: ModelFiles, *, is_image: bool) -> dict[str, Any]:
             "not have; export the whole model to ONNX, and give that file with prepared arrays."
         )
     return recipe | {"normalizes": "Normalize" in folders}
-
-
-def _find_own_graph(files: ModelFiles) -> Path | None:
-    for name in OWN_GRAPHS:
-        if path := files.find(name):
-            for suffix in _DATA_SUFFIXES:
-                files.find(name + suffix)  # which downloads it
-            return path
-    return None
-
-
-def _export_once(files: ModelFiles, auto_class: str, reader: ImageReader | None) -> Path:
-    """The folder of a model's export in the cache."""
-    repository, revision = files.name.partition("@")[0], files.commit or ""
-    settings = [files.read_json(x) for x in ("config.json", "tokenizer_config.json")]
-    identity = revision or files.digest_weights()
-    key = hashlib.sha256(f"{identity} {settings} {reader} {auto_class}".encode()).hexdigest()
-    folder = caching.cache_dir() / "onnx" / key[:32]
-    with caching.one_at_a_time(folder.parent, "exports a model"):
-        if folder.is_dir():
-            return folder
-        packages = [*_export.PACKAGES, *(["timm"] if "pretrained_cfg" in settings[0] else [])]
-        if missing := [x for x in packages if importlib.util.find_spec(x) is None]:
-            raise ValueError(
-                f"{files.name}: has no ONNX file with a tokenizer.json, and to export one needs "
-                f"{missing[0]}: pip install '.[torch]' in a checkout of gossamer."
-            )
-        show(f"Exporting {files.name} to ONNX, once.", file=sys.stderr)
-        with whole_folder.draft(folder) as draft:
-            name = repository if revision else files.name
-            command = [sys.executable, "-P", "-m", _export.__name__, name, revision, auto_class]
-            command += [str(draft), *map(str, reader.crop if reader else ())]
-            done = subprocess.run(command, capture_output=True, text=True, errors="replace")
-            if done.returncode:
-                reason = done.stderr.strip().rpartition("\n")[2] or "it was killed"
-                raise ValueError(f"{files.name}: PyTorch cannot export it: {reason:.300}")
-            (draft / cache_entries.ORIGIN).write_text(files.name, encoding="utf-8")
-    return folder
 
 
 def _make_text_reader(

@@ -11,6 +11,7 @@ import jax
 import numpy as np
 
 from ...files import whole_file
+from ...models.onnx_files import OWN_GRAPHS
 from ...onnx_graphs.function import read_checked
 from ..pretrained import _divergence
 from ..pretrained.network import deployed
@@ -90,7 +91,7 @@ def _check_output(name: str, output: Path) -> None:
         raise ValueError(f"{output}: `--output` must end in {' or '.join(_SUFFIXES)}.")
     whole_file.check_folder(output)
     model = Path(name).resolve()
-    own = [model, *(model / x for x in (*_sources.OWN_GRAPHS, "model.safetensors"))]
+    own = [model, *(model / x for x in (*OWN_GRAPHS, "model.safetensors"))]
     if output.resolve() in [path.resolve() for path in own]:
         raise ValueError(f"{output}: is a file of the model itself; give another `--output`.")
     if output.suffix.lower() == ".onnx":

@@ -13,9 +13,11 @@ from gossamer.language.explanation import _index, _training_texts
 from gossamer.language.hub import bert
 from gossamer.language.texts import data
 
+from ... import onnx_models
 from ..hub import checkpoints
 
 TEXT = "The soup was awful, and the car was red."
+SEVERAL = {"problem_type": "multi_label_classification"}
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +102,68 @@ def test_the_command_writes_a_page_or_lines(run, tmp_path, capsys):
         assert main([*words, TEXT, "--classes", "positive, negative"]) == 0
 
 
+@pytest.mark.slow
+def test_one_logit_explains_as_the_two_classes_that_it_stands_for(run):
+    model, table = bert.load(run), run.parent / "texts.tsv"
+    head = {name: x[..., 1:] - x[..., :1] for name, x in model.params["head"].items()}
+    single = model._replace(
+        network=model.network.clone(num_classes=1),
+        params=model.params | {"head": head},
+        classes=("positive",),
+        is_exclusive=False,
+    )
+    two, one = (Explainer(x, table).explain(TEXT, top=3) for x in (model, single))
+    assert one.classes[one.label] == "not positive"
+    np.testing.assert_allclose(one.probabilities, two.probabilities, atol=1e-5)
+    assert np.corrcoef(one.scores, two.scores)[0, 1] > 0.95
+    assert all("awful" in each.text.text and not each.text.label for each in one.supporting)
+
+
+@pytest.mark.slow
+def test_several_labels_are_explained_one_by_one(tmp_path):
+    checkpoints.write(tmp_path / "model", layers=1, **SEVERAL)
+    rows = ['red soup,"a, c"', "old car,b", "fresh view,[]", """dull plot,"['c', 'b']\""""]
+    (tmp_path / "t.csv").write_text("\n".join(["text,labels", *rows]))
+    explainer = Explainer("model", "t.csv")
+    assert [text.label for text in explainer.train] == [0b101, 0b010, 0, 0b110]
+    with pytest.warns(UserWarning, match="training texts"):  # The weights are random.
+        found = explainer.explain("red soup", label=2)
+    assert (found.classes, found.label) == (("not c", "c"), 1)
+    shown = {each.text.text: each.text.label for each in found.supporting + found.opposing}
+    assert shown == {"red soup": 1, "old car": 0, "fresh view": 0, "dull plot": 1}
+
+
+@pytest.mark.slow
+def test_why_this_class_and_not_that_one(tmp_path, capsys):
+    folder = checkpoints.write(tmp_path / "model", layers=1)
+    texts = [x.text for x in data.make_phrases(40)]
+    labels = bert.logits(bert.load(folder), texts).argmax(1)
+    rows = [f"{text}\t{label}" for text, label in zip(texts, labels, strict=True)]
+    (tmp_path / "t.tsv").write_text("\n".join(["text\tlabel", *rows]))
+    explainer = Explainer(folder, "t.tsv")
+    found, back = (explainer.explain(TEXT, span="soup", label=x, against=2 - x) for x in (0, 2))
+    np.testing.assert_allclose(found.scores, -back.scores, atol=1e-5)
+    logits = bert.logits(explainer.model, [TEXT, TEXT.replace("soup", "[MASK]")])
+    np.testing.assert_allclose(found.span.score, [1, -1] @ logits @ [1, 0, -1], atol=1e-5)
+    words = ["explain", "model", TEXT, "--corpus", "t.tsv", "--label", "a", "--against", "c"]
+    assert main(words) == 0
+    assert "the lead of a over c" in capsys.readouterr().out
+    assert "Why a and not c" in (tmp_path / "explanation.html").read_text()
+
+
+@pytest.mark.slow
+def test_another_architecture_is_explained_by_its_graph(tmp_path):
+    folder = onnx_models.write_text_model(tmp_path / "model", "text")
+    config = json.loads((folder / "config.json").read_text())
+    onnx_models.write_json(folder, "config.json", config | {"model_type": "deberta-v2"})
+    texts = onnx_models.draw_texts(30, (3, 9, 35))
+    labels = bert.logits(bert.load_any(folder), texts).argmax(1)
+    explainer = Explainer(folder, [data.Text("", *x) for x in zip(texts, labels, strict=True)])
+    found = explainer.explain(texts[4])
+    assert found.scores.argmax() == 4
+    assert found.scores[4] > 0.5
+
+
 @pytest.mark.parametrize(
     ("labels", "classes", "wanted"),
     [
@@ -129,13 +193,18 @@ def test_labels_are_classes_by_name_or_by_number(labels, classes, wanted, tmp_pa
         ({}, ["a", "--corpus", "phrases", "--classes", "a,b"], "must be 3 different names"),
         ({}, ["!", "--corpus", "t.csv"], "at least one word"),
         ({}, ["a", "--corpus", "missing.csv"], "missing.csv"),
-        ({"classes": ["score"]}, ["a", "--corpus", "t.csv"], "gives a number"),
-        ({"problem_type": "multi_label_classification"}, ["a", "--corpus", "t.csv"], "several"),
+        ({"classes": ["score"]}, ["a", "--corpus", "t.csv"], "only logit stands for"),
+        ({"classes": ["score"]}, ["a", "--corpus", "scores.csv"], "is a regression"),
+        ({}, ["a", "--corpus", "t.csv", "--label", "a", "--against", "A"], "another class"),
+        (SEVERAL, ["a", "--corpus", "t.csv", "--against", "b"], "do not compete"),
+        ({"architectures": ["BertModel"]}, ["a", "--corpus", "t.csv"], "model of SetFit"),
     ],
 )
 def test_bad_input_is_refused_before_any_work(changes, words, message, tmp_path, capsys):
     checkpoints.write(tmp_path / "model", layers=1, **changes)
     (tmp_path / "t.csv").write_text("text,label\nred,a\n")
+    (tmp_path / "scores.csv").write_text("text,label\nred,0.5\nold,1\nnew,3\n")
+    (tmp_path / "model" / "model_head.pkl").touch()
     assert main(["explain", "model", *words]) == 2
     assert message in capsys.readouterr().err
     assert not (tmp_path / "cache" / "indexes").exists()

@@ -108,3 +108,13 @@ def test_elements_are_nested(found):
     parser = Nesting()
     parser.feed(render_page(found, command="c", corpus="d"))
     assert not parser.open
+
+
+def test_weak_evidence_of_an_index_is_called_weak_and_drawn_so(found):
+    weak = found._replace(supporting=[found.supporting[0]._replace(score=0.02)], opposing=[])
+    page = render_page(weak, command="", corpus="", indexed=True)
+    assert "The evidence is weak" in page
+    assert re.search(r'class="for weak".*?width:8%', page)
+    assert "The evidence is weak" not in render_page(found, command="", corpus="", indexed=True)
+    show(weak, Console(file=(printed := io.StringIO())), indexed=True)
+    assert "(weak)" in printed.getvalue()

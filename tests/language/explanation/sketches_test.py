@@ -6,9 +6,10 @@ import numpy as np
 import pytest
 
 from gossamer.core.trees import named_leaves
-from gossamer.language.explanation import _index, _sketches
+from gossamer.language.explanation import _index, _odds, _sketches
 from gossamer.language.hub import bert
 
+from ... import onnx_models
 from ..hub import checkpoints
 
 TEXTS = ["the soup was awful", "red car [SEP] old , old view", "fresh", "the music was dull ."]
@@ -47,6 +48,43 @@ def test_sketches_are_projected_gradients_of_the_log_odds(model):
         np.testing.assert_allclose(
             factors.token_scores(vector).sum(), factors.sketch() @ vector, 1e-5
         )
+
+
+def test_the_sketches_of_a_graph_are_those_of_its_gradients(tmp_path):
+    folder = onnx_models.write_text_model(tmp_path / "model", "text")
+    onnx_models.write_json(folder, "config.json", {"id2label": dict(enumerate("abc"))})
+    model = bert.load_any(folder)
+    texts = model.tokenizer.encode_ids(onnx_models.draw_texts(4))
+    sides = _sketches.fit_projections(model, texts, LABELS, size=3, damping=1.0)
+    nodes = {node.outputs[0]: node for node in model.network.function.graph.nodes}
+    weights = [nodes[layer].inputs[1] for layer in sorted(sides)]
+    assert len(weights) == 4
+
+    def odds(params, ids, label):
+        p = jax.nn.softmax(model.network.function(params, ids[None], 0 * ids[None] + 1)[0])[label]
+        return jnp.log(p / (1 - p))
+
+    for number, factors in _sketches.factorize(model, sides, texts, LABELS):
+        gradient = jax.jit(jax.grad(odds))(model.params, texts[number], LABELS[number])
+        for place, (name, (_, (p, r))) in enumerate(
+            zip(weights, sorted(sides.items()), strict=True)
+        ):
+            formed = gradient[name] if name in gradient else gradient["keys"].T
+            activations, deltas = (
+                factors.activations[place] - p[-1],
+                factors.deltas[place],
+            )  # no bias
+            np.testing.assert_allclose(activations.T @ deltas, p[:-1].T @ formed @ r, atol=1e-4)
+
+
+def test_the_odds_of_several_labels_give_the_gradient_of_their_loss():
+    logits, signs = (
+        jnp.array([[2.0, -1.0, 0.5], [90.0, -95.0, -99.0]]),
+        np.array([[1, 1, -1], [1, -1, -1]]),
+    )
+    odds, back = jax.vjp(lambda x: _odds.log_odds(x, signs, is_exclusive=False), logits)
+    residuals = (signs > 0) - jax.nn.sigmoid(logits)
+    np.testing.assert_allclose(back(jax.nn.sigmoid(-odds))[0], residuals, atol=1e-6)
 
 
 def test_projections_whiten_the_inputs_of_a_layer(model):

@@ -5,7 +5,7 @@ import pytest
 
 from gossamer.core.attribution import faithfulness
 from gossamer.core.files import whole_file
-from gossamer.language.explanation import suspects
+from gossamer.language.explanation import cross_validation, suspects
 from gossamer.language.hub import minilm
 from gossamer.language.texts import data
 
@@ -66,7 +66,7 @@ def test_sentences_are_judged_by_their_embeddings_too(planted, monkeypatch):
     corpus, wrong, _ = planted
     right = {text.text: text.label ^ flag for text, flag in zip(corpus.train, wrong, strict=True)}
     monkeypatch.setattr(
-        suspects, "embed", lambda _, texts: np.eye(2)[[right[text] for text in texts]]
+        cross_validation, "embed", lambda _, texts: np.eye(2)[[right[text] for text in texts]]
     )
     encoder = minilm.SentenceEncoder(None, None, None)
     both = suspects.judge_labels(corpus.train, encoder=encoder, folds=3)

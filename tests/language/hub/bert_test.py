@@ -73,6 +73,12 @@ def test_packing_keeps_every_text_and_wastes_little(tmp_path):
     assert len(batches) <= sum(lengths) // 512 + 2
 
 
+def test_camembert_is_roberta_under_another_name(tmp_path):
+    options = {"classes": ("no", "yes"), "model_type": "camembert"}
+    model = bert.load(checkpoints.write(tmp_path / "model", "xlm-roberta", **options))
+    np.testing.assert_allclose(bert.logits(model, TEXTS), LOGITS["xlm-roberta"], atol=ROUNDING)
+
+
 def test_an_encoder_of_an_early_release_gets_a_new_head(tmp_path, key):
     folder = checkpoints.write(tmp_path / "model", layers=1, architectures=["BertModel"])
     tensors = safetensors.numpy.load_file(folder / "model.safetensors")

@@ -11,11 +11,11 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
-from .._tracing.layouts import Axes, Layout
-from .._tracing.stored import Stored
-from ..native.packed_codes import PackedCodes
-from ..policy import decode_quantizer, encode_quantizer
-from ..tensor import Quantized
+from ._tracing.layouts import Axes, Layout
+from ._tracing.stored import Stored
+from .native.packed_codes import PackedCodes
+from .policy import decode_quantizer, encode_quantizer
+from .tensor import Quantized
 
 Conversion = Callable[[Any], Any]
 
@@ -47,8 +47,8 @@ def _register(kind: Any) -> None:
         pairs = zip(static, values, strict=True)
         return [_CONVERSIONS.get(name, _UNCHANGED)[way](value) for name, value in pairs]
 
-    def rebuild(values: Sequence[Any], children: Sequence[Any]) -> Any:
-        return kind(**dict(zip([*static, *dynamic], [*values, *children], strict=True)))
+    def rebuild(aux_data: Sequence[Any], children: Sequence[Any]) -> Any:
+        return kind(**dict(zip([*static, *dynamic], [*aux_data, *children], strict=True)))
 
     jax.export.register_pytree_node_serialization(
         kind,

@@ -1,0 +1,126 @@
+"""The probabilities that linear models give to labels of texts which they were not trained on.
+
+Two models, on word uni- and bigrams and on MiniLM sentence embeddings, make different errors, and
+their mean finds more wrong labels than either.
+"""
+
+import collections
+import itertools
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+import numpy as np
+import scipy.sparse
+
+from ..hub.minilm import SentenceEncoder, embed
+from ..texts.data import Text
+from ..texts.tokens import split_words
+
+Report = Callable[[int, int], None]
+
+# Scaling features by s is the same as dividing the L2 penalty by s^2: the model of words gets a
+# tenth of scikit-learn's default.  docs/experiments/language.md measures no other value.
+_WORD_FEATURE_SCALE = 10**0.5
+_THREADS = 2  # of which each holds the features of its fold
+# From so many words on, a fit stops at a tolerance of 1e-2, in a third of the time. That moves no
+# probability of 20 Newsgroups by more than a tenth, and leaves the accuracy as it is.
+_MANY_FEATURES = 1_000_000
+
+
+class Words(NamedTuple):
+    """N texts as their words."""
+
+    folded: list[str]  # without case and accents
+    tf_idf: Any  # sparse [N, features] of words and bigrams, of unit norm
+
+
+def word_features(texts: Sequence[Text]) -> Words:
+    """The texts without case and accents, and their TF-IDF of words and bigrams, of unit norm."""
+    from sklearn.feature_extraction.text import TfidfTransformer
+
+    # Words are counted by their numbers: bigrams as strings take five times as long.
+    folded, tokens, numbers = [], [], collections.defaultdict(itertools.count().__next__)
+    for text in texts:
+        words = split_words(text.text)
+        folded.append(" ".join(words))
+        tokens.append(np.fromiter(map(numbers.__getitem__, words), np.int64))
+    grams = [np.concatenate([x, (x[:-1] + 1) * len(numbers) + x[1:]]) for x in tokens]
+    columns = np.unique(np.concatenate(grams), return_inverse=True)[1].astype(np.int32)
+    starts = np.cumsum([0, *map(len, grams)])
+    if not len(columns):
+        raise ValueError("`train` must hold texts with words.")
+    counts = scipy.sparse.csr_matrix((np.ones(len(columns), np.float32), columns, starts))
+    counts.sum_duplicates()
+    # By their logarithm, the commonest words and marks do not outweigh the rest of a long text.
+    return Words(folded, TfidfTransformer(sublinear_tf=True).fit_transform(counts))
+
+
+def predict(
+    texts: Sequence[Text],
+    words: Words,
+    targets: np.ndarray,
+    *,
+    encoder: SentenceEncoder | None,
+    folds: int,
+    seed: int = 0,
+    report: Report | None = None,
+) -> np.ndarray:
+    """Out-of-fold probabilities [N, classes].
+
+    `targets` are the class of each text [N], or which labels it has [N, classes]; these are then
+    predicted one by one. `suspects.judge_labels` describes the other arguments.
+    """
+    if not 2 <= folds <= len(texts):
+        raise ValueError(f"`folds` must be from 2 to {len(texts)} training texts, got {folds}.")
+    feature_sets = [_WORD_FEATURE_SCALE * _join_singletons(words.tf_idf)]
+    if encoder is not None:
+        feature_sets.append(embed(encoder, [text.text for text in texts]))
+
+    # Equal texts share a fold, or they would judge each other.
+    different = sorted(set(words.folded))
+    fold_of_text = np.random.default_rng(seed).permutation(len(different)) % folds
+    fold_of = np.array([*map(dict(zip(different, fold_of_text, strict=True)).get, words.folded)])
+
+    def predict_fold(features: Any, fold: int) -> np.ndarray:
+        is_held = fold_of == fold
+        seen, held, known = features[~is_held], features[is_held], targets[~is_held]
+        if len(np.unique(known, axis=0)) < 2:
+            raise ValueError("`train` must hold several different texts of two classes or more.")
+        if targets.ndim == 1:
+            return _fit(seen, known, held, targets.max() + 1, seed)
+        return np.stack([_fit(seen, has, held, 2, seed)[:, 1] for has in known.T], axis=1)
+
+    probabilities = np.zeros(
+        (len(texts), targets.max() + 1) if targets.ndim == 1 else targets.shape
+    )
+    models = list(itertools.product(feature_sets, range(folds)))
+    with ThreadPoolExecutor(_THREADS) as pool:
+        for done, found in enumerate(pool.map(lambda model: predict_fold(*model), models)):
+            probabilities[fold_of == models[done][1]] += found / len(feature_sets)
+            if report is not None:
+                report(done + 1, len(models))
+    return probabilities
+
+
+def _fit(seen: Any, labels: np.ndarray, held: Any, num_classes: int, seed: int) -> np.ndarray:
+    """[held, classes] of a logistic regression; a rare class may be held out entirely."""
+    from sklearn.linear_model import LogisticRegression
+
+    probabilities, classes = np.zeros((held.shape[0], num_classes)), np.unique(labels).astype(int)
+    probabilities[:, classes] = 1
+    if len(probabilities) and len(classes) > 1:
+        is_large = scipy.sparse.issparse(seen) and seen.nnz > _MANY_FEATURES
+        model = LogisticRegression(solver="saga", tol=1e-2 if is_large else 1e-3, random_state=seed)
+        probabilities[:, classes] = model.fit(seen, labels).predict_proba(held)
+    return probabilities
+
+
+def _join_singletons(features: Any) -> Any:
+    """Replaces the features that only one text has, which are most, by one for each text.
+
+    All products of two texts stay the same, and with them a model with an L2 penalty.
+    """
+    is_shared = np.bincount(features.indices, minlength=features.shape[1]) > 1
+    own = np.sqrt(features.power(2) @ (~is_shared).astype(features.dtype))
+    return scipy.sparse.hstack([features[:, is_shared], scipy.sparse.diags(own)], format="csr")
