@@ -1,8 +1,10 @@
 """A jaxpr as one list of equations, in which a pattern can be followed across calls of `jit`."""
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
+import jax
 from jax.extend.core import JaxprEqn, Literal, Var
 from jax.sharding import Sharding
 
@@ -20,6 +22,8 @@ class FlatProgram(NamedTuple):
 def is_plain_call(equation: JaxprEqn) -> bool:
     """Whether an equation is a call that means no more than its body: it places no array."""
     options = equation.params
+    if equation.primitive.name == "custom_jvp_call":
+        return _is_softmax(options["call_jaxpr"])
     shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))
     is_call = equation.primitive.name in ("jit", "pjit", "closed_call")
     return is_call and not any(isinstance(sharding, Sharding) for sharding in shardings)
@@ -59,6 +63,13 @@ def inline_calls(closed: Any) -> FlatProgram:
 def variables_among(operands: Sequence[Any]) -> list[Any]:
     """The operands that are not literals."""
     return [operand for operand in operands if not isinstance(operand, Literal)]
+
+
+def _is_softmax(closed: Any) -> bool:
+    """Whether this is the body of `jax.nn.softmax`, whose own derivative only saves memory."""
+    source = getattr(closed, "jaxpr", closed).debug_info
+    is_of_jax = Path(source.func_filename or "").is_relative_to(Path(jax.__file__).parent)
+    return is_of_jax and source.func_name == "_softmax"
 
 
 def _drop_unused(equations: list[JaxprEqn], outputs: list[Any]) -> list[JaxprEqn]:

@@ -48,6 +48,7 @@ _PROFILES = {
 }
 
 # Strays.
+_BROADEST = 150.0  # meV of half width, twice that of a warm B exciton; broader is background
 _STRAY_DENSITY = 1 / (200.0 * 5.0)  # one in 200 meV and 5 units of log strength
 _STRAY_WIDTH = (1.3, 1.0)  # log over the anchor's width, mean and spread: most strays are broad
 _SHOULDER_RATE = 20.0  # strays are this many times as frequent beside a more prominent line
@@ -91,8 +92,8 @@ def name_lines(
     """Finds the most likely naming of a spectrum's lines, and its rivals.
 
     Args:
-        lines: the fitted lines.  One whose position is less certain than its half width, or which
-            an end of the spectrum cuts off above half its height, is named only through `given`.
+        lines: the fitted lines.  One that is very broad, whose position is less certain than its
+            half width, or which an end cuts off above half its height, is named only by `given`.
         series: the states that may be seen.
         window: the lowest and the highest photon energy of the spectrum, meV.
         emitted: whether the spectrum is luminescence, where anything below 1s may outshine it.
@@ -106,7 +107,7 @@ def name_lines(
     candidates = [
         index
         for index, line in enumerate(lines)
-        if line.error < line.breadth
+        if line.error < line.breadth < _BROADEST
         and low + line.breadth < line.energy < high - line.breadth
         and index not in given.values()
     ]

@@ -124,7 +124,16 @@ def transposed_total(q, k, v, mask):
     return exponentials / exponentials.sum(-1)[None] @ v[0, :15, 0]
 
 
+@jax.custom_jvp
+def _softmax(scores):
+    """With the name of JAX's own, and a derivative that must not be lost."""
+    return jax.nn.softmax(scores)
+
+
+_softmax.defjvps(lambda tangent, *_: tangent)
+
 LEFT_ALONE = {
+    "own derivative": written(lambda s, mask: _softmax(s)),
     "weights used": returns_weights,
     "another axis": written(lambda s, mask: jax.nn.softmax(s, axis=-2)),
     "two axes": written(lambda s, mask: jax.nn.softmax(s, axis=(-2, -1))),
@@ -161,6 +170,12 @@ def test_attention_enters_the_kernel_and_gives_the_same(name):
 @pytest.mark.parametrize("name", LEFT_ALONE)
 def test_what_is_not_surely_attention_is_left_alone(name):
     assert not kernel_operands(deploy(LEFT_ALONE[name]), QUERY, KEY, VALUE, MASK)
+
+
+@pytest.mark.skipif(jax.__version_info__ >= (0, 12), reason="every softmax is of this kind")
+def test_the_softmax_with_a_derivative_of_its_own_enters_the_kernel():
+    with jax.softmax_custom_jvp(True):
+        assert kernel_operands(deploy(by_jax), QUERY, KEY, VALUE, MASK)
 
 
 def test_the_option_and_policies_leave_attention_alone():
@@ -205,7 +220,9 @@ def test_gelu_beside_attention_is_computed_by_erf():
 
     inputs = QUERY, KEY, VALUE, MASK
     lowered = jax.jit(deploy(layer)).lower(*inputs)
-    assert lowered.as_text().count("chlo.erfc") == lowered.as_text().count("chlo.erf ") == 1
+    one_erfc = jax.jit(jax.lax.erfc).lower(QUERY).as_text()  # which jax 0.12 spells out
+    assert lowered.as_text().count("chlo.erfc") == one_erfc.count("chlo.erfc")
+    assert lowered.as_text().count("chlo.erf ") == 1
     np.testing.assert_allclose(lowered.compile()(*inputs), jax.jit(layer)(*inputs), atol=1e-5)
 
 

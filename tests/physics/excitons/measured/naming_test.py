@@ -73,3 +73,8 @@ def test_given_names_hold():
     rows = [(1715, 2, 1), (1817, 2, 0.07), (1825, 2, 0.008)]
     assert {naming["2s"] for naming in name(rows, given={"2s": 2})} == {1825}
     assert all(naming.get("2s") != 1817 for naming in name(rows, given={"none": 1}))
+
+
+def test_a_band_that_mends_the_background_is_no_exciton():
+    rows = [(1750, 265, 58), (1900, 35, 3), (2038, 82, 18)]
+    assert all(1750 not in naming.values() for naming in name(rows, window=(1450, 2310)))
