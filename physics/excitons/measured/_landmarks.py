@@ -20,8 +20,9 @@ class Landmarks(NamedTuple):
     splitting: float  # from there to the B exciton
 
 
-# meV from the known 1s. Room temperature lowers it by up to 90, and the surroundings move it by 30.
-_FAR = 130.0
+# meV from the known 1s, which is that of a cold monolayer. Room temperature lowers it by up to 90,
+# further layers by 40, and the surroundings move it by 30.
+_FAR_BELOW, _FAR_ABOVE = 160.0, 100.0
 _KNOWN = {
     "WSe2": Landmarks(1729.0, 430.0),
     "WS2": Landmarks(2059.0, 390.0),
@@ -39,12 +40,16 @@ def find_landmarks(material: Material) -> Landmarks | None:
 def doubt_material(material: Material, ground: float) -> str | None:
     """A note if a measured 1s in meV is not that of the material; it names one that fits."""
     landmarks = find_landmarks(material)
-    if landmarks is None or abs(ground - landmarks.ground) < _FAR:
+    if landmarks is None or _fits(landmarks, ground):
         return None
     nearest = min(_KNOWN, key=lambda formula: abs(_KNOWN[formula].ground - ground))
-    fits = abs(_KNOWN[nearest].ground - ground) < _FAR
+    fits = _fits(_KNOWN[nearest], ground)
     distance, formula = abs(ground - landmarks.ground), material.name.partition("/")[0]
     return (
         f"the material does not fit: 1s at {ground:.0f} meV lies {distance:.0f} meV from that of "
         f"{formula}{f', and near that of {nearest}' * fits}; check `--material`"
     )
+
+
+def _fits(landmarks: Landmarks, ground: float) -> bool:
+    return -_FAR_BELOW < ground - landmarks.ground < _FAR_ABOVE
