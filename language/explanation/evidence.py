@@ -24,8 +24,8 @@ Examples = dict[str, np.ndarray]  # "ids" [N, T] and "label" [N]
 # Both values are our choice; docs/experiments/language.md measures no others.
 FLOOR = 0.1  # added to every gradient norm before dividing by it, times the median norm
 PRICE = 0.15  # length penalty: a span of n words competes with its score / (1 + PRICE * (n - 1))
-# The scores of the index are about cosines.  Below this one, a third of the supporting texts of
-# Banking77 have another class than the query; above it, a twentieth.
+# The scores of the index are about cosines.  Below this one, up to half the supporting texts of
+# Banking77 have another class than the query; above it, up to a ninth.
 WEAK = 0.05
 
 
