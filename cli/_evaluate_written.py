@@ -24,12 +24,12 @@ def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
 
 
 def evaluate_run(folder: Path, command: str, options: dict[str, Any]) -> int:
-    """Scores a run of Whisper on its held-out rows; without options it rewrites the report."""
-    from ..speech.jobs import whisper_report
+    """Scores a fine-tuned model on its held-out rows; without options it rewrites the report."""
+    from ..speech.jobs import fine_tuning_report
 
-    written, split, languages = whisper_report.read_held_out(folder)
+    written, split, languages = fine_tuning_report.read_held_out(folder)
     if not options or not languages:
-        whisper_report.score(folder, command)
+        fine_tuning_report.score(folder, command)
         return 0
     pairs = zip(written.rows[split], languages, strict=True)
     rows = [(row, {"text": row.text, "language": language}) for row, language in pairs]

@@ -29,7 +29,7 @@ class Arguments(SearchOptions):
     """Recognizers, corpus and output."""
 
     models: Annotated[tuple[str, ...], tyro.conf.Positional]
-    """Transducers (run folders, packed files or bundled models), or Whisper and its runs."""
+    """Run folders, packed files, bundled models, Parakeet or Whisper."""
     output: Path
     """JSON Lines file to write; recordings that it already has are skipped."""
     corpus: str = "prompts"
@@ -70,7 +70,7 @@ def main(words: list[str]) -> int:
     whole_file.check_folder(arguments.output)
     # All models are opened first, so that a wrong name fails before any long decoding.
     opened = {
-        name: (_open_whisper if is_pretrained(name) else _open_transducer)(name, arguments)
+        name: (_open_pretrained if is_pretrained(name) else _open_transducer)(name, arguments)
         for name in arguments.models
     }
     total = 0
@@ -115,22 +115,19 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
     return lambda utterances: read([utterance.waveform for utterance in utterances]), corpus
 
 
-def _open_whisper(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
-    """A function from utterances to Whisper's n-best lists, and the corpus with written texts."""
+def _open_pretrained(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
+    """The same for Whisper or Parakeet; the corpus has its texts as they are written."""
+    from ..speech import families
     from ..speech.config.whisper import WhisperData
-    from ..speech.decoding.options import WhisperOptions
-    from ..speech.hub.whisper_files import open_checkpoint
+    from ..speech.jobs import fine_tuning_report
     from ..speech.pipeline.pipeline import Pipeline
-    from ..speech.training.whisper import written_corpus
-    from ..speech.whisper.recognizer import Whisper
-    from ..speech.whisper.tokens import Tokens
+    from ..speech.training.fine_tuning import written_corpus
 
     if arguments.weighted_paths or arguments.combine:
-        raise ValueError(f"{name} is Whisper, which takes no language models and no `--combine`.")
-    corpus = written_corpus.load(
-        WhisperData(arguments.corpus), Tokens(open_checkpoint(name))
-    ).corpus
-    engine = Whisper(name, WhisperOptions(), arguments.beam, None).engine()
+        raise ValueError(f"{name} is pretrained, and takes no language models and no `--combine`.")
+    tokens = fine_tuning_report.open_tokens(name)
+    corpus = written_corpus.load(WhisperData(arguments.corpus), tokens).corpus
+    engine = families.open_model(name, "auto", {"beam": arguments.beam})
     pipeline = Pipeline(engine, nbest=arguments.number)
 
     def read(utterances: list[Any]) -> list[Any]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import tyro
 
 from ..core.guards.texts import show
-from ..speech.config import hybrid_folder, whisper_folder
+from ..speech.config import fine_tuning_folder, hybrid_folder
 from .search import ModelOptions, load_options, parse_search
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class Arguments(ModelOptions):
 
     run: Annotated[str, tyro.conf.Positional]
     """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
-    `hybrid`), or Parakeet or Whisper by name or folder. Runs of transducers and Whisper get a
+    `hybrid`), or Parakeet or Whisper by name or folder. Runs other than of hybrids get a
     report."""
     corpus: str | None = None
     """Evaluate on another corpus (a manifest, or `prompts`), without a report: on its test split,
@@ -97,11 +97,11 @@ def main(words: list[str]) -> int:
     from . import _evaluate_written
 
     options = load_options(arguments, arguments.run, words)
-    # A run of Whisper is scored on the rows that it held out, unless another corpus is named.
-    if whisper_folder.is_run(arguments.run) and not (arguments.tune or arguments.sclite):
-        from ..speech.jobs import whisper_report
+    # A fine-tuned model is scored on the rows that it held out, unless another corpus is named.
+    if fine_tuning_folder.find_network(arguments.run) and not (arguments.tune or arguments.sclite):
+        from ..speech.jobs import fine_tuning_report
 
-        if whisper_report.is_own_corpus(Path(arguments.run), arguments.corpus):
+        if fine_tuning_report.is_own_corpus(Path(arguments.run), arguments.corpus):
             command = shlex.join(["gossamer", "evaluate", *words])
             return _evaluate_written.evaluate_run(Path(arguments.run), command, options)
     # In these cases, transcribe as `gossamer transcribe` does, and compare with written texts.

@@ -6,6 +6,7 @@ from typing import Any
 from ..core.guards.texts import show
 
 FIELDS = {
+    "parakeet": "Parakeet, fine-tuned on your recordings by adapters on 4 bits",
     "whisper": "Whisper, fine-tuned on your recordings: all weights, or adapters on 4 bits",
     "speech": "an LSTM transducer on telephone prompts or on your own recordings",
     "language-model": "an LSTM language model of a recognizer's labels, on any text",
@@ -21,6 +22,10 @@ COMMON = """  --run FOLDER                     run folder; the same command resu
   --learners.local-steps 20        steps between exchanges, for slow links
   --seed 1                         random seed"""
 USUAL = {  # the options that most runs need; the full list follows them
+    "parakeet": """
+  --data.corpus my/manifest.tsv    your recordings
+  --blocks 12                      upper blocks of the encoder that are adapted
+  --optimizer.epochs 4             passes over the recordings""",
     "whisper": """
   --data.corpus my/manifest.tsv    your recordings
   --from openai/whisper-small      the model to start from

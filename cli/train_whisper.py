@@ -1,16 +1,11 @@
 """``gossamer train whisper``: fine-tune Whisper in a resumable run folder."""
 
-import os
 import shlex
-import sys
 
 import tyro
 
-from ..core.guards.texts import show
-from ..core.training.host_memory import keep_freed_memory
-from ..speech.config import whisper_folder
 from ..speech.config.whisper import RUNS, WhisperRun
-from . import train
+from . import _fine_tuning
 
 DESCRIPTION = """Fine-tune Whisper on your recordings, and compare word errors before and after.
 The same command resumes an interrupted run.
@@ -33,14 +28,8 @@ def main(words: list[str]) -> int:
         description=DESCRIPTION,
         args=words,
     )
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # idle ones would spin beside those of XLA
-    keep_freed_memory(1 / 8)  # else clearing the pages of a step takes a fifth of its time
-    train.offer_devices(config)
-    from ..core import processes
-    from ..speech.jobs import whisper, whisper_report  # after parsing, for quick help
+    _fine_tuning.prepare(config)
+    from ..speech.jobs import whisper  # after parsing, for quick help
 
-    folder = whisper.train(config)
-    if processes.is_first():
-        show(f"For transformers: {folder / whisper_folder.MODEL}", file=sys.stderr)
-        whisper_report.score(folder, command)
+    _fine_tuning.report(whisper.train(config), command)
     return 0

@@ -15,18 +15,19 @@ import json
 import shutil
 import tempfile
 from pathlib import Path
+from typing import Literal
 
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.core.quantization import model_cache
 from gossamer.core.runs import run_folder
+from gossamer.speech.config.fine_tuning_folder import ADAPTERS, MODEL, PACKED
 from gossamer.speech.config.whisper import WhisperData
-from gossamer.speech.config.whisper_folder import ADAPTERS, MODEL, PACKED
 from gossamer.speech.corpora.corpus import Utterances
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.jobs import whisper_report
+from gossamer.speech.jobs import fine_tuning_report
 from gossamer.speech.scoring import word_error
 from gossamer.speech.scoring.whisper_normalizer import normalize
-from gossamer.speech.training.whisper import trainable_weights, written_corpus
-from gossamer.speech.whisper import quantized_weights
+from gossamer.speech.training.fine_tuning import adapters, written_corpus
 from gossamer.speech.whisper.tokens import Tokens
 
 
@@ -67,7 +68,11 @@ def read_split(name: str, split: str, minutes: float = 60) -> Utterances:
 
 
 def transcribe(
-    model: str | Path, utterances: Utterances, folder: Path, bits: int, scale: float = 1.0
+    model: str | Path,
+    utterances: Utterances,
+    folder: Path,
+    bits: Literal[4, 32],
+    scale: float = 1.0,
 ) -> list[str]:
     """Normalized transcripts."""
     key = repr((open_checkpoint(model).version, utterances.texts, bits, scale))
@@ -75,7 +80,7 @@ def transcribe(
     if not path.exists():
         with tempfile.TemporaryDirectory() as room:
             scaled = model if scale == 1 else write_scaled(Path(model), scale, Path(room))
-            heard = whisper_report.transcribe(scaled, utterances, bits=bits, language="en")
+            heard = fine_tuning_report.transcribe(scaled, utterances, bits=bits, language="en")
         folder.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps([x.transcripts[0].text for x in heard]))
     return [normalize(text, "en") for text in json.loads(path.read_text())]
@@ -86,15 +91,15 @@ def write_scaled(run: Path, scale: float, folder: Path) -> Path:
     config, checkpoint = run_folder.read_config(run), open_checkpoint(run)
     if not config["rank"]:
         start = open_checkpoint(config["start_from"]).load_params()
-        params = trainable_weights.interpolate(start, checkpoint.load_params(), scale)
+        params = adapters.interpolate(start, checkpoint.load_params(), scale)
         checkpoint.save(folder / MODEL, params, None)
         return folder / MODEL
     shutil.copy(run / "config.json", folder)
     for name in (MODEL, PACKED):
         (folder / name).symlink_to((run / name).resolve())
-    trained = quantized_weights.read(run / ADAPTERS)
-    scaled = trainable_weights.interpolate(dict.fromkeys(trained, 0.0), trained, scale)
-    quantized_weights.write(folder / ADAPTERS, scaled)
+    trained = model_cache.read_run([run / ADAPTERS])
+    scaled = adapters.interpolate(dict.fromkeys(trained, 0.0), trained, scale)
+    model_cache.write(folder / ADAPTERS, scaled)
     return folder
 
 

@@ -22,8 +22,9 @@ from gossamer.core.training.host_memory import keep_freed_memory
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.config.whisper import WhisperData, WhisperRun
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.training.whisper import token_loss, trainable_weights, written_corpus
-from gossamer.speech.training.whisper.window_batches import Examples, WindowBatches
+from gossamer.speech.training.fine_tuning import written_corpus
+from gossamer.speech.training.fine_tuning.window_batches import Examples, WindowBatches
+from gossamer.speech.training.whisper import token_loss, trainable_weights
 from gossamer.speech.whisper import quantized_weights
 from gossamer.speech.whisper.tokens import Tokens
 
@@ -43,7 +44,9 @@ def main() -> None:
     tokens, data = Tokens(checkpoint), WhisperData(options.list, "en")
     corpus, _ = written_corpus.as_labels(written_corpus.load(data, tokens).corpus, {}, tokens)
     prefixes = [tuple(tokens.prefix("en"))] * len(corpus.train)
-    examples = Examples(corpus.train, prefixes, corpus.vocabulary, filters=80)
+    examples = Examples(
+        corpus.train, prefixes, corpus.vocabulary, functools.partial(token_loss.hear, 80)
+    )
     plan = WindowBatches(examples, data, num_learners=1, seed=0)
     numbers = np.linspace(0, plan.count_steps(1), options.batches + 2, dtype=int)[1:-1]
     batches = [jax.tree.map(lambda x: x[0], plan.load(number)) for number in numbers]

@@ -94,6 +94,12 @@ def write(path: Path, params: Params, notes: dict[str, Any] | None = None) -> No
     weight_file.write(path, weight_file.Contents(params, {}, notes or {}))
 
 
+def read_run(paths: Sequence[Path]) -> Params:
+    """The parameters in some files of a run that fine-tunes: its base, its adapters, or both."""
+    contents = (weight_file.read(path, "train anew in another folder") for path in paths)
+    return {name: x for each in contents for name, x in each.leaves.items()}
+
+
 def read_shared(files: QuantizedFiles, bits: int) -> Params:
     """The parameters of a model in one file, with their own width; for 32 bits, dequantized."""
     if bits == 8 != files.notes["bits"]:

@@ -7,14 +7,16 @@ from pathlib import Path
 
 from ...core import hub_names
 from ...core.quantization.files import packed_file
-from . import whisper_folder
+from .fine_tuning_folder import find_network
 
 _HUB_NAME = re.compile(r"(?!runs/)(?P<owner>\w[\w.-]*)/[\w.-]+(@\S+)?")  # OWNER/NAME@REVISION
 
 
 def is_parakeet(model: str | Path) -> bool:
     """Whether a model is Parakeet; for a name on the hub that downloads its settings."""
-    if not is_pretrained(model) or whisper_folder.is_run(model):
+    if network := find_network(model):
+        return network == "parakeet"
+    if not is_pretrained(model):
         return False
     from ...core.models import quantized_files
 
@@ -23,9 +25,9 @@ def is_parakeet(model: str | Path) -> bool:
 
 
 def is_pretrained(model: str | Path) -> bool:
-    """Whether a model is one of transformers, PEFT or `gossamer quantize`, or a Whisper run."""
+    """Whether a model is one of transformers, PEFT or `gossamer quantize`, or a run of such."""
     names = "adapter_config.json", "quantized.safetensors"
-    if whisper_folder.is_run(model) or any(os.path.isfile(Path(model, name)) for name in names):
+    if find_network(model) or any(os.path.isfile(Path(model, name)) for name in names):
         return True
     if os.path.isfile(model):
         return (packed_file.read_format(model) or "").startswith("gossamer-quantized-network")

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import tyro
 
@@ -90,26 +90,31 @@ class WhisperRun:
 
     def check(self) -> None:
         """Refuses options that are out of range."""
-        check_ranges(
-            self,
-            positive=(
-                "data.batch_seconds",
-                "optimizer.epochs",
-                "optimizer.steps",
-                "optimizer.peak_learning_rate",
-                "optimizer.clip_norm",
-                "interpolation",
-                "log_every",
-                "checkpoint_every",
-            ),
-            at_least_0=("rank", "validate_every", "seed"),
-            fractions=("interpolation", "data.join_probability", "optimizer.warmup"),
-        )
-        windows = self.data.windows
-        if not windows or not all(1 <= seconds <= 30 for seconds in windows):
-            raise ValueError(f"`data.windows` must lie between 1 and 30 s, got {windows}.")
-        self.augmentation.check()
-        self.label_noise.check()
+        check_fine_tuning(self)
+
+
+def check_fine_tuning(run: Any) -> None:
+    """Refuses what is out of range of the options that Whisper's and Parakeet's runs share."""
+    check_ranges(
+        run,
+        positive=(
+            "data.batch_seconds",
+            "optimizer.epochs",
+            "optimizer.steps",
+            "optimizer.peak_learning_rate",
+            "optimizer.clip_norm",
+            "interpolation",
+            "log_every",
+            "checkpoint_every",
+        ),
+        at_least_0=("rank", "validate_every", "seed"),
+        fractions=("interpolation", "data.join_probability", "optimizer.warmup"),
+    )
+    windows = run.data.windows
+    if not windows or not all(1 <= seconds <= 30 for seconds in windows):
+        raise ValueError(f"`data.windows` must lie between 1 and 30 s, got {windows}.")
+    run.augmentation.check()
+    run.label_noise.check()
 
 
 RUNS = {

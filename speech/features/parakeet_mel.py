@@ -32,6 +32,12 @@ def extract(waveforms: Any, lengths: Any, num_filters: int) -> tuple[Any, Any]:
         Features ``[batch, samples // 160, num_filters]``, zero where padded, and ``[batch]``, the
         frames before the padding.
     """
+    energies, num_frames = log_energies(waveforms, lengths, num_filters)
+    return standardize(energies, num_frames), num_frames
+
+
+def log_energies(waveforms: Any, lengths: Any, num_filters: int) -> tuple[Any, Any]:
+    """What `extract` gives, before it is standardized."""
     xp = waveforms.__array_namespace__()  # numpy or jax.numpy
     num_samples = waveforms.shape[1]
     previous = xp.pad(waveforms, ((0, 0), (1, 0)))[:, :-1]
@@ -44,15 +50,18 @@ def extract(waveforms: Any, lengths: Any, num_filters: int) -> tuple[Any, Any]:
     analysis, filters = _constants(num_filters)
     spectrum = frames @ analysis
     power = spectrum[..., : len(filters)] ** 2 + spectrum[..., len(filters) :] ** 2
-    energies = xp.log(power @ filters + _POWER_FLOOR)
+    return xp.log(power @ filters + _POWER_FLOOR), lengths // HOP
 
-    num_frames = lengths // HOP
-    valid = (np.arange(len(starts))[None] < num_frames[:, None])[..., None]
+
+def standardize(energies: Any, num_frames: Any) -> Any:
+    """Gives each filter of each recording the mean 0 and the variance 1, and its padding zeros."""
+    xp = energies.__array_namespace__()
+    valid = (np.arange(energies.shape[1])[None] < num_frames[:, None])[..., None]
     count = num_frames[:, None, None].astype(np.float32)
     mean = xp.where(valid, energies, 0).sum(1, keepdims=True) / xp.maximum(count, 1)
     deviations = xp.where(valid, energies - mean, 0)
     variance = (deviations**2).sum(1, keepdims=True) / xp.maximum(count - 1, 1)
-    return deviations / (xp.sqrt(variance) + _DEVIATION_FLOOR), num_frames
+    return deviations / (xp.sqrt(variance) + _DEVIATION_FLOOR)
 
 
 @lru_cache

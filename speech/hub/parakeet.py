@@ -6,7 +6,8 @@
 
 Parameters are the tensors of the checkpoint by their names, as transformers' `ParakeetForTDT` and
 `ParakeetForRNNT` save them; sizes follow from their shapes. Every function runs batched on any
-platform, and takes quantized parameters through `deployed`.
+platform, and takes quantized parameters through `deployed`. A linear layer, or the input matrix of
+an LSTM, multiplies by W + B A if it has ``lora_A`` ``[rank, in]`` and ``lora_B`` ``[out, rank]``.
 
 References:
     D. Rekesh et al., "Fast Conformer with Linearly Scalable Attention for Efficient Speech
@@ -24,6 +25,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...core import depthwise
+from ...core.accelerators import unfused
 from ...core.layers.attention import attend_relative
 from ...core.layers.recurrence import LSTMState, lstm_scan
 
@@ -157,7 +159,8 @@ def predict(params: Params, tokens: jax.Array, state: State) -> tuple[jax.Array,
             params[f"decoder.lstm.{kind}_l{layer}"].astype(x.dtype)
             for kind in ("weight_ih", "bias_ih", "weight_hh", "bias_hh")
         )
-        projected = x @ weight.T + _along_last(bias + recurrent_bias, x)
+        projected = _add_adapter(params, f"decoder.lstm.weight_ih_l{layer}", x, x @ weight.T)
+        projected += _along_last(bias + recurrent_bias, x)
         x, after = lstm_scan(projected, recurrent.T, before, {})
         states.append(after)
     return _dense(params, "decoder.decoder_projector", x).swapaxes(0, 1), states
@@ -214,8 +217,15 @@ def _convolve(params: Params, name: str, x: jax.Array, stride: int) -> jax.Array
 def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
     """A linear layer, or a convolution of one tap, on the last axis."""
     weight = params[f"{name}.weight"].astype(x.dtype)
-    y = x.reshape(-1, x.shape[-1]) @ weight.reshape(len(weight), -1).T
+    rows = x.reshape(-1, x.shape[-1])
+    y = _add_adapter(params, name, rows, rows @ weight.reshape(len(weight), -1).T)
     return _add_bias(params, name, y.reshape(*x.shape[:-1], -1))
+
+
+def _add_adapter(params: Params, name: str, x: jax.Array, product: jax.Array) -> jax.Array:
+    if f"{name}.lora_A" not in params:
+        return product
+    return product + unfused(x @ params[f"{name}.lora_A"].T @ params[f"{name}.lora_B"].T)
 
 
 def _layer_norm(params: Params, name: str, x: jax.Array) -> jax.Array:

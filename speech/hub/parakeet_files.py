@@ -1,19 +1,25 @@
 """Checkpoints of Parakeet as transformers saves them: their settings, tokens and weights."""
 
 import dataclasses
+import json
 import re
+import shutil
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import safetensors.numpy
 import tokenizers
 
+from ...core.files import whole_folder
 from ...core.models import quantized_files
-from ...core.models.model_files import ModelFiles
+from ...core.models.model_files import WEIGHTS, ModelFiles
+from ..config import fine_tuning_folder
 from ..text import Pieces
 
 MODEL_TYPES = "parakeet_tdt", "parakeet_rnnt"
 SETTINGS = "config.json", "processor_config.json", "preprocessor_config.json"
+_PROCESSOR = *SETTINGS[1:], "generation_config.json", "tokenizer.json", "tokenizer_config.json"
 
 # What `hub.parakeet` and `features.parakeet_mel` compute, by the names that transformers gives the
 # settings. These are its defaults too, so a checkpoint may leave them out.
@@ -79,6 +85,8 @@ class Checkpoint:
     num_filters: int  # of the features
     scales_input: bool
     approximate_size: int  # weights of the encoder's blocks, known before any is downloaded
+    num_blocks: int
+    packed: tuple[Path, ...] = ()  # of a run, the files of its 4-bit base and its adapters
 
     def load_params(self, *, mapped: bool = False) -> dict[str, np.ndarray]:
         """The parameters of the functions of `parakeet`; if `mapped`, views of their files."""
@@ -92,13 +100,39 @@ class Checkpoint:
             )
         return {name: x for name, x in tensors.items() if not name.endswith("num_batches_tracked")}
 
+    def find_processor(self) -> list[Path]:
+        """The files that transformers needs beside the weights and config.json."""
+        return [path for path in map(self.files.find, _PROCESSOR) if path is not None]
+
+    def save(self, folder: Path, params: dict[str, np.ndarray]) -> None:
+        """Atomically writes a folder for transformers: these settings, with other parameters."""
+        config = self.files.read_json("config.json") | {"dtype": "float32"}
+        counters = {  # which PyTorch's batch normalization expects, and only training reads
+            name.replace("running_mean", "num_batches_tracked"): np.zeros((), np.int64)
+            for name in params
+            if name.endswith("running_mean")
+        }
+        with whole_folder.draft(folder) as draft:
+            for path in self.find_processor():
+                shutil.copyfile(path, draft / path.name)
+            (draft / "config.json").write_text(
+                json.dumps(config, indent=2) + "\n", encoding="utf-8"
+            )
+            try:
+                safetensors.numpy.save_file(params | counters, draft / WEIGHTS, {"format": "pt"})
+            except safetensors.SafetensorError as error:
+                raise OSError(f"{folder}: cannot be written ({error}); make room.") from None
+
 
 def open_checkpoint(name: str | Path) -> Checkpoint:
-    """Finds a model by its name on the hub, its folder, or its file of `gossamer quantize`.
+    """Finds a model by its name on the hub, its folder or run, or its file of `gossamer quantize`.
 
     Raises:
         ValueError: if there is none, or it is another kind of model.
     """
+    if fine_tuning_folder.find_network(name):
+        model, packed = fine_tuning_folder.find_results(Path(name))
+        return dataclasses.replace(open_checkpoint(model), packed=packed)
     files = quantized_files.open_any(name)
     config = files.read_json("config.json")
     if config.get("model_type") not in MODEL_TYPES:
@@ -143,4 +177,5 @@ def _read_settings(
         num_filters=encoder["num_mel_bins"],
         scales_input=encoder["scale_input"],
         approximate_size=encoder["num_hidden_layers"] * size * (4 * wide + 8 * size),
+        num_blocks=encoder["num_hidden_layers"],
     )

@@ -14,7 +14,7 @@ import tokenizers
 from ...core.files import whole_folder
 from ...core.models.model_files import WEIGHTS, ModelFiles
 from ...core.models.quantized_files import QuantizedFiles, open_any
-from ..config import whisper_folder
+from ..config import fine_tuning_folder
 from .whisper_constants import HEAD
 
 SETTINGS = "config.json", "generation_config.json"
@@ -126,8 +126,9 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
     Raises:
         ValueError: if there is none, or it is another kind of model.
     """
-    if whisper_folder.is_run(name):
-        return _open_run(Path(name))
+    if fine_tuning_folder.find_network(name):
+        model, packed = fine_tuning_folder.find_results(Path(name))
+        return dataclasses.replace(open_checkpoint(model), name=str(name), packed=packed)
     files = open_any(name)
     config = files.read_json("config.json")
     if config.get("model_type") != "whisper":
@@ -143,15 +144,3 @@ def open_checkpoint(name: str | Path) -> Checkpoint:
     if isinstance(files, QuantizedFiles):
         return QuantizedCheckpoint(**vars(files), version="", packed=(files.path,))
     return Checkpoint(**vars(files), version=files.digest_weights())
-
-
-def _open_run(folder: Path) -> Checkpoint:
-    """The fine-tuned model of a finished run, with its 4-bit base and adapters if it has both."""
-    if not (folder / whisper_folder.MODEL).is_dir():
-        raise ValueError(f"{folder}: the run has not finished; its `gossamer train` resumes it.")
-    files = folder / whisper_folder.PACKED, folder / whisper_folder.ADAPTERS
-    checkpoint = open_checkpoint(folder / whisper_folder.MODEL)
-    packed = tuple(filter(Path.exists, files))
-    return dataclasses.replace(
-        checkpoint, name=str(folder), packed=packed if len(packed) > 1 else ()
-    )

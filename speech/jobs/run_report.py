@@ -13,6 +13,7 @@ from ...core.guards.texts import show as show_text
 from ...core.quantization.policy import is_quantized
 from ...core.runs import run_folder
 from ..config.hybrid import HybridRun
+from ..config.parakeet import ParakeetRun
 from ..config.run import CompressionConfig, LearnersConfig, SpeechConfig
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus, Utterances
@@ -44,7 +45,10 @@ def summarize(
 
 
 def describe(
-    config: SpeechConfig | HybridRun | WhisperRun, folder: Path, data: Corpus, result: Evaluation
+    config: SpeechConfig | HybridRun | WhisperRun | ParakeetRun,
+    folder: Path,
+    data: Corpus,
+    result: Evaluation,
 ) -> RunSummary:
     """The summary of a run of any family, with 0 in place of the recognizer's size."""
     number = config.learners.number

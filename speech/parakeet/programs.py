@@ -43,12 +43,13 @@ class Programs:
         folder: keeps the compiled programs for later processes.
 
     Attributes:
+        num_filters: of its features.
         predictor: one step of it, as the searches of `transcriber` take it.
         joiner: likewise. Both number tokens as `Tokens` does.
     """
 
     def __init__(self, checkpoint: Checkpoint, params: Any, bits: int, folder: Path):
-        self._checkpoint = checkpoint
+        self._checkpoint, self.num_filters = checkpoint, checkpoint.num_filters
         transform = deployed if bits < 32 else None
         self._programs = compiled.Programs(folder, _SOURCES, transform, f"{calls.register()}")
 
@@ -77,16 +78,26 @@ class Programs:
 
     def encode(self, waveforms: Sequence[np.ndarray], window: int) -> list[np.ndarray]:
         """Encodes recordings that fit one of `WINDOWS` as a batch, each to ``[frames, size]``."""
-        shape = _round_up(len(waveforms)), window
         with blas.single_threaded():
-            x, valid = self._subsample(waveforms, shape)
-        run = self._programs.run
-        for block, distance_keys in zip(self._blocks, self._distance_keys, strict=True):
-            x = run(parakeet.apply_block, block, shape, x, valid, distance_keys)
-        encoded = np.asarray(run(parakeet.project, self._projector, shape, x))
+            features = [*map(self._extract, waveforms)]
+        x, valid = self.run_blocks(features, window, len(self._blocks))
+        encoded = np.asarray(self._programs.run(parakeet.project, self._projector, valid.shape, x))
         if not np.isfinite(encoded).all():
             raise FloatingPointError("Parakeet's outputs are not finite; its weights are damaged.")
         return [encoded[row, valid[row]] for row in range(len(waveforms))]
+
+    def run_blocks(
+        self, features: Sequence[np.ndarray], window: int, number: int
+    ) -> tuple[Any, np.ndarray]:
+        """The output ``[rows, window, size]`` of the first blocks, and which frames are no padding.
+
+        There are as many rows as the next power of two to the number of recordings.
+        """
+        shape = _round_up(len(features)), window
+        x, valid = self._subsample(features, shape)
+        for block, distance_keys in zip(self._blocks[:number], self._distance_keys, strict=False):
+            x = self._programs.run(parakeet.apply_block, block, shape, x, valid, distance_keys)
+        return x, valid
 
     def compile_all(self, max_batch: int, max_rows: int) -> None:
         """Runs every program once: for batches, and for rows of a search, up to so many."""
@@ -97,8 +108,12 @@ class Programs:
             predicted, _ = self._predict(np.zeros(rows, int), state)
             self._join(predicted, predicted)
 
+    def _extract(self, waveform: np.ndarray) -> np.ndarray:
+        samples = np.asarray(waveform, np.float32)[None]
+        return parakeet_mel.extract(samples, np.array([samples.size]), self.num_filters)[0][0]
+
     def _subsample(
-        self, waveforms: Sequence[np.ndarray], shape: tuple[int, int]
+        self, recordings: Sequence[np.ndarray], shape: tuple[int, int]
     ) -> tuple[np.ndarray, np.ndarray]:
         """The first block's input ``[*shape, size]``, and which of its frames are no padding.
 
@@ -109,10 +124,8 @@ class Programs:
         num_filters, scales_input = self._checkpoint.num_filters, self._checkpoint.scales_input
         features = np.zeros((batch, (frames + _CHUNK) * factor, num_filters), np.float32)
         lengths = np.zeros(batch, np.int32)
-        for row, waveform in enumerate(waveforms):
-            samples = np.asarray(waveform, np.float32)[None]
-            (own,), (length,) = parakeet_mel.extract(samples, np.array([samples.size]), num_filters)
-            features[row, :length], lengths[row] = own, length
+        for row, own in enumerate(recordings):
+            features[row, : len(own)], lengths[row] = own, len(own)
 
         def subsample(params: Any, features: jax.Array, lengths: jax.Array) -> jax.Array:
             return parakeet.subsample(params, features, lengths, scales_input=scales_input)[0]

@@ -38,6 +38,8 @@ def load(checkpoint: Checkpoint, bits: int) -> dict[str, Any]:
     files = checkpoint.files
     if isinstance(files, QuantizedFiles):
         return model_cache.read_shared(files, bits)
+    if bits == 4 and checkpoint.packed:
+        return model_cache.read_run(checkpoint.packed)
     if bits == 32:
         _check_resources(checkpoint, bits)
         tensors = checkpoint.load_params(mapped=True)

@@ -156,7 +156,7 @@ def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
     cost.
     """
     _, num_frames, num_nodes = log_probs.blank.shape
-    lengths, label_lengths = _lengths(logit_paddings, label_paddings)
+    lengths, label_lengths = count_lengths(logit_paddings, label_paddings)
     frame = jnp.arange(num_frames + 1)[None, :, None]
     node = jnp.arange(num_nodes)[None, None, :]
     # That path is blanks after the sequence's last frame, then labels in an extra frame T.
@@ -179,13 +179,15 @@ def _crossings(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
 def _inside(log_probs: Arcs, logit_paddings, label_paddings) -> Arcs:
     """Which arcs belong to a sequence, ``[batch, T, U + 1]`` each."""
     _, num_frames, num_nodes = log_probs.blank.shape
-    lengths, label_lengths = _lengths(logit_paddings, label_paddings)
+    lengths, label_lengths = count_lengths(logit_paddings, label_paddings)
     real_frame = jnp.arange(num_frames)[None, :, None] < lengths
     node = jnp.arange(num_nodes)[None, None, :]
     return Arcs(real_frame & (node <= label_lengths), real_frame & (node < label_lengths))
 
 
-def _lengths(logit_paddings, label_paddings) -> tuple[jax.Array, jax.Array]:
+def count_lengths(
+    logit_paddings: jax.Array, label_paddings: jax.Array
+) -> tuple[jax.Array, jax.Array]:
     """Frames and labels of each sequence, ``[batch, 1, 1]``; no labels where no frames are."""
     frames, labels = (
         jnp.sum(1 - x.astype(jnp.int32), axis=1)[:, None, None]

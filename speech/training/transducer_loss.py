@@ -13,6 +13,7 @@ one pass over the logits, with the normalizer from the forward pass, and no arra
 log-probabilities.  `joint_transducer_loss` goes further and never holds the logits of more than a
 few frames: it computes them tile by tile, once for b and l and once more for their gradients.
 
+With `durations` the last logits are those of how many frames an arc takes, see `duration_lattice`.
 Neither loss is reduced; mind that averages over utterances and over labels differ.
 
 References:
@@ -22,12 +23,14 @@ References:
 """
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import jax
 import jax.numpy as jnp
 from jax.ad_checkpoint import checkpoint_name
 
+from .duration_lattice import duration_loss
 from .lattice import FLOOR, Arcs, lattice_loss
 
 Joiner = Callable[[jax.Array, jax.Array], jax.Array]
@@ -41,6 +44,8 @@ def transducer_loss(
     labels: jax.Array,
     label_paddings: jax.Array,
     blank_id: int = 0,
+    *,
+    durations: Sequence[int] | None = None,
 ) -> jax.Array:
     """Negative log-probability of the labels, summed over alignments.
 
@@ -54,6 +59,8 @@ def transducer_loss(
         labels: ``[batch, U]`` integers; values in the padding do not matter.
         label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
         blank_id: index of the blank.
+        durations: of a token-and-duration transducer (TDT), such as ``(0, 1, 2, 3, 4)``: the frames
+            for which further logits after those of the vocabulary stand.
 
     Returns:
         ``[batch]``, never negative.
@@ -67,7 +74,8 @@ def transducer_loss(
         Array([2.6026897], dtype=float32)
     """
     _check_shapes(logits.shape[:3], logit_paddings, labels, label_paddings)
-    return lattice_loss(arc_log_probs(logits, labels, blank_id), logit_paddings, label_paddings)
+    log_probs = _node_log_probs(logits, labels, blank_id, durations)
+    return _sum_alignments(log_probs, durations, logit_paddings, label_paddings)
 
 
 def joint_transducer_loss(
@@ -80,6 +88,7 @@ def joint_transducer_loss(
     blank_id: int = 0,
     *,
     frames_per_tile: int | None = None,
+    durations: Sequence[int] | None = None,
 ) -> jax.Array:
     """`transducer_loss` of a joiner's logits, of which only a few frames exist at a time.
 
@@ -96,6 +105,7 @@ def joint_transducer_loss(
         label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
         blank_id: index of the blank.
         frames_per_tile: see `joint_arc_log_probs`.
+        durations: see `transducer_loss`.
 
     Returns:
         ``[batch]``, never negative.
@@ -110,10 +120,9 @@ def joint_transducer_loss(
     """
     nodes = (*encoded.shape[:2], predicted.shape[1])
     _check_shapes(nodes, encoded_paddings, labels, label_paddings)
-    log_probs = joint_arc_log_probs(
-        joiner, encoded, predicted, labels, blank_id, frames_per_tile=frames_per_tile
-    )
-    return lattice_loss(log_probs, encoded_paddings, label_paddings)
+    read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
+    log_probs = _read_tiles(read, joiner, encoded, predicted, frames_per_tile)
+    return _sum_alignments(log_probs, durations, encoded_paddings, label_paddings)
 
 
 def joint_arc_log_probs(
@@ -143,7 +152,40 @@ def joint_arc_log_probs(
     Raises:
         ValueError: if `blank_id` or `frames_per_tile` is out of range.
     """
-    tiled = functools.partial(_tiled_arcs, joiner, encoded, predicted, labels, blank_id)
+    read = functools.partial(arc_log_probs, labels=labels, blank_id=blank_id)
+    return _read_tiles(read, joiner, encoded, predicted, frames_per_tile)
+
+
+def _node_log_probs(
+    logits: jax.Array, labels: jax.Array, blank_id: int, durations: Sequence[int] | None
+) -> tuple[Arcs, jax.Array | None]:
+    """All that the lattice needs of the logits: the arcs of tokens, and those of any durations."""
+    if durations is None:
+        return arc_log_probs(logits, labels, blank_id), None
+    if len(set(durations)) < len(durations) or min(durations, default=-1) < 0 or not any(durations):
+        raise ValueError(f"`durations` must differ, be at least 0 and not all 0, got {durations}.")
+    of_tokens, of_durations = jnp.split(logits, [logits.shape[-1] - len(durations)], axis=-1)
+    return arc_log_probs(of_tokens, labels, blank_id), jax.nn.log_softmax(_widen(of_durations))
+
+
+def _sum_alignments(
+    log_probs: tuple[Arcs, jax.Array | None], durations: Sequence[int] | None, *paddings: jax.Array
+) -> jax.Array:
+    of_tokens, of_durations = log_probs
+    if durations is None or of_durations is None:
+        return lattice_loss(of_tokens, *paddings)
+    return duration_loss(of_tokens, of_durations, durations, *paddings)
+
+
+def _read_tiles(
+    read: Callable[[jax.Array], Any],
+    joiner: Joiner,
+    encoded: jax.Array,
+    predicted: jax.Array,
+    frames_per_tile: int | None,
+) -> Any:
+    """What `read` makes of the logits, in tiles as `joint_arc_log_probs` describes them."""
+    tiled = functools.partial(_scan_tiles, read, joiner, encoded, predicted)
     if frames_per_tile is not None:
         if frames_per_tile < 1:
             raise ValueError(f"`frames_per_tile` must be at least 1, got {frames_per_tile}.")
@@ -157,15 +199,14 @@ def joint_arc_log_probs(
     )
 
 
-def _tiled_arcs(
+def _scan_tiles(
+    read: Callable[[jax.Array], Any],
     joiner: Joiner,
     encoded: jax.Array,
     predicted: jax.Array,
-    labels: jax.Array,
-    blank_id: int,
     frames_per_tile: int,
-) -> Arcs:
-    """Log-probabilities of all arcs, by a scan that runs the joiner on a few frames at a time."""
+) -> Any:
+    """Arrays ``[batch, T, U + 1, ...]``, by a scan of the joiner over a few frames at a time."""
     batch, num_frames, size = encoded.shape
     num_tiles = -(-num_frames // frames_per_tile)
     extra = num_tiles * frames_per_tile - num_frames
@@ -179,11 +220,11 @@ def _tiled_arcs(
         policy=jax.checkpoint_policies.save_only_these_names(_NORMALIZER),
     )
     def tile_log_probs(tile):
-        return arc_log_probs(joiner(tile, predicted[:, None]), labels, blank_id)
+        return read(joiner(tile, predicted[:, None]))
 
     _, log_probs = jax.lax.scan(lambda _, tile: (None, tile_log_probs(tile)), None, tiles)
     return jax.tree.map(
-        lambda x: x.swapaxes(0, 1).reshape(batch, -1, x.shape[-1])[:, :num_frames], log_probs
+        lambda x: x.swapaxes(0, 1).reshape(batch, -1, *x.shape[3:])[:, :num_frames], log_probs
     )
 
 

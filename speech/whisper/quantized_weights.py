@@ -12,7 +12,6 @@ from ...core.files import whole_file
 from ...core.files.caching import cache_dir
 from ...core.models import quantized_files
 from ...core.quantization import PretrainedNetwork, model_cache
-from ...core.quantization.files import weight_file
 from ..corpora import calibration_speech
 from ..features import whisper_mel
 from ..hub import whisper
@@ -56,7 +55,7 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
     if bits == 32:
         return {name: np.asarray(x, np.float32) for name, x in checkpoint.load_params().items()}
     if bits == 4 and checkpoint.packed:
-        return {name: x for path in checkpoint.packed for name, x in read(path).items()}
+        return model_cache.read_run(checkpoint.packed)
     name = f"{bits}-bits-lean.safetensors" if lean else f"{bits}-bits.safetensors"
     folder = model_cache.find_folder(cache_folder(), checkpoint.version, _RECIPE)
     quantize = functools.partial(_quantize, checkpoint, tokens, bits, lean=lean)
@@ -95,16 +94,6 @@ def _quantize(
         max_bytes=int(size) if bits == 4 and not lean else None,
         checkpoints=blocks,
     )
-
-
-def read(path: Path) -> dict[str, Any]:
-    """Reads the quantized parameters that a fine-tuning run has stored."""
-    return weight_file.read(path, "train anew in another folder").leaves
-
-
-def write(path: Path, params: dict[str, Any]) -> None:
-    """Atomically writes the quantized parameters of a fine-tuning run."""
-    model_cache.write(path, params)
 
 
 def _calibration_batches(tokens: Tokens, filters: int) -> Iterator[tuple[np.ndarray, ...]]:

@@ -25,7 +25,7 @@ from gossamer.language.translation.config import DataConfig as PairsConfig
 from gossamer.speech.config.run import DataConfig, SpeechConfig
 from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.training import training_data
-from gossamer.speech.training.whisper import written_corpus as whisper_data
+from gossamer.speech.training.fine_tuning import written_corpus as whisper_data
 
 WRITTEN = [('"fine"', "pos"), ("'@anna good", "nég"), ("dull", "ne\u0301g"), ("odd", "#N/A")]
 READ = {

@@ -1,1 +1,1 @@
-"""Fine-tuning of Whisper: its data, batches, trainable parameters and loss."""
+"""Fine-tuning of Whisper: its trainable parameters and its loss."""

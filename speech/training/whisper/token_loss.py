@@ -8,7 +8,7 @@ targets y, or the decoder's inputs y'.  The tokens of language and task are give
 
 import dataclasses
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
@@ -20,9 +20,23 @@ from ....core.training.step import Loss
 from ...config.run import AugmentationConfig, SpeechConfig
 from ...features.augmentation import length_perturb, sequence_noise, spec_augment
 from ...features.mel import STACK
+from ...features.whisper_mel import RATE, window
 from ..perturbation import Batch, TokenLogits, noisy_prefixes, smoothed_targets
 
 Apply = Callable[[Any, jax.Array, jax.Array], jax.Array]  # (params, features, tokens) -> logits
+_FRAMES = 50  # of the encoder in a second, each of two frames of features
+
+
+def hear(
+    filters: int, sounds: Sequence[np.ndarray], seconds: float, _step: int | None
+) -> dict[str, np.ndarray]:
+    """Log-mel ``features`` ``[rows, frames, filters]`` and ``paddings``; the loss augments."""
+    frames = 2 * round(_FRAMES * seconds)
+    audio_frames = np.array([len(sound) * 2 * _FRAMES / RATE for sound in sounds])
+    return {
+        "features": np.stack([window(sound, frames, filters) for sound in sounds]),
+        "paddings": (np.arange(frames) >= audio_frames[:, None]).astype(np.float32),
+    }
 
 
 def loss_function(

@@ -10,11 +10,12 @@ import pytest
 import gossamer
 from gossamer.cli import demo
 from gossamer.cli.main import main
+from gossamer.core.quantization import model_cache
 from gossamer.core.runs import metrics
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub import whisper
 from gossamer.speech.hub.whisper_files import open_checkpoint
-from gossamer.speech.training.whisper.window_batches import WindowBatches
+from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
 from gossamer.speech.whisper import quantized_weights
 from gossamer.speech.whisper.tokens import Tokens
 
@@ -70,7 +71,7 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
         prefixes.extend(of_rows)
         raise InterruptedError
 
-    monkeypatch.setattr("gossamer.speech.jobs.whisper.Examples", stop_at_examples)
+    monkeypatch.setattr("gossamer.speech.jobs.fine_tuning.Examples", stop_at_examples)
     train(f"--from {tuned} --rank 0 --run run")
     assert "The model names the language de" in capsys.readouterr().err
     assert set(prefixes) == {tuple(Tokens(open_checkpoint(miniature)).prefix("de"))}
@@ -128,7 +129,7 @@ def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monk
 )
 def test_other_learners_train_both_factors(train, words):
     assert train(f"--optimizer.steps 5 --learners 2 --validate-every 0 --run run {words}") == 0
-    trained = quantized_weights.read(open_checkpoint("run").packed[1])
+    trained = model_cache.read_run(open_checkpoint("run").packed[1:])
     assert np.all(trained["encoder.layers.0.fc1.lora_B"].any(axis=0))
     assert np.abs(trained["encoder.layers.0.fc1.lora_A"]).max() > 64**-0.5  # its first bound
 

@@ -1,6 +1,7 @@
 """Windows hold each recording once an epoch, with its own text, whatever was loaded before."""
 
 import dataclasses
+import functools
 import pickle
 
 import numpy as np
@@ -9,7 +10,8 @@ import pytest
 from gossamer.speech.config.whisper import WhisperData
 from gossamer.speech.corpora.corpus import Utterance, Utterances
 from gossamer.speech.text import Vocabulary
-from gossamer.speech.training.whisper.window_batches import Examples, WindowBatches
+from gossamer.speech.training.fine_tuning.window_batches import Examples, WindowBatches
+from gossamer.speech.training.whisper import token_loss
 
 TEXTS = [chr(65 + number) * (1 + number % 3) for number in range(24)]
 DATA = WhisperData(batch_seconds=4.0, windows=(1.0, 2.0, 4.0), join_probability=0.3)
@@ -23,7 +25,8 @@ def examples():
     )
     others = [[text.lower()] for text in TEXTS]
     vocabulary = Vocabulary.of(TEXTS + [text.lower() for text in TEXTS])
-    return Examples(utterances, [(7, number % 2) for number in range(24)], vocabulary, 80, others)
+    hear = functools.partial(token_loss.hear, 80)
+    return Examples(utterances, [(7, number % 2) for number in range(24)], vocabulary, hear, others)
 
 
 def test_rows_hold_whole_recordings_of_one_language(examples):

@@ -1,13 +1,13 @@
 """Recordings with their texts as written, and those texts as labels.
 
-The regularizers of transducers work on characters of a `Vocabulary`.  So each token of Whisper is
+The regularizers of transducers work on characters of a `Vocabulary`.  So each token of a model is
 spelled as a character here, and the vocabulary holds the tokens that the corpus uses.
 """
 
 import dataclasses
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
@@ -20,14 +20,40 @@ from ...corpora.corpus import Corpus
 from ...features.whisper_mel import RATE
 from ...text import Vocabulary, remove_marks
 from ...whisper.programs import LENGTH
-from ...whisper.tokens import Tokens
 
-MOST_LABELS = LENGTH - 4  # beside the prefix
+MOST_LABELS = LENGTH - 4  # what Whisper takes beside its prefix; more than anyone says in 30 s
 _FIRST = 0x10000  # code point of the token 0, beyond the surrogates
 _ATTRIBUTIONS = {
     "prompts": corpus.ATTRIBUTION,
     "italian": "Telephone prompts: Asterisk core sounds, Italian, by Carlo Flora, CC BY 3.0",
 }
+
+
+class Tokens(Protocol):
+    """The vocabulary of a model."""
+
+    @property
+    def end(self) -> int:
+        """The token that pads a text."""
+        ...
+
+    @property
+    def language(self) -> str | None:
+        """The code of the language that the model names, if any."""
+        ...
+
+    @property
+    def languages(self) -> Mapping[str, int]:
+        """The token of each language; none for a model that is not told the language."""
+        ...
+
+    def encode(self, text: str) -> list[int]:
+        """The tokens of a text."""
+        ...
+
+    def find_language(self, written: str) -> str:
+        """The code of a language; raises `ValueError` if the model lacks it."""
+        ...
 
 
 class Written(NamedTuple):
@@ -51,7 +77,7 @@ def load(data: WhisperData, tokens: Tokens) -> Written:
     """Reads and checks a list, and prepares its recordings.
 
     Raises:
-        ValueError: if a line or recording is unusable, or Whisper lacks a language.
+        ValueError: if a line or recording is unusable, or the model lacks a language.
     """
     skipped: list[str] = []
     rows, languages = _read_list(data, tokens, skipped)
@@ -72,7 +98,7 @@ def load(data: WhisperData, tokens: Tokens) -> Written:
 
 
 def spell(text: str, tokens: Tokens) -> str:
-    """The tokens of a text, each as a character; like Whisper's own, it begins with a space."""
+    """The tokens of a text, each as a character; like a transcript, it begins with a space."""
     return "".join(chr(_FIRST + token) for token in tokens.encode(f" {text.strip()}"))
 
 
@@ -102,7 +128,7 @@ def as_labels(
 def _read_list(
     data: WhisperData, tokens: Tokens, skipped: list[str]
 ) -> tuple[list[records.Row], dict[str, str | None]]:
-    """Reads the manifest of a Whisper run; returns its rows, and their languages by row name.
+    """Reads the manifest of a run; returns its rows, and their languages by row name.
 
     Texts keep their case and punctuation, and lose only marks such as ``[noise]``. An unusable line
     raises `ValueError` or, if `data.on_error` is "skip", adds its message to `skipped`.
@@ -127,7 +153,7 @@ def _read_list(
             row_language = _find_language(columns[row.name].get("language"), tokens, row.source)
             if (length := len(spell(text, tokens))) > MOST_LABELS:
                 raise ValueError(
-                    f"{row.source}: `text` has {length} tokens, and Whisper takes {MOST_LABELS}; "
+                    f"{row.source}: `text` has {length} tokens, and the model takes {MOST_LABELS}; "
                     "split the recording by the columns `start` and `end`."
                 )
         except ValueError as error:
@@ -143,7 +169,7 @@ def _read_list(
 
 
 def _find_language(written: object, tokens: Tokens, source: str) -> str | None:
-    """Whisper's code of a language that a list or an option names; None if it is open."""
+    """The code of a language that a list or an option names; None if it is open."""
     if written in (None, ""):
         return None if tokens.languages else "en"
     try:

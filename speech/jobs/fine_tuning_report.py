@@ -1,29 +1,34 @@
-"""Word errors of a finished run of Whisper, beside those of the model that it started from."""
+"""Word errors of a finished run of fine-tuning, beside those of the model that it started from."""
 
 import dataclasses
 import json
 import math
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
+from typing import Literal
 
 import cattrs
 
 from ...core.files import whole_file
 from ...core.guards.texts import show
+from ...core.models.model_files import WEIGHTS, open_model
 from ...core.runs import metrics, run_folder
+from ..config import fine_tuning_folder
+from ..config.parakeet import ParakeetRun
+from ..config.pretrained import is_parakeet
 from ..config.whisper import WhisperRun
-from ..config.whisper_folder import MODEL
 from ..corpora.corpus import Utterance, Utterances
-from ..decoding.options import WhisperOptions
-from ..hub.whisper_files import open_checkpoint
+from ..decoding.options import ParakeetOptions, WhisperOptions
+from ..hub import parakeet_files, whisper_files
+from ..parakeet.recognizer import Parakeet
 from ..pipeline.engine import Result
 from ..pipeline.pipeline import Pipeline
 from ..reports import summary
 from ..scoring import word_error
 from ..scoring.whisper_normalizer import normalize
+from ..training.fine_tuning import written_corpus
+from ..training.parakeet.text_tokens import TextTokens
 from ..training.training_data import is_same_list
-from ..training.whisper import written_corpus
 from ..transcript import Transcript
 from ..whisper.recognizer import Whisper
 from ..whisper.tokens import Tokens
@@ -32,10 +37,25 @@ from . import evaluation, run_report
 _LOSS = "The loss is the cross-entropy of a token of the text in nats: 0 if every token is certain."
 
 
-def transcribe(model: str | Path, utterances: Iterable[Utterance], **options: Any) -> list[Result]:
-    """What `gossamer transcribe` makes of each recording; `options` are `WhisperOptions`."""
-    engine = Whisper(model, WhisperOptions(**options), beam=1, bias=None).engine()
+def transcribe(
+    model: str | Path,
+    utterances: Iterable[Utterance],
+    bits: Literal[4, 8, 32] = 4,
+    language: str | None = None,
+) -> list[Result]:
+    """What `gossamer transcribe` makes of each recording; only Whisper is told the language."""
+    if is_parakeet(model):
+        engine = Parakeet(model, ParakeetOptions(bits=bits), bias=None).engine()
+    else:
+        engine = Whisper(model, WhisperOptions(bits=bits, language=language), 1, None).engine()
     return Pipeline(engine).read_whole(utterance.waveform for utterance in utterances)
+
+
+def open_tokens(model: str | Path) -> written_corpus.Tokens:
+    """The vocabulary of Parakeet or Whisper."""
+    if is_parakeet(model):
+        return TextTokens(parakeet_files.open_checkpoint(model).tokens)
+    return Tokens(whisper_files.open_checkpoint(model))
 
 
 def is_own_corpus(folder: Path, corpus: str | None) -> bool:
@@ -45,8 +65,7 @@ def is_own_corpus(folder: Path, corpus: str | None) -> bool:
 
 def read_held_out(folder: Path) -> tuple[written_corpus.Written, str, list[str]]:
     """A run's corpus, the split to score (test, or else dev), and the language of its rows."""
-    config = cattrs.structure(run_folder.read_config(folder), WhisperRun)
-    tokens = Tokens(open_checkpoint(folder))
+    config, tokens = _read_config(folder), open_tokens(folder)
     written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
     split = "test" if len(written.corpus.test) else "dev"
     named = (written.languages[row.name] for row in written.rows[split])
@@ -59,8 +78,7 @@ def score(folder: Path, command: str) -> None:
     The model that the run started from is scored too, for comparison. `command` is shown in the
     report, and the report's facts are added to `result.json`.
     """
-    config = cattrs.structure(run_folder.read_config(folder), WhisperRun)
-    checkpoint = open_checkpoint(folder)
+    config, (model, packed) = _read_config(folder), fine_tuning_folder.find_results(folder)
     written, split, languages = read_held_out(folder)
     if not len(held_out := getattr(written.corpus, split)):
         show(f"{config.data.corpus} has no dev or test rows, so nothing is scored.")
@@ -68,13 +86,14 @@ def score(folder: Path, command: str) -> None:
     texts = tuple(map(normalize, held_out.texts, languages))
     # A run with adapters (a rank above 0) is scored in 4 bits, as its frozen base has.
     held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if config.rank else 32
-    before = _evaluate(config.start_from, held_out, languages, 32 if config.quantize else bits)
+    rounds_activations = isinstance(config, WhisperRun) and config.quantize
+    before = _evaluate(config.start_from, held_out, languages, 32 if rounds_activations else bits)
     after = _evaluate(folder, held_out, languages, bits)
-    files = checkpoint.packed or [folder / MODEL / "model.safetensors"]
+    files = packed or [model / WEIGHTS]
     result = json.loads((folder / "result.json").read_bytes())
     run = run_report.describe(config, folder, written.corpus, after)._replace(
         corpus=f"{written.corpus.name}, split {split}, with Whisper's normalizer",
-        num_parameters=sum(x.size for x in checkpoint.load_params().values()),
+        num_parameters=sum(x.size for x in open_model(model).read_tensors(mapped=True).values()),
         num_bytes=sum(path.stat().st_size for path in files),
         num_steps=result["steps"],
         training_seconds=result["training_seconds"],
@@ -87,12 +106,17 @@ def score(folder: Path, command: str) -> None:
     run_report.show(folder, run, prompts, metrics.read_log(folder), remarks)
 
 
-def _evaluate(
-    model: str | Path, utterances: Utterances, languages: list[str], bits: int
-) -> evaluation.Evaluation:
-    """Transcribes utterances with a Whisper of `bits` bits, and counts its word errors.
+def _read_config(folder: Path) -> WhisperRun | ParakeetRun:
+    kind = ParakeetRun if is_parakeet(folder) else WhisperRun
+    return cattrs.structure(run_folder.read_config(folder), kind)
 
-    The model is told each utterance's language ("" if unknown), so that detecting it better is no
+
+def _evaluate(
+    model: str | Path, utterances: Utterances, languages: list[str], bits: Literal[4, 32]
+) -> evaluation.Evaluation:
+    """Transcribes utterances with a model of `bits` bits, and counts its word errors.
+
+    Whisper is told each utterance's language ("" if unknown), so that detecting it better is no
     gain. Hypotheses are normalized here; the references must be so already. The real-time factor is
     not measured, and is NaN.
     """

@@ -1,11 +1,10 @@
-"""Batches of windows for Whisper, each a function of the seed and its number.
+"""Batches of windows of audio, each a function of the seed and its number.
 
 Audio is padded to the shortest of a few windows, not to 30 s.  Recordings are drawn epoch by epoch;
 each, alone or joined with the next ones of its language, waits until its window has a full batch.
 
-    features         [learners, rows, frames, filters] float32
-    paddings         [learners, rows, frames], 1 after the audio
-    prefix           [learners, rows, P] int32: the tokens of start, language and task
+    ...              [learners, rows, ...]: what the network's `Hearing` makes of the audio
+    prefix           [learners, rows, P] int32: the tokens before the text, such as its language
     labels           [learners, rows, U] int32, with `label_paddings`
     alternatives     [learners, rows, number, U] int32, with `alternative_paddings`, if any
     step             [learners, rows] int32
@@ -14,7 +13,7 @@ each, alone or joined with the next ones of its language, waits until its window
 import collections
 import dataclasses
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
@@ -23,41 +22,38 @@ from ...audio.waveform_batches import pad_rows
 from ...config.whisper import WhisperData
 from ...corpora import alternatives
 from ...corpora.corpus import Utterances
-from ...features.whisper_mel import RATE, window
 from ...text import Vocabulary
 from .written_corpus import MOST_LABELS
 
 Row = list[int]  # the recordings of one window
-_FRAMES = 50  # of the encoder, in a second
+# Of waveforms, the seconds of their window and the step of training (None in a validation).
+Hearing = Callable[[Sequence[np.ndarray], float, int | None], dict[str, np.ndarray]]
+_FRAMES = 50  # of Whisper's encoder, in a second
 
 
 @dataclasses.dataclass(frozen=True)
 class Examples:
-    """The recordings of one split, with texts whose characters stand for Whisper's tokens."""
+    """The recordings of one split, with texts whose characters stand for the model's tokens."""
 
     utterances: Utterances
     prefixes: Sequence[tuple[int, ...]]
     vocabulary: Vocabulary
-    filters: int
+    hear: Hearing
     alternatives: Sequence[Sequence[str]] = ()  # of each recording
 
-    def read(self, rows: Sequence[Row], seconds: float, length: int) -> dict[str, np.ndarray]:
+    def read(
+        self, rows: Sequence[Row], seconds: float, length: int, step: int | None = None
+    ) -> dict[str, np.ndarray]:
         """A batch without the learner axis, padded to `seconds` of audio and `length` labels.
 
-        Each of `rows` lists recordings whose audio and texts are concatenated. The batch has the
-        log-mel `features` with their `paddings`, the `prefix` tokens of start, language and task,
-        and the `labels` and any n-best `alternatives`, with their paddings.
+        Each of `rows` lists recordings whose audio and texts are concatenated. The batch has what
+        `hear` gives, the `prefix`, and the `labels` and any n-best `alternatives` with paddings.
         """
-        # Features have two frames for each frame of the encoder.
-        texts, frames = self.utterances.texts, 2 * round(_FRAMES * seconds)
+        texts = self.utterances.texts
         sounds = [np.concatenate([self.utterances[i].waveform for i in row]) for row in rows]
-        audio_frames = np.array([len(sound) * 2 * _FRAMES / RATE for sound in sounds])
         labels = [self.vocabulary.encode("".join(texts[i] for i in row)) for row in rows]
-        batch = {
-            "features": np.stack([window(sound, frames, self.filters) for sound in sounds]),
-            "paddings": (np.arange(frames) >= audio_frames[:, None]).astype(np.float32),
-            "prefix": np.array([self.prefixes[row[0]] for row in rows], np.int32),
-        }
+        batch = self.hear(sounds, seconds, step)
+        batch["prefix"] = np.array([self.prefixes[row[0]] for row in rows], np.int32)
         batch["labels"], batch["label_paddings"] = pad_rows(labels, (len(rows), length), np.int32)
         if num_alternatives := max(map(len, self.alternatives), default=0):
             pieces = ([(texts[i], self.alternatives[i]) for i in row] for row in rows)
@@ -110,7 +106,7 @@ class WindowBatches(NumberedBatches):
     def load(self, number: int) -> dict[str, np.ndarray]:
         """See `NumberedBatches.load`."""
         place, rows = self._plan(number)
-        batch = self._examples.read(rows, self._windows[place], self._lengths[place])
+        batch = self._examples.read(rows, self._windows[place], self._lengths[place], number)
         batch["step"] = np.full(len(rows), number, np.int32)
         return {name: x.reshape(self._learners, -1, *x.shape[1:]) for name, x in batch.items()}
 

@@ -1,0 +1,94 @@
+"""Fine-tuning of Parakeet in a run folder; `config.fine_tuning_folder` lists its files."""
+
+import dataclasses
+import json
+from pathlib import Path
+
+from ...core.files import whole_file
+from ...core.models.quantized_files import QuantizedFiles
+from ...core.quantization import model_cache
+from ...core.runs import data_digest, run_folder
+from ...core.training import runner
+from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
+from ..config.parakeet import ParakeetOptimizer, ParakeetRun
+from ..hub.parakeet_files import Checkpoint, open_checkpoint
+from ..parakeet import quantized_weights
+from ..training.fine_tuning import adapters, written_corpus
+from ..training.fine_tuning.written_corpus import Written
+from ..training.parakeet import styling, trained_part
+from ..training.parakeet.frozen_part import FrozenPart
+from ..training.parakeet.text_tokens import TextTokens
+from . import fine_tuning, fine_tuning_report
+
+
+def train(config: ParakeetRun) -> Path:
+    """Trains, or resumes an interrupted run; `gossamer.speech.load` opens the folder it returns.
+
+    Raises:
+        ValueError: if an option is out of range, the folder belongs to another run, or the model or
+            the list is unusable.
+        FloatingPointError: if training diverged.
+    """
+    folder = Path(config.run or "runs/parakeet")
+    config.check()
+    runner.check_run(config, folder)
+    checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
+    if isinstance(checkpoint.files, QuantizedFiles):
+        raise ValueError(f"{config.start_from}: has no float weights; start from its original.")
+    if config.blocks > checkpoint.num_blocks:
+        raise ValueError(f"`--blocks` must be at most {checkpoint.num_blocks} for this model.")
+    written = written_corpus.load(config.data, TextTokens(checkpoint.tokens))
+    lists = fine_tuning.read_alternatives(config, written)
+    runner.open_run(config, folder, data_digest.digest(fine_tuning.describe_data(written, lists)))
+    if (folder / MODEL).exists():
+        return folder
+    run_folder.note_revisions(folder, checkpoint.files.describe_revisions())
+    checkpoint.find_processor()  # downloads them now, not after hours
+    network = _open_network(config, checkpoint, folder)
+    if styling.are_plain(written.corpus.train.texts):
+        written = _restyle(written, config.start_from, folder / TEXTS)
+    fine_tuning.fine_tune(config, folder, network, written, lists)
+    return folder
+
+
+def _open_network(config: ParakeetRun, checkpoint: Checkpoint, folder: Path) -> fine_tuning.Network:
+    """Adapters on a 4-bit base, which the run keeps: another processor would round it otherwise."""
+    packed, blank = folder / PACKED, checkpoint.tokens.blank
+    if runner.is_missing(packed):
+        runner.write_once(lambda: model_cache.write(packed, quantized_weights.load(checkpoint, 4)))
+    base, first = model_cache.read_run([packed]), checkpoint.num_blocks - config.blocks
+    part = trained_part.split_off(base, first, blank, checkpoint.durations)
+    assert ParakeetOptimizer.peak_learning_rate is not None
+    return fine_tuning.Network(
+        params=trained_part.draw_adapters(base, first, config.rank, config.seed),
+        tokens=TextTokens(checkpoint.tokens),
+        prefix=lambda _name: (blank,),
+        hear=FrozenPart(
+            config.start_from, packed.resolve(), first, config.augmentation, config.seed
+        ),
+        make_loss=part.loss_function,
+        sum_losses=part.sum_losses,
+        learning_rate=ParakeetOptimizer.peak_learning_rate,
+        save=lambda trained: checkpoint.save(folder / MODEL, adapters.merge(base, trained)),
+    )
+
+
+def _restyle(written: Written, model: str, path: Path) -> Written:
+    """The corpus with the model's capitals and punctuation in its train and dev texts."""
+    splits = {name: getattr(written.corpus, name) for name in ("train", "dev")}
+
+    def write() -> None:
+        runner.console().out(
+            "The texts have no capitals and punctuation; taking them from the model's transcripts."
+        )
+        styled = {}
+        for name, split in splits.items():
+            heard = (x.transcripts[0].text for x in fine_tuning_report.transcribe(model, split))
+            styled[name] = [*map(styling.restyle, split.texts, heard)]
+        whole_file.write_text(path, json.dumps(styled, ensure_ascii=False, indent=2) + "\n")
+
+    if runner.is_missing(path):
+        runner.write_once(write)
+    texts = json.loads(path.read_bytes())
+    changes = {name: dataclasses.replace(x, texts=(*texts[name],)) for name, x in splits.items()}
+    return written._replace(corpus=dataclasses.replace(written.corpus, **changes))

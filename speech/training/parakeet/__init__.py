@@ -1,0 +1,1 @@
+"""Fine-tuning of Parakeet: its frozen blocks, its trainable parameters and its loss."""

@@ -1,0 +1,128 @@
+"""Fine-tuning as a user runs it, on a miniature Parakeet that learns to tell two prompts apart."""
+
+import json
+import pickle
+
+import jax
+import numpy as np
+import pytest
+
+import gossamer
+from gossamer.cli.main import main
+from gossamer.core.runs import metrics
+from gossamer.speech.config.parakeet import ParakeetRun
+from gossamer.speech.corpora.corpus import PROMPTS
+from gossamer.speech.features import parakeet_mel
+from gossamer.speech.hub import parakeet
+from gossamer.speech.hub.parakeet_files import open_checkpoint
+from gossamer.speech.parakeet import quantized_weights
+from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
+from gossamer.speech.training.parakeet.frozen_part import FrozenPart
+
+from ..parakeet import miniatures
+
+pytestmark = pytest.mark.filterwarnings("ignore:Parakeet is unsure")
+
+TEXTS = {"auth-thankyou": "Thank you.", "vm-goodbye": "Bye, Ed."}
+
+
+@pytest.fixture
+def train(parakeets, tmp_path, monkeypatch):
+    monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "data"))
+    monkeypatch.chdir(tmp_path)
+    rows = [
+        f"{PROMPTS / name}.flac\t{text}\t{split}\n"
+        for split in ("train", "dev")
+        for name, text in TEXTS.items()
+    ]
+    (tmp_path / "list.tsv").write_text("audio\ttext\tsplit\n" + "".join(rows))
+    common = f"train parakeet --from {parakeets['tdt']} --data.corpus list.tsv --data.windows 2.5"
+    return lambda words: main(f"{common} --data.batch-seconds 5 --blocks 1 {words}".split())
+
+
+@pytest.mark.slow
+def test_adapters_learn_the_texts_and_every_command_opens_the_run(train, parakeets, capsys):
+    words = "--optimizer.steps 200 --optimizer.peak-learning-rate 1e-2 --interpolation 1 --run run"
+    assert train(words) == 0
+    assert "Word error rate 0.0%" in capsys.readouterr().out
+    assert metrics.read_log("run")[-1]["validation/loss"] < 0.2
+    for folder, bits in ("run", 4), ("run/model", 32):
+        recognizer = gossamer.speech.load(folder, bits=bits, vad=False)
+        for name, text in TEXTS.items():
+            assert recognizer.transcribe(PROMPTS / f"{name}.flac").text == text
+    packed = quantized_weights.load(open_checkpoint("run"), 4)
+    adapted = {name.split(".")[2] for name in packed if "layers" in name and "lora" in name}
+    assert adapted == {"1"}
+    assert main(["evaluate", "run"]) == 0
+    assert "Change, paired" in capsys.readouterr().out
+    assert train(words + " --seed 1") == 2
+
+
+@pytest.mark.slow
+def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeets, monkeypatch):
+    listing = "--corpus list.tsv --beam 2 --number 2 --output lists.jsonl"
+    assert main(["alternatives", str(parakeets["tdt"]), *listing.split()]) == 0
+    words = (
+        "--optimizer.steps 6 --checkpoint-every 2 --validate-every 0 --learners.number 2 "
+        "--label-noise.nbest 0.5 --label-noise.alternatives lists.jsonl --label-noise.switchout 1 "
+        "--augmentation.length-perturb.probability 1 --augmentation.num-time-masks 1 "
+        "--augmentation.sequence-noise.probability 1"
+    )
+    assert train(f"{words} --run whole") == 0
+    load = WindowBatches.load
+
+    def fail(self, number):
+        if number == 4:
+            raise OSError("the disk is gone")
+        return load(self, number)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(WindowBatches, "load", fail)
+        assert train(f"{words} --run broken") != 0
+    assert train(f"{words} --run broken") == 0
+    whole, resumed = (open_checkpoint(name).load_params() for name in ("whole", "broken"))
+    jax.tree.map(np.testing.assert_array_equal, whole, resumed)
+
+
+@pytest.mark.slow
+def test_plain_texts_are_styled_and_a_transducer_without_durations_trains(
+    train, parakeets, tmp_path
+):
+    listing = tmp_path / "list.tsv"
+    text = listing.read_text().replace("Thank you.", "THANK YOU").replace("Bye, Ed.", "BYE ED")
+    listing.write_text(text)
+    assert train(f"--from {parakeets['rnnt']} --blocks 0 --optimizer.steps 30 --run run") == 0
+    styled = json.loads((tmp_path / "run/texts.json").read_text())["train"]
+    assert "BYE ED" not in styled
+    assert {"".join(filter(str.isalpha, x.lower())) for x in styled} == {"thankyou", "byeed"}
+    losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
+    assert losses[-1] < losses[0]
+
+
+@pytest.mark.slow
+def test_the_frozen_blocks_are_those_of_the_whole_encoder_in_any_process(parakeets, tmp_path):
+    checkpoint, sound = open_checkpoint(parakeets["tdt"]), miniatures.waveform()[:20_000]
+    quantized_weights.save(checkpoint, 4, tmp_path / "packed")
+    part = FrozenPart(str(parakeets["tdt"]), tmp_path / "packed", 2, ParakeetRun().augmentation, 0)
+    part([sound], 2.5, None)
+    heard = pickle.loads(pickle.dumps(part))([sound[:3000], sound], 2.5, 7)
+    np.testing.assert_array_equal((heard["paddings"] == 0).sum(1), [3, 16])
+    params = quantized_weights.load(checkpoint, 4)
+    features = parakeet_mel.extract(sound[None], np.array([len(sound)]), checkpoint.num_filters)
+    expected, _ = jax.jit(gossamer.deployed(parakeet.encode))(params, *features)
+    found = gossamer.deployed(parakeet.project)(params, heard["frames"][1:, :16])
+    assert np.mean((found - expected) ** 2) < 1e-3 * np.mean(expected**2)
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [("--blocks 3", "at most 2"), ("--rank 0", "rank"), ("--from unfinished", "not finished")],
+)
+def test_what_cannot_be_trained_is_refused_before_a_folder_is_made(
+    train, words, message, tmp_path, capsys
+):
+    (tmp_path / "unfinished").mkdir()
+    (tmp_path / "unfinished/config.json").write_text('{"start_from": "", "rank": 1, "blocks": 1}')
+    assert train(f"{words} --run run") == 2
+    assert message in capsys.readouterr().err
+    assert not (tmp_path / "run").exists()
