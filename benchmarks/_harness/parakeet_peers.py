@@ -47,7 +47,7 @@ Transcribe = Callable[[np.ndarray], str]
 def open_transformers(cores: int) -> Transcribe:
     """Loads `ParakeetForTDT` in float32, and sets torch's threads for the whole process."""
     peers.require("torch").set_num_threads(cores)
-    model, processor = _load_transformers()
+    model, processor = load_transformers()
     # `generate` derives a sufficient limit from the number of frames, and warns of it every time.
     warnings.filterwarnings("ignore", "Using the model-agnostic default `max_length`")
 
@@ -85,7 +85,7 @@ def open_ggml(path: str | Path, cores: int) -> Transcribe:
     return lambda samples: session.run(samples).text
 
 
-def _load_transformers(**options: str) -> tuple[Any, Any]:
+def load_transformers(**options: str) -> tuple[Any, Any]:
     """The float32 model and its processor."""
     transformers = peers.require("transformers")
     model = transformers.ParakeetForTDT.from_pretrained(MODEL, dtype="float32", **options)
@@ -114,7 +114,7 @@ def _export_onnx(folder: Path) -> None:
 
 def _export_float32(folder: Path) -> None:
     """Writes both networks, the vocabulary and the settings."""
-    model, processor = _load_transformers(attn_implementation="eager")
+    model, processor = load_transformers(attn_implementation="eager")
     _export_encoder(model, folder / "encoder-model.onnx")
     _export_decoder(model, folder / "decoder_joint-model.onnx")
 

@@ -67,7 +67,7 @@ def compare(
         open_system: loads one, which is not timed; neither is its first call.
         keep: a folder with a file of transcripts for each system. One that has any is not timed.
     """
-    files = {system: keep / f"{system}.json" for system in systems} if keep else {}
+    files = {x: keep / f"{x.replace('/', '_')}.json" for x in systems} if keep else {}
     known = {system: {} for system in systems}
     known |= {x: json.loads(file.read_text()) for x, file in files.items() if file.exists()}
     seconds = {system: 0.0 for system in systems if not known[system]}

@@ -22,6 +22,7 @@ from ...speech.networks.transducer import Transducer
 from ...speech.training import language_model, recipe
 from ...speech.training.hybrid import frame_batches, frame_loss
 from ...speech.training.hybrid.phone_graph import PhoneGraph
+from ...speech.training.sparse_loss import sparse_transducer_loss
 from .program import Program, step
 
 ROWS, SAMPLES, LABELS, LENGTH, STATES = 16, 32000, 29, 40, 60
@@ -46,6 +47,35 @@ def _transducer(n: int, policy: PolicyName | None = None, **options: Any) -> Pro
         lambda key: (initial_parameters(model, seed=0), _sound(key) | _texts(key)),
         n,
     )
+
+
+def _sparse_loss(n: int) -> Program:
+    """A joiner of tokens and durations, whose loops are as long as the data say."""
+    size, frames, durations = 32, 50, (0, 1, 2)
+
+    def loss(params: Any, batch: Any, key: jax.Array) -> Any:
+        losses = sparse_transducer_loss(
+            lambda weight, encoded, predicted: jax.nn.relu(encoded + predicted) @ weight,
+            params["weight"],
+            params["encoded"],
+            params["predicted"],
+            jnp.zeros((ROWS, frames)),
+            batch["labels"],
+            batch["label_paddings"],
+            0,
+            durations=durations,
+        )
+        return losses.mean(), {}
+
+    def start(key: jax.Array) -> tuple[Any, ...]:
+        shapes = {
+            "weight": (size, LABELS + len(durations)),
+            "encoded": (ROWS, frames, size),
+            "predicted": (ROWS, LENGTH + 1, size),
+        }
+        return {name: 0.3 * jax.random.normal(key, shapes[name]) for name in shapes}, _texts(key)
+
+    return step(loss, start, n)
 
 
 def _hybrid(n: int) -> Program:
@@ -94,6 +124,7 @@ def _search(search: Callable[..., Any], n: int) -> Program:
 PROGRAMS = {
     "transducer": _transducer,
     "transducer_int4_banded": functools.partial(_transducer, policy="int4_paper", band=8),
+    "transducer_sparse_loss": _sparse_loss,
     "hybrid": _hybrid,
     "language_model": _language_model,
     "greedy_search": functools.partial(_search, greedy_decode),

@@ -66,7 +66,11 @@ def main() -> None:
         print(f"{name}:", *(f"{x} gives {rate:.1%}" for x, rate in rates.items()), flush=True)
     rows = [{name: chosen[name] for name in row} for row in ROWS]
     errors = np.array([[study.errors(row, seed, "test") for row in rows] for seed in SEEDS])
-    words = study.words("test")
+    print_differences(rows, errors, study.words("test"))
+
+
+def print_differences(rows: list[dict[str, float]], errors: np.ndarray, words: np.ndarray) -> None:
+    """Rates by seed, and the difference from the first row; `errors` are [seeds, rows, texts]."""
     for row, row_errors in zip(rows, errors.swapaxes(0, 1), strict=True):
         rates = ", ".join(f"{x:.1%}" for x in row_errors.sum(axis=1) / words.sum())
         change = difference((row_errors - errors[:, 0]).mean(0), words)
@@ -77,17 +81,37 @@ def name_of(changes: dict[str, float]) -> str:
     return "+".join(f"{name}-{x}" for name, x in changes.items()) or "plain"
 
 
+def write_list(source: Path, every: int, path: Path) -> None:
+    """A list with every so many training rows of another, and all its other rows."""
+    rows = [columns for _, columns in open_list(source) if isinstance(columns, dict)]
+    train = [x for x in rows if x["split"] == "train"][::every]
+    kept = train + [x for x in rows if x["split"] != "train"]
+    lines = (f"{source.parent.absolute() / x['audio']}\t{x['text']}\t{x['split']}" for x in kept)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("\n".join(["audio\ttext\tsplit", *lines]) + "\n")
+
+
+def switch_on(changes: dict[str, float], nbest: Path) -> dict:
+    """The fields of a run that has some regularizers, each at a strength."""
+    fraction = changes.get("length", 0.0)
+    length = {"drop_fraction": fraction, "insert_fraction": fraction, "drop_run": 3}
+    return {
+        "augmentation": {"length_perturb": length | {"probability": 0.7 * bool(fraction)}},
+        "label_noise": {
+            "switchout": changes.get("SwitchOut", 0.0),
+            "scheduled_sampling": changes.get("sampling", 0.0),
+            "nbest": changes.get("n-best", 0.0),
+            "alternatives": str(nbest),
+        },
+    }
+
+
 class Study:
     """The runs of one list, each trained and scored once."""
 
     def __init__(self, path: Path, folder: Path):
         self.folder, self.list, self.nbest = folder, folder / "list.tsv", folder / "nbest.jsonl"
-        rows = [columns for _, columns in open_list(path) if isinstance(columns, dict)]
-        train = [x for x in rows if x["split"] == "train"][::EVERY]
-        kept = train + [x for x in rows if x["split"] != "train"]
-        lines = (f"{path.parent.absolute() / x['audio']}\t{x['text']}\t{x['split']}" for x in kept)
-        folder.mkdir(parents=True, exist_ok=True)
-        self.list.write_text("\n".join(["audio\ttext\tsplit", *lines]) + "\n")
+        write_list(path, EVERY, self.list)
         self.held_out = {split: read_split(str(self.list), split) for split in ("dev", "test")}
 
     def words(self, split: str) -> np.ndarray:
@@ -106,19 +130,8 @@ class Study:
 
     def train(self, changes: dict[str, float], seed: int) -> Path:
         """The folder of a finished run."""
-        fraction = changes.get("length", 0.0)
-        length = {"drop_fraction": fraction, "insert_fraction": fraction, "drop_run": 3}
-        run_fields = {
-            "seed": seed,
-            "augmentation": {"length_perturb": length | {"probability": 0.7 * bool(fraction)}},
-            "label_noise": {
-                "switchout": changes.get("SwitchOut", 0.0),
-                "scheduled_sampling": changes.get("sampling", 0.0),
-                "nbest": changes.get("n-best", 0.0),
-                "alternatives": str(self.nbest),
-            },
-            "validate_every": 0 if changes or seed else 15,
-        }
+        run_fields = switch_on(changes, self.nbest)
+        run_fields |= {"seed": seed, "validate_every": 0 if changes or seed else 15}
         if "n-best" in changes:
             early = self._run("early", {"optimizer": {"steps": 25}})
             words = f"--corpus={self.list}", f"--output={self.nbest}", "--beam=4", "--number=4"

@@ -41,15 +41,20 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=3)
     options = parser.parse_args()
     peers.require("faster_whisper", "faster-whisper")
+    commands = {
+        "gossamer": [OURS, "transcribe", "--pretrained", options.pretrained, "--language=en"],
+        "faster-whisper": [THEIRS.format(cores=len(os.sched_getaffinity(0))), options.ct2],
+    }
+    compare(commands, options, 120)
+
+
+def compare(commands: dict[str, list[str]], options: argparse.Namespace, seconds: float) -> None:
+    """Times Python programs, given as code and arguments, on one file and on so many seconds."""
     rows = [row for row in transcripts.read_rows(options) if row.language == "en"]
     ends = np.cumsum([len(row.samples) for row in rows])
     inputs = {
         "one file": [min(rows, key=lambda row: abs(len(row.samples) - 6 * RATE))],
-        "a folder": rows[: 1 + int(np.searchsorted(ends, 120 * RATE))],
-    }
-    commands = {
-        "gossamer": [OURS, "transcribe", "--pretrained", options.pretrained, "--language=en"],
-        "faster-whisper": [THEIRS.format(cores=len(os.sched_getaffinity(0))), options.ct2],
+        "a folder": rows[: 1 + int(np.searchsorted(ends, seconds * RATE))],
     }
     for name, chosen in inputs.items():
         with tempfile.TemporaryDirectory() as folder:
@@ -61,9 +66,9 @@ def main() -> None:
                 for program, words in commands.items()
             }
             times = alternate(contenders, options.turns)
-        seconds = sum(len(row.samples) for row in chosen) / RATE
+        duration = sum(len(row.samples) for row in chosen) / RATE
         medians = ", ".join(f"{x} {statistics.median(turns):.2f} s" for x, turns in times.items())
-        print(f"{name} ({len(chosen)} with {seconds:.0f} s): {medians}", flush=True)
+        print(f"{name} ({len(chosen)} with {duration:.0f} s): {medians}", flush=True)
 
 
 def run(words: list) -> None:

@@ -25,6 +25,7 @@ _KINDS = {  # by a pattern for the path of an entry
     "graphs": "decoding graphs",
     "indexes/index-*": "index of training texts",
     f"onnx/{32 * '[0-9a-f]'}": "export to ONNX",
+    "parakeet/frames": "encoded recordings",
     "standalone/programs": "compiled programs",
     "packages": "packages with public texts",
     "trunks": "encoded recordings",

@@ -21,7 +21,7 @@ from ..asynchrony.ray_runtime import Actors
 from ..asynchrony.runtime import Runtime, Threads
 from ..files import caching
 from ..guards.texts import show
-from . import asynchronous, distribute, loop
+from . import asynchronous, distribute, host_memory, loop
 from .numbered_batches import LearnerRows
 from .task import RunConfig, Task
 
@@ -72,7 +72,15 @@ def open_engine(task: Task, config: RunConfig, folder: str | Path) -> Iterator[E
         )
         return learners.parallelize(step, number, engine=engine, donate_argnums=0)
 
-    step = program(task.loss)
+    if task.saves_memory and engine == "vmap":
+        with_loss = jax.jit(
+            lambda loss, state, batch: program(loss)(state, batch),
+            donate_argnums=1,
+            compiler_options=host_memory.frugal_options(),
+        )
+        step = functools.partial(with_loss, task.loss)
+    else:
+        step = program(task.loss)
     if task.first is not None:
         loss, num_first = task.first
         step = loop.staged(program(loss), num_first, step)

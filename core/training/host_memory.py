@@ -5,10 +5,13 @@ gives large ones back to the kernel, which then has to clear every page again at
 four learners, a third to a half of the time of training a small network of images went there.
 """
 
+import contextlib
 import ctypes
 import functools
 import os
 import sys
+from collections.abc import Iterator
+from typing import Any
 
 # Parameters of mallopt(3).
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
@@ -51,3 +54,31 @@ def release_freed_memory() -> None:
     """
     if sys.platform.startswith("linux") and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
         library.malloc_trim(0)
+
+
+@contextlib.contextmanager
+def releasing_after_compiles() -> Iterator[None]:
+    """Calls `release_freed_memory` whenever a program has been compiled.
+
+    The compiler's own buffers cut up the room that earlier programs have freed, so that the heap
+    would grow by a program's buffers each time.
+    """
+    from jax import monitoring
+
+    def listen(event: str, duration_secs: float, **_: Any) -> None:
+        if event.startswith("/jax/core/compile/backend_compile"):
+            release_freed_memory()
+
+    monitoring.register_event_duration_secs_listener(listen)
+    try:
+        yield
+    finally:
+        monitoring.unregister_event_duration_listener(listen)
+
+
+def frugal_options() -> dict[str, str]:
+    """Options of `jax.jit` with which a CPU orders operations for little memory.
+
+    By default it does early what it can, such as unpacking all frozen weights for a backward pass.
+    """
+    return {"xla_cpu_scheduler_type": "CPU_SCHEDULER_TYPE_MEMORY_OPTIMIZED"}

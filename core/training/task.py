@@ -61,6 +61,10 @@ class Task:
     """Decay of their moving averages."""
     curvature: bool = True
     """Whether the loss can be differentiated twice, see `landscape.diagnose`."""
+    saves_memory: bool = False
+    """For large frozen weights, which `loss` must hold as a ``jax.tree_util.Partial``. The step of
+    simulated learners then takes them as arguments, so that not each shape of batches has a copy,
+    and is compiled with `host_memory.frugal_options`."""
 
 
 class RunConfig(Protocol):

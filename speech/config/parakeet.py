@@ -19,7 +19,7 @@ class ParakeetData(WhisperData):
     """Code of the language of rows without a column `language`, for scoring; English by default."""
     batch_seconds: float = 30.0
     """Audio of a batch, over all learners; each learner gets at least one window."""
-    windows: tuple[float, ...] = (2.5, 5.0, 10.0, 15.0, 30.0)
+    windows: tuple[float, ...] = (3.0, 4.0, 5.5, 8.0, 15.0, 30.0)
     """Seconds to which audio is padded; each is compiled once. Recordings longer than the last are
     not trained on."""
     join_probability: float = 0.0
@@ -45,7 +45,7 @@ class ParakeetRun:
     """Rank of the low-rank adapters (LoRA) on the frozen 4-bit base."""
     blocks: int = 6
     """How many of the encoder's upper blocks get adapters; predictor and joiner always do."""
-    interpolation: float = 0.6
+    interpolation: float = 1.0
     """Fraction of the trained change that the result keeps; less forgets less of other voices."""
     augmentation: AugmentationConfig = field(
         default_factory=lambda: AugmentationConfig(num_time_masks=0, num_frequency_masks=0)

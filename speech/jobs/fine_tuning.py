@@ -1,15 +1,17 @@
 """What the runs that fine-tune Whisper and Parakeet share: all that is not the network."""
 
 import collections
+import functools
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import jax
 import numpy as np
+from jax.tree_util import Partial
 
 from ...core.quantization import model_cache
-from ...core.training import runner
+from ...core.training import host_memory, runner
 from ...core.training.step import Loss
 from ..config.fine_tuning_folder import ADAPTERS
 from ..config.parakeet import ParakeetRun
@@ -44,6 +46,7 @@ class Network(NamedTuple):
     sum_losses: Callable[..., tuple[jax.Array, jax.Array]]
     learning_rate: float  # unless the run names one
     save: Callable[[Params], None]  # writes the model for transformers, given what was trained
+    saves_memory: bool = False  # see `runner.Task`; the loss and `sum_losses` are then a `Partial`
 
 
 def fine_tune(config: Run, folder: Path, network: Network, written: Written, lists: Lists) -> None:
@@ -61,9 +64,12 @@ def fine_tune(config: Run, folder: Path, network: Network, written: Written, lis
         )
 
     task = _make_task(config, network, spelled, examples, folder)
-    trained = runner.train(task, config, folder, keep=1)
+    with host_memory.releasing_after_compiles():
+        trained = runner.train(task, config, folder, keep=1)
     params = trained.model.params["params"]
     params = adapters.interpolate(network.params, params, config.interpolation)
+    jax.clear_caches()  # saving needs the memory of the steps
+    host_memory.release_freed_memory()
 
     def save() -> None:
         if config.rank:
@@ -140,6 +146,7 @@ def _make_task(
         batches=batches,
         validate=_validation(config, network, table, examples("dev")) if validates else None,
         validate_every=config.validate_every or None,
+        saves_memory=network.saves_memory,
     )
 
 
@@ -147,7 +154,10 @@ def _validation(
     config: Run, network: Network, table: np.ndarray, dev: Examples
 ) -> Callable[[runner.Model], dict[str, float]]:
     """Measures the loss for each token of the development recordings, without regularizers."""
-    sum_losses = jax.jit(lambda x, batch: network.sum_losses(table, x, batch, batch["labels"]))
+    # As an argument, a `Partial` keeps its frozen weights out of the program of each window.
+    function = network.sum_losses if network.saves_memory else Partial(network.sum_losses)
+    jitted = jax.jit(lambda function, x, batch: function(table, x, batch, batch["labels"]))
+    sum_losses = functools.partial(jitted, function)
     seconds, texts = dev.utterances.seconds, dev.utterances.texts
     windows, members = sorted({*config.data.windows, 30.0}), collections.defaultdict(list)
     for index in range(0, len(texts), -(-len(texts) // _VALIDATED)):

@@ -7,7 +7,7 @@ from pathlib import Path
 from ...core.files import whole_file
 from ...core.models.quantized_files import QuantizedFiles
 from ...core.quantization import model_cache
-from ...core.runs import data_digest, run_folder
+from ...core.runs import data_digest, progress, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
 from ..config.parakeet import ParakeetOptimizer, ParakeetRun
@@ -18,7 +18,7 @@ from ..training.fine_tuning.written_corpus import Written
 from ..training.parakeet import styling, trained_part
 from ..training.parakeet.frozen_part import FrozenPart
 from ..training.parakeet.text_tokens import TextTokens
-from . import fine_tuning, fine_tuning_report
+from . import fine_tuning
 
 
 def train(config: ParakeetRun) -> Path:
@@ -46,7 +46,8 @@ def train(config: ParakeetRun) -> Path:
     checkpoint.find_processor()  # downloads them now, not after hours
     network = _open_network(config, checkpoint, folder)
     if styling.are_plain(written.corpus.train.texts):
-        written = _restyle(written, config.start_from, folder / TEXTS)
+        assert isinstance(network.hear, FrozenPart)
+        written = _restyle(written, network.hear, folder / TEXTS)
     fine_tuning.fine_tune(config, folder, network, written, lists)
     return folder
 
@@ -70,10 +71,11 @@ def _open_network(config: ParakeetRun, checkpoint: Checkpoint, folder: Path) -> 
         sum_losses=part.sum_losses,
         learning_rate=ParakeetOptimizer.peak_learning_rate,
         save=lambda trained: checkpoint.save(folder / MODEL, adapters.merge(base, trained)),
+        saves_memory=True,
     )
 
 
-def _restyle(written: Written, model: str, path: Path) -> Written:
+def _restyle(written: Written, model: FrozenPart, path: Path) -> Written:
     """The corpus with the model's capitals and punctuation in its train and dev texts."""
     splits = {name: getattr(written.corpus, name) for name in ("train", "dev")}
 
@@ -81,10 +83,13 @@ def _restyle(written: Written, model: str, path: Path) -> Written:
         runner.console().out(
             "The texts have no capitals and punctuation; taking them from the model's transcripts."
         )
-        styled = {}
-        for name, split in splits.items():
-            heard = (x.transcripts[0].text for x in fine_tuning_report.transcribe(model, split))
-            styled[name] = [*map(styling.restyle, split.texts, heard)]
+        styled: dict[str, list[str]] = {name: [] for name in splits}
+        total = sum(map(len, splits.values()))
+        with progress.Amount(total, "recordings", lines=5) as amount:
+            for name, split in splits.items():
+                for text, utterance in zip(split.texts, split, strict=True):
+                    styled[name].append(styling.restyle(text, model.transcribe(utterance.waveform)))
+                    amount.advance(1)
         whole_file.write_text(path, json.dumps(styled, ensure_ascii=False, indent=2) + "\n")
 
     if runner.is_missing(path):

@@ -78,26 +78,32 @@ class Programs:
 
     def encode(self, waveforms: Sequence[np.ndarray], window: int) -> list[np.ndarray]:
         """Encodes recordings that fit one of `WINDOWS` as a batch, each to ``[frames, size]``."""
-        with blas.single_threaded():
-            features = [*map(self._extract, waveforms)]
-        x, valid = self.run_blocks(features, window, len(self._blocks))
-        encoded = np.asarray(self._programs.run(parakeet.project, self._projector, valid.shape, x))
-        if not np.isfinite(encoded).all():
-            raise FloatingPointError("Parakeet's outputs are not finite; its weights are damaged.")
-        return [encoded[row, valid[row]] for row in range(len(waveforms))]
+        x, valid = self.run_lower_blocks(self.extract(waveforms), window, len(self._blocks))
+        return self.run_upper_blocks(x, valid, len(self._blocks))
 
-    def run_blocks(
+    def extract(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """The features of each recording, ``[frames, filters]``."""
+        with blas.single_threaded():
+            return [*map(self._extract, waveforms)]
+
+    def run_lower_blocks(
         self, features: Sequence[np.ndarray], window: int, number: int
     ) -> tuple[Any, np.ndarray]:
-        """The output ``[rows, window, size]`` of the first blocks, and which frames are no padding.
+        """The first blocks' output, and which frames ``[recordings, window]`` are no padding.
 
-        There are as many rows as the next power of two to the number of recordings.
+        The output is ``[rows, window, size]``, with the next power of two as its number of rows.
         """
-        shape = _round_up(len(features)), window
-        x, valid = self._subsample(features, shape)
-        for block, distance_keys in zip(self._blocks[:number], self._distance_keys, strict=False):
-            x = self._programs.run(parakeet.apply_block, block, shape, x, valid, distance_keys)
-        return x, valid
+        x, valid = self._subsample(features, (_round_up(len(features)), window))
+        return self._run_blocks(x, valid, slice(number)), valid[: len(features)]
+
+    def run_upper_blocks(self, x: Any, valid: np.ndarray, first: int) -> list[np.ndarray]:
+        """The rest of `encode`, given what `run_lower_blocks` has made with `first` blocks."""
+        all_valid = _pad(valid, len(x))
+        x = self._run_blocks(x, all_valid, slice(first, None))
+        encoded = np.asarray(self._programs.run(parakeet.project, self._projector, x.shape[:2], x))
+        if not np.isfinite(encoded).all():
+            raise FloatingPointError("Parakeet's outputs are not finite; its weights are damaged.")
+        return [encoded[row, is_valid] for row, is_valid in enumerate(valid)]
 
     def compile_all(self, max_batch: int, max_rows: int) -> None:
         """Runs every program once: for batches, and for rows of a search, up to so many."""
@@ -107,6 +113,11 @@ class Programs:
             state = np.zeros((rows, self._state_size), np.float32)
             predicted, _ = self._predict(np.zeros(rows, int), state)
             self._join(predicted, predicted)
+
+    def _run_blocks(self, x: Any, valid: np.ndarray, which: slice) -> Any:
+        for block, keys in zip(self._blocks[which], self._distance_keys[which], strict=True):
+            x = self._programs.run(parakeet.apply_block, block, valid.shape, x, valid, keys)
+        return x
 
     def _extract(self, waveform: np.ndarray) -> np.ndarray:
         samples = np.asarray(waveform, np.float32)[None]

@@ -75,7 +75,7 @@ def transducer_loss(
     """
     _check_shapes(logits.shape[:3], logit_paddings, labels, label_paddings)
     log_probs = _node_log_probs(logits, labels, blank_id, durations)
-    return _sum_alignments(log_probs, durations, logit_paddings, label_paddings)
+    return sum_alignments(log_probs, durations, logit_paddings, label_paddings)
 
 
 def joint_transducer_loss(
@@ -122,7 +122,7 @@ def joint_transducer_loss(
     _check_shapes(nodes, encoded_paddings, labels, label_paddings)
     read = functools.partial(_node_log_probs, labels=labels, blank_id=blank_id, durations=durations)
     log_probs = _read_tiles(read, joiner, encoded, predicted, frames_per_tile)
-    return _sum_alignments(log_probs, durations, encoded_paddings, label_paddings)
+    return sum_alignments(log_probs, durations, encoded_paddings, label_paddings)
 
 
 def joint_arc_log_probs(
@@ -168,9 +168,10 @@ def _node_log_probs(
     return arc_log_probs(of_tokens, labels, blank_id), jax.nn.log_softmax(_widen(of_durations))
 
 
-def _sum_alignments(
+def sum_alignments(
     log_probs: tuple[Arcs, jax.Array | None], durations: Sequence[int] | None, *paddings: jax.Array
 ) -> jax.Array:
+    """The loss, given the log-probabilities of arcs and any durations, and both paddings."""
     of_tokens, of_durations = log_probs
     if durations is None or of_durations is None:
         return lattice_loss(of_tokens, *paddings)

@@ -1,11 +1,15 @@
 """Parakeet's features and lower blocks, which run while a batch is read.
 
 They have no adapters, so no gradient passes them. They thus take the compiled programs of
-transcription, which skip padding, and a step compiles only the `trained_part`.
+transcription, which skip padding, and a step compiles only the `trained_part`. Unless features
+are augmented, their output is the same in every epoch and every run, so the cache keeps it in 16
+bits: 92 MB for an hour of speech.
 """
 
+import contextlib
 import dataclasses
 import functools
+import hashlib
 import math
 from collections.abc import Sequence
 from pathlib import Path
@@ -15,16 +19,21 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ....core.files import caching, whole_file
 from ....core.quantization import model_cache
 from ...audio.waveform_batches import pad_rows
 from ...config.run import AugmentationConfig
 from ...features import parakeet_mel
 from ...features.augmentation import length_perturb, sequence_noise, spec_augment
 from ...features.mel import STACK
-from ...hub import parakeet
-from ...hub.parakeet_files import open_checkpoint
+from ...hub.parakeet_files import Checkpoint, open_checkpoint
 from ...parakeet import quantized_weights
 from ...parakeet.programs import FRAME_SAMPLES, Programs, find_window
+from ...transcriber.greedy import GreedySearch
+from ...transcriber.networks import StepNetwork
+
+# The code that decides the frames.
+_SOURCES = "speech/hub/parakeet.py", "speech/features/parakeet_mel.py"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -42,43 +51,115 @@ class FrozenPart:
     ) -> dict[str, np.ndarray]:
         """The last frozen block's ``frames`` ``[rows, frames, size]``, and their ``paddings``."""
         num_frames = math.ceil(seconds * parakeet_mel.RATE / FRAME_SAMPLES)
-        shape = len(sounds), num_frames * FRAME_SAMPLES
-        waveforms, paddings = pad_rows(sounds, shape, np.float32)
-        key = None if step is None else jax.random.fold_in(jax.random.key(self.seed), step)
-        lengths = (paddings == 0).sum(axis=1)
-        padded, lengths = jax.device_get(
-            _extract(self.augmentation, self._programs.num_filters, waveforms, lengths, key)
+        if step is None or not _changes_features(self.augmentation):
+            rows = self._read_or_encode(sounds)
+        else:
+            rows = self._encode(self._augment(sounds, num_frames, step))
+        frames = [np.pad(x, ((0, num_frames - len(x)), (0, 0))) for x in rows]
+        is_padded = np.arange(num_frames) >= np.array([[len(x)] for x in rows])
+        return {"frames": np.array(frames, np.float32), "paddings": is_padded.astype(np.float32)}
+
+    def transcribe(self, sound: np.ndarray) -> str:
+        """The pretrained model's text; training then finds the recording's frames in the cache."""
+        (frames,), programs, checkpoint = self._read_or_encode([sound]), self._programs, self._files
+        window = find_window(len(frames) * FRAME_SAMPLES)
+        x = np.pad(frames.astype(np.float32), ((0, window - len(frames)), (0, 0)))
+        valid = np.arange(window) < len(frames)
+        (encoded,) = programs.run_upper_blocks(x[None], valid[None], self.num_blocks)
+        search = GreedySearch(
+            StepNetwork(programs.predictor),
+            programs.joiner,
+            max_symbols_per_frame=checkpoint.max_symbols,
+            durations=checkpoint.durations,
         )
-        features = [x[:length] for x, length in zip(padded, lengths, strict=True)]
-        # A CPU is busy with one recording, and then needs no program for each size of a batch.
-        groups = [[x] for x in features] if jax.default_backend() == "cpu" else [features]
-        window, frames = find_window(shape[1]), []
-        for group in groups:
-            x, _ = self._programs.run_blocks(group, window, self.num_blocks)
-            frames.append(np.asarray(x)[: len(group), :num_frames])
-        is_padded = parakeet.SUBSAMPLING * np.arange(num_frames) >= lengths[:, None]
-        return {"frames": np.concatenate(frames), "paddings": is_padded.astype(np.float32)}
+        search.feed(encoded, is_last=True)
+        return checkpoint.tokens.vocabulary.decode(search.best(1)[0].labels)
 
     def __reduce__(self) -> Any:
         return FrozenPart, tuple(getattr(self, field.name) for field in dataclasses.fields(self))
 
+    def _read_or_encode(self, sounds: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """The frames of each sound, from the cache if it has them."""
+        names = (hashlib.sha256(np.asarray(x, np.float32).tobytes()).hexdigest() for x in sounds)
+        paths = [self._folder / f"{name[:32]}.npy" for name in names]
+        rows = {row: x for row, x in enumerate(map(_read_cached, paths)) if x is not None}
+        if missing := [row for row in range(len(sounds)) if row not in rows]:
+            features = self._programs.extract([sounds[row] for row in missing])
+            for row, frames in zip(missing, self._encode(features), strict=True):
+                rows[row] = frames
+                _write_cached(paths[row], frames)
+        return [rows[row] for row in range(len(sounds))]
+
+    def _augment(
+        self, sounds: Sequence[np.ndarray], num_frames: int, step: int
+    ) -> list[np.ndarray]:
+        """The augmented features of each sound, which stay within `num_frames` of the encoder."""
+        shape = len(sounds), num_frames * FRAME_SAMPLES
+        waveforms, paddings = pad_rows(sounds, shape, np.float32)
+        lengths = (paddings == 0).sum(axis=1)
+        key = jax.random.fold_in(jax.random.key(self.seed), step)
+        padded, lengths = jax.device_get(
+            _extract_augmented(self.augmentation, self._files.num_filters, waveforms, lengths, key)
+        )
+        return [x[:length] for x, length in zip(padded, lengths, strict=True)]
+
+    def _encode(self, features: Sequence[np.ndarray]) -> list[np.ndarray]:
+        """The frames of each recording in 16 bits, without padding."""
+        # A CPU is busy with one recording, and then needs no program for each size of a batch.
+        groups = [[x] for x in features] if jax.default_backend() == "cpu" else [features]
+        rows = []
+        for group in groups:
+            window = find_window(max(map(len, group)) * parakeet_mel.HOP)
+            x, valid = self._programs.run_lower_blocks(group, window, self.num_blocks)
+            frames = np.asarray(x).astype(np.float16)
+            rows += [frames[row, is_valid] for row, is_valid in enumerate(valid)]
+        return rows
+
+    @functools.cached_property
+    def _files(self) -> Checkpoint:
+        return open_checkpoint(self.model)
+
+    @functools.cached_property
+    def _folder(self) -> Path:
+        version = caching.digest_file(self.packed), caching.digest_sources(_SOURCES)
+        name = hashlib.sha256(f"{version} {self.num_blocks}".encode()).hexdigest()
+        return quantized_weights.cache_folder() / "frames" / name[:32]
+
     @functools.cached_property
     def _programs(self) -> Programs:
         params, folder = model_cache.read_run([self.packed]), quantized_weights.cache_folder()
-        return Programs(open_checkpoint(self.model), params, 4, folder / "programs")
+        return Programs(self._files, params, 4, folder / "programs")
+
+
+def _changes_features(config: AugmentationConfig) -> bool:
+    masks = config.num_time_masks or config.num_frequency_masks
+    return bool(masks or config.sequence_noise.probability or config.length_perturb.probability)
+
+
+def _read_cached(path: Path) -> np.ndarray | None:
+    """The frames in a file of the cache; None if it is missing or damaged."""
+    try:
+        return np.load(path)
+    except (OSError, ValueError, EOFError):
+        return None
+
+
+def _write_cached(path: Path, frames: np.ndarray) -> None:
+    with contextlib.suppress(OSError):  # a cache that is full or read-only only costs time
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with whole_file.draft(path) as part, part.open("wb") as file:
+            np.save(file, frames)
 
 
 @functools.partial(jax.jit, static_argnums=(0, 1))
-def _extract(
+def _extract_augmented(
     config: AugmentationConfig,
     num_filters: int,
     waveforms: jax.Array,
     lengths: jax.Array,
-    key: jax.Array | None,
+    key: jax.Array,
 ) -> tuple[jax.Array, jax.Array]:
-    """Features and their frames; given a key, with noise, masks and frames dropped and inserted."""
-    if key is None:
-        return parakeet_mel.extract(waveforms, lengths, num_filters)
+    """Features with noise, masks, and frames dropped and inserted; and their lengths."""
     mask_key, noise_key, length_key = jax.random.split(key, 3)
     masks = dataclasses.asdict(config)  # fields are named like the arguments
     noise, length = masks.pop("sequence_noise"), masks.pop("length_perturb")

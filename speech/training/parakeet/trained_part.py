@@ -9,13 +9,13 @@ and the predictor's inputs.
 """
 
 import dataclasses
-import functools
 import re
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.tree_util import Partial
 
 from ....core.quantization import deployed
 from ....core.training.step import Loss
@@ -24,7 +24,7 @@ from ...hub import parakeet
 from ..fine_tuning import adapters
 from ..fine_tuning.adapters import Params
 from ..perturbation import Batch, TokenLogits, noisy_prefixes, smoothed_targets
-from ..transducer_loss import joint_transducer_loss
+from ..sparse_loss import sparse_transducer_loss
 
 _FROZEN = re.compile(r"encoder\.(subsampling|layers\.(?P<block>\d+))\..*")
 # Neither the keys of distances nor the LSTM's recurrence, which would have to leave four bits.
@@ -33,7 +33,7 @@ _ADAPTED = re.compile(
 )
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True, eq=False)
 class TrainedPart:
     """The quantized weights from which adapters start, and the loss as a function of adapters."""
 
@@ -42,22 +42,43 @@ class TrainedPart:
     blank: int
     durations: tuple[int, ...] | None
 
-    def sum_losses(
-        self, table: np.ndarray, variables: Any, batch: Batch, inputs: jax.Array
-    ) -> tuple[jax.Array, jax.Array]:
-        """The loss of each row, and the number of its tokens with its end, both ``[batch]``.
+    @property
+    def sum_losses(self) -> Partial:
+        """``(table, variables, batch, inputs)`` to each row's loss, and its tokens with its end.
 
         `inputs` are the labels that the predictor is fed, which label noise may have changed;
         `table` maps labels to Parakeet's tokens.
         """
+        return Partial(self._sum_losses, self.base)
+
+    def loss_function(
+        self, table: np.ndarray, config: SpeechConfig, token_logits: TokenLogits | None
+    ) -> Loss:
+        """Builds ``loss(variables, batch, key)`` of one learner, with the run's label noise."""
+
+        def loss(
+            sum_losses: Partial, variables: Any, batch: Batch, key: jax.Array
+        ) -> tuple[jax.Array, Batch]:
+            target_key, prefix_key = jax.random.split(key)
+            batch = smoothed_targets(config, batch, target_key)
+            inputs = noisy_prefixes(config, batch, prefix_key, len(table), token_logits)
+            losses, counts = sum_losses(table, variables, batch, inputs)
+            return losses.sum() / counts.sum(), {}
+
+        return Partial(loss, self.sum_losses)
+
+    def _sum_losses(
+        self, base: Params, table: np.ndarray, variables: Any, batch: Batch, inputs: jax.Array
+    ) -> tuple[jax.Array, jax.Array]:
         # Behind the barrier, XLA does not unpack constant codes while it compiles.
-        base = jax.lax.optimization_barrier(self.base)
+        base = jax.lax.optimization_barrier(base)
         params = base | _renumber(variables["params"], -self.first_block)
         tokens = jnp.asarray(table)
         encoded = deployed(_encode)(params, batch["frames"], batch["paddings"] == 0)
         prefixes = jnp.concatenate([batch["prefix"], tokens[inputs]], axis=1)
-        losses = joint_transducer_loss(
-            functools.partial(deployed(parakeet.join), _select(params, "joint.")),
+        losses = sparse_transducer_loss(
+            self._join,
+            _select(variables["params"], "joint."),
             encoded,
             deployed(_predict)(_select(params, "decoder."), prefixes),
             batch["paddings"],
@@ -68,19 +89,9 @@ class TrainedPart:
         )
         return losses, 1 + jnp.sum(1 - batch["label_paddings"], axis=1)
 
-    def loss_function(
-        self, table: np.ndarray, config: SpeechConfig, token_logits: TokenLogits | None
-    ) -> Loss:
-        """Builds ``loss(variables, batch, key)`` of one learner, with the run's label noise."""
-
-        def loss(variables: Any, batch: Batch, key: jax.Array) -> tuple[jax.Array, Batch]:
-            target_key, prefix_key = jax.random.split(key)
-            batch = smoothed_targets(config, batch, target_key)
-            inputs = noisy_prefixes(config, batch, prefix_key, len(table), token_logits)
-            losses, counts = self.sum_losses(table, variables, batch, inputs)
-            return losses.sum() / counts.sum(), {}
-
-        return loss
+    def _join(self, factors: Params, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
+        base = jax.lax.optimization_barrier(_select(self.base, "joint."))
+        return deployed(parakeet.join)(base | factors, encoded, predicted)
 
 
 def split_off(
@@ -88,7 +99,7 @@ def split_off(
 ) -> TrainedPart:
     """The part of a whole model's parameters that begins with a block."""
     base = _renumber(_from_block(params, first_block), -first_block)
-    return TrainedPart(base, first_block, blank, durations)
+    return TrainedPart(jax.device_put(base), first_block, blank, durations)
 
 
 def draw_adapters(params: Params, first_block: int, rank: int, seed: int) -> Params:

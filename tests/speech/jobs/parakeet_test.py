@@ -1,5 +1,6 @@
 """Fine-tuning as a user runs it, on a miniature Parakeet that learns to tell two prompts apart."""
 
+import dataclasses
 import json
 import pickle
 
@@ -11,11 +12,13 @@ import gossamer
 from gossamer.cli.main import main
 from gossamer.core.runs import metrics
 from gossamer.speech.config.parakeet import ParakeetRun
+from gossamer.speech.config.run import AugmentationConfig
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.features import parakeet_mel
 from gossamer.speech.hub import parakeet
 from gossamer.speech.hub.parakeet_files import open_checkpoint
 from gossamer.speech.parakeet import quantized_weights
+from gossamer.speech.parakeet.programs import Programs
 from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
 from gossamer.speech.training.parakeet.frozen_part import FrozenPart
 
@@ -112,6 +115,30 @@ def test_the_frozen_blocks_are_those_of_the_whole_encoder_in_any_process(parakee
     expected, _ = jax.jit(gossamer.deployed(parakeet.encode))(params, *features)
     found = gossamer.deployed(parakeet.project)(params, heard["frames"][1:, :16])
     assert np.mean((found - expected) ** 2) < 1e-3 * np.mean(expected**2)
+
+
+@pytest.mark.slow
+def test_frozen_frames_are_computed_once_unless_damaged_or_augmented(
+    parakeets, tmp_path, monkeypatch
+):
+    model, sound = str(parakeets["tdt"]), miniatures.waveform()[:21_000]
+    quantized_weights.save(open_checkpoint(model), 4, tmp_path / "packed")
+    monkeypatch.setattr(quantized_weights, "cache_folder", lambda: tmp_path / "cache")
+    encoded, run_lower_blocks = [], Programs.run_lower_blocks
+    monkeypatch.setattr(
+        Programs, "run_lower_blocks", lambda *x: encoded.append(x[-1]) or run_lower_blocks(*x)
+    )
+    part = FrozenPart(model, tmp_path / "packed", 1, ParakeetRun().augmentation, 0)
+    part.transcribe(sound)
+    frames = part([sound], 2.5, 0)["frames"]
+    assert encoded == [1]
+    (path,) = (tmp_path / "cache").rglob("*.npy")
+    path.write_bytes(path.read_bytes()[:200])
+    np.testing.assert_array_equal(part([sound], 2.5, 1)["frames"], frames)
+    for change in {"num_blocks": 2}, {"augmentation": AugmentationConfig()}:
+        other = dataclasses.replace(part, **change)([sound], 2.5, 2)["frames"]
+        assert not np.array_equal(other, frames)
+    assert encoded == [1, 1, 2, 1]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,161 @@
+"""The transducer loss for a large vocabulary: the joiner runs only on the nodes that matter.
+
+The loss is exact. Its pass over the joiner leaves out the padded nodes, which are most of a batch
+of short texts. The gradient at a node is proportional to the node's posterior, and that of a
+trained model is negligible off a narrow path. So the second pass, which costs several times as much
+for a node, runs only on the nodes of that path. Both are loops over tiles of listed nodes, as long
+as the list is, and hold the logits of one tile.
+"""
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from .lattice import FLOOR, Arcs, count_lengths
+from .transducer_loss import sum_alignments
+
+NodeJoiner = Callable[[Any, jax.Array, jax.Array], jax.Array]
+
+LEAST_POSTERIOR = 1e-4  # of a node with a gradient; an alignment's nodes have 1 each
+_TILE = 128  # nodes, whose 8,000 logits each take 4 MB
+
+
+class _Settings(NamedTuple):
+    joiner: NodeJoiner
+    blank_id: int
+    durations: tuple[int, ...] | None
+
+
+class _Targets(NamedTuple):
+    next_labels: jax.Array  # [batch, U + 1]
+    encoded_paddings: jax.Array
+    label_paddings: jax.Array
+
+
+def sparse_transducer_loss(
+    joiner: NodeJoiner,
+    params: Any,
+    encoded: jax.Array,
+    predicted: jax.Array,
+    encoded_paddings: jax.Array,
+    labels: jax.Array,
+    label_paddings: jax.Array,
+    blank_id: int,
+    *,
+    durations: Sequence[int] | None = None,
+) -> jax.Array:
+    """The `transducer_loss`, whose gradient leaves out the nodes below `LEAST_POSTERIOR`.
+
+    Args:
+        joiner: a pure function of `params`, frames ``[nodes, E]`` and prefixes ``[nodes, P]`` to
+            logits ``[nodes, vocabulary]``. It must not close over traced arrays.
+        params: of the joiner.
+        encoded: ``[batch, T, E]``.
+        predicted: ``[batch, U + 1, P]``.
+        encoded_paddings: ``[batch, T]``, 1 at the trailing padded frames.
+        labels: ``[batch, U]`` integers.
+        label_paddings: ``[batch, U]``, 1 at the trailing padded labels.
+        blank_id: index of the blank.
+        durations: see `transducer_loss`.
+
+    Returns:
+        ``[batch]``.
+    """
+    settings = _Settings(joiner, blank_id, None if durations is None else tuple(durations))
+    next_labels = jnp.pad(labels, ((0, 0), (0, 1)), constant_values=blank_id)
+    targets = _Targets(next_labels, encoded_paddings, label_paddings)
+    return _loss(settings, params, encoded, predicted, targets)
+
+
+@functools.partial(jax.custom_vjp, nondiff_argnums=(0,))
+def _loss(
+    settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
+) -> jax.Array:
+    log_probs = _read_lattice(settings, params, encoded, predicted, targets)
+    return _sum_alignments(settings, targets, log_probs)
+
+
+def _forward(
+    settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
+) -> tuple[jax.Array, Any]:
+    log_probs = _read_lattice(settings, params, encoded, predicted, targets)
+    losses, pull_back = jax.vjp(functools.partial(_sum_alignments, settings, targets), log_probs)
+    (posteriors,) = pull_back(-jnp.ones_like(losses))
+    return losses, (params, encoded, predicted, targets, posteriors)
+
+
+def _backward(settings: _Settings, residuals: Any, of_losses: jax.Array) -> tuple[Any, ...]:
+    params, encoded, predicted, targets, posteriors = residuals
+    is_on_path = posteriors[..., :2].sum(-1) > LEAST_POSTERIOR  # either arc leaves the node
+    of_log_probs = -posteriors * of_losses[:, None, None, None]
+
+    def add_tile(sums: Any, row: jax.Array, frame: jax.Array, node: jax.Array) -> Any:
+        read = functools.partial(_read_nodes, settings, targets.next_labels[row, node])
+        _, pull_back = jax.vjp(read, params, encoded[row, frame], predicted[row, node])
+        wanted = of_log_probs.at[row, frame, node].get(mode="fill", fill_value=0)
+        of_params, of_frames, of_prefixes = pull_back(wanted)
+        return (
+            optax.tree.add(sums[0], of_params),
+            sums[1].at[row, frame].add(of_frames, mode="drop"),
+            sums[2].at[row, node].add(of_prefixes, mode="drop"),
+        )
+
+    zeros = optax.tree.zeros_like((params, encoded, predicted))
+    return *_fold_tiles(add_tile, zeros, is_on_path), None
+
+
+_loss.defvjp(_forward, _backward)
+
+
+def _read_lattice(
+    settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
+) -> jax.Array:
+    """`_read_nodes` of a batch, ``[batch, T, U + 1, 2 + durations]``; 0 at padded nodes."""
+    num_frames, num_labels = count_lengths(targets.encoded_paddings, targets.label_paddings)
+    has_frame = jnp.arange(encoded.shape[1])[None, :, None] < num_frames
+    is_valid = has_frame & (jnp.arange(predicted.shape[1])[None, None] <= num_labels)
+
+    def write_tile(lattice: Any, row: jax.Array, frame: jax.Array, node: jax.Array) -> jax.Array:
+        next_labels = targets.next_labels[row, node]
+        read = _read_nodes(settings, next_labels, params, encoded[row, frame], predicted[row, node])
+        return lattice.at[row, frame, node].set(read, mode="drop")
+
+    shape = *is_valid.shape, 2 + len(settings.durations or ())
+    return _fold_tiles(write_tile, jnp.zeros_like(encoded, jnp.float32, shape), is_valid)
+
+
+def _read_nodes(
+    settings: _Settings, next_labels: jax.Array, params: Any, frames: jax.Array, prefixes: jax.Array
+) -> jax.Array:
+    """Log-probabilities ``[nodes, 2 + durations]``: the blank, the next label, each duration."""
+    logits = settings.joiner(params, frames, prefixes).astype(jnp.float32)
+    num_tokens = logits.shape[1] - len(settings.durations or ())
+    of_tokens, of_durations = jnp.split(logits, [num_tokens], axis=1)
+    tokens = jnp.stack([jnp.full_like(next_labels, settings.blank_id), next_labels], axis=1)
+    chosen = jnp.take_along_axis(of_tokens, tokens, axis=1, mode="clip")
+    of_arcs = jnp.maximum(chosen - jax.nn.logsumexp(of_tokens, axis=1, keepdims=True), FLOOR)
+    if settings.durations is None:
+        return of_arcs
+    return jnp.concatenate([of_arcs, jax.nn.log_softmax(of_durations)], axis=1)
+
+
+def _sum_alignments(settings: _Settings, targets: _Targets, log_probs: jax.Array) -> jax.Array:
+    parts = Arcs(log_probs[..., 0], log_probs[..., 1]), log_probs[..., 2:]
+    paddings = targets.encoded_paddings, targets.label_paddings
+    return sum_alignments(parts, settings.durations, *paddings)
+
+
+def _fold_tiles(visit: Callable[..., Any], start: Any, is_listed: jax.Array) -> Any:
+    """Folds ``visit(carry, rows, frames, prefixes)`` over the listed nodes, a tile at a time.
+
+    The last tile is filled up with a row beyond the batch.
+    """
+    size = is_listed.size + -is_listed.size % _TILE
+    places = jnp.nonzero(is_listed, size=size, fill_value=(len(is_listed), 0, 0))
+    tiles = jnp.stack(places).reshape(3, -1, _TILE)
+    num_tiles = -(-is_listed.sum() // _TILE)
+    return jax.lax.fori_loop(0, num_tiles, lambda n, carry: visit(carry, *tiles[:, n]), start)
