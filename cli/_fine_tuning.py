@@ -18,11 +18,11 @@ def prepare(config: Any) -> None:
     train.offer_devices(config)
 
 
-def report(folder: Path, command: str) -> None:
-    """Scores a finished run, in the first of its processes."""
+def report(folder: Path, command: str, corpus: str | None = None) -> None:
+    """Scores a finished run on its own list or on `corpus`, in the first of its processes."""
     from ..core import processes
     from ..speech.jobs import fine_tuning_report
 
     if processes.is_first():
         show(f"For transformers: {folder / MODEL}", file=sys.stderr)
-        fine_tuning_report.score(folder, command)
+        fine_tuning_report.score(folder, command, corpus)

@@ -1,13 +1,15 @@
 """``gossamer demo``: transcribe, quantize Whisper, and adapt it with gossiping learners."""
 
 import dataclasses
+import shlex
 import time
 from pathlib import Path
 
 import tyro
 
 from ..core.guards.texts import show
-from . import train_hybrid, train_whisper, transcribe
+from ..speech.config.whisper import RUNS
+from . import _fine_tuning, train_hybrid, transcribe
 
 DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
 telephone voice with four learners on a ring. It takes under five minutes on two cores."""
@@ -45,7 +47,18 @@ def main(words: list[str]) -> int:
     for bits in (32, 4):
         _compare(bits)
     show("3. Four learners on a ring adapt it to an Italian telephone voice:\n")
-    return train_whisper.main(["demo", "--run", str(run)])
+    _adapt(run)
+    return 0
+
+
+def _adapt(run: Path) -> None:
+    """Trains the preset `demo`, and scores it on prompts on which no setting was chosen."""
+    config = dataclasses.replace(RUNS["demo"], run=run)
+    _fine_tuning.prepare(config)
+    from ..speech.jobs import whisper
+
+    command = shlex.join(["gossamer", "demo", "--run", str(run)])
+    _fine_tuning.report(whisper.train(config), command, "italian-long")
 
 
 def _compare(bits: int) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 # One that can install elsewhere, since version 22.3.
 HAS_PIP = "import pip; assert [int(x) for x in pip.__version__.split('.')[:2]] >= [22, 3]"
 QUIET = ("--disable-pip-version-check", "--no-input")
-UV = [sys.executable, "-m", "uv", "pip", "install", "--python", sys.executable]
+UV = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
 SECTIONS = ("global", "install", ":env:")  # of pip's configuration; a later one wins
 # Further indexes are left to pip: uv takes a version from the first one that has it, also where
 # only the next one has the wheel for this machine.

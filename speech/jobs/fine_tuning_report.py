@@ -63,25 +63,29 @@ def is_own_corpus(folder: Path, corpus: str | None) -> bool:
     return corpus is None or is_same_list(run_folder.read_config(folder)["data"]["corpus"], corpus)
 
 
-def read_held_out(folder: Path) -> tuple[written_corpus.Written, str, list[str]]:
-    """A run's corpus, the split to score (test, or else dev), and the language of its rows."""
-    config, tokens = _read_config(folder), open_tokens(folder)
-    written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
+def read_held_out(
+    folder: Path, corpus: str | None = None
+) -> tuple[written_corpus.Written, str, list[str]]:
+    """A run's corpus or another, the split to score (test, or else dev), and its languages."""
+    data = written_corpus.as_begun(_read_config(folder).data, folder)
+    data, tokens = dataclasses.replace(data, corpus=corpus or data.corpus), open_tokens(folder)
+    written = written_corpus.load(data, tokens, trains=False)
     split = "test" if len(written.corpus.test) else "dev"
     named = (written.languages[row.name] for row in written.rows[split])
     return written, split, [language or tokens.language or "" for language in named]
 
 
-def score(folder: Path, command: str) -> None:
+def score(folder: Path, command: str, corpus: str | None = None) -> None:
     """Scores the run's test split, or else its dev split; prints it and writes `report.html`.
 
     The model that the run started from is scored too, for comparison. `command` is shown in the
-    report, and the report's facts are added to `result.json`.
+    report, and the report's facts are added to `result.json`. `corpus` names a list to score in
+    place of the run's own.
     """
     config, (model, packed) = _read_config(folder), fine_tuning_folder.find_results(folder)
-    written, split, languages = read_held_out(folder)
+    written, split, languages = read_held_out(folder, corpus)
     if not len(held_out := getattr(written.corpus, split)):
-        show(f"{config.data.corpus} has no dev or test rows, so nothing is scored.")
+        show(f"{corpus or config.data.corpus} has no dev or test rows, so nothing is scored.")
         return
     texts = tuple(map(normalize, held_out.texts, languages))
     # A run with adapters (a rank above 0) is scored in 4 bits, as its frozen base has.

@@ -23,10 +23,10 @@ from ...whisper.programs import LENGTH
 
 MOST_LABELS = LENGTH - 4  # what Whisper takes beside its prefix; more than anyone says in 30 s
 _FIRST = 0x10000  # code point of the token 0, beyond the surrogates
-_ATTRIBUTIONS = {
-    "prompts": corpus.ATTRIBUTION,
-    "italian": "Telephone prompts: Asterisk core sounds, Italian, by Carlo Flora, CC BY 3.0",
-}
+_ITALIAN = "italian", "italian-long"  # bundled lists; the second has only test rows
+_ATTRIBUTIONS = {"prompts": corpus.ATTRIBUTION} | dict.fromkeys(
+    _ITALIAN, "Telephone prompts: Asterisk core sounds, Italian, by Carlo Flora, CC BY 3.0"
+)
 
 
 class Tokens(Protocol):
@@ -73,14 +73,16 @@ def as_begun(data: WhisperData, folder: Path) -> WhisperData:
     return dataclasses.replace(data, table_rules=rules)
 
 
-def load(data: WhisperData, tokens: Tokens) -> Written:
-    """Reads and checks a list, and prepares its recordings.
+def load(data: WhisperData, tokens: Tokens, *, trains: bool = True) -> Written:
+    """Reads and checks a list, and prepares its recordings; if it `trains`, it needs rows for that.
 
     Raises:
         ValueError: if a line or recording is unusable, or the model lacks a language.
     """
     skipped: list[str] = []
     rows, languages = _read_list(data, tokens, skipped)
+    if trains and not any(row.split == "train" for row in rows):
+        raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
     recordings = corpus.load_rows(
         "telephone_prompts" if data.corpus == "prompts" else Path(data.corpus).stem,
         rows,
@@ -139,7 +141,7 @@ def _read_list(
         return rows, {row.name: "en" for row in rows}
     columns, rows, languages = {}, [], {}
     for row in manifest_file.read(
-        corpus.PROMPTS / "italian.tsv" if data.corpus == "italian" else data.corpus,
+        corpus.PROMPTS / f"{data.corpus}.tsv" if data.corpus in _ITALIAN else data.corpus,
         language="any",
         split_seed=0,
         skipped=skipped if data.on_error == "skip" else None,
@@ -163,8 +165,6 @@ def _read_list(
             continue
         rows.append(row._replace(text=text))
         languages[row.name] = row_language or default_language
-    if not any(row.split == "train" for row in rows):
-        raise ValueError(f"{data.corpus} has no usable row to train on; see its column `split`.")
     return rows, languages
 
 

@@ -1,5 +1,6 @@
 """Fine-tuning as a user runs it, on a miniature Whisper that learns to tell two prompts apart."""
 
+import csv
 import json
 import shutil
 
@@ -158,7 +159,7 @@ def test_bad_input_is_refused_and_leaves_no_run(train, tmp_path, capsys, words, 
 @pytest.mark.slow
 def test_the_demo_compares_widths_and_trains_its_preset(miniature, train, monkeypatch, capsys):
     trained = []
-    monkeypatch.setattr(demo.train_whisper, "main", lambda words: trained.append(words))
+    monkeypatch.setattr(demo, "_adapt", lambda run: trained.append(str(run)))
     monkeypatch.setattr(demo.train_hybrid, "main", lambda words: trained.append(words))
     monkeypatch.setattr(demo, "_MODEL", str(shutil.copytree(miniature, "model")))
     assert main(["demo", "--run", "a"]) == 0
@@ -167,4 +168,12 @@ def test_the_demo_compares_widths_and_trains_its_preset(miniature, train, monkey
     monkeypatch.setattr(demo, "_MODEL", "not a name")
     assert main(["demo", "--run", "a"]) == 0
     assert "The hub cannot be reached" in capsys.readouterr().out
-    assert trained == [["demo", "--run", "a"], ["demo", "--run", "a-bundled"]]
+    assert trained == ["a", ["demo", "--run", "a-bundled"]]
+
+
+def test_the_demo_is_scored_on_prompts_that_its_own_list_lacks():
+    def read(name):
+        with (PROMPTS / f"{name}.tsv").open(encoding="utf-8") as file:
+            return {row["text"].lower() for row in csv.DictReader(file, delimiter="\t")}
+
+    assert len(read("italian-long") - read("italian")) == len(read("italian-long")) == 28
