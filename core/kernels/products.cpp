@@ -22,7 +22,9 @@
 #include "rows.h"
 #include "vectors.h"
 
-#if defined(__aarch64__) && defined(__linux__)
+#if defined(__x86_64__)
+#include <cpuid.h>
+#elif defined(__aarch64__) && defined(__linux__)
 #include <asm/hwcap.h>
 #include <sys/auxv.h>
 #endif
@@ -372,13 +374,19 @@ extern "C" void project_alone(const Weight* weight, const Inputs* x, float* y, i
 extern "C" int runs(const char* instructions) {
   const std::string name = instructions;
 #if defined(__x86_64__)
+  // The processor is asked itself: with Zig's runtime library, `__builtin_cpu_supports` denies everything.
+  const auto has = [](unsigned flags, unsigned wanted) { return (flags & wanted) == wanted; };
+  unsigned unused, older = 0, newer = 0, newest = 0, saved = 0;
+  __get_cpuid(1, &unused, &unused, &older, &unused);
+  __get_cpuid_count(7, 0, &unused, &newer, &newest, &unused);
+  if (has(older, bit_OSXSAVE)) __asm__ volatile("xgetbv" : "=a"(saved), "=d"(unused) : "c"(0));
+  constexpr unsigned kNarrowRegisters = 0x06, kWideRegisters = 0xe6;  // which the system must save, by XCR0
   // The flag of a set lets the compiler use the older ones too.
-  const bool older = __builtin_cpu_supports("sse4.2") && __builtin_cpu_supports("popcnt") && __builtin_cpu_supports("avx");
-  const bool narrow = older && __builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma");
-  const bool wide = narrow && __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw");
+  const bool narrow = has(older, bit_SSE4_2 | bit_POPCNT | bit_AVX | bit_FMA) && has(newer, bit_AVX2) && has(saved, kNarrowRegisters);
+  const bool wide = narrow && has(newer, bit_AVX512F | bit_AVX512BW) && has(saved, kWideRegisters);
   if (name == "avx2") return narrow;
   if (name == "avx512") return wide;
-  if (name == "vnni") return wide && __builtin_cpu_supports("avx512vnni");
+  if (name == "vnni") return wide && has(newest, bit_AVX512VNNI);
 #elif defined(__aarch64__) && defined(__linux__)
   const unsigned long needed = HWCAP_ASIMDDP | HWCAP_ASIMDRDM | HWCAP_ATOMICS | HWCAP_CRC32;  // with Armv8.2's own
   if (name == "dotprod") return (getauxval(AT_HWCAP) & needed) == needed;

@@ -265,3 +265,20 @@ def test_no_pointer_is_passed_of_what_does_not_fit():
             library.project(*arguments)
     with pytest.raises(ValueError, match="`hidden` must have the shape"):
         library.run_lstm(np.ones((3, 2, 16)), np.ones((4, 16)), np.ones((1, 4)), np.ones((2, 4)))
+
+
+@pytest.mark.skipif(not Path("/proc/cpuinfo").exists(), reason="needs the flags that Linux lists")
+def test_the_best_kernels_that_the_processor_has_are_chosen():
+    flags = set(Path("/proc/cpuinfo").read_text().split())
+    needs = {
+        "vnni": {"avx512f", "avx512bw", "avx512_vnni"},
+        "avx512": {"avx512f", "avx512bw"},
+        "avx2": {"avx2", "fma"},
+        "dotprod": {"asimddp", "asimdrdm", "atomics", "crc32"},
+        "plain": set(),
+    }
+    if (plain := library.load("plain")) is None:
+        pytest.skip("the kernels were not built")
+    expected = [name for name in library.SETS if needs[name] <= flags]
+    assert [name for name in library.SETS if plain.runs(name.encode())] == expected
+    assert library.load()._name == next(filter(None, map(library.load, expected)))._name
