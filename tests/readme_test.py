@@ -79,11 +79,12 @@ def test_counts_of_the_prompts(split):
 
 
 @pytest.mark.slow
-def test_the_front_page_prints_what_it_says(capsys, monkeypatch, tmp_path):
+def test_the_front_page_prints_what_it_says(capsys, monkeypatch, tmp_path, ray_head):
     monkeypatch.chdir(tmp_path)
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     pairs = re.findall(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", text, re.M | re.S)
     assert len(pairs) == 2
     for code, said in pairs:
-        exec(compile(code, "README.md", "exec"), {"__name__": "example"})
+        with ray_head() if "gossamer.join(" in code else contextlib.nullcontext():
+            exec(compile(code, "README.md", "exec"), {"__name__": "example"})
         assert capsys.readouterr().out == said
