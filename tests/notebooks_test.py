@@ -19,7 +19,7 @@ FOLDER = Path(__file__).parents[1] / "notebooks"
 NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
 WHISPER = FOLDER / "whisper.ipynb"  # which `speech/whisper_notebook_test` runs
 
-LONG_LOOPS = {"spins", "whisper"}  # worth the time that optimized machine code takes to compile
+LONG_LOOPS = {"slow_links", "spins", "whisper"}  # worth the time of compiling optimized code
 
 
 def read_code(path):
