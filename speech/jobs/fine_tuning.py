@@ -68,8 +68,9 @@ def fine_tune(config: Run, folder: Path, network: Network, written: Written, lis
         trained = runner.train(task, config, folder, keep=1)
     params = trained.model.params["params"]
     params = adapters.interpolate(network.params, params, config.interpolation)
-    jax.clear_caches()  # saving needs the memory of the steps
-    host_memory.release_freed_memory()
+    if network.saves_memory:  # its weights in float need the memory of the compiled steps
+        jax.clear_caches()
+        host_memory.release_freed_memory()
 
     def save() -> None:
         if config.rank:
