@@ -7,6 +7,7 @@ The pairs of arXiv:2203.15176 and arXiv:2108.10803 are tried at the strengths be
 keep those of the fewest errors on the development rows. Then the plain run and both pairs run with
 three seeds, and only these are scored on the test rows. N-best lists are those of the first plain
 run. Differences are from the plain runs, with a 95% interval by a paired bootstrap over recordings.
+Non-words are those that the CMU dictionary lacks, which comes with the extra `hybrid`.
 What was interrupted goes on; of a finished run only the logs and transcripts are kept.
 """
 
@@ -28,6 +29,7 @@ from gossamer.core.runs import metrics
 from gossamer.core.training.host_memory import keep_freed_memory
 from gossamer.speech.config.fine_tuning_folder import MODEL, PACKED
 from gossamer.speech.config.parakeet import ParakeetData, ParakeetRun
+from gossamer.speech.graphs import lexicon
 from gossamer.speech.jobs import fine_tuning_report, parakeet
 from gossamer.speech.scoring.whisper_normalizer import normalize
 from gossamer.speech.training.fine_tuning import written_corpus
@@ -59,17 +61,19 @@ def main() -> None:
     keep_freed_memory(1 / 8)
     warnings.filterwarnings("ignore", "Parakeet is unsure")
     study = Study(options.list, options.folder, options.model)
-    print(f"plain: {study.rate_on_dev({}):.1%} on dev; losses of the run:", flush=True)
+    print(f"{study.describe_dev({})}; losses of the run:", flush=True)
     for line in metrics.read_log(options.folder / "plain-0"):
         print(*(f"{k} {x:.4g}" for k, x in line.items() if k == "step" or k.endswith("loss")))
     rows: list[Changes] = [{}]
     for strengths in PAIRS:
-        rates = [*map(study.rate_on_dev, strengths)]
-        for changes, rate in zip(strengths, rates, strict=True):
-            print(f"{name_of(changes)}: {rate:.1%} on dev", flush=True)
-        rows.append(strengths[np.argmin(rates)])
+        for changes in strengths:
+            print(study.describe_dev(changes), flush=True)
+        rows.append(min(strengths, key=study.rate_on_dev))
     errors = np.array([[study.errors(row, seed, "test") for row in rows] for seed in SEEDS])
     print_differences(rows, errors, study.words("test"))
+    for row in rows:
+        counts = [study.count_non_words(row, seed, "test") for seed in SEEDS]
+        print(f"{name_of(row)}: non-words on test by seed:", *counts)
 
 
 class Study:
@@ -77,6 +81,7 @@ class Study:
 
     def __init__(self, path: Path, folder: Path, model: str):
         self.folder, self.model = folder, model
+        self.dictionary = lexicon.cmu()
         self.list, self.nbest = folder / "list.tsv", folder / "nbest.jsonl"
         write_list(path, EVERY, self.list)
         tokens = fine_tuning_report.open_tokens(model)
@@ -91,8 +96,23 @@ class Study:
         """The word error rate of the first seed."""
         return self.errors(changes, 0, "dev").sum() / self.words("dev").sum()
 
+    def describe_dev(self, changes: Changes) -> str:
+        """A line with the errors and non-words of the first seed."""
+        rate, non_words = self.rate_on_dev(changes), self.count_non_words(changes, 0, "dev")
+        return f"{name_of(changes)}: {rate:.1%} and {non_words} non-words on dev"
+
     def errors(self, changes: Changes, seed: int, split: str) -> np.ndarray:
         """Wrong words of each recording."""
+        references = [normalize(text, "en") for text in self.held_out[split].texts]
+        return wrong_words(references, self._transcripts(changes, seed, split))
+
+    def count_non_words(self, changes: Changes, seed: int, split: str) -> int:
+        """In all transcripts; numbers in digits do not count."""
+        words = " ".join(self._transcripts(changes, seed, split)).split()
+        return sum(word.isalpha() and word not in self.dictionary for word in words)
+
+    def _transcripts(self, changes: Changes, seed: int, split: str) -> list[str]:
+        """The normalized transcripts of a run, which is trained if it has none yet."""
         run = self.folder / f"{name_of(changes)}-{seed}"
         if not (path := run / "transcripts.json").exists():
             self._train(run, changes, seed)
@@ -104,8 +124,7 @@ class Study:
             whole_file.write_text(path, json.dumps(heard))
             for name in MODEL, PACKED, "checkpoints":  # 3 GB
                 caching.remove(run / name)
-        both = self.held_out[split].texts, json.loads(path.read_text())[split]
-        return wrong_words(*([normalize(text, "en") for text in texts] for texts in both))
+        return [normalize(text, "en") for text in json.loads(path.read_text())[split]]
 
     def _train(self, run: Path, changes: Changes, seed: int) -> None:
         is_first = not changes and seed == 0
