@@ -107,7 +107,7 @@ class Study:
         return wrong_words(references, self._transcripts(changes, seed, split))
 
     def count_non_words(self, changes: Changes, seed: int, split: str) -> int:
-        """In all transcripts; numbers in digits do not count."""
+        """How many words of a run's transcripts the dictionary lacks; only letters count."""
         words = " ".join(self._transcripts(changes, seed, split)).split()
         return sum(word.isalpha() and word not in self.dictionary for word in words)
 
