@@ -8,11 +8,13 @@ def run(main: Callable[[], object]) -> None:
     """Calls a script; GOSSAMER_DEBUG=1 shows the traceback behind an error.
 
     Raises:
-        SystemExit: with the message of a ValueError.
+        SystemExit: with the message of a ValueError, or the name of a missing file.
     """
     try:
         main()
-    except ValueError as error:
+    except (ValueError, FileNotFoundError) as error:
         if os.environ.get("GOSSAMER_DEBUG"):
             raise
+        if isinstance(error, FileNotFoundError) and error.filename:
+            raise SystemExit(f"{error.filename}: no such file; check the path.") from error
         raise SystemExit(str(error)) from error

@@ -113,3 +113,9 @@ def test_scripts_end_with_the_one_line_of_an_error(monkeypatch):
     monkeypatch.setenv("GOSSAMER_DEBUG", "1")
     with pytest.raises(ValueError, match="no such folder"):
         run(fail)
+
+
+def test_a_missing_input_of_a_script_is_one_line(tmp_path, monkeypatch):
+    monkeypatch.delenv("GOSSAMER_DEBUG", raising=False)
+    with pytest.raises(SystemExit, match=r"list\.tsv: no such file; check the path\.$"):
+        run((tmp_path / "list.tsv").read_text)
