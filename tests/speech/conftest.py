@@ -1,6 +1,9 @@
 """What tests of speech share: noise, and a batch of sequences."""
 
+import contextlib
 import math
+import os
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +14,7 @@ import numpy as np
 import pytest
 
 from gossamer.core import hub
+from gossamer.core.files import caching
 from gossamer.speech import audio, word_error_rate
 from gossamer.speech.corpora.corpus import PROMPTS, prompt_rows
 from gossamer.speech.text import normalize
@@ -65,6 +69,35 @@ def whisper_tiny(tmp_path_factory: pytest.TempPathFactory, needs_hub: Any) -> It
         folder = tmp_path_factory.mktemp("whisper")
         patch.setattr("gossamer.speech.whisper.quantized_weights.cache_dir", lambda: folder)
         yield name
+
+
+@pytest.fixture(scope="session")
+def whisper_first_call(
+    whisper_tiny: str, tmp_path_factory: pytest.TempPathFactory
+) -> tuple[str, str]:
+    """The output and the messages of the command that quantizes whisper-tiny.
+
+    The test process that asks first runs it, and the others copy its four bits into their caches.
+    """
+    from gossamer.cli.main import main
+    from gossamer.speech.whisper.quantized_weights import cache_folder
+
+    own = tmp_path_factory.getbasetemp()
+    shared = (own.parent if "PYTEST_XDIST_WORKER" in os.environ else own) / "whisper-first-call"
+    command = ["transcribe", "--pretrained", whisper_tiny, str(PROMPTS / "agent-pass.flac")]
+    with caching.one_at_a_time(shared):
+        if (shared / "cache").exists():
+            shutil.copytree(shared / "cache", cache_folder(), dirs_exist_ok=True)
+        else:
+            with (
+                (shared / "output").open("w") as output,
+                (shared / "messages").open("w") as messages,
+                contextlib.redirect_stdout(output),
+                contextlib.redirect_stderr(messages),
+            ):
+                assert main(command) == 0
+            shutil.copytree(cache_folder(), shared / "cache")
+        return (shared / "output").read_text(), (shared / "messages").read_text()
 
 
 @pytest.fixture(scope="session")

@@ -1,8 +1,4 @@
-"""The notebook of Whisper runs as it stands.
-
-By its name this file follows the tests of `whisper/`, so it finds the four bits that they have
-made.  Without them the notebook makes its own.
-"""
+"""The notebook of Whisper runs as it stands, with the four bits that the tests have made."""
 
 import shutil
 
@@ -15,10 +11,8 @@ from ..notebooks_test import WHISPER, assert_runs
 pytestmark = [pytest.mark.checkout, pytest.mark.slow]
 
 
-@pytest.mark.usefixtures("whisper_tiny")
+@pytest.mark.usefixtures("whisper_first_call")
 def test_notebook_runs(tmp_path, monkeypatch):
-    # A copy, since the test of making four bits may yet come, and must find none.
-    if (made := quantized_weights.cache_folder()).exists():
-        shutil.copytree(made, tmp_path / "cache" / made.name)
+    shutil.copytree(quantized_weights.cache_dir(), tmp_path / "cache")
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     assert_runs(WHISPER, tmp_path)

@@ -213,7 +213,8 @@ def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
         + MISSING * (name in ("AVX512", "VNNI"))
     )
     target = tmp_path / "products.so"
-    options = ["-std=c++17", "-O1", "-w", "-shared", "-fPIC", f"-I{tmp_path}", f"-D{name}"]
+    # Optimizing the emulation would take longer than it saves in running it.
+    options = ["-std=c++17", "-O0", "-w", "-shared", "-fPIC", f"-I{tmp_path}", f"-D{name}"]
     subprocess.run([compiler, *options, *SOURCES, "-o", target], check=True)
     check(ctypes.CDLL(str(target)), monkeypatch)
     check_attention(ctypes.CDLL(str(target)))

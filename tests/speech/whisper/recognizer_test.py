@@ -1,7 +1,5 @@
 """whisper-tiny as users call it."""
 
-import contextlib
-import io
 import json
 import shutil
 import subprocess
@@ -29,23 +27,14 @@ STARTS = [0.0, 0.32, 0.53, 0.71, 1.73, 2.16, 2.3, 2.39, 2.8]  # by pocketsphinx,
 
 
 @pytest.fixture(scope="module")
-def first_call(whisper_tiny):
-    """What the command prints when it quantizes the model, which all tests here then share."""
-    with (
-        contextlib.redirect_stdout(io.StringIO()) as results,
-        contextlib.redirect_stderr(io.StringIO()) as messages,
-    ):
-        assert main(["transcribe", "--pretrained", whisper_tiny, PATH]) == 0
-    return results.getvalue(), messages.getvalue()
-
-
-@pytest.fixture(scope="module")
-def tiny(whisper_tiny, first_call):
+def tiny(whisper_tiny, whisper_first_call):
     return gossamer.speech.load(whisper_tiny)
 
 
-def test_four_bits_are_made_once_and_mend_themselves(whisper_tiny, first_call, monkeypatch, capsys):
-    first_text, first_messages = first_call
+def test_four_bits_are_made_once_and_mend_themselves(
+    whisper_tiny, whisper_first_call, monkeypatch, capsys
+):
+    first_text, first_messages = whisper_first_call
     assert "quantizing to 4 bits" in first_messages
     assert plain(first_text) == plain(TEXT)
     command = ["transcribe", "--pretrained", whisper_tiny, PATH]
@@ -120,7 +109,7 @@ def test_a_folder_goes_in_batches_with_the_same_results(
     assert sizes == [3, 2]
 
 
-@pytest.mark.usefixtures("first_call")
+@pytest.mark.usefixtures("whisper_first_call")
 def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, capsys):
     command = ["transcribe", "--pretrained", whisper_tiny, PATH]
     assert main([*command, "--beam=4", "--nbest=3"]) == 0
@@ -132,7 +121,7 @@ def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, cap
 
 
 @pytest.mark.skipif(shutil.which("espeak-ng") is None, reason="espeak-ng is not installed")
-@pytest.mark.usefixtures("first_call")
+@pytest.mark.usefixtures("whisper_first_call")
 def test_another_language_is_kept_or_translated(whisper_tiny, tmp_path):
     text = "Buenos días. Mi casa es muy grande, y tengo un perro."
     subprocess.run(
@@ -165,7 +154,7 @@ def test_alignment_and_evaluation_take_texts_as_written(
     assert "word error rate 0.0%" in capsys.readouterr().out
 
 
-@pytest.mark.usefixtures("first_call")
+@pytest.mark.usefixtures("whisper_first_call")
 def test_a_number_in_digits_is_scored_as_its_words(
     whisper_tiny, prompt, tmp_path, capsys, monkeypatch
 ):
@@ -201,7 +190,7 @@ def test_word_errors_of_four_bits(tiny, count_word_errors):
         (["--words", "absent.txt"], "absent.txt"),
     ],
 )
-@pytest.mark.usefixtures("first_call")
+@pytest.mark.usefixtures("whisper_first_call")
 def test_bad_options_get_one_line(whisper_tiny, options, message, capsys):
     assert main(["transcribe", "--pretrained", whisper_tiny, *options, PATH]) == 2
     (line,) = capsys.readouterr().err.splitlines()
