@@ -4,6 +4,8 @@ PYTHON ?= python3
 RUN ?= runs/adaptation
 ARGS ?=
 BIN := .venv/bin
+# What compilers keep for all checkouts; tests/program_cache.py names it too.
+CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/gossamer-development
 SOURCES := pyproject.toml $(wildcard core/kernels/*.cpp core/kernels/*.h)
 INSTALL := $(BIN)/python tools/install.py
 VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'
@@ -19,7 +21,7 @@ help:
 	@echo "make docs    build the site into build/docs"
 	@echo "make wheel   build the source archive and the wheel into dist/"
 	@echo "make data    rebuild the bundled corpus from its two Debian packages"
-	@echo "make clean   remove .venv and what was built; run folders stay"
+	@echo "make clean   remove .venv, what was built and the compilers' caches; run folders stay"
 	@echo "Another Python than $(PYTHON): make demo PYTHON=python3.12"
 
 demo: .venv/.demo
@@ -49,7 +51,7 @@ sdist: .venv/.test
 # The wheel is built from the source archive, so neither can lack a file unnoticed.
 # On Linux Zig compiles its kernels, and keeps its C++ library for the next time.
 wheel: sdist
-	@ZIG_GLOBAL_CACHE_DIR="$(CURDIR)/.zig_cache" \
+	@ZIG_GLOBAL_CACHE_DIR="$(CACHE)/zig" \
 	  $(BIN)/python -m build --quiet --wheel -C manylinux=true --outdir dist dist/*.tar.gz
 
 data: .venv/.test
@@ -57,7 +59,7 @@ data: .venv/.test
 	@$(BIN)/python tools/build_prompts.py
 
 clean:
-	rm -rf .venv .jax_cache .zig_cache build dist gossamer.egg-info docs/api
+	rm -rf .venv "$(CACHE)" build dist gossamer.egg-info docs/api
 
 .venv/.python:
 	@command -v $(PYTHON) >/dev/null || { \

@@ -2,8 +2,8 @@
 
 Compiling takes most of the time of these tests.  So machine code is left as it comes, which takes
 half the time, where a test does not ask for `optimized_code`; and compiled programs are kept in a
-cache folder, also for the processes that tests start.  Traced programs are many small objects,
-which Python need not search for garbage as often as it does.
+cache folder, for later runs and for the processes that tests start.  Traced programs are many small
+objects, which Python need not search for garbage as often as it does.
 """
 
 import contextlib
@@ -25,9 +25,10 @@ import numpy as np
 import pytest
 import soundfile
 
+from . import program_cache
 from .mock_hub import MockHub
 
-os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(Path(__file__).parents[1] / ".jax_cache"))
+os.environ.setdefault("JAX_COMPILATION_CACHE_DIR", str(program_cache.find_folder()))
 os.environ.setdefault("JAX_PERSISTENT_CACHE_MIN_COMPILE_TIME_SECS", "0")
 os.environ["JAX_DISABLE_MOST_OPTIMIZATIONS"] = "1"
 os.environ["ORT_DISABLE_TELEMETRY"] = "1"  # or ONNX Runtime would report to its makers
@@ -145,6 +146,11 @@ def float64():
 @pytest.fixture
 def optimized_code():
     """Machine code as users have it: for tests of last bits, and of how much memory is used."""
+
+
+def pytest_sessionstart():
+    if "PYTEST_XDIST_WORKER" not in os.environ:  # before the workers start, which write there
+        program_cache.prune(program_cache.find_folder())
 
 
 def pytest_collection_modifyitems(items):
