@@ -5,7 +5,7 @@ RUN ?= runs/adaptation
 ARGS ?=
 BIN := .venv/bin
 # What compilers keep for all checkouts; tests/program_cache.py names it too.
-CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/gossamer-development
+COMPILER_CACHES := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/gossamer-development
 SOURCES := pyproject.toml $(wildcard core/kernels/*.cpp core/kernels/*.h)
 INSTALL := $(BIN)/python tools/install.py
 VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'
@@ -51,7 +51,7 @@ sdist: .venv/.test
 # The wheel is built from the source archive, so neither can lack a file unnoticed.
 # On Linux Zig compiles its kernels, and keeps its C++ library for the next time.
 wheel: sdist
-	@ZIG_GLOBAL_CACHE_DIR="$(CACHE)/zig" \
+	@ZIG_GLOBAL_CACHE_DIR="$(COMPILER_CACHES)/zig" \
 	  $(BIN)/python -m build --quiet --wheel -C manylinux=true --outdir dist dist/*.tar.gz
 
 data: .venv/.test
@@ -59,7 +59,7 @@ data: .venv/.test
 	@$(BIN)/python tools/build_prompts.py
 
 clean:
-	rm -rf .venv "$(CACHE)" build dist gossamer.egg-info docs/api
+	rm -rf .venv "$(COMPILER_CACHES)" build dist gossamer.egg-info docs/api
 
 .venv/.python:
 	@command -v $(PYTHON) >/dev/null || { \

@@ -16,11 +16,12 @@ UNUSED_SECONDS = 30 * 24 * 3600  # after which a program is taken to be of code 
 
 def find_folder():
     """The folder for this kind of processor, whose machine code another may not run."""
-    described = Path("/proc/cpuinfo")
-    flags = re.search(
-        "(?m)^(flags|Features).*", described.read_text() if described.exists() else ""
-    )
-    kind = hashlib.sha256((flags[0] if flags else platform.node()).encode()).hexdigest()[:16]
+    cpuinfo = Path("/proc/cpuinfo")
+    description = cpuinfo.read_text() if cpuinfo.exists() else ""
+    instruction_sets = re.search("(?m)^(flags|Features).*", description)
+    # Only Linux lists them; elsewhere each host has its own folder.
+    processor = instruction_sets[0] if instruction_sets else platform.node()
+    kind = hashlib.sha256(processor.encode()).hexdigest()[:16]
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     return caches / "gossamer-development" / f"programs-{kind}"
 
