@@ -10,14 +10,11 @@ misses it), and the error for another model names the leaves that differ. Nothin
     checkpoints/<step>/record  the metadata, the manifest of the leaves and their checksums, as JSON
 """
 
-import contextlib
 import json
-import logging
 import shutil
 import sys
 import warnings
 import zlib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -26,10 +23,10 @@ import jax.numpy as jnp
 import numpy as np
 
 from .. import learners, processes
-from ..files import whole_file
 from ..gradient_compression import error_feedback
 from ..guards import paths
 from ..guards.texts import show
+from . import _orbax_errors
 
 _PARTS = {"state", "record", "_CHECKPOINT_METADATA", "commit_success.txt", ".DS_Store"}
 
@@ -83,7 +80,7 @@ def _write(
     arguments = orbax.args.Composite(
         state=orbax.args.StandardSave(stored), record=orbax.args.JsonSave(record)
     )
-    with _one_error(path):
+    with _orbax_errors.as_one(path):
         with _open(folder, writes=True) as manager:
             manager.save(step, args=arguments, force=True)
         _read(folder, step)
@@ -119,8 +116,8 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
             leaves, content = _read(folder, step)
         except Exception as error:  # A store can break in as many ways as it has layers.
             warnings.warn(
-                f"checkpoint {Path(folder) / str(step)} is damaged ({_reason(error)}); "
-                "trying the one before.",
+                f"checkpoint {Path(folder) / str(step)} is damaged "
+                f"({_orbax_errors.reason(error)}); trying the one before.",
                 stacklevel=2,
             )
             continue
@@ -146,38 +143,6 @@ def _is_checkpoint(entry: Path) -> bool:
     """Whether `save` wrote it; a folder of the user's may have a number for its name too."""
     is_step = entry.name.isdecimal() and entry.name == str(int(entry.name))
     return is_step and entry.is_dir() and {part.name for part in entry.iterdir()} <= _PARTS
-
-
-def _reason(error: Exception) -> str:
-    return (str(error).splitlines() or [type(error).__name__])[0][:200]
-
-
-@contextlib.contextmanager
-def _one_error(path: Path) -> Iterator[None]:
-    """A checkpoint that fails is removed, with one error; orbax logs one for each of its tasks."""
-    loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
-    levels, hook = [logger.level for logger in loggers], sys.unraisablehook
-
-    def without_orphans(caught: Any) -> None:
-        """Ignores writes that finish after the first failure has closed the event loop."""
-        if str(caught.exc_value) != "Event loop is closed":
-            hook(caught)
-
-    for logger in loggers:
-        logger.setLevel(logging.CRITICAL)
-    sys.unraisablehook = without_orphans
-    try:
-        yield
-        sys.unraisablehook = hook
-    except Exception as error:
-        shutil.rmtree(path, ignore_errors=True)
-        raise whole_file.as_system_error(error, path) or OSError(
-            f"{path}: the checkpoint cannot be written and read back ({_reason(error)}); earlier "
-            "ones stay. Move the run to another disk or folder."
-        ) from error
-    finally:
-        for logger, level in zip(loggers, levels, strict=True):
-            logger.setLevel(level)
 
 
 def _open(folder: str | Path, *, writes: bool = False):

@@ -1,6 +1,8 @@
 """Checkpoints give back the same bits, and damage of any file in them is noticed."""
 
+import errno
 import json
+import os
 import subprocess
 import sys
 import warnings
@@ -224,6 +226,47 @@ def test_a_full_disk_is_one_line(tmp_path):
     line = "gossamer: run/2: File too large; make room, and give the same command again.\n"
     assert (done.returncode, done.stderr) == (2, line)
     assert checkpoint.steps(tmp_path / "run") == [1]
+
+
+LATE_ERRORS = """
+import asyncio, gc, resource
+import numpy as np
+from gossamer.core.runs import checkpoint
+
+def abandon(message):
+    loop = asyncio.new_event_loop()
+    loop.create_future().set_exception(ValueError(message))
+    loop.close()
+
+checkpoint.save("run", 1, {"weight": np.float32([1])})
+resource.setrlimit(resource.RLIMIT_FSIZE, (300, 300))  # the record fails first, the arrays later
+try:
+    checkpoint.save("run", 2, list(np.random.default_rng(0).random((30, 10_000), np.float32)))
+except OSError as error:
+    print(error.strerror)
+gc.collect()
+abandon('Error writing "run/2.orbax-checkpoint-tmp"')  # as orbax does in one failure of some dozens
+abandon("a fault of the user's own")
+"""
+
+
+def test_abandoned_writes_are_silent_and_other_tasks_are_not(tmp_path):
+    command = [sys.executable, "-c", LATE_ERRORS]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout == "File too large\n"
+    assert "orbax" not in done.stderr
+    assert "a fault of the user's own" in done.stderr
+
+
+def test_a_checkpoint_that_fails_takes_no_room(tmp_path, monkeypatch):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    checkpoint.save(tmp_path, 1, {"weight": jnp.ones(2)})
+    monkeypatch.setattr(os, "rename", full)  # when all arrays are written
+    with pytest.raises(OSError, match="No space left"):
+        checkpoint.save(tmp_path, 2, {"weight": jnp.ones(2)})
+    assert [entry.name for entry in tmp_path.iterdir()] == ["1"]
 
 
 def test_half_precision_is_restored_into_float32(tmp_path):

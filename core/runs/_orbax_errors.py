@@ -1,0 +1,70 @@
+"""A write of orbax that fails, as on a full disk, gives one error and leaves no half checkpoint.
+
+Orbax writes in many tasks. It raises the first error and abandons the other tasks, which go on
+writing and log their own errors when they end or are collected as garbage, at any later time.
+"""
+
+import contextlib
+import logging
+import shutil
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from ..files import whole_file
+
+_DRAFT_SUFFIX = ".orbax-checkpoint-tmp"  # of the folder that orbax renames when it is whole
+# Abandoned threads end at their next write, within 0.02 s on a local disk; one that waits for a
+# signal from a failed one must not hold up the error.
+_PATIENCE_SECONDS = 5
+
+
+@contextlib.contextmanager
+def as_one(path: Path) -> Iterator[None]:
+    """Removes the checkpoint at `path` if writing it fails, and raises one OSError."""
+    earlier_threads = set(threading.enumerate())
+    try:
+        with _without_logs():
+            yield
+    except Exception as error:
+        for thread in set(threading.enumerate()) - earlier_threads:
+            if type(thread).__module__.startswith("orbax."):
+                threading.Thread.join(thread, _PATIENCE_SECONDS)  # its own `join` raises again
+        # What a last write of tensorstore may leave after this, the next save removes.
+        for written in (path, path.with_name(path.name + _DRAFT_SUFFIX)):
+            shutil.rmtree(written, ignore_errors=True)
+        raise whole_file.as_system_error(error, path) or OSError(
+            f"{path}: the checkpoint cannot be written and read back ({reason(error)}); earlier "
+            "ones stay. Move the run to another disk or folder."
+        ) from error
+
+
+def reason(error: Exception) -> str:
+    """The beginning of an error's text, which may go on with a whole specification of the store."""
+    return (str(error).splitlines() or [type(error).__name__])[0][:200]
+
+
+@contextlib.contextmanager
+def _without_logs() -> Iterator[None]:
+    """Drops what orbax logs; after a failure for good, since abandoned tasks log later."""
+    loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
+    hook = sys.unraisablehook
+
+    def is_of_others(record: logging.LogRecord) -> bool:
+        # Where asyncio reports an abandoned task, the text names orbax's code or its draft.
+        return "orbax" not in logging.Formatter("%(pathname)s %(message)s").format(record)
+
+    def without_orphans(caught: Any) -> None:
+        """Ignores writes that finish after the first failure has closed the event loop."""
+        if str(caught.exc_value) != "Event loop is closed":
+            hook(caught)
+
+    for logger in loggers:
+        logger.addFilter(is_of_others)
+    sys.unraisablehook = without_orphans
+    yield
+    sys.unraisablehook = hook
+    for logger in loggers:
+        logger.removeFilter(is_of_others)
