@@ -1,7 +1,7 @@
-"""A write of orbax that fails, as on a full disk, gives one error and leaves no half checkpoint.
+"""One error where orbax fails, as on a full disk or with a damaged checkpoint.
 
-Orbax writes in many tasks. It raises the first error and abandons the other tasks, which go on
-writing and log their own errors when they end or are collected as garbage, at any later time.
+Orbax writes and reads in many tasks. It raises the first error and abandons the other tasks, which
+go on and log their own errors when they end or are collected as garbage, at any later time.
 """
 
 import contextlib
@@ -22,11 +22,11 @@ _PATIENCE_SECONDS = 5
 
 
 @contextlib.contextmanager
-def as_one(path: Path) -> Iterator[None]:
+def removing_on_failure(path: Path) -> Iterator[None]:
     """Removes the checkpoint at `path` if writing it fails, and raises one OSError."""
     earlier_threads = set(threading.enumerate())
     try:
-        with _without_logs():
+        with without_logs():
             yield
     except Exception as error:
         for thread in set(threading.enumerate()) - earlier_threads:
@@ -47,17 +47,18 @@ def reason(error: Exception) -> str:
 
 
 @contextlib.contextmanager
-def _without_logs() -> Iterator[None]:
+def without_logs() -> Iterator[None]:
     """Drops what orbax logs; after a failure for good, since abandoned tasks log later."""
     loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
     hook = sys.unraisablehook
 
     def is_of_others(record: logging.LogRecord) -> bool:
-        # Where asyncio reports an abandoned task, the text names orbax's code or its draft.
-        return "orbax" not in logging.Formatter("%(pathname)s %(message)s").format(record)
+        text = logging.Formatter("%(pathname)s %(message)s").format(record)
+        # Where asyncio reports an abandoned task, it names orbax's code or the format of its store.
+        return "orbax" not in text and "OCDBT" not in text
 
     def without_orphans(caught: Any) -> None:
-        """Ignores writes that finish after the first failure has closed the event loop."""
+        """Ignores tasks that finish after the first failure has closed the event loop."""
         if str(caught.exc_value) != "Event loop is closed":
             hook(caught)
 

@@ -80,7 +80,7 @@ def _write(
     arguments = orbax.args.Composite(
         state=orbax.args.StandardSave(stored), record=orbax.args.JsonSave(record)
     )
-    with _orbax_errors.as_one(path):
+    with _orbax_errors.removing_on_failure(path):
         with _open(folder, writes=True) as manager:
             manager.save(step, args=arguments, force=True)
         _read(folder, step)
@@ -164,7 +164,7 @@ def _read(folder: str | Path, step: int) -> tuple[dict[str, np.ndarray], dict[st
     """Reads a checkpoint's arrays by name, and its JSON record; verifies all checksums."""
     from orbax import checkpoint as orbax
 
-    with _open(folder) as manager:
+    with _orbax_errors.without_logs(), _open(folder) as manager:
         record = manager.restore(step, args=orbax.args.Composite(record=orbax.args.JsonRestore()))
         content = record.record["content"]
         if record.record["crc32"] != _checksum_json(content):

@@ -258,6 +258,28 @@ def test_abandoned_writes_are_silent_and_other_tasks_are_not(tmp_path):
     assert "a fault of the user's own" in done.stderr
 
 
+DAMAGED = """
+import gc, pathlib, warnings
+import numpy as np
+from gossamer.core.runs import checkpoint
+
+state = list(np.random.default_rng(0).random((100, 10_000), np.float32))
+checkpoint.save("run", 1, state)
+checkpoint.save("run", 2, state)
+files = [path for path in pathlib.Path("run/2/state").rglob("*") if path.is_file()]
+max(files, key=lambda path: path.stat().st_size).write_bytes(b"cut off")
+with warnings.catch_warnings(record=True) as caught:
+    print(checkpoint.restore("run", state)[0], sum("is damaged" in str(x.message) for x in caught))
+gc.collect()
+"""
+
+
+def test_many_damaged_arrays_are_one_warning(tmp_path):
+    command = [sys.executable, "-c", DAMAGED]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert (done.stdout, done.stderr) == ("1 1\n", "")
+
+
 def test_a_checkpoint_that_fails_takes_no_room(tmp_path, monkeypatch):
     def full(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
