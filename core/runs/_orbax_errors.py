@@ -48,24 +48,27 @@ def reason(error: Exception) -> str:
 
 @contextlib.contextmanager
 def without_logs() -> Iterator[None]:
-    """Drops what orbax logs; after a failure for good, since abandoned tasks log later."""
-    loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
-    hook = sys.unraisablehook
+    """Drops what orbax logs inside the block, and for the rest of the process if the block fails.
 
-    def is_of_others(record: logging.LogRecord) -> bool:
+    Messages of other code pass.
+    """
+    loggers = [logging.getLogger(name) for name in ("absl", "asyncio")]
+    earlier_hook = sys.unraisablehook
+
+    def is_from_other_code(record: logging.LogRecord) -> bool:
         text = logging.Formatter("%(pathname)s %(message)s").format(record)
         # Where asyncio reports an abandoned task, it names orbax's code or the format of its store.
         return "orbax" not in text and "OCDBT" not in text
 
-    def without_orphans(caught: Any) -> None:
+    def ignore_abandoned(caught: Any) -> None:
         """Ignores tasks that finish after the first failure has closed the event loop."""
         if str(caught.exc_value) != "Event loop is closed":
-            hook(caught)
+            earlier_hook(caught)
 
     for logger in loggers:
-        logger.addFilter(is_of_others)
-    sys.unraisablehook = without_orphans
-    yield
-    sys.unraisablehook = hook
+        logger.addFilter(is_from_other_code)
+    sys.unraisablehook = ignore_abandoned
+    yield  # no `finally`: after a failure the abandoned tasks are still to log
+    sys.unraisablehook = earlier_hook
     for logger in loggers:
-        logger.removeFilter(is_of_others)
+        logger.removeFilter(is_from_other_code)
