@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +19,16 @@ def prepare(config: Any) -> None:
     train.offer_devices(config)
 
 
-def report(folder: Path, command: str, corpus: str | None = None) -> None:
-    """Scores a finished run on its own list or on `corpus`, in the first of its processes."""
+def train_and_score(
+    job: Callable[[Any], Path], config: Any, command: str, corpus: str | None = None
+) -> None:
+    """Runs a job; the first of its processes then scores it on its own list, or on `corpus`."""
     from ..core import processes
+    from ..core.runs import folder_lock
     from ..speech.jobs import fine_tuning_report
 
-    if processes.is_first():
-        show(f"For transformers: {folder / MODEL}", file=sys.stderr)
-        fine_tuning_report.score(folder, command, corpus)
+    with folder_lock.hold(config.folder):
+        folder = job(config)
+        if processes.is_first():
+            show(f"For transformers: {folder / MODEL}", file=sys.stderr)
+            fine_tuning_report.score(folder, command, corpus)

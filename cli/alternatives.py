@@ -60,14 +60,23 @@ def main(words: list[str]) -> int:
             f"`--number` must be between 1 and `--beam`, got {arguments.number} with a beam of "
             f"{arguments.beam}."
         )
+    from ..core.files import locks, whole_file
+
+    whole_file.check_folder(arguments.output)
+    with locks.sole_writer_of_file(arguments.output):
+        total = _decode(arguments)
+    show(f"{arguments.output}: {total} lists added.", file=sys.stderr)
+    return 0
+
+
+def _decode(arguments: Arguments) -> int:
+    """Appends the lists of all models to the output; returns how many were added."""
     from rich.console import Console
     from rich.progress import Progress, TextColumn
 
-    from ..core.files import whole_file
     from ..speech.config.pretrained import is_pretrained
     from ..speech.jobs import alternatives
 
-    whole_file.check_folder(arguments.output)
     # All models are opened first, so that a wrong name fails before any long decoding.
     opened = {
         name: (_open_pretrained if is_pretrained(name) else _open_transducer)(name, arguments)
@@ -84,8 +93,7 @@ def main(words: list[str]) -> int:
             task = progress.add_task(one_line(name), total=len(utterances))
             advance = functools.partial(progress.advance, task)
             total += alternatives.decode_with(arguments.output, name, read, utterances, advance)
-    show(f"{arguments.output}: {total} lists added.", file=sys.stderr)
-    return 0
+    return total
 
 
 def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:

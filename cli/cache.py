@@ -6,7 +6,7 @@ import sys
 
 import tyro
 
-from ..core.files import cache_entries, caching
+from ..core.files import cache_entries, caching, locks
 from ..core.files.cache_entries import Entry
 from ..core.guards.texts import show
 from ..core.hub_names import SHORT_NAMES
@@ -23,9 +23,10 @@ examples:
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
     remove: tuple[str, ...] = ()
-    """Entries to remove, by their names in the list; a quantized model also by its own name."""
+    """Entries to remove, by their names in the list or by their folder, such as `texts`; a
+    quantized model also by its own name."""
     clear: bool = False
-    """Remove all entries."""
+    """Remove all entries. Files that gossamer did not write always stay."""
 
 
 def main(words: list[str]) -> int:
@@ -43,7 +44,7 @@ def main(words: list[str]) -> int:
     width = max((len(entry.name) for entry in entries), default=0)
     for entry in entries:
         day = datetime.date.fromtimestamp(entry.time)
-        contents = f"{entry.kind}: {entry.origin}" if entry.origin else entry.kind
+        contents = entry.kind.description + (f": {entry.origin}" if entry.origin else "")
         show(f"{entry.name:<{width}}  {_format_size(entry.size):>11}  {day}  {contents}")
     show(f"{_format_size(sum(entry.size for entry in entries))} in {caching.cache_dir()}")
     return 0
@@ -54,7 +55,11 @@ def _choose(entries: list[Entry], names: tuple[str, ...]) -> list[Entry]:
     chosen = []
     for name in names:
         known_as = {name, SHORT_NAMES.get(name, name)} - {""}
-        matches = [entry for entry in entries if known_as & {entry.name, entry.origin}]
+        matches = [
+            entry
+            for entry in entries
+            if known_as & {entry.name, entry.origin} or entry.name.startswith(f"{name}/")
+        ]
         if not matches:
             raise ValueError(f"the cache has no entry {name!r}; `gossamer cache` lists them.")
         chosen += matches
@@ -66,11 +71,14 @@ def _remove(entries: list[Entry]) -> int:
 
     Returns the exit status: 1 if an entry had to stay, else 0.
     """
-    busy = [entry for entry in entries if caching.is_busy(entry.path)]
+    busy = [entry for entry in entries if locks.is_busy(entry.path)]
     idle = [entry for entry in entries if entry not in busy]
     for entry in idle:
-        caching.remove(entry.path)
+        cache_entries.remove(entry.path, entry.kind)
     show(f"Removed {_format_size(sum(entry.size for entry in idle))}.")
+    for entry in idle:
+        if entry.path.exists():
+            show(f"{entry.name} keeps the files that gossamer did not write.", file=sys.stderr)
     for entry in busy:
         show(f"{entry.name} stays: another process is making it.", file=sys.stderr)
     return 1 if busy else 0

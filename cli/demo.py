@@ -58,7 +58,7 @@ def _adapt(run: Path) -> None:
     from ..speech.jobs import whisper
 
     command = shlex.join(["gossamer", "demo", "--run", str(run)])
-    _fine_tuning.report(whisper.train(config), command, "italian-long")
+    _fine_tuning.train_and_score(whisper.train, config, command, "italian-long")
 
 
 def _compare(bits: int) -> None:

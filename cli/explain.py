@@ -215,6 +215,7 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
 
     path = arguments.page or method.folder / "explanation.html"
     whole_file.check_folder(path)
+    whole_file.check_not_input([path], [arguments.run, method.corpus])
     label = _find_class("--label", arguments.label, method.classes)
     against = _find_class("--against", arguments.against, method.classes)
     explanation = method.explain(
@@ -251,6 +252,7 @@ def _explain_file(texts: Path, arguments: Arguments, method: _Method) -> Path:
 
     path = arguments.output or method.folder / "explanations.jsonl"
     whole_file.check_folder(path)
+    whole_file.check_not_input([path], [arguments.run, method.corpus, texts])
     explanations = method.explain_all(data.read_texts(texts, method.columns))
     whole_file.write_text(
         path, "".join(f"{as_json(explanation.describe(result))}\n" for result in explanations)

@@ -101,8 +101,10 @@ def main(words: list[str]) -> int:
             *("quantize", "stablehlo", "seconds"),
             kind="`--stablehlo` searches greedily in one file",
         )
+        from ..core.files import whole_file
         from ..speech.deployment import stablehlo
 
+        whole_file.check_not_input([arguments.stablehlo], [arguments.model])
         size = stablehlo.export(_find(arguments), arguments.stablehlo, seconds=arguments.seconds)
         show(f"{arguments.stablehlo}: {size / 1e6:.1f} MB", file=sys.stderr)
         return 0

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..core.files import whole_file
 from ..core.guards.texts import show
 from .quantities import Energy, Length, read_number
 
@@ -123,6 +124,12 @@ def main(words: list[str]) -> int:
     if arguments.more or arguments.at or (not is_chosen and has_series(arguments.file)):
         _fit_series(arguments, start, setup, command)
         return 0
+    folder = arguments.output or Path("runs") / f"fit-{arguments.file.stem}"
+    # The lines.csv of an earlier fit is there to be edited, fitted again, and replaced.
+    tables = (
+        ["parameters.csv"] if (folder / "fit.png").exists() else ["parameters.csv", "lines.csv"]
+    )
+    whole_file.check_not_input([folder / name for name in tables], [arguments.file])
     measured = _read(arguments)
     if measured.lines and any(setup):
         raise ValueError(
@@ -143,7 +150,6 @@ def main(words: list[str]) -> int:
             f"{arguments.file}: the band gap would be {gap_shift:+.0f} meV from that of {DEFAULT}; "
             "name your material by `--material`."
         )
-    folder = arguments.output or Path("runs") / f"fit-{arguments.file.stem}"
     folder.mkdir(parents=True, exist_ok=True)
     figure = fit_study.write_study(study, folder, aside)
     page = fit_figure.write_page(study, aside, figure, arguments.file, command)
@@ -180,6 +186,8 @@ def _fit_series(arguments: Arguments, start: "Material", setup: "Setup", command
     )
     name = f"{series.quantity}-series" if arguments.more else arguments.file.stem
     folder = arguments.output or Path("runs") / f"fit-{name}"
+    tables = [folder / "series.csv", folder / "varshni.csv"]
+    whole_file.check_not_input(tables, [arguments.file, *arguments.more])
     with jax.enable_x64(True), Amount(len(series.spectra), "spectra") as amount:
         fit = fit_series(start, series, setup, lambda: amount.advance(1))
     folder.mkdir(parents=True, exist_ok=True)

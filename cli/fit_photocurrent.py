@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core.files import whole_file
 from ..core.guards import limits
 from ..core.guards.texts import show
 from .quantities import Energy, Length
@@ -79,9 +80,7 @@ def main(words: list[str]) -> int:
     if arguments.bias is not None and arguments.column is not None:
         raise ValueError("`--bias` is for a matrix, `--column` for points in rows; give one.")
     folder = arguments.output or Path("runs") / f"photocurrent-{arguments.file.stem}"
-    written = (folder / name for name in ("map.csv", "parameters.csv"))
-    if any(path.resolve() == arguments.file.resolve() for path in written):
-        raise ValueError(f"{arguments.file} would be overwritten; choose another `--output`.")
+    whole_file.check_not_input([folder / "map.csv", folder / "parameters.csv"], [arguments.file])
     # Set before SciPy loads: more threads make eigenproblems of this size slower.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     from rich.console import Console

@@ -56,6 +56,15 @@ _OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkp
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
     arguments = tyro.cli(_Arguments, prog="gossamer quantize", description=DESCRIPTION, args=words)
+    from ..core.files import locks
+
+    with locks.sole_writer_of_file(arguments.output), locks.sole_writer(arguments.checkpoints):
+        _quantize(arguments)
+    return 0
+
+
+def _quantize(arguments: _Arguments) -> None:
+    """Writes a network that is calibrated on samples, or a recognizer, which needs none."""
     options = {name: getattr(arguments, name) for name in _OF_SAMPLES}
     if arguments.samples is not None:
         from ..core.quantization.standalone.job import quantize_model
@@ -64,7 +73,7 @@ def main(words: list[str]) -> int:
         show(
             "\n".join(quantize_model(model, samples, output, weight_bits=arguments.bits, **options))
         )
-        return 0
+        return
     has_options = any(value != getattr(_Arguments, name) for name, value in options.items())
     if has_options or not _may_be_recognizer(arguments.model):
         raise ValueError(
@@ -72,7 +81,6 @@ def main(words: list[str]) -> int:
             "Parakeet and Whisper need none, and of the other options take only `--bits`."
         )
     _quantize_recognizer(arguments)
-    return 0
 
 
 def _may_be_recognizer(model: str) -> bool:

@@ -4,13 +4,17 @@ import dataclasses
 import shlex
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import tyro
 
 from ..core.guards import limits
 from ..core.guards.texts import show
 from .quantities import Energy, Field, Temperature
+
+if TYPE_CHECKING:
+    from ..physics.spins.model.materials import Magnet
+    from ..physics.spins.study.study import Settings
 
 DESCRIPTION = """Monte Carlo simulation of a layered magnet: Curie temperature, order, hysteresis.
 
@@ -109,12 +113,23 @@ def main(words: list[str]) -> int:
     )
     study.check(magnet, settings)
 
+    from ..core.runs import folder_lock
+
+    folder = arguments.run or Path("runs") / f"spins-{arguments.material.replace('/', '-')}"
+    command = shlex.join(["gossamer", "spins", *words])
+    with folder_lock.hold(folder):
+        return _simulate(magnet, settings, folder, arguments.export, command)
+
+
+def _simulate(
+    magnet: "Magnet", settings: "Settings", folder: Path, formats: tuple[str, ...], command: str
+) -> int:
+    """Runs the parts that a folder lacks, and writes the report; returns the exit status."""
     from ..core import interruption
     from ..core.runs import progress, run_folder
     from ..physics.spins.observables import estimates
-    from ..physics.spins.study import report, textures
+    from ..physics.spins.study import report, study, textures
 
-    folder = arguments.run or Path("runs") / f"spins-{arguments.material.replace('/', '-')}"
     if settings.temperature is None and (folder / "config.json").exists():  # resuming
         saved_temperature = run_folder.read_config(folder).get("settings", {}).get("temperature")
         settings = dataclasses.replace(settings, temperature=saved_temperature)
@@ -149,9 +164,8 @@ def main(words: list[str]) -> int:
                 return 128 + stop.received
     ordered = {name: finished[name] for name in parts if name in finished}
     study.write_tables(ordered, folder)
-    if arguments.export:
-        textures.write_pictures(ordered, folder / "textures", arguments.export)
-    command = shlex.join(["gossamer", "spins", *words])
+    if formats:
+        textures.write_pictures(ordered, folder / "textures", formats)
     show(report.write_figures(magnet, settings, ordered, folder, command))
     for name, error in failed.items():
         show(f"gossamer: {name} failed: {error}", file=sys.stderr)

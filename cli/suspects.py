@@ -87,6 +87,8 @@ def main(words: list[str]) -> int:
     else:
         review = label_review.open_review(model.corpus, classifier.load_columns(arguments.run))
         data.check_texts(model.corpus, train := review.train(), model.texts)
+    table = arguments.run if model is None else model.corpus
+    whole_file.check_not_input([arguments.output], [table])
     encoder = None if arguments.words_only else minilm.load_minilm()
     # Each fold trains a model on word n-grams and, unless `--words-only`, one on MiniLM.
     models_per_fold = 1 if arguments.words_only else 2

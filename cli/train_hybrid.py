@@ -2,7 +2,6 @@
 
 import shlex
 import sys
-from pathlib import Path
 
 import tyro
 
@@ -40,13 +39,14 @@ def main(words: list[str]) -> int:
     )
     train.offer_devices(config)
     from ..core import processes
+    from ..core.runs import folder_lock
     from ..speech.config import hybrid_folder
     from ..speech.jobs import hybrid as hybrid_run  # after parsing, for quick help
     from ..speech.jobs import hybrid_report
 
-    hybrid_run.train(config)
-    folder = config.run or Path("runs/hybrid")
-    if processes.is_first():
-        show(f"Packed model: {folder / hybrid_folder.PACKED}", file=sys.stderr)
-        hybrid_report.score(folder, command)
+    with folder_lock.hold(config.folder):
+        hybrid_run.train(config)
+        if processes.is_first():
+            show(f"Packed model: {config.folder / hybrid_folder.PACKED}", file=sys.stderr)
+            hybrid_report.score(config.folder, command)
     return 0

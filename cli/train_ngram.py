@@ -60,8 +60,10 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(
         Arguments, prog="gossamer train ngram", description=DESCRIPTION, args=words
     )
+    from ..core.files import whole_file
     from ..speech.graphs import arpa, mixing, ngram, pruning
 
+    whole_file.check_not_input([arguments.output], arguments.text)
     mix_weights = arguments.mix_weight
     if mix_weights and not (
         len(mix_weights) == len(arguments.mix) and min(mix_weights) > 0 and sum(mix_weights) < 1

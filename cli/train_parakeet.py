@@ -23,7 +23,6 @@ def main(words: list[str]) -> int:
     _fine_tuning.prepare(config)
     from ..speech.jobs import parakeet  # after parsing, for quick help
 
-    _fine_tuning.report(
-        parakeet.train(config), shlex.join(["gossamer", "train", "parakeet", *words])
-    )
+    command = shlex.join(["gossamer", "train", "parakeet", *words])
+    _fine_tuning.train_and_score(parakeet.train, config, command)
     return 0

@@ -31,5 +31,5 @@ def main(words: list[str]) -> int:
     _fine_tuning.prepare(config)
     from ..speech.jobs import whisper  # after parsing, for quick help
 
-    _fine_tuning.report(whisper.train(config), command)
+    _fine_tuning.train_and_score(whisper.train, config, command)
     return 0

@@ -105,6 +105,14 @@ def main(words: list[str]) -> int:
             "no audio file given; name one or more, as in `gossamer transcribe a.wav`."
         )
     arguments.check()
+    from ..core.files import locks
+
+    with locks.sole_writer(arguments.output):  # before a model takes minutes to load
+        return _transcribe(arguments, words)
+
+
+def _transcribe(arguments: Arguments, words: list[str]) -> int:
+    """Loads the recognizer and writes the results; returns the exit status."""
     from ..speech import api
     from ..speech.pipeline import batch
 

@@ -11,7 +11,7 @@ import time
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import tyro
 
@@ -120,8 +120,9 @@ def main(words: list[str]) -> int:
     arguments = tyro.cli(Arguments, prog="gossamer transition", description=DESCRIPTION, args=words)
     # Set before NumPy loads: its threads gain nothing on matrices of this size, and slow XLA's.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    from ..core.runs import folder_lock
     from ..physics.spins import crystals
-    from ..physics.spins.crystals import hamiltonian, transition_report
+    from ..physics.spins.crystals import hamiltonian
 
     # Warnings (`notes`) and results (`facts`) are printed as they come, and kept for the report.
     notes: list[str] = []
@@ -130,7 +131,28 @@ def main(words: list[str]) -> int:
     show(hamiltonian.describe(crystal) + "\n")
     facts = {"Mean field": f"{crystals.mean_field(crystal):.4g} K"}
     show(f"mean field: {facts['Mean field']}")
-    folder = _open_folder(crystal, arguments)
+    config, folder = _name_run(crystal, arguments)
+    with folder_lock.hold(folder):
+        opened = _open_folder(folder, config, arguments)
+        return _scan_and_report(crystal, arguments, opened, words, facts=facts, notes=notes)
+
+
+def _scan_and_report(
+    crystal: "Crystal",
+    arguments: Arguments,
+    folder: Path | None,
+    words: list[str],
+    *,
+    facts: dict[str, str],
+    notes: list[str],
+) -> int:
+    """Simulates, prints the result, and writes the report; returns the exit status.
+
+    The report shows the command's `words`, and adds to the `facts` and `notes` so far.
+    """
+    from ..physics.spins import crystals
+    from ..physics.spins.crystals import transition_report
+
     try:
         with _noting(notes):
             scan = _simulate(crystal, arguments, folder)
@@ -227,9 +249,8 @@ def _change(crystal: "Crystal", arguments: Arguments) -> "Crystal":
     )
 
 
-def _open_folder(crystal: "Crystal", arguments: Arguments) -> Path | None:
-    """The folder of the run; None if the default one cannot be made."""
-    from ..core.runs import run_folder
+def _name_run(crystal: "Crystal", arguments: Arguments) -> tuple[dict[str, Any], Path]:
+    """The configuration that tells this run from others, and its folder."""
     from ..physics.spins.crystals.saved_runs import check_counts
 
     def digest(content: object) -> str:
@@ -240,8 +261,15 @@ def _open_folder(crystal: "Crystal", arguments: Arguments) -> Path | None:
     check_counts(**counts)  # before a folder belongs to them
     config = counts | {"hamiltonian": digest(vars(crystal))[:16]}
     name = f"transition-{arguments.file.stem[:40]}-{digest([config, arguments.seed])[:8]}"
+    return config, arguments.run or Path("runs", name)
+
+
+def _open_folder(folder: Path, config: dict[str, Any], arguments: Arguments) -> Path | None:
+    """The folder of the run; None if the default one cannot be made."""
+    from ..core.runs import run_folder
+
     try:
-        return run_folder.open_run(arguments.run or Path("runs", name), config, seed=arguments.seed)
+        return run_folder.open_run(folder, config, seed=arguments.seed)
     except OSError as error:
         if arguments.run is not None:
             raise

@@ -12,6 +12,7 @@ import huggingface_hub
 from huggingface_hub import errors
 from huggingface_hub.utils import validate_repo_id
 
+from .guards import outside
 from .hub_names import REVISIONS
 
 _NEWEST = "main"  # the revision for which the hub is always asked
@@ -44,6 +45,7 @@ def find_file(repository: str, name: str, revision: str | None = None) -> Path |
                 return Path(cached)
             if cached is not None and _is_commit(revision):  # it is known to have no such file
                 return None
+        outside.switch_off_reports()
         return Path(huggingface_hub.hf_hub_download(repository, name, revision=revision))
     except Exception as error:  # of the disk, of the hub, or of its HTTP client
         if _is_missing_file(error):

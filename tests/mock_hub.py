@@ -2,6 +2,7 @@
 
 import hashlib
 import http.server
+import json
 
 
 class MockHub(http.server.ThreadingHTTPServer):
@@ -12,6 +13,7 @@ class MockHub(http.server.ThreadingHTTPServer):
         self.repositories = {}  # the commit and the files of each revision
         self.requests = []
         self.is_mirror = False  # which answers with a status alone where a file is missing
+        self.has_xet = False  # then hf_xet is sent here for all files, and finds none
 
     def publish(self, repository, commit, files, *, tag=None):
         """Adds a commit with the bytes of some files, and moves the branch main to it."""
@@ -22,6 +24,12 @@ class MockHub(http.server.ThreadingHTTPServer):
 class _Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.server.requests.append(self.path)
+        address = f"http://127.0.0.1:{self.server.server_port}"
+        if self.path == "/xet-token":
+            grant = {"casUrl": address, "accessToken": "token", "exp": 2**32}
+            headers = {"X-Xet-Cas-Url": address, "X-Xet-Access-Token": "token"}
+            headers["X-Xet-Token-Expiration"] = str(2**32)
+            return self.answer(200, headers, json.dumps(grant).encode())
         repository, _, rest = self.path[1:].partition("/resolve/")
         revision, _, name = rest.partition("/")
         if repository.endswith("/gated"):
@@ -35,7 +43,15 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             headers = {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": commit}
             return self.answer(404, {} if self.server.is_mirror else headers)
         etag = hashlib.sha256(files[name]).hexdigest()
-        return self.answer(200, {"X-Repo-Commit": commit, "ETag": f'"{etag}"'}, files[name])
+        headers = {"X-Repo-Commit": commit, "ETag": f'"{etag}"'}
+        if self.server.has_xet:
+            headers |= {"X-Xet-Hash": etag, "X-Xet-Refresh-Route": f"{address}/xet-token"}
+        return self.answer(200, headers, files[name])
+
+    def do_POST(self):
+        self.server.requests.append(self.path)
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.answer(200, {})
 
     def do_HEAD(self):
         self.do_GET()

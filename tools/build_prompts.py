@@ -29,7 +29,6 @@ import hashlib
 import itertools
 import pathlib
 import re
-import tempfile
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -38,6 +37,7 @@ import numpy as np
 import soundfile
 from forced_alignment import WordTime
 
+from gossamer.core.files import whole_folder
 from gossamer.speech import text as text_lib
 
 SOUNDS = pathlib.Path("/usr/share/asterisk/sounds/en_US_f_Allison")
@@ -233,19 +233,14 @@ def build(folder: pathlib.Path) -> None:
 
 
 def main() -> None:
-    """Replaces the folder when the new one is complete."""
+    """Replaces the prompts in a folder when the new ones are complete; other files stay."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--output", type=pathlib.Path, default=PROMPTS, help="folder to replace")
+    parser.add_argument("--output", type=pathlib.Path, default=PROMPTS, help="of the prompts")
     output = parser.parse_args().output.absolute()
     if not (SOUNDS.exists() and TEXTS.exists()):
         parser.error("install the packages asterisk-core-sounds-en-wav and asterisk-core-sounds-en")
-    with tempfile.TemporaryDirectory(dir=output.parent) as temporary:
-        new = pathlib.Path(temporary) / output.name
-        new.mkdir()
-        build(new)
-        if output.exists():
-            output.rename(pathlib.Path(temporary) / "old")
-        new.rename(output)
+    with whole_folder.draft(output, keeps_others=True) as draft:
+        build(draft)
 
 
 if __name__ == "__main__":

@@ -80,8 +80,9 @@ def main() -> bool:
     draw, failed = random.Random(options.seed), []
     for name in options.commands:
         whole, killed = folder / name / "whole" / "run", folder / name / "killed" / "run"
+        if (folder / name).exists():
+            parser.error(f"{folder / name} exists; remove it, or name another `--folder`")
         for place in (whole, killed):
-            shutil.rmtree(place, ignore_errors=True)
             place.mkdir(parents=True)
         seconds = run(name, whole, folder, None, options.steps)
         if not options.every:  # once more, without compiling

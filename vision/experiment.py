@@ -20,7 +20,7 @@ import jax
 import jax.numpy as jnp
 
 from ..core.quantization.sites import CLIPS, deploy_variables
-from ..core.runs import data_digest, metrics
+from ..core.runs import data_digest, folder_lock, metrics
 from ..core.training import engines, loop, runner
 from ..core.training.runner import Model, Task
 from ..core.training.turns import in_turns
@@ -35,6 +35,7 @@ RESULT = "result.json"
 DIGESTED = 100  # images of a split whose pixels enter its digest
 
 
+@folder_lock.holding("folder")
 def train(
     config: VisionConfig,
     folder: str | Path,

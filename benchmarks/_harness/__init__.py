@@ -1,6 +1,5 @@
 """What the benchmark scripts share: timing, peers, errors and plots."""
 
-import os
+from ...core.guards import outside
 
-# ONNX Runtime reports its use to its makers, unless this is set before it is imported.
-os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
+outside.switch_off_reports()  # before a script imports ONNX Runtime or transformers

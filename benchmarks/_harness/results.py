@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ...core.files import caching, whole_file
+from ...core.files import caching, locks, whole_file
 
 
 class NotMeasuredError(LookupError):
@@ -41,7 +41,7 @@ class Results:
         """Shows a result, and writes it into the file."""
         rounded = json.loads(json.dumps(found), parse_float=lambda x: float(f"{float(x):.6g}"))
         print(f"{self._task}: {name}: {rounded}", file=sys.stderr)
-        with caching.one_at_a_time(caching.cache_dir() / "results"):
+        with locks.one_at_a_time(caching.cache_dir() / "results"):
             results = self._read() | {f"{self._task}: {name}": rounded}
             lines = (json.dumps({key: results[key]})[1:-1] for key in sorted(results))
             whole_file.write_text(self._path, "{\n" + ",\n".join(lines) + "\n}\n")

@@ -13,6 +13,7 @@ What was interrupted goes on; of a finished run only the logs and transcripts ar
 
 import argparse
 import json
+import shutil
 import warnings
 from pathlib import Path
 
@@ -24,7 +25,7 @@ from whisper_regularizers import name_of, print_differences, switch_on, write_li
 
 from gossamer.benchmarks._harness import plain_errors
 from gossamer.cli import alternatives
-from gossamer.core.files import caching, whole_file
+from gossamer.core.files import whole_file
 from gossamer.core.runs import metrics
 from gossamer.core.training.host_memory import keep_freed_memory
 from gossamer.speech.config.fine_tuning_folder import MODEL, PACKED
@@ -122,8 +123,9 @@ class Study:
                 if name == "test" or seed == 0
             }
             whole_file.write_text(path, json.dumps(heard))
-            for name in MODEL, PACKED, "checkpoints":  # 3 GB
-                caching.remove(run / name)
+            (run / PACKED).unlink()
+            for name in MODEL, "checkpoints":  # 3 GB
+                shutil.rmtree(run / name)
         return [normalize(text, "en") for text in json.loads(path.read_text())[split]]
 
     def _train(self, run: Path, changes: Changes, seed: int) -> None:

@@ -1,23 +1,14 @@
 """Starts Ray so that it contacts no machine outside its own cluster.
 
-Left alone, Ray 2.61 reaches out in four ways, whether or not its dashboard is on:
-
-1. Every head asks the metadata addresses of Azure, Google and AWS which cloud it runs in, even with
-   usage statistics off (``UsageStatsHead.run``, ``usage_lib.get_cluster_config_to_report``).
-2. A head of ``ray start`` reports to Ray's makers that its statistics are off
-   (``UsageStatsHead._report_disabled_usage_sync``).
-3. A node with TPUs asks Google's metadata address for their type (``tpu._get_tpu_metadata``).
-4. A process finds its own address by connecting a socket to a public name server
-   (``services.get_node_ip_address``), also if it was given 127.0.0.1.
-
-`isolated` turns off all four. Whatever starts a node does so inside it.
+Whatever starts a node does so inside `isolated`, which sets the switches of `guards.outside`, and
+refuses where they would not hold.
 """
 
 import contextlib
 import functools
 import importlib
+import importlib.metadata
 import importlib.util
-import json
 import os
 import secrets
 import site
@@ -26,6 +17,8 @@ import warnings
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+
+from ..guards import outside
 
 LOOPBACK = "127.0.0.1"
 _CONNECT_SECONDS = 15.0  # in which TCP tries five times
@@ -81,23 +74,31 @@ def cluster(num_cpus: int) -> Iterator[None]:
         # JAX warns of forks; Ray's are followed by an exec at once.
         warnings.filterwarnings("ignore", message=r"os\.fork")
         head = os.environ.get("RAY_ADDRESS")
-        if not head:
+        if not head or head == "local":  # Ray's word for a new cluster
             _start_temporary(ray, num_cpus)
-        elif ":" in head and "://" not in head:
+        elif "://" in head:  # Ray's client, which starts no process and needs no address of its own
+            ray.init(head)
+        else:
+            head = _find_running_head() if head == "auto" else head
             with _own_address(find_own_address(head)):
                 ray.init(head)
-        else:
-            ray.init("auto")
     try:
         yield
     finally:
         ray.shutdown()
 
 
+def _find_running_head() -> str:
+    """HOST:PORT of the cluster that runs on this machine; ConnectionError if there is none."""
+    services = importlib.import_module("ray._private.services")
+    return services.get_ray_address_from_environment("auto", None)
+
+
 def _start_temporary(ray: Any, num_cpus: int) -> None:
     # Actors run the user's code, so they get back the home that `isolated` hides.
     actors = {"env_vars": {"HOME": str(Path.home())}}
-    with isolated(LOOPBACK):
+    # The processes of the node would take an inherited "local" as an order to start another one.
+    with isolated(LOOPBACK), _environment({"RAY_ADDRESS": ""}):
         ray.init(
             "local",  # Without it Ray takes the address that any `ray start` left, living or not.
             num_cpus=num_cpus,
@@ -112,26 +113,43 @@ def isolated(address: str) -> Iterator[None]:
     """A node of Ray that starts in this context has `address`, and contacts its own cluster only.
 
     Its processes have no home folder, and it offers no TPUs unless `RAY_OVERRIDE_RESOURCES` does.
+
+    Raises:
+        ValueError: if that cannot be assured, with this version of Ray or on this system.
     """
-    resources = json.loads(os.environ.get("RAY_OVERRIDE_RESOURCES") or "{}")
+    _check_version()
     variables = {
-        # 1. A head asks the clouds only if opening ~/ray_bootstrap_config.yaml raises
-        # FileNotFoundError. Below a device the error is another, and nothing can be written.
-        "HOME": os.devnull,
+        **outside.ray_switches(),
         "PYTHONUSERBASE": site.getuserbase(),  # where `pip install --user` has put Ray
         **_token_variables(),
-        # 2. An empty address is refused before any connection is made.
-        "RAY_USAGE_STATS_ENABLED": "0",
-        "RAY_USAGE_STATS_REPORT_URL": "",
-        # 3. Ray looks only for those accelerators whose number it is not told.
-        "RAY_OVERRIDE_RESOURCES": json.dumps({"TPU": 0} | resources),
-        # 4. The processes that the node starts are told its address. Where one asks all the same,
-        # this switch answers with the loopback address.
-        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
     }
-    # 4. This process has read that switch already, when it imported Ray.
+    # This process has read the switch for its own address already, when it imported Ray.
     with _own_address(address), _environment(variables):
+        _check_home_is_hidden()
         yield
+
+
+def _check_version() -> None:
+    installed = importlib.metadata.version("ray")
+    if installed not in outside.RAY_VERSIONS:
+        raise ValueError(
+            f"gossamer does not know how to keep Ray {installed} from contacting outside machines, "
+            f"so it starts no node: pip install ray=={outside.RAY_VERSIONS[-1]}"
+        )
+
+
+def _check_home_is_hidden() -> None:
+    """Makes the test by which a head decides whether to ask the clouds, as Ray makes it."""
+    try:
+        os.stat(os.path.expanduser("~/ray_bootstrap_config.yaml"))
+    except NotADirectoryError:
+        return
+    except OSError:  # as on Windows, which takes the home folder from another variable
+        pass
+    raise ValueError(
+        "on this system gossamer cannot keep Ray from contacting outside machines, so it starts no "
+        "node; use Linux or macOS."
+    )
 
 
 @contextlib.contextmanager

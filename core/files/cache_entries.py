@@ -1,37 +1,27 @@
-"""Lists what the cache holds, and keeps quantized models within a bound.
+"""Marks, lists and removes the entries of the cache, and keeps quantized models within a bound.
 
-Only folders of the names that gossamer writes count as entries: ``$GOSSAMER_CACHE`` may name a
-folder that has other files too.
+``$GOSSAMER_CACHE`` may name a folder that holds a user's work too. So a folder is an entry only if
+it has our mark, or contents that prove it ours; and of an entry only those files are counted and
+removed that its kind writes.
 """
 
 import contextlib
 import math
 import os
+import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from . import caching
+from . import cache_kinds, locks, whole_file
+from .cache_kinds import Kind
 
-ORIGIN = "origin.txt"  # in the folder of a quantized model: the name by which it was opened
+MARK = ".gossamer-cache"  # a file in each entry
 _DEFAULT_GIGABYTES = 10.0  # of quantized models: about ten of the size of whisper-large in 4 bits
-_FAMILIES = "whisper", "parakeet"
-# The folder of a model is named by a digest; those of release 0.3.0 are longer.
-_MODELS = {f"{family}/{32 * '[0-9a-f]'}*": "quantized model" for family in _FAMILIES}
-_KINDS = {  # by a pattern for the path of an entry
-    **_MODELS,
-    **{f"{family}/programs": "compiled programs" for family in _FAMILIES},
-    "compiled": "compiled programs of Ray's actors",
-    "digests": "checksums of models' files",
-    "graphs": "decoding graphs",
-    "indexes/index-*": "index of training texts",
-    f"onnx/{32 * '[0-9a-f]'}": "export to ONNX",
-    "parakeet/frames": "encoded recordings",
-    "standalone/programs": "compiled programs",
-    "packages": "packages with public texts",
-    "trunks": "encoded recordings",
-}
-# tensorflow-datasets writes NAME/VERSION or NAME/CONFIG/VERSION, and a draft beside VERSION.
-_PREPARED = "*/*/dataset_info.json", "*/*/*/dataset_info.json", "*/incomplete.*", "*/*/incomplete.*"
+# Locks and drafts may lie anywhere in an entry.
+_BOOKKEEPING = "|".join(
+    [*map(re.escape, (MARK, locks.LOCK, locks.WRITER_LOCK)), whole_file.DRAFT_PATTERN]
+)
 
 
 class Entry(NamedTuple):
@@ -39,19 +29,67 @@ class Entry(NamedTuple):
 
     path: Path
     name: str  # the path within the cache
-    kind: str
-    origin: str  # the name of a quantized model; else empty
+    kind: Kind
+    origin: str  # the name of a quantized or exported model; else empty
     size: int  # bytes
     time: float  # of its last change; of a quantized model, of its last use
 
 
-def list_entries(root: Path) -> list[Entry]:
-    """All entries of a cache, the most recent first."""
-    kinds = _find_all(root, _KINDS)
-    for pattern in _PREPARED:
-        for path in root.glob(pattern):
-            kinds.setdefault(root / path.relative_to(root).parts[0], "prepared data")
-    return _describe_all(root, kinds)
+def claim(folder: Path, kind: Kind) -> None:
+    """Makes the folder of an entry and marks it; call this before anything is written there.
+
+    A folder with someone else's files stays unmarked. It serves all the same, since our files have
+    digests for names, but is never listed or cleared.
+    """
+    folder.mkdir(parents=True, exist_ok=True)
+    if not _is_marked(folder, kind) and (_is_unused(folder) or _is_proven(folder, kind)):
+        whole_file.write_text(folder / MARK, _describe_mark(folder, kind))
+
+
+def is_entry(folder: Path, kind: Kind) -> bool:
+    """Whether gossamer made a folder as an entry of this kind."""
+    return not os.path.islink(folder) and (_is_marked(folder, kind) or _is_proven(folder, kind))
+
+
+def list_entries(root: Path, kinds: Iterable[Kind] = cache_kinds.KINDS) -> list[Entry]:
+    """The entries of a cache, the most recent first."""
+    entries = []
+    for kind in kinds:
+        for folder in (folder for place in kind.places for folder in root.glob(place)):
+            if is_entry(folder, kind) and not _is_cleared(folder, kind):
+                name, size = folder.relative_to(root).as_posix(), _count_bytes(folder, kind)
+                with contextlib.suppress(FileNotFoundError):  # another process has removed it
+                    time = folder.stat().st_mtime
+                    entries.append(Entry(folder, name, kind, _read_origin(folder), size, time))
+    return sorted(entries, key=lambda entry: -entry.time)
+
+
+def remove(folder: Path, kind: Kind, part: str = ".") -> None:
+    """Removes gossamer's files from a folder, if it is an entry; and the folder, if that is all.
+
+    Args:
+        folder: the entry.
+        kind: says which files are ours.
+        part: the folder within the entry to which the removal is limited.
+    """
+    if not is_entry(folder, kind):
+        return
+    for path in _list_files(folder / part):
+        if _is_own(path, folder, kind) and path != folder / MARK:
+            path.unlink(missing_ok=True)
+    # The mark goes last, so that an interrupted removal can be repeated.
+    if _is_unused(folder):
+        (folder / MARK).unlink(missing_ok=True)
+    for inner, _, _ in os.walk(folder / part, topdown=False):
+        with contextlib.suppress(OSError):  # it is not empty
+            os.rmdir(inner)
+
+
+def abandon(folder: Path, kind: Kind) -> None:
+    """Removes a folder that was claimed, if nothing has come of it."""
+    with contextlib.suppress(OSError):
+        if _is_unused(folder):
+            remove(folder, kind)
 
 
 def read_bound() -> float:
@@ -71,40 +109,70 @@ def keep_within(root: Path, bound: float, newest: Path) -> None:
 
     The model in the folder `newest` stays, and so does one that another process is making.
     """
-    entries = _describe_all(root, _find_all(root, _MODELS))
+    entries = list_entries(root, [cache_kinds.MODELS])
     total = sum(entry.size for entry in entries)
     for entry in reversed(entries):
-        if total > bound and entry.path != newest and not caching.is_busy(entry.path):
+        if total > bound and entry.path != newest and not locks.is_busy(entry.path):
             with contextlib.suppress(OSError):  # another user's
-                caching.remove(entry.path)
+                remove(entry.path, entry.kind)
                 total -= entry.size
 
 
-def _find_all(root: Path, patterns: dict[str, str]) -> dict[Path, str]:
-    return {path: kind for pattern, kind in patterns.items() for path in root.glob(pattern)}
+def _describe_mark(folder: Path, kind: Kind) -> str:
+    """The text of a mark. It names its folder, so that a user's renamed copy is no entry."""
+    return f"{folder.name!a} is an entry of gossamer's cache: {kind.description}\n"
 
 
-def _describe_all(root: Path, kinds: dict[Path, str]) -> list[Entry]:
-    entries = []
-    for folder, kind in kinds.items():
-        name, size = folder.relative_to(root).as_posix(), _count_bytes(folder)
-        with contextlib.suppress(FileNotFoundError):  # another process has removed it
-            time = folder.stat().st_mtime
-            entries.append(Entry(folder, name, kind, _read_origin(folder), size, time))
-    return sorted(entries, key=lambda entry: -entry.time)
+def _is_marked(folder: Path, kind: Kind) -> bool:
+    try:
+        return (folder / MARK).read_text(encoding="utf-8") == _describe_mark(folder, kind)
+    except (OSError, ValueError):
+        return False
+
+
+def _is_proven(folder: Path, kind: Kind) -> bool:
+    """Whether a folder has only files of its kind, and their contents show that we wrote them."""
+    try:
+        has_only_ours = all(_is_own(path, folder, kind) for path in _list_files(folder))
+        return has_only_ours and kind.has_proof(folder)
+    except (OSError, ValueError):
+        return False
+
+
+def _is_unused(folder: Path) -> bool:
+    """Whether a folder has no files but marks, locks and drafts."""
+    return all(re.fullmatch(_BOOKKEEPING, path.name) for path in _list_files(folder))
+
+
+def _is_cleared(folder: Path, kind: Kind) -> bool:
+    """Whether an entry was removed, and its folder stayed for a user's files."""
+    own = [path.name for path in _list_files(folder) if _is_own(path, folder, kind)]
+    return own == [MARK] and not _is_unused(folder)
+
+
+def _is_own(path: Path, folder: Path, kind: Kind) -> bool:
+    """Whether gossamer writes such a file into an entry; it never writes a link."""
+    is_of_kind = re.fullmatch(kind.files, path.relative_to(folder).as_posix())
+    return bool(is_of_kind or re.fullmatch(_BOOKKEEPING, path.name)) and not path.is_symlink()
+
+
+def _list_files(folder: Path) -> Iterator[Path]:
+    """Yields the files and links below a folder, but not those that the Finder of macOS drops."""
+    for parent, folders, names in os.walk(folder):
+        yield from (Path(parent, name) for name in names if name != ".DS_Store")
+        yield from (Path(parent, name) for name in folders if Path(parent, name).is_symlink())
 
 
 def _read_origin(folder: Path) -> str:
     try:
-        return (folder / ORIGIN).read_text(encoding="utf-8", errors="replace")
+        return (folder / cache_kinds.ORIGIN).read_text(encoding="utf-8", errors="replace")
     except OSError:
         return ""
 
 
-def _count_bytes(folder: Path) -> int:
+def _count_bytes(folder: Path, kind: Kind) -> int:
     size = 0
-    for parent, _, names in os.walk(folder):
-        for name in names:
-            with contextlib.suppress(OSError):  # a draft that has been renamed since
-                size += Path(parent, name).lstat().st_size
+    for path in _list_files(folder):
+        with contextlib.suppress(OSError):  # a draft that has been renamed since
+            size += path.stat().st_size if _is_own(path, folder, kind) else 0
     return size

@@ -1,21 +1,17 @@
-"""How entries of the cache are named, made by one process at a time, and kept from other users."""
+"""Where the cache lies, how its entries are named, and how programs are kept from other users."""
 
 import contextlib
 import hashlib
 import os
 import re
-import shutil
 import stat
-import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 
-from ..guards.texts import show
-from . import whole_file
+from . import cache_entries, cache_kinds, whole_file
 
-LOCK = ".lock"  # in a folder in which a process is at work
 _REMEMBERED_BYTES = 2**24  # a smaller file is hashed in about 10 ms
 _SETTLED_SECONDS = 2.0  # the coarsest clock of a file system, FAT's
 
@@ -47,7 +43,7 @@ def digest_file(path: Path) -> str:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     if is_settled and status.st_size >= _REMEMBERED_BYTES:
         with contextlib.suppress(OSError):
-            note.parent.mkdir(parents=True, exist_ok=True)
+            cache_entries.claim(note.parent, cache_kinds.DIGESTS)
             whole_file.write_text(note, digest)
     return digest
 
@@ -62,44 +58,8 @@ def digest_sources(names: Iterable[str]) -> str:
     return digest.hexdigest()
 
 
-@contextlib.contextmanager
-def one_at_a_time(folder: Path, work: str | None = None) -> Iterator[None]:
-    """Waits until no other process or thread is in such a block for this folder, which it makes.
-
-    The lock ends with its process, however that ends. Where none can be made, as in a read-only
-    cache, the block runs without it.
-
-    Args:
-        folder: holds what the block makes. Look for that again inside the block.
-        work: completes the message "Waiting for another process, which ..."; None waits in silence.
-    """
-    import filelock
-
-    with contextlib.ExitStack() as stack:
-        with contextlib.suppress(OSError, NotImplementedError):
-            folder.mkdir(parents=True, exist_ok=True)
-            if work is not None and is_busy(folder):
-                show(f"Waiting for another process, which {work}.", file=sys.stderr)
-            stack.enter_context(filelock.FileLock(folder / LOCK))
-        yield
-
-
-def is_busy(folder: Path) -> bool:
-    """Whether a process is in `one_at_a_time` for a folder."""
-    import filelock
-
-    if not os.path.isfile(folder / LOCK):
-        return False
-    try:
-        with filelock.FileLock(folder / LOCK, blocking=False):
-            return False
-    except OSError as error:
-        return isinstance(error, filelock.Timeout)
-
-
 def check_writable(folder: Path) -> None:
-    """Makes a folder, and raises now the OSError that writing there would raise after long work."""
-    folder.mkdir(parents=True, exist_ok=True)
+    """Raises now the OSError that writing into a folder would raise after long work."""
     try:
         tempfile.TemporaryFile(dir=folder).close()
     except OSError as error:
@@ -118,12 +78,16 @@ def open_program_folder(root: Path, version: str) -> Path | None:
     folder = root / f"{os.geteuid()}-{version[:16]}"
     try:
         if folder.exists() and not is_private(folder.lstat()):
-            _remove_if_own(folder)
+            _remove_own_programs(folder)
         if not folder.exists():
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            for other in set(root.iterdir()) - {folder}:
-                _remove_if_own(other)
-        return folder if is_private(folder.lstat()) else None
+            for other in set(root.glob(f"{os.geteuid()}-*")) - {folder}:
+                _remove_own_programs(other)
+        if not is_private(folder.lstat()):
+            return None
+        with contextlib.suppress(OSError):  # a read-only cache still serves
+            cache_entries.claim(folder, cache_kinds.PROGRAMS)
+        return folder
     except OSError:
         return None
 
@@ -133,15 +97,7 @@ def is_private(status: os.stat_result) -> bool:
     return status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
 
 
-def remove(path: Path) -> None:
-    """Removes a file or a folder; of a link, only the link."""
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)
-
-
-def _remove_if_own(path: Path) -> None:
-    with contextlib.suppress(OSError):  # another process may be removing it too
-        if path.lstat().st_uid == os.geteuid():
-            remove(path)
+def _remove_own_programs(folder: Path) -> None:
+    with contextlib.suppress(OSError):  # another process may be removing them too
+        if folder.lstat().st_uid == os.geteuid():
+            cache_entries.remove(folder, cache_kinds.PROGRAMS)

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from absl import logging
 
-from . import caching, whole_file
+from . import cache_entries, cache_kinds, locks, whole_file
 from .caching import cache_dir
 
 Builder = TypeVar("Builder", bound=Any)  # a `tfds.core.DatasetBuilder`, which core does not import
@@ -39,14 +39,13 @@ def prepare(make: Callable[[], Builder]) -> Builder:
         builder = make()
         if builder.is_prepared():
             return builder
-        folder = pathlib.Path(builder.data_dir).parent
-        with caching.one_at_a_time(folder, "prepares the same data"):
+        folder = pathlib.Path(builder.data_dir_root, builder.name)
+        cache_entries.claim(folder, cache_kinds.PREPARED)
+        with locks.one_at_a_time(folder, "prepares the same data"):
             try:
                 return _prepare_unless_done(make)
-            except Exception:
-                with contextlib.suppress(OSError):  # refused data leave nothing behind
-                    (folder / caching.LOCK).unlink()
-                    folder.rmdir()
+            except Exception:  # refused data leave nothing behind
+                cache_entries.abandon(folder, cache_kinds.PREPARED)
                 raise
 
 

@@ -14,6 +14,8 @@ from typing import Any
 
 from ..guards import texts
 
+DRAFT_PATTERN = r"\..+\.[0-9a-f]{16}\.part"  # a regular expression for the results of `draft_name`
+
 
 @contextlib.contextmanager
 def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
@@ -52,6 +54,23 @@ def check_folder(path: str | os.PathLike[str]) -> None:
     folder = Path(path).absolute().parent
     if not folder.is_dir():
         raise FileNotFoundError(f"{folder}: there is no such folder; make it first.")
+
+
+def check_not_input(
+    outputs: Iterable[str | os.PathLike[str] | None], inputs: Iterable[object]
+) -> None:
+    """Refuses outputs that would replace an input, under whichever of its names.
+
+    Outputs that are None, and inputs that name no file, are passed over.
+    """
+    named = [path for path in inputs if isinstance(path, str | os.PathLike)]
+    for output in filter(None, outputs):
+        for path in filter(os.path.isfile, named):
+            if os.path.isfile(output) and os.path.samefile(output, path):
+                raise ValueError(
+                    f"{os.fspath(path)} is read, and would be overwritten; choose another place "
+                    "for the results."
+                )
 
 
 def write_text(path: str | os.PathLike[str], text: str) -> None:

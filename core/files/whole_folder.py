@@ -11,10 +11,15 @@ from .whole_file import draft_name
 
 
 @contextlib.contextmanager
-def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
+def draft(path: str | os.PathLike[str], *, keeps_others: bool = False) -> Iterator[Path]:
     """A new, empty folder, which takes the place of `path` when the block ends.
 
     When the block fails, the draft is removed, and the folder at `path` stays as it was.
+
+    Args:
+        path: where the folder is to be.
+        keeps_others: whether the files of the former folder stay, unless the block writes others of
+            their names; a user may have added a model card, say.
     """
     path = Path(os.path.realpath(path))  # a link stays a link
     part, former = draft_name(path), draft_name(path)
@@ -32,6 +37,10 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
         shutil.rmtree(part, ignore_errors=True)
         if former.exists() and not path.exists():
             former.rename(path)
+    if keeps_others and former.exists():
+        for entry in former.iterdir():
+            if not os.path.lexists(path / entry.name):
+                entry.rename(path / entry.name)
     shutil.rmtree(former, ignore_errors=True)
 
 

@@ -1,1 +1,1 @@
-"""Guards against untrusted input: size limits, unusual paths, and control characters in text."""
+"""Guards: size limits, unusual paths, control characters in text, and reports of dependencies."""

@@ -11,6 +11,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from gossamer.core.guards import outside
+
 PACKAGES = "torch", "transformers", "onnxscript"
 _OPSET = 20  # the first with Gelu; ONNX Runtime runs it from 1.17 on
 _TEXT_INPUTS = "input_ids", "attention_mask", "token_type_ids"
@@ -18,6 +20,7 @@ _TEXT_INPUTS = "input_ids", "attention_mask", "token_type_ids"
 
 def export(name: str, revision: str, auto_class: str, folder: str, *image_size: str) -> None:
     """Writes the files; `image_size` is height and width, and empty for a model of texts."""
+    outside.switch_off_reports()
     torch, transformers, _ = map(importlib.import_module, PACKAGES)
     source = {"revision": revision or None, "trust_remote_code": False}
     model, report = getattr(transformers, auto_class).from_pretrained(

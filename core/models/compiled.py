@@ -21,7 +21,7 @@ import jaxlib.version
 from jax.experimental import serialize_executable
 
 from ... import __version__
-from ..files import caching, whole_file
+from ..files import caching, locks, whole_file
 
 Function = Callable[..., Any]
 
@@ -127,7 +127,7 @@ def load(
     # A program from JAX's cache loses its code if it is serialized again.
     if jax.config.values["jax_compilation_cache_dir"]:
         return compile_anew()
-    with caching.one_at_a_time(folder):  # another process may write it while this one waits
+    with locks.one_at_a_time(folder):  # another process may write it while this one waits
         if not (program := _read(path, key, tree)):
             program = compile_anew()
             _write(path, key, program)

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..files import cache_entries, caching, whole_folder
+from ..files import cache_entries, cache_kinds, caching, locks, whole_folder
 from ..guards.texts import show
 from . import _onnx_export
 from .model_files import ModelFiles
@@ -42,8 +42,8 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
     settings = [files.read_json(x) for x in ("config.json", "tokenizer_config.json")]
     identity = f"{revision or files.digest_weights()} {settings} {[*image_size]} {auto_class}"
     folder = caching.cache_dir() / "onnx" / hashlib.sha256(identity.encode()).hexdigest()[:32]
-    with caching.one_at_a_time(folder.parent, "exports a model"):
-        if folder.is_dir():
+    with locks.one_at_a_time(folder.parent, "exports a model"):
+        if (folder / "model.onnx").is_file():
             return folder
         packages = [*_onnx_export.PACKAGES, *(["timm"] if "pretrained_cfg" in settings[0] else [])]
         if missing := [x for x in packages if importlib.util.find_spec(x) is None]:
@@ -52,7 +52,7 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
                 f"{missing[0]}: pip install '.[torch]' in a checkout of gossamer."
             )
         show(f"Exporting {files.name} to ONNX, once.", file=sys.stderr)
-        with whole_folder.draft(folder) as draft:
+        with whole_folder.draft(folder, keeps_others=True) as draft:
             name = repository if revision else files.name
             command = [sys.executable, "-P", "-m", _onnx_export.__name__, name, revision]
             command += [auto_class, str(draft), *map(str, image_size)]
@@ -60,5 +60,6 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
             if done.returncode:
                 reason = done.stderr.strip().rpartition("\n")[2] or "it was killed"
                 raise ValueError(f"{files.name}: PyTorch cannot export it: {reason:.300}")
-            (draft / cache_entries.ORIGIN).write_text(files.name, encoding="utf-8")
+            (draft / cache_kinds.ORIGIN).write_text(files.name, encoding="utf-8")
+        cache_entries.claim(folder, cache_kinds.EXPORTS)
     return folder

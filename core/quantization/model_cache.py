@@ -13,7 +13,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from ..files import cache_entries, caching, whole_file
+from ..files import cache_entries, cache_kinds, caching, locks, whole_file
 from ..guards.texts import show
 from ..kernels import calls
 from ..models.quantized_files import QuantizedFiles
@@ -22,11 +22,9 @@ from ._tracing.stored import Stored
 from .files import weight_file
 from .granularity import CHANNEL
 from .pretrained.network import PretrainedNetwork, deployed
+from .pretrained.version import QUANTIZER_VERSION
 
 Params = dict[str, Any]
-
-# The code that decides how weights are rounded: its digest is the version of the quantizer.
-_QUANTIZER = "core/quantization/pretrained", "core/quantization/gptq.py"
 
 
 def choose_bits(model_name: str, bits: int) -> int:
@@ -42,15 +40,15 @@ def choose_bits(model_name: str, bits: int) -> int:
     return 32
 
 
-def find_folder(root: Path, version: str, recipe: Sequence[str]) -> Path:
+def find_folder(root: Path, version: str, recipe: int) -> Path:
     """The folder of one model's quantized weights.
 
     Args:
         root: the folder of its family in the cache.
         version: tells its float weights from all others.
-        recipe: the source files that choose its calibration and options.
+        recipe: the version of its family's calibration and options, see `QUANTIZER_VERSION`.
     """
-    key = f"{version} {caching.digest_sources([*_QUANTIZER, *recipe])}"
+    key = f"{version} {QUANTIZER_VERSION} {recipe}"
     return root / hashlib.sha256(key.encode()).hexdigest()[:32]
 
 
@@ -65,17 +63,18 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
     if (params := _read_cached(path)) is not None:
         return params
     folder, bound = path.parent, cache_entries.read_bound()
+    cache_entries.claim(folder, cache_kinds.MODELS)
     caching.check_writable(folder)
-    with caching.one_at_a_time(folder, f"quantizes {model_name}"):
+    with locks.one_at_a_time(folder, f"quantizes {model_name}"):
         # Another process may have done it while this one waited.
         if (params := _read_cached(path)) is not None:
             return params
-        whole_file.write_text(folder / cache_entries.ORIGIN, model_name)
+        whole_file.write_text(folder / cache_kinds.ORIGIN, model_name)
         blocks = folder / "blocks"  # from which an interrupted call goes on
         network = quantize(blocks)
         params = {name: _widen(weight) for name, weight in network.params.items()}
         dataclasses.replace(network, params=params).save(path)
-        caching.remove(blocks)
+        cache_entries.remove(folder, cache_kinds.MODELS, blocks.name)
     cache_entries.keep_within(folder.parents[1], bound, folder)
     return params
 

@@ -74,7 +74,7 @@ def _write(
         raise FileExistsError(f"{path}: is there, and is no checkpoint; choose another folder.")
     for later in steps(folder):
         if later >= step:
-            shutil.rmtree(folder / str(later))
+            _remove(folder / str(later))
     # The store takes no array without elements; the manifest is enough to restore those.
     stored = {name: x for name, x in leaves.items() if x.size}
     arguments = orbax.args.Composite(
@@ -85,7 +85,7 @@ def _write(
             manager.save(step, args=arguments, force=True)
         _read(folder, step)
     for earlier in steps(folder)[:-keep]:
-        shutil.rmtree(folder / str(earlier))
+        _remove(folder / str(earlier))
 
 
 def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
@@ -142,7 +142,18 @@ def steps(folder: str | Path) -> list[int]:
 def _is_checkpoint(entry: Path) -> bool:
     """Whether `save` wrote it; a folder of the user's may have a number for its name too."""
     is_step = entry.name.isdecimal() and entry.name == str(int(entry.name))
-    return is_step and entry.is_dir() and {part.name for part in entry.iterdir()} <= _PARTS
+    if not (is_step and entry.is_dir()):
+        return False
+    parts = {part.name for part in entry.iterdir()}
+    # Other programs have orbax write a "state" too, but no "record" beside it.
+    return parts <= _PARTS and ("record" in parts or "state" not in parts)
+
+
+def _remove(checkpoint: Path) -> None:
+    """Removes a checkpoint, its state first, so that what a kill leaves is still known as ours."""
+    if (checkpoint / "state").exists():
+        shutil.rmtree(checkpoint / "state")
+    shutil.rmtree(checkpoint)
 
 
 def _open(folder: str | Path, *, writes: bool = False):

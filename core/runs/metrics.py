@@ -9,6 +9,7 @@ nothing but the line it was writing; a torn last line is ignored when the file i
 import functools
 import json
 import math
+import re
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -168,10 +169,20 @@ def read_log(path: str | Path) -> list[dict[str, Any]]:
 
 
 def cut_log(path: str | Path, step: int) -> None:
-    """Atomically removes the lines of steps after `step`, and a torn last line."""
+    """Atomically removes the lines of steps after `step`, and a torn last line.
+
+    Raises:
+        ValueError: if another program wrote the file.
+    """
     path = Path(path)
     if not path.exists():
         return
+    # Every line of ours begins so, also one that is torn.
+    start = path.read_bytes()[:64].partition(b"\n")[0].rstrip(b"\0").decode(errors="replace")
+    expected = '{"step": 0, "time": '
+    numberless = re.sub(r"\d+", "0", start, count=1)
+    if not (numberless.startswith(expected) or expected.startswith(numberless)):
+        raise ValueError(f"{path}: is the log of another program; choose another folder.")
     kept = [line for line in _whole_lines(path) if json.loads(line)["step"] <= step]
     whole_file.write_text(path, "".join(line + "\n" for line in kept))
 

@@ -16,6 +16,7 @@ import importlib.metadata
 import json
 import os
 import platform
+import re
 import warnings
 from collections.abc import Collection
 from pathlib import Path
@@ -24,7 +25,7 @@ from typing import Any
 import numpy as np
 
 from .. import processes
-from ..files import whole_file
+from ..files import locks, whole_file
 from . import data_digest
 
 PACKAGES = ("gossamer", "jax", "jaxlib", "flax", "optax", "orbax-checkpoint", "grain", "numpy")
@@ -81,10 +82,9 @@ def check_run(
 ) -> None:
     """Raises as `open_run` would, without writing; call it before expensive work."""
     folder = Path(folder)
-    if (folder / "config.json").exists():
+    if (folder / "config.json").exists() and (folder / "seed").exists():
         _check_same_run(folder, config, seed, free_fields)
-    # A process killed while it opens a folder leaves some of its own files, to be written anew.
-    elif folder.is_dir() and not all(_is_own(entry) for entry in folder.iterdir()):
+    elif folder.is_dir() and not _is_unused(folder):
         raise ValueError(
             f"`folder` must be new, empty or hold a run, got {folder} with other files; choose "
             "another folder with --run."
@@ -232,6 +232,14 @@ def _encode(value: Any) -> Any:
     )
 
 
-def _is_own(entry: Path) -> bool:
-    """Whether a file is what an interrupted opening of a folder leaves."""
-    return entry.name in OWN_FILES or (entry.name.startswith(".") and entry.suffix == ".part")
+def _is_unused(folder: Path) -> bool:
+    """Whether a folder holds at most what an interrupted opening leaves, to be written anew."""
+    names = {entry.name for entry in folder.iterdir()} - {locks.WRITER_LOCK}
+    names = {name for name in names if not re.fullmatch(whole_file.DRAFT_PATTERN, name)}
+    if not names or not names <= OWN_FILES:
+        return not names
+    # A user may have a data.json too. Ours follows the versions, which are written first and whole.
+    try:
+        return {"gossamer", "backend"} <= _read_json(folder / "versions.json").keys()
+    except (OSError, ValueError):
+        return False

@@ -18,7 +18,7 @@ import numpy as np
 
 from .. import interruption, processes
 from ..guards.texts import show
-from ..runs import checkpoint, metrics, progress, run_start
+from ..runs import checkpoint, folder_lock, metrics, progress, run_start
 from ..runs.watchdog import Watchdog
 from .step import TrainState as TrainState
 from .step import init_state as init_state
@@ -28,6 +28,7 @@ from .step import train_step as train_step
 State = TypeVar("State")  # `TrainState`, or whatever a step carries
 
 
+@folder_lock.holding("run_folder")
 def fit(
     step: Callable[[State, Any], tuple[State, dict[str, Any]]],
     state: State,
@@ -92,8 +93,8 @@ def fit(
 
     Raises:
         ValueError: if an argument is out of range, `batches` ends early, `validate` does not give
-            `best_metric`, the checkpoint has another structure, or the folder holds a finished run
-            with another start or more steps.
+            `best_metric`, the checkpoint has another structure, or the folder is in use or holds a
+            finished run with another start or more steps.
         FloatingPointError: after `max_skipped` steps in a row without a finite loss and gradient.
         SystemExit: after SIGTERM or Ctrl-C, with the code 128 + signal number.
 
@@ -125,11 +126,11 @@ def fit(
         checkpoint.save(folder / "checkpoints", memory.step, state, metadata, keep=keep)
 
     with (
+        interruption.Interruption() as stop,  # before anything tells that the run has begun
         metrics.Log(folder, step=start, enabled=processes.is_first()) as log,
         progress.Display(
             num_steps, start=start, enabled=show_progress and processes.is_first()
         ) as display,
-        interruption.Interruption() as stop,
         Watchdog(patience if processes.are_several() else None) as watchdog,
     ):
         for number in range(start + 1, num_steps + 1):

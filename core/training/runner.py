@@ -2,12 +2,13 @@
 
 All jobs share the run folder and its checks, engines, communication, metrics and checkpoints:
 
-    config = as_begun(config, folder)
-    check_run(config, folder)                              # before anything takes long
-    data = ...
-    open_run(config, folder, data_digest.digest({"texts": data.texts}))
-    trained = train(Task(loss=..., params=..., ...), config, folder)
-    write_once(lambda: save(folder / "model.safetensors", trained.model.params))
+    with folder_lock.hold(folder):                         # a second job there is refused
+        config = as_begun(config, folder)
+        check_run(config, folder)                          # before anything takes long
+        data = ...
+        open_run(config, folder, data_digest.digest({"texts": data.texts}))
+        trained = train(Task(loss=..., params=..., ...), config, folder)
+        write_once(lambda: save(folder / "model.safetensors", trained.model.params))
 
 Every line may run in several processes, see `processes`; the first one writes.
 """
@@ -24,7 +25,7 @@ from rich.console import Console
 from .. import learners, processes
 from ..files import whole_file
 from ..guards.texts import show
-from ..runs import checkpoint, data_digest, run_folder
+from ..runs import checkpoint, data_digest, folder_lock, run_folder
 from ..runs.data_digest import Digests
 from . import loop
 from .engines import open_engine
@@ -113,6 +114,7 @@ def is_new(folder: str | Path) -> bool:
     return not checkpoint.steps(Path(folder) / "checkpoints")
 
 
+@folder_lock.holding("folder")
 def train(
     task: Task,
     config: RunConfig,

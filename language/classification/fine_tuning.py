@@ -80,6 +80,6 @@ def save(
     """Atomically writes the model, with a record of where its training texts are."""
     record = {"corpus": name, "columns": cattrs.unstructure(columns)}
     record["texts"] = data.digest(corpus.train)
-    with whole_folder.draft(run / bert.MODEL_FOLDER) as draft:
+    with whole_folder.draft(run / bert.MODEL_FOLDER, keeps_others=True) as draft:
         bert.write_folder(draft, model)
         (draft / RECORD).write_text(json.dumps(record, indent=2) + "\n", encoding="utf-8")

@@ -21,7 +21,7 @@ from ...core import hub, learners
 from ...core.attribution import Blocks, continued_variants
 from ...core.gossip.gossip import MixState
 from ...core.guards.texts import visible
-from ...core.runs import checkpoint, data_digest, progress, run_folder
+from ...core.runs import checkpoint, data_digest, folder_lock, progress, run_folder
 from ...core.training import distribute, loop, runner
 from ...core.training.numbered_batches import NumberedBatches
 from ...core.training.runner import Model, Task, Trained
@@ -46,6 +46,7 @@ class Result(NamedTuple):
     majority: float  # share of the largest class among them
 
 
+@folder_lock.holding("config")
 def train(config: LanguageRun) -> Result:
     """Trains, or continues an interrupted run, and packs the final model with its variants.
 

@@ -22,7 +22,6 @@ References:
 """
 
 import hashlib
-import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -33,7 +32,7 @@ import safetensors
 import safetensors.numpy
 
 from ...core.attribution.blocks import fingerprint
-from ...core.files import caching, whole_file
+from ...core.files import cache_entries, cache_kinds, locks, whole_file
 from ..hub.bert import PretrainedClassifier
 from . import _sketches
 from ._sketches import Labels
@@ -115,14 +114,15 @@ def open_index(
     settings = f"{FORMAT} {recipe} {model.network!r} {TEXTS_PER_PART}"
     prefix = f"index-{hashlib.sha256(ascii(owner).encode()).hexdigest():.16}"
     folder = root / f"{prefix}-{fingerprint(contents, settings):.16}"
-    for outdated in set(root.glob(f"{prefix}-*")) - {folder}:
+    for outdated in set(root.glob(f"{prefix}-{16 * '[0-9a-f]'}")) - {folder}:
         report(0, "model or texts have changed")
-        shutil.rmtree(outdated)
-    folder.mkdir(parents=True, exist_ok=True)
+        cache_entries.remove(outdated, cache_kinds.INDEXES)
+    if not cache_entries.is_entry(folder, cache_kinds.INDEXES):  # which may be read-only
+        cache_entries.claim(folder, cache_kinds.INDEXES)
 
     basis_file = folder / "basis.safetensors"
     parts = {start: folder / f"{start:09d}.npy" for start in range(0, len(texts), TEXTS_PER_PART)}
-    with caching.one_at_a_time(folder, "makes the same index"):
+    with locks.one_at_a_time(folder, "makes the same index"):
         if not _is_readable(basis_file, safetensors.numpy.load_file):
             report(0, "measuring the curvature")
             for path in parts.values():  # sketches are of no use without their own basis

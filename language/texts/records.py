@@ -77,7 +77,9 @@ def load_translations(config: str, split: str, data_dir: str | os.PathLike[str])
     # The import makes the data set known: data sets are registered one by one.
     importlib.import_module("tensorflow_datasets.translate.wmt14")
     with data_folder.plain_failures(config, data_dir):
-        return cast(Any, tfds).data_source(config, split=split, data_dir=paths.plain_path(data_dir))
+        options: Any = {"data_dir": paths.plain_path(data_dir), "file_format": "array_record"}
+        builder: Any = data_folder.prepare(lambda: tfds.builder(config, **options))
+        return builder.as_data_source(split=split)
 
 
 def _fields(rows: Sequence[Row]) -> list[str]:

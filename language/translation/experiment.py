@@ -21,7 +21,7 @@ from ...core import processes
 from ...core.files import whole_file
 from ...core.files.table_rules import TableRules
 from ...core.guards.texts import show
-from ...core.runs import data_digest, run_folder
+from ...core.runs import data_digest, folder_lock, run_folder
 from ...core.training import loop, runner
 from ...core.training.runner import Task
 from . import batches, byte_pairs, recipe, translator
@@ -44,6 +44,7 @@ class Score(NamedTuple):
     beam: TextScore
 
 
+@folder_lock.holding("folder")
 def train(config: TranslationConfig, folder: str | Path, *, show_progress: bool = True) -> Score:
     """Trains and scores; continues where an interrupted run stopped.
 

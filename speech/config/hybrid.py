@@ -120,6 +120,11 @@ class HybridRun:
             log_every=self.log_every,
         )
 
+    @property
+    def folder(self) -> Path:
+        """The run folder."""
+        return Path(self.run or "runs/hybrid")
+
     def check(self) -> None:
         """Refuses options that are out of range or would misalign frames and targets.
 

@@ -47,6 +47,11 @@ class LanguageModelRun:
     """Run folder; `runs/language-model` by default."""
     compression: CompressionConfig = field(default_factory=CompressionConfig)
 
+    @property
+    def folder(self) -> Path:
+        """The run folder."""
+        return Path(self.run or "runs/language-model")
+
     def check(self) -> None:
         """Refuses inconsistent options."""
         steps = self.optimizer.steps

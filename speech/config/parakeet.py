@@ -65,6 +65,11 @@ class ParakeetRun:
     run: Path | None = None
     """Run folder; `runs/parakeet` by default."""
 
+    @property
+    def folder(self) -> Path:
+        """The run folder."""
+        return Path(self.run or "runs/parakeet")
+
     def check(self) -> None:
         """Refuses options that are out of range."""
         check_ranges(self, positive=("rank",), at_least_0=("blocks",))

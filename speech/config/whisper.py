@@ -88,6 +88,11 @@ class WhisperRun:
     run: Path | None = None
     """Run folder; `runs/whisper` by default."""
 
+    @property
+    def folder(self) -> Path:
+        """The run folder."""
+        return Path(self.run or "runs/whisper")
+
     def check(self) -> None:
         """Refuses options that are out of range."""
         check_fine_tuning(self)

@@ -12,7 +12,6 @@ The recordings are not copied.
 import dataclasses
 import os
 import pathlib
-import shutil
 from collections.abc import Iterable, Sequence
 
 from ...core.files import whole_file
@@ -97,7 +96,7 @@ def build(folder: str | os.PathLike[str], sources: Sources) -> Gathered:
         gathered.extend(conversations.gather(evaluation.segments, recordings, lambda _: "test"))
         sclite.write_stm(folder / f"{NAME}.stm", evaluation.reference)
         if evaluation.rules is not None:
-            shutil.copyfile(evaluation.rules, folder / f"{NAME}.glm")
+            whole_file.write_bytes(folder / f"{NAME}.glm", evaluation.rules.read_bytes())
     whole_file.write_text(folder / "sentences.txt", "".join(f"{text}\n" for text in sentences))
     conversations.write(folder / f"{NAME}.tsv", gathered.rows)
     return gathered

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import numpy as np
 
-from ...core.files import caching
+from ...core.files import cache_entries, cache_kinds, locks
 from ...core.files.data_folder import cache_dir
 from ..audio import pauses
 from ..config.hybrid_folder import GRAPH, LEXICON, WORDS
@@ -123,10 +123,11 @@ def open_run(
     source = folder / WORDS if language_model is None else Path(language_model)
     kept = cache_dir() / "graphs" / f"{_identify(model, folder, source)}.safetensors"
     if not kept.exists():
-        with caching.one_at_a_time(kept.parent, "builds a decoding graph"):
+        with locks.one_at_a_time(kept.parent, "builds a decoding graph"):
             if not kept.exists():
                 graph = _build(model, folder, source)
                 try:
+                    cache_entries.claim(kept.parent, cache_kinds.GRAPHS)
                     decoding_graph.write(kept, graph)
                 except OSError:  # without a writable cache it is rebuilt each time
                     return WordSearch(model, graph)

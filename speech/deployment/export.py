@@ -28,6 +28,7 @@ CODE = (
     "core/moved_names.py",
     "core/interruption.py",
     "core/files/__init__.py",
+    "core/files/locks.py",
     "core/files/whole_file.py",
     "core/guards",
     "speech/__init__.py",
@@ -97,7 +98,8 @@ def export(
     check_alone(recognizer)
     check_whole(recognizer.config)
     path = Path(path)
-    is_export = (path / exported.MANIFEST).exists()
+    manifest = path / exported.MANIFEST
+    is_export = manifest.is_file() and b'"gossamer-export-' in manifest.read_bytes()
     whole_folder.check_export(path, _FILES if is_export else (), overwrite=overwrite)
     for name in ("external_weight", "source_weight"):
         if not getattr(fusion, name) >= 0:

@@ -112,7 +112,7 @@ class Checkpoint:
             for name in params
             if name.endswith("running_mean")
         }
-        with whole_folder.draft(folder) as draft:
+        with whole_folder.draft(folder, keeps_others=True) as draft:
             for path in self.find_processor():
                 shutil.copyfile(path, draft / path.name)
             (draft / "config.json").write_text(

@@ -102,7 +102,7 @@ class Checkpoint(ModelFiles):
             name if name.startswith("proj_out") else f"model.{name}": np.ascontiguousarray(x)
             for name, x in params.items()
         }
-        with whole_folder.draft(folder) as draft:
+        with whole_folder.draft(folder, keeps_others=True) as draft:
             for path in self.find_processor():
                 shutil.copyfile(path, draft / path.name)
             for name, settings in {"config": config, "generation_config": generation}.items():

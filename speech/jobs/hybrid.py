@@ -32,7 +32,7 @@ from rich.console import Console
 from ...core import hub
 from ...core.files import whole_file
 from ...core.quantization.sites import deploy_variables
-from ...core.runs import run_folder
+from ...core.runs import folder_lock, run_folder
 from ...core.training import runner
 from ..config import hybrid_folder
 from ..config.hybrid import HybridRun
@@ -58,6 +58,7 @@ from ..training.hybrid.hybrid_targets import Targets
 from . import hybrid_source
 
 
+@folder_lock.holding("config")
 def train(config: HybridRun) -> Hybrid:
     """Trains, or resumes an interrupted run, packs the model and returns the recognizer.
 
@@ -78,7 +79,7 @@ def train(config: HybridRun) -> Hybrid:
         if config.model.encoder in ("lstm", source.config.encoder):
             config = dataclasses.replace(config, model=source.config)
     _check_frozen(config)
-    folder = config.run or Path("runs/hybrid")
+    folder = config.folder
     source_data = None if config.start_from is None else hybrid_source.read_data(config.start_from)
     data = training_data.as_begun(config.data, folder, source_data)
     config = dataclasses.replace(config, data=data)

@@ -11,7 +11,6 @@ With zero steps it is only calibrated.
 
 import math
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import jax
@@ -20,7 +19,7 @@ import numpy as np
 import optax
 
 from ...core.quantization.sites import deploy_variables
-from ...core.runs import data_digest
+from ...core.runs import data_digest, folder_lock
 from ...core.training import runner
 from ...core.training.runner import Model
 from ..config import pretrained
@@ -48,6 +47,7 @@ class Perplexity(NamedTuple):
     word: float  # spaces included
 
 
+@folder_lock.holding("config")
 def train(config: LanguageModelRun) -> Perplexity:
     """Trains, or resumes an interrupted run, and packs the best model.
 
@@ -60,7 +60,7 @@ def train(config: LanguageModelRun) -> Perplexity:
         FloatingPointError: if training diverged.
     """
     config.check()
-    folder = config.run or Path("runs/language-model")
+    folder = config.folder
     config = runner.as_begun(config, folder)
     runner.check_run(config, folder)
     if pretrained.is_pretrained(config.labels_of):  # which writes capitals and punctuation

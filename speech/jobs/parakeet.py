@@ -7,7 +7,7 @@ from pathlib import Path
 from ...core.files import whole_file
 from ...core.models.quantized_files import QuantizedFiles
 from ...core.quantization import model_cache
-from ...core.runs import data_digest, progress, run_folder
+from ...core.runs import data_digest, folder_lock, progress, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED, TEXTS
 from ..config.parakeet import ParakeetOptimizer, ParakeetRun
@@ -21,6 +21,7 @@ from ..training.parakeet.text_tokens import TextTokens
 from . import fine_tuning
 
 
+@folder_lock.holding("config")
 def train(config: ParakeetRun) -> Path:
     """Trains, or resumes an interrupted run; `gossamer.speech.load` opens the folder it returns.
 
@@ -29,7 +30,7 @@ def train(config: ParakeetRun) -> Path:
             the list is unusable.
         FloatingPointError: if training diverged.
     """
-    folder = Path(config.run or "runs/parakeet")
+    folder = config.folder
     config.check()
     runner.check_run(config, folder)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())

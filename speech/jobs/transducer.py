@@ -22,7 +22,7 @@ import jax.numpy as jnp
 from ...core import learners, processes
 from ...core.files import whole_file
 from ...core.quantization.sites import deploy_variables
-from ...core.runs import checkpoint, data_digest, metrics, run_folder
+from ...core.runs import checkpoint, data_digest, folder_lock, metrics, run_folder
 from ...core.training import engines, runner
 from ...core.training.engines import MAX_RESTARTS as MAX_RESTARTS
 from ...core.training.engines import PATIENCE as PATIENCE
@@ -49,6 +49,7 @@ from . import evaluation, run_report
 LANGUAGE_MODEL = "language_model"
 
 
+@folder_lock.holding("folder")
 def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> evaluation.Evaluation:
     """Trains, scores and reports; resumes an interrupted run.
 

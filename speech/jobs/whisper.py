@@ -9,7 +9,7 @@ from typing import Any
 import jax
 
 from ...core.quantization import model_cache
-from ...core.runs import data_digest, run_folder
+from ...core.runs import data_digest, folder_lock, run_folder
 from ...core.training import runner
 from ..config.fine_tuning_folder import MODEL, PACKED
 from ..config.whisper import WhisperRun
@@ -26,6 +26,7 @@ _RATES = {True: 1e-3, False: 3e-5}  # by whether adapters are trained
 _DETECTED = 12  # recordings that tell the language
 
 
+@folder_lock.holding("config")
 def train(config: WhisperRun) -> Path:
     """Trains, or resumes an interrupted run; `gossamer.speech.load` opens the folder it returns.
 
@@ -34,7 +35,7 @@ def train(config: WhisperRun) -> Path:
             the list is unusable.
         FloatingPointError: if training diverged.
     """
-    folder = Path(config.run or "runs/whisper")
+    folder = config.folder
     config.check()
     if config.quantize and not config.rank:
         raise ValueError("`--quantize` trains adapters on 4-bit weights; leave out `--rank 0`.")

@@ -14,7 +14,8 @@ from ...core.models.quantized_files import QuantizedFiles
 from ...core.quantization import PretrainedNetwork, model_cache
 from ..hub.parakeet_files import SETTINGS, Checkpoint
 
-_RECIPE = "speech/parakeet/_calibration.py", "speech/corpora/calibration_speech.py"
+# Raise it when other calibration data or options give other codes; a test holds a miniature to it.
+RECIPE_VERSION = 1
 
 # What the first use needs for each weight of the encoder's blocks, in bytes, by the width of the
 # result. Measured on Parakeet v3, whose other weights add 4%.
@@ -54,7 +55,7 @@ def load(checkpoint: Checkpoint, bits: int) -> dict[str, Any]:
 
     # A commit of the hub is known without the float weights, whose download may thus be removed.
     version = " ".join(files.describe_revisions().values())
-    folder = model_cache.find_folder(cache_folder(), version, _RECIPE)
+    folder = model_cache.find_folder(cache_folder(), version, RECIPE_VERSION)
     return model_cache.load(folder / f"{bits}-bits.safetensors", files.name, quantize)
 
 

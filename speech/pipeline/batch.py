@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TextIO
 
 import numpy as np
 
-from ...core.files import whole_file
+from ...core.files import locks, whole_file
 from ...core.guards import texts
 from ...core.interruption import exit_on_sigterm
 from ..audio import channel_choice
@@ -57,7 +57,8 @@ def run(
         The exit status: 0, or 2 if something could not be read.
 
     Raises:
-        ValueError: if the options are inconsistent, or a folder holds no recordings.
+        ValueError: if the options are inconsistent, a folder holds no recordings, or another
+            process is writing into `options.output`.
     """
     options.check_output()
     paths = list(paths)
@@ -93,7 +94,7 @@ def run(
     if options.output is None:
         texts.show(formats.HEADS.get(options.format, ""), end="")
     status = 0
-    with exit_on_sigterm(), _keeping(journal, prefix):
+    with locks.sole_writer(options.output), exit_on_sigterm(), _keeping(journal, prefix):
         remaining = files
         if journal is not None:
             remaining = _find_remaining(files, journal, options, prefix)
@@ -207,13 +208,13 @@ def _follow(
 def _open_results(options: Options, name: str) -> Iterator[TextIO]:
     """Standard output, or a file in `options.output` that gets its name when it is complete.
 
-    An interruption leaves what was written so far under that name with ``.part`` after it.
+    An interruption leaves what was written so far under that name with ``.part`` after it. Such
+    a file is replaced or removed only by a text that begins with all of it.
     """
     if options.output is None:
         yield sys.stdout
         return
     path = _results_path(options, name)
-    unfinished = path.with_name(f"{path.name}.part")
     path.parent.mkdir(parents=True, exist_ok=True)
     with whole_file.draft(path) as draft, draft.open("w", encoding="utf-8") as file:
         file.write(formats.HEADS.get(options.format, ""))
@@ -223,10 +224,26 @@ def _open_results(options: Options, name: str) -> Iterator[TextIO]:
         except _INTERRUPTIONS:
             if file.tell() > head_size:
                 file.flush()
-                shutil.copyfile(draft, unfinished)
+                shutil.copyfile(draft, _name_unfinished(path, draft))
             raise
+    unfinished = _name_unfinished(path, path)
     if os.path.isfile(unfinished):  # unlike `Path`, this accepts a name that is too long
         unfinished.unlink()
+
+
+def _name_unfinished(path: Path, written: Path) -> Path:
+    """The first of PATH.part, PATH.2.part, ... that is free, or holds the start of `written`."""
+    unfinished, number = path.with_name(f"{path.name}.part"), 1
+    while os.path.lexists(unfinished) and not _begins_with(written, unfinished):
+        number += 1
+        unfinished = path.with_name(f"{path.name}.{number}.part")
+    return unfinished
+
+
+def _begins_with(whole: Path, start: Path) -> bool:
+    """Whether a file begins with the contents of another one, which is not empty."""
+    is_shorter = start.is_file() and 0 < start.stat().st_size <= whole.stat().st_size
+    return is_shorter and whole.read_bytes().startswith(start.read_bytes())
 
 
 def _results_path(options: Options, name: str) -> Path:

@@ -48,7 +48,7 @@ class Journal:
 
     Args:
         folder: of the results.
-        command: tells this run from others that write to the folder at the same time.
+        command: tells this run from others that were interrupted in the same folder.
         settings: all that decides the results, apart from the audio. A journal of other settings,
             or of another version of gossamer, is discarded.
     """
@@ -64,7 +64,6 @@ class Journal:
     def __enter__(self) -> "Journal":
         if not self._read():
             whole_file.write_bytes(self._path, self._head_line)
-        # Kept open, so that a run of other settings that replaces the file gets none of our lines.
         self._file = self._path.open("a+b")
         return self
 

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ...core.files import whole_file
+from ...core.files import cache_entries, cache_kinds, whole_file
 from ...core.files.data_folder import cache_dir
 from ..config import hybrid_folder
 from ..hub.whisper_constants import SIZES
@@ -69,7 +69,7 @@ class Trunk(NamedTuple):
             return np.load(path, allow_pickle=False)
         except (FileNotFoundError, EOFError, ValueError):  # not there, or damaged
             frames = self.encode(waveform)
-        path.parent.mkdir(parents=True, exist_ok=True)
+        cache_entries.claim(path.parent, cache_kinds.FRAMES)
         with whole_file.draft(path) as draft, draft.open("wb") as file:
             np.save(file, frames)
         return frames

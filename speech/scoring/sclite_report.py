@@ -67,6 +67,8 @@ def write(
     folder.mkdir(parents=True, exist_ok=True)
     segments = list_segments(utterances, rows)
     given = None if source is None else pathlib.Path(source).with_suffix(".stm")
+    outputs = [folder / name for name in ("reference.stm", "rules.glm", "scores.tsv")]
+    whole_file.check_not_input(outputs, [source, given, given and given.with_suffix(".glm")])
     words: list[sclite.TimedWord] = []
     rules: pathlib.Path | None = None
     if given is not None and given.is_file():

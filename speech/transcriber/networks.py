@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from ...core.guards import outside
 from .folder import ExportError
 
 
@@ -40,8 +41,7 @@ class Network:
     """
 
     def __init__(self, path: str | os.PathLike, *, threads: int = 1):
-        # Its official builds report their use to Microsoft, unless this is set before they start.
-        os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
+        outside.switch_off_reports()
         import onnxruntime  # only ONNX exports need it
 
         options = onnxruntime.SessionOptions()

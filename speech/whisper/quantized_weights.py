@@ -33,7 +33,8 @@ _BYTES_PER_WEIGHT = 0.55
 _SPARE_BYTES = 1e6
 _POSITIONS = r".*embed_positions.*"  # tables of positions, which stay in float16
 
-_RECIPE = "speech/whisper/quantized_weights.py", "speech/corpora/calibration_speech.py"
+# Raise it when other calibration data or options give other codes; a test holds a miniature to it.
+RECIPE_VERSION = 1
 
 
 def cache_folder() -> Path:
@@ -57,7 +58,7 @@ def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = Fals
     if bits == 4 and checkpoint.packed:
         return model_cache.read_run(checkpoint.packed)
     name = f"{bits}-bits-lean.safetensors" if lean else f"{bits}-bits.safetensors"
-    folder = model_cache.find_folder(cache_folder(), checkpoint.version, _RECIPE)
+    folder = model_cache.find_folder(cache_folder(), checkpoint.version, RECIPE_VERSION)
     quantize = functools.partial(_quantize, checkpoint, tokens, bits, lean=lean)
     return model_cache.load(folder / name, checkpoint.name, quantize)
 

@@ -3,7 +3,7 @@
 import json
 import shutil
 
-import jax
+import chex
 import numpy as np
 import pytest
 
@@ -47,7 +47,7 @@ def test_the_file_alone_is_the_model(shared, tmp_path, monkeypatch, capsys):
         checkpoint = open_checkpoint(name)
         assert Tokens(checkpoint).language == "de"
         loaded = quantized_weights.load(checkpoint, None, 4)
-        jax.tree.map(np.testing.assert_array_equal, loaded, params)
+        chex.assert_trees_all_equal(loaded, params)
     exact = floats["decoder.layers.0.fc1.weight"]
     dequantized = quantized_weights.load(checkpoint, None, 32)["decoder.layers.0.fc1.weight"]
     assert 0 < np.linalg.norm(dequantized - exact) < 0.3 * np.linalg.norm(exact)

@@ -22,6 +22,7 @@ import numpy as np
 import optax
 
 from ...learners_config import CompressionConfig, LearnersConfig
+from ...runs import folder_lock
 from ...runs.data_digest import digest
 from ...training import distribute, runner
 from ...training.numbered_batches import NumberedBatches
@@ -47,6 +48,7 @@ class _Config:
     checkpoint_every: int
 
 
+@folder_lock.holding("run")
 def distill(
     small: PretrainedNetwork,
     params: Any,

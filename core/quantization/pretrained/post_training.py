@@ -27,6 +27,7 @@ import jax.numpy as jnp
 import numpy as np
 from rich.console import Console
 
+from ...files import locks
 from ...guards.texts import visible
 from ...trees import named_leaves
 from .._tracing.reader import is_stored
@@ -37,12 +38,14 @@ from ._blocks import CutFunction, to_device
 from ._candidates import Batch, Candidate, find_candidates
 from ._graph import Part
 from .network import PretrainedNetwork, count_bytes, make_report
+from .version import QUANTIZER_VERSION
 
 Item = TypeVar("Item")  # a name of release 0.3.0
 
 _PROBED_BATCHES = 6  # batches whose gradients measure costs
 
 
+@locks.holding("checkpoints")
 def quantize_pretrained(
     apply: Callable[..., Any],
     params: Any,
@@ -79,7 +82,8 @@ def quantize_pretrained(
             interruption. Remove it once the result is saved.
 
     Raises:
-        ValueError: if weights or activations are not finite, or `max_bytes` is out of reach.
+        ValueError: if weights or activations are not finite, `max_bytes` is out of reach, or
+            another process uses `checkpoints`.
 
     Example:
         >>> small = quantize_pretrained(model.apply, variables, batches)
@@ -114,7 +118,8 @@ def quantize_pretrained(
         streams = [*map(cut.start, calibration)]
         probed = streams[:: max(1, len(streams) // _PROBED_BATCHES)][:_PROBED_BATCHES]
         tapes = [_sensitivity.Tape(stream, file) for stream in probed if is_mixed]
-        journal = _passes.Journal(folder, calibration, (weight_bits, activation_bits))
+        options = weight_bits, activation_bits, QUANTIZER_VERSION
+        journal = _passes.Journal(folder, calibration, options)
         rounder = _passes.Rounder(cut, activation_bits)
         rounded = rounder.round_all(weight_bits, streams, tapes, journal, progress)
         if is_mixed:

@@ -1,7 +1,6 @@
 """The work of ``gossamer quantize``: from a model and its samples to a file, and its figures."""
 
 import importlib
-import os
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -11,6 +10,7 @@ import jax
 import numpy as np
 
 from ...files import whole_file
+from ...guards import outside
 from ...models.onnx_files import OWN_GRAPHS
 from ...onnx_graphs.function import read_checked
 from ..pretrained import _divergence
@@ -138,7 +138,7 @@ def _time(functions: Sequence[Callable[[Batch], Any]], batch: Batch) -> np.ndarr
 
 
 def _import_onnx_runtime() -> Any:
-    os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")  # or it would report to its makers
+    outside.switch_off_reports()
     try:
         return importlib.import_module("onnxruntime")
     except ImportError as error:

@@ -28,6 +28,7 @@ from typing import NamedTuple
 import jax
 import numpy as np
 
+from ....core.files import locks
 from ...units import BOLTZMANN
 from ..observables.curie import INDEPENDENT
 from ._analysis import expectations, searches
@@ -159,6 +160,7 @@ def transition_temperature(
     return scan.transition
 
 
+@locks.holding("folder")
 def scan_transition(
     crystal: Crystal,
     *,

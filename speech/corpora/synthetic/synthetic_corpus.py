@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import soundfile
 
-from ....core.files import whole_file
+from ....core.files import locks, whole_file
 from ....core.guards.paths import as_bytes
 from ....core.guards.texts import format_tsv
 from . import synthesis, telephone
@@ -162,6 +162,7 @@ class Result(NamedTuple):
     left_out: collections.Counter[str]  # counts by reason
 
 
+@locks.holding("folder")
 def build(
     folder: str | os.PathLike[str],
     plan: Plan,

@@ -19,7 +19,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ....core.files import caching, whole_file
+from ....core.files import cache_entries, cache_kinds, caching, whole_file
 from ....core.quantization import model_cache
 from ...audio.waveform_batches import pad_rows
 from ...config.run import AugmentationConfig
@@ -32,8 +32,8 @@ from ...parakeet.programs import FRAME_SAMPLES, Programs, find_window
 from ...transcriber.greedy import GreedySearch
 from ...transcriber.networks import StepNetwork
 
-# The code that decides the frames.
-_SOURCES = "speech/hub/parakeet.py", "speech/features/parakeet_mel.py"
+# Raise it when the same weights give other frames of a sound; a test holds a miniature to it.
+FRAMES_VERSION = 1
 
 
 @dataclasses.dataclass(frozen=True)
@@ -121,7 +121,7 @@ class FrozenPart:
 
     @functools.cached_property
     def _folder(self) -> Path:
-        version = caching.digest_file(self.packed), caching.digest_sources(_SOURCES)
+        version = caching.digest_file(self.packed), FRAMES_VERSION
         name = hashlib.sha256(f"{version} {self.num_blocks}".encode()).hexdigest()
         return quantized_weights.cache_folder() / "frames" / name[:32]
 
@@ -146,7 +146,7 @@ def _read_cached(path: Path) -> np.ndarray | None:
 
 def _write_cached(path: Path, frames: np.ndarray) -> None:
     with contextlib.suppress(OSError):  # a cache that is full or read-only only costs time
-        path.parent.mkdir(parents=True, exist_ok=True)
+        cache_entries.claim(path.parent, cache_kinds.FRAMES)
         with whole_file.draft(path) as part, part.open("wb") as file:
             np.save(file, frames)
 

@@ -46,10 +46,12 @@ def test_what_cannot_be_prepared_is_one_line(error, reason):
         raise error
 
 
-def test_a_full_disk_is_the_error_of_the_system():
+def test_a_full_disk_is_the_error_of_the_system(tmp_path):
     def fail():
         raise RuntimeError('Failed to finalize "train": write() failed: No space left on device')
 
     builder = types.SimpleNamespace(is_prepared=bool, download_and_prepare=fail, data_dir="cache")
+    builder.data_dir_root, builder.name = tmp_path, "birds"
     with pytest.raises(OSError, match="No space left on device: 'cache'"):
         data_folder.prepare(lambda: builder)
+    assert not [*tmp_path.iterdir()]

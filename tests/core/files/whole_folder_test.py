@@ -33,3 +33,12 @@ def test_neighbors_are_left_alone(tmp_path):
     with whole_folder.draft(tmp_path / "small"):
         pass
     assert len(list(tmp_path.glob("*/notes.txt"))) == 2
+
+
+def test_what_a_user_has_added_can_be_kept(tmp_path):
+    (tmp_path / "model/.git").mkdir(parents=True)
+    (tmp_path / "model/weights").write_text("old")
+    with whole_folder.draft(tmp_path / "model", keeps_others=True) as part:
+        (part / "weights").write_text("new")
+    assert sorted(path.name for path in tmp_path.rglob("*")) == [".git", "model", "weights"]
+    assert (tmp_path / "model/weights").read_text() == "new"

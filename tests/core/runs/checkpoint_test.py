@@ -295,3 +295,11 @@ def test_half_precision_is_restored_into_float32(tmp_path):
     checkpoint.save(tmp_path, 1, {"anchor": jnp.full(2, 1.5, jnp.bfloat16)})
     found = checkpoint.restore(tmp_path, {"anchor": jnp.zeros(2)})[1]["anchor"]
     assert (found.dtype, found.tolist()) == (jnp.float32, [1.5, 1.5])
+
+
+def test_checkpoints_of_another_program_stay(tmp_path):
+    for step in "19":  # as orbax leaves them for ``Composite(state=...)``
+        (tmp_path / step / "state").mkdir(parents=True)
+        (tmp_path / step / "_CHECKPOINT_METADATA").touch()
+    checkpoint.save(tmp_path, 5, {"x": jnp.ones(3)}, keep=1)
+    assert sorted(path.parent.name for path in tmp_path.glob("*/state")) == ["1", "5", "9"]

@@ -113,3 +113,11 @@ def test_window_passes_through_json():
     window.drain()
     stored = json.loads(json.dumps(window.values, allow_nan=False))
     assert metrics.Window(stored).means() == window.means() == {"loss": float(np.float32(0.1))}
+
+
+@pytest.mark.parametrize("line", ['{"step": 5, "loss": 1.0}\n', "a line without an end"])
+def test_the_log_of_another_program_is_not_cut(line, tmp_path):
+    (tmp_path / "metrics.jsonl").write_text(line)
+    with pytest.raises(ValueError, match="is the log of another program; choose another folder"):
+        metrics.Log(tmp_path)
+    assert (tmp_path / "metrics.jsonl").read_text() == line

@@ -72,7 +72,8 @@ def test_other_config_is_refused_with_its_fields(config, seed, match, tmp_path):
 
 
 def test_foreign_folder_is_refused_and_half_made_one_is_finished(tmp_path):
-    (tmp_path / "versions.json").write_text("{")  # What a killed process may leave.
+    run_folder.open_run(tmp_path, Config(), seed=3)
+    (tmp_path / "config.json").rename(tmp_path / ".config.json.0123456789abcdef.part")  # killed
     run_folder.open_run(tmp_path, Config(), seed=3)
     other = tmp_path / "other"
     other.mkdir()
@@ -84,6 +85,14 @@ def test_foreign_folder_is_refused_and_half_made_one_is_finished(tmp_path):
     assert not (tmp_path / "new").exists()
     with pytest.raises(ValueError, match=r"without config\.json"):
         run_folder.read_config(other)
+
+
+@pytest.mark.parametrize("name", ["data.json", "versions.json", "seed", "config.json"])
+def test_a_users_file_with_a_name_of_ours_stays(name, tmp_path):
+    (tmp_path / name).write_text('{"mine": 1}')
+    with pytest.raises(ValueError, match="`folder` must be new, empty or hold a run"):
+        run_folder.open_run(tmp_path, Config(), seed=3, data={})
+    assert [path.read_text() for path in tmp_path.iterdir()] == ['{"mine": 1}']
 
 
 def test_other_versions_are_warned_of(tmp_path):

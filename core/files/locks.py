@@ -1,0 +1,186 @@
+"""Locks that keep two processes from writing the same files.
+
+Both kinds are locks of the operating system, which end with their process however that ends.
+
+    one_at_a_time    for the cache: the second process waits, and then takes what the first made
+    sole_writer      for a user's folder or file: the second process is refused
+"""
+
+import contextlib
+import errno
+import functools
+import hashlib
+import inspect
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, TypeVar, cast
+
+from ..guards.texts import show
+
+LOCK = ".lock"  # of `one_at_a_time`, in its folder
+WRITER_LOCK = ".gossamer.lock"  # of `sole_writer`, in its folder while a process is at work there
+
+# The thread of this process that holds each writer's lock, so that its calls may be nested.
+_holders: dict[Path, int] = {}
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+class InUseError(ValueError):
+    """Another process or thread is writing a folder or file."""
+
+
+@contextlib.contextmanager
+def one_at_a_time(folder: Path, work: str | None = None) -> Iterator[None]:
+    """Waits until no other process or thread is in such a block for this folder, which it makes.
+
+    Where no lock can be made, as in a read-only cache, the block runs without one.
+
+    Args:
+        folder: holds what the block makes. Look for that again inside the block.
+        work: completes the message "Waiting for another process, which ..."; None waits in silence.
+    """
+    import filelock
+
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError, NotImplementedError):
+            folder.mkdir(parents=True, exist_ok=True)
+            if work is not None and is_busy(folder):
+                show(f"Waiting for another process, which {work}.", file=sys.stderr)
+            stack.enter_context(filelock.FileLock(folder / LOCK))
+        yield
+
+
+def is_busy(folder: Path) -> bool:
+    """Whether a process is in `one_at_a_time` for a folder."""
+    import filelock
+
+    if not os.path.isfile(folder / LOCK):
+        return False
+    try:
+        with filelock.FileLock(folder / LOCK, blocking=False):
+            return False
+    except OSError as error:
+        return isinstance(error, filelock.Timeout)
+
+
+@contextlib.contextmanager
+def sole_writer(folder: str | os.PathLike[str] | None) -> Iterator[None]:
+    """Keeps other processes and threads from such a block for this folder; None locks nothing.
+
+    A missing folder is made, and removed again if the block leaves it empty. Where no lock can be
+    made, as on a read-only disk, the block runs without one.
+
+    Raises:
+        InUseError: if the folder is in use.
+    """
+    if folder is None:
+        yield
+        return
+    resolved = Path(os.path.realpath(folder))
+    missing = [path for path in (resolved, *resolved.parents) if not os.path.lexists(path)]
+    try:
+        with _holding(resolved / WRITER_LOCK, describe_use(folder), makes_folder=True):
+            yield
+    finally:
+        with contextlib.suppress(OSError):  # the first that is not empty stays, with its parents
+            for path in missing:
+                path.rmdir()
+
+
+@contextlib.contextmanager
+def sole_writer_of_file(path: str | os.PathLike[str]) -> Iterator[None]:
+    """Keeps other processes and threads from such a block for this file, see `sole_writer`."""
+    resolved = Path(os.path.realpath(path))
+    # The file's own name may leave no room for a longer one.
+    digest = hashlib.sha256(os.fsencode(resolved.name)).hexdigest()[:16]
+    refusal = f"{path}: another process is writing it; wait for its end, or choose another name."
+    with _holding(resolved.parent / f".{digest}{WRITER_LOCK}", refusal, makes_folder=False):
+        yield
+
+
+def holding(
+    argument: str, hold: Callable[[Any], contextlib.AbstractContextManager[None]] = sole_writer
+) -> Callable[[Function], Function]:
+    """A decorator that makes each call of a function the sole writer of a folder.
+
+    Args:
+        argument: the function's argument that is the folder, or a configuration with a `folder`.
+        hold: takes the lock.
+    """
+
+    def decorate(function: Function) -> Function:
+        @functools.wraps(function)
+        def call(*values: Any, **named: Any) -> Any:
+            given = inspect.signature(function).bind(*values, **named).arguments.get(argument)
+            with hold(getattr(given, "folder", given)):
+                return function(*values, **named)
+
+        return cast(Function, call)
+
+    return decorate
+
+
+def describe_use(folder: str | os.PathLike[str]) -> str:
+    """The message for a folder that another writer has."""
+    return f"{folder}: is in use by another process; wait for its end, or choose another folder."
+
+
+@contextlib.contextmanager
+def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
+    """Holds the lock of a file that exists only meanwhile; InUseError if another one holds it."""
+    thread = threading.get_ident()
+    if _holders.get(lock) == thread:
+        yield
+        return
+    try:
+        descriptor = _acquire(lock, makes_folder=makes_folder)
+    except BlockingIOError:
+        raise InUseError(refusal) from None
+    except (OSError, ImportError):  # If writing fails as well, the block will say why.
+        descriptor = None
+    if descriptor is None:
+        yield
+        return
+    _holders[lock] = thread
+    try:
+        yield
+    finally:
+        del _holders[lock]
+        with contextlib.suppress(OSError):
+            lock.unlink()  # while it is still locked, see `_acquire`
+        os.close(descriptor)
+
+
+def _acquire(lock: Path, *, makes_folder: bool) -> int:
+    """Opens and locks a file; BlockingIOError if it is locked already.
+
+    It takes a file, since NFS tells other machines of no lock on a folder; and `flock` in place of
+    the package filelock, which an exported recognizer lacks.
+    """
+    import fcntl  # not on Windows
+
+    while True:
+        if makes_folder:
+            lock.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            descriptor = os.open(lock, os.O_RDWR | os.O_CREAT, 0o666)
+        except PermissionError:  # another user's file, which all but NFS lock for reading too
+            descriptor = os.open(lock, os.O_RDONLY)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            os.close(descriptor)
+            if error.errno == errno.EACCES:  # as a share of Windows reports a held lock
+                raise BlockingIOError from error
+            if not isinstance(error, BlockingIOError):  # a file system without locks
+                lock.unlink(missing_ok=True)
+            raise
+        # The last holder may have removed the file after this process opened it.
+        with contextlib.suppress(FileNotFoundError):
+            if os.path.samestat(os.fstat(descriptor), lock.stat()):
+                return descriptor
+        os.close(descriptor)
