@@ -1,13 +1,13 @@
 """What programs and command lines are written against: names with their arguments, and options.
 
-    python tests/released/interface.py names | gzip -9n > names-0.2.0.txt.gz
-    python tests/released/interface.py options | gzip -9n > options-0.2.0.txt.gz
+    python tests/released/interface.py names | gzip -9n > names-0.4.0.txt.gz
+    python tests/released/interface.py options | gzip -9n > options-0.4.0.txt.gz
 
 Both files come from a release that must keep working.  Each block begins with
 a module or a command; then come its names, of classes also their members, or its options.
+The names are those that stubs list; up to 0.3.0 they were all without an underscore.
 """
 
-import ast
 import contextlib
 import functools
 import gzip
@@ -15,7 +15,6 @@ import importlib
 import inspect
 import io
 import os
-import pkgutil
 import re
 import sys
 from collections.abc import Iterator
@@ -34,6 +33,7 @@ COMMANDS = [
     *(f"train speech {preset}" for preset in ("english", "english-quantized", "speakers")),
     *(f"train hybrid {preset}" for preset in ("demo", "adapted", "whisper", "speakers")),
     *("demo", "fit-photocurrent", "train whisper", "train hybrid gentle"),
+    *("train parakeet", "train whisper demo", "quantize", "serve", "head", "node", "cache"),
 ]
 
 
@@ -44,12 +44,20 @@ def read(name: str) -> dict[str, list[str]]:
     return {heading: lines for heading, *lines in blocks}
 
 
-def list_modules() -> Iterator[str]:
-    """All modules of the package, as it is installed or in a checkout."""
-    others = {"benchmarks", "docs", "examples", "notebooks", "tests", "tools"}
-    for found in pkgutil.walk_packages(gossamer.__path__, "gossamer."):
-        if found.name.split(".")[1] not in others and "._" not in found.name:
-            yield found.name
+def list_modules() -> dict[str, Any]:
+    """The packages that have stubs and the modules that these list, by their names."""
+    root, modules = Path(gossamer.__file__).parent, {}
+    fields = ("core", "language", "physics", "speech", "vision")
+    for stub in [
+        root / "__init__.pyi",
+        *(x for name in fields for x in root.glob(f"{name}/**/*.pyi")),
+    ]:
+        package = importlib.import_module(
+            ".".join(["gossamer", *stub.parent.relative_to(root).parts])
+        )
+        listed = [getattr(package, name) for name in package.__all__]
+        modules |= {x.__name__: x for x in [package, *listed] if inspect.ismodule(x)}
+    return dict(sorted(modules.items()))
 
 
 def list_names(module: Any) -> Iterator[str]:
@@ -111,16 +119,13 @@ def list_options(command: str) -> list[str]:
 
 
 def _own_names(module: Any) -> list[str]:
-    names = list(getattr(module, "__all__", ()))
-    for node in ast.parse(inspect.getsource(module)).body:
-        match node:
-            case ast.FunctionDef(name=name) | ast.ClassDef(name=name):
-                names.append(name)
-            case ast.ImportFrom(names=imported):
-                names += [each.name for each in imported if each.asname == each.name]
-            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
-                names.append(name)
-    return sorted({name for name in names if not name.startswith("_")})
+    """What a stub lists; of a module, what has an example, or else its constants."""
+    if Path(module.__file__).with_suffix(".pyi").exists():
+        return sorted(module.__all__)
+    public = {name: value for name, value in vars(module).items() if not name.startswith("_")}
+    own = [name for name, x in public.items() if getattr(x, "__module__", "") == module.__name__]
+    with_example = [name for name in own if "Example:" in (public[name].__doc__ or "")]
+    return sorted(with_example or filter(str.isupper, public))
 
 
 def _members(cls: type) -> list[str]:
@@ -134,7 +139,7 @@ def _members(cls: type) -> list[str]:
 def main() -> None:
     """Prints one of the two files."""
     if sys.argv[1:] == ["names"]:
-        below = {name: list_names(importlib.import_module(name)) for name in list_modules()}
+        below = {name: [*list_names(module)] for name, module in list_modules().items()}
     else:
         below = {command: found for command in COMMANDS if (found := list_options(command))}
     for heading, lines in below.items():

@@ -20,7 +20,7 @@ BY_POSITION = (
     Parameter.VAR_POSITIONAL,
 )
 OPEN = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-RELEASES = ["0.1.0", "0.2.0", "0.3.0"]
+RELEASES = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"]
 # Release 0.2.0 made these changes itself, and the changelog tells what to do about each.
 GROWN = {"Evidence": 4, "Explanation": 9, "PhoneGraph": 5, "RunSummary": 17, "Snapshot": 6}
 GROWN |= {"Study": 13, "TrainedClassifier": 7}
@@ -38,6 +38,7 @@ UPGRADES = {
     },
     "0.2.0": set(),
     "0.3.0": set(),
+    "0.4.0": set(),
 }
 
 
@@ -91,7 +92,7 @@ def find_faults(module_name: str, names: list[str]) -> list[str]:
 @pytest.mark.parametrize("release", RELEASES)
 def test_names_arguments_defaults_and_lengths(release):
     modules = interface.read(f"names-{release}.txt.gz")
-    assert len(modules) > 300
+    assert len(modules) > (300 if release < "0.4.0" else 40)  # since then, listed names alone
     faults = [fault for name, names in modules.items() for fault in find_faults(name, names)]
     assert {re.sub(r"^[\w.]+\.", "", fault) for fault in faults} == UPGRADES[release], faults
 

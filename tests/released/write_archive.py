@@ -1,8 +1,8 @@
-"""Writes `0.3.0.tar.xz` and `whisper-0.3.0.tar.xz`: a small file or folder of each stored format.
+"""Writes the archives of a release: a small file or folder of each stored format.
 
-Run it in an empty folder, with the release and the root of this checkout on the path:
+Run it in an empty folder, in an environment that has the release, with this checkout on the path:
 
-    PYTHONPATH=RELEASE:CHECKOUT python -m tests.released.write_archive
+    PYTHONPATH=CHECKOUT python -m tests.released.write_archive
 
 The tests take their command lines from here, and call the same `measure_*` functions with today's
 code. So these use only what the release offers in public.
@@ -19,6 +19,7 @@ import signal
 import subprocess
 import sys
 import tarfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -35,12 +36,19 @@ from gossamer.language.texts import data
 from gossamer.speech.config.hybrid import AcousticModelConfig
 from gossamer.speech.decoding import hybrid, recognizer
 from gossamer.speech.hub import whisper, whisper_files
+from gossamer.speech.jobs import language_model
 from gossamer.speech.networks import acoustic
+from gossamer.speech.pipeline.engine import Piece, Result
+from gossamer.speech.pipeline.journal import Journal
+from gossamer.speech.transcript import Word, of_words
 
+from .. import onnx_models
 from ..language.hub import checkpoints
+from ..speech.parakeet import miniatures as parakeet_miniatures
 from ..speech.whisper import miniatures
 from . import compression_test, quantized_network_test
 
+RELEASE = gossamer.__version__.removesuffix(".dev0")
 _RECORDINGS = (
     "--data.corpus recordings.tsv --data.buckets 1.0 4 --data.speed 1 1 "
     "--data.join-probability 0 --data.spliced 0"
@@ -83,6 +91,15 @@ COMMANDS = {
         "--data.windows 6 --data.batch-seconds 12 --optimizer.steps 150 --interpolation 1 "
         "--optimizer.peak-learning-rate 1e-2 --validate-every 0 --log-every 1"
     ),
+    "parakeet": (
+        "train parakeet --from small-parakeet --data.corpus spoken.tsv --data.windows 2.5 "
+        "--data.batch-seconds 5 --blocks 1 --rank 4 --optimizer.steps 200 --interpolation 1 "
+        "--optimizer.peak-learning-rate 1e-2 --validate-every 0 --log-every 100"
+    ),
+    "tokens": (
+        "train language-model --text sentences.txt --labels-of small-parakeet --model.size 4 "
+        f"--model.embedding-size 2 --batch-size 4 {_TWO_STEPS}"
+    ),
 }
 """What writes each run, by the name of its folder in `runs`."""
 RECOGNIZERS = {
@@ -95,6 +112,7 @@ RECOGNIZERS = {
 }
 """The options of `gossamer transcribe` for each model."""
 WHISPER_TEXTS = {"recordings/8.flac": "Acht.", "recordings/f.flac": "Öl?"}
+PARAKEET_TEXTS = {"recordings/8.flac": "Eight.", "recordings/f.flac": "F?"}
 TEXTS = ["The soup was awful.", "The view was superb, and the car was red."]
 
 
@@ -141,6 +159,39 @@ def transcribe_by_whisper() -> dict[str, Any]:
     return {"text": result.text, "language": result.language, "confidence": confidence}
 
 
+def transcribe_by_parakeet(**options: Any) -> list[str]:
+    """What the fine-tuned Parakeet gives in four bits for the recordings that it knows."""
+    recognizer = gossamer.speech.load("runs/parakeet", vad=False, **options)
+    return [recognizer.transcribe(path).text for path in PARAKEET_TEXTS]
+
+
+def measure_tokens_model() -> float:
+    """The perplexity of the language model of Parakeet's tokens on some made-up text."""
+    model = language_model.load(Path("runs/tokens"))
+    labels = [np.arange(5, 100, 7, dtype=np.int32)]
+    return float(language_model.measure_perplexity(model, labels).label)
+
+
+def measure_standalone() -> np.ndarray:
+    """The embeddings of the file that runs by itself, ``[texts, size]``."""
+    texts = onnx_models.draw_texts(2, lengths=(5,))
+    return np.asarray(gossamer.load_pretrained("encoder.safetensors")(texts))
+
+
+def interrupt_transcription(word: str) -> tuple[bool, str]:
+    """Decodes a piece as `word` unless a journal has it; whether it resumed, and the text."""
+    words = [Word(word, 0.25, 0.5, 1.0)]
+    Path("transcripts").mkdir(exist_ok=True)
+    with contextlib.suppress(KeyboardInterrupt), Journal(Path("transcripts"), "a", "b") as journal:
+        is_resumed, pieces = journal.is_resumed, [Piece(np.ones(8, np.float32))]
+        (result,) = journal.transcribe(
+            lambda *_: [Result([of_words(words, -1.0)], words)], pieces, 1
+        )
+        outcome = is_resumed, result.transcripts[0].text
+        raise KeyboardInterrupt  # which leaves the journal
+    return outcome
+
+
 def _interrupt(run: str, cue: str) -> None:
     """Leaves `runs/RUN-stopped` as SIGTERM does, which is sent when the command prints `cue`."""
     words = ["gossamer", *COMMANDS[run].split(), "--run", f"runs/{run}-stopped"]
@@ -150,6 +201,7 @@ def _interrupt(run: str, cue: str) -> None:
         assert process.stderr is not None
         for line in process.stderr:
             if cue in line:
+                time.sleep(0.5)  # a release prints its cue before it heeds signals
                 process.terminate()
                 break
         process.communicate()
@@ -194,7 +246,7 @@ def _round_weights(path: Path) -> None:
     tensors = safetensors.numpy.load_file(path)
     with safetensors.safe_open(path, "numpy") as file:
         header = file.metadata()
-    rounded = {name: np.round(tensor * 16) / 16 for name, tensor in tensors.items()}
+    rounded = {name: np.round(x * 16) / 16 if x.ndim else x for name, x in tensors.items()}
     safetensors.numpy.save_file(rounded, path, header)
 
 
@@ -249,14 +301,20 @@ def _pack(name: str, paths: Sequence[str]) -> None:
             archive.add(path, filter=select)
 
 
+def _write_spoken(texts: dict[str, str]) -> None:
+    """Writes a list with some recordings both for training and for validation."""
+    rows = [f"{path}\t{texts[path]}\t{split}\n" for split in ("train", "dev") for path in texts]
+    Path("spoken.tsv").write_text("audio\ttext\tsplit\n" + "".join(rows), encoding="utf-8")
+
+
 def write_formats() -> None:
-    """Writes the archive of all formats but Whisper's runs."""
-    runs = [run for run in COMMANDS if run != "whisper"]
+    """Writes the archive of all formats but those of models of the hub."""
+    runs = [run for run in COMMANDS if run not in ("whisper", "parakeet", "tokens")]
     for run in runs:
         train(run)
     _interrupt("language-model", "compiling")
     _write_exports()
-    compression_test.write("0.3.0", ["scalecom"])
+    compression_test.write(RELEASE, ["scalecom"])
     quantized_network_test.write()
 
     expected = {model: measure_recognizer(model) for model in RECOGNIZERS}
@@ -269,30 +327,64 @@ def write_formats() -> None:
     inputs = ["recordings", "recordings.tsv", "numbers.tsv", "sentences.txt", "texts.tsv"]
     inputs.append("square.mcin")
     prepared = [str(path) for path in Path("cache").glob("recordings-*")]
-    results = ["runs", "exported", "index", "0.3.0", "network.safetensors", "outputs.npy"]
-    _pack("0.3.0", [*inputs, *prepared, *results, "expected.json"])
+    results = ["runs", "exported", "index", RELEASE, "network.safetensors", "outputs.npy"]
+    _pack(RELEASE, [*inputs, *prepared, *results, "expected.json"])
 
 
 def write_whisper() -> None:
     """Writes the archive of a run of Whisper, whose adapters train on two recordings."""
     miniatures.write(Path("miniature"), hidden=32, is_coarse=True)
-    rows = [
-        f"{path}\t{text}\t{split}\n"
-        for split in ("train", "dev")
-        for path, text in WHISPER_TEXTS.items()
-    ]
-    Path("spoken.tsv").write_text("audio\ttext\tsplit\n" + "".join(rows), encoding="utf-8")
+    _write_spoken(WHISPER_TEXTS)
     train("whisper")
     _round_weights(Path("runs/whisper/model/model.safetensors"))
     expected = {"logits": measure_whisper().tolist(), "result": transcribe_by_whisper()}
     Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
-    _pack("whisper-0.3.0", [*WHISPER_TEXTS, "spoken.tsv", "runs/whisper", "expected.json"])
+    _pack(f"whisper-{RELEASE}", [*WHISPER_TEXTS, "spoken.tsv", "runs/whisper", "expected.json"])
+
+
+def write_parakeet() -> None:
+    """Writes the archive of Parakeet's files, of one that runs by itself, and of a journal."""
+    parakeet_miniatures.write(Path("small-parakeet"))
+    _write_spoken(PARAKEET_TEXTS)
+    train("parakeet")
+    train("tokens")
+    _round_weights(Path("runs/parakeet/model/model.safetensors"))
+    assert transcribe_by_parakeet() == [*PARAKEET_TEXTS.values()]
+
+    folder = onnx_models.write_text_model(Path("text-model"))
+    Path("samples.txt").write_text("\n".join(onnx_models.draw_texts(200, (12,))), encoding="utf-8")
+    assert (
+        main(f"quantize {folder} --samples samples.txt --output encoder.safetensors".split()) == 0
+    )
+    interrupt_transcription("then")
+
+    expected = {"perplexity": measure_tokens_model(), "embeddings": measure_standalone().tolist()}
+    Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
+    results = ["runs/parakeet", "runs/tokens", "encoder.safetensors", "transcripts"]
+    _pack(f"parakeet-{RELEASE}", [*PARAKEET_TEXTS, *results, "expected.json"])
+
+
+def write_cache() -> None:
+    """Writes the archive of the cache that all this has filled, with only the head of each file."""
+    words = "transcribe --run runs/hybrid --graph.arpa runs/hybrid/words.arpa recordings/8.flac"
+    assert main(words.split()) == 0
+    gossamer.language.Explainer("runs/bert", sketch_size=2).influence(TEXTS, [0, 1])
+    for path in Path("cache").rglob("*"):
+        if path.suffix == ".safetensors":  # it has to stay a file of that format
+            with safetensors.safe_open(path, "numpy") as file:
+                header = {"format": file.metadata()["format"]}
+            safetensors.numpy.save_file({}, path, header)
+        elif path.is_file() and path.name != "dataset_info.json":
+            path.write_bytes(path.read_bytes()[:128])
+    _pack(f"cache-{RELEASE}", ["cache"])
 
 
 if __name__ == "__main__":
-    if not gossamer.__version__.startswith("0.3.0"):
-        sys.exit(f"this is gossamer {gossamer.__version__}; put release 0.3.0 first on the path.")
+    if Path(__file__).with_name(f"{RELEASE}.tar.xz").exists():
+        sys.exit(f"release {RELEASE} has its archives, which are never made anew.")
     os.environ["GOSSAMER_CACHE"] = "cache"
     _write_inputs()
     write_formats()
     write_whisper()
+    write_parakeet()
+    write_cache()

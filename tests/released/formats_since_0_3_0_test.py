@@ -1,4 +1,4 @@
-"""One file or folder of each format, as release 0.3.0 wrote it, gives what it gave."""
+"""One file or folder of each format, as the releases since 0.3.0 wrote it, gives what it gave."""
 
 import json
 from pathlib import Path
@@ -8,9 +8,11 @@ import numpy as np
 import pytest
 
 from gossamer.cli.main import main
+from gossamer.core.files import cache_entries
 from gossamer.core.runs import metrics
 from gossamer.speech.corpora import sentences
 from gossamer.speech.jobs import language_model
+from gossamer.speech.pipeline import journal
 
 from . import write_archive
 
@@ -24,10 +26,15 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
+@pytest.fixture(params=["0.3.0", "0.4.0"])
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def expected(unpack):
+def expected(release, unpack):
     """What the release measured, in the unpacked archive."""
-    unpack("0.3.0")
+    unpack(release)
     return read_json("expected.json")
 
 
@@ -57,8 +64,8 @@ def test_classifiers_of_texts_predict_the_same(expected):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:the model is sure of the labels of only")  # after two steps
-def test_an_index_is_used_as_it_is(unpack, capsys):
-    unpack("0.3.0", odd=False)
+def test_an_index_is_used_as_it_is(release, unpack, capsys):
+    unpack(release, odd=False)
     (released,) = Path("index").iterdir()
     released = released.rename("released")
     # The name of an index depends on where its model lies; a new one shows the name for this place.
@@ -111,15 +118,58 @@ def test_a_transition_is_read_from_its_parts():
     np.testing.assert_allclose(after, before, **ROUNDING)
 
 
-def test_the_merged_weights_of_whisper_give_the_same_logits(unpack):
-    unpack("whisper-0.3.0")
+def test_the_merged_weights_of_whisper_give_the_same_logits(release, unpack):
+    unpack(f"whisper-{release}")
     released = read_json("expected.json")["logits"]
     np.testing.assert_allclose(write_archive.measure_whisper(), released, atol=1e-4)
 
 
 @pytest.mark.slow
-def test_whisper_transcribes_the_same_in_four_bits(unpack):
-    unpack("whisper-0.3.0")
+def test_whisper_transcribes_the_same_in_four_bits(release, unpack):
+    unpack(f"whisper-{release}")
     released = read_json("expected.json")["result"]
     # Activations are rounded to 8 bits, some of them otherwise on another processor.
     assert write_archive.transcribe_by_whisper() == pytest.approx(released, abs=0.05)
+
+
+@pytest.fixture
+def expected_of_parakeet(unpack):
+    unpack("parakeet-0.4.0")
+    return read_json("expected.json")
+
+
+@pytest.mark.usefixtures("expected_of_parakeet")
+@pytest.mark.filterwarnings("ignore:Parakeet is unsure")
+def test_parakeet_transcribes_the_same_in_four_bits():
+    assert write_archive.transcribe_by_parakeet() == [*write_archive.PARAKEET_TEXTS.values()]
+
+
+def test_a_language_model_of_tokens_scores_the_same(expected_of_parakeet):
+    released = expected_of_parakeet["perplexity"]
+    assert write_archive.measure_tokens_model() == pytest.approx(released, rel=1e-5)
+
+
+def test_a_file_that_runs_by_itself_gives_the_same(expected_of_parakeet):
+    released = np.array(expected_of_parakeet["embeddings"])
+    # Activations are rounded to 8 bits, some of them otherwise on another processor.
+    tolerance = 0.02 * np.abs(released).max()
+    np.testing.assert_allclose(write_archive.measure_standalone(), released, atol=tolerance)
+
+
+@pytest.mark.usefixtures("expected_of_parakeet")
+def test_a_journal_is_read_but_not_mixed_with_results_of_another_version(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(journal, "__version__", "0.4.0.dev0")
+        assert write_archive.interrupt_transcription("now") == (True, "then")
+    assert write_archive.interrupt_transcription("now") == (False, "now")
+
+
+def test_the_unmarked_entries_of_a_cache_are_adopted_and_cleared(unpack):
+    unpack("cache-0.4.0")
+    kinds = {entry.kind.description for entry in cache_entries.list_entries(Path("cache"))}
+    assert kinds == {
+        *("quantized model", "compiled programs", "decoding graphs", "encoded recordings"),
+        *("index of training texts", "prepared data"),
+    }
+    assert main(["cache", "--clear"]) == 0
+    assert [path for path in Path("cache").rglob("*") if path.is_file()] == []
