@@ -2,10 +2,30 @@
 
 from collections.abc import Callable, Sequence
 
-from . import exchanges, networks, physics, quantization, solvers, speech, whisper
+from . import (
+    exchanges,
+    networks,
+    onnx_graphs,
+    parakeet,
+    physics,
+    quantization,
+    solvers,
+    speech,
+    whisper,
+)
 from .program import Program
 
-_FIELDS = exchanges, quantization, speech, whisper, networks, solvers, physics
+_FIELDS = (
+    exchanges,
+    quantization,
+    speech,
+    whisper,
+    parakeet,
+    onnx_graphs,
+    networks,
+    solvers,
+    physics,
+)
 
 
 def choose(names: Sequence[str]) -> dict[str, Callable[[int], Program]]:

@@ -1,12 +1,22 @@
+import os
+import subprocess
+import sys
+from pathlib import Path
+
 import jax
 import jax.numpy as jnp
 import pytest
 
+from gossamer.benchmarks import _programs
 from gossamer.benchmarks._programs.program import Budget, Program
 from gossamer.benchmarks.devices import compile_ahead
 from gossamer.core.accelerators import precise
 
 pytestmark = pytest.mark.checkout
+
+PLUGIN = Path(__file__).parents[3] / ".venv/cuda"  # which `make test-release` installs on Linux
+JOBS = {field.__name__.rpartition(".")[2]: [*field.PROGRAMS] for field in _programs._FIELDS}
+JOBS["at_scale"] = [*compile_ahead.AT_SCALE, "--learners", "256"]
 
 
 def check(function, **promises):
@@ -34,3 +44,15 @@ def test_a_budget_is_held():
 def test_an_operation_that_tpus_lack_is_found():
     with pytest.raises(NotImplementedError, match="eig"):
         check(jnp.linalg.eigvals)
+
+
+@pytest.mark.release
+@pytest.mark.skipif(not PLUGIN.exists(), reason="needs JAX's CUDA plugin, see `make accelerators`")
+@pytest.mark.parametrize("job", JOBS)
+def test_programs_compile_for_an_h100_and_lower_for_tpus(job):
+    # With the compiler's settings of a user, not those of the tests.
+    variables = {name: x for name, x in os.environ.items() if not name.startswith(("JAX_", "XLA_"))}
+    command = [sys.executable, compile_ahead.__file__, *JOBS[job]]
+    variables["PYTHONPATH"] = str(PLUGIN)
+    done = subprocess.run(command, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr

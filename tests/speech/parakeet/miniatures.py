@@ -9,7 +9,9 @@ import numpy as np
 import safetensors.numpy
 import tokenizers
 
-SIZE, WIDE, CHANNELS, FILTERS, JOINER = 64, 96, 32, 16, 32
+from gossamer.benchmarks._harness import parakeet_shapes
+from gossamer.benchmarks._harness.parakeet_shapes import CHANNELS, FILTERS, JOINER, SIZE, WIDE
+
 PIECES = ["<unk>", "\u2581", *string.ascii_letters, *string.digits, *".,'?"]
 MERGES = [("\u2581", letter) for letter in string.ascii_letters] + [("e", x) for x in "adelnrst"]
 PIECES += ["".join(pair) for pair in MERGES] + ["<blank>"]
@@ -37,7 +39,7 @@ def write(folder: Path, kind: str = "tdt") -> Path:
     (folder / "config.json").write_text(json.dumps(config))
 
     random, tensors = np.random.default_rng(0), {}
-    for name, shape in _shapes(is_plain).items():
+    for name, shape in parakeet_shapes.list_shapes(len(PIECES), is_plain=is_plain).items():
         drawn = random.uniform(-1, 1, shape)
         if len(shape) > 1:
             tensors[name] = drawn * (3 / math.prod(shape[1:])) ** 0.5
@@ -55,45 +57,6 @@ def write(folder: Path, kind: str = "tdt") -> Path:
     tensors = {name: tensor.astype(np.float32) for name, tensor in tensors.items()}
     safetensors.numpy.save_file(tensors, folder / "model.safetensors")
     return folder
-
-
-def _shapes(is_plain: bool) -> dict[str, tuple[int, ...]]:
-    """Of all tensors, by their names."""
-    shapes: dict[str, tuple[int, ...]] = {"decoder.embedding.weight": (len(PIECES), JOINER)}
-
-    def add(name: str, *shape: int, has_bias: bool = True) -> None:
-        shapes[f"{name}.weight"] = shape
-        if has_bias:
-            shapes[f"{name}.bias"] = shape[:1]
-
-    for layer in 0, 2, 5:
-        add(f"encoder.subsampling.layers.{layer}", CHANNELS, 1, 3, 3)
-    for layer in 3, 6:
-        add(f"encoder.subsampling.layers.{layer}", CHANNELS, CHANNELS, 1, 1)
-    add("encoder.subsampling.linear", SIZE, CHANNELS * FILTERS // 8)
-    add("encoder_projector", JOINER, SIZE)
-    add("decoder.decoder_projector", JOINER, JOINER)
-    add("joint.head", len(PIECES) + (0 if is_plain else 4), JOINER)
-    for layer in range(2):
-        for part in "ih", "hh":
-            shapes[f"decoder.lstm.weight_{part}_l{layer}"] = 4 * JOINER, JOINER
-            shapes[f"decoder.lstm.bias_{part}_l{layer}"] = (4 * JOINER,)
-        block = f"encoder.layers.{layer}"
-        for name in "feed_forward1", "feed_forward2":
-            add(f"{block}.{name}.linear1", WIDE, SIZE, has_bias=is_plain)
-            add(f"{block}.{name}.linear2", SIZE, WIDE, has_bias=is_plain)
-        for name in "feed_forward1", "feed_forward2", "self_att", "conv", "out":
-            add(f"{block}.norm_{name}", SIZE)
-        for name in "qkvo":
-            add(f"{block}.self_attn.{name}_proj", SIZE, SIZE, has_bias=is_plain)
-        add(f"{block}.self_attn.relative_k_proj", SIZE, SIZE, has_bias=False)
-        add(f"{block}.conv.pointwise_conv1", 2 * SIZE, SIZE, 1, has_bias=is_plain)
-        add(f"{block}.conv.depthwise_conv", SIZE, 1, 9, has_bias=is_plain)
-        add(f"{block}.conv.pointwise_conv2", SIZE, SIZE, 1, has_bias=is_plain)
-        add(f"{block}.conv.norm", SIZE)
-        shapes |= {f"{block}.conv.norm.running_{name}": (SIZE,) for name in ("mean", "var")}
-        shapes |= {f"{block}.self_attn.bias_{name}": (2, SIZE // 2) for name in "uv"}
-    return shapes
 
 
 def waveform() -> np.ndarray:
