@@ -8,14 +8,17 @@ BIN := .venv/bin
 COMPILER_CACHES := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/gossamer-development
 SOURCES := pyproject.toml $(wildcard core/kernels/*.cpp core/kernels/*.h)
 INSTALL := $(BIN)/python tools/install.py
+PYTEST := $(BIN)/python -m pytest -n 2 --dist worksteal
 VERSION_OF := $(BIN)/python -c 'import importlib.metadata, sys; print(importlib.metadata.version(sys.argv[1]))'
 export UV_PYTHON_DOWNLOADS := never
 
-.PHONY: help demo test check accelerators docs sdist wheel data clean
+.PHONY: help demo test test-slow test-release check accelerators docs sdist wheel data clean
 
 help:
 	@echo "make demo    transcribe, quantize Whisper, adapt it to a voice, write $(RUN)/report.html"
-	@echo "make test    run the tests           (ARGS='-k gossip' passes options to pytest)"
+	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
+	@echo "make test-slow      run the second tier, as CI does"
+	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
 	@echo "make check   run ruff, pyright and import-linter"
 	@echo "make accelerators   compile for GPUs and lower for TPUs, without either (Linux)"
 	@echo "make docs    build the site into build/docs"
@@ -28,7 +31,13 @@ demo: .venv/.demo
 	$(BIN)/gossamer demo --run $(RUN)
 
 test: .venv/.test
-	@$(BIN)/python -m pytest -n 2 --dist worksteal $(if $(ARGS),$(ARGS),-m "not slow")
+	@$(PYTEST) -m "not slow" $(ARGS)
+
+test-slow: .venv/.test
+	@$(PYTEST) -m "slow and not release" $(ARGS)
+
+test-release: .venv/.release $(if $(filter Linux,$(shell uname)),.venv/.cuda)
+	@$(PYTEST) -m release $(ARGS)
 
 check: .venv/.test
 	$(BIN)/ruff check .
@@ -83,6 +92,10 @@ clean:
 .venv/.test: .venv/.python $(SOURCES)
 	@$(INSTALL) -e '.[test]'
 	@touch $@ .venv/.demo
+
+.venv/.release: .venv/.test
+	@$(INSTALL) -e '.[test,torch]'
+	@touch $@
 
 .venv/.docs: .venv/.python $(SOURCES)
 	@$(INSTALL) -e '.[docs]'

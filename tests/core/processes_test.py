@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from gossamer.core import processes
+from gossamer.core.files import locks
 from gossamer.core.runs import checkpoint, metrics
 
 SCRIPT = str(pathlib.Path(__file__).with_name("killed_run.py"))
@@ -42,6 +43,10 @@ def wait_for_step(folder, step, running):
 @pytest.mark.slow
 def test_two_processes_survive_signals_and_end_as_one_does(tmp_path, free_address):
     folder = tmp_path / "run"
+    with locks.sole_writer(folder):  # as a job that the scheduler has started twice
+        said = [process.communicate(timeout=120)[1] for process in start(folder, free_address())]
+    assert ["is in use by another process" in text for text in said] == [True, True], said
+
     running = start(folder, free_address())
     try:
         wait_for_step(folder, 2, running)

@@ -1,24 +1,23 @@
 """What tests of speech share: noise, and a batch of sequences."""
 
 import contextlib
-import math
 import os
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import jax
 import jax.numpy as jnp
 import numpy as np
 import pytest
 
 from gossamer.core import hub
-from gossamer.core.files import caching
+from gossamer.core.files import locks
 from gossamer.speech import audio, word_error_rate
 from gossamer.speech.corpora.corpus import PROMPTS, prompt_rows
 from gossamer.speech.text import normalize
 
+from ..arrays import normal
 from .parakeet import miniatures as parakeet_miniatures
 from .whisper import miniatures
 
@@ -34,11 +33,6 @@ def noise() -> Callable[..., np.ndarray]:
         return (samples * envelope).astype(np.float32)
 
     return make
-
-
-def normal(key, *shape):
-    """Drawn in a row: draws of four dimensions take ten times longer to compile."""
-    return jax.random.normal(key, (math.prod(shape),)).reshape(shape)
 
 
 def paddings_of(lengths, num_frames):
@@ -85,7 +79,7 @@ def whisper_first_call(
     own = tmp_path_factory.getbasetemp()
     shared = (own.parent if "PYTEST_XDIST_WORKER" in os.environ else own) / "whisper-first-call"
     command = ["transcribe", "--pretrained", whisper_tiny, str(PROMPTS / "agent-pass.flac")]
-    with caching.one_at_a_time(shared):
+    with locks.one_at_a_time(shared):
         if (shared / "cache").exists():
             shutil.copytree(shared / "cache", cache_folder(), dirs_exist_ok=True)
         else:
@@ -153,13 +147,12 @@ def no_speech() -> dict[str, np.ndarray]:
 
 
 @pytest.fixture(scope="session")
-def count_word_errors() -> Callable[[Any], tuple[int, int]]:
-    """``recognizer -> (word errors, words)`` on 16 bundled test prompts of five words or more."""
-    rows = [row for row in prompt_rows() if row.split == "test" and len(row.text.split()) >= 5]
-    rows = rows[:16]
+def count_word_errors() -> Callable[..., tuple[int, int]]:
+    """``(recognizer, number) -> (word errors, words)`` on test prompts of five words or more."""
+    long = [row for row in prompt_rows() if row.split == "test" and len(row.text.split()) >= 5]
 
-    def count(recognizer: Any) -> tuple[int, int]:
-        texts = []
+    def count(recognizer: Any, number: int = 16) -> tuple[int, int]:
+        rows, texts = long[:number], []
         for row in rows:
             samples = audio.read(row.path, 8000, start=row.start, end=row.end)
             texts.append(normalize(recognizer.transcribe(samples, 8000).text))

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from dataclasses import replace
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -71,7 +72,7 @@ def test_an_interrupted_run_continues_bit_for_bit(run, tmp_path, monkeypatch):
             experiment.train(CONFIG, tmp_path / "two", show_progress=False)
     experiment.train(CONFIG, tmp_path / "two", show_progress=False)
     packed = [classifier.load(path / experiment.PACKED) for path in (folder, tmp_path / "two")]
-    jax.tree.map(np.testing.assert_array_equal, packed[0].variables, packed[1].variables)
+    chex.assert_trees_all_equal(packed[0].variables, packed[1].variables)
     assert without_times(folder)[-1] == without_times(tmp_path / "two")[-1]
 
 

@@ -2,6 +2,7 @@
 
 import pickle
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -9,13 +10,14 @@ import pytest
 
 from gossamer.core.asynchrony import _lattice
 
-GENERATOR = np.random.default_rng(0)
-WEIGHTS = [GENERATOR.normal(size=shape).astype(np.float32) for shape in ((300, 100), (7,), (5000,))]
+from ...arrays import draw
+
+WEIGHTS = [draw(300, 100), draw(7, seed=1), draw(5000, seed=2)]
 
 
-def exchange(offered, mine, spreads, bits=4):
+def exchange(offered, mine, spreads, bits=4, seed=3):
     """The answering peer's new weights, the other one's half, and both messages."""
-    signs = GENERATOR.random(_lattice.BLOCK) < 0.5
+    signs = draw(_lattice.BLOCK, seed=seed) < 0
     offer = jax.device_get(_lattice.encode(offered, spreads, signs, bits=bits))
     mine, coded = jax.device_get(_lattice.answer(mine, offer, bits=bits))
     return mine, jax.device_get(_lattice.decode(coded, offered, signs, bits=bits)), offer, coded
@@ -23,14 +25,15 @@ def exchange(offered, mine, spreads, bits=4):
 
 def second_exchange(offered, mine):
     first = _lattice.first_spreads(offered, 4)
-    return exchange(offered, mine, _lattice.next_spreads(first, exchange(offered, mine, first)[3]))
+    spreads = _lattice.next_spreads(first, exchange(offered, mine, first)[3])
+    return exchange(offered, mine, spreads, seed=4)
 
 
 DIFFERENCES = {
-    "normal": lambda shape: GENERATOR.normal(size=shape),
-    "heavy tails": lambda shape: GENERATOR.standard_cauchy(shape),
+    "normal": lambda shape: draw(*shape, seed=5),
+    "heavy tails": lambda shape: np.random.default_rng(5).standard_cauchy(shape),
     "all alike": np.ones,
-    "one weight of 300": lambda shape: 1.0 * (GENERATOR.random(shape) < 1 / 300),
+    "one weight of 300": lambda shape: 1.0 * (np.random.default_rng(5).random(shape) < 1 / 300),
 }
 
 
@@ -47,14 +50,14 @@ def test_four_bits_give_the_half_difference_however_small_it_is(kind, size):
 
 
 def test_messages_take_a_seventh_of_the_bytes():
-    weights = [GENERATOR.normal(size=(1024, 256)).astype(np.float32)]
+    weights = [draw(1024, 256)]
     _, _, *messages = second_exchange(weights, [weights[0] + 1])
     assert sum(len(pickle.dumps(x)) for x in messages) < 2 * weights[0].nbytes / 7
 
 
 @pytest.mark.parametrize("expected", [0.0, 1e-4, 1.0])
 def test_a_step_that_does_not_suit_moves_nothing_and_is_corrected(expected):
-    mine = [x + 0.01 * GENERATOR.normal(size=x.shape).astype("f4") for x in WEIGHTS]
+    mine = [x + 0.01 * draw(*x.shape, seed=5) for x in WEIGHTS]
     _, half, _, coded = exchange(WEIGHTS, mine, _lattice.first_spreads(WEIGHTS, 4) + expected)
     assert not half[0].any()
     np.testing.assert_allclose(np.median(coded.spreads), 0.01, rtol=0.15)
@@ -76,7 +79,7 @@ def test_weights_that_are_not_finite_move_nobody(bits, leaf, bad):
     spreads = _lattice.first_spreads(WEIGHTS, bits) + 0.1
     for offered, mine in ((spoilt, WEIGHTS), (WEIGHTS, spoilt)):
         after, half, _, _ = exchange(offered, mine, spreads, bits)
-        jax.tree.map(np.testing.assert_array_equal, after, mine)
+        chex.assert_trees_all_equal(after, mine)
         assert not any(x.any() for x in half)
 
 

@@ -2,6 +2,7 @@
 
 import threading
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -43,7 +44,7 @@ def test_a_slow_learner_follows_the_schedule_of_all(optimizer):
     rates = SCHEDULE(traces.progress(run.trace)[run.trace.applies] // 4)
     np.testing.assert_allclose(run.state.params.sum(), rates.sum(), rtol=1e-5)
     again, _ = replay(run.trace, downhill, optimizer, jnp.zeros(4), KEY)
-    jax.tree.map(np.testing.assert_allclose, again.opt_state, run.state.opt_state)
+    chex.assert_trees_all_close(again.opt_state, run.state.opt_state, rtol=1e-7)
 
 
 def test_all_schedules_end_together_and_adam_keeps_its_own_count():

@@ -5,6 +5,7 @@ import contextlib
 import threading
 import time
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -191,8 +192,8 @@ def test_a_newcomer_takes_the_weights_and_on_request_the_optimizer(network):
     with concurrent.futures.ThreadPoolExecutor() as pool:
         taken = pool.submit(network.join().start, other, optimizer.init(other))
         until(taken.done, lambda: first.mix(trees[0], state))
-    jax.tree.map(np.testing.assert_array_equal, taken.result(), (params, state))
-    jax.tree.map(np.testing.assert_array_equal, network.join().mix(other), params)
+    chex.assert_trees_all_equal(taken.result(), (params, state))
+    chex.assert_trees_all_equal(network.join().mix(other), params)
 
 
 def test_a_newcomer_says_so_if_it_gets_no_optimizer(network, capsys):
@@ -238,7 +239,7 @@ def test_weights_that_are_not_finite_reach_nobody_and_end_their_peer(network, ca
     # A newcomer greets the spoilt peer first.
     network.serves[good.name] = network.serves.pop(good.name)
     for found in good.mix(trees[0]), good.average(), network.join().mix(draw(2)[1]):
-        jax.tree.map(np.testing.assert_array_equal, found, start)
+        chex.assert_trees_all_equal(found, start)
     assert "the mean is that of 1 of 2 peers" in capsys.readouterr().err
 
 

@@ -1,14 +1,18 @@
 """A cluster that gossamer starts asks nobody outside it. No request can leave these tests."""
 
+import importlib.metadata
 import json
 import os
 import re
 import subprocess
 import sys
 import tempfile
+import types
 from pathlib import Path
 
 import pytest
+
+from gossamer.core.asynchrony import _ray_cluster
 
 # It takes the place of `requests` in every process of Ray.
 REQUESTS = """
@@ -138,6 +142,59 @@ def test_a_head_and_its_nodes_keep_to_themselves(tmp_path, free_address):
     subprocess.run(command, env=os.environ | variables, timeout=300, check=True)
     assert "imported by dashboard.py" in log.read_text()
     assert "request " not in log.read_text()
+
+
+@pytest.fixture
+def starts(monkeypatch):
+    """Replaces Ray; lists the address, the environment and the own address of each `ray.init`."""
+    calls = []
+    services = types.SimpleNamespace(
+        node_ip_address_from_perspective=lambda *_: "by a public name server",
+        get_ray_address_from_environment=lambda *_: "127.0.0.1:6379",
+    )
+
+    def init(address, **_):
+        calls.append((address, dict(os.environ), services.node_ip_address_from_perspective()))
+
+    ray = types.SimpleNamespace(init=init, is_initialized=bool, shutdown=bool)
+    monkeypatch.setattr(_ray_cluster, "import_ray", lambda: ray)
+    monkeypatch.setattr(_ray_cluster, "find_own_address", lambda _: "127.0.0.1")
+    monkeypatch.setitem(sys.modules, "ray._private.services", services)
+    return calls
+
+
+def start(monkeypatch, address):
+    monkeypatch.setenv("RAY_ADDRESS", address)
+    with _ray_cluster.cluster(1):
+        pass
+
+
+def test_the_address_local_is_guarded_as_none_is(starts, monkeypatch):
+    start(monkeypatch, "")
+    start(monkeypatch, "local")
+    assert starts[0] == starts[1]
+    assert starts[1][1]["HOME"] == os.devnull
+
+
+def test_the_address_auto_joins_a_head_without_asking_for_its_own(starts, monkeypatch):
+    start(monkeypatch, "auto")
+    assert [(head, own) for head, _, own in starts] == [("127.0.0.1:6379", "127.0.0.1")]
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "answer", "message"),
+    [
+        (importlib.metadata, "version", "2.62.0", r"Ray 2\.62\.0 .* pip install ray==2\.61\.0"),
+        (os.path, "expanduser", "profile/missing", "on this system"),  # as on Windows
+    ],
+)
+def test_no_node_starts_where_the_guard_cannot_hold(
+    module, name, answer, message, starts, monkeypatch
+):
+    monkeypatch.setattr(module, name, lambda _: answer)
+    with pytest.raises(ValueError, match=message):
+        start(monkeypatch, "")
+    assert starts == []
 
 
 @pytest.mark.checkout

@@ -1,5 +1,6 @@
 """EK-FAC against dense matrices made of per-example gradients."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -114,7 +115,7 @@ def test_rows_of_a_loss_add_up(float64, key):
         ).vectors
         for tapped, examples in ((rows, train), (either, twice))
     )
-    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, rtol=1e-8), found, wanted)
+    chex.assert_trees_all_close(found, wanted, rtol=1e-8)
 
 
 def solve(method, params, train, damping=0.2):

@@ -20,9 +20,8 @@ METHODS = {
 }
 
 # Learner i has the loss h_i (x - b_i)^2 / 2 in each of three coordinates.
-_generator = np.random.default_rng(0)
-CURVATURES = _generator.uniform(0.5, 2.0, (N, 3))
-CENTERS = _generator.standard_normal((N, 3))
+CURVATURES = np.random.default_rng(0).uniform(0.5, 2.0, (N, 3))
+CENTERS = np.random.default_rng(1).standard_normal((N, 3))
 OPTIMUM = (CURVATURES * CENTERS).sum(axis=0) / CURVATURES.sum(axis=0)
 
 
@@ -77,7 +76,7 @@ def test_gradient_tracking_follows_its_recursion(order, float64):
 
 def test_tracked_gradients_have_the_mean_of_the_gradients(float64):
     link = bias_correction.track(CHANGING)
-    gradients = _generator.standard_normal((N, 30, 3))
+    gradients = np.random.default_rng(2).standard_normal((N, 30, 3))
 
     def run(gradients):
         return jax.lax.scan(

@@ -1,6 +1,6 @@
 """What the tests of gossip share: random trees, an update of one learner, the dense product."""
 
-import jax
+import chex
 import numpy as np
 import optax
 
@@ -42,4 +42,4 @@ def mix_densely(w, tree):
 
 
 def assert_trees_equal(found, expected):
-    jax.tree.map(np.testing.assert_array_equal, found, expected)
+    chex.assert_trees_all_equal(found, expected)

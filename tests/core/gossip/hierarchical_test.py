@@ -1,5 +1,6 @@
 """Nodes of learners against dense matrices, and what they send."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -82,7 +83,7 @@ def test_learners_of_a_node_stay_the_same_bit_for_bit(graph, engine):
 def test_engines_agree_up_to_the_rounding_of_the_mean():
     optimizer = nodes.node_dpsgd(optax.sgd(0.1, momentum=0.9), GRAPHS["ring"], SIZE)
     one, other = (train(optimizer, engine)[0] for engine in ENGINES)
-    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, rtol=1e-6, atol=1e-6), one, other)
+    chex.assert_trees_all_close(one, other, rtol=1e-6, atol=1e-6)
 
 
 def test_one_node_is_synchronous_and_single_learners_are_nodes():
@@ -139,7 +140,7 @@ def test_changing_graphs_of_nodes_unroll():
     for _ in range(3):
         expected, following = learners.parallelize(optimizer.update, N)(u, state, x)
         found, _ = learners.parallelize(unrolled, N)(u, state, x)
-        jax.tree.map(lambda a, b: np.testing.assert_allclose(a, b, rtol=1e-6), found, expected)
+        chex.assert_trees_all_close(found, expected, rtol=1e-6)
         state = following
 
 

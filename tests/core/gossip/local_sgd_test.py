@@ -11,9 +11,8 @@ from gossamer.core.gossip import gossip, local_sgd, topology
 from gossamer.core.gradient_compression import scalecom
 
 N, RATE = 4, 0.1
-_generator = np.random.default_rng(0)
-CURVATURES = _generator.uniform(0.5, 2.0, (N, 3))
-CENTERS = _generator.standard_normal((N, 3))
+CURVATURES = np.random.default_rng(0).uniform(0.5, 2.0, (N, 3))
+CENTERS = np.random.default_rng(1).standard_normal((N, 3))
 NESTEROV = optax.sgd(0.7, momentum=0.9, nesterov=True)
 
 

@@ -1,5 +1,6 @@
 """Push-sum against the two dense products P x and P w, and what it conserves."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -98,7 +99,7 @@ def test_same_bits_in_all_engines(order):
     expected = train(optimizer, *random_pair(np.float32), 30)
     for engine in ("shard_map", "pmap"):
         found = train(optimizer, *random_pair(np.float32), 30, engine)
-        jax.tree.map(np.testing.assert_array_equal, found, expected)
+        chex.assert_trees_all_equal(found, expected)
 
 
 def test_learners_that_agree_stay_exactly():

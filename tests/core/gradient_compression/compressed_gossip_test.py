@@ -1,5 +1,6 @@
 """Compressed gossip: exact without compression, and agreement on the exact mean with it."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -48,7 +49,7 @@ def run(transform, steps, pushes=1, engine="vmap"):
 def test_without_compression_it_is_gossip(graph, engine):
     found, _ = run(compressed_mix(graph, WHOLE), 5, pushes=5, engine=engine)
     expected, _ = run(gossip.mix(graph, order="atc"), 5, pushes=5)
-    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=1e-5), found, expected)
+    chex.assert_trees_all_close(found, expected, rtol=1e-7, atol=1e-5)
 
 
 @pytest.mark.parametrize("name", CODES)

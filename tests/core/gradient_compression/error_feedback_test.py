@@ -1,5 +1,6 @@
 """Error feedback with every compressor: the same battery, and the equations step by step."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -159,7 +160,7 @@ def test_layers_have_rates_and_may_stay_dense():
     ]
     same = sparsification.scalecom(lambda params: rates | {"vector": 1.0})
     again, _ = learners.parallelize(same.update, N)(gradients(0), start(same))
-    jax.tree.map(np.testing.assert_array_equal, found, again)
+    chex.assert_trees_all_equal(found, again)
 
 
 @pytest.mark.parametrize(
@@ -197,11 +198,11 @@ def test_first_steps_are_dense():
         jax.tree.map(
             lambda x, m: np.testing.assert_array_equal(x[0], m), found, mean(gradients(step))
         )
-        jax.tree.map(np.testing.assert_array_equal, found, plain)
+        chex.assert_trees_all_equal(found, plain)
         assert not any(np.any(x) for x in jax.tree.leaves(state.residual))
     found, state = run(gradients(2), state)
     sparse, other = learners.parallelize(never.update, N)(gradients(2), other)
-    jax.tree.map(np.testing.assert_array_equal, (found, state), (sparse, other))
+    chex.assert_trees_all_equal((found, state), (sparse, other))
     assert np.count_nonzero(found["matrix"][0]) == 100
 
 
@@ -293,8 +294,8 @@ def test_composes_with_gossip_between_nodes():
         g = two_axes(gradients(seed))
         params, state = simulated(params, g, state)
         other, other_state = sharded(other, g, other_state)
-    for x, y in zip(*map(jax.tree.leaves, (params, other)), strict=True):
-        np.testing.assert_allclose(x, y, rtol=1e-5, atol=1e-5)
+    chex.assert_trees_all_close(params, other, rtol=1e-5, atol=1e-5)
+    for x in jax.tree.leaves(params):
         np.testing.assert_array_equal(x, np.broadcast_to(x[:, :1], x.shape))  # equal in a node
         # Both nodes weigh 1/2 in the ring of two, so their weights agree up to one update.
         assert not np.array_equal(x[0, 0], x[1, 0])

@@ -13,6 +13,8 @@ from gossamer.core.quantization.policy import Policy, fake_quantize
 from gossamer.core.quantization.tensor import Quantized
 from gossamer.speech.networks.lstm import LSTM
 
+from ...arrays import draw
+
 HIDDEN = {
     "float": None,
     "fixed": quantizers.fixed(4),
@@ -23,18 +25,14 @@ HIDDEN = {
 pytestmark = pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
 
 
-def draw(seed, *shape):
-    return np.random.default_rng(seed).normal(size=shape).astype(np.float32)
-
-
 def compare(hidden=None, weights=None, *, size=35, bidirectional=True):
     """Values and gradients of a batch with rows of every length, one of them empty."""
     sites = (("hidden", hidden),) if hidden else ()
     rules = Policy(weights=(("kernel|recurrent", weights),) if weights else (), activations=sites)
     layer = LSTM(size, bidirectional=bidirectional, policy=rules)
-    inputs, lengths = draw(0, 9, 21, 5), np.linspace(0, 21, 9).astype(int)
+    inputs, lengths = draw(9, 21, 5, seed=0), np.linspace(0, 21, 9).astype(int)
     paddings = np.float32(np.arange(21) >= lengths[:, None])
-    state = tuple(0.5 * draw(1, 2, 1 + bidirectional, 9, size))
+    state = tuple(0.5 * draw(2, 1 + bidirectional, 9, size, seed=1))
     variables = layer.init(jax.random.key(0), inputs, paddings)
 
     def value(variables, inputs, state, deterministic):
@@ -84,7 +82,7 @@ def test_other_layers_are_left_to_xla():
 @pytest.mark.slow
 def test_learners_are_mapped_over():
     layer = LSTM(7, bidirectional=True)
-    inputs = draw(0, 3, 4, 12, 5)
+    inputs = draw(3, 4, 12, 5, seed=0)
     variables = jax.vmap(layer.init, (0, None))(jax.random.split(jax.random.key(0), 3), inputs[0])
 
     def value(variables, inputs):

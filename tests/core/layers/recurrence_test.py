@@ -1,5 +1,3 @@
-import math
-
 import chex
 import jax
 import jax.numpy as jnp
@@ -10,6 +8,8 @@ from gossamer.core.layers.recurrence import lstm_scan, quantize_frames
 from gossamer.core.quantization import granularity, policy, quantizers
 from gossamer.core.quantization.tensor import Quantized, dequantize, matmul
 
+from ...arrays import normal
+
 HIDDEN = {
     "fixed": quantizers.fixed(4),
     "shared": quantizers.pact_plus(4, symmetric=True, clip=0.4),
@@ -18,11 +18,6 @@ HIDDEN = {
     "asymmetric": quantizers.pact_plus(4),
     "lsq": quantizers.lsq(4, granularity.MATRIX),
 }
-
-
-def normal(key, *shape):
-    """Drawn in a row: draws of four dimensions take ten times longer to compile."""
-    return jax.random.normal(key, (math.prod(shape),)).reshape(shape)
 
 
 @pytest.fixture

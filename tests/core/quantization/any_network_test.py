@@ -2,6 +2,7 @@
 
 import re
 
+import chex
 import equinox
 import flax.linen as nn
 import jax
@@ -25,11 +26,9 @@ from gossamer.core.quantization.audit import audit, float_share
 from gossamer.core.quantization.quantizers import max_abs, pact_plus, sawb_plus
 from gossamer.core.quantization.tensor import matmul
 
+from ...arrays import draw_on_device as draw
+
 W8, X8 = max_abs(8, CHANNEL), max_abs(8)
-
-
-def draw(*shape, seed=0):
-    return jnp.asarray(np.random.default_rng(seed).normal(size=shape), jnp.float32)
 
 
 def product(x, w):
@@ -214,7 +213,7 @@ def test_without_rules_a_function_is_as_it_was(key):
 
     params, x = {"w": draw(6, 4)}, draw(3, 6)
     found = quantize(function, Policy()).apply(params, {}, x)
-    jax.tree.map(np.testing.assert_array_equal, found, function(params, x))
+    chex.assert_trees_all_equal(found, function(params, x))
 
 
 def test_weights_that_meet_nothing_are_named():

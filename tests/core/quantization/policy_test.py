@@ -2,6 +2,7 @@
 
 import functools
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -40,7 +41,7 @@ def applied():
 
 def assert_trees_equal(found, expected):
     assert jax.tree.structure(found) == jax.tree.structure(expected)
-    jax.tree.map(np.testing.assert_array_equal, found, expected)
+    chex.assert_trees_all_equal(found, expected)
 
 
 def assert_same_codes(found, expected):
@@ -165,7 +166,7 @@ def first_codes(engine):
 def test_learners_quantize_as_one_does(engine):
     (found, clips), (expected, expected_clips) = map(first_codes, (engine, None))
     assert_same_codes(found, expected)
-    jax.tree.map(functools.partial(np.testing.assert_allclose, rtol=1e-6), clips, expected_clips)
+    chex.assert_trees_all_close(clips, expected_clips, rtol=1e-6)
 
 
 # Deployment.

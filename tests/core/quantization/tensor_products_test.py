@@ -7,6 +7,7 @@ that both ways of multiplying must give the same bits.
 import functools
 import itertools
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -49,7 +50,7 @@ def terms(x, w):
 
 
 def assert_trees_equal(found, expected):
-    jax.tree.map(np.testing.assert_array_equal, found, expected)
+    chex.assert_trees_all_equal(found, expected)
 
 
 # Products.

@@ -2,6 +2,7 @@
 
 import itertools
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -159,4 +160,4 @@ def test_products_of_numbers_have_the_derivatives_of_plain_ones(outputs):
     def hessian(product):
         return jax.jit(jax.hessian(lambda pair: jnp.sum(product(*pair) ** 2)))((x, weight))
 
-    jax.tree.map(np.testing.assert_array_equal, hessian(matmul), hessian(jnp.matmul))
+    chex.assert_trees_all_equal(hessian(matmul), hessian(jnp.matmul))

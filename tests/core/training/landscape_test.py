@@ -1,5 +1,8 @@
 """Diagnostics against closed forms, NumPy and dense Hessians; decentralized against synchronous."""
 
+import functools
+
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -10,11 +13,11 @@ from gossamer.core import learners
 from gossamer.core.gossip import gossip, topology
 from gossamer.core.training import landscape, loop
 
+from ... import arrays
+
+draw = functools.partial(arrays.draw, dtype=np.float64)
+
 N, FEATURES, ROWS = 4, 5, 3
-
-
-def draw(seed, *shape):
-    return np.random.default_rng(seed).normal(size=shape)
 
 
 def on_learners(function, *arguments, engine="vmap"):
@@ -63,9 +66,9 @@ def test_effective_learning_rate_of_an_example_by_hand():
 
 def test_shared_hessian_keeps_the_learning_rate_and_adds_no_noise(float64):
     """g_a = H (w_a - t) = g wherever the learners are."""
-    root = draw(0, FEATURES, FEATURES)
+    root = draw(FEATURES, FEATURES, seed=0)
     hessian = root @ root.T
-    w = draw(1, N, FEATURES)
+    w = draw(N, FEATURES, seed=1)
 
     def measure(w):
         def gradient(w):
@@ -83,8 +86,12 @@ def test_shared_hessian_keeps_the_learning_rate_and_adds_no_noise(float64):
 
 def test_noise_of_linear_regression_against_numpy(float64):
     """g_DP - g_S = (1/n) sum_j H_j (w_j - w_a) exactly, the H_j those of the minibatches."""
-    a, w, batch = 0.2, draw(0, N, FEATURES), (draw(1, N, ROWS, FEATURES), draw(2, N, ROWS))
-    all_x, all_y = draw(3, 40, FEATURES), draw(4, 40)
+    a, w, batch = (
+        0.2,
+        draw(N, FEATURES, seed=0),
+        (draw(N, ROWS, FEATURES, seed=1), draw(N, ROWS, seed=2)),
+    )
+    all_x, all_y = draw(40, FEATURES, seed=3), draw(40, seed=4)
     mean = np.broadcast_to(w.mean(axis=0), w.shape)
     g = all_x.T @ (all_x @ mean[0] - all_y) / 40
     across = np.eye(FEATURES) - np.outer(g, g) / (g @ g)
@@ -107,7 +114,7 @@ def test_noise_of_linear_regression_against_numpy(float64):
 
 
 def test_smoothed_gradient_of_a_quadratic_is_exact(key, float64):
-    w = draw(0, N, FEATURES)
+    w = draw(N, FEATURES, seed=0)
 
     def smooth(w, key):
         return landscape.smoothed_gradient(lambda w: 3.0 * w - 1.0, w, key, scale=2.0, num_pairs=1)
@@ -146,7 +153,7 @@ def rosenbrock(w):
 
 
 def test_sharpness_equals_the_dense_hessian(float64):
-    w = draw(0, N, FEATURES)
+    w = draw(N, FEATURES, seed=0)
     d = w - w.mean(axis=0)
     hessian = np.asarray(jax.hessian(rosenbrock)(jnp.asarray(w.mean(axis=0))))
     expected = np.mean(np.einsum("nf,fg,ng->n", d, hessian, d) / np.sum(d * d, axis=1))
@@ -162,13 +169,16 @@ def trained(diagnostics, key, engine="vmap", num_steps=3):
     state = loop.init_state(as_params(jnp.ones(FEATURES)), optimizer, key, num_learners=N)
     reports = []
     for number in range(num_steps):
-        batch = draw(number, N, ROWS, FEATURES), draw(100 + number, N, ROWS)
+        batch = draw(N, ROWS, FEATURES, seed=number), draw(N, ROWS, seed=100 + number)
         state, report = step(state, jax.tree.map(lambda x: x.astype(np.float32), batch))
         reports.append(jax.tree.map(np.asarray, report))
     return state, reports
 
 
-REFERENCE = (draw(7, N, 20, FEATURES).astype(np.float32), draw(8, N, 20).astype(np.float32))
+REFERENCE = (
+    draw(N, 20, FEATURES, seed=7).astype(np.float32),
+    draw(N, 20, seed=8).astype(np.float32),
+)
 
 
 @pytest.mark.slow
@@ -179,7 +189,7 @@ def test_diagnostics_agree_between_engines_and_leave_the_training_alone(engine, 
     )
     plain, _ = trained(None, key)
     state, expected = trained(diagnostics, key)
-    jax.tree.map(np.testing.assert_array_equal, state.params, plain.params)
+    chex.assert_trees_all_equal(state.params, plain.params)
     _, found = trained(diagnostics, key, engine)
     names = {"effective_learning_rate", "predicted_learning_rate", "sharpness"}
     assert names | {"minibatch_noise", "landscape_noise"} <= set(found[0])
@@ -202,7 +212,7 @@ def test_metrics_of_a_step_against_numpy(key):
     _, reports = trained(diagnostics, key)
     w = np.concatenate([state.params["a"], state.params["b"]], axis=1).astype(np.float64)
     mean = np.broadcast_to(w.mean(axis=0), w.shape)
-    batch = draw(2, N, ROWS, FEATURES), draw(102, N, ROWS)
+    batch = draw(N, ROWS, FEATURES, seed=2), draw(N, ROWS, seed=102)
     g_a = regression_gradients(w, batch).mean(axis=0)
     g_s = regression_gradients(mean, batch).mean(axis=0)
     g = regression_gradients(mean, REFERENCE).mean(axis=0)

@@ -1,5 +1,6 @@
 """The train step against dense algebra."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -229,7 +230,7 @@ def test_engines_take_the_same_steps(engine, key):
         step = learners.parallelize(one, 4, engine=chosen)
         results.append(step(step(state, batch)[0], batch)[0])
     expected, got = (jax.tree.map(np.asarray, result._replace(key=0)) for result in results)
-    jax.tree.map(lambda a, b: np.testing.assert_allclose(a, b, rtol=1e-6), expected, got)
+    chex.assert_trees_all_close(expected, got, rtol=1e-6)
 
 
 @pytest.mark.parametrize("optimizer", [optax.adam(optax.cosine_onecycle_schedule(9, 0.1))])

@@ -1,6 +1,6 @@
 """A packed classifier is the one that was saved."""
 
-import jax
+import chex
 import numpy as np
 import pytest
 from safetensors.numpy import save_file
@@ -18,7 +18,7 @@ def test_what_is_saved_is_loaded(phrases, tmp_path):
     assert found.corpus == "phrases"
     assert len(found.variants) == 2
     trees = ((found.params, found.variants), (model.params, model.variants))
-    jax.tree.map(np.testing.assert_array_equal, *trees)
+    chex.assert_trees_all_equal(*trees)
     texts = ["The soup was awful.", "The soup was superb."]
     probabilities = classifier.predict(found, texts)
     np.testing.assert_allclose(probabilities.sum(1), 1, rtol=1e-6)

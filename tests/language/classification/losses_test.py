@@ -1,5 +1,6 @@
 """Losses of single examples; EK-FAC sees every dense layer of the classifier."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -93,7 +94,7 @@ def test_rows_of_predictions_give_the_gauss_newton_matrix(params, key):
     found, wanted = both(params, vector)
     # Two routes of float32 products; what cancels is of the size of the largest.
     scale = max(float(jnp.abs(leaf).max()) for leaf in jax.tree.leaves(wanted))
-    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=1e-6 * scale), found, wanted)
+    chex.assert_trees_all_close(found, wanted, rtol=1e-7, atol=1e-6 * scale)
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import dataclasses
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -50,7 +51,7 @@ def test_a_checkpoint_of_one_learner_gains_its_axis(phrases, tmp_path):
         found = checkpoint.restore(tmp_path / "checkpoints", template)
         assert found is not None
         assert (found[0], found[2]) == (3, {"step": 3})
-        jax.tree.map(np.testing.assert_array_equal, found[1].params, template.params)
+        chex.assert_trees_all_equal(found[1].params, template.params)
         assert found[1].key[0] == state.key
 
 

@@ -1,6 +1,7 @@
 """Packages are fetched once, and only the pinned file is taken."""
 
 import hashlib
+import os
 import subprocess
 from pathlib import Path
 
@@ -31,6 +32,7 @@ def test_pip_is_asked_once_for_the_pinned_file(package, monkeypatch):
 
     def run(command, **options):
         commands.append(command)
+        assert os.environ["PIP_DISABLE_PIP_VERSION_CHECK"] == "1"
         folder = Path(command[-1])
         pinned = (folder / "requirements.txt").read_text()
         assert pinned == f"thing==1 --hash=sha256:{package.sha256}\n"
@@ -38,6 +40,7 @@ def test_pip_is_asked_once_for_the_pinned_file(package, monkeypatch):
         return subprocess.CompletedProcess(command, 0, "", "")
 
     monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.delenv("PIP_DISABLE_PIP_VERSION_CHECK")
     assert fetch(package).read_bytes() == b"content"
     assert fetch(package).read_bytes() == b"content"
     (command,) = commands

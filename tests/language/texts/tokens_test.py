@@ -1,5 +1,6 @@
 """Texts as numbers and back to their characters."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -98,7 +99,7 @@ def test_scores_are_those_of_whole_rows(loss, texts, key):
         )
         for blocks in (Blocks(4), Blocks(4, padding=TEXTS))
     )
-    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, rtol=2e-4, atol=1e-6), whole, cut)
+    chex.assert_trees_all_close(whole, cut, rtol=2e-4, atol=1e-6)
 
 
 def test_offsets_count_characters_and_bytes_that_are_no_text_are_unknown():

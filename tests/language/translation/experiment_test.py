@@ -4,6 +4,7 @@ import json
 import shutil
 from dataclasses import replace
 
+import chex
 import jax
 import numpy as np
 import pytest
@@ -51,7 +52,7 @@ def test_an_interrupted_run_continues_bit_for_bit(translation_run, tmp_path, mon
             experiment.train(config, tmp_path / "two", show_progress=False)
     experiment.train(config, tmp_path / "two", show_progress=False)
     packed = [translator.load(path) for path in (folder, tmp_path / "two")]
-    jax.tree.map(np.testing.assert_array_equal, packed[0].params, packed[1].params)
+    chex.assert_trees_all_equal(packed[0].params, packed[1].params)
     assert without_times(folder)[-1] == without_times(tmp_path / "two")[-1]
 
 

@@ -1,5 +1,6 @@
 """A packed translator is the one that was saved; translations keep the order of their texts."""
 
+import chex
 import jax
 import numpy as np
 import pytest
@@ -20,7 +21,7 @@ def test_what_is_saved_is_loaded(model, tmp_path):
     found = translator.load(tmp_path / "packed.safetensors")
     assert (found.config, found.max_length) == (model.config, model.max_length)
     assert found.tokenizer.pieces == model.tokenizer.pieces
-    jax.tree.map(np.testing.assert_array_equal, found.params, model.params)
+    chex.assert_trees_all_equal(found.params, model.params)
 
 
 def test_translations_keep_the_order_of_their_texts(model):

@@ -2,6 +2,7 @@
 
 import functools
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -77,7 +78,7 @@ def test_stopping_early_loses_nothing():
     for seed in range(10):
         model = random_model(seed, blank_bias=seed % 5 - 1.0)
         arguments = (model, *random_frames(seed, (11, 6, 1, 0)))
-        jax.tree.map(np.testing.assert_array_equal, early(*arguments), late(*arguments))
+        chex.assert_trees_all_equal(early(*arguments), late(*arguments))
 
 
 def test_never_blank_still_ends():
@@ -117,7 +118,7 @@ def test_padding_and_the_batch_change_nothing():
         np.concatenate([np.where(paddings[:, :, None] == 1, np.nan, encoded), more], axis=1),
         np.concatenate([paddings, np.ones((BATCH, 7), np.float32)], axis=1),
     )
-    jax.tree.map(np.testing.assert_array_equal, alone, padded)
+    chex.assert_trees_all_equal(alone, padded)
     order = np.array([2, 0, 3, 1])
     shuffled = run(model, encoded[order], paddings[order])
     # Rows may be summed in another order, as the compiler lays them out.

@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -187,7 +188,7 @@ def test_padding_changes_nothing():
         np.concatenate([paddings, np.ones((BATCH, 7), np.float32)], axis=1),
         max_labels=20,
     )
-    jax.tree.map(np.testing.assert_array_equal, short, long)
+    chex.assert_trees_all_equal(short, long)
 
 
 def test_an_utterance_alone_is_read_as_in_a_batch():

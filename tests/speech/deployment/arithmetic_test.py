@@ -20,6 +20,8 @@ from gossamer.speech.deployment import arithmetic
 from gossamer.speech.deployment.arithmetic import Codes
 from gossamer.speech.deployment.graph import Graph
 
+from ...arrays import draw
+
 ROWS, INPUTS, OUTPUTS = 5, 36, 8
 ACTIVATIONS = {
     "fixed": (fixed(4, 1.0), {}),
@@ -35,10 +37,6 @@ def run(graph, **inputs):
         graph.to_model().SerializeToString(), providers=["CPUExecutionProvider"]
     )
     return session.run(None, inputs)[0]
-
-
-def draw(*shape, seed=0):
-    return np.random.default_rng(seed).normal(size=shape).astype(np.float32)
 
 
 def quantized_weight(quantizer, shape=(INPUTS, OUTPUTS)):

@@ -15,6 +15,8 @@ from gossamer.speech.deployment import networks
 from gossamer.speech.networks.language_model import LanguageModel
 from gossamer.speech.networks.policies import named_policy
 
+from ...arrays import draw
+
 # Sums of few numbers in another order, and the nonlinearities of another library.
 CLOSE = {"rtol": 1e-5, "atol": 2e-5}
 
@@ -24,10 +26,6 @@ def session(model):
     return onnxruntime.InferenceSession(
         model.SerializeToString(), providers=["CPUExecutionProvider"]
     )
-
-
-def draw(*shape, seed=0):
-    return np.random.default_rng(seed).normal(size=shape).astype(np.float32)
 
 
 def apply(made, *arguments, method):

@@ -1,3 +1,4 @@
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -37,7 +38,7 @@ def test_parts_give_the_whole():
         found, moments = normalize(x[:, part], paddings[:, part], moments)
         parts.append(found)
     np.testing.assert_allclose(jnp.concatenate(parts, axis=1), whole, rtol=1e-5, atol=1e-6)
-    jax.tree.map(lambda a, b: np.testing.assert_allclose(a, b, rtol=1e-6), moments, last)
+    chex.assert_trees_all_close(moments, last, rtol=1e-6)
 
 
 def test_an_hour_of_speech_loses_no_digits():

@@ -4,6 +4,7 @@ import dataclasses
 import json
 import pickle
 
+import chex
 import jax
 import numpy as np
 import pytest
@@ -20,8 +21,9 @@ from gossamer.speech.hub.parakeet_files import open_checkpoint
 from gossamer.speech.parakeet import quantized_weights
 from gossamer.speech.parakeet.programs import Programs
 from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
-from gossamer.speech.training.parakeet.frozen_part import FrozenPart
+from gossamer.speech.training.parakeet.frozen_part import FRAMES_VERSION, FrozenPart
 
+from ...held_results import holding
 from ..parakeet import miniatures
 
 pytestmark = pytest.mark.filterwarnings("ignore:Parakeet is unsure")
@@ -84,7 +86,7 @@ def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeet
         assert train(f"{words} --run broken") != 0
     assert train(f"{words} --run broken") == 0
     whole, resumed = (open_checkpoint(name).load_params() for name in ("whole", "broken"))
-    jax.tree.map(np.testing.assert_array_equal, whole, resumed)
+    chex.assert_trees_all_equal(whole, resumed)
 
 
 @pytest.mark.slow
@@ -115,6 +117,8 @@ def test_the_frozen_blocks_are_those_of_the_whole_encoder_in_any_process(parakee
     expected, _ = jax.jit(gossamer.deployed(parakeet.encode))(params, *features)
     found = gossamer.deployed(parakeet.project)(params, heard["frames"][1:, :16])
     assert np.mean((found - expected) ** 2) < 1e-3 * np.mean(expected**2)
+    # Another processor rounds some activations, and a few weights, the other way.
+    holding.check(f"frames-{FRAMES_VERSION}", [heard["frames"][1, :16]], tolerance=0.15)
 
 
 @pytest.mark.slow

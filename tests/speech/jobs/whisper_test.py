@@ -4,6 +4,7 @@ import csv
 import json
 import shutil
 
+import chex
 import jax
 import numpy as np
 import pytest
@@ -116,7 +117,7 @@ def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monk
     assert "has not finished" in capsys.readouterr().err
     assert train(words + "parts") == 0
     whole, parts = (open_checkpoint(x).load_params() for x in ("whole", "parts"))
-    jax.tree.map(np.testing.assert_array_equal, whole, parts)
+    chex.assert_trees_all_equal(whole, parts)
 
 
 @pytest.mark.slow

@@ -107,3 +107,15 @@ def test_half_a_line_costs_only_its_piece(interrupted):
     with pytest.raises(KeyboardInterrupt):
         interrupted.run(stop_at="0.6")
     assert interrupted.run() == "0.6"
+
+
+def test_another_text_under_the_name_of_an_unfinished_file_stays(tmp_path):
+    command = Command(tmp_path)
+    command.output.mkdir()
+    (command.output / "b.srt.part").write_text("mine")
+    with pytest.raises(KeyboardInterrupt):
+        command.run(stop_at="0.6")
+    assert command.read()["b.srt.2.part"].endswith("0.4>0.5\n\n")
+    command.run()
+    assert sorted(command.read()) == ["a.srt", "b.srt", "b.srt.part"]
+    assert command.read()["b.srt.part"] == "mine"

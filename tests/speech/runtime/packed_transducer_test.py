@@ -24,6 +24,8 @@ from gossamer.speech.runtime.array_layers import BITS, Layers
 from gossamer.speech.text import Vocabulary
 from gossamer.speech.transcriber.transcriber import EncoderState, Search
 
+from ...arrays import draw
+
 # Sums of few numbers in another order, and the nonlinearities of another library.
 CLOSE = {"rtol": 1e-5, "atol": 2e-5}
 POLICIES = get_args(PolicyName)
@@ -47,10 +49,6 @@ def pack(make_recognizer, tmp_path_factory):
 
 def layers_of(made):
     return Layers(packed_file.decode(*packing.pack_tree(made.params)), made.config.quantize)
-
-
-def draw(*shape, seed=0):
-    return np.random.default_rng(seed).normal(size=shape).astype(np.float32)
 
 
 def apply(made, *arguments, method):

@@ -3,6 +3,7 @@
 import functools
 import itertools
 
+import chex
 import hypothesis
 import jax
 import jax.numpy as jnp
@@ -13,10 +14,11 @@ from hypothesis import strategies
 from gossamer.speech.training.banded_loss import band_starts, banded_transducer_loss, ctc_centers
 from gossamer.speech.training.transducer_loss import joint_transducer_loss
 
+from ...arrays import draw
+
 FRAMES, LABELS = (6, 4), (5, 3)
-RANDOM = np.random.default_rng(0)
-VECTORS = tuple(RANDOM.normal(size=(2, 2, 6, 4)).astype(np.float32))
-TEXTS = RANDOM.integers(1, 4, (2, 5))
+VECTORS = tuple(draw(2, 2, 6, 4))
+TEXTS = np.random.default_rng(1).integers(1, 4, (2, 5))
 CENTERS = np.array([[0, 3, 1, 2, 5, 5], [0, 0, 0, 0, 9, 9]])
 
 
@@ -59,7 +61,7 @@ def test_a_wide_band_gives_the_whole_loss_and_its_gradient():
         jax.jit(jax.value_and_grad(lambda x, loss=loss: loss(x).sum()))(VECTORS)
         for loss in (functools.partial(banded, 16), whole)
     )
-    jax.tree.map(functools.partial(np.testing.assert_allclose, atol=1e-5), found, expected)
+    chex.assert_trees_all_close(found, expected, rtol=1e-7, atol=1e-5)
 
 
 @hypothesis.given(

@@ -1,6 +1,7 @@
 import functools
 import itertools
 
+import chex
 import hypothesis
 import jax
 import jax.numpy as jnp
@@ -269,7 +270,7 @@ def joint_value_and_grad(weights, encoded, predicted, rest, **options):
 
 
 def assert_trees_close(actual, expected, atol):
-    jax.tree.map(lambda x, y: np.testing.assert_allclose(x, y, atol=atol), actual, expected)
+    chex.assert_trees_all_close(actual, expected, rtol=1e-7, atol=atol)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The cache of quantized weights; a stand-in quantizes, since only the bookkeeping is tested."""
+"""The cache of quantized weights; where only its bookkeeping is tested, a stand-in quantizes."""
 
 import concurrent.futures
 import os
@@ -10,11 +10,15 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from gossamer.core.files import caching
+from gossamer.core.files import locks
+from gossamer.core.quantization import model_cache
 from gossamer.core.quantization.pretrained.network import PretrainedNetwork, Report
+from gossamer.core.quantization.pretrained.version import QUANTIZER_VERSION
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.whisper import quantized_weights
+from gossamer.speech.whisper.tokens import Tokens
 
+from ...held_results import holding
 from . import miniatures
 
 
@@ -46,14 +50,26 @@ def test_a_copy_shares_the_entry_and_another_quantizer_does_not(
     load(miniature)
     load(shutil.copytree(miniature, tmp_path / "copy"))
     assert len(quantizer.names) == 1
-    monkeypatch.setattr(caching, "digest_sources", lambda _: "of another version")
+    monkeypatch.setattr(model_cache, "QUANTIZER_VERSION", QUANTIZER_VERSION + 1)
     load(miniature)
-    assert len(quantizer.names) == 2
+    monkeypatch.setattr(quantized_weights, "RECIPE_VERSION", quantized_weights.RECIPE_VERSION + 1)
+    load(miniature)
+    assert len(quantizer.names) == 3
+
+
+def test_a_miniature_gets_the_codes_of_the_numbers_in_its_key(miniature, tmp_path, monkeypatch):
+    monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path)
+    checkpoint = open_checkpoint(miniature)
+    # Its spare bytes would give all matrices of a miniature 8 bits.
+    params = quantized_weights.load(checkpoint, Tokens(checkpoint), 4, lean=True)
+    holding.check_weights(f"whisper-{QUANTIZER_VERSION}-{quantized_weights.RECIPE_VERSION}", params)
+    (entry,) = tmp_path.glob("whisper/*")
+    assert {path.name for path in entry.glob("[!.]*")} == {"4-bits-lean.safetensors", "origin.txt"}
 
 
 def test_of_two_first_calls_one_works_and_the_other_waits(quantizer, miniature, monkeypatch):
     quantizer.may_end.clear()
-    monkeypatch.setattr(caching, "show", lambda *_, **__: quantizer.may_end.set())  # "Waiting ..."
+    monkeypatch.setattr(locks, "show", lambda *_, **__: quantizer.may_end.set())  # "Waiting ..."
     with concurrent.futures.ThreadPoolExecutor() as pool:
         first = pool.submit(load, miniature)
         quantizer.has_begun.wait()

@@ -8,9 +8,7 @@ import pytest
 
 from gossamer.vision.models.layers import Layers, Options, adaptive_mean, max_pool, mean_pool
 
-
-def draw(*shape):
-    return np.random.default_rng(0).normal(size=shape).astype(np.float32)
+from ...arrays import draw
 
 
 def windows(x, size, stride, padding, fill, reduce):

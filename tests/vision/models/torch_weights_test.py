@@ -4,6 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -41,7 +42,7 @@ def test_round_trip(resnet):
     state = state_of(variables) | {"bn1.num_batches_tracked": np.array(3)}
     assert {"conv1.weight", "layer2.0.shortcut.1.running_var", "linear.bias"} <= set(state)
     found = torch_weights.from_torch(state, jax.eval_shape(lambda: variables))
-    jax.tree.map(np.testing.assert_array_equal, found, variables)
+    chex.assert_trees_all_equal(found, variables)
 
 
 def test_refuses_another_network(resnet):

@@ -13,13 +13,14 @@ from flax import nnx
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import CHANNEL, Policy, deployed, max_abs, quantize
 
+from ....arrays import draw
+
 pytestmark = pytest.mark.skipif(not calls.register(), reason="the kernels are not built")
 
-RANDOM = np.random.default_rng(0)
-QUERY = RANDOM.normal(size=(2, 15, 4, 40)).astype(np.float32)  # [batch, time, heads, size]
-KEY, VALUE = RANDOM.normal(size=(2, 2, 37, 4, 40)).astype(np.float32)
-BIAS = RANDOM.normal(size=(1, 4, 15, 37)).astype(np.float32)
-MASK = (RANDOM.random((2, 1, 15, 37)) < 0.7) & (np.arange(37) < 14)  # hides whole panels
+QUERY = draw(2, 15, 4, 40)  # [batch, time, heads, size]
+KEY, VALUE = draw(2, 2, 37, 4, 40, seed=1)
+BIAS = draw(1, 4, 15, 37, seed=2)
+MASK = (draw(2, 1, 15, 37, seed=3) < 0.5) & (np.arange(37) < 14)  # hides whole panels
 MASK[0, 0, 3] = False  # a query that sees no key
 LOWEST = np.finfo(np.float32).min
 

@@ -17,11 +17,9 @@ from gossamer.core.quantization._tracing.stored import BY_ROW, all_numbers
 from gossamer.core.quantization.files import packed_file, weight_file
 from gossamer.core.quantization.pretrained import _candidates, _rounding
 
+from ....arrays import draw
+
 IMAGES = "NHWC", "HWIO", "NHWC"
-
-
-def draw(*shape, seed=0):
-    return np.random.default_rng(seed).normal(size=shape).astype(np.float32)
 
 
 def convolve(kernel, x, strides=(1, 1), padding="SAME", spacings=None, dilations=None, axes=IMAGES):

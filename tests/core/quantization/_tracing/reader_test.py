@@ -1,5 +1,6 @@
 """Programs as people write them, against themselves on numbers that rounding leaves alone."""
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -109,7 +110,7 @@ def test_gradients_are_those_of_the_program(name):
         return jax.jit(jax.grad(lambda w, x: jnp.sum(function(w, x) ** 2), (0, 1)))(w, x)
 
     found = gradients(lambda w, x: network.apply(w, {}, x))
-    jax.tree.map(np.testing.assert_array_equal, found, gradients(function))
+    chex.assert_trees_all_equal(found, gradients(function))
 
 
 @pytest.mark.parametrize("name", ["convolution", "flipped"])

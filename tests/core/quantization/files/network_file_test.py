@@ -1,5 +1,6 @@
 """Deployed networks come back from their files bit for bit, into trees of any library."""
 
+import chex
 import equinox
 import flax.linen as nn
 import jax
@@ -18,6 +19,8 @@ from gossamer.core.quantization import (
     save,
     sawb_plus,
 )
+
+from ....arrays import draw_on_device as draw
 
 POLICY = Policy(((".*(kernel|weight).*", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),))
 
@@ -69,10 +72,6 @@ def dense(params, x):
     return x @ params["w"]
 
 
-def draw(*shape, dtype=jnp.float32):
-    return jnp.asarray(np.random.default_rng(0).normal(size=shape), dtype)
-
-
 @pytest.mark.parametrize(
     ("quantizer", "bits"), [(pact_plus(4, groups(64)), 5), (pact_plus(4), 4.2), (max_abs(2), 2.2)]
 )
@@ -90,7 +89,7 @@ def test_other_parameters_keep_their_type(tmp_path):
     params = {"table": draw(500, 8, dtype=jnp.bfloat16), "seed": jnp.int32(2**30 + 1)}
     save(tmp_path / "network", params, {})
     assert (tmp_path / "network").stat().st_size < 8500
-    jax.tree.map(np.testing.assert_array_equal, load(tmp_path / "network", params)[0], params)
+    chex.assert_trees_all_equal(load(tmp_path / "network", params)[0], params)
 
 
 def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import types
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -138,8 +139,7 @@ def test_transformations_keep_kernel_and_results(apply, transform, shape, monkey
         traced = jax.jit(transform(deployed(apply))).trace(params, x)
         assert "ffi_call" not in str(traced.jaxpr)
         actual = traced.lower().compile()(params, x)
-    for ours, theirs in zip(jax.tree.leaves(actual), jax.tree.leaves(expected), strict=True):
-        np.testing.assert_allclose(ours, theirs, rtol=1e-4, atol=1e-3)
+    chex.assert_trees_all_close(actual, expected, rtol=1e-4, atol=1e-3)
 
 
 @pytest.mark.slow

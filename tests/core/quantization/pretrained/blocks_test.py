@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -14,13 +15,14 @@ from gossamer.core.quantization.pretrained._blocks import CutFunction
 from gossamer.core.quantization.pretrained._candidates import find_candidates
 from gossamer.core.quantization.pretrained._graph import Part
 
+from ....arrays import draw
+
 LAYERS, SIZE = 3, 32
 SHAPES = dict.fromkeys("qkvo", (SIZE, SIZE)) | {"up": (SIZE, 48), "down": (48, SIZE)}
-RANDOM = np.random.default_rng(0)
-STACKED = {name: RANDOM.standard_normal((LAYERS, *x), "f4") / 8 for name, x in SHAPES.items()}
-STACKED["gain"] = RANDOM.uniform(0.5, 1.5, (LAYERS, 1, SIZE)).astype("f4")
+STACKED = {name: draw(LAYERS, *SHAPES[name], seed=seed) / 8 for seed, name in enumerate(SHAPES)}
+STACKED["gain"] = np.random.default_rng(6).uniform(0.5, 1.5, (LAYERS, 1, SIZE)).astype("f4")
 LISTED = [{name: x[layer] for name, x in STACKED.items()} for layer in range(LAYERS)]
-BATCHES = [(RANDOM.standard_normal((rows, SIZE), "f4"),) for rows in (40, 40, 24, 40)]
+BATCHES = [(draw(rows, SIZE, seed=seed),) for seed, rows in enumerate((40, 40, 24, 40), start=7)]
 
 
 def transformer_layer(x, weights):
@@ -119,7 +121,7 @@ def test_gram_matrices_are_those_of_the_inputs_and_shared_by_equal_ones(monkeypa
 
 @pytest.mark.usefixtures("optimized_code")
 def test_panels_of_a_wide_gram_matrix_are_joined():
-    x = RANDOM.standard_normal((8, 2048), "f4")
+    x = draw(8, 2048)
     gram = x.T @ x
     panels = [gram[None, end - 512 : end, :end] for end in range(512, 2049, 512)]
     np.testing.assert_allclose(_grams._join_panels(panels)[0], gram, atol=1e-5)
@@ -144,7 +146,7 @@ def test_an_interrupted_call_goes_on_with_the_same_result(tmp_path, monkeypatch)
     most = None
     resumed = quantize(STACKED, checkpoints=tmp_path)
     assert len(rounded) == 6 * LAYERS - 10  # three blocks were finished
-    jax.tree.map(np.testing.assert_array_equal, resumed.params, quantize(STACKED).params)
+    chex.assert_trees_all_equal(resumed.params, quantize(STACKED).params)
 
     changed = STACKED | {"up": STACKED["up"] * np.float32([1, 1, 2])[:, None, None]}
     quantize(changed, checkpoints=tmp_path)

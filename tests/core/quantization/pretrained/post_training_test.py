@@ -4,6 +4,7 @@ import dataclasses
 import functools
 import json
 
+import chex
 import equinox
 import flax.linen as nn
 import jax
@@ -25,11 +26,9 @@ from gossamer.core.quantization import (
 )
 from gossamer.core.quantization.pretrained import _budget
 
+from ....arrays import draw_on_device as draw
+
 quietly = functools.partial(quantize_pretrained, show_progress=False)
-
-
-def draw(*shape, seed=0):
-    return jnp.asarray(np.random.default_rng(seed).normal(size=shape), jnp.float32)
 
 
 def error(found, exact):
@@ -119,7 +118,7 @@ def test_a_file_needs_nothing_but_the_function(small, tmp_path):
     found = load_pretrained(tmp_path / "small", speak)
     assert found.report == small.report
     assert jax.tree.structure(found.params) == jax.tree.structure(small.params)
-    jax.tree.map(np.testing.assert_array_equal, found.params, small.params)
+    chex.assert_trees_all_equal(found.params, small.params)
 
 
 def test_a_budget_goes_to_the_weight_that_matters(tmp_path):
@@ -220,7 +219,7 @@ def test_training_comes_nearer(small, learners, tmp_path):
     assert json.loads((tmp_path / "run/config.json").read_text())
     if learners is None:
         again = distill(small, PARAMS, BATCHES, tmp_path / "run", **options)
-        jax.tree.map(np.testing.assert_array_equal, again.params, trained.params)
+        chex.assert_trees_all_equal(again.params, trained.params)
         with pytest.raises(ValueError, match="batches"):
             distill(small, PARAMS, BATCHES[1:], tmp_path / "run", **options)
         with pytest.raises(

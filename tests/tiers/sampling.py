@@ -1,0 +1,37 @@
+"""Gives each case of a test the marks of its tier, so that ``-m`` selects a tier.
+
+    first     neither mark                  make test
+    second    slow and not release          .ci/run
+    third     release                       make test-release
+
+``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
+the second, and the others in the third.
+"""
+
+import collections
+import hashlib
+
+import pytest
+
+
+def mark_tiers(items):
+    """Adds `slow` and `release` to the collected cases, by their own marks and their samples."""
+    grids = collections.defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("sampled"):
+            grids[item.nodeid.partition("[")[0]].append(item)
+    for cases in grids.values():
+        first, second = cases[0].get_closest_marker("sampled").args
+        cases.sort(key=lambda item: shuffle_key(item.name))
+        for item in cases[first:]:
+            item.add_marker(pytest.mark.slow)
+        for item in cases[second:]:
+            item.add_marker(pytest.mark.release)
+    for item in items:
+        if item.get_closest_marker("release"):
+            item.add_marker(pytest.mark.slow)
+
+
+def shuffle_key(name):
+    """An order that mixes all axes of a grid, is the same everywhere, and survives new cases."""
+    return hashlib.sha256(name.encode()).digest()

@@ -1,0 +1,45 @@
+import types
+
+import pytest
+
+from . import sampling
+
+
+class Case(types.SimpleNamespace):
+    """What `mark_tiers` asks of pytest's items."""
+
+    def get_closest_marker(self, name):
+        return self.marks.get(name)
+
+    def add_marker(self, decorator):
+        self.marks[decorator.name] = decorator.mark
+
+
+def find_tiers(names, *decorators):
+    marks = {decorator.name: decorator.mark for decorator in decorators}
+    cases = [Case(name=name, nodeid=f"a_test.py::{name}", marks=dict(marks)) for name in names]
+    sampling.mark_tiers(cases)
+    return {case.name: 1 + ("slow" in case.marks) + ("release" in case.marks) for case in cases}
+
+
+GRID = [f"test_grid[{number}]" for number in range(10)]
+
+
+@pytest.mark.parametrize(
+    ("marks", "counts"),
+    [
+        ([], [10, 0, 0]),
+        ([pytest.mark.release], [0, 0, 10]),
+        ([pytest.mark.sampled(2, 6)], [2, 4, 4]),
+        ([pytest.mark.sampled(2, 6), pytest.mark.slow], [0, 6, 4]),
+    ],
+)
+def test_each_case_has_one_tier(marks, counts):
+    tiers = [*find_tiers(GRID, *marks).values()]
+    assert [tiers.count(tier) for tier in (1, 2, 3)] == counts
+
+
+def test_a_sample_is_of_its_own_grid_in_any_order():
+    alone = find_tiers(GRID, pytest.mark.sampled(2, 6))
+    among_others = find_tiers([*GRID[::-1], "test_other[0]"], pytest.mark.sampled(2, 6))
+    assert among_others == alone | {"test_other[0]": 1}
