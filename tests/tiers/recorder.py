@@ -4,7 +4,9 @@ Each process appends lines of JSON to a file of its own in the folder of the rec
 that tests share has a line too, so that its cost is not laid on the test that happens to be first.
 """
 
+import builtins
 import json
+import mmap
 import os
 from pathlib import Path
 
@@ -91,5 +93,7 @@ def pytest_configure(config):
     folder = Path(os.environ[FOLDER_VARIABLE])
     flags = folder / f"flags-{os.getpid()}"
     flags.write_bytes(bytes((folder / "flags").stat().st_size))
-    os.environ[FLAGS_VARIABLE] = str(flags)
+    os.environ[FLAGS_VARIABLE] = str(flags)  # for the processes that tests start
+    with flags.open("r+b") as file:  # and for this one, whose conftest has imported the package
+        builtins.__ran__ = mmap.mmap(file.fileno(), 0)
     config.pluginmanager.register(Recorder(folder, flags))

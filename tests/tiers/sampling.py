@@ -5,7 +5,7 @@
     third     release                       make test-release
 
 ``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
-the second, and the others in the third.
+the second, and the others in the third. With ``sampled(2)`` all others are in the second.
 """
 
 import collections
@@ -21,7 +21,7 @@ def mark_tiers(items):
         if item.get_closest_marker("sampled"):
             grids[item.nodeid.partition("[")[0]].append(item)
     for cases in grids.values():
-        first, second = cases[0].get_closest_marker("sampled").args
+        first, second, *_ = *cases[0].get_closest_marker("sampled").args, len(cases)
         cases.sort(key=lambda item: shuffle_key(item.name))
         for item in cases[first:]:
             item.add_marker(pytest.mark.slow)

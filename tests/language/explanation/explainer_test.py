@@ -67,7 +67,7 @@ def test_an_index_goes_on_and_follows_model_and_table(run, tmp_path, monkeypatch
 
     def ask(model):
         scores = Explainer(model, table, folder="index").influence([TEXT])
-        return scores, {x: x.stat().st_mtime_ns for x in sorted(tmp_path.glob("index/*/*"))}
+        return scores, {x: x.stat().st_mtime_ns for x in sorted(tmp_path.glob("index/*/[!.]*"))}
 
     scores, files = ask(model)
     assert scores.shape == (1, 300)

@@ -11,4 +11,5 @@ def test_word_errors_of_four_bits(needs_hub, count_word_errors):
     with needs_hub():
         recognizer = gossamer.speech.load("parakeet", bits=4)
     errors, words = count_word_errors(recognizer, 20)
-    assert (errors, words) == (0, 0)
+    assert words == 177
+    assert errors <= 7 + 3  # as measured, and room for weights that another processor rounds
