@@ -31,6 +31,7 @@ def write_program(path, text=""):
     path.chmod(0o755)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="Zig builds the kernels on Linux only")
 def test_zig_is_asked_for_without_a_compiler_and_for_a_manylinux_wheel(backend, tmp_path):
     with_zig = [*backend.HEADERS, backend.kernel_compilers.ZIG_REQUIREMENT]
@@ -40,6 +41,7 @@ def test_zig_is_asked_for_without_a_compiler_and_for_a_manylinux_wheel(backend, 
     assert backend._kernel_requirements({"manylinux": "true"}) == with_zig
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="Zig builds the kernels on Linux only")
 def test_a_manylinux_wheel_is_refused_if_one_library_fails(backend, tmp_path, monkeypatch):
     script = 'case "$*" in *-DFAST*) exit 1;; esac; for last; do :; done; : >"$last"'
@@ -54,6 +56,7 @@ def test_a_manylinux_wheel_is_refused_if_one_library_fails(backend, tmp_path, mo
     assert {path.name for path in native.iterdir()} == {"_calls.so", "_plain.so"}
 
 
+@pytest.mark.slow
 def test_windows_builds_without_kernels(backend, tmp_path, monkeypatch):
     write_program(tmp_path / "g++")
     monkeypatch.chdir(tmp_path)
@@ -68,6 +71,7 @@ def test_the_build_takes_the_oldest_headers(backend):
     assert backend.HEADERS[0].startswith(f"jaxlib=={oldest};")
 
 
+@pytest.mark.slow
 def test_the_build_replaces_what_is_stale(backend, tmp_path, monkeypatch):
     # This compiler writes its options into an object; as a linker it joins objects, and logs.
     script = """for last; do :; done

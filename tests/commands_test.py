@@ -89,6 +89,7 @@ def test_there_are_commands():
     assert len(CALLS) > 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", COMMANDS + KILLED)
 def test_gossamer_understands(words, parse_only, capsys):
     with pytest.raises((Understood, SystemExit)) as end:
@@ -97,6 +98,7 @@ def test_gossamer_understands(words, parse_only, capsys):
     assert end.type is Understood or end.value.code in (0, None), printed.out + printed.err
 
 
+@pytest.mark.sampled(39)
 @pytest.mark.parametrize("words", CALLS)
 def test_scripts_have_the_options(words):
     check(ROOT / words[0], words[1:])

@@ -23,7 +23,7 @@ import pytest
 
 from gossamer.core.guards import outside
 
-from . import program_cache
+from . import memory, program_cache
 from .language.fixtures import phrases as phrases
 from .language.fixtures import translation_run as translation_run
 from .mock_hub import MockHub
@@ -44,6 +44,8 @@ FLAGS = [os.environ.get("XLA_FLAGS", ""), "--xla_cpu_parallel_codegen_split_coun
 if jax.__version_info__ < (0, 11):  # whose old emitter of fused loops takes half the time
     FLAGS.append("--xla_cpu_use_fusion_emitters=false")
 os.environ["XLA_FLAGS"] = " ".join(FLAGS)
+
+PROGRAMS = pytest.StashKey[memory.Programs]()
 
 gc.freeze()
 gc.set_threshold(200_000, 50, 1000)
@@ -166,11 +168,15 @@ def pytest_collection_modifyitems(items):
     items.sort(key=lambda item: "optimized_code" not in item.fixturenames)
 
 
+def pytest_collection_finish(session):
+    gc.freeze()  # the modules and the cases stay to the end, and need not be searched for garbage
+    session.stash[PROGRAMS] = memory.Programs()
+
+
 def pytest_runtest_setup(item):
-    is_plain = "optimized_code" not in item.fixturenames
-    is_full = len(jax.devices()[0].client.live_executables()) > 2500  # of memory maps and of memory
-    if is_full or jax.config.read("jax_disable_most_optimizations") != is_plain:
-        jax.clear_caches()
+    is_plain, programs = "optimized_code" not in item.fixturenames, item.session.stash[PROGRAMS]
+    if programs.are_too_many() or jax.config.read("jax_disable_most_optimizations") != is_plain:
+        programs.forget()
         jax.config.update("jax_disable_most_optimizations", is_plain)
 
 

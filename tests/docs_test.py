@@ -55,6 +55,7 @@ def api():
             del sys.modules[name]
 
 
+@pytest.mark.sampled(35)
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_links_lead_somewhere(page):
     for link in re.findall(r"\]\(([^)\s]+)\)", prose(page)):
@@ -66,6 +67,7 @@ def test_links_lead_somewhere(page):
         assert not anchor or anchor in anchors(target), link
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_pages_name_what_there_is(page, api):
     if page.name != "CHANGELOG.md":  # releases keep their names
@@ -95,6 +97,7 @@ def test_tour_prints_what_it_says():
     assert printed.getvalue() == said
 
 
+@pytest.mark.slow
 def test_a_name_is_shown_once_in_its_shortest_form(api):
     definitions = {member.path: name for name, member in api.offered.items()}
     assert len(definitions) == len(api.offered)
@@ -106,6 +109,7 @@ def test_a_name_is_shown_once_in_its_shortest_form(api):
     assert ":py:obj:`dpsgd <gossamer.dpsgd>`" in page
 
 
+@pytest.mark.slow
 def test_only_listed_names_are_shown(api):
     offered = api.names.offered_by(api.top["core.gossip"])
     assert "mix" in offered
@@ -113,6 +117,7 @@ def test_only_listed_names_are_shown(api):
     assert "mix_by" not in offered  # below the line that sets released names apart
 
 
+@pytest.mark.slow
 def test_a_listed_module_offers_what_has_an_example_or_else_its_constants(api):
     offered = api.names.offered_by(api.top["core.gradient_compression.error_feedback"])
     assert set(offered) == {"error_feedback", "as_stored", "traffic"}
@@ -130,6 +135,7 @@ def result_types(api) -> set[str]:
     return set(re.findall(r"\w+", " ".join(map(str, annotations))))
 
 
+@pytest.mark.slow
 def test_every_listed_function_and_class_has_an_example(api):
     results = result_types(api)
     without_example = [
@@ -141,6 +147,7 @@ def test_every_listed_function_and_class_has_an_example(api):
     assert without_example == []
 
 
+@pytest.mark.slow
 def test_fields_and_their_comments_are_read_from_the_source(api):
     state = api.top["core.gossip.gossip.MixState"]
     assert list(api.pages.fields(state)) == ["step"]
@@ -148,16 +155,19 @@ def test_fields_and_their_comments_are_read_from_the_source(api):
     assert "   .. py:attribute:: step\n      :type: jax.Array\n\n      [] int32: number of" in text
 
 
+@pytest.mark.slow
 def test_assignments_to_self_are_no_members(api):
     members = api.pages.public(api.top["core.asynchrony.runtime.Threads"])
     assert [member.name for member in members if member.is_attribute] == []
 
 
+@pytest.mark.slow
 def test_fields_of_bases_come_first(api):
     quantizer = api.top["core.quantization.quantizers.Sawb"]
     assert list(api.pages.fields(quantizer)) == ["bits", "blocks", "straight_through"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scope", "name", "meaning"),
     [
@@ -172,6 +182,7 @@ def test_names_mean_what_they_do_where_they_stand(api, scope, name, meaning):
     assert api.names.public_name(name, api.top[scope], api.offered) == meaning
 
 
+@pytest.mark.slow
 def test_each_stub_gets_a_page_which_is_written_once(api, tmp_path):
     gone = tmp_path / "core/gone.rst"
     gone.parent.mkdir()
@@ -188,6 +199,7 @@ def test_each_stub_gets_a_page_which_is_written_once(api, tmp_path):
     assert source.stat().st_mtime_ns == written
 
 
+@pytest.mark.slow
 def test_docstrings_become_markup(api):
     docstring = ast.get_docstring(
         ast.parse(

@@ -103,6 +103,7 @@ def look_up(name, module, request):
     return {"jax": jax, "jnp": jnp, "np": np, "optax": optax}[name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("module", "text"), [x for x in EXAMPLES if x not in SIMULATIONS])
 def test_example_runs(module, text, request, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -25,6 +25,7 @@ def test_there_are_examples():
     assert EXAMPLES
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_example_runs(path, tmp_path, request):
     if "nnx" in path.read_text(encoding="utf-8"):
@@ -39,6 +40,7 @@ def test_example_runs(path, tmp_path, request):
     assert run.returncode == 0, run.stderr
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_two_layers_of_smollm_come_out_near_their_floats(tmp_path, monkeypatch, capsys, needs_hub):
     example = runpy.run_path(str(SMOLLM))["main"].__globals__

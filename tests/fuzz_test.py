@@ -229,6 +229,7 @@ def check(name, content, path, seed):
             raise
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.filterwarnings("ignore:.* cut off")  # such a recording is read
 @pytest.mark.filterwarnings(r"ignore:.*couplings\.:UserWarning")  # read, with a remark
 @pytest.mark.parametrize("name", READERS | MODELS)

@@ -70,6 +70,7 @@ def test_continuous_integration_names_tests_that_exist():
     assert [path for path in named if not (ROOT / path).exists()] == []
 
 
+@pytest.mark.slow
 def test_root_imports_the_table_of_moved_names_alone():
     code = "import sys, gossamer; print(*(name for name in sys.modules if 'gossamer.' in name))"
     run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -82,6 +83,7 @@ def test_every_folder_of_code_is_a_listed_package():
     assert not [path for path in folders if not (path / "__init__.py").exists()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("package", "glob"), [x for x in DATA_GLOBS if x[1] != "*.so"])
 def test_every_data_pattern_matches_a_file(package, glob):
     assert next(folder(package).glob(glob), None) is not None
@@ -93,6 +95,7 @@ def test_the_license_expression_is_that_of_the_code_and_of_all_notices():
     assert set(expression.split(" AND ")) == set(" AND ".join(notices).split(" AND "))
 
 
+@pytest.mark.slow
 def test_wheel_holds_every_file_and_no_other(tmp_path):
     source = tmp_path / "source"
     (source / "benchmarks").mkdir(parents=True)

@@ -35,6 +35,7 @@ def test_there_are_notebooks():
     assert NOTEBOOKS
 
 
+@pytest.mark.slow
 def test_each_says_what_installs_an_uploaded_wheel(tmp_path):
     cells = ["".join(json.loads(path.read_text())["cells"][1]["source"]) for path in NOTEBOOKS]
     commands = {cell.partition("!")[2] for cell in cells}
@@ -69,7 +70,7 @@ def assert_runs(path, folder):
     assert run.returncode == 0, run.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("path", sorted({*NOTEBOOKS} - {WHISPER}), ids=lambda path: path.stem)
 def test_notebook_runs(path, tmp_path, needs_hub, request):
     if path.stem == "four_bits":

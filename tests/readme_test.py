@@ -45,6 +45,7 @@ def test_indented_python_is_told_from_commands_and_equations():
     assert list(indented_python(page)) == ["    optax.sgd(0.1)\n"]
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
 def test_python_is_fenced(page):
     """No test would run a block that is only indented."""
@@ -78,7 +79,7 @@ def test_counts_of_the_prompts(split):
     assert line in (ROOT / "docs/data.md").read_text(encoding="utf-8").splitlines()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_front_page_prints_what_it_says(capsys, monkeypatch, tmp_path, ray_head):
     monkeypatch.chdir(tmp_path)
     text = (ROOT / "README.md").read_text(encoding="utf-8")

@@ -11,6 +11,7 @@ import pytest
 HEAVY = ("jax", "numpy", "flax", "optax", "tensorflow_datasets", "matplotlib", "rich", "ray")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [
@@ -112,12 +113,14 @@ def test_the_groups_repeat_dependencies_with_their_bounds_and_markers():
     assert set(requirements_of("transcribe")) < set(dependencies)
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_transforms_and_quantize_need_their_group_alone(tmp_path):
     done = run_with_group("transforms", TRANSFORMS, tmp_path)
     assert done.stdout == "16.0\n", done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_transcribing_needs_its_group_alone_and_other_commands_say_what_they_miss(tmp_path):
     done = run_with_group("transcribe", TRANSCRIBE, tmp_path)

@@ -119,7 +119,7 @@ def break_at(copy: Path, place: Place) -> str:
 
 def run_tests(copy: Path, tests: list[Path], seconds: float) -> bool | None:
     """Whether the tests of a module pass; None if they take longer."""
-    command = [sys.executable, "-m", "pytest", "-x", "-q", "-m", "not slow and not checkout"]
+    command = [sys.executable, "-m", "pytest", "-x", "-q", "-m", "not release and not checkout"]
     try:
         done = subprocess.run(
             [*command, "-p", "no:cacheprovider", *map(str, tests)],

@@ -16,7 +16,7 @@ def check_starts(lines):
     assert np.median(np.abs(np.subtract(starts, STARTS))) < 0.06
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("encoding", [None, "utf-8", "utf-16"])
 def test_words_start_where_they_are_spoken(tmp_path, capsys, encoding):
     text = TEXT
@@ -30,12 +30,14 @@ def test_words_start_where_they_are_spoken(tmp_path, capsys, encoding):
     check_starts(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["txet.txt", "texts/one", "my text.txt", "text.TextGrid"])
 def test_a_text_that_is_not_there_is_told(capsys, name):
     assert main(["align", RECORDING, name]) == 2
     assert f"{name}: there is no such file" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_another_text_is_told(capsys):
     assert main(["align", RECORDING, "the pound key " * 40]) == 2
     assert "s do not fit the 120 words; is it the right text?" in capsys.readouterr().err

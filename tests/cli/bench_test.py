@@ -55,6 +55,7 @@ def test_an_installed_package_finds_the_scripts_of_the_checkout_it_is_called_in(
     assert list(benchmark_scripts.find()) == ["count"]
 
 
+@pytest.mark.slow
 def test_a_closed_pipe_ends_the_script(scripts, monkeypatch, capfd):
     scripts["count"].path.write_text("import time; print('one'); time.sleep(60)")
     monkeypatch.setattr("builtins.print", unittest.mock.Mock(side_effect=BrokenPipeError))
@@ -63,6 +64,7 @@ def test_a_closed_pipe_ends_the_script(scripts, monkeypatch, capfd):
     assert capfd.readouterr().err == ""
 
 
+@pytest.mark.slow
 def test_a_run_is_shown_and_recorded(scripts, tmp_path, capfd):
     assert bench.main(["count", "--fast"]) == 1
     shown = capfd.readouterr()
@@ -79,6 +81,7 @@ def test_a_run_is_shown_and_recorded(scripts, tmp_path, capfd):
     assert record["host"]["processor"]
 
 
+@pytest.mark.slow
 def test_help_of_a_script_leaves_no_record(scripts, tmp_path, capfd):
     bench.main(["count", "--help"])
     assert "two --help" in capfd.readouterr().out
@@ -93,6 +96,7 @@ def test_unknown_names(scripts, monkeypatch):
         bench.main(["count"])
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_the_scripts_of_the_repository_say_what_they_are_for():
     found = benchmark_scripts.find()

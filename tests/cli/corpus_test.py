@@ -22,7 +22,7 @@ def test_help(capsys):
     assert "choose from" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_from_discs_to_scores(ldc, tmp_path, capsys):
     words = ["corpus", "switchboard", "swb"]
     for option, folder in {
@@ -59,6 +59,7 @@ def test_from_discs_to_scores(ldc, tmp_path, capsys):
         assert word.split()[0] in ("en_4156", "sw_4390")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_espeak")
 def test_synthetic_speech(tmp_path, capsys):
     assert main(["corpus", "voices"]) == 0

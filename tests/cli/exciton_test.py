@@ -9,7 +9,7 @@ from gossamer.cli.exciton import parse_fields
 from gossamer.cli.main import main
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run(tmp_path, capsys, exciton_study, monkeypatch):
     from gossamer.physics.excitons import study as module
 
@@ -35,6 +35,7 @@ def test_a_run(tmp_path, capsys, exciton_study, monkeypatch):
     assert asked["broadening"] == pytest.approx(1.04, abs=0.01)
 
 
+@pytest.mark.release
 def test_a_magnetic_field(tmp_path, capsys):
     words = ["--magnetic-field", "0:300:100 kOe", "--electron-mass", "0.36", "--vector", "svg"]
     assert main(["exciton", *words, "--output", str(tmp_path / "run")]) == 0
@@ -48,6 +49,7 @@ def test_a_magnetic_field(tmp_path, capsys):
     assert [row["magnetic_field_T"] for row in rows] == ["0", "10", "20", "30"]
 
 
+@pytest.mark.slow
 def test_a_first_estimate_comes_before_the_study(tmp_path, capsys, monkeypatch):
     from gossamer.physics.excitons import study
 
@@ -60,6 +62,7 @@ def test_a_first_estimate_comes_before_the_study(tmp_path, capsys, monkeypatch):
     assert "-48.3 and -37.4 meV at 0 V/μm, -51.4 and -34.4 meV at 2" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_options_of_axes_and_junctions_reach_the_study(tmp_path, exciton_study, monkeypatch):
     from gossamer.physics.excitons import report, study
 
@@ -86,6 +89,7 @@ def test_sets_are_listed(capsys):
     assert "WSe2/hBN" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "match"),
     [

@@ -10,7 +10,6 @@ from gossamer.language.classification import classifier
 from gossamer.language.texts import data
 
 
-@pytest.mark.slow
 def test_a_prediction_is_explained(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     page = tmp_path / "page.html"
@@ -23,7 +22,7 @@ def test_a_prediction_is_explained(phrases, tmp_path, monkeypatch, capsys):
     assert "gossamer explain" in page.read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_file_of_texts_is_explained(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     texts, output = tmp_path / "texts.txt", tmp_path / "found.jsonl"
@@ -58,6 +57,7 @@ def test_suspects_are_listed_and_written(phrases, tmp_path, monkeypatch, capsys)
     assert "`--relabel` needs a table to write" in capsys.readouterr().err
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("option", "message"),
     [
@@ -72,6 +72,7 @@ def test_bad_options_are_told(phrases, tmp_path, monkeypatch, capsys, option, me
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_a_classifier_of_texts_is_not_scored_as_one_of_images(phrases, capsys):
     assert main(["evaluate", str(phrases["config"].run)]) == 2
     assert "is a text classifier; its accuracy is in result.json" in capsys.readouterr().err
@@ -82,6 +83,7 @@ def test_without_a_run_it_is_told_how_to_make_one(tmp_path, capsys):
     assert "there is no such file; train it by `gossamer train language`" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_an_unknown_corpus_is_told(tmp_path, capsys):
     words = ["train", "language", "--corpus", "imdb", "--run", str(tmp_path / "run")]
     assert main(words) == 2
@@ -89,7 +91,7 @@ def test_an_unknown_corpus_is_told(tmp_path, capsys):
     assert not (tmp_path / "run").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_escapes_are_shown_and_formulas_stay_text(phrases, odd_folder, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(odd_folder / "cache"))
     corpus, names = phrases["corpus"], ("=2+2", "@\x1b[5m")

@@ -22,7 +22,6 @@ def hydrogen(tmp_path):
     return path
 
 
-@pytest.mark.slow
 def test_hydrogen(hydrogen, tmp_path, capsys):
     folder = tmp_path / "fit"
     words = ["fit-exciton", str(hydrogen), "--screening-length", "0", "--output", str(folder)]
@@ -39,6 +38,7 @@ def test_hydrogen(hydrogen, tmp_path, capsys):
     assert capsys.readouterr().out.count("not fixed by these lines") == 2
 
 
+@pytest.mark.slow
 def test_another_material_is_noticed(tmp_path, capsys):
     path = tmp_path / "lines.csv"
     path.write_text("state,energy (eV)\n1s,1.94\n2s,2.11\n")
@@ -86,7 +86,7 @@ def test_the_gap_does_not_depend_on_the_set_that_it_starts_from(fit):
         assert "`dielectric` ended at 1" in notes  # Their mass is lighter.
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_shoulder_is_not_2s(fit, tmp_path):
     energy, contrast = samples.with_shoulder()
     text = as_text("energy (eV),reflectance contrast <b>$x^$\n", energy / 1000, contrast)
@@ -99,7 +99,7 @@ def test_a_shoulder_is_not_2s(fit, tmp_path):
     assert "left out for no state of the series: line 4" in notes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_ambiguous_naming_is_said_and_covered(fit, tmp_path):
     energy = np.arange(1680.0, 1900.0, 0.5)
     values = samples.peaks(energy, [(1725, 2, 1), (1843, 2, 0.08), (1851, 2, 0.08)])
@@ -129,7 +129,6 @@ def test_absorbance_at_room_temperature_without_a_header(fit):
     assert found["band_gap"][1] > 50
 
 
-@pytest.mark.slow
 def test_luminescence(fit):
     energy, counts = samples.luminescence()
     text = as_text("", samples.PLANCK / energy, counts).replace(",", "\t").replace(".", ",")
@@ -138,7 +137,7 @@ def test_luminescence(fit):
     assert "the brightest, at 1700 meV, is taken for trions" in notes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sample_and_substrate_through_their_stack(fit, tmp_path):
     lines = [(1690.0, 2.5, 0.2), (1728.55, 2.0, 1.5), (1852.61, 2.5, 0.15)]  # WSe2/hBN and a trion
     energy = np.arange(1650.0, 1900.0, 0.6)
@@ -152,6 +151,7 @@ def test_sample_and_substrate_through_their_stack(fit, tmp_path):
     assert abs(found["band_gap"][0] - 1890) < 3 * found["band_gap"][1] < 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -12,7 +12,6 @@ from gossamer.physics.excitons import calibration
 from ..physics.excitons._photocurrent import simulated
 
 
-@pytest.mark.slow
 def test_a_matrix_of_wavelengths_and_millivolts(tmp_path, capsys, monkeypatch):
     small = functools.partial(calibration.fit_photocurrent, basis=simulated.BASIS)
     monkeypatch.setattr(calibration, "fit_photocurrent", small)
@@ -34,6 +33,7 @@ def test_a_matrix_of_wavelengths_and_millivolts(tmp_path, capsys, monkeypatch):
     assert np.std(measured - fitted) == pytest.approx(2e-11, rel=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "match"),
     [

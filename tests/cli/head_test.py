@@ -24,6 +24,7 @@ def taken():
         yield server.getsockname()[1]
 
 
+@pytest.mark.slow
 def test_a_head_needs_a_free_port_at_an_address_of_its_own(taken, capsys):
     assert main(["head", "--port", str(taken)]) == 2
     assert "Address already in use" in capsys.readouterr().err
@@ -33,6 +34,7 @@ def test_a_head_needs_a_free_port_at_an_address_of_its_own(taken, capsys):
     assert "must be from 1 to 65535" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_node_needs_the_token(taken, capsys):
     assert main(["node", f"127.0.0.1:{taken}"]) == 2
     assert "admits only those who have its token; copy" in capsys.readouterr().err

@@ -57,7 +57,7 @@ main({[*words, "8.wav"]})
     assert (tmp_path / "a.stablehlo").stat().st_size > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     model = recognizer.Recognizer(
         dataclasses.replace(

@@ -33,6 +33,7 @@ TINY = {
 }
 
 
+@pytest.mark.slow
 def test_help_of_everything(capsys):
     assert main([]) == 0
     listed = capsys.readouterr().out
@@ -51,7 +52,7 @@ def test_help_of_everything(capsys):
         assert "examples:" in capsys.readouterr().out
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("words", [["--help"], ["train", "speech", "--help"], ["spins", "--list"]])
 def test_a_closed_pipe_ends_a_command_in_silence(words):
     reader, writer = os.pipe()
@@ -151,7 +152,7 @@ def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
     assert "seed" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path, capsys):
     words = ["train", "speech", "streaming", "--run", "run", "--data.corpus", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
@@ -185,7 +186,7 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
     assert "gossamer train speech streaming" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_train_without_a_barrier(manifest, tmp_path, capsys):
     words = ["train", "speech", "demo", "--run", "try [/old]", "--data.corpus", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
@@ -205,7 +206,7 @@ def test_train_without_a_barrier(manifest, tmp_path, capsys):
     assert not (tmp_path / "other").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, capsys):
     (tmp_path / "text.wav").write_text("not audio")
     soundfile.write(tmp_path / "stereo.wav", np.zeros((800, 2)), 8000)
@@ -253,6 +254,7 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
     assert not (tmp_path / "r").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["fly"], ["train", "smell"], ["transcribe"]])
 def test_unknown_words_are_named(words, capsys):
     try:

@@ -51,6 +51,7 @@ def test_a_module_that_an_installed_package_lacks_keeps_its_traceback(module):
     assert _messages.describe(ModuleNotFoundError(name=module)) is None
 
 
+@pytest.mark.slow
 def test_a_home_that_is_read_only_names_the_cache(tmp_path, monkeypatch, capsys):
     def mkdir(path, *others, make=os.mkdir, **options):
         if str(path).startswith(str(tmp_path)):
@@ -71,6 +72,7 @@ def test_warnings_are_one_line(monkeypatch):
     assert shown == "gossamer: warning: a\\x1b: is cut off.\n"
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs the full device of Linux")
 def test_output_to_a_full_disk_is_one_line():
     code = "import sys; from gossamer.cli.main import main; sys.exit(main(['spins', '--list']))"

@@ -3,6 +3,7 @@ import pytest
 from gossamer.cli.quantities import read_number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "unit", "expected"),
     [
@@ -22,6 +23,7 @@ def test_numbers_with_units(text, unit, expected):
     assert read_number(text, unit) == pytest.approx(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["1.89 nm", "eV", "", "1,89", "nan eV x"])
 def test_what_is_no_number_in_that_unit(text):
     with pytest.raises(ValueError, match=r"unit of|could not convert"):

@@ -29,6 +29,7 @@ def bound(monkeypatch):
     return addresses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "key", "message", "hosts"),
     [
@@ -50,6 +51,7 @@ def test_addresses_and_refusals(bound, monkeypatch, capsys, words, key, message,
     assert [address[0] for address in bound] == hosts
 
 
+@pytest.mark.slow
 def test_the_missing_extra_is_named(bound, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "uvicorn", None)
     assert main(["serve"]) == 2

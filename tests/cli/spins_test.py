@@ -33,7 +33,7 @@ def asked(monkeypatch, spin_parts):
     return computed, asked_to
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run(tmp_path, capsys, asked, spin_parts):
     words = ["spins", "--layers", "1:2", "--anisotropy", "2.5", "--run", str(tmp_path / "run")]
     assert main(words) == 0
@@ -55,7 +55,7 @@ def test_a_run(tmp_path, capsys, asked, spin_parts):
     assert "run seed" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_stopped_run_is_continued(tmp_path, capsys, asked, spin_parts):
     words = ["spins", "--run", str(tmp_path / "run")]
     computed, asked_to = asked
@@ -71,7 +71,7 @@ def test_a_stopped_run_is_continued(tmp_path, capsys, asked, spin_parts):
     assert (tmp_path / "run/spins.html").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_failed_part_does_not_keep_the_others(tmp_path, capsys, asked, spin_parts):
     words = ["spins", "--run", str(tmp_path / "run")]
     computed, asked_to = asked
@@ -90,6 +90,7 @@ def test_sets_are_listed(capsys):
     assert "illustrative" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "match"),
     [

@@ -31,6 +31,7 @@ def rows():
     ]
 
 
+@pytest.mark.slow
 def test_every_row_is_judged_and_keeps_its_cells(tmp_path, rows, capsys):
     rows += [["rare", "The soup was stale.", "single"], ["open", "Who knows.", ""]]
     rows += [["twice", PHRASES[1].text.upper(), OTHER[PHRASES[1].label]]]
@@ -47,6 +48,7 @@ def test_every_row_is_judged_and_keeps_its_cells(tmp_path, rows, capsys):
     assert list(again[0]) == list(found[0])
 
 
+@pytest.mark.slow
 def test_rows_for_evaluation_keep_their_labels(tmp_path, rows):
     rows = [[*row, phrase.split] for row, phrase in zip(rows, PHRASES, strict=True)]
     found = review(tmp_path, ["suggested", "text", "label", "split"], rows, "--relabel", "30")
@@ -55,12 +57,14 @@ def test_rows_for_evaluation_keep_their_labels(tmp_path, rows):
     assert (found[0]["suggested"], found[0]["review_suggested"]) == ("phrase-0", PHRASES[0].label)
 
 
+@pytest.mark.slow
 def test_the_wrong_labels_are_counted(tmp_path, rows, capsys):
     review(tmp_path, ["ID", "text", "label"], rows)
     count = re.search(r"probably wrong: about (\d+) of 400", capsys.readouterr().err)
     assert len(WRONG) / 2 <= int(count[1]) <= 1.2 * len(WRONG)
 
 
+@pytest.mark.slow
 def test_one_long_text_does_not_pad_the_others(tmp_path, rows):
     review(tmp_path, ["ID", "text", "label"], rows)  # which imports all
     rows[0][1] = "word " * 20_000
@@ -71,6 +75,7 @@ def test_one_long_text_does_not_pad_the_others(tmp_path, rows):
     assert peak < 40e6  # 400 texts of that length would take 160 MB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spell", [json.dumps, ", ".join])
 def test_several_labels_are_judged_one_by_one(spell, tmp_path):
     sets = [[x.label, *["food"] * ("soup" in x.text or "coffee" in x.text)] for x in PHRASES]
@@ -83,6 +88,7 @@ def test_several_labels_are_judged_one_by_one(spell, tmp_path):
         assert set(re.findall(r"\w+", found[i]["labels"])) == set(sets[i])
 
 
+@pytest.mark.slow
 def test_a_comma_in_the_name_of_a_class_parts_nothing(tmp_path, rows):
     names = {"positive": "good, or fine", "negative": "bad, or worse"}
     found = review(tmp_path, ["text", "label"], [[text, names[x]] for _, text, x in rows])
@@ -96,6 +102,7 @@ def test_a_classifier_of_transformers_is_not_needed(tmp_path, capsys):
     assert "give its table of texts" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"), [([], "none.csv"), (["--output", "b.xlsx"], "must be a .csv or .tsv")]
 )

@@ -7,6 +7,7 @@ from gossamer.cli.main import main
 from gossamer.speech.graphs import arpa
 
 
+@pytest.mark.slow
 def test_a_pruned_model_is_smaller_and_predicts_as_printed(tmp_path, capsys):
     lines = [f"{a} and {b}" for a in ("tea", "milk", "rum") for b in ("rice", "fish", "a bun")] * 2
     lines += [f"we had {line}" for line in lines] + [f"{line} please" for line in lines]
@@ -51,6 +52,7 @@ def test_few_sentences_are_mixed_with_many(tmp_path, capsys):
     assert mixed.perplexity(["the a"]).value < 100
 
 
+@pytest.mark.slow
 def test_several_models_are_mixed_with_their_shares(tmp_path):
     def train(name, *options):
         (tmp_path / name).write_text(f"say {name}\nsay {name} again\nnow say {name}\n")
@@ -69,6 +71,7 @@ def test_several_models_are_mixed_with_their_shares(tmp_path):
         assert probability(mixed, name) == pytest.approx(share * alone[name], rel=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", ["0.5", "0.5 --mix a b", "0.5 0.5 --mix a b", "0.5 0 --mix a b", "nan --mix a"]
 )

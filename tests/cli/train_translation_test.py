@@ -14,6 +14,7 @@ def trained(monkeypatch):
     return runs
 
 
+@pytest.mark.slow
 def test_without_options_the_defaults_train(trained):
     assert main(["train", "translation"]) == 0
     ((config, folder),) = trained
@@ -34,12 +35,14 @@ def test_options_reach_the_run(trained, tmp_path):
     assert folder == tmp_path
 
 
+@pytest.mark.slow
 def test_help_has_examples(capsys):
     with pytest.raises(SystemExit, match="0"):
         main(["train", "translation", "--help"])
     assert "gossamer train translation --data my/pairs.tsv" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_evaluate_scores_a_translator(tmp_path, monkeypatch, capsys):
     scored = []
     monkeypatch.setattr(experiment, "score_run", lambda folder, beam: scored.append((folder, beam)))

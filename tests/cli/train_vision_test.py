@@ -16,6 +16,7 @@ def trained(monkeypatch):
     return runs
 
 
+@pytest.mark.slow
 def test_without_options_the_defaults_train(trained):
     assert main(["train", "vision"]) == 0
     ((config, folder),) = trained
@@ -23,6 +24,7 @@ def test_without_options_the_defaults_train(trained):
     assert folder.as_posix() == "runs/resnet18"
 
 
+@pytest.mark.slow
 def test_options_reach_the_run(trained, tmp_path):
     words = "--model mobilenet_v2 --width 0.25 --data cifar10 --learners 8 --optimizer.average 0.99"
     assert main(["train", "vision", *words.split(), "--run", str(tmp_path)]) == 0
@@ -33,6 +35,7 @@ def test_options_reach_the_run(trained, tmp_path):
     assert folder == tmp_path
 
 
+@pytest.mark.slow
 def test_help_names_networks(capsys):
     with pytest.raises(SystemExit, match="0"):
         main(["train", "vision", "--help"])
@@ -42,6 +45,7 @@ def test_help_names_networks(capsys):
     assert "gossamer train vision --model resnet18" in shown
 
 
+@pytest.mark.slow
 def test_evaluate_scores_a_classifier(tmp_path, monkeypatch, capsys):
     scored = []
     monkeypatch.setattr(experiment, "score_run", scored.append)

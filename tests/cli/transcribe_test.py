@@ -52,7 +52,7 @@ print(json.dumps([name for name in sys.modules]))
     return set(json.loads(modules)), lines
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--pretrained", "hybrid"], ["--beam", "4"]])
 def test_a_recording_needs_no_jax(options, capsys):
     modules, lines = loaded("transcribe", *options, PATH)
@@ -61,7 +61,7 @@ def test_a_recording_needs_no_jax(options, capsys):
     assert capsys.readouterr().out.splitlines() == lines
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_neither_does_a_run(make_recognizer, tmp_path):
     recognizer.save(tmp_path / "recognizer.safetensors", make_recognizer("int4_paper"))
     modules, lines = loaded("transcribe", "--run", str(tmp_path), "--times", PATH)
@@ -69,6 +69,7 @@ def test_neither_does_a_run(make_recognizer, tmp_path):
     assert json.loads(lines[0])["audio"] == PATH
 
 
+@pytest.mark.slow
 def test_help_needs_no_numpy():
     for words in (["--help"], ["transcribe", "--help"]):
         modules, lines = loaded(*words)
@@ -76,7 +77,7 @@ def test_help_needs_no_numpy():
         assert any("examples" in line for line in lines)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_bundled_transducer_follows_a_held_out_sentence(capsys):
     said = "which folder should i save the message to"
     for options in (["--pretrained", "english-transducer"], ["--stream"]):
@@ -84,7 +85,7 @@ def test_the_bundled_transducer_follows_a_held_out_sentence(capsys):
         assert word_error_rate([said], [capsys.readouterr().out.strip()]).rate < 0.4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
 @pytest.mark.parametrize(("name", "matrices"), [("english", 38), ("english-transducer", 43)])
 def test_bundled_models_multiply_packed_weights_in_machine_code(
@@ -106,6 +107,7 @@ def test_bundled_models_multiply_packed_weights_in_machine_code(
     assert {x.codes.shape for x in unpacked} <= {(29, 32)}  # the embedding of letters
 
 
+@pytest.mark.slow
 def test_a_bundled_search_gives_way_to_options():
     def parse(*words):
         return parse_search(transcribe._parse, [PATH, *words], lambda found: found.model)
@@ -119,6 +121,7 @@ def test_a_bundled_search_gives_way_to_options():
     assert parse("--beam", "4", "--pretrained", "prompts").language_model is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["prompts", "english-transducer"])
 def test_an_ensemble_gets_the_bundled_model_of_its_kind(name):
     assert transcribe._parse(["--combine", name, "--", "a.wav"]).model == name
@@ -131,6 +134,7 @@ def test_the_example_is_found_from_any_folder(tmp_path, monkeypatch, capsys):
     assert capsys.readouterr().out == "please enter your password followed by the pound key\n"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("ffmpeg") is None, reason="ffmpeg is missing")
 def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
     video = str(tmp_path / ";;a\tb.mkv")
@@ -142,7 +146,7 @@ def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
     assert capsys.readouterr().out.startswith("_;a_b 1 0.0")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_terminal_is_told_of_whisper_where_the_default_is_unsure(tmp_path, capsys, monkeypatch):
     samples, rate = soundfile.read(PATH)
     soundfile.write(tmp_path / "backward.wav", samples[::-1], rate)
@@ -156,11 +160,13 @@ def test_a_terminal_is_told_of_whisper_where_the_default_is_unsure(tmp_path, cap
         assert ("--pretrained parakeet" in capsys.readouterr().err) == is_told
 
 
+@pytest.mark.slow
 def test_options_of_whisper_are_refused_for_others(capsys):
     assert main(["transcribe", "--language", "de", PATH]) == 2
     assert "`--language` is for Whisper" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_numbers_of_a_list_are_compared_as_such_or_with_a_warning(tmp_path, capsys):
     names = ["digits/20", "digits/5", "digits/dollars"]
     samples = np.concatenate([soundfile.read(PROMPTS / f"{name}.flac")[0] for name in names])

@@ -42,6 +42,7 @@ def read_table(path):
         return list(csv.DictReader(file))
 
 
+@pytest.mark.slow
 def test_an_isotropic_layer_gets_zero_and_the_reason_at_once(square, capsys, monkeypatch):
     monkeypatch.delattr(_sweeps, "run")
     assert main(["transition", square, "--moment", "3"]) == 0
@@ -57,7 +58,7 @@ def test_an_isotropic_layer_gets_zero_and_the_reason_at_once(square, capsys, mon
     assert len(list(Path("runs").iterdir())) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:the order remembers")  # as so few measurements may
 def test_ising_spins_are_those_of_onsager_also_after_a_stop(square, capsys, monkeypatch):
     run, pieces = _sweeps.run, []
@@ -109,6 +110,7 @@ def test_ising_spins_are_those_of_onsager_also_after_a_stop(square, capsys, monk
     assert "No magnon bands" in Path("whole/transition.html").read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_options_add_their_terms(square, capsys, monkeypatch):
     def stop(crystal, **options):
         raise KeyboardInterrupt
@@ -129,6 +131,7 @@ def test_options_add_their_terms(square, capsys, monkeypatch):
         assert part in printed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [

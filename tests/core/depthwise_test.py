@@ -23,6 +23,7 @@ def arrange(image, kernel, options):
     return [random.normal(size=x).astype(np.float32) for x in (image, kernel)], defaults | options
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_outputs_and_gradients_are_those_of_xla(case):
     arrays, options = arrange(*case)
@@ -37,6 +38,7 @@ def test_outputs_and_gradients_are_those_of_xla(case):
         np.testing.assert_allclose(ours, theirs, rtol=1e-5, atol=1e-4)
 
 
+@pytest.mark.slow
 def test_a_deployed_function_takes_the_sum_on_a_cpu_alone():
     (x, kernel), options = arrange(*CASES[1])
     function = jax.jit(

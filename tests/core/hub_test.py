@@ -9,6 +9,7 @@ MINILM = "sentence-transformers/all-MiniLM-L6-v2"
 PINNED, NEWER = hub.REVISIONS[MINILM], "1" * 40
 
 
+@pytest.mark.slow
 def test_our_models_stay_at_their_revision_and_open_without_a_connection(mock_hub):
     mock_hub.publish(MINILM, PINNED, {"vocab.txt": b"pinned"})
     mock_hub.publish(MINILM, NEWER, {"vocab.txt": b"newer"})
@@ -19,6 +20,7 @@ def test_our_models_stay_at_their_revision_and_open_without_a_connection(mock_hu
     assert hub.download(MINILM, "vocab.txt", revision="main").read_text() == "newer"
 
 
+@pytest.mark.slow
 def test_a_mirror_need_not_say_what_is_missing(mock_hub):
     mock_hub.publish(MINILM, PINNED, {})
     mock_hub.is_mirror = True

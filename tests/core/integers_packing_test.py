@@ -39,6 +39,7 @@ def packings(draw):
     return np.array(codes, np.int8).reshape(shape), bits, axis
 
 
+@pytest.mark.release
 @given(packings())
 @settings(max_examples=40)
 def test_packing_follows_the_bit_stream_and_round_trips(packing):
@@ -51,6 +52,7 @@ def test_packing_follows_the_bit_stream_and_round_trips(packing):
     np.testing.assert_array_equal(unpacked, codes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", integers.BITS)
 def test_every_code_survives_at_every_place_of_a_group(bits):
     low, high = code_range(bits)
@@ -62,6 +64,7 @@ def test_every_code_survives_at_every_place_of_a_group(bits):
     np.testing.assert_array_equal(integers.unpack(packed, bits, codes.shape), codes)
 
 
+@pytest.mark.slow
 def test_documented_layout():
     def pack(codes, bits):
         return integers.pack(np.array(codes), bits, axis=-1).tolist()
@@ -73,6 +76,7 @@ def test_documented_layout():
     assert pack([-1], 3) == [0b111, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bits", "length", "count"),
     [(4, 640, 320), (4, 641, 321), (4, 0, 0), (2, 641, 161), (3, 640, 240), (3, 641, 243)],
@@ -84,6 +88,7 @@ def test_bytes_along_the_contraction_axis(bits, length, count):
     assert integers.unpack(packed, bits, (2, length, 3)).shape == (2, length, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [np.int32, np.int64, np.float32, np.float64, jnp.bfloat16])
 @pytest.mark.parametrize("to_array", [np.asarray, jnp.asarray])
 def test_packs_whole_numbers_of_any_dtype(to_array, dtype, float64):
@@ -92,12 +97,14 @@ def test_packs_whole_numbers_of_any_dtype(to_array, dtype, float64):
     np.testing.assert_array_equal(packed, integers.pack(codes, 4))
 
 
+@pytest.mark.slow
 def test_no_codes():
     packed = integers.pack(np.zeros((8, 0), np.int8), 4)
     assert packed.shape == (4, 0)
     assert integers.unpack(packed, 4, (8, 0)).shape == (8, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", integers.BITS)
 def test_packing_jits_once_maps_and_holds_no_int4(bits):
     traces = []
@@ -121,6 +128,7 @@ def test_packing_jits_once_maps_and_holds_no_int4(bits):
     assert (packed.dtype, unpacked.dtype) == (jnp.uint8, jnp.int8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", integers.BITS)
 def test_packed_codes_survive_a_file(bits, tmp_path):
     codes = random_codes(0, bits, (9, 5))
@@ -132,6 +140,7 @@ def test_packed_codes_survive_a_file(bits, tmp_path):
     np.testing.assert_array_equal(integers.unpack(loaded, bits, codes.shape), codes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to_array", [np.asarray, jnp.asarray])
 @pytest.mark.parametrize("bits", integers.BITS)
 def test_refuses_codes_out_of_range(bits, to_array):
@@ -148,6 +157,7 @@ def test_refuses_codes_that_are_no_whole_numbers(wrong):
         integers.pack(np.array([1.0, wrong], np.float32), 4, axis=-1)
 
 
+@pytest.mark.slow
 def test_refuses_wrong_layouts():
     codes = np.zeros((4, 3), np.int8)
     packed = integers.pack(codes, 4)

@@ -18,6 +18,7 @@ def multiply(x, w):
     return np.matmul(np.asarray(x).astype(np.int64), np.asarray(w).astype(np.int64))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bounds", "dtype", "longest"),
     [
@@ -51,6 +52,7 @@ def test_refuses_bounds_that_a_dtype_does_not_hold(bounds, dtype, message):
         integers.max_contraction(*bounds, dtype)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", DTYPES)
 @pytest.mark.parametrize("bits", [2, 3, 4])
 def test_products_are_exact(bits, dtype):
@@ -64,6 +66,7 @@ def test_products_are_exact(bits, dtype):
     np.testing.assert_array_equal(found, multiply(x, w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", DTYPES)
 @pytest.mark.parametrize("bounds", [(64, 64), (127, 32), (7, 7)])
 def test_products_are_exact_up_to_the_bound(bounds, dtype):
@@ -79,6 +82,7 @@ def test_products_are_exact_up_to_the_bound(bounds, dtype):
         assert found[0, 0] == 2**24
 
 
+@pytest.mark.slow
 def test_float32_products_of_wide_codes_are_exact():
     # 12-bit operands, more digits than bfloat16 or TF32 hold.
     x = np.random.default_rng(0).integers(-4095, 4095, (3, 4096), endpoint=True).astype(np.float32)
@@ -90,6 +94,7 @@ def test_float32_products_of_wide_codes_are_exact():
     assert "HIGHEST" in str(jaxpr)
 
 
+@pytest.mark.slow
 def test_bfloat16_and_int8_reach_the_ends_of_their_ranges():
     x = np.array([[256, -256, 255, 129]], np.float32)
     found = integers.integer_matmul(x, x.T, max_abs_x=256, max_abs_w=256, dtype=jnp.bfloat16)
@@ -102,6 +107,7 @@ def test_bfloat16_and_int8_reach_the_ends_of_their_ranges():
     np.testing.assert_array_equal(found, multiply(x, x.T).astype(np.float32))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("x_dtype", "w_dtype"), [*itertools.pairwise((*DTYPES, DTYPES[0]))])
 @pytest.mark.parametrize("dtype", DTYPES)
 def test_operands_of_any_dtype(x_dtype, w_dtype, dtype):
@@ -113,6 +119,7 @@ def test_operands_of_any_dtype(x_dtype, w_dtype, dtype):
     np.testing.assert_array_equal(found, multiply(x, w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("x_shape", "w_shape"),
     [((9,), (9, 2)), ((2, 3, 9), (9, 2)), ((3, 9), (4, 9, 2)), ((2, 1, 3, 9), (4, 9, 2))],
@@ -123,6 +130,7 @@ def test_leading_axes_broadcast(x_shape, w_shape):
     np.testing.assert_array_equal(found, multiply(x, w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", DTYPES)
 def test_products_jit_once_and_map(dtype):
     traces = []
@@ -140,6 +148,7 @@ def test_products_jit_once_and_map(dtype):
     np.testing.assert_array_equal(mapped[0], multiply(x, w))
 
 
+@pytest.mark.slow
 def test_gradients_in_float32_are_those_of_a_dot():
     generator = np.random.default_rng(0)
     x, w, cotangent = (
@@ -155,6 +164,7 @@ def test_gradients_in_float32_are_those_of_a_dot():
     assert not jax.grad(lambda x: product(x, w, jnp.int8).sum())(x).any()
 
 
+@pytest.mark.slow
 def test_refuses_contractions_that_may_round():
     def product(length, dtype, bound):
         x = jax.ShapeDtypeStruct((1, length), jnp.int8)
@@ -179,6 +189,7 @@ def test_refuses_contractions_that_may_round():
             product(longest + 1, dtype, bound)
 
 
+@pytest.mark.slow
 def test_capabilities_on_this_back_end():
     found = integers.capabilities()
     assert list(found) == ["float32", "bfloat16", "int8", "int4"]
@@ -191,6 +202,7 @@ def test_capabilities_on_this_back_end():
     assert inside == [found]
 
 
+@pytest.mark.slow
 def test_a_rounding_product_is_no_capability(monkeypatch):
     def rounding_matmul(x, w, dtype):
         return jnp.matmul(x.astype(jnp.float16), w.astype(jnp.float16)).astype(jnp.float32)

@@ -84,6 +84,7 @@ def packages(monkeypatch):
     monkeypatch.setattr(clusters.K8sCluster, "_namespace", lambda: "default")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.usefixtures("packages")
 @pytest.mark.parametrize("launcher", VARIABLES)
 def test_a_launcher_names_the_processes(launcher, state, monkeypatch):
@@ -95,6 +96,7 @@ def test_a_launcher_names_the_processes(launcher, state, monkeypatch):
     assert state.client.connect.called
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("packages")
 @pytest.mark.parametrize("launcher", ["slurm", "ompi", "k8s"])
 def test_without_its_variables_a_launcher_is_refused(launcher, state):

@@ -24,6 +24,7 @@ def test_how_alike_gradients_are_is_not_measured_of_updates():
         compression.check(LearnersConfig(algorithm="ssgd", diagnose_every=5))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", get_args(TopologyName))
 def test_learners_mix_over_the_graph_of_that_name(name):
     graph = LearnersConfig(number=8, topology=name).build()

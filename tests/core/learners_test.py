@@ -27,6 +27,7 @@ def shift(x):
     return jax.lax.ppermute(x, "learner", [(0, 1), (1, 2), (2, 0)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_learners_see_slices_and_each_other(engine):
     def function(tree, offset):
@@ -41,6 +42,7 @@ def test_learners_see_slices_and_each_other(engine):
     np.testing.assert_array_equal(result["same"], np.zeros((3, 3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_axis_has_the_name_asked_for(engine):
     run = learners.parallelize(
@@ -49,6 +51,7 @@ def test_the_axis_has_the_name_asked_for(engine):
     np.testing.assert_array_equal(run(jnp.arange(4)), [6, 6, 6, 6])
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 def test_what_was_placed_compiles_once(engine):
     compiled = []
@@ -69,6 +72,7 @@ def test_what_was_placed_compiles_once(engine):
         jax.monitoring.unregister_event_duration_listener(listen)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_random_keys_are_arguments_and_results(engine):
     def function(key):
@@ -83,6 +87,7 @@ def test_random_keys_are_arguments_and_results(engine):
         np.testing.assert_array_equal(draws[i], draw)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_gradients_are_those_of_each_learner(engine):
     """Never their sum: neither for a learner's own parameters nor for those it closes over."""
@@ -102,6 +107,7 @@ def test_gradients_are_those_of_each_learner(engine):
     np.testing.assert_allclose(closed_over, 2.0 * np.square(data), rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_gradients_through_collectives_agree(engine):
     def function(x):
@@ -113,6 +119,7 @@ def test_gradients_through_collectives_agree(engine):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_loops_may_start_from_constants(engine):
     """As recurrent layers do; the types of `shard_map` tell constants from learners' values."""
@@ -126,6 +133,7 @@ def test_loops_may_start_from_constants(engine):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_traces_once_and_donates(engine):
     traces = []
@@ -145,6 +153,7 @@ def test_traces_once_and_donates(engine):
     assert not y.is_deleted()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", DEVICE_ENGINES)
 def test_learner_i_lives_on_device_i(engine):
     devices = jax.devices()[:1:-1]  # The last ones first.
@@ -167,6 +176,7 @@ def test_replicate_and_average_undo_each_other():
     np.testing.assert_allclose(mean["y"], 0.7, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_each_learner_gets_a_random_key_of_its_own():
     keys = learners.replicate(
         {"one": jax.random.key(3), "two": jax.random.split(jax.random.key(4))}, 3
@@ -176,12 +186,14 @@ def test_each_learner_gets_a_random_key_of_its_own():
     assert len(np.unique(drawn, axis=0)) == 9
 
 
+@pytest.mark.slow
 def test_counters_and_keys_are_those_of_the_first_learner():
     keys = jax.random.split(jax.random.key(0), 2)
     found = learners.average({"step": jnp.array([4, 4]), "key": keys, "w": jnp.array([1.0, 2.0])})
     assert (found["step"], found["key"], found["w"]) == (4, keys[0], 1.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_static_arguments(engine):
     def function(x, name, y, power):
@@ -191,6 +203,7 @@ def test_static_arguments(engine):
     np.testing.assert_array_equal(run(jnp.ones(3), "sum", jnp.arange(3), 2)["sum"], [1, 2, 5])
 
 
+@pytest.mark.slow
 def test_changes_of_a_module_must_be_returned(nnx):
     def step(model, x):
         gradients = nnx.grad(lambda model: jnp.sum(model(x)))(model)
@@ -206,17 +219,20 @@ def test_changes_of_a_module_must_be_returned(nnx):
         learners.parallelize(step, 2)(model, jnp.ones((2, 1, 3)))
 
 
+@pytest.mark.slow
 def test_average_accumulates_in_float32():
     x = jnp.asarray([256.0] + [1.0] * 255, jnp.bfloat16)  # A bfloat16 sum would stay at 256.
     expected = jnp.asarray(511.0 / 256.0, jnp.bfloat16)
     np.testing.assert_array_equal(learners.average(x), expected)
 
 
+@pytest.mark.slow
 def test_average_takes_learners_from_devices():
     run = learners.parallelize(lambda x: x + 1.0, 4, engine="shard_map")
     np.testing.assert_array_equal(learners.average(run(jnp.arange(4.0))), 2.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "spreads"), [(1, False), (2, True), (9, False)])
 def test_auto_takes_devices_where_there_are_enough(number, spreads):
     run = learners.parallelize(lambda x: x + 1, number, engine="auto")
@@ -239,6 +255,7 @@ def draw(n):
     return params, inputs, step
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 @pytest.mark.parametrize("is_set", [False, True])
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
@@ -288,6 +305,7 @@ def test_too_few_devices_name_the_remedy(engine):
         learners.parallelize(shift, 9, engine=engine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_learners", [0, -1])
 @pytest.mark.parametrize("engine", ENGINES)
 def test_learners_are_at_least_one(engine, num_learners):
@@ -295,6 +313,7 @@ def test_learners_are_at_least_one(engine, num_learners):
         learners.parallelize(shift, num_learners, engine=engine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("shape", [(4, 2), ()])
 def test_leaves_without_the_axis_of_learners_are_named(engine, shape):
@@ -328,7 +347,7 @@ def run_together(results, address, time_limit=120.0):
         pytest.fail(f"The processes ended with {codes} (None: killed at the limit).\n{output}")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("num_processes", [2, 4])
 def test_processes_train_as_the_simulation_does(num_processes, tmp_path, free_address):
     results = [tmp_path / f"process_{i}.npz" for i in range(num_processes)]

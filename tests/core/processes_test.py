@@ -92,6 +92,7 @@ def test_two_processes_survive_signals_and_end_as_one_does(tmp_path, free_addres
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "match"),
     [
@@ -135,7 +136,7 @@ training.fit(step, state, batches, run_folder=sys.argv[1], num_steps=9, checkpoi
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_metrics_are_gathered_and_a_stalled_process_ends_the_run(tmp_path, free_address):
     environment = os.environ | {"JAX_PLATFORMS": "cpu", "JAX_NUM_CPU_DEVICES": "1"}
     command, address = [sys.executable, "-c", STALLING, str(tmp_path)], free_address()

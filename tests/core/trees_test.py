@@ -19,6 +19,7 @@ TREE = {
 }
 
 
+@pytest.mark.slow
 def test_shapes_and_dtypes_are_those_of_the_tree(key):
     found = normal_like(key, TREE)
     assert jax.tree.map(jnp.shape, found) == jax.tree.map(jnp.shape, TREE)
@@ -26,6 +27,7 @@ def test_shapes_and_dtypes_are_those_of_the_tree(key):
     assert normal_like(key, {}) == {}
 
 
+@pytest.mark.slow
 def test_numbers_are_standard_normal_and_differ_between_leaves(key):
     found = normal_like(key, [jnp.zeros((50, 20)), jnp.zeros((20, 50))])
     first, second = (np.asarray(x).ravel() for x in found)
@@ -33,6 +35,7 @@ def test_numbers_are_standard_normal_and_differ_between_leaves(key):
     assert abs(np.corrcoef(first, second)[0, 1]) < 0.1
 
 
+@pytest.mark.slow
 def test_keys_decide_also_under_jit(key):
     found = normal_like(key, TREE)
     compiled = jax.jit(normal_like)(key, TREE)
@@ -42,12 +45,14 @@ def test_keys_decide_also_under_jit(key):
     assert (np.asarray(found["kernel"]) != np.asarray(other["kernel"])).all()
 
 
+@pytest.mark.slow
 def test_numbers_are_as_wide_as_the_widest(key):
     with jax.enable_x64(True):
         found = normal_like(key, [jnp.zeros(4, jnp.float64), jnp.zeros(4, jnp.float32)])
     assert [x.dtype for x in found] == [jnp.float64, jnp.float32]
 
 
+@pytest.mark.slow
 def test_integers_are_refused(key):
     with pytest.raises(ValueError, match="float"):
         normal_like(key, {"codes": jnp.zeros(3, jnp.int8)})
@@ -58,6 +63,7 @@ class State(NamedTuple):
     moments: dict
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tree", "expected"),
     [
@@ -89,6 +95,7 @@ def test_join_is_the_name_of_a_path_of_jax():
     }
 
 
+@pytest.mark.slow
 def test_is_leaf_stops_the_descent():
     tensor = Quantized(jnp.ones((2, 3)), jnp.asarray(0.5), 4, 7)
     tree = {"kernel": tensor, "bias": 1.0}

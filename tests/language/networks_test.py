@@ -17,6 +17,7 @@ from gossamer.language.networks import (
 )
 
 
+@pytest.mark.release
 def test_attention_is_that_of_the_paper(float64, key):
     x, y = jax.random.normal(key, (2, 3, 6)), jax.random.normal(key, (2, 4, 6))
     visible = jnp.array([[[True, True, False, True]], [[True, False, False, False]]])
@@ -41,6 +42,7 @@ def test_attention_is_that_of_the_paper(float64, key):
         np.testing.assert_allclose(found[row], expected, rtol=1e-10)
 
 
+@pytest.mark.release
 def test_a_layer_has_its_parts_beside_each_other(key):
     x, valid = jnp.ones((1, 3, 4)), jnp.ones((1, 3), bool)
     params = EncoderLayer(4, 2, 5).init(key, x, valid)["params"]
@@ -48,6 +50,7 @@ def test_a_layer_has_its_parts_beside_each_other(key):
     assert set(params) == dense | {"attention_norm", "output_norm"}
 
 
+@pytest.mark.slow
 def test_activations_are_as_asked(key):
     x = jnp.array([[-1.0, 2.0]])
     model = FeedForward(2, 3, jax.nn.relu)
@@ -87,7 +90,7 @@ def encode(p, ids):
     return norm(x + dense(wide, layer["contract"]), layer["output_norm"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_numpy_agrees(float64, key):
     model = Encoder(CONFIG, 9)
     params = jax.jit(model.init)(key, jnp.asarray(IDS))["params"]
@@ -104,6 +107,7 @@ def test_numpy_agrees(float64, key):
         np.testing.assert_allclose(pooled, expected.mean(0), rtol=1e-8, atol=1e-8)
 
 
+@pytest.mark.release
 def test_padding_does_not_matter(key):
     model = Classifier(CONFIG, 9, 3)
     params = jax.jit(model.init)(key, jnp.asarray(IDS))["params"]
@@ -114,6 +118,7 @@ def test_padding_does_not_matter(key):
     np.testing.assert_allclose(single, whole[0], rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.release
 def test_packed_texts_do_not_see_each_other(key):
     encoder = Encoder(EncoderConfig(layers=1, size=8, heads=2, hidden=8), 20)
     apart = np.array([[2, 7, 9, 3], [2, 5, 3, 0]])

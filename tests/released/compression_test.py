@@ -46,6 +46,7 @@ def write(release, names=("scalecom", "power_sgd")):
         np.savez(folder / "six_steps.npz", **advance(advance(first))[0])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("archive", "release", "name", "residuals"),
     [

@@ -47,6 +47,7 @@ def test_recognizers_read_the_same(model, expected):
     assert scores[0] == pytest.approx(scores[1], abs=0.05 if "trunk" in model else 1.5e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("expected")
 def test_recordings_stay_prepared():
     prepared = set(Path("cache").rglob("*"))
@@ -62,7 +63,7 @@ def test_classifiers_of_texts_predict_the_same(expected):
     np.testing.assert_allclose(write_archive.measure_bert(), expected["bert"], **ROUNDING)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.filterwarnings("ignore:the model is sure of the labels of only")  # after two steps
 def test_an_index_is_used_as_it_is(release, unpack, capsys):
     unpack(release, odd=False)
@@ -81,7 +82,6 @@ def test_an_index_is_used_as_it_is(release, unpack, capsys):
     np.testing.assert_allclose(influence, before, atol=1e-3 * np.abs(before).max())
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("expected")
 @pytest.mark.parametrize("run", ["vision", "numbers"])
 def test_networks_score_the_same(run):
@@ -90,6 +90,7 @@ def test_networks_score_the_same(run):
     assert read_json(f"runs/{run}/result.json")["loss"] == pytest.approx(before, rel=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("expected")
 def test_a_language_model_scores_the_same_also_from_its_checkpoint():
     folders = [Path("runs/language-model"), Path("runs/language-model-stopped")]
@@ -104,7 +105,7 @@ def test_a_language_model_scores_the_same_also_from_its_checkpoint():
         assert perplexity.label == pytest.approx(before, rel=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.usefixtures("expected")
 @pytest.mark.filterwarnings("ignore::UserWarning")  # advice on so few measurements
 def test_a_transition_is_read_from_its_parts():
@@ -118,13 +119,14 @@ def test_a_transition_is_read_from_its_parts():
     np.testing.assert_allclose(after, before, **ROUNDING)
 
 
+@pytest.mark.slow
 def test_the_merged_weights_of_whisper_give_the_same_logits(release, unpack):
     unpack(f"whisper-{release}")
     released = read_json("expected.json")["logits"]
     np.testing.assert_allclose(write_archive.measure_whisper(), released, atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1)
 def test_whisper_transcribes_the_same_in_four_bits(release, unpack):
     unpack(f"whisper-{release}")
     released = read_json("expected.json")["result"]

@@ -24,6 +24,7 @@ def read_result(run):
     return json.loads(Path("runs", run, "result.json").read_text())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "options"),
     [
@@ -55,6 +56,7 @@ def test_networks_score_the_same(run):
     assert read_result(run)["loss"] == pytest.approx(before["loss"], rel=1e-5)
 
 
+@pytest.mark.slow
 def test_a_classifier_of_texts_scores_the_same():
     model, test = classifier.load("runs/phrases"), data.load_corpus("phrases").test
     found = classifier.predict(model, [each.text for each in test]).argmax(1)
@@ -62,6 +64,7 @@ def test_a_classifier_of_texts_scores_the_same():
     assert accuracy == pytest.approx(read_result("phrases")["accuracy"])
 
 
+@pytest.mark.slow
 def test_a_run_ends_from_its_checkpoint(commands):
     folder, expected = Path("runs/language-model"), read_result("language-model")["perplexity"]
     labels = sentences.encode(

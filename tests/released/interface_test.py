@@ -104,6 +104,7 @@ def test_the_changelog_tells_of_each_upgrade():
         assert f"`{fault.partition(':')[0]}`" in changes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_options(release, capsys):
     commands = interface.read(f"options-{release}.txt.gz")
@@ -125,6 +126,7 @@ def understands(command: str, option: str, capsys) -> bool:
     return option not in unknown.split(", ")
 
 
+@pytest.mark.slow
 def test_options_are_understood_or_not(capsys):
     assert understands("spins", "--seed", capsys)
     assert understands("spins", "--no-list", capsys)
@@ -133,6 +135,7 @@ def test_options_are_understood_or_not(capsys):
     assert not understands("evaluate", "--tuna", capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("now", "reason"),
     [

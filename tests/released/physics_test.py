@@ -8,6 +8,7 @@ from gossamer.cli.main import main
 from gossamer.physics.spins.study import study
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:the run in .* continues under other versions:UserWarning")
 @pytest.mark.parametrize(
     ("archive", "options", "following", "temperature"),

@@ -15,7 +15,7 @@ RUNS = [
     ("speech", "speech"),
     ("speech", "hybrid"),
     ("speech", "language-model"),
-    pytest.param("vision", "vision", marks=pytest.mark.slow),
+    ("vision", "vision"),
     ("language", "phrases"),
     ("translation", "numbers"),
 ]
@@ -26,7 +26,6 @@ def read_losses(run):
     return [row["loss"] for row in metrics.read_log(Path("runs", run, stage)) if "loss" in row]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("archive", "run"), RUNS)
 def test_interrupted_runs_end_like_others(archive, run, unpack, commands):
     unpack(archive)

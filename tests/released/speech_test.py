@@ -19,6 +19,7 @@ def unpacked(unpack):
     unpack("speech")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expected", "options"),
     [
@@ -48,6 +49,7 @@ def test_recordings_stay_prepared_and_give_the_same_lists():
     assert alternatives.read("again.jsonl") == alternatives.read("alternatives.jsonl")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", ["speech-stopped", "hybrid-stopped", "speech"])
 def test_lists_without_splits_stay_split_by_texts(run):
     """The release split them by a hash of the text, as runs of today do not."""
@@ -73,6 +75,7 @@ def test_interrupted_run_without_barrier(commands):
     assert [row["updates"] for row in log if "updates" in row] == [2, 4]  # of both learners
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", ["language-model", "language-model4"])
 def test_language_models_score_the_same(run):
     result = json.loads(Path("runs", run, "result.json").read_text())

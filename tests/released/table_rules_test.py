@@ -71,6 +71,7 @@ def test_comments_and_repeated_headers_stay_rows_for_0_3_0():
     assert cells_of("a.csv", CURRENT_RULES) == [{"id": "1", "text": "good"}]
 
 
+@pytest.mark.slow
 def test_the_first_sheet_stays_that_of_0_3_0_though_hidden():
     book = openpyxl.Workbook()
     for title in ("hidden", "visible"):
@@ -82,6 +83,7 @@ def test_the_first_sheet_stays_that_of_0_3_0_though_hidden():
     assert cells_of("a.xlsx", CURRENT_RULES) == [{"text": "visible"}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", READ)
 def test_runs_of_classifiers(release):
     stored = {"0.3.0": {"columns": COLUMNS_OF_0_3}, "today": run_folder.as_json(LanguageRun())}
@@ -90,6 +92,7 @@ def test_runs_of_classifiers(release):
     assert [(row.text, row.label) for row in rows if row.split == "train"] == READ[release]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", READ)
 def test_runs_of_translators(release):
     stored = {"0.3.0": {"source_column": None}, "today": run_folder.as_json(PairsConfig())}
@@ -97,6 +100,7 @@ def test_runs_of_translators(release):
     assert list(experiment._load(PairsConfig("pairs.tsv"), RUN).train) == READ[release]
 
 
+@pytest.mark.slow
 def test_the_training_texts_of_a_fine_tuned_model():
     classes = sorted(label for _, label in READ["0.3.0"])
     texts = [data.Text("", text, classes.index(label)) for text, label in READ["0.3.0"]]

@@ -38,6 +38,7 @@ def errors(text):
     return gossamer.speech.word_error_rate([TEXT], [text]).rate
 
 
+@pytest.mark.sampled(1, 1)
 def test_words_have_times_and_confidences(recognizer):
     found = recognizer.transcribe(PATH)
     assert errors(found.text) < 0.25
@@ -46,6 +47,7 @@ def test_words_have_times_and_confidences(recognizer):
     assert found == recognizer.transcribe(SAMPLES, RATE)
 
 
+@pytest.mark.sampled(1, 1)
 def test_alignment_finds_the_words(recognizer):
     found = recognizer.align(PATH, "Please enter your password, followed by the pound key.")
     assert [word.text for word in found.words] == TEXT.split()
@@ -58,6 +60,7 @@ def test_alignment_finds_the_words(recognizer):
         recognizer.align(SAMPLES, f"{TEXT} " * 40, RATE)
 
 
+@pytest.mark.sampled(1)
 def test_another_text_gets_a_warning(recognizer, no_speech):
     with pytest.warns(UserWarning, match="the text does not fit the audio"):
         recognizer.align(PATH, "the number is not in service today")
@@ -65,10 +68,12 @@ def test_another_text_gets_a_warning(recognizer, no_speech):
         recognizer.align(no_speech["hiss"], "hello", RATE)
 
 
+@pytest.mark.sampled(2, 2)
 def test_no_words_without_speech(recognizer, no_speech):
     assert not any(recognizer.transcribe(samples, RATE).words for samples in no_speech.values())
 
 
+@pytest.mark.sampled(1, 1)
 def test_a_stream_that_never_ends_gives_each_utterance_at_its_pause(recognizer):
     turn = np.concatenate([SAMPLES, np.zeros(RATE, np.float32)])
     given = []
@@ -82,6 +87,7 @@ def test_a_stream_that_never_ends_gives_each_utterance_at_its_pause(recognizer):
     assert errors(" ".join(x.text for x in words if x.start > len(turn) / RATE - 0.5)) < 0.35
 
 
+@pytest.mark.slow
 def test_samples_of_other_types_rates_and_channels(prompts):
     text = prompts.transcribe(PATH).text
     assert prompts.transcribe((SAMPLES * 32768).astype(np.int16), RATE).text == text
@@ -92,6 +98,7 @@ def test_samples_of_other_types_rates_and_channels(prompts):
     assert prompts.transcribe(SAMPLES[:0], RATE).segments == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("audio", "rate", "message"),
     [
@@ -109,6 +116,7 @@ def test_audio_that_would_be_misread_is_refused(prompts, audio, rate, message):
         prompts.transcribe(audio, rate)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "options", "message"),
     [
@@ -127,6 +135,7 @@ def test_bad_models_and_options_are_refused_at_once(model, options, message):
         gossamer.speech.load(model, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["hybrid", "prompts"])
 def test_a_folder_of_recordings_does_not_hide_a_bundled_model(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -134,6 +143,7 @@ def test_a_folder_of_recordings_does_not_hide_a_bundled_model(name, tmp_path, mo
     assert errors(gossamer.speech.load(name).transcribe(PATH).text) < 0.25
 
 
+@pytest.mark.slow
 def test_the_command_gives_the_same_words(capsys):
     found = gossamer.speech.load("prompts", beam=4).transcribe(PATH)
     assert (
@@ -144,6 +154,7 @@ def test_the_command_gives_the_same_words(capsys):
     assert printed == [round(word.confidence, 3) for word in found.words]
 
 
+@pytest.mark.slow
 def test_beam_of_a_hybrid_is_its_threshold_with_a_warning():
     with pytest.warns(UserWarning, match="write `graph_beam`") as caught:
         old = gossamer.speech.load("hybrid", beam=9)
@@ -161,6 +172,7 @@ def call(tmp_path_factory):
     return path
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("form", ["txt", "srt", "vtt", "tsv", "jsonl", "ctm"])
 def test_python_writes_what_the_command_does(prompts, call, form, tmp_path, capsys):
     command = ["transcribe", "--pretrained=prompts", "--line-length=20", f"--format={form}"]
@@ -171,6 +183,7 @@ def test_python_writes_what_the_command_does(prompts, call, form, tmp_path, caps
     assert (tmp_path / f"call.{form}").read_text() == printed
 
 
+@pytest.mark.slow
 def test_corrected_words_reach_the_subtitles(prompts):
     transcription = prompts.transcribe(PATH)
     words = transcription.segments[0].words
@@ -179,6 +192,7 @@ def test_corrected_words_reach_the_subtitles(prompts):
     assert dataclasses.replace(transcription, segments=[]).format("vtt") == "WEBVTT\n\n"
 
 
+@pytest.mark.slow
 def test_bad_formats_write_nothing(prompts, tmp_path):
     transcription = prompts.transcribe(PATH)
     with pytest.raises(ValueError, match=r"one of txt, srt.*got 'docx'"):
@@ -188,6 +202,7 @@ def test_bad_formats_write_nothing(prompts, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("name", "options"), [("prompts", {"beam": 4}), ("hybrid", {})])
 def test_nbest_lists_are_those_of_the_command(name, options, call, capsys):
     flags = [f"--{option}={value}" for option, value in options.items()]
@@ -199,6 +214,7 @@ def test_nbest_lists_are_those_of_the_command(name, options, call, capsys):
     assert transcription.text.startswith(transcription.alternatives[0].text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -213,6 +229,7 @@ def test_bad_options_of_a_call_are_refused(prompts, options, message):
         prompts.transcribe(PATH, **options)
 
 
+@pytest.mark.slow
 def test_file_objects(prompts):
     expected = prompts.transcribe(PATH)
     assert prompts.transcribe(io.BytesIO(PATH.read_bytes())) == expected
@@ -242,6 +259,7 @@ def toy():
     return gossamer.speech.SpeechRecognizer(engine, vad=False), sizes
 
 
+@pytest.mark.slow
 def test_a_language_holds_for_one_call(toy):
     recognizer, _ = toy
     assert recognizer.transcribe(PATH, language="DE").text == "de"

@@ -67,6 +67,7 @@ def audit_search(source_policy):
     )
 
 
+@pytest.mark.slow
 def test_every_product_of_the_search_is_of_codes():
     products = audit_search(POLICY).products
     # The features are computed in float: Fourier transform and mel filters.
@@ -103,6 +104,7 @@ def test_every_product_of_the_search_is_of_codes():
     assert len(bits) == 17
 
 
+@pytest.mark.slow
 def test_a_language_model_in_float_is_found():
     with pytest.raises(ValueError, match=r"layer_1/kernel \(float\)"):
         audit_search(None)

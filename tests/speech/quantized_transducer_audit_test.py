@@ -71,6 +71,7 @@ def quantized(variables, after=lambda codes: codes):
     return {**variables, "params": jax.eval_shape(codes, variables["params"])}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [lambda codes: codes, deploy], ids=["training", "deployed"])
 def test_every_product_of_a_transducer_has_four_bits(after):
     transducer, variables, arguments = model(POLICY)
@@ -92,6 +93,7 @@ def test_every_product_of_a_transducer_has_four_bits(after):
     assert f"  {sum(MACS.values()):,}  " in table(found)
 
 
+@pytest.mark.slow
 def test_parts_are_audited_alone():
     transducer, variables, (features, paddings, _) = model(POLICY)
 
@@ -113,6 +115,7 @@ def test_parts_are_audited_alone():
         audit_encoder(others - {"output/kernel"})
 
 
+@pytest.mark.slow
 def test_a_transducer_without_the_policy_raises():
     transducer, variables, arguments = model(None)
     with pytest.raises(ValueError, match=r"encoder_1/input.*encoder_1/hidden.*output/input"):
@@ -125,12 +128,14 @@ def test_a_transducer_without_the_policy_raises():
         )
 
 
+@pytest.mark.slow
 def test_a_transducer_in_float_raises():
     transducer, variables, arguments = model(POLICY)
     with pytest.raises(ValueError, match=r"embedding.*, encoder_1/kernel \(float\)"):
         audit(transducer.apply, variables, *arguments, policy=POLICY, params=variables["params"])
 
 
+@pytest.mark.slow
 def test_compression_of_a_transducer():
     _, variables, _ = model(POLICY)
     report = compression_report(quantized(variables, deploy)["params"])

@@ -32,6 +32,7 @@ def test_other_languages_keep_their_letters_in_form_c():
     assert text.normalize("नमस्ते।", language="hi") == "नमस्ते"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("language", ["en", "tr"])
 @given(raw=st.text())
 def test_normalized_text_is_a_fixed_point(language, raw):
@@ -48,6 +49,7 @@ def test_digits_are_spelled_one_by_one():
     assert text.spell_digits("none") == "none"
 
 
+@pytest.mark.slow
 @given(st.lists(st.text(st.characters(codec="utf-8"), min_size=1), min_size=1))
 def test_vocabulary_round_trip(texts):
     vocabulary = text.Vocabulary.of(texts)

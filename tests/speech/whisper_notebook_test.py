@@ -11,6 +11,7 @@ from ..notebooks_test import WHISPER, assert_runs
 pytestmark = [pytest.mark.checkout, pytest.mark.slow]
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("whisper_first_call")
 def test_notebook_runs(tmp_path, monkeypatch):
     shutil.copytree(quantized_weights.cache_dir(), tmp_path / "cache")

@@ -5,6 +5,7 @@ import gossamer
 from gossamer.speech import _written
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("written", "first", "other"),
     [
@@ -24,7 +25,7 @@ def test_readings(written, first, other):
     assert other in readings
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("model", ["english", "english-transducer"])
 @pytest.mark.parametrize(
     ("written", "said"), [("$25", "20 5 dollars"), ("3,400", "3 thousand 4 hundred")]

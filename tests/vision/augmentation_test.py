@@ -38,6 +38,7 @@ def test_without_a_generator_a_small_image_is_in_the_middle():
     np.testing.assert_array_equal(augmentation.shift(x, 8, 3, None), expected)
 
 
+@pytest.mark.slow
 def test_random_parts_have_the_area_and_stay_inside(generator):
     ramp = np.broadcast_to(np.arange(100, dtype=np.uint8)[None, :, None], (80, 100, 3))
     widths = []

@@ -26,6 +26,7 @@ def pictures(tmp_path):
     return folder
 
 
+@pytest.mark.slow
 def test_the_bundled_images():
     found = data.open_data("fashion")
     assert (len(found.train), len(found.test)) == (6000, 2000)
@@ -41,6 +42,7 @@ def test_the_bundled_images():
     assert "Zalando" in found.attribution
 
 
+@pytest.mark.slow
 def test_no_bundled_image_is_in_both_splits():
     found = data.fashion()
     digests = [
@@ -50,6 +52,7 @@ def test_no_bundled_image_is_in_both_splits():
     assert not digests[0] & digests[1]
 
 
+@pytest.mark.slow
 def test_a_folder_of_images(pictures, tmp_path):
     found = data.open_data(str(pictures), data_dir=tmp_path / "data")
     assert found.class_names == ("cat", "dog")
@@ -65,6 +68,7 @@ def test_a_folder_of_images(pictures, tmp_path):
     np.testing.assert_array_equal(elsewhere.read(3), found.test.read(3))
 
 
+@pytest.mark.slow
 def test_small_images_are_decoded_once(pictures, tmp_path, monkeypatch):
     monkeypatch.setattr(records, "KEPT_BYTES", 6 * 20 * 24 * 3)  # six of the smallest
     read = data.open_data(str(pictures), data_dir=tmp_path / "data").train.read
@@ -73,6 +77,7 @@ def test_small_images_are_decoded_once(pictures, tmp_path, monkeypatch):
     assert read(1) is not read(1)
 
 
+@pytest.mark.slow
 def test_gray_images_and_those_with_transparency_come_in_color(tmp_path):
     for number, (mode, name) in enumerate((("L", "gray"), ("RGBA", "clear"), ("P", "few"))):
         for index in range(12):
@@ -86,6 +91,7 @@ def test_gray_images_and_those_with_transparency_come_in_color(tmp_path):
     assert len(found.test)  # split by their names
 
 
+@pytest.mark.slow
 def test_corrupt_images_are_refused_or_counted(pictures, tmp_path):
     whole = (pictures / "train/cat/0.png").read_bytes()
     (pictures / "train/cat/8.png").write_bytes(whole[: len(whole) // 2])
@@ -115,6 +121,7 @@ def test_folders_that_cannot_be_used_are_refused(pictures, tmp_path):
         data.folder(pictures, on_error="ignore")
 
 
+@pytest.mark.slow
 def test_named_data_sets_are_those_of_tensorflow_datasets(pictures, tmp_path, monkeypatch):
     rows = records.list_images(pictures)
 
@@ -138,7 +145,7 @@ def test_named_data_sets_are_those_of_tensorflow_datasets(pictures, tmp_path, mo
 )
 def test_what_cannot_be_prepared_names_the_remedy(error, remedy, tmp_path, monkeypatch):
     class Builder:
-        data_dir = tmp_path / "cifar10/3.0.2"
+        name, data_dir_root, data_dir = "cifar10", tmp_path, tmp_path / "cifar10/3.0.2"
 
         def is_prepared(self):
             return False

@@ -90,7 +90,7 @@ OPTIONS = """--model resnet18 --width 0.1 --data.size 8 --data.batch-size 8 --le
 --statistics-images 16 --optimizer.steps 2 --optimizer.learning-rate 1e-3 --log-every 1"""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_processes_are_one_run(tmp_path, free_address):
     address, folder = free_address(), tmp_path / "run"
     command = [sys.executable, "-c", START, "--cluster"]
@@ -122,6 +122,7 @@ def test_two_processes_are_one_run(tmp_path, free_address):
     assert result["loss"] == pytest.approx(log[-1]["validation/loss"], rel=0.01)
 
 
+@pytest.mark.slow
 def test_another_configuration_is_refused(run):
     folder, _ = run
     with pytest.raises(ValueError, match=r"learning_rate is 0.1 there and 0.2 here"):
@@ -130,6 +131,7 @@ def test_another_configuration_is_refused(run):
         )
 
 
+@pytest.mark.slow
 def test_scoring_again_gives_the_same(run):
     folder, score = run
     seconds = json.loads((folder / "result.json").read_text())["training_seconds"]
@@ -139,7 +141,7 @@ def test_scoring_again_gives_the_same(run):
         experiment.score_run(folder.parent)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_slice_passes_through_the_model(run):
     folder, _ = run
     images = data.fashion()
@@ -153,6 +155,7 @@ def test_a_slice_passes_through_the_model(run):
     assert study_results.measure(folder, experiment.PACKED, images) == found  # kept
 
 
+@pytest.mark.release
 def test_the_classifier_is_the_mean_of_averages_and_statistics(run):
     images = data.fashion()
     state = experiment.initial_state(CONFIG, images)

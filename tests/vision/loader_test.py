@@ -23,6 +23,7 @@ def take(stream, number):
     return [next(stream) for _ in range(number)]
 
 
+@pytest.mark.slow
 def test_every_epoch_is_a_new_order_of_all_images():
     stream = loader.batches(make(), batch_size=3, size=4, changes=PLAIN)
     found = take(stream, 9)
@@ -38,6 +39,7 @@ def test_every_epoch_is_a_new_order_of_all_images():
         assert batch["images"].dtype == batch["targets"].dtype == np.float32
 
 
+@pytest.mark.slow
 def test_batches_resume_where_they_stopped():
     options = {
         "batch_size": 4,
@@ -66,6 +68,7 @@ def test_large_images_are_cut_and_small_ones_are_framed():
         assert next(stream)["images"].shape == (2, 5, 5, 1)
 
 
+@pytest.mark.slow
 def test_half_of_the_images_are_mirrored():
     pixels = np.zeros((400, 1, 2, 1), np.uint8)
     pixels[:, :, 0] = 255

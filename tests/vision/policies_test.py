@@ -23,7 +23,7 @@ CONFIG = VisionConfig(
 IMAGES = jax.ShapeDtypeStruct((2, 32, 32, 3), jnp.float32)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["resnet18", "mobilenet_v2", "shufflenet", "vgg11_bn"])
 def test_every_product_is_in_the_bits_of_the_policy(name):
     policy = named_policy("int4")
@@ -53,6 +53,7 @@ def state(short_resnet):
     return experiment.initial_state(CONFIG, data.fashion(), calibrates=True)
 
 
+@pytest.mark.release
 def test_clips_are_calibrated_on_images(state):
     drawn = experiment.initial_state(CONFIG, data.fashion()).params["clips"]
     clips = state.params["clips"]
@@ -65,7 +66,7 @@ def test_clips_are_calibrated_on_images(state):
     assert high.item() > 0.5
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_training_in_four_bits_lowers_the_loss(state):
     network = models.create("resnet18", 10, width=0.1, policy=named_policy("int4"))
     loss, optimizer = recipe.loss_function(CONFIG, network), recipe.optimizer(CONFIG, None)
@@ -90,7 +91,7 @@ def test_training_in_four_bits_lowers_the_loss(state):
     assert moved.item() != 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_give_the_same_bits(state):
     policy = named_policy("int4")

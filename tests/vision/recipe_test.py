@@ -37,6 +37,7 @@ def batch():
     }
 
 
+@pytest.mark.slow
 def test_loss_is_the_cross_entropy_of_smoothed_targets(network, batch, key):
     config = replace(CONFIG, optimizer=replace(CONFIG.optimizer, label_smoothing=0.3))
     variables = jax.jit(network.init)(key, batch["images"])
@@ -66,6 +67,7 @@ def test_loss_is_the_cross_entropy_of_smoothed_targets(network, batch, key):
     jax.tree.map(close, found, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "expected"),
     [
@@ -82,6 +84,7 @@ def test_schedules(name, expected):
     assert float(without(0)) == pytest.approx(0.4)
 
 
+@pytest.mark.slow
 def test_update_is_momentum_with_decay_of_kernels_alone():
     options = OptimizerConfig(
         steps=10, learning_rate=0.5, schedule="constant", warmup=0.0, weight_decay=0.1, average=0.5

@@ -56,6 +56,7 @@ def test_comparison_says_where_it_does_not_help():
     )
 
 
+@pytest.mark.slow
 def test_slices_are_drawn(tmp_path):
     found = {"positions": [-1.0, 0.0, 1.0], "losses": [3.0, 0.5, 2.0]}
     first = ROWS[0]._replace(result=ROWS[0].result._replace(slice=found))
@@ -69,6 +70,7 @@ def test_nothing_is_drawn_where_nothing_was_measured(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_rates_of_one_batch_are_told_apart(monkeypatch):
     result = RunResult(0.5, 0.7, (), {"positions": [0.0, 1.0], "losses": [0.5, 2.0]})
     rows = [Row("net", 32, rate, name, 0, result) for rate in (0.1, 0.2) for name in "AB"]

@@ -57,6 +57,7 @@ def test_the_grid_has_every_setting_once_before_seeds_repeat():
     assert runs[0].name == "resnet18-ssgd-b1-r1-s0"
 
 
+@pytest.mark.slow
 def test_the_tasks_of_the_paper():
     cifar = {name for name, entry in CATALOG.items() if entry.form == "cifar"}
     assert set(study_config.CIFAR_TASKS) == cifar - {"resnet34", "resnet6"}
@@ -72,6 +73,7 @@ def test_the_tasks_of_the_paper():
     assert largest.optimizer.learning_rate == pytest.approx(6.4)
 
 
+@pytest.mark.slow
 def test_methods_are_what_they_are_called():
     found = {
         each.method: each.config for each in StudyConfig(methods=tuple(study_config.METHODS)).runs()
@@ -90,6 +92,7 @@ def test_methods_are_what_they_are_called():
     assert found["delay_by_one"].learners.algorithm == "delay_by_one"
 
 
+@pytest.mark.slow
 def test_a_scale_on_other_images(tmp_path, trained):
     grid = StudyConfig(scale="small", data="fashion", methods=("dpsgd",), batches=(32,))
     (row,) = study.run(grid, tmp_path)
@@ -99,6 +102,7 @@ def test_a_scale_on_other_images(tmp_path, trained):
         next(study.run(dataclasses.replace(grid, data="nowhere"), tmp_path / "other"))
 
 
+@pytest.mark.slow
 def test_finished_runs_and_divergences_stay(tmp_path, trained):
     rows = list(study.run(SMALL, tmp_path))
     assert len(trained) == len(rows) == 24
@@ -109,6 +113,7 @@ def test_finished_runs_and_divergences_stay(tmp_path, trained):
     assert [row[:5] for row in again] == [row[:5] for row in rows]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"epochs": 0.5}, {"width": 0.25}, {"diagnose": True}])
 def test_runs_of_another_study_are_not_taken_for_its_own(change, tmp_path, trained):
     list(study.run(SMALL, tmp_path))
@@ -118,12 +123,14 @@ def test_runs_of_another_study_are_not_taken_for_its_own(change, tmp_path, train
             look()
 
 
+@pytest.mark.slow
 def test_slices_need_the_model(tmp_path, trained):
     sliced = dataclasses.replace(SMALL, slices=True, methods=("dpsgd",))
     with pytest.raises(ValueError, match="the run has a result but no model"):
         list(study.run(sliced, tmp_path))
 
 
+@pytest.mark.slow
 def test_parts_share_a_grid(tmp_path, trained):
     for k in (1, 2, 3):
         assert len(list(study.run(SMALL, tmp_path, part=(k, 3)))) == 8
@@ -133,6 +140,7 @@ def test_parts_share_a_grid(tmp_path, trained):
         next(study.run(SMALL, tmp_path, part=(4, 3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -147,7 +155,6 @@ def test_grids_that_would_fail_are_refused(options, message, tmp_path):
         next(study.run(StudyConfig(networks=("resnet18",), **options), tmp_path))
 
 
-@pytest.mark.slow
 def test_the_command_ends_with_a_table_and_plots(tmp_path, trained, monkeypatch, capsys):
     monkeypatch.setattr(bench_study, "offer_devices", lambda config: None)  # tests have theirs
     folder = tmp_path / "study"

@@ -46,6 +46,7 @@ def alone(operation, machine=MACHINE):
     return latency(machine, [Stage("alone", (operation,))])
 
 
+@pytest.mark.slow
 def test_a_dense_product_is_bound_by_its_arithmetic():
     assert alone(DENSE) == CLOSE((1e9 / 0.5e12, 0, 1e-6))
     assert alone(DENSE._replace(**INT4)) == CLOSE((1e9 / 4e12, 0, 1e-6))
@@ -166,6 +167,7 @@ RATES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("preset", PRESETS)
 @hypothesis.given(st.lists(OPERATIONS, min_size=1, max_size=3), st.floats(1, 1e3))
 def test_more_work_takes_longer_and_a_better_machine_does_not(preset, work, factor):
@@ -206,6 +208,7 @@ def codes(*shape, scale=(), bits=4):
     return Quantized(jnp.ones(shape), jnp.ones(scale), bits, 2 ** (bits - 1) - 1)
 
 
+@pytest.mark.slow
 def test_operations_of_an_audit():
     """Weights count whole, whether they are met at once, in part after part, or many times."""
     weights = {
@@ -251,6 +254,7 @@ def test_loops_of_unknown_length_are_refused():
         operations(found, ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "match"),
     [

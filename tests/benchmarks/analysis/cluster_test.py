@@ -68,6 +68,7 @@ def test_one_learner_communicates_nothing():
     assert not math.isnan(step_time(alone, RESNET, "scalecom", 100).communication_share)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "workload", "scheme", "rate", "match"),
     [

@@ -36,7 +36,7 @@ def poles(field, energies, basis):
     return absorption(spectrum, energies + TUNGSTEN.band_gap, broadening=BROADENING)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_three_ways_agree_without_field():
     """Lines and continuum; the levels of the real matrix lie closer than the broadening."""
     energies = np.linspace(-180.0, 20.0, 101)
@@ -51,7 +51,7 @@ def test_three_ways_agree_without_field():
     np.testing.assert_allclose(by_time, expected, **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_ways_agree_in_a_field():
     """Below the edge: above it the real matrix has too few levels."""
     energies = np.linspace(-180.0, -30.0, 76)
@@ -60,6 +60,7 @@ def test_two_ways_agree_in_a_field():
     np.testing.assert_allclose(respond(chain, energies, BROADENING), expected, **CLOSE)
 
 
+@pytest.mark.slow
 def test_a_chain_of_two():
     matrix = jnp.array([[1.0, 0.5], [0.5, 2.0]])
     chain = recursion(matrix, jnp.array([2.0, 0.0]), 2)
@@ -70,6 +71,7 @@ def test_a_chain_of_two():
     np.testing.assert_allclose(respond(chain, jnp.array([0.3]), 0.1), expected, rtol=1e-12)
 
 
+@pytest.mark.slow
 def test_rotated_matrices_too():
     matrix = jnp.array([[1.0, 0.5, 0.0], [0.5, 2.0, 0.3], [0.0, 0.3, 1.5]]) * (1 - 0.2j)
     source = jnp.array([1.0 + 0.1j, 0.5, 0.2])

@@ -15,6 +15,7 @@ from gossamer.physics.units import HARTREE
 TUNGSTEN = find("WSe2/hBN")
 
 
+@pytest.mark.slow
 def test_radial_hydrogen():
     levels = radial_levels(Material(1.0, 0.0, 1.0), num_points=4000) / HARTREE
     np.testing.assert_allclose(levels, [-2, -2 / 9, -2 / 25], rtol=1e-4)
@@ -22,6 +23,7 @@ def test_radial_hydrogen():
     np.testing.assert_allclose(levels, [-2 / 9], rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_radial_grid_is_of_second_order_and_extrapolates_to_the_reference():
     coarse, fine = (radial_levels(TUNGSTEN, num_points=n) for n in (2001, 4001))
     np.testing.assert_allclose(
@@ -29,6 +31,7 @@ def test_radial_grid_is_of_second_order_and_extrapolates_to_the_reference():
     )
 
 
+@pytest.mark.slow
 def test_cartesian_grid_is_slow_to_converge():
     levels = [
         cartesian_levels(TUNGSTEN, spacing=spacing, extent=12.0)[0] for spacing in (0.375, 0.1875)
@@ -38,6 +41,7 @@ def test_cartesian_grid_is_slow_to_converge():
     assert order == pytest.approx(2, abs=0.1)
 
 
+@pytest.mark.slow
 def test_field_on_a_grid():
     """At equal spacing the Stark shift converges before the energy does."""
     options = {"spacing": 0.3, "extent": 9.0}
@@ -45,6 +49,7 @@ def test_field_on_a_grid():
     np.testing.assert_allclose(shift, -161.7334 + 161.4493, rtol=0.05)
 
 
+@pytest.mark.slow
 def test_two_ways_to_the_potential(float64):
     r = np.geomspace(1e-3, 1e3, 30)
     np.testing.assert_allclose(

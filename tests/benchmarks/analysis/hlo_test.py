@@ -57,6 +57,7 @@ def test_sizes_of_types():
     assert {shape: hlo.num_bytes(shape) for shape in sizes} == sizes
 
 
+@pytest.mark.slow
 def test_reads_what_jax_compiles():
     def run(x):
         x = jax.lax.fori_loop(0, 7, lambda _, x: jnp.sin(x @ x), x)

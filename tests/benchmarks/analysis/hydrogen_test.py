@@ -9,6 +9,7 @@ from gossamer.benchmarks.analysis import hydrogen
 pytestmark = pytest.mark.usefixtures("float64")
 
 
+@pytest.mark.slow
 def test_levels_and_densities():
     n = jnp.arange(1, 5)
     np.testing.assert_allclose(hydrogen.energy(n), [-2, -2 / 9, -2 / 25, -2 / 49], rtol=1e-14)
@@ -16,12 +17,14 @@ def test_levels_and_densities():
     np.testing.assert_allclose(hydrogen.density_at_origin(3), 8 / np.pi / 125, rtol=1e-14)
 
 
+@pytest.mark.slow
 def test_ground_state_density_from_its_wave_function():
     r = (np.arange(400_000) + 0.5) * 1e-4
     density = hydrogen.density_at_origin(1) * np.exp(-4 * r)
     assert np.sum(2 * np.pi * r * density) * 1e-4 == pytest.approx(1, rel=1e-7)
 
 
+@pytest.mark.slow
 def test_lines_join_the_continuum_at_the_gap():
     """Density times number of states per energy tends to the continuum's height."""
     n = 1000
@@ -31,10 +34,12 @@ def test_lines_join_the_continuum_at_the_gap():
     assert height == pytest.approx(float(edge), rel=2e-3)  # 1 + O(1 / n)
 
 
+@pytest.mark.slow
 def test_sommerfeld_factor_tends_to_one():
     assert hydrogen.sommerfeld_factor(jnp.asarray(1e6)) == pytest.approx(1, abs=3e-3)
 
 
+@pytest.mark.slow
 def test_elliott_spectrum_does_not_depend_on_where_lines_become_a_continuum():
     energy = jnp.linspace(-2.2, 1.0, 30)
     few, many = (hydrogen.elliott_spectrum(energy, 0.05, number) for number in (12, 40))

@@ -41,6 +41,7 @@ def external(policy=POLICY, labels=LABELS):
     return LanguageModel(LanguageModelConfig(size=8, embedding_size=2), labels, policy)
 
 
+@pytest.mark.slow
 def test_an_encoder_by_hand():
     """Two layers of 2 x 6 cells over 20 frames: 2 x 24 gates, whose input is read once."""
     stages = encoder_stages(Transducer(CONFIG, LABELS, POLICY), SCENARIO)
@@ -78,6 +79,7 @@ def test_an_encoder_by_hand():
     assert [stage.name for stage in stages] == [operation.name for operation in expected]
 
 
+@pytest.mark.slow
 def test_a_search_by_hand():
     parts = search_parts(Transducer(CONFIG, LABELS, POLICY), {"external": external()})
     stage = search_stage(parts, SCENARIO)
@@ -122,6 +124,7 @@ def test_a_search_by_hand():
     )
 
 
+@pytest.mark.release
 def test_bits_are_those_of_the_policy():
     for name, bits in ((None, 32), ("int8", 8), ("int2", 2)):
         model = Transducer(CONFIG, LABELS, named_policy(name))
@@ -130,6 +133,7 @@ def test_bits_are_those_of_the_policy():
         assert {(found.weight_bits, found.input_bits) for found in products} == {(bits, bits)}
 
 
+@pytest.mark.slow
 def test_frames_that_the_encoder_joins_make_fewer_steps():
     config = replace(CONFIG, reduce_after=(0,))
     parts = search_parts(Transducer(config, LABELS))
@@ -139,6 +143,7 @@ def test_frames_that_the_encoder_joins_make_fewer_steps():
     assert first.operations[0].macs == 2 * (FRAMES / 2) * 6 * 24
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beam", [1, 2, 5])
 @pytest.mark.parametrize("growing", [0.2, 1.0])
 @pytest.mark.parametrize("block", [0.0, 0.5, 1.0])
@@ -165,7 +170,7 @@ def paper(name):
     return model, search_parts(model), search_parts(model, models)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_paper_s_sizes_on_the_published_chip():
     """Widths are the only difference, and fusion makes the search a matter of memory."""
     scenario, machine = Scenario(seconds=1.0), PRESETS["rapid"]
@@ -191,6 +196,7 @@ def test_the_paper_s_sizes_on_the_published_chip():
     assert 1 < totals[None] / totals["int4_paper"] < 4  # as bytes, less what stays
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "match"),
     [

@@ -177,6 +177,7 @@ ENTRY %main (x: {arrays[0]}, y: {arrays[1]}) -> {arrays[2]} {{
     assert overlap.measure(text).flops == 2 * 5 * 5 * 3 * math.prod(batch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("padding", ["SAME", "VALID"])
 def test_flops_are_those_of_the_compiler(padding):
     def run(x, kernel, y):
@@ -188,6 +189,7 @@ def test_flops_are_those_of_the_compiler(padding):
     assert overlap.measure(compiled).flops == pytest.approx(compiled.cost_analysis()["flops"])
 
 
+@pytest.mark.slow
 def test_nothing_overlaps_on_cpus():
     step = learners.parallelize(
         lambda x: jax.lax.ppermute(x, "learner", [(0, 1), (1, 0)]) + x @ x, 2, engine="shard_map"

@@ -28,6 +28,7 @@ def frames(recordings, folder):
     return encoded_speech.cached(ENGLISH, recordings, folder)
 
 
+@pytest.mark.release
 def test_recordings_are_encoded_once_and_others_anew(frames, recordings, folder):
     assert frames.lengths == pytest.approx(50 * recordings.seconds, abs=2)
     assert len(frames.hidden) == len(frames.states) == frames.lengths.sum()
@@ -37,7 +38,7 @@ def test_recordings_are_encoded_once_and_others_anew(frames, recordings, folder)
         encoded_speech.cached(ENGLISH, recordings[:0], folder)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_learn_recordings_by_heart(frames, tmp_path):
     search = word_search.open_run(ENGLISH, model=packed_hybrid.read(ENGLISH / PACKED))
     num_states = len(search.model.log_priors)

@@ -27,6 +27,7 @@ def mixing(graph):
     return compiled(step, params, states)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("graph", "arrays"),
     [
@@ -44,6 +45,7 @@ def test_gossip_sends_what_its_exchanges_say(graph, arrays):
     assert traffic.predict(graph, NUM_BYTES) == pytest.approx(arrays * NUM_BYTES)
 
 
+@pytest.mark.slow
 def test_one_of_the_branches_runs():
     found = traffic.measure(mixing(topology.one_peer_exponential(N)))
     assert found.mean == pytest.approx(NUM_BYTES, abs=8)
@@ -62,6 +64,7 @@ X = jnp.zeros((N, 10, 100))
 NEXT = [(i, (i + 1) % N) for i in range(N)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("collective", "share"),
     [
@@ -80,6 +83,7 @@ def test_collectives_send_what_the_ring_algorithms_say(collective, share):
     assert found.mean == found.most == pytest.approx(share * NUM_BYTES)
 
 
+@pytest.mark.slow
 def test_types_have_their_sizes():
     def both(x):
         return jax.lax.ppermute(x.astype(jnp.int16), "learner", NEXT), jax.lax.ppermute(
@@ -89,6 +93,7 @@ def test_types_have_their_sizes():
     assert traffic.measure(compiled(both, X)).mean == 1000 * 2 + 1000
 
 
+@pytest.mark.slow
 def test_loops_count_their_trips():
     def inner(x, _):
         return jax.lax.ppermute(x, "learner", NEXT), None
@@ -105,6 +110,7 @@ def test_loops_count_their_trips():
     }
 
 
+@pytest.mark.slow
 def test_a_loop_of_unknown_length_is_refused():
     def run(x):
         return jax.lax.while_loop(
@@ -115,6 +121,7 @@ def test_a_loop_of_unknown_length_is_refused():
         traffic.measure(compiled(run, X))
 
 
+@pytest.mark.slow
 def test_simulated_learners_send_nothing():
     found = traffic.measure(compiled(lambda x: jax.lax.pmean(x, "learner"), X, engine="vmap"))
     assert found == (0, 0, ())

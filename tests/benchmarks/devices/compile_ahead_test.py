@@ -24,6 +24,7 @@ def check(function, **promises):
     return compile_ahead.check(program, jax.devices()[:1], compiles=False)
 
 
+@pytest.mark.slow
 def test_a_promise_of_precision_must_be_named():
     check(lambda x: x @ x)
     check(precise(lambda x: x @ x), is_precise=True)
@@ -31,6 +32,7 @@ def test_a_promise_of_precision_must_be_named():
         check(lambda x: x @ x, is_precise=True)
 
 
+@pytest.mark.slow
 def test_a_budget_is_held():
     text = "{\n %a = f32[] copy(%x)\n}\nENTRY {\n %b = f32[] fusion(%x)\n %c = f32[] copy(%b)"
     compile_ahead.check_budget(Budget(2, 100), text, 100)

@@ -15,7 +15,7 @@ def test_the_difference_is_that_of_the_worst_result():
     assert np.isnan(devices.measure_difference([np.ones(1)], [np.full(1, np.nan)]))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["ring", "cg"])
 def test_other_devices_agree_with_the_first(name):
     first, *others = jax.devices()[:5]

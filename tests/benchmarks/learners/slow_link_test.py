@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 from gossamer.benchmarks._links import report, task, worker
 from gossamer.benchmarks._links.study import Study
@@ -28,6 +29,7 @@ def test_packing_keeps_every_text_with_its_class():
     assert sorted(shares[shares > 0]) == sorted(whole[whole > 0])
 
 
+@pytest.mark.slow
 def test_no_window_of_letters_is_in_two_splits(tmp_path):
     letters = np.random.default_rng(0).integers(ord("a"), ord("z") + 1, 100_000, np.uint8)
     (tmp_path / "book.txt").write_bytes(letters.tobytes())
@@ -37,6 +39,7 @@ def test_no_window_of_letters_is_in_two_splits(tmp_path):
     assert len(train | dev | test) == len(train) + len(dev) + len(test)
 
 
+@pytest.mark.slow
 def test_the_shortest_run_within_half_a_point_is_timed_at_its_best_learning_rate(
     tmp_path, monkeypatch
 ):

@@ -2,12 +2,15 @@
 
 import math
 
+import pytest
+
 from gossamer.benchmarks._churn import machine, race
 from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._links import worker
 from gossamer.benchmarks._links.job import Job, Run
 
 
+@pytest.mark.slow
 def test_a_method_gets_its_fastest_period_and_runs_longer_until_it_reaches_the_target(
     tmp_path, monkeypatch
 ):

@@ -170,6 +170,7 @@ def assert_replays(world):
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_arrival_replays_to_the_same_weights(seed, float64):
     world = World(pull_to_target, seed)
@@ -180,6 +181,7 @@ def test_any_order_of_arrival_replays_to_the_same_weights(seed, float64):
     assert_replays(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_sum_is_conserved_and_learners_agree(seed, float64):
     world = World(nothing, seed)
@@ -190,6 +192,7 @@ def test_the_sum_is_conserved_and_learners_agree(seed, float64):
     assert np.ptp(final, axis=0).max() < 0.1 * np.ptp(START, axis=0).max()
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_killed_learner_returns_and_the_log_still_replays(seed, float64):
     world = World(pull_to_target, seed)
@@ -204,6 +207,7 @@ def test_a_killed_learner_returns_and_the_log_still_replays(seed, float64):
     assert_replays(world)
 
 
+@pytest.mark.slow
 def test_halves_worked_out_by_hand():
     """The offering learner has moved on when its half arrives."""
     record = Recorder(2, 2)
@@ -234,6 +238,7 @@ def test_the_log_knows_the_end_and_the_dead():
     assert log.trace().learner.tolist() == [0, 1, 1]
 
 
+@pytest.mark.slow
 def test_offers_from_a_past_life_are_refused():
     log = Log(2, num_updates=10)
     member = Member(0, 0, np.ones(3), (), None, log.add)
@@ -257,6 +262,7 @@ def test_an_inquiry_gets_the_half_that_was_lost_and_voids_an_offer_that_is_late(
     np.testing.assert_array_equal(member.state()[0], 0.5)
 
 
+@pytest.mark.slow
 def test_halves_keep_dtypes():
     x, y = jnp.ones(3, jnp.bfloat16), jnp.zeros(3, jnp.bfloat16)
     mine, half = exchange.answer(x, y)

@@ -37,6 +37,7 @@ DIFFERENCES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1e-4, 1.0])
 @pytest.mark.parametrize("kind", DIFFERENCES)
 def test_four_bits_give_the_half_difference_however_small_it_is(kind, size):
@@ -49,12 +50,14 @@ def test_four_bits_give_the_half_difference_however_small_it_is(kind, size):
     np.testing.assert_array_equal(half[1], (mine[1] - WEIGHTS[1]) / 2)
 
 
+@pytest.mark.slow
 def test_messages_take_a_seventh_of_the_bytes():
     weights = [draw(1024, 256)]
     _, _, *messages = second_exchange(weights, [weights[0] + 1])
     assert sum(len(pickle.dumps(x)) for x in messages) < 2 * weights[0].nbytes / 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expected", [0.0, 1e-4, 1.0])
 def test_a_step_that_does_not_suit_moves_nothing_and_is_corrected(expected):
     mine = [x + 0.01 * draw(*x.shape, seed=5) for x in WEIGHTS]
@@ -63,6 +66,7 @@ def test_a_step_that_does_not_suit_moves_nothing_and_is_corrected(expected):
     np.testing.assert_allclose(np.median(coded.spreads), 0.01, rtol=0.15)
 
 
+@pytest.mark.slow
 def test_frozen_weights_stay_bit_for_bit():
     mine = [WEIGHTS[0], WEIGHTS[1], WEIGHTS[2] + 0.1]
     after, half, _, _ = exchange(WEIGHTS, mine, _lattice.first_spreads(WEIGHTS, 4) + 0.1)
@@ -70,6 +74,7 @@ def test_frozen_weights_stay_bit_for_bit():
     assert half[2].any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [4, 32])
 @pytest.mark.parametrize("leaf", [0, 1])
 @pytest.mark.parametrize("bad", [np.nan, np.inf])
@@ -83,6 +88,7 @@ def test_weights_that_are_not_finite_move_nobody(bits, leaf, bad):
         assert not any(x.any() for x in half)
 
 
+@pytest.mark.slow
 def test_32_bits_and_complex_weights_are_exact():
     for weights, bits in (WEIGHTS, 32), ([jnp.full(5000, 1 + 2j)], 4):
         mine = [3 * x for x in weights]

@@ -26,6 +26,7 @@ def downhill(x, batch, key):
     return -jnp.ones_like(x)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("optimizer", OPTIMIZERS.values(), ids=OPTIMIZERS)
 def test_a_slow_learner_follows_the_schedule_of_all(optimizer):
     others_are_far, slow_is_back = threading.Event(), threading.Event()
@@ -47,6 +48,7 @@ def test_a_slow_learner_follows_the_schedule_of_all(optimizer):
     chex.assert_trees_all_close(again.opt_state, run.state.opt_state, rtol=1e-7)
 
 
+@pytest.mark.slow
 def test_all_schedules_end_together_and_adam_keeps_its_own_count():
     trace = simulate(schemes.Pairwise(RING), stragglers.straggler(4, 10.0), horizon=40.0)
     state, _ = replay(trace, downhill, optax.adam(SCHEDULE), jnp.zeros(4), KEY)
@@ -54,6 +56,7 @@ def test_all_schedules_end_together_and_adam_keeps_its_own_count():
     np.testing.assert_array_equal(state.opt_state[1].count, 124 // 4)
 
 
+@pytest.mark.release
 def test_batch_norm_is_right_in_evaluation(nnx):
     draw, rngs = np.random.default_rng(0), nnx.Rngs(0)
     x = draw.normal(size=(3000, 8)).astype(np.float32)

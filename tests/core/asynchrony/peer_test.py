@@ -121,6 +121,7 @@ def mean_of(trees):
     return jax.tree.map(lambda *x: np.mean(x, axis=0), *trees)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bits", [4, 32])
 def test_peers_agree_on_their_mean_though_messages_are_lost_or_doubled(network, bits):
     generator, fates = np.random.default_rng(0), set()
@@ -139,6 +140,7 @@ def test_peers_agree_on_their_mean_though_messages_are_lost_or_doubled(network, 
     assert len(fates) == 4
 
 
+@pytest.mark.slow
 def test_mix_goes_on_while_an_answer_is_held_back_and_adds_it_when_it_comes(network):
     may_arrive = threading.Event()
 
@@ -156,6 +158,7 @@ def test_mix_goes_on_while_an_answer_is_held_back_and_adds_it_when_it_comes(netw
     gossip([one, other], trees, lambda: np.allclose(trees, 54))
 
 
+@pytest.mark.slow
 def test_a_hung_peer_does_not_stop_the_exchanges_of_the_others(network):
     is_over = threading.Event()
     starts = draw(2)
@@ -171,6 +174,7 @@ def test_a_hung_peer_does_not_stop_the_exchanges_of_the_others(network):
     is_over.set()
 
 
+@pytest.mark.slow
 def test_progress_counts_the_updates_of_all_also_of_those_who_left(network):
     first, second = network.join(progress=1000), network.join()
     for one, updates in (first, 7), (second, 5):
@@ -183,6 +187,7 @@ def test_progress_counts_the_updates_of_all_also_of_those_who_left(network):
         second.mix(jnp.zeros(3))
 
 
+@pytest.mark.slow
 def test_a_newcomer_takes_the_weights_and_on_request_the_optimizer(network):
     optimizer = optax.adam(0.1)
     first, (params, other) = network.join(), draw(2)
@@ -196,6 +201,7 @@ def test_a_newcomer_takes_the_weights_and_on_request_the_optimizer(network):
     chex.assert_trees_all_equal(network.join().mix(other), params)
 
 
+@pytest.mark.slow
 def test_a_newcomer_says_so_if_it_gets_no_optimizer(network, capsys):
     network.join().mix(jnp.ones(3))
     _, state = network.join().start(jnp.zeros(3), jnp.full(2, 7))
@@ -203,6 +209,7 @@ def test_a_newcomer_says_so_if_it_gets_no_optimizer(network, capsys):
     assert "the optimizer starts afresh" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_peers_that_arrive_together_begin_one_run(network, capsys):
     peers = [network.join() for _ in range(6)]
     with concurrent.futures.ThreadPoolExecutor(6) as pool:
@@ -218,6 +225,7 @@ def test_a_newcomer_that_reaches_nobody_does_not_begin_a_run_of_its_own(network,
         network.join().mix(jnp.zeros(3))
 
 
+@pytest.mark.slow
 def test_other_trees_are_refused_by_name(network):
     first = network.join()
     first.mix({"kernel": jnp.zeros((2, 3)), "bias": jnp.zeros(3)})
@@ -230,6 +238,7 @@ def test_other_trees_are_refused_by_name(network):
         first.mix({"kernel": jnp.zeros((2, 3))})
 
 
+@pytest.mark.slow
 def test_weights_that_are_not_finite_reach_nobody_and_end_their_peer(network, capsys):
     (start,) = draw(1)
     (good, bad), trees = network.start(start, start)
@@ -243,6 +252,7 @@ def test_weights_that_are_not_finite_reach_nobody_and_end_their_peer(network, ca
     assert "the mean is that of 1 of 2 peers" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_average_is_that_of_those_who_live(network):
     network.deliver = lose
     starts = draw(4)
@@ -251,6 +261,7 @@ def test_the_average_is_that_of_those_who_live(network):
     assert are_at([one.average() for one in peers[:3]], mean_of(starts[:3]), 1e-6)
 
 
+@pytest.mark.slow
 def test_a_peer_stays_for_the_average_of_a_slower_one(network, monkeypatch):
     monkeypatch.setattr(peer, "_LINGER_SECONDS", PATIENCE)
     network.deliver = lose
@@ -263,6 +274,7 @@ def test_a_peer_stays_for_the_average_of_a_slower_one(network, monkeypatch):
         slow.close()
 
 
+@pytest.mark.slow
 def test_alone_a_peer_changes_nothing_and_its_results_may_be_donated(network):
     step = jax.jit(lambda x: 1.1 * x + 0.1, donate_argnums=0)
     for dtype in jnp.float32, jnp.bfloat16:
@@ -274,11 +286,13 @@ def test_alone_a_peer_changes_nothing_and_its_results_may_be_donated(network):
             np.testing.assert_array_equal(mixed, plain)
 
 
+@pytest.mark.slow
 def test_halves_below_the_precision_of_bfloat16_are_not_lost(network):
     peers, trees = network.start(*(jnp.full(3, x, jnp.bfloat16) for x in (256, 256, 256, 264)))
     gossip(peers, trees, lambda: (np.stack(trees) == 258).all())
 
 
+@pytest.mark.slow
 def test_arrays_stay_on_their_devices(network):
     mesh = jax.make_mesh((2,), ("model",), devices=jax.devices()[2:4])
     rows = jax.NamedSharding(mesh, jax.P("model"))
@@ -292,6 +306,7 @@ def test_arrays_stay_on_their_devices(network):
         assert one.mix(starts[0])["kernel"].sharding == rows
 
 
+@pytest.mark.slow
 def test_modules_of_nnx_share_statistics_and_keep_their_random_keys(network, nnx):
     def create(seed):
         rngs = nnx.Rngs(seed)
@@ -306,6 +321,7 @@ def test_modules_of_nnx_share_statistics_and_keep_their_random_keys(network, nnx
     np.testing.assert_array_equal(keys[1], keys[2])
 
 
+@pytest.mark.slow
 def test_modules_of_equinox_keep_their_functions_and_share_their_state(network):
     eqx = pytest.importorskip("equinox")
 
@@ -328,6 +344,7 @@ def test_modules_of_equinox_keep_their_functions_and_share_their_state(network):
     assert trees[1][0].layers[0].activation is starts[1][0].layers[0].activation
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_refused(network, monkeypatch, free_address):
     with pytest.raises(ValueError, match="pytree with arrays of floats, got a dict"):
         network.join().mix({"count": jnp.zeros(3, int)})

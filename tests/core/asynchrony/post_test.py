@@ -15,8 +15,6 @@ import pytest
 import gossamer
 from gossamer.core.asynchrony import _post
 
-pytestmark = pytest.mark.slow
-
 GOSSAMER = [sys.executable, "-c", "import sys, gossamer.cli.main as m; sys.exit(m.main())"]
 EXAMPLE = Path(__file__).parents[3] / "examples" / "gossip_without_waiting.py"
 PATIENCE = 300.0  # seconds, which only a test that fails waits out
@@ -44,6 +42,7 @@ def read_until(process, words):
     raise AssertionError("".join(lines))
 
 
+@pytest.mark.release
 @pytest.mark.checkout
 def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx):
     peer = sys.executable, str(EXAMPLE), "--updates", "1500"
@@ -56,6 +55,18 @@ def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx)
         assert float(re.search(r"accuracy of the mean (.*)%", output)[1]) > 78
 
 
+def test_two_peers_meet_at_a_head_and_reach_their_mean(ray_head):
+    with ray_head(), gossamer.join("run") as first, gossamer.join("run") as second:
+        weights = [peer.start(jnp.zeros(8), None)[0] for peer in (first, second)]
+        weights[0] += 2
+        end = time.monotonic() + PATIENCE
+        while not np.allclose(weights, 1, atol=1e-3):
+            assert time.monotonic() < end
+            weights = [first.mix(weights[0]), second.mix(weights[1])]
+            time.sleep(0.02)
+
+
+@pytest.mark.slow
 def test_peers_train_on_without_their_head_and_meet_again(ray_head, monkeypatch, capsys):
     monkeypatch.setattr(_post, "_SILENT_SECONDS", 8.0)
 

@@ -6,10 +6,12 @@ from types import SimpleNamespace
 import jax
 import numpy as np
 import optax
+import pytest
 
 from gossamer.core.asynchrony import exchange, ray_actor, ray_runtime
 
 
+@pytest.mark.slow
 def test_a_learner_goes_on_while_its_answer_travels_and_settles_it_when_it_comes(monkeypatch):
     monkeypatch.setattr(ray_actor, "import_ray", lambda: SimpleNamespace(get=lambda x: x))
     answer, log, offers = concurrent.futures.Future(), exchange.Log(2, 40), []

@@ -197,6 +197,7 @@ def test_no_node_starts_where_the_guard_cannot_hold(
     assert starts == []
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_nothing_else_starts_ray():
     root = Path(__file__).parents[3]

@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 
+import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
@@ -93,14 +94,14 @@ def run(**options):
 
 def assert_same(found, replayed):
     np.testing.assert_array_equal(found.state.steps, replayed.steps)
-    jax.tree.map(
-        lambda x, y: np.testing.assert_allclose(x, y, rtol=1e-5, atol=1e-6),
+    chex.assert_trees_all_close(
         (found.state.params, found.state.snapshots, found.state.opt_state),
         (replayed.params, replayed.snapshots, replayed.opt_state),
+        rtol=1e-5,
+        atol=1e-6,
     )
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_the_log_replays_to_the_same_weights(cluster):
     # No learner waits for an answer, so gradients must take some time if exchanges are to be many.
@@ -113,7 +114,7 @@ def test_the_log_replays_to_the_same_weights(cluster):
     assert_same(found, replayed)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_a_killed_learner_does_not_stop_the_others_and_returns(cluster, tmp_path):
     wait_for = make_waiter(tmp_path)
@@ -144,7 +145,7 @@ def test_a_killed_learner_does_not_stop_the_others_and_returns(cluster, tmp_path
     assert_same(found, replay(found.trace))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_a_learner_that_stays_dead_ends_with_the_weights_of_a_living_one(cluster):
     def before_gradient(learner, step):
@@ -158,7 +159,7 @@ def test_a_learner_that_stays_dead_ends_with_the_weights_of_a_living_one(cluster
     assert_same(found, replayed)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_a_run_is_watched_and_goes_on_from_a_snapshot(cluster, tmp_path):
     """With batches of two shapes by a function, and a rate that follows the progress."""
@@ -206,6 +207,7 @@ def test_a_run_is_watched_and_goes_on_from_a_snapshot(cluster, tmp_path):
     assert_same(found, replayed)
 
 
+@pytest.mark.release
 def test_bad_arguments_are_refused(monkeypatch):
     with pytest.raises(ValueError, match="`num_updates` must be at least 1"):
         run(num_updates=0)

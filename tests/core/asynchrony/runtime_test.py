@@ -56,6 +56,7 @@ def assert_replays(found, start):
     )
 
 
+@pytest.mark.slow
 def test_the_log_replays_to_the_same_weights():
     start = starts(spread=0.1)
     found = run(start, num_updates=60)
@@ -65,6 +66,7 @@ def test_the_log_replays_to_the_same_weights():
     assert_replays(found, start)
 
 
+@pytest.mark.slow
 def test_averages_replay_bit_for_bit_and_conserve_the_sum():
     def nothing(params, batch, key):
         return optax.tree.zeros_like(params)
@@ -81,6 +83,7 @@ def test_averages_replay_bit_for_bit_and_conserve_the_sum():
     )
 
 
+@pytest.mark.slow
 def test_a_stuck_learner_does_not_stop_the_others():
     """Learner 0 waits in its first gradient until another one has made ten updates."""
     others_went_on = threading.Event()
@@ -116,6 +119,7 @@ def fail_first(*, returns):
     return before_gradient
 
 
+@pytest.mark.slow
 def test_the_others_survive_a_dead_learner():
     found = run(starts(), num_updates=40, before_gradient=fail_first(returns=False))
     assert list(found.failures) == [1]
@@ -126,6 +130,7 @@ def test_the_others_survive_a_dead_learner():
     assert_replays(found, starts())
 
 
+@pytest.mark.slow
 def test_a_dead_learner_returns_with_the_weights_of_a_neighbor():
     start = starts(spread=0.1)
     failing = fail_first(returns=True)
@@ -136,6 +141,7 @@ def test_a_dead_learner_returns_with_the_weights_of_a_neighbor():
     assert_replays(found, start)
 
 
+@pytest.mark.slow
 def test_an_update_that_is_not_finite_reaches_nobody():
     def spoilt(params, batch, key):
         bad = jnp.where(jnp.max(batch) > 100.0, jnp.nan, 1.0)
@@ -173,6 +179,7 @@ def several_shapes(learner, step):
     return BATCHES[learner, step % 3][: 4 - 2 * (step % 2)]
 
 
+@pytest.mark.release
 def test_batches_by_a_function_come_in_several_shapes():
     start, key = starts(spread=0.1), jax.random.key(0)
     optimizer = optax.chain(OPTIMIZER, scale_by_progress(lambda step: 1.0 / (1.0 + step), N))
@@ -192,6 +199,7 @@ def test_batches_by_a_function_come_in_several_shapes():
     assert observed.shape == (len(found.trace.time), 6)
 
 
+@pytest.mark.slow
 def test_a_run_is_watched_and_goes_on_from_a_snapshot():
     """Snapshots and reports come while it runs, and the trace replays to the snapshot."""
     has_snapshot = threading.Event()
@@ -233,6 +241,7 @@ def test_a_run_is_watched_and_goes_on_from_a_snapshot():
         replayed = replayed._replace(snapshots=None)
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_refused():
     with pytest.raises(ValueError, match="`num_updates` must be at least 1"):
         run(starts(), num_updates=0)
@@ -240,6 +249,7 @@ def test_bad_arguments_are_refused():
         run({"w": jnp.zeros((3, 6, 6))}, num_updates=1)
 
 
+@pytest.mark.slow
 def test_averaging_keeps_dtypes():
     x, y = {"w": jnp.ones(3, jnp.bfloat16)}, {"w": jnp.zeros(3, jnp.bfloat16)}
     for tree in threads.average(x, y):

@@ -26,6 +26,7 @@ SCHEMES = {
 ASYNCHRONOUS = {"pairwise": Pairwise(topology.ring(N)), "ring": Ring(), "random": Ring(True)}
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("factor", [1.0, 2.0, 10.0])
 @pytest.mark.parametrize("scheme", ASYNCHRONOUS)
 def test_laws_of_asynchrony(scheme, factor):
@@ -50,6 +51,7 @@ def test_laws_of_asynchrony(scheme, factor):
         np.testing.assert_allclose(summary.mean_staleness[1:], others, atol=0.3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("factor", [1.0, 2.0, 10.0])
 def test_laws_of_rounds(factor):
     """Each round lasts as long as the slowest gradient; communication adds to it or hides."""
@@ -85,6 +87,7 @@ def test_staleness_of_delay_by_one(form):
     assert set(trace.learner) == {ALL}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_traces_keep_their_invariants_and_depend_on_the_seed(scheme):
     paces = list(stragglers.equal(4, variation=0.3))
@@ -106,6 +109,7 @@ def test_traces_keep_their_invariants_and_depend_on_the_seed(scheme):
         np.testing.assert_allclose(matrix.sum(axis=1), 1.0, rtol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["pairwise", "anybody", "fixed ring", "randomized ring"])
 def test_a_dead_learner_stops_nobody_and_returns_from_a_neighbor(scheme):
     paces = list(stragglers.equal(4, variation=0.1))

@@ -65,6 +65,7 @@ def replay_in_numpy(trace, start, step_size):
     return np.array(versions[1:]), steps
 
 
+@pytest.mark.slow
 def test_a_trace_worked_out_by_hand():
     record = Recorder(2, 2)
     halves = np.full((2, 2), 0.5)
@@ -86,6 +87,7 @@ def test_a_trace_worked_out_by_hand():
     np.testing.assert_array_equal(state.snapshots, [[0.0], [0.0]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_follows_a_history_of_all_weights(scheme, float64):
     trace = failing_trace(scheme)
@@ -105,6 +107,7 @@ def test_follows_a_history_of_all_weights(scheme, float64):
     assert trace.applies.sum() >= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_synchronous_trace_is_dpsgd(order):
     """With momentum, whose state each learner keeps."""
@@ -131,6 +134,7 @@ def test_synchronous_trace_is_dpsgd(order):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["pairwise", "fixed ring", "randomized ring", "d-psgd"])
 def test_mixing_conserves_the_sum_of_weights(scheme, float64):
     paces = stragglers.equal(4, variation=0.2)
@@ -140,6 +144,7 @@ def test_mixing_conserves_the_sum_of_weights(scheme, float64):
     assert np.ptp(state.params, axis=0).max() < 1e-3  # and the learners agree in the end
 
 
+@pytest.mark.slow
 def test_gradients_depend_on_learner_and_step_but_not_on_the_order():
     def noise(params, batch, key):
         return jax.random.normal(key, params.shape)
@@ -154,6 +159,7 @@ def test_gradients_depend_on_learner_and_step_but_not_on_the_order():
         np.testing.assert_allclose(state.params[i], -total, rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_learners_that_agree_stay_exactly_and_dtypes_are_kept():
     trace = failing_trace("fixed ring")
     for dtype in (jnp.float32, jnp.bfloat16):
@@ -163,6 +169,7 @@ def test_learners_that_agree_stay_exactly_and_dtypes_are_kept():
         np.testing.assert_array_equal(state.params, start)
 
 
+@pytest.mark.slow
 def test_compiles_once_and_is_differentiable():
     calls = []
 
@@ -199,6 +206,7 @@ def test_bad_arguments_are_refused():
         simulation.replay(trace, nothing, optax.sgd(0.1), START, jax.random.key(KEY))
 
 
+@pytest.mark.slow
 def test_progress_is_told_to_an_optimizer_that_asks_for_it():
     """Rounds count n updates, as events of single learners do."""
 
@@ -212,6 +220,7 @@ def test_progress_is_told_to_an_optimizer_that_asks_for_it():
     np.testing.assert_array_equal(traces.progress(trace)[trace.applies], [0, 3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", [Pairwise(topology.ring(3)), Synchronous(topology.ring(3))])
 def test_batches_by_a_function_are_those_of_an_array(scheme):
     trace = simulate(scheme, equal(3), horizon=4.5)

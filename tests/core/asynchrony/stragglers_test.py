@@ -9,6 +9,7 @@ from gossamer.core.asynchrony import stragglers
 from gossamer.core.asynchrony.stragglers import Interval, Link, Pace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variation", [0.0, 0.1, 1.0])
 def test_draws_have_the_mean_and_variation(variation):
     pace, generator = Pace(3.0, variation), np.random.default_rng(0)
@@ -22,6 +23,7 @@ def test_draws_have_the_mean_and_variation(variation):
     assert draws.min() > 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "work", "expected"),
     [
@@ -59,6 +61,7 @@ def test_straggler():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

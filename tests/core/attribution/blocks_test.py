@@ -18,12 +18,14 @@ def double(block, factor):
 EXAMPLES = {"x": np.arange(10.0)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3, 10, 64])
 def test_every_example_counts_once(size):
     found = Blocks(size).map(double, EXAMPLES, jnp.float32(2))
     np.testing.assert_array_equal(found, 2 * np.arange(10))
 
 
+@pytest.mark.slow
 def test_devices_share_a_block():
     seen = []
 
@@ -36,6 +38,7 @@ def test_devices_share_a_block():
     assert seen == [4, 4, 4]  # the size is rounded up to 4
 
 
+@pytest.mark.slow
 def test_a_journal_goes_on_where_it_stopped(tmp_path):
     calls = []
 
@@ -67,12 +70,14 @@ class Counted(NamedTuple):
         return block
 
 
+@pytest.mark.slow
 def test_progress_is_reported():
     seen = []
     Blocks(4, report=lambda *numbers: seen.append(numbers)).map(double, EXAMPLES, jnp.float32(2))
     assert seen == [(4, 10), (8, 10), (10, 10)]
 
 
+@pytest.mark.slow
 def test_stacked_weights_average_over_the_examples():
     stacked, weights = stack(EXAMPLES, 4)
     assert stacked["x"].shape == weights.shape == (3, 4)
@@ -90,6 +95,7 @@ def test_bad_size_is_refused():
         Blocks(0)
 
 
+@pytest.mark.slow
 def test_padding_is_cut_and_the_order_stays():
     generator = np.random.default_rng(0)
     lengths = generator.integers(1, 9, 21)

@@ -22,6 +22,7 @@ def test_checkpoints_add_up(regression, tmp_path):
     assert {path.name for path in tmp_path.iterdir()} == {"0001", "0002"}
 
 
+@pytest.mark.slow
 def test_scores_are_what_training_took_off(regression):
     rate, params = 1e-4, other_params(regression, 0.0)
     losses = jax.vmap(regression.loss, (None, 0))
@@ -48,6 +49,7 @@ def test_scores_are_what_training_took_off(regression):
     )
 
 
+@pytest.mark.slow
 def test_bad_input_is_refused(regression):
     arguments = (regression.train, regression.queries)
     with pytest.raises(ValueError, match="`checkpoints` must hold"):

@@ -38,6 +38,7 @@ def draw_examples(number, seed=0):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["forward", "gradient", "auto"])
 @pytest.mark.parametrize("number", [1, 5])
 def test_regression_in_closed_form(regression, engine, number):
@@ -54,7 +55,7 @@ def test_regression_in_closed_form(regression, engine, number):
     np.testing.assert_allclose(found, expected, rtol=1e-10, atol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["forward", "gradient"])
 def test_every_parameter_counts(float64, key, engine):
     params = draw_network(key)
@@ -83,6 +84,7 @@ def test_every_parameter_counts(float64, key, engine):
         assert np.abs(scores - found).max() > 1e-4, name
 
 
+@pytest.mark.release
 def test_devices_give_the_same_scores(key):
     params, train = draw_network(key), draw_examples(21)
     one = gradient_dot(network_loss, params, train, draw_examples(2, 1))
@@ -92,11 +94,13 @@ def test_devices_give_the_same_scores(key):
     np.testing.assert_allclose(one, many, rtol=1e-5, atol=1e-6)  # sums in another order
 
 
+@pytest.mark.slow
 def test_lengths_of_gradients(regression):
     found = gradient_norms(regression.loss, regression.params, regression.train)
     np.testing.assert_allclose(found, np.linalg.norm(regression.gradients, axis=1), rtol=1e-10)
 
 
+@pytest.mark.slow
 def test_bad_input_is_refused(regression):
     loss, params, train = regression.loss, regression.params, regression.train
     vectors = jax.tree.map(lambda leaf: leaf[None], params)

@@ -12,6 +12,7 @@ from gossamer.core.attribution import faithfulness, metagradient_scores
 ORDER = np.arange(60).reshape(12, 5) % 23
 
 
+@pytest.mark.slow
 def test_exact_scores_predict_subsets(regression, key):
     options = (regression.loss, optax.sgd(0.1))
     start = jax.tree.map(jnp.zeros_like, regression.params)
@@ -30,6 +31,7 @@ def test_exact_scores_predict_subsets(regression, key):
     )
 
 
+@pytest.mark.slow
 def test_leaving_one_out_is_what_metagradients_predict(regression):
     options = (regression.loss, optax.sgd(0.05))
     start = jax.tree.map(jnp.zeros_like, regression.params)

@@ -59,6 +59,7 @@ def second_moments(params, train):
     return a, d
 
 
+@pytest.mark.release
 def test_dense_matrices_agree(float64, key):
     params, train = draw(key)
     vectors = example_gradients(loss, params, jax.tree.map(lambda leaf: leaf[:2], train))
@@ -92,6 +93,7 @@ def test_dense_matrices_agree(float64, key):
     )
 
 
+@pytest.mark.release
 def test_rows_of_a_loss_add_up(float64, key):
     """Two rows count as two examples do, at twice the weight of each."""
     params, train = draw(key)
@@ -124,6 +126,7 @@ def solve(method, params, train, damping=0.2):
     return ravel_pytree(found.vectors)[0]
 
 
+@pytest.mark.slow
 def test_relative_damping_is_a_share_of_the_mean_squared_gradient(float64, key):
     """Eigenvalues add up to the trace, whatever the basis."""
     params, train = draw(key)
@@ -138,6 +141,7 @@ def test_relative_damping_is_a_share_of_the_mean_squared_gradient(float64, key):
         EKFAC(tapped_loss, relative_damping=-1)
 
 
+@pytest.mark.slow
 def test_sampled_rows_give_the_same_matrix_in_the_mean(float64, key):
     params, train = draw(key, 1)
     train = jax.tree.map(lambda leaf: jnp.repeat(leaf, 10_000, axis=0), train)
@@ -151,6 +155,7 @@ def test_sampled_rows_give_the_same_matrix_in_the_mean(float64, key):
     assert 0 < np.abs(found / exact - 1).max() < 0.04
 
 
+@pytest.mark.release
 def test_padding_and_smaller_parts_change_nothing(float64, key, monkeypatch):
     params, train = draw(key)
 
@@ -184,6 +189,7 @@ def test_one_weight_is_exact(float64):
     )
 
 
+@pytest.mark.slow
 def test_inputs_that_fit_no_kernel_are_refused(key):
     params, train = draw(key)
 

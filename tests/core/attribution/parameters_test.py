@@ -16,6 +16,7 @@ def squared(predict):
     return lambda params, example: (predict(params, example["x"]) - example["y"]) ** 2
 
 
+@pytest.mark.slow
 def test_equinox_modules():
     model = equinox.nn.MLP(3, "scalar", 4, 1, key=jax.random.key(0))
     with pytest.raises(ValueError, match=r"a custom_jvp at \.activation; .*`equinox\.partition"):
@@ -26,6 +27,7 @@ def test_equinox_modules():
     np.testing.assert_allclose(scores[0, 1], scores[1, 0], rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_nnx_modules(nnx):
     model = nnx.Linear(3, 1, rngs=nnx.Rngs(0))
     with pytest.raises(ValueError, match=r"a Linear; .*`flax\.nnx\.split"):
@@ -36,6 +38,7 @@ def test_nnx_modules(nnx):
     np.testing.assert_allclose(scores[0, 1], scores[1, 0], rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_integers_and_texts():
     loss = squared(lambda params, x: params["w"] @ x)
     params = {"w": jnp.ones(3)}
@@ -46,6 +49,7 @@ def test_integers_and_texts():
             self_influence(loss, params, TRAIN | {"words": texts})
 
 
+@pytest.mark.slow
 def test_influence_functions_in_half_precision():
     loss = squared(lambda params, x: params["w"] @ x / 10)
     scores = [

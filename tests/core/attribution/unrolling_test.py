@@ -13,6 +13,7 @@ from gossamer.core.attribution import metagradient_scores, train_unrolled
 ORDER = np.random.default_rng(0).integers(0, 23, (15, 4))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "optimizer",
     [optax.sgd(0.1, momentum=0.5), optax.adam(0.05, eps_root=1e-8)],
@@ -50,6 +51,7 @@ def test_examples_out_of_every_batch_have_no_score(regression):
     assert np.abs(found[:, :20]).max() > 0
 
 
+@pytest.mark.slow
 def test_adam_without_a_smooth_root_is_explained(float64):
     def loss(params, example):  # the gradient of the second parameter is zero throughout
         return (params @ (example * jnp.array([1.0, 0.0])) - 1) ** 2

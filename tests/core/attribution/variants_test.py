@@ -23,6 +23,7 @@ def test_noise_is_in_proportion(key):
     assert np.abs(found[0]["small"] - found[1]["small"]).max() > 0
 
 
+@pytest.mark.slow
 def test_training_goes_on(key):
     def loss(params, batch, key):
         return jnp.sum((params - batch) ** 2) / 2, {}

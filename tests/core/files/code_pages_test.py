@@ -6,6 +6,7 @@ import pytest
 from gossamer.core.files import code_pages, table_file
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("page", "text"),
     [
@@ -22,6 +23,7 @@ def test_languages_in_their_code_pages(page, text):
     assert code_pages.decode(text.encode(page)) in [(text, page), (text, "cp1252")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("page", "text"),
     [

@@ -17,6 +17,7 @@ def test_data_dir_defaults_to_the_environment(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     assert data_folder.default_data_dir() == tmp_path / "elsewhere"
     monkeypatch.delenv("GOSSAMER_CACHE")
+    monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
     assert data_folder.default_data_dir() == tmp_path / ".cache" / "gossamer"
 
 

@@ -36,6 +36,7 @@ TEXT = "<x a='{0}'>&\"$title"
 ESCAPED = "&lt;x a=&#x27;{0}&#x27;&gt;&amp;&quot;$title"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "times"),
     [

@@ -16,6 +16,7 @@ def as_csv(separator, **options):
     return text.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("separator", ["\t", ",", ";"])
 @pytest.mark.parametrize("quoting", [csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
@@ -47,6 +48,7 @@ def test_line_breaks_in_quotes_and_blank_lines(tmp_path):
     assert found == [(3, {"text": "one\ntwo", "label": "a"}), (6, {"text": "three", "label": "b"})]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "message"),
     [

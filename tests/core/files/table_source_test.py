@@ -112,6 +112,7 @@ WAYS = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_way_of_saving_gives_the_clean_result(tmp_path, kind, way):
@@ -135,11 +136,13 @@ def test_a_row_is_no_comment_where_spaces_follow_all_separators(tmp_path, capsys
     assert "read as rows, not as comments" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_workbook_with_only_hidden_cells_is_refused(tmp_path):
     with pytest.raises(ValueError, match="only hidden sheets hold anything"):
         texts_of(save(tmp_path / "a.xlsx", {"old": TEXTS, "empty": []}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rows", "message"),
     [
@@ -155,6 +158,7 @@ def test_no_row_passes_for_a_title_or_comment(tmp_path, rows, message):
         texts_of(save(tmp_path / "a.csv", as_text(rows)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("row", "note"),
     [
@@ -179,6 +183,7 @@ def test_paths_keep_their_accents_and_lines_without_a_text_are_named(tmp_path, c
     assert "left out for no text: line 3" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "end"),
     [
@@ -253,6 +258,7 @@ REPEATED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", REPEATED)
 def test_parquet_is_measured_as_it_unpacks(tmp_path, monkeypatch, encoding):
     cell, cell_type, options = REPEATED[encoding]
@@ -285,6 +291,7 @@ def share_text(source, target, placeholder, text):
         new.writestr("xl/shared.xml", f'<sst xmlns="{schema}"><si><t>{text}</t></si></sst>')
 
 
+@pytest.mark.slow
 def test_a_workbook_is_measured_with_each_use_of_a_shared_text(tmp_path, monkeypatch):
     path = tmp_path / "shared.xlsx"
     inline = save(tmp_path / "inline.xlsx", {"data": [["text"], *[["long"]] * COPIES]})

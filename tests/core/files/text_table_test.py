@@ -44,6 +44,7 @@ def tables():
     return st.integers(1, 5).flatmap(of_width)
 
 
+@pytest.mark.slow
 @hypothesis.given(tables(), st.sets(st.integers(0, 4)))
 def test_columns_stand_below_each_other(rows, right):
     lines = align(rows, right=right).splitlines()

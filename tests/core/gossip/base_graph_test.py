@@ -9,6 +9,7 @@ import pytest
 from gossamer.core.gossip.base_graph import build_matrices
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_peers", [1, 2, 3, 4, 7])
 def test_averages_exactly_with_few_neighbors_in_few_steps(num_peers):
     for n in range(1, 34):
@@ -24,6 +25,7 @@ def test_averages_exactly_with_few_neighbors_in_few_steps(num_peers):
         assert len(matrices) <= max(2.0 * math.log(n, num_peers + 1) + 2.0, 1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("n", "num_peers", "period"),
     [

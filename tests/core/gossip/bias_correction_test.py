@@ -48,6 +48,7 @@ def train(optimizer, num_steps, *, engine="vmap", dtype=np.float64):
     return np.swapaxes(path, 0, 1), state
 
 
+@pytest.mark.slow
 def test_d2_follows_its_two_step_recursion(float64):
     w = LAZY.matrix()
     path = [np.zeros((N, 3))]
@@ -59,6 +60,7 @@ def test_d2_follows_its_two_step_recursion(float64):
     np.testing.assert_allclose(found, path[1:], rtol=1e-10, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_gradient_tracking_follows_its_recursion(order, float64):
     x = np.zeros((N, 3))
@@ -74,6 +76,7 @@ def test_gradient_tracking_follows_its_recursion(order, float64):
     np.testing.assert_allclose(found, expected, rtol=1e-10, atol=1e-12)
 
 
+@pytest.mark.slow
 def test_tracked_gradients_have_the_mean_of_the_gradients(float64):
     link = bias_correction.track(CHANGING)
     gradients = np.random.default_rng(2).standard_normal((N, 30, 3))
@@ -88,6 +91,7 @@ def test_tracked_gradients_have_the_mean_of_the_gradients(float64):
     assert np.abs(tracked - gradients)[:, 1:].min(axis=0).max() > 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", METHODS)
 def test_corrections_sum_to_zero(name):
     """In float32 a correction of size 2 is off by 2^-24 of that at most for each of 50 steps."""
@@ -97,6 +101,7 @@ def test_corrections_sum_to_zero(name):
     np.testing.assert_allclose(correction.mean(axis=0), np.zeros(3), atol=50 * 2.0 * 2.0**-24)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inner", ["momentum", "schedule"])
 @pytest.mark.parametrize("name", METHODS)
 def test_reaches_the_optimum_at_a_constant_step(name, inner, float64):
@@ -110,6 +115,7 @@ def test_reaches_the_optimum_at_a_constant_step(name, inner, float64):
     np.testing.assert_allclose(found[-1], np.broadcast_to(OPTIMUM, (N, 3)), rtol=0, atol=1e-10)
 
 
+@pytest.mark.slow
 def test_dpsgd_does_not(float64):
     """It rests where W x - a g(x) = x: its learners apart, and their mean off the optimum."""
     found, _ = train(gossip.dpsgd(optax.sgd(STEP), LAZY), 1000)
@@ -122,6 +128,7 @@ def test_dpsgd_does_not(float64):
     assert np.ptp(found[-1], axis=0).max() > 3e-2
 
 
+@pytest.mark.slow
 def test_momentum_tracking_reaches_the_optimum(float64):
     optimizer = optax.chain(
         optax.trace(0.8),
@@ -133,6 +140,7 @@ def test_momentum_tracking_reaches_the_optimum(float64):
     np.testing.assert_allclose(found[-1], np.broadcast_to(OPTIMUM, (N, 3)), rtol=0, atol=1e-10)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", METHODS)
 @pytest.mark.parametrize("inner", ["momentum", "adam"])
@@ -145,6 +153,7 @@ def test_same_bits_in_all_engines(name, inner, assert_engines_agree):
         assert_engines_agree(found, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", METHODS)
 def test_keeps_dtypes_compiles_once_and_accepts_shapes(name):
     optimizer = METHODS[name](optax.sgd(STEP))
@@ -175,6 +184,7 @@ def test_without_an_axis_it_is_the_inner_optimizer(name):
     np.testing.assert_allclose(updates, [0.0, -0.1, -0.2], rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_d2_refuses_what_it_diverges_on():
     inner = optax.sgd(STEP)
     with pytest.raises(ValueError, match=r"lambda_min > -1/3, got -0.333333; give .*lazy"):

@@ -29,6 +29,7 @@ def count_messages(step, *arguments):
     return collections.Counter(re.findall(f"stablehlo.({kinds})", step.lower(*arguments).as_text()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "messages"), [(3, {"all_to_all": 1}), (33, {"all_to_all": 2}), (99, {"all_reduce": 1})]
 )
@@ -39,6 +40,7 @@ def test_small_sums_take_one_or_two_rounds(size, messages, gloo, small_link):
     assert count_messages(total, x) == messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sources", [(1, 0), (3, 1, 4, 0, 2)])  # in the second, learner 1 is alone
 @pytest.mark.parametrize("dtype", [jnp.float32, jnp.bfloat16])
 def test_peers_swap_every_bit_by_an_all_reduce(sources, dtype, gloo, small_link):
@@ -51,6 +53,7 @@ def test_peers_swap_every_bit_by_an_all_reduce(sources, dtype, gloo, small_link)
     assert count_messages(swap, x) == {"all_reduce": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("n", "message"), [(2, "all_reduce"), (3, "all_gather"), (4, "all_reduce")]
 )
@@ -65,6 +68,7 @@ def test_gossip_sends_all_arrays_at_once(n, message, gloo, small_link):
     assert count_messages(on_devices, tree) == {message: 1}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("link", "rounds"),
     [(gossamer.scalecom(100), 3), (gossamer.low_rank(100), 3), (gossip.all_reduce(), 1)],
@@ -84,6 +88,7 @@ def test_a_step_of_eight_takes_few_rounds(link, rounds, gloo):
         np.testing.assert_allclose(found, expected, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_checked_types_and_single_processes_keep_the_collectives_of_jax(monkeypatch):
     def total(x):
         return collectives.psum(x, "learner")

@@ -30,6 +30,7 @@ def awc_trajectory(step_size, start, num_steps):
     return np.asarray(learners.parallelize(train, 8)(start))  # [8, num_steps]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("step_size", "stable"), [(0.66, True), (0.68, False)])
 def test_stability_limit_of_awc(step_size, stable, float64):
     """The fastest mode alternates around the ring and is multiplied by lambda_min - a h."""
@@ -49,6 +50,7 @@ def stationary_modes(order, step_size):
     return eigenvalues**2 * step_size**2 / (1.0 - contraction)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("order", "rounded"), [("awc", 0.09934), ("atc", 0.02574)])
 def test_stationary_consensus_distance(order, rounded):
     """Noise of variance 1 on the gradient of x^2 / 2 keeps the learners apart, ring of 8."""
@@ -81,6 +83,7 @@ def test_stationary_consensus_distance(order, rounded):
     assert abs(found - expected) < tolerance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_mean_iterate_is_that_of_synchronous_sgd(order, float64):
     """With one Hessian for all and the same additive noise, for every doubly stochastic matrix."""
@@ -131,12 +134,14 @@ def delayed_trajectory(form, engine="vmap", dtype=np.float64):
     return np.swapaxes(found, 0, 1), path[2:]
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("form", ["A", "B"])
 def test_delay_by_one_is_the_mean_of_weights_and_a_local_update(form, float64):
     found, expected = delayed_trajectory(form)
     np.testing.assert_allclose(found, expected, rtol=1e-10, atol=1e-14)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_delay_by_one_agrees_in_all_engines_up_to_the_order_of_its_sum():
     simulated, _ = delayed_trajectory("B", dtype=np.float32)
@@ -145,6 +150,7 @@ def test_delay_by_one_agrees_in_all_engines_up_to_the_order_of_its_sum():
         np.testing.assert_allclose(found, simulated, atol=1e-6 * np.abs(simulated).max())
 
 
+@pytest.mark.slow
 def test_gradient_params_finds_the_delay_inside_other_transforms():
     params = {"x": jnp.arange(3.0)}
     delayed = gossip.delay_by_one(optax.adam(0.1), 1, form="B")

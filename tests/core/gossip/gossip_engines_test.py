@@ -37,6 +37,7 @@ GRAPHS = {
 }
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("n", [1, 2, 3, 8])
 @pytest.mark.parametrize("family", FAMILIES)
@@ -73,7 +74,7 @@ def test_battery(family, n, engine):
             assert leaf.sharding.is_equivalent_to(learners.learner_sharding(n), leaf.ndim)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("family", "inner", "order"),
     [
@@ -107,6 +108,7 @@ def test_fifty_steps_agree_bit_for_bit_in_all_engines(family, inner, order, asse
         assert_engines_agree(found, simulated)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", GRAPHS)
 def test_every_graph_mixes_as_its_matrix_and_alike_in_two_engines(name):
     graph = GRAPHS[name]
@@ -132,6 +134,7 @@ def test_every_graph_mixes_as_its_matrix_and_alike_in_two_engines(name):
         x = simulated[:, step]
 
 
+@pytest.mark.slow
 def test_changing_topology_agrees_bit_for_bit_in_all_engines():
     transform = gossip.mix(topology.Topology(4, CHANGING.mixings[:2]), order="atc")  # no all-reduce
     updates = random_tree(1, 4)["matrix"]
@@ -150,6 +153,7 @@ def test_changing_topology_agrees_bit_for_bit_in_all_engines():
     assert_trees_equal(results[2], results[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_only_learners_on_devices_have_a_branch_for_each_random_ring(engine):
     transform = gossip.mix(topology.random_ring(8, seed=0))
@@ -162,6 +166,7 @@ def test_only_learners_on_devices_have_a_branch_for_each_random_ring(engine):
     assert ("all_gather" in text) <= (engine == "vmap")
 
 
+@pytest.mark.slow
 def test_changing_topology_runs_one_branch_under_vmap():
     transform = gossip.mix(CHANGING)
     tree = random_tree(0, 4)
@@ -170,6 +175,7 @@ def test_changing_topology_runs_one_branch_under_vmap():
     assert "cond[" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("graph", [topology.ring(4), CHANGING], ids=["ring", "changing"])
 def test_runs_in_a_shard_map_of_the_users_own_with_type_checks(graph):
     transform = gossip.mix(graph)
@@ -190,6 +196,7 @@ def test_runs_in_a_shard_map_of_the_users_own_with_type_checks(graph):
         np.testing.assert_allclose(found, expected[name], rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_two_stages_inside_and_across_nodes_have_the_same_bits_in_two_engines():
     inside, between = topology_algebra.node_stages(topology.ring(4), learners_per_node=2)
@@ -208,6 +215,7 @@ def test_two_stages_inside_and_across_nodes_have_the_same_bits_in_two_engines():
     )
 
 
+@pytest.mark.slow
 def test_low_precision_parameters_travel_in_their_dtype():
     transform = gossip.mix(topology.ring(4), order="atc")
     tree = random_tree(0, 4, jnp.bfloat16)
@@ -219,6 +227,7 @@ def test_low_precision_parameters_travel_in_their_dtype():
     assert all(":bf16[" in line for line in permutes)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_old_weights_travel_as_one_message_on_devices(engine, order):
@@ -237,6 +246,7 @@ def test_old_weights_travel_as_one_message_on_devices(engine, order):
     assert_trees_equal(run(x, u, state)[0]["wide"], simulated["wide"])
 
 
+@pytest.mark.slow
 def test_arrays_on_several_devices_are_not_packed():
     """Packing would gather what a further axis of the mesh divides."""
     transform = gossip.mix(topology.ring(4))

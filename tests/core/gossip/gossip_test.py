@@ -24,6 +24,7 @@ from .gossip_cases import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("graph", [topology.ring(4), CHANGING], ids=["ring", "changing"])
 def test_follows_the_dense_matrix_step_by_step(graph, order, float64):
@@ -45,6 +46,7 @@ def test_follows_the_dense_matrix_step_by_step(graph, order, float64):
             np.testing.assert_allclose(x[name], expected[name], rtol=1e-10, atol=1e-13)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "graph", [topology.ring(3), topology.complete(3)], ids=["ring", "complete"]
 )
@@ -57,6 +59,7 @@ def test_learners_that_agree_stay_exactly(graph):
     assert_trees_equal(mixed, tree)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("dtype", [jnp.bfloat16, jnp.float16, jnp.float32])
 def test_keeps_dtypes(dtype, order):
@@ -80,6 +83,7 @@ def test_keeps_dtypes(dtype, order):
         )
 
 
+@pytest.mark.slow
 def test_composes_with_schedules_and_injected_hyperparameters():
     @functools.partial(optax.inject_hyperparams, static_args=("graph",))
     def optimizer_for(learning_rate, graph):
@@ -117,6 +121,7 @@ def test_composes_with_schedules_and_injected_hyperparameters():
         np.testing.assert_allclose(found_masked[name], masked_expected, rtol=1e-5, atol=2e-6)
 
 
+@pytest.mark.slow
 def test_init_accepts_shapes():
     optimizer = gossip.dpsgd(optax.adam(1e-3), topology.ring(4))
     params = {"x": jax.ShapeDtypeStruct((3,), jnp.float32)}
@@ -126,6 +131,7 @@ def test_init_accepts_shapes():
     assert gossip.mix(topology.ring(4)).init(params).step == 0
 
 
+@pytest.mark.slow
 def test_without_an_axis_it_is_the_identity():
     optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(8), axis_name=None)
     params = {"x": jnp.arange(3.0)}
@@ -134,6 +140,7 @@ def test_without_an_axis_it_is_the_identity():
     assert state[-1].step == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_consensus_distance(engine):
     tree = random_tree(0, 4)
@@ -144,6 +151,7 @@ def test_consensus_distance(engine):
     np.testing.assert_allclose(found, np.full(4, expected), rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_consensus_distance_of_low_precision_sums_in_float32():
     tree = {"x": jnp.asarray([[0.0] * 4000, [2.0] * 4000], jnp.bfloat16)}
     found = learners.parallelize(gossip.consensus_distance, 2)(tree)
@@ -151,6 +159,7 @@ def test_consensus_distance_of_low_precision_sums_in_float32():
     np.testing.assert_array_equal(found, [4000.0, 4000.0])
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_refused():
     with pytest.raises(ValueError, match='`order` must be "awc" or "atc", got \'ring\''):
         gossip.mix(topology.ring(4), order="ring")
@@ -167,6 +176,7 @@ def test_bad_arguments_are_refused():
         transform.update(tree, transform.init(tree))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_all_reduce_is_sgd_on_the_mean_gradient(engine):
     optimizer = optax.chain(gossip.all_reduce(), optax.sgd(0.5, momentum=0.9))
@@ -191,6 +201,7 @@ def test_a_single_learner_reduces_nothing():
     np.testing.assert_array_equal(updates, gradients)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_gradients_may_travel_in_sixteen_bits(engine):
     link, gradients = gossip.all_reduce(dtype=jnp.bfloat16), random_tree(0, 4)
@@ -202,6 +213,7 @@ def test_gradients_may_travel_in_sixteen_bits(engine):
         assert not np.allclose(found, mean, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mean", "dtype"),
     [

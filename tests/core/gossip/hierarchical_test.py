@@ -46,7 +46,7 @@ def train(optimizer, engine, num_steps=7):
     return jax.device_get(state.params), targets
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("size", "engine"), [(1, "vmap"), (2, "vmap"), (2, "shard_map"), (4, "shard_map")]
 )
@@ -68,7 +68,7 @@ def test_follows_the_dense_matrices(family, size, order, engine):
         np.testing.assert_allclose(found[name].reshape(N, -1), x, rtol=1e-6, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", [*ENGINES, "pmap"])
 @pytest.mark.parametrize("graph", GRAPHS.values(), ids=GRAPHS)
 def test_learners_of_a_node_stay_the_same_bit_for_bit(graph, engine):
@@ -80,12 +80,14 @@ def test_learners_of_a_node_stay_the_same_bit_for_bit(graph, engine):
         assert np.any(members[0] != members[1])
 
 
+@pytest.mark.release
 def test_engines_agree_up_to_the_rounding_of_the_mean():
     optimizer = nodes.node_dpsgd(optax.sgd(0.1, momentum=0.9), GRAPHS["ring"], SIZE)
     one, other = (train(optimizer, engine)[0] for engine in ENGINES)
     chex.assert_trees_all_close(one, other, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.release
 def test_one_node_is_synchronous_and_single_learners_are_nodes():
     inner = optax.sgd(0.3)
     whole, _ = train(nodes.node_dpsgd(inner, topology.ring(1), N), "shard_map")
@@ -110,6 +112,7 @@ def sent(optimizer, num_numbers=1000):
     return {kind: total / (4 * num_numbers) for kind, total in kinds.items()}
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize(("graph", "neighbors"), [("ring", 2), ("one-peer exponential", 1)])
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_sends_what_the_module_says(graph, neighbors, order):
@@ -123,6 +126,7 @@ def test_sends_what_the_module_says(graph, neighbors, order):
     )
 
 
+@pytest.mark.slow
 def test_changing_graphs_of_nodes_unroll():
     graph = GRAPHS["one-peer exponential"]
 
@@ -144,6 +148,7 @@ def test_changing_graphs_of_nodes_unroll():
         state = following
 
 
+@pytest.mark.slow
 def test_a_single_learner_and_bad_arguments():
     x = random_tree(0)
     optimizer = nodes.node_dpsgd(optax.sgd(0.1), topology.ring(1), 1, axis_name=None)

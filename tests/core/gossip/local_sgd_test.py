@@ -50,6 +50,7 @@ def train(optimizer, num_steps, engine="vmap", dtype=np.float64):
     return np.swapaxes(learners.parallelize(run, N, engine=engine)(*arguments), 0, 1)
 
 
+@pytest.mark.slow
 def test_every_mixes_on_each_third_step_with_the_next_matrix(float64):
     graph = topology.one_peer_exponential(N)
     x, expected = np.zeros((N, 3)), []
@@ -61,6 +62,7 @@ def test_every_mixes_on_each_third_step_with_the_next_matrix(float64):
     np.testing.assert_allclose(train(optimizer_for("every"), 14), expected, rtol=1e-10, atol=1e-13)
 
 
+@pytest.mark.slow
 def test_outer_steps_on_the_complete_graph_are_diloco(float64):
     """Nesterov momentum on the mean way, with one momentum and one anchor for all learners."""
     anchor, momentum = np.zeros(3), np.zeros(3)
@@ -77,12 +79,14 @@ def test_outer_steps_on_the_complete_graph_are_diloco(float64):
     np.testing.assert_allclose(found, expected, rtol=1e-10, atol=1e-13)
 
 
+@pytest.mark.slow
 def test_an_outer_step_of_one_is_mixing_on_each_third_step(float64):
     graph = topology.one_peer_exponential(N)
     found = train(outer(graph, optax.sgd(1.0)), 14)
     np.testing.assert_allclose(found, train(optimizer_for("every"), 14), rtol=1e-10, atol=1e-13)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", ["every", "outer"])
 def test_same_bits_in_all_engines(name):
@@ -93,6 +97,7 @@ def test_same_bits_in_all_engines(name):
         np.testing.assert_array_equal(found, expected)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 @pytest.mark.parametrize("name", ["every", "outer"])
 def test_only_one_branch_communicates(name, engine):
@@ -112,6 +117,7 @@ def test_only_one_branch_communicates(name, engine):
         assert "collective_permute" in after
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["every", "outer"])
 def test_keeps_dtypes_compiles_once_and_accepts_shapes(name):
     optimizer = optimizer_for(name)
@@ -135,6 +141,7 @@ def test_keeps_dtypes_compiles_once_and_accepts_shapes(name):
     assert jax.eval_shape(optimizer.init, shape) == jax.eval_shape(optimizer.init, x[0])
 
 
+@pytest.mark.slow
 def test_a_single_learner_takes_outer_steps_too():
     """Lookahead: half the way back after every second step."""
     optimizer = local_sgd.outer_step(optax.sgd(0.5), optax.sgd(0.5), 2, axis_name=None)
@@ -156,12 +163,14 @@ def test_bad_arguments_are_refused():
         optimizer.update(jnp.ones(3), optimizer.init(jnp.ones(3)))
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("exchange", [None, topology.complete(N), scalecom(1)])
 def test_local_steps_are_diloco_by_any_exact_exchange(exchange, float64):
     found = train(local_sgd.local_steps(optax.sgd(RATE), 3, exchange), 14)
     np.testing.assert_allclose(found, train(outer(topology.complete(N)), 14), atol=1e-12)
 
 
+@pytest.mark.slow
 def test_an_outer_step_makes_weights_of_half_precision_equal():
     found = train(local_sgd.local_steps(optax.sgd(RATE), 3), 30, dtype=jnp.bfloat16)
     assert (found[2::3] == found[2::3, :1]).all()

@@ -25,6 +25,7 @@ def draw(kind, n):
     return edges
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["path", "tree", "random"])
 @pytest.mark.parametrize("n", [5, 16, 40])
 def test_there_are_as_many_as_the_largest_degree(kind, n):
@@ -41,6 +42,7 @@ def test_there_are_as_many_as_the_largest_degree(kind, n):
     assert not np.any(total * (1 - edges - np.eye(n)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 def test_they_average(engine):
     graph = topology.from_matrix(metropolis(draw("tree", 8)))

@@ -57,6 +57,7 @@ def test_connection_over_a_period():
     assert mixing_analysis.is_connected(topology.complete(1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("graph", "expected"),
     [
@@ -79,6 +80,7 @@ def test_contraction_of_static_graphs_is_a_power(num_steps):
         assert found == pytest.approx(second**num_steps, rel=1e-10, abs=1e-14)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("graph", "expected"),
     [
@@ -101,6 +103,7 @@ def test_expected_contraction_of_static_graphs():
         assert found == pytest.approx(expected, rel=1e-10, abs=1e-14)
 
 
+@pytest.mark.slow
 def test_expected_contraction_of_a_bank_falls_towards_that_of_all_draws():
     banks = [topology.random_ring(8, seed=0, period=period) for period in (16, 64, 1000)]
     found = [mixing_analysis.expected_contraction(bank) for bank in banks]
@@ -109,6 +112,7 @@ def test_expected_contraction_of_a_bank_falls_towards_that_of_all_draws():
     assert found[-1] == pytest.approx(5.0 / 21.0, abs=0.02)
 
 
+@pytest.mark.slow
 def test_expected_contraction_bounds_random_sequences():
     graph = topology.random_ring(8, seed=0, period=50)
     bound = mixing_analysis.expected_contraction(graph)
@@ -123,6 +127,7 @@ def test_expected_contraction_bounds_random_sequences():
     assert np.mean(left) < bound**3 + 5.0 * np.std(left) / np.sqrt(2000.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GRAPHS)
 def test_step_size_limits_of_symmetric_graphs(name):
     graph = GRAPHS[name]
@@ -140,6 +145,7 @@ def test_step_size_limit_of_a_circulant_graph():
     assert mixing_analysis.step_size_limit(graph) == pytest.approx(expected, rel=1e-9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("name", CHANGING)
 def test_step_size_limit_parts_decay_from_growth(name, order):
@@ -156,6 +162,7 @@ def test_step_size_limit_parts_decay_from_growth(name, order):
     assert sizes[1] > 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GRAPHS)
 def test_stationary_distance_of_symmetric_graphs(name):
     graph = GRAPHS[name]
@@ -174,6 +181,7 @@ def test_stationary_distance_on_the_ring_of_eight(order, rounded):
     assert found == pytest.approx(rounded, abs=5e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("name", CHANGING)
 def test_stationary_distance_of_simulated_quadratics(name, order):
@@ -199,6 +207,7 @@ def test_agreement_needs_no_curvature_but_a_connection():
         mixing_analysis.stationary_distance(topology.from_matrix(np.eye(2)), 0.1, curvature=0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("decay", [0.0, 0.5, 0.99])
 @pytest.mark.parametrize("name", GRAPHS)
 def test_effective_neighbors_of_symmetric_graphs(name, decay):
@@ -216,6 +225,7 @@ def test_effective_neighbors_in_the_limits():
     assert mixing_analysis.effective_neighbors(topology.complete(5), 0.7) == pytest.approx(5.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CHANGING)
 def test_effective_neighbors_of_a_simulated_walk(name):
     graph, decay, num_walks = CHANGING[name], 0.6, 4000
@@ -230,6 +240,7 @@ def test_effective_neighbors_of_a_simulated_walk(name):
     assert abs(np.mean(settled) - expected) < 5.0 * np.std(settled) / np.sqrt(num_walks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "message"),
     [

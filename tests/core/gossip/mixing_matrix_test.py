@@ -39,6 +39,7 @@ def doubly_stochastic(draw, largest):
     return matrix
 
 
+@pytest.mark.slow
 @hypothesis.settings(max_examples=40)
 @given(doubly_stochastic(largest=7))
 def test_terms_add_up_to_the_matrix(matrix):
@@ -51,6 +52,7 @@ def test_terms_add_up_to_the_matrix(matrix):
     assert min(weights) > 0.0
 
 
+@pytest.mark.slow
 @hypothesis.settings(max_examples=20)
 @given(doubly_stochastic(largest=5))
 def test_first_term_has_the_largest_bottleneck(matrix):
@@ -71,6 +73,7 @@ def test_a_permutation_is_its_own_decomposition():
     assert decompose(np.eye(3)[[2, 0, 1]]) == [((2, 0, 1), 1.0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("matrix", "message"),
     [
@@ -127,6 +130,7 @@ def test_matrix_is_a_fresh_array():
     assert graph.matrix().sum() == pytest.approx(4.0)
 
 
+@pytest.mark.slow
 def test_equal_topologies_are_one_static_argument():
     traces = []
 

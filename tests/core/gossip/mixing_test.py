@@ -54,6 +54,7 @@ def own(weights):
     return jax.lax.pcast(weights, "learner", to="varying")
 
 
+@pytest.mark.slow
 def test_the_gradient_of_shared_parameters_is_a_sum():
     """What the guard is for: the trap is a fact of JAX."""
 
@@ -74,12 +75,14 @@ def test_the_gradient_of_shared_parameters_is_a_sum():
     np.testing.assert_allclose(found[1], local, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_shared_parameters_are_refused_where_types_are_checked():
     message = r"`params` must be each learner's own.*sum over the learners.*to=\"varying\""
     with pytest.raises(ValueError, match=message):
         train_on_mesh(jnp.ones(4), PartitionSpec())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("params", "spec", "options"),
     [
@@ -95,6 +98,7 @@ def test_own_parameters_pass_with_local_gradients(params, spec, options):
     np.testing.assert_allclose(updates, -0.2 * np.square(INPUTS), rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_a_mixing_that_comes_again_is_the_same_branch():
     graph = topology_algebra.reshuffle(topology.random_ring(8, seed=0, period=3), seed=0)
     x = np.random.default_rng(0).standard_normal((8, 5)).astype(np.float32)
@@ -147,7 +151,7 @@ def exchange(transform, spoilt, engine="vmap"):
     return params
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", EXCHANGES)
 def test_a_bad_batch_counts_as_a_gradient_of_zero(name):
     found = exchange(EXCHANGES[name], np.nan)
@@ -155,16 +159,19 @@ def test_a_bad_batch_counts_as_a_gradient_of_zero(name):
     assert all(np.isfinite(x).all() for x in jax.tree.leaves(found))
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_bad_batch_stops_no_engine(engine):
     found = exchange(EXCHANGES["ScaleCom"], np.inf, engine)
     assert all(np.isfinite(x).all() for x in jax.tree.leaves(found))
 
 
+@pytest.mark.slow
 def test_nothing_is_good():
     assert mixing.leave_out_bad({"frozen": None}) == {"frozen": None}
 
 
+@pytest.mark.slow
 def test_an_accelerator_finds_a_bad_array_without_a_loop():
     traced = jax.jit(mixing.leave_out_bad).trace([jnp.ones(2)] * 3)
     assert "stablehlo.while" not in traced.lower(lowering_platforms=("cuda",)).as_text()

@@ -38,6 +38,7 @@ def random_pair(dtype=np.float64):
     return [generator.standard_normal((4, 3)).astype(dtype) for _ in range(2)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_follows_the_dense_products(order, float64):
     start, centers = random_pair()
@@ -56,6 +57,7 @@ def test_follows_the_dense_products(order, float64):
     assert np.ptp(weights[-1]) > 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("matrix", [SHARES, CHANGING], ids=["static", "changing"])
 def test_conserves_both_sums_and_all_learners_reach_the_mean(matrix, float64):
     start, centers = random_pair()
@@ -69,6 +71,7 @@ def test_conserves_both_sums_and_all_learners_reach_the_mean(matrix, float64):
     np.testing.assert_allclose(z[-1], mean, rtol=0, atol=1e-10)
 
 
+@pytest.mark.slow
 def test_trains_to_the_optimum_of_the_mean_loss_though_learners_are_heard_unequally(float64):
     """The mean of x rests where mean(z - center) is zero, at any constant step size."""
     start, centers = random_pair()
@@ -81,6 +84,7 @@ def test_trains_to_the_optimum_of_the_mean_loss_though_learners_are_heard_unequa
     assert np.abs(heard @ centers - centers.mean(axis=0)).max() > 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_is_gossip_for_doubly_stochastic_matrices(order, float64):
     start, centers = random_pair()
@@ -92,6 +96,7 @@ def test_is_gossip_for_doubly_stochastic_matrices(order, float64):
     np.testing.assert_allclose(found, expected, rtol=1e-10, atol=1e-13)
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("order", ["awc", "atc"])
 def test_same_bits_in_all_engines(order):
@@ -102,12 +107,14 @@ def test_same_bits_in_all_engines(order):
         chex.assert_trees_all_equal(found, expected)
 
 
+@pytest.mark.slow
 def test_learners_that_agree_stay_exactly():
     start = np.tile(np.float32(1.1) ** np.arange(3, dtype=np.float32), (4, 1))
     z, _ = train(push_sum.push_sum(SHARES), start, start, 5)
     np.testing.assert_array_equal(z, np.broadcast_to(start, (5, 4, 3)))
 
 
+@pytest.mark.slow
 def test_keeps_dtypes_compiles_once_and_accepts_shapes():
     optimizer = optax.chain(optax.sgd(0.1), push_sum.push_sum(CHANGING))
     traces = []
@@ -132,6 +139,7 @@ def test_without_an_axis_it_is_the_identity():
     np.testing.assert_array_equal(updates, np.ones(3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("matrix", "message"),
     [
@@ -146,6 +154,7 @@ def test_matrices_that_cannot_converge_are_refused(matrix, message):
         push_sum.push_sum(matrix)
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_refused():
     with pytest.raises(ValueError, match='`order` must be "awc" or "atc"'):
         push_sum.push_sum(SHARES, order="push")

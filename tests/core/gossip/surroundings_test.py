@@ -41,6 +41,7 @@ def update(transform, engine="vmap"):
     return run(params, random_tree(1, 4), state)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", LINKS)
 def test_an_exchange_that_a_learner_may_skip_is_refused(name):
     lonely = optax.apply_if_finite(optax.chain(optax.trace(0.9), LINKS[name]), 3)
@@ -49,6 +50,7 @@ def test_an_exchange_that_a_learner_may_skip_is_refused(name):
     update(lonely)  # where all are in one place nobody waits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LINKS)
 def test_an_exchange_without_learners_is_refused(name):
     params = random_tree(0, 1)
@@ -56,6 +58,7 @@ def test_an_exchange_without_learners_is_refused(name):
         jax.jit(LINKS[name].update)(params, LINKS[name].init(params), params)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", AVERAGES)
 def test_nothing_of_optax_follows_an_average_of_weights(name):
     for last in (optax.sgd(0.1), optax.clip_by_global_norm(1.0), optax.add_decayed_weights(0.1)):

@@ -45,6 +45,7 @@ def test_reshuffled_rounds_hold_the_whole_bank_in_new_orders():
     assert shuffled != topology_algebra.reshuffle(bank, seed=2, num_rounds=4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [16, 32])
 def test_a_reshuffled_bank_mixes_as_fresh_rings_do(n):
     generator = np.random.default_rng(0)

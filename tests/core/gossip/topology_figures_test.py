@@ -18,6 +18,7 @@ def edges(axes):
     return [patch for patch in axes.patches if isinstance(patch, FancyArrowPatch)]
 
 
+@pytest.mark.slow
 def test_static_topology_is_one_graph_beside_its_matrix():
     graph = topology.ring(6)
     figure = draw(graph)
@@ -28,6 +29,7 @@ def test_static_topology_is_one_graph_beside_its_matrix():
     assert [text.get_text() for text in figure.axes[0].texts] == list("012345")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_steps", [1, 2, 9])
 def test_changing_topology_shows_its_first_steps(max_steps):
     graph = topology.one_peer_exponential(8)
@@ -46,6 +48,7 @@ def test_heavier_edges_are_wider():
     assert widths[0] < widths[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("graph", [topology.star(1), topology.complete(2), topology.ring(40)])
 def test_any_size_can_be_saved(graph):
     buffer = io.BytesIO()

@@ -46,6 +46,7 @@ def assert_spectrum(graph, expected):
     np.testing.assert_allclose(eigenvalues(graph), np.sort(expected), rtol=0, atol=1e-13)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", FAMILIES)
 def test_battery(family):
     for n in SIZES:
@@ -63,6 +64,7 @@ def test_battery(family):
             assert mixing_analysis.is_connected(graph)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [3, 4, 5, 8, 16])
 def test_ring_weights_self_left_and_right_by_a_third(n):
     expected = np.zeros((n, n))
@@ -77,11 +79,13 @@ def test_small_rings_average_over_distinct_members():
     np.testing.assert_array_equal(topology.ring(2).matrix(), [[0.5, 0.5], [0.5, 0.5]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [3, 4, 5, 8, 16])
 def test_ring_eigenvalues(n):
     assert_spectrum(topology.ring(n), (1.0 + 2.0 * np.cos(2.0 * np.pi * np.arange(n) / n)) / 3.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("n", "rounded"), [(8, 0.19526), (16, 0.05075), (32, 0.01281), (64, 0.00321), (128, 0.00080)]
 )
@@ -109,6 +113,7 @@ def test_thin_tori_are_rings():
     np.testing.assert_array_equal(topology.torus(5, 1).matrix(), topology.ring(5).matrix())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("m", [0, 1, 2, 3, 4])
 def test_hypercube_eigenvalues(m):
     graph = topology.hypercube(2**m)
@@ -119,6 +124,7 @@ def test_hypercube_eigenvalues(m):
         assert (graph.matrix()[i, j] > 0.0) == ((i ^ j).bit_count() <= 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", SIZES)
 def test_complete_averages_exactly(n):
     np.testing.assert_allclose(topology.complete(n).matrix(), np.full((n, n), 1.0 / n), rtol=1e-15)
@@ -133,6 +139,7 @@ def test_star_eigenvalues(n):
     assert np.count_nonzero(graph.matrix()[1:, 1:]) == n - 1  # Leaves do not meet.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("m", [3, 4, 5, 6, 7])
 def test_exponential_gap(m):
     assert topology.exponential(2**m).spectral_gap() == pytest.approx(2.0 / (m + 1.0), rel=1e-12)
@@ -142,6 +149,7 @@ def test_exponential_hops():
     np.testing.assert_allclose(topology.exponential(6).matrix()[0], [0.25, 0.25, 0.25, 0, 0.25, 0])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("m", [0, 1, 2, 3, 4])
 def test_one_peer_exponential_averages_exactly_from_any_step(m):
     graph = topology.one_peer_exponential(2**m)
@@ -158,6 +166,7 @@ def test_one_peer_exponential_of_six_is_not_exact():
     assert np.abs(product - 1.0 / 6.0).max() == pytest.approx(1.0 / 12.0, rel=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_peers", [1, 2, 3])
 def test_base_graph_averages_exactly(num_peers):
     for n in range(1, 17):
@@ -167,6 +176,7 @@ def test_base_graph_averages_exactly(num_peers):
         assert max(len(mixing) for mixing in graph.mixings) <= 2 * num_peers + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "n", "expected"),
     [
@@ -185,6 +195,7 @@ def test_random_graphs_contract_as_uniform_draws_do(family, n, expected):
     np.testing.assert_allclose(mean, target, rtol=0, atol=5.0 * 0.5 / math.sqrt(1000.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [4, 5])
 def test_expected_contraction_of_all_relabelled_rings(n):
     t = topology.ring(n).matrix()
@@ -205,6 +216,7 @@ def all_matchings(learners):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("n", "expected"), [(4, 1.0 / 3.0), (5, 1.0 / 2.0), (6, 2.0 / 5.0)])
 def test_expected_contraction_of_all_matchings(n, expected):
     matrices = []
@@ -297,6 +309,7 @@ def test_learners_are_a_positive_integer(build):
     assert build(np.int64(4)) == build(4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("build", "message"),
     [

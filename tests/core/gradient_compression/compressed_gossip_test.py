@@ -45,6 +45,7 @@ def run(transform, steps, pushes=1, engine="vmap"):
     return params, learners.average(total)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("graph", "engine"), [(RING, "vmap"), (CHANGING, "shard_map")])
 def test_without_compression_it_is_gossip(graph, engine):
     found, _ = run(compressed_mix(graph, WHOLE), 5, pushes=5, engine=engine)
@@ -52,6 +53,7 @@ def test_without_compression_it_is_gossip(graph, engine):
     chex.assert_trees_all_close(found, expected, rtol=1e-7, atol=1e-5)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", CODES)
 def test_learners_agree_on_the_mean(name):
     code, rate = CODES[name]
@@ -61,6 +63,7 @@ def test_learners_agree_on_the_mean(name):
         np.testing.assert_allclose(ours, np.broadcast_to(expected, ours.shape), atol=1e-3)
 
 
+@pytest.mark.sampled(2, 2)
 @pytest.mark.parametrize("name", CODES)
 def test_on_devices_few_bytes_travel(name):
     code, rate = CODES[name]
@@ -74,6 +77,7 @@ def test_on_devices_few_bytes_travel(name):
     assert not any("f32[64,64]" in line or "f32[4096]" in line for line in sent)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("graph", "code", "rate"),
     [
@@ -100,6 +104,7 @@ def test_no_rate_makes_a_coarse_code_diverge(graph, code, rate):
     np.testing.assert_allclose(found, jnp.broadcast_to(nudges.mean(0), found.shape), atol=1e-2)
 
 
+@pytest.mark.slow
 def test_a_hundred_arrays_take_two_messages_to_each_neighbor():
     link, params = compressed_mix(RING, compressed_gossip.few_bits(4)), [jnp.ones((8, 8))] * 100
     shapes = jax.eval_shape(lambda: learners.replicate((params, link.init(params)), N))

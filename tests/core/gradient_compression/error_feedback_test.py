@@ -52,7 +52,7 @@ def mean(tree):
     return jax.tree.map(lambda x: np.asarray(x, np.float64).mean(0), tree)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 @pytest.mark.parametrize("name", COMPRESSORS)
 def test_battery(name, engine):
@@ -83,6 +83,7 @@ def test_battery(name, engine):
         assert leaf.sharding.is_equivalent_to(learners.learner_sharding(N), leaf.ndim)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", [name for name in COMPRESSORS if name != "gtop_k"])
 def test_nothing_is_lost_without_a_filter(name):
     transform = error_feedback(COMPRESSORS[name], 6.0)
@@ -97,6 +98,7 @@ def test_nothing_is_lost_without_a_filter(name):
     np.testing.assert_allclose(sent + left, due, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beta", [1.0, 0.3])
 def test_follows_the_equations_of_scalecom(beta):
     rate, n = 5, 3
@@ -124,6 +126,7 @@ def test_follows_the_equations_of_scalecom(beta):
             m[name] = residual.astype(np.float64)
 
 
+@pytest.mark.slow
 def test_a_learner_alone_is_classic_top_k_with_error_feedback():
     transform = sparsification.scalecom(4.0, selection=SORTED)
     run = learners.parallelize(transform.update, 1)
@@ -137,6 +140,7 @@ def test_a_learner_alone_is_classic_top_k_with_error_feedback():
         np.testing.assert_array_equal(found["matrix"].reshape(-1), expected)
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("options", [{"rate": 1.0}, {"rate": 9.0, "dense": True}])
 def test_rate_one_is_a_dense_mean_without_residuals(options):
     transform = sparsification.scalecom(**options)
@@ -145,6 +149,7 @@ def test_rate_one_is_a_dense_mean_without_residuals(options):
     assert not jax.tree.leaves(state.residual)
 
 
+@pytest.mark.slow
 def test_layers_have_rates_and_may_stay_dense():
     rates = {"bias": 1.0, "kernel": 10.0, "matrix": 20.0, "vector": 31.0}
     transform = sparsification.scalecom(
@@ -163,6 +168,7 @@ def test_layers_have_rates_and_may_stay_dense():
     chex.assert_trees_all_equal(found, again)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rate", "dense", "sent"),
     [
@@ -186,6 +192,7 @@ def test_a_model_of_small_arrays_alone_is_compressed():
     assert resolve_rates([np.ones(5), np.ones(999)], 10) == [10, 10]
 
 
+@pytest.mark.slow
 def test_first_steps_are_dense():
     transform = sparsification.scalecom(6.0, 0.1, warmup_steps=2)
     never = sparsification.scalecom(6.0, 0.1)
@@ -206,6 +213,7 @@ def test_first_steps_are_dense():
     assert np.count_nonzero(found["matrix"][0]) == 100
 
 
+@pytest.mark.slow
 def test_a_dense_step_leaves_no_other_branch_in_the_program():
     transform = sparsification.scalecom(6.0)
     step = learners.parallelize(
@@ -216,6 +224,7 @@ def test_a_dense_step_leaves_no_other_branch_in_the_program():
     assert "u8[" not in compiled
 
 
+@pytest.mark.slow
 def test_half_precision_gradients_have_wide_residuals():
     transform = sparsification.scalecom(6.0, 0.5)
     g = gradients(0, dtype=jnp.bfloat16)
@@ -224,6 +233,7 @@ def test_half_precision_gradients_have_wide_residuals():
     assert {x.dtype for x in jax.tree.leaves(state.residual)} == {jnp.dtype(jnp.float32)}
 
 
+@pytest.mark.slow
 def test_without_an_axis_the_link_is_the_identity():
     transform = sparsification.scalecom(6.0, axis_name=None)
     g = jax.tree.map(lambda x: x[0], gradients(0))
@@ -232,6 +242,7 @@ def test_without_an_axis_the_link_is_the_identity():
     assert state.step == 1
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", [*COMPRESSORS, "dense"])
 @pytest.mark.parametrize("n", [2, 8])
 def test_compiled_programs_send_what_the_formulas_say(name, n):
@@ -259,7 +270,7 @@ def test_bytes_do_not_grow_with_learners_but_those_of_local_top_k_do():
     assert growing[-1] > dense > 75 * constant[-1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_composes_with_gossip_between_nodes():
     """Two nodes of four learners: compressed means inside, gossip of weights across."""
     graph = topology.ring(2)
@@ -305,6 +316,7 @@ def start_params():
     return {name: jnp.zeros(shape) for name, shape in SHAPES.items()}
 
 
+@pytest.mark.release
 def test_shared_parameters_are_refused():
     transform = sparsification.scalecom(6.0)
     params = start_params()
@@ -337,6 +349,7 @@ def test_bad_arguments_are_refused(arguments, match):
         sparsification.scalecom(10.0, **arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [0.5, float("nan"), float("inf"), {"a": 2.0, "b": -1.0}])
 def test_bad_rates_are_refused(rate):
     with pytest.raises(ValueError, match="`rate` must be at least 1 and finite, got"):
@@ -349,6 +362,7 @@ def test_gtop_k_needs_a_power_of_two():
         learners.parallelize(transform.update, 3)(gradients(0, 3), start(transform, 3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_devices_of_a_learner_compress_their_own_parts(kind):
     """As if the halves of the matrix were two arrays, and without a gathering of the gradient."""
@@ -374,6 +388,7 @@ def test_devices_of_a_learner_compress_their_own_parts(kind):
         np.testing.assert_allclose(ours["matrix"], joined, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_hyperparameters_may_change():
     """A schedule, or `optax.inject_hyperparams`, gives the filter of each step."""
     gradients = {"x": np.random.default_rng(0).normal(size=(4, 40)).astype(np.float32)}

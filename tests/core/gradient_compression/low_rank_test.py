@@ -24,6 +24,7 @@ def reduce(arrays, rate, memory):
     return learners.parallelize(one, N)(arrays, memory)
 
 
+@pytest.mark.slow
 def test_follows_the_equations():
     x = np.random.default_rng(0).standard_normal((N, 12, 10)).astype(np.float32)
     (q,) = power_sgd().init([x[0]], [2.0])
@@ -36,6 +37,7 @@ def test_follows_the_equations():
     np.testing.assert_allclose(found.rest[0], x - mean[None], rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_finds_a_matrix_of_low_rank_exactly():
     generator = np.random.default_rng(1)
     x = generator.standard_normal((N, 3, 20, 2)) @ generator.standard_normal((2, 30))
@@ -48,6 +50,7 @@ def test_finds_a_matrix_of_low_rank_exactly():
     np.testing.assert_allclose(found.rest[0], 0.0, atol=5e-5)
 
 
+@pytest.mark.slow
 def test_double_precision_stays_where_it_is(float64):
     for dtype in (jnp.float32, jnp.float64):
         x = jnp.ones((N, 20, 30), dtype)
@@ -55,6 +58,7 @@ def test_double_precision_stays_where_it_is(float64):
         assert {leaf.dtype for leaf in jax.tree.leaves(found)} == {jnp.dtype(dtype)}
 
 
+@pytest.mark.slow
 def test_small_arrays_are_sent_whole():
     arrays = [jnp.arange(N * 6.0).reshape(N, 6), jnp.ones((N, 2, 2))]
     memory = power_sgd().init([x[0] for x in arrays], [4.0, 4.0])
@@ -64,6 +68,7 @@ def test_small_arrays_are_sent_whole():
     assert not any(np.any(x) for x in found.rest)
 
 
+@pytest.mark.slow
 def test_what_is_sent_is_two_factors_of_four_bytes_an_element():
     """A ring of two sends its bytes once; of rank 2 are (60 + 40) 2 elements, of a bias all."""
     arrays = [jnp.ones((60, 40)), jnp.ones(7)]
@@ -79,6 +84,7 @@ def test_rank_reaches_the_rate(shape, rate, rank):
     assert choose_rank(shape, rate) == rank
 
 
+@pytest.mark.slow
 def test_orthonormal_columns_span_those_given(key):
     x = jax.random.normal(key, (40, 6)) * 10.0 ** jnp.arange(-3, 3)[None]
     x = x.at[:, 5].set(x[:, 4] + 1e-4 * x[:, 5])  # almost dependent
@@ -88,6 +94,7 @@ def test_orthonormal_columns_span_those_given(key):
     np.testing.assert_array_equal(orthonormalize(jnp.zeros((4, 2))), 0.0)
 
 
+@pytest.mark.slow
 def test_a_first_gradient_of_zeros_does_not_end_the_training():
     compressor, matrix = power_sgd(), jnp.outer(jnp.arange(8.0), jnp.arange(6.0))
 
@@ -99,6 +106,7 @@ def test_a_first_gradient_of_zeros_does_not_end_the_training():
     np.testing.assert_allclose(found[0], matrix, atol=1e-4)
 
 
+@pytest.mark.release
 def test_devices_send_three_arrays_and_only_their_mean_gradient_matters():
     draw = np.random.default_rng(0).normal
     shapes = [(40, 30), (30, 50), (60, 20), (30,), (50,)]
@@ -131,6 +139,7 @@ def test_matrices_of_one_shape_share_a_loop_and_keep_their_own_results(key):
     assert loops[0] == loops[1]
 
 
+@pytest.mark.slow
 def test_a_compressor_in_a_chain_names_the_transform_to_use():
     optimizer = optax.chain(power_sgd(100), optax.sgd(0.1))
     with pytest.raises(TypeError, match=r"is a seed.*gossamer.low_rank\(100\)"):

@@ -38,6 +38,7 @@ def assert_close(found, expected, names=SHAPES):
         np.testing.assert_allclose(found[name], expected[name], rtol=2e-5, atol=1e-6, err_msg=name)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("low_rank", [False, True])
 def test_adamw_follows_its_equations(low_rank):
     link = gossamer.low_rank(RATE) if low_rank else gossamer.scalecom(RATE)
@@ -59,6 +60,7 @@ def test_adamw_follows_its_equations(low_rank):
             np.testing.assert_allclose(found[name][0, step].ravel(), expected.ravel(), atol=1e-5)
 
 
+@pytest.mark.release
 def test_sgd_moves_at_once_as_far_as_a_momentum_would_in_the_end():
     found = updates_of(gossamer.sparse_sgd(0.1, 0.75, rate=RATE))
     link = gossamer.scalecom(RATE)
@@ -66,6 +68,7 @@ def test_sgd_moves_at_once_as_far_as_a_momentum_would_in_the_end():
     assert_close(found, updates_of(optax.chain(link, optax.sgd(0.4))), ("kernel", "vector"))
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("options", [{"rate": 1}, {"dense": True}, {"axis_name": None}])
 def test_without_compression_they_are_those_of_optax(options):
     mean = gossip.all_reduce(options.get("axis_name", "learner"))
@@ -77,6 +80,7 @@ def test_without_compression_they_are_those_of_optax(options):
     assert_close(found, updates_of(optax.chain(mean, optax.sgd(0.1, 0.9, True))))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_devices_agree_with_each_other_and_with_the_simulation(engine):
     optimizer = gossamer.sparse_adamw(0.1, rate=RATE)
@@ -85,6 +89,7 @@ def test_devices_agree_with_each_other_and_with_the_simulation(engine):
     assert_close(found, updates_of(optimizer))
 
 
+@pytest.mark.slow
 def test_half_precision_and_gradients_of_zero_or_nan_give_finite_updates():
     gradients = optax.tree.cast(GRADIENTS, jnp.bfloat16)
     gradients = {name: x.copy() for name, x in jax.device_get(gradients).items()}
@@ -112,6 +117,7 @@ def test_learners_are_known_to_be_equal_also_in_a_partition():
     assert distance(optax.sgd(0.1)) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "error", "match"),
     [
@@ -151,6 +157,7 @@ def final_loss(optimizer, steps, distance):
     return learners.parallelize(train, N)(jax.random.normal(keys[3], (N, steps, 16, 64)))[0]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("steps", "distance", "peak", "low_rank"),
     [(64, 0.3, 2e-3, False), (400, 1.0, 1e-2, False), (400, 1.0, 1e-2, True)],

@@ -18,6 +18,7 @@ def chunks(size, chunk):
     return found + [np.arange(chunk * whole, size)] * (size > chunk * whole)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "chunk"),
     [
@@ -43,6 +44,7 @@ def test_largest_of_each_chunk(size, chunk):
     np.testing.assert_array_equal(found, expected)
 
 
+@pytest.mark.slow
 def test_magnitudes_that_differ_in_their_last_bits_count_as_equal():
     chunk = 128
     x = np.full(chunk, 1.0, np.float32)
@@ -53,6 +55,7 @@ def test_magnitudes_that_differ_in_their_last_bits_count_as_equal():
     assert x[found] >= x[5] * (1 - chunk * 2.0**-23)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [jnp.bfloat16, jnp.float16, jnp.float64])
 def test_other_dtypes_and_shapes(dtype, float64):
     x = jnp.asarray([[0.0, -3.0, 1.0], [2.0, 0.5, -4.0]], dtype)
@@ -60,12 +63,14 @@ def test_other_dtypes_and_shapes(dtype, float64):
     assert found.tolist() == [2, 5]  # Of 0, 1, 0.5 and of -3, 2, -4.
 
 
+@pytest.mark.slow
 def test_a_chunk_with_nan_or_infinity_shows_it():
     x = jnp.ones(8).at[3].set(jnp.nan).at[4].set(jnp.inf)
     found = positions(largest_in_chunks(x, 4), 8, 4)
     assert found.tolist() == [4, 3]
 
 
+@pytest.mark.slow
 def test_random_offsets_stay_in_their_chunks(key):
     size, chunk = 1003, 10
     draw = jax.vmap(lambda key: selection.random_in_chunks(key, size, chunk))
@@ -74,6 +79,7 @@ def test_random_offsets_stay_in_their_chunks(key):
         assert set(column) == set(members)  # An absentee has odds of 0.9^400.
 
 
+@pytest.mark.slow
 def test_the_largest_of_all(key):
     x = jax.random.normal(key, (30, 40))
     order = np.argsort(-np.abs(np.asarray(x).reshape(-1)))
@@ -86,6 +92,7 @@ def test_refuses_chunks_out_of_range(chunk):
         selection.largest_in_chunks(jnp.ones(4), chunk)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [selection.CHUNKWISE, selection.SORTED])
 @pytest.mark.parametrize(("size", "rate"), [(1, 2.0), (1000, 7.6), (1000, 400.0), (10, 99.0)])
 def test_counts_are_what_is_chosen(kind, size, rate, key):

@@ -33,6 +33,7 @@ def top(x, count=SIZE // int(RATE)):
     return np.argsort(-np.abs(x), kind="stable")[:count]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [0, 3, 6])
 def test_clt_k_sends_what_the_leader_chooses(step):
     x = draws()
@@ -45,6 +46,7 @@ def test_clt_k_sends_what_the_leader_chooses(step):
     np.testing.assert_array_equal(rest, x)
 
 
+@pytest.mark.slow
 def test_clt_k_by_chunks_sends_the_largest_of_each():
     x = draws()
     mean, _ = reduce(sparsification.clt_k(), x, 1)
@@ -52,6 +54,7 @@ def test_clt_k_by_chunks_sends_the_largest_of_each():
     np.testing.assert_array_equal(np.flatnonzero(mean[0]), np.sort(chosen))
 
 
+@pytest.mark.slow
 def test_local_top_k_gathers_the_choices_of_all():
     x = draws()
     mean, rest = reduce(sparsification.local_top_k(), x)
@@ -73,6 +76,7 @@ def test_global_top_k_knows_the_mean():
     np.testing.assert_array_equal(rest, x)
 
 
+@pytest.mark.slow
 def test_gtop_k_merges_by_pairs():
     x = draws()
 
@@ -100,6 +104,7 @@ def test_random_k_draws_the_same_on_all_and_anew_each_step():
     assert not np.array_equal(means[0] != 0, means[1] != 0)
 
 
+@pytest.mark.slow
 def test_arrays_of_several_index_widths_share_their_messages():
     compressor = sparsification.clt_k()
     arrays = [jnp.asarray(draws(seed)) for seed in range(3)]
@@ -120,7 +125,7 @@ def test_rates_of_layers_follow_their_work():
     assert sparsification.layer_rates(work) == {"convolution": 25.0, "middle": 50.0, "last": 400.0}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_the_filter_rescues_coarse_compression_at_a_scaled_learning_rate(digits):
     """Sixteen learners, one element of 128: see benchmarks/learners/compressed_training.py."""

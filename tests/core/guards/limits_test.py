@@ -92,6 +92,7 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", BEYOND)
 def test_beyond_a_limit_comes_one_line(name):
     call, message = BEYOND[name]
@@ -105,6 +106,7 @@ def test_beyond_a_limit_comes_one_line(name):
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.slow
 def test_up_to_the_limits_all_is_read(monkeypatch):
     assert len(exciton.parse_fields("1:10000:1")) == limits.FIELDS
     assert len(spins.parse_layers("1:200")) == limits.LAYERS

@@ -32,6 +32,7 @@ def run_as_a_new_user(code, **variables):
     return subprocess.check_output(command, env=environment | variables, text=True, timeout=120)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("switch", "reports"), [("", []), ("0", ["agent-harnesses", "telemetry"])])
 def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
     mock_hub.publish("lab/model", "a" * 40, {"weights": b"content"})
@@ -47,6 +48,7 @@ def test_a_download_is_not_reported(switch, reports, mock_hub, tmp_path):
     assert sorted(asked & {"agent-harnesses", "telemetry"}) == reports
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "switch", "code"),
     [
@@ -73,6 +75,7 @@ def test_a_package_finds_its_switch_set(package, switch, code, tmp_path):
     assert run_as_a_new_user(code, PYTHONPATH=str(tmp_path)) == "1\n"
 
 
+@pytest.mark.slow
 def test_preparing_data_asks_no_bucket(tmp_path, monkeypatch):
     """tensorflow-datasets can look for each new data set at Google; a release has, by default."""
     from tensorflow_datasets.core.utils import gcs_utils
@@ -94,6 +97,7 @@ def test_the_extra_admits_the_versions_of_ray_that_were_read():
     assert project["optional-dependencies"]["ray"] == [f"ray=={x}" for x in outside.RAY_VERSIONS]
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_the_manual_names_each_switch_and_no_other_module_does():
     names = [*outside.SWITCHES, *(name for name in outside.ray_switches() if name != "HOME")]

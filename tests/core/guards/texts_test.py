@@ -34,6 +34,7 @@ def test_a_name_is_one_field_and_no_comment(name):
     assert not word.startswith(";;")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("separator", ",\t")
 def test_cells_are_no_formulas_and_come_back(tmp_path, separator):
     cell = st.text("=+-@'\"\t\r\n,; 1a", min_size=1).filter(lambda text: text == text.strip())

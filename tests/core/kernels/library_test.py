@@ -191,6 +191,7 @@ def check_convolution(kernels):
         assert np.all(np.abs(y - expected) <= 1e-6 * np.abs(expected).max(1, keepdims=True))
 
 
+@pytest.mark.slow
 @needs_library
 @pytest.mark.parametrize("name", library.SETS)
 def test_products_are_exact(name, monkeypatch):
@@ -200,7 +201,7 @@ def test_products_are_exact(name, monkeypatch):
     check(products, monkeypatch)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", EMULATED)
 def test_products_are_exact_on_other_processors(name, tmp_path, monkeypatch):
     """By SIMDe, where it is installed (libsimde-dev)."""

@@ -61,6 +61,7 @@ def run(folder, code, *words):
     return done
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", ["_plain.so", "calls.h"])
 def test_numpy_stands_in_for_a_broken_or_stale_library(copy, file):
     (copy / file).write_text("changed")
@@ -69,6 +70,7 @@ def test_numpy_stands_in_for_a_broken_or_stale_library(copy, file):
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.release
 def test_xla_stands_in_for_handlers_of_a_newer_jaxlib(copy, tmp_path):
     (tmp_path / "newer.cpp").write_text(NEWER_HANDLERS)
     stamp = [f'-DSOURCES="{library._digest_sources()}"', '-DRECIPE=""', FOLDER / "stamp.cpp"]

@@ -8,6 +8,7 @@ from gossamer.core.kernels import calls, library
 from gossamer.core.layers.attention import attend, attend_relative
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("queries", [1, 5])
 def test_outputs_and_gradients_are_those_of_jax(key, queries):
     query, keys, values = jax.random.normal(key, (3, 2, 5, 3, 4))
@@ -48,6 +49,7 @@ def instructions(request):
 
 
 # Integers of 13 bits put an error of about 1e-3 on scores of this size, and so on the outputs.
+@pytest.mark.slow
 @pytest.mark.parametrize(("dtype", "error"), [(jnp.float32, 1e-5), (jnp.bfloat16, 5e-3)])
 @pytest.mark.parametrize(
     ("queries", "keys", "masks", "size", "heads_first"),
@@ -72,6 +74,7 @@ def test_the_kernel_gives_the_formula(
     np.testing.assert_allclose(found, by_hand(query, key, value, visible), atol=error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("queries", [1, 20])
 @pytest.mark.parametrize("spoiled", range(3))
 def test_nan_is_not_hidden(queries, spoiled):
@@ -80,6 +83,7 @@ def test_nan_is_not_hidden(queries, spoiled):
     assert np.isnan(attend(*arrays, np.ones((1, 9), bool))[0, 0, 3])
 
 
+@pytest.mark.release
 def test_the_kernel_is_mapped_differentiated_and_left_out_elsewhere(key):
     arrays, visible = jax.random.normal(key, (3, 2, 2, 12, 1, 64)), jnp.tri(12, dtype=bool)
 
@@ -114,6 +118,7 @@ def draw_relative(frames, size, spare):
     return query, key, value, visible, distance_query, distance_keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("frames", "size", "spare"), [(1, 32, 0), (53, 40, 9), (7, 8, 2)])
 def test_relative_positions_give_the_formula(instructions, frames, size, spare):
     arrays = draw_relative(frames, size, spare)
@@ -121,6 +126,7 @@ def test_relative_positions_give_the_formula(instructions, frames, size, spare):
     np.testing.assert_allclose(attend_relative(*arrays), relative_by_hand(np, *arrays), atol=2e-5)
 
 
+@pytest.mark.release
 def test_relative_positions_are_mapped_differentiated_and_checked():
     *others, distance_keys = draw_relative(5, 32, 1)
 

@@ -48,13 +48,13 @@ def compare(hidden=None, weights=None, *, size=35, bidirectional=True):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("hidden", HIDDEN.values(), ids=HIDDEN)
 def test_training_is_that_of_xla(hidden):
     compare(hidden, quantizers.sawb_plus(4, granularity.gates(4)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", library.SETS)
 def test_every_set_of_instructions(name):
     code = library.load(name)
@@ -68,6 +68,7 @@ def test_every_set_of_instructions(name):
         calls.use(library.load())
 
 
+@pytest.mark.slow
 def test_other_layers_are_left_to_xla():
     """Products of long rows of codes, that float32 does not hold, and weights in 16 bits."""
     state = (jnp.zeros((2, 1, 2000)),) * 2
@@ -79,7 +80,7 @@ def test_other_layers_are_left_to_xla():
     assert not native_recurrence.suits(half, state, {}, None)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_are_mapped_over():
     layer = LSTM(7, bidirectional=True)
     inputs = draw(3, 4, 12, 5, seed=0)
@@ -96,6 +97,7 @@ def test_learners_are_mapped_over():
         chex.assert_trees_all_close(mapped, alone, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("length", "size"), [(4, 2), (-1, 2), (3, 1)])
 def test_lengths_and_arrays_that_do_not_fit_are_refused(length, size):
     assert calls.register()

@@ -56,6 +56,7 @@ def objective(scan, weights):
     return value
 
 
+@pytest.mark.release
 def test_gradient_equals_automatic_differentiation(problem, float64):
     projected, recurrent, state, weights = jax.tree.map(lambda x: x.astype(jnp.float64), problem)
     arguments = projected, recurrent, state
@@ -66,7 +67,7 @@ def test_gradient_equals_automatic_differentiation(problem, float64):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer):
     projected, recurrent, state, weights = problem
@@ -96,7 +97,7 @@ def test_quantized_gradient_equals_automatic_differentiation(problem, quantizer)
         assert all(jnp.any(leaf != 0) for leaf in jax.tree.leaves(gradients[3]))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("quantizer", HIDDEN.values(), ids=HIDDEN)
 def test_deployed_codes_give_the_same_bits_for_a_thousand_frames(key, quantizer):
@@ -123,6 +124,7 @@ def test_deployed_codes_give_the_same_bits_for_a_thousand_frames(key, quantizer)
     chex.assert_trees_all_equal(deployed(codes), train(recurrent))
 
 
+@pytest.mark.release
 def test_integers_alone_give_the_same_codes(problem):
     """The product of a frame, from int64 codes in numpy."""
     _, recurrent, state, _ = problem
@@ -136,6 +138,7 @@ def test_integers_alone_give_the_same_codes(problem):
     np.testing.assert_array_equal(matmul(seen, weight), expected)
 
 
+@pytest.mark.slow
 def test_weights_alone_may_be_codes(problem):
     projected, recurrent, state, _ = problem
     codes = quantizers.sawb(4).codes({}, recurrent)
@@ -144,6 +147,7 @@ def test_weights_alone_may_be_codes(problem):
     np.testing.assert_allclose(hidden, expected, rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_frames_have_the_codes_that_the_recursion_saw(problem):
     hidden = jnp.tanh(problem[0][..., :3])
     quantizer = HIDDEN["per direction"]
@@ -157,11 +161,13 @@ def test_frames_have_the_codes_that_the_recursion_saw(problem):
     assert quantized.scale.shape == (2, 1, 1)
 
 
+@pytest.mark.slow
 def test_a_scale_that_moves_with_the_values_is_refused(problem):
     with pytest.raises(ValueError, match="scale of its own"):
         quantize_frames(quantizers.max_abs(4), {}, problem[0])
 
 
+@pytest.mark.slow
 def test_no_weight_is_rounded_inside_the_loop(problem):
     projected, recurrent, state, _ = problem
     quantizer = quantizers.fixed(4)
@@ -194,6 +200,7 @@ def _equations(jaxpr):
                 yield from _equations(inner)
 
 
+@pytest.mark.slow
 def test_bfloat16_weights_leave_cells_and_gradients_in_float32(problem):
     projected, recurrent, state, weights = problem
 

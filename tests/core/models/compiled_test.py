@@ -31,6 +31,7 @@ def load(tmp_path):
     compilation_cache.reset_cache()
 
 
+@pytest.mark.slow
 def test_programs_of_the_cache_of_jax_still_run(tmp_path):
     x = np.ones(3, np.float32)
     for folder in ("a", "b", "b"):
@@ -38,11 +39,13 @@ def test_programs_of_the_cache_of_jax_still_run(tmp_path):
         assert found.tolist() == [3, 3, 3]
 
 
+@pytest.mark.slow
 def test_a_program_is_traced_once_for_its_name_and_shapes(load):
     x = np.arange(3, dtype=np.float32)
     assert [load(x), load(x + 1), load(x[:2]), load(x, "other")] == [True, False, True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [lambda x: x[:-9], lambda x: b"", lambda x: b"\xff" + x])
 def test_a_damaged_file_is_made_anew(load, tmp_path, damage):
     x = np.ones(3, np.float32)
@@ -52,11 +55,13 @@ def test_a_damaged_file_is_made_anew(load, tmp_path, damage):
     assert [load(x), load(x)] == [True, False]
 
 
+@pytest.mark.slow
 def test_it_runs_where_nothing_can_be_kept(load, tmp_path):
     (tmp_path / "file").touch()
     assert load(np.ones(3, np.float32), folder=tmp_path / "file/programs")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["*", "*/*.program"])
 def test_a_program_that_others_can_write_is_not_loaded(load, tmp_path, pattern):
     x = np.ones(3, np.float32)
@@ -66,6 +71,7 @@ def test_a_program_that_others_can_write_is_not_loaded(load, tmp_path, pattern):
     assert [load(x), load(x)] == [True, False]
 
 
+@pytest.mark.slow
 def test_a_program_of_another_user_is_not_loaded_and_stays(load, tmp_path, monkeypatch):
     x = np.ones(3, np.float32)
     load(x)
@@ -77,6 +83,7 @@ def test_a_program_of_another_user_is_not_loaded_and_stays(load, tmp_path, monke
     assert planted.exists()
 
 
+@pytest.mark.slow
 def test_programs_of_another_version_go(load, tmp_path, monkeypatch):
     x = np.ones(3, np.float32)
     load(x)

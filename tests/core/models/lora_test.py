@@ -22,6 +22,7 @@ def base(tmp_path_factory):
     return checkpoints.write(tmp_path_factory.mktemp("lora") / "base", classes=("no", "yes"))
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("layers", "options", "logits"),
     [
@@ -45,6 +46,7 @@ def test_logits_are_those_of_peft(base, tmp_path, layers, options, logits):
     np.testing.assert_allclose(bert.logits(model, ["The soups was awful."]), [logits], atol=2e-5)
 
 
+@pytest.mark.release
 def test_an_adapter_of_whisper_changes_its_layers_and_transcribes(tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     base, layers = miniatures.write(tmp_path / "base"), ("encoder.conv1", "decoder.layers.0.fc1")
@@ -57,6 +59,7 @@ def test_an_adapter_of_whisper_changes_its_layers_and_transcribes(tmp_path, monk
     assert main([*command, str(PROMPTS / "vm-goodbye.flac")]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -22,6 +22,7 @@ def read_value(name):
     return open_model(name).read_tensors()["layer.weight"][0, 0]
 
 
+@pytest.mark.slow
 def test_a_cached_model_opens_without_a_request_until_main_is_asked_for(mock_hub):
     mock_hub.publish("lab/tuned", FIRST, model_files(1))
     assert read_value("lab/tuned") == 1
@@ -33,6 +34,7 @@ def test_a_cached_model_opens_without_a_request_until_main_is_asked_for(mock_hub
     assert read_value("lab/tuned") == 2
 
 
+@pytest.mark.slow
 def test_a_revision_is_a_commit_or_a_tag(mock_hub):
     mock_hub.publish("lab/tuned", FIRST, model_files(1), tag="v1")
     mock_hub.publish("lab/tuned", SECOND, model_files(2))
@@ -40,6 +42,7 @@ def test_a_revision_is_a_commit_or_a_tag(mock_hub):
     assert open_model("lab/tuned@v1").describe_revisions() == {"lab/tuned@v1": FIRST}
 
 
+@pytest.mark.slow
 def test_a_repository_of_adapters_brings_its_base(mock_hub):
     mock_hub.publish("lab/base", FIRST, model_files(1))
     mock_hub.publish("lab/base", SECOND, model_files(100))
@@ -61,6 +64,7 @@ def test_a_repository_of_adapters_brings_its_base(mock_hub):
     assert not mock_hub.requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "message"),
     [
@@ -76,6 +80,7 @@ def test_the_cause_of_a_refusal_is_named(mock_hub, name, message):
         open_model(name)
 
 
+@pytest.mark.slow
 def test_the_digest_follows_the_contents_of_weights_alone(mock_hub, tmp_path):
     mock_hub.publish("lab/tuned", FIRST, model_files(1))
     mock_hub.publish("lab/tuned", SECOND, model_files(1) | {"README.md": b"A model card."})

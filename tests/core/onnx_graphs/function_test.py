@@ -35,6 +35,7 @@ def assert_as_in_onnx_runtime(path, *batches):
             np.testing.assert_allclose(found, session.run(None, batch)[0], rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.release
 def test_one_graph_serves_every_batch_size_and_length(tmp_path):
     path = onnx_models.write_encoder(tmp_path / "model.onnx")
     assert_as_in_onnx_runtime(path, tokens(3, 7), tokens(1, 20))
@@ -51,6 +52,7 @@ def test_minilm_as_the_hub_has_it(needs_hub):
     assert_as_in_onnx_runtime(path, tokens(2, 9) | {"token_type_ids": np.zeros((2, 9), int)})
 
 
+@pytest.mark.release
 def test_gradients_are_right_although_padding_sees_no_key(tmp_path):
     apply, params = gossamer.from_onnx(onnx_models.write_encoder(tmp_path / "model.onnx", "text"))
 
@@ -61,6 +63,7 @@ def test_gradients_are_right_although_padding_sees_no_key(tmp_path):
     np.testing.assert_allclose(jax.grad(loss)(1.0), slope, rtol=1e-2)
 
 
+@pytest.mark.slow
 def test_old_opsets_sequences_branches_and_sizes_from_floats(tmp_path):
     b = Builder()
     x = b.Softmax(b.Unsqueeze("x", axes=[1, 2]))  # over all axes but the first
@@ -120,6 +123,7 @@ def test_damaged_files_are_refused(tmp_path):
         gossamer.from_onnx(onnx_models.write_perceptron(path, opset=9))
 
 
+@pytest.mark.slow
 def test_external_data_are_read_from_the_folder_of_the_model_alone(tmp_path):
     (folder := tmp_path / "model").mkdir()
     options = {"save_as_external_data": True, "location": "weights"}

@@ -36,7 +36,7 @@ def product(x, w):
     return matmul(X8.codes({}, x), W8.codes({}, w))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("subscripts", "shapes"),
     [
@@ -85,7 +85,7 @@ class Attention(nn.Module):
         return nn.Dense(5)(nn.gelu(x))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_flax_network_trains_in_four_bits_and_is_deployed(key):
     """Embedding, attention, a scan and a convolution, each product in codes."""
     tokens = jax.random.randint(key, (4, 6), 0, 9)
@@ -133,6 +133,7 @@ def test_a_flax_network_trains_in_four_bits_and_is_deployed(key):
     np.testing.assert_allclose(found, expected, rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.release
 def test_images_meet_kernels_as_codes(key):
     network = nn.Conv(5, (3, 3), strides=2, padding="SAME", use_bias=False)
     images = draw(2, 7, 7, 3)
@@ -148,6 +149,7 @@ def test_images_meet_kernels_as_codes(key):
     np.testing.assert_allclose(ours.apply(stored, {}, images), found, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_grouped_convolutions_of_many_channels():
     """Whose sums would be cut into slices if the groups were not known."""
     network = nn.Conv(4, (3, 3), feature_group_count=2, use_bias=False)
@@ -159,6 +161,7 @@ def test_grouped_convolutions_of_many_channels():
         ours.apply(params, {}, images)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("blocks", [CHANNEL, TENSOR, groups(4)])
 def test_an_embedding_that_gives_the_outputs_too_is_one_table(blocks):
     """Square, so that nothing but the numbers tells along which axis its scales run."""
@@ -170,6 +173,7 @@ def test_an_embedding_that_gives_the_outputs_too_is_one_table(blocks):
     np.testing.assert_allclose(found, rounded[:3] @ rounded.T, rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_an_embedding_has_a_scale_for_each_token():
     network = quantize(lambda p, i: p["table"][i], Policy((("table", max_abs(4, groups(4))),)))
     assert network.deploy({"table": draw(9, 8)}, {}, np.arange(2))["table"].codes.scale.shape == (
@@ -178,6 +182,7 @@ def test_an_embedding_has_a_scale_for_each_token():
     )
 
 
+@pytest.mark.slow
 def test_stored_weights_count_without_their_rule():
     def function(params, x):
         return x @ params["w"]
@@ -189,6 +194,7 @@ def test_stored_weights_count_without_their_rule():
     np.testing.assert_allclose(found, network.apply(params, {}, x), rtol=1e-6)
 
 
+@pytest.mark.release
 def test_modules_of_equinox_and_nnx(key, nnx):
     x = draw(7, 6)
     model = equinox.nn.MLP(6, 4, 8, 1, key=key)
@@ -207,6 +213,7 @@ def test_modules_of_equinox_and_nnx(key, nnx):
     np.testing.assert_allclose(network.apply(state, {}, x), expected, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_without_rules_a_function_is_as_it_was(key):
     def function(params, x):
         return {"y": jax.checkpoint(jnp.tanh)(x @ params["w"]), "x": x}
@@ -216,6 +223,7 @@ def test_without_rules_a_function_is_as_it_was(key):
     chex.assert_trees_all_equal(found, function(params, x))
 
 
+@pytest.mark.slow
 def test_weights_that_meet_nothing_are_named():
     policy = Policy(((".*", W8),))
     network = quantize(lambda params, x: x @ params["w"] + params["b"], policy)
@@ -231,7 +239,7 @@ def dense(params, x):
     return x @ params["w"]
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("weights", "activations"),
     [
@@ -261,6 +269,7 @@ def test_what_is_deployed_is_what_was_trained(weights, activations):
         np.testing.assert_allclose(by_x[0], rounded.sum(1), rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.release
 def test_a_channel_of_activations_is_a_row():
     """So that one loud row does not ruin the others."""
     params, x = {"w": draw(16, 16)}, draw(5, 16, seed=1).at[0, 3].set(3000)
@@ -272,6 +281,7 @@ def test_a_channel_of_activations_is_a_row():
             quantize(dense, Policy((("w", W8),), ((".*", quantizer),))).init(params, x)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [("a.weight", "b.weight"), ("a", "b")])
 def test_weights_side_by_side_have_clips_of_their_own(names):
     params, x = dict(zip(names, (100 * draw(6, 6), draw(6, 6)), strict=True)), draw(9, 6)
@@ -282,6 +292,7 @@ def test_weights_side_by_side_have_clips_of_their_own(names):
     assert clips["a/input"]["clip"] == jnp.abs(x).max()
 
 
+@pytest.mark.slow
 def test_a_batch_that_is_not_finite_gives_no_such_clips():
     network = quantize(dense, Policy((("w", W8),), ((".*", pact_plus(4)),)))
     params, x = {"w": draw(6, 4)}, draw(9, 6).at[2, 3].set(jnp.nan)
@@ -290,23 +301,27 @@ def test_a_batch_that_is_not_finite_gives_no_such_clips():
     assert np.isfinite(jax.tree.leaves(jax.jit(network.init)(params, x))).all()
 
 
+@pytest.mark.slow
 def test_a_batch_may_be_empty():
     network = quantize(dense, Policy((("w", W8),), ((".*", X8),)))
     assert network.apply({"w": draw(6, 4)}, {}, draw(0, 6)).shape == (0, 4)
 
 
+@pytest.mark.slow
 def test_codes_may_stand_in_the_place_of_a_weight():
     codes, x = gptq.round_matrix(sawb_plus(4, CHANNEL), draw(6, 4), draw(30, 6)), draw(3, 6)
     found = quantize(dense, Policy((("w", W8),))).apply({"w": codes}, {}, x)
     np.testing.assert_allclose(found, matmul(x, codes), rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_a_clip_that_ruins_a_weight_is_told():
     params = {"w": (0.1 * draw(1536, 4)).at[7].set(5.0)}
     with pytest.warns(UserWarning, match="The clip of w cuts off 6.% of it"):
         quantize(dense, Policy((("w", sawb_plus(4, CHANNEL)),))).deploy(params, {}, draw(1, 1536))
 
 
+@pytest.mark.slow
 def test_a_quantizer_that_does_not_fit_names_the_weight():
     with pytest.raises(ValueError, match=r"w: `blocks` of kind 'gate' .* the 5 outputs"):
         quantize(dense, Policy((("w", max_abs(4, gates(4))),))).apply(
@@ -314,6 +329,7 @@ def test_a_quantizer_that_does_not_fit_names_the_weight():
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_sharded_weights_stay_so(kind):
     mesh = jax.make_mesh((2,), ("model",), (getattr(jax.sharding.AxisType, kind),))
@@ -327,6 +343,7 @@ def test_sharded_weights_stay_so(kind):
         np.testing.assert_allclose(jax.jit(network.apply)(packed, {}, x), expected, rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("platform", ["cuda", "tpu"])
 @pytest.mark.parametrize(
     ("weights", "activations", "dtype", "operands"),

@@ -14,6 +14,7 @@ from gossamer.core.quantization.tensor import dequantize, matmul
 from .audit_cases import FIXED, LABELS, POLICY, W, X, make_params, network, products, quantized
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["kernel", "recurrent"])
 def test_a_weight_that_was_dequantized_raises(name):
     params = make_params()
@@ -23,6 +24,7 @@ def test_a_weight_that_was_dequantized_raises(name):
         audit(network, codes, LABELS, policy=POLICY, params=params)
 
 
+@pytest.mark.slow
 def test_an_embedding_in_float_raises():
     params = make_params()
     codes = quantized(params) | {"embedding": params["embedding"]}
@@ -30,6 +32,7 @@ def test_an_embedding_in_float_raises():
         audit(network, codes, LABELS, policy=POLICY, params=params)
 
 
+@pytest.mark.slow
 def test_products_without_marks_raise_and_all_tensors_are_named():
     params = make_params()
     with pytest.raises(ValueError, match=r"cell/kernel.*, cell/recurrent.*, embedding.*allow_unus"):
@@ -37,6 +40,7 @@ def test_products_without_marks_raise_and_all_tensors_are_named():
               jnp.ones((2, 8)), policy=POLICY, params=params)  # fmt: skip
 
 
+@pytest.mark.slow
 def test_one_product_in_float_among_others_raises():
     policy, params = Policy(weights=(("kernel", sawb_plus(4)),)), {"kernel": W}
 
@@ -84,6 +88,7 @@ def test_activations_that_the_policy_leaves_in_float_are_listed():
     assert float_share(found) == recurrent.macs / (kernel.macs + recurrent.macs)
 
 
+@pytest.mark.slow
 def test_allowed_parameters_may_be_unused():
     params = make_params()
 

@@ -54,6 +54,7 @@ def scan(function, length):
     return repeat
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "count"),
     [
@@ -74,6 +75,7 @@ def test_sub_programs_are_counted(function, count):
     assert counts(function, X) == ([(count, 75 * count)] if count else [])
 
 
+@pytest.mark.slow
 def test_vmap_and_batched_products_count_every_matrix():
     batched = jnp.ones((2, 3, 5))
     assert counts(jax.vmap(lambda x: x @ W), batched) == [(1, 150)]
@@ -81,6 +83,7 @@ def test_vmap_and_batched_products_count_every_matrix():
     assert counts(functools.partial(jnp.einsum, "bti,bui->btu"), batched, batched) == [(1, 90)]
 
 
+@pytest.mark.slow
 def test_shard_map_counts_one_device():
     mesh = jax.make_mesh((4,), ("data",), axis_types=(jax.sharding.AxisType.Auto,))
     spec = PartitionSpec("data")
@@ -88,6 +91,7 @@ def test_shard_map_counts_one_device():
     assert counts(function, jnp.ones((12, 5))) == [(1, 75)]
 
 
+@pytest.mark.slow
 def test_convolution():
     # 6 outputs of 4 channels, each a sum over 3 taps and half of the 10 input channels.
     function = functools.partial(
@@ -125,6 +129,7 @@ EXPECTED = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["shapes", "arrays", "deployed"])
 def test_quantized_network(form):
     transform = fake_quantize(POLICY)
@@ -144,6 +149,7 @@ def test_params_may_be_codes_or_shapes():
         assert products(network, codes, LABELS, policy=POLICY, params=params) == EXPECTED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transform", [jax.jit, jax.checkpoint])
 def test_marks_survive_calls(transform):
     codes = quantized(make_params)
@@ -151,6 +157,7 @@ def test_marks_survive_calls(transform):
     assert found == EXPECTED
 
 
+@pytest.mark.slow
 def test_marks_survive_vmap():
     codes, labels = quantized(make_params), jnp.zeros((3, 2, 9), jnp.int32)
     found = products(
@@ -160,6 +167,7 @@ def test_marks_survive_vmap():
     assert [product.macs for product in found] == [3 * product.macs for product in EXPECTED]
 
 
+@pytest.mark.slow
 def test_marks_survive_forward_mode():
     codes = quantized(make_params)
 
@@ -170,6 +178,7 @@ def test_marks_survive_forward_mode():
     assert {product.name for product in found} == {product.name for product in EXPECTED}
 
 
+@pytest.mark.slow
 def test_reverse_mode_products_of_cotangents_are_in_float():
     codes = quantized(make_params)
 
@@ -182,6 +191,7 @@ def test_reverse_mode_products_of_cotangents_are_in_float():
     assert 0.5 < float_share(found) < 1
 
 
+@pytest.mark.slow
 def test_jitted_functions_that_share_a_trace_keep_their_names():
     # The weights have equal shapes, so that `jit` traces their product once.
     params = {"a": {"kernel": jnp.ones((5, 8))}, "b": {"kernel": jnp.ones((5, 8))}}
@@ -198,6 +208,7 @@ def test_jitted_functions_that_share_a_trace_keep_their_names():
     ]
 
 
+@pytest.mark.slow
 def test_equal_products_are_merged():
     policy = Policy(weights=(("kernel", sawb_plus(4)),))
     params = {"kernel": jnp.ones((2, 5, 8))}
@@ -211,6 +222,7 @@ def test_equal_products_are_merged():
     assert (found.shapes, found.count, found.macs) == (((3, 5), (5, 8)), 2, 240)
 
 
+@pytest.mark.slow
 def test_grouped_scales():
     policy = Policy(weights=(("kernel", lsq(3, groups(2))),))
     params = {"kernel": jnp.ones((6, 8))}
@@ -226,6 +238,7 @@ def test_grouped_scales():
     assert found.quantizer == "lsq 3 bit, group"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("index", "shape"), [(LABELS, (2, 9)), (LABELS[:1, 0], (1,)), (LABELS[0, 0], ()), (3, ())]
 )

@@ -60,6 +60,7 @@ def max_abs_quantizers():
     return {path: quantizers.max_abs(bits) for path, bits in BITS.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compile_loss", [False, True])
 @pytest.mark.parametrize("mode", ["only", "all_but"])
 def test_sensitivity_is_that_computed_by_hand(mode, compile_loss):
@@ -81,6 +82,7 @@ def test_sensitivity_is_that_computed_by_hand(mode, compile_loss):
         assert size == x[path].size
 
 
+@pytest.mark.slow
 def test_both_modes_agree_on_one_tensor():
     params, quantizer = tree_of(arrays()), {"output": quantizers.sawb(2)}
     (only,) = ba.sensitivity(quadratic_loss, params, quantizer)
@@ -88,6 +90,7 @@ def test_both_modes_agree_on_one_tensor():
     assert only.loss_change == -all_but.loss_change != 0
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "quantizer",
     [
@@ -115,6 +118,7 @@ def test_tensor_of_zeros_has_no_error():
     assert found == ("w", 0.0, 0.0, 6)
 
 
+@pytest.mark.slow
 def test_loss_is_compiled_once_and_steps_are_reported():
     traced, steps = [], []
 
@@ -135,6 +139,7 @@ def test_loss_is_compiled_once_and_steps_are_reported():
     assert len(traced) == 1
 
 
+@pytest.mark.slow
 def test_candidate_errors_are_those_computed_by_hand():
     x = arrays()
     found = ba.candidate_errors(quadratic_loss, tree_of(x), max_abs_quantizers(), (8, 2, 5))
@@ -147,6 +152,7 @@ def test_candidate_errors_are_those_computed_by_hand():
             np.testing.assert_allclose(change, expected, rtol=1e-6, atol=tolerance)
 
 
+@pytest.mark.slow
 def test_sawb_becomes_max_abs_where_it_is_not_defined():
     sawb = quantizers.sawb_plus(4, granularity.CHANNEL)
     assert ba.with_bits(sawb, 6) == quantizers.sawb_plus(6, granularity.CHANNEL)

@@ -35,6 +35,7 @@ problems = pytest.mark.parametrize("make", PROBLEMS.values(), ids=PROBLEMS)
 seeds = st.integers(0, 2**32 - 1)
 
 
+@pytest.mark.slow
 @problems
 @settings(max_examples=50)
 @given(seed=seeds)
@@ -48,6 +49,7 @@ def test_allocation_is_optimal_where_the_budget_ends_a_step(make, seed):
         np.testing.assert_allclose(found, least_cost(costs, sizes, budget), rtol=0, atol=1e-12)
 
 
+@pytest.mark.slow
 @problems
 @settings(max_examples=100)
 @given(seed=seeds, average=st.floats(2, 9))
@@ -62,6 +64,7 @@ def test_allocation_is_within_one_step_of_the_optimum(make, seed, average):
     assert -1e-12 <= excess <= max(falls, default=0.0) + 1e-12
 
 
+@pytest.mark.slow
 @problems
 @settings(max_examples=100)
 @given(seed=seeds, average=st.floats(2, 9))
@@ -81,6 +84,7 @@ def test_allocation_is_no_worse_than_uniform_widths_where_greed_alone_is():
     assert ba.allocate(costs, sizes, budget_bits=44) == {"small": 4, "large": 4}
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(seed=seeds, average=st.floats(2, 9))
 def test_width_no_better_than_a_narrower_one_is_never_taken(seed, average):
@@ -145,6 +149,7 @@ def test_allocation_of_a_tensor_left_in_float_is_refused():
         ba.apply_allocation(policy, {"output": 4})
 
 
+@pytest.mark.slow
 def test_from_a_loss_to_a_policy_of_four_and_a_half_bits():
     names = ("input", "hidden", "deep", "output")
     *kernels, inputs = np.random.default_rng(0).normal(size=(5, 16, 16)).astype(np.float32)

@@ -23,6 +23,7 @@ def squared_error(x, clip, bits):
     return np.mean((x - scale * np.clip(np.round(x / scale), -levels, levels)) ** 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("axes", AXES)
 def test_maximum(axes):
     x = heavy_tailed()
@@ -30,6 +31,7 @@ def test_maximum(axes):
     np.testing.assert_array_equal(found, np.abs(x).max(axis=axes, keepdims=axes is not None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("axes", AXES)
 @pytest.mark.parametrize("percentile", [51.0, 90.0, 99.9, 100.0])
 def test_percentiles(percentile, axes, float64):
@@ -46,6 +48,7 @@ def test_percentiles(percentile, axes, float64):
     np.testing.assert_allclose(high, expected_high, rtol=1e-10, atol=1e-12)
 
 
+@pytest.mark.slow
 def test_default_percentile_leaves_one_in_a_thousand_outside():
     x = jnp.arange(-1000.0, 1001.0)
     low, high = calibration.percentile_range(x)
@@ -53,6 +56,7 @@ def test_default_percentile_leaves_one_in_a_thousand_outside():
     assert int(jnp.sum(jnp.abs(x) > calibration.percentile_clip(x))) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sign", [1.0, -1.0])
 def test_range_includes_zero(sign):
     x = jnp.asarray(sign * (1.0 + np.abs(heavy_tailed())))
@@ -63,6 +67,7 @@ def test_range_includes_zero(sign):
         assert np.all(sign * np.asarray(outer) > 1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", range(2, 9))
 def test_least_squared_error_of_all_clips_on_the_grid(bits):
     x = heavy_tailed((500, 3))
@@ -78,6 +83,7 @@ def test_least_squared_error_of_all_clips_on_the_grid(bits):
         assert squared_error(block, clip, bits) <= least * (1.0 + 1e-4)
 
 
+@pytest.mark.release
 def test_search_works_along_any_axes():
     x = jnp.asarray(heavy_tailed())
     whole = calibration.mse_clip(x, None, bits=4)
@@ -90,6 +96,7 @@ def test_search_works_along_any_axes():
     np.testing.assert_allclose(rows[3, 0], calibration.mse_clip(x[3], None, bits=4), rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_search_cuts_outliers_off_but_not_the_ends_of_a_uniform_density():
     x = np.random.default_rng(0).uniform(-1.0, 1.0, 1000).astype(np.float32)
     assert calibration.mse_clip(jnp.asarray(x), bits=8) > 0.98
@@ -98,6 +105,7 @@ def test_search_cuts_outliers_off_but_not_the_ends_of_a_uniform_density():
     assert calibration.mse_clip(jnp.asarray(x), bits=4) < 7.4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [jnp.float32, jnp.bfloat16])
 def test_keeps_dtype_and_jits_once(dtype):
     traces = []
@@ -119,6 +127,7 @@ def test_keeps_dtype_and_jits_once(dtype):
     assert len(traces) == 1
 
 
+@pytest.mark.slow
 def test_zeros_have_a_clip_of_zero():
     zeros = jnp.zeros((5, 2))
     for clip in (

@@ -45,6 +45,7 @@ def draw(name, generate):
     return x, kernel, {"stride": stride, "padding": padding, "groups": groups}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SHAPES)
 def test_of_numbers(name):
     x, kernel, options = draw(name, np.random.default_rng(0).standard_normal)
@@ -53,6 +54,7 @@ def test_of_numbers(name):
     np.testing.assert_allclose(found, loops(x, kernel, *options.values()), rtol=0, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SHAPES)
 def test_of_codes_is_exact(name):
     generator = np.random.default_rng(1)
@@ -67,6 +69,7 @@ def test_of_codes_is_exact(name):
     np.testing.assert_array_equal(found, sums * (np.float32(0.5) * scale))
 
 
+@pytest.mark.slow
 def test_long_sums_of_eight_bits_are_cut_into_exact_ones():
     x = np.full((1, 3, 3, 512), 127)
     kernel = np.full((3, 3, 512, 1), 127)
@@ -75,6 +78,7 @@ def test_long_sums_of_eight_bits_are_cut_into_exact_ones():
     assert convolve(*codes).item() == np.float32(9 * 512 * 127**2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["plain", "two groups", "depthwise"])
 def test_gradient_of_codes_is_that_of_numbers(name):
     x, kernel, options = draw(name, np.random.default_rng(2).standard_normal)
@@ -95,6 +99,7 @@ def test_gradient_of_codes_is_that_of_numbers(name):
         np.testing.assert_allclose(a, b, rtol=0, atol=1e-4)
 
 
+@pytest.mark.slow
 def test_one_operand_of_codes_is_turned_back():
     x, kernel, options = draw("plain", np.random.default_rng(3).standard_normal)
     x, kernel = jnp.asarray(x, jnp.float32), jnp.asarray(kernel, jnp.float32)
@@ -103,6 +108,7 @@ def test_one_operand_of_codes_is_turned_back():
     np.testing.assert_array_equal(convolve(x, codes, **options), expected)
 
 
+@pytest.mark.slow
 def test_learners_have_kernels_of_their_own():
     x, kernel, options = draw("depthwise", np.random.default_rng(4).standard_normal)
     kernels = jnp.asarray(np.stack([kernel, -kernel]), jnp.float32)
@@ -110,6 +116,7 @@ def test_learners_have_kernels_of_their_own():
     np.testing.assert_array_equal(found[0], -found[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["plain", "depthwise", "two groups"])
 def test_audit_counts_every_product(name):
     x, kernel, options = draw(name, lambda shape: np.ones(shape, np.float32))
@@ -129,6 +136,7 @@ def test_audit_counts_every_product(name):
     assert sum(p.macs for p in found.products) == outputs * kernel[..., 0].size
 
 
+@pytest.mark.slow
 def test_refuses_what_does_not_fit():
     images = jnp.ones((1, 4, 4, 6))
     with pytest.raises(ValueError, match=r"`kernel` must be .* in 2 groups for images of 6"):
@@ -145,6 +153,7 @@ def test_refuses_what_does_not_fit():
         convolve(wide, max_abs(8).codes({}, jnp.ones((40, 40, 1, 4))), groups=4)
 
 
+@pytest.mark.slow
 def test_a_kernel_of_one_pixel_is_a_product_only_on_a_cpu():
     traced = jax.jit(convolve).trace(jnp.ones((1, 4, 4, 2)), jnp.ones((1, 1, 2, 3)))
     cpu, gpu = (traced.lower(lowering_platforms=(x,)).as_text() for x in ("cpu", "cuda"))

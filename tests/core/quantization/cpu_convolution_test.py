@@ -16,6 +16,7 @@ def plain(x, kernel, stride, padding):
     )
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("shape", "stride", "padding"),
     [((3, 3, 6, 5), 1, 1), ((3, 3, 3, 5), 2, 1), ((2, 4, 5, 5), 3, 0), ((1, 1, 6, 2), 1, 2)],

@@ -32,6 +32,7 @@ def test_the_rows_that_are_left_are_fitted_anew_after_each_one(layer):
     np.testing.assert_array_equal(gptq.round_matrix(QUANTIZER, weight, inputs).codes, codes)
 
 
+@pytest.mark.slow
 def test_outputs_are_closer_than_those_of_the_nearest_codes(layer):
     weight, inputs = layer
     found = dequantize(gptq.round_matrix(QUANTIZER, weight, inputs))
@@ -39,12 +40,14 @@ def test_outputs_are_closer_than_those_of_the_nearest_codes(layer):
     assert np.var(inputs @ (found - weight)) < 0.5 * np.var(inputs @ (nearest - weight))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inputs", [np.eye(24), np.zeros((24, 24))])
 def test_inputs_without_correlation_give_the_nearest_codes(layer, inputs):
     found = gptq.round_matrix(QUANTIZER, layer[0], inputs.astype(np.float32))
     np.testing.assert_array_equal(found.codes, QUANTIZER.codes({}, layer[0]).codes)
 
 
+@pytest.mark.slow
 def test_a_layer_undoes_what_happened_to_its_inputs(layer):
     weight, inputs = layer
     outputs, changed = inputs @ weight + 3, 0.7 * inputs + 1
@@ -58,6 +61,7 @@ def test_asymmetric_codes_are_refused(layer):
         gptq.round_matrix(pact_plus(4), *layer)
 
 
+@pytest.mark.slow
 def test_a_sample_that_is_not_finite_is_refused():
     inputs = np.ones((20, 4), np.float32)
     inputs[5, 2] = np.nan

@@ -51,6 +51,7 @@ def random_array(seed, shape):
     return np.random.default_rng(seed).standard_normal(shape).astype(np.float32)
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_reduces_each_block_alone(kind, shape):
@@ -65,6 +66,7 @@ def test_reduces_each_block_alone(kind, shape):
     np.testing.assert_array_equal(KINDS[kind].squeeze(largest), expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_unsqueezed_values_meet_the_elements_of_their_block(kind, shape):
@@ -80,6 +82,7 @@ def test_unsqueezed_values_meet_the_elements_of_their_block(kind, shape):
         np.testing.assert_array_equal(KINDS[kind].squeeze(unsqueezed), values)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_expanded_scales_have_the_documented_shape_and_values(kind, shape):
@@ -106,6 +109,7 @@ def test_expanded_scales_have_the_documented_shape_and_values(kind, shape):
         assert wide[index] == values[block_of(kind, index)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_one_scale_for_all_blocks_stays_one(kind):
     assert KINDS[kind].expand(jnp.float32(2.0), (2, 6, 8)).shape == ()
@@ -113,6 +117,7 @@ def test_one_scale_for_all_blocks_stays_one(kind):
     assert granularity.TENSOR.expand(kept, (2, 6, 8)).shape == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [(), (5,), (2, 3, 4, 5)])
 def test_tensors_of_any_rank_are_one_block(shape):
     x = jnp.asarray(random_array(0, shape))
@@ -121,6 +126,7 @@ def test_tensors_of_any_rank_are_one_block(shape):
     assert granularity.TENSOR.squeeze(jnp.max(x, axis=axes, keepdims=True)).shape == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_splits_shapes_while_tracing_and_under_vmap(kind):
     x = jnp.asarray(random_array(0, (2, 6, 8)))
@@ -140,12 +146,14 @@ def test_kinds_are_values():
     assert granularity.gates() == granularity.gates(4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["matrix", "gate", "channel", "group"])
 def test_refuses_tensors_without_matrices(kind):
     with pytest.raises(ValueError, match=rf"`blocks` of kind '{kind}' need .* got shape \(8,\)"):
         KINDS[kind].split(jnp.zeros(8))
 
 
+@pytest.mark.slow
 def test_refuses_sizes_that_do_not_divide():
     with pytest.raises(ValueError, match="'gate' and size 4 must divide the 6 outputs"):
         granularity.gates(4).split(jnp.zeros((8, 6)))

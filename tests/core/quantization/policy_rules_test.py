@@ -63,6 +63,7 @@ def test_weights_and_activations_have_rules_of_their_own():
     assert policy.weight("encoder/hidden") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "path", "matches"),
     [
@@ -79,6 +80,7 @@ def test_patterns_match_the_whole_path(pattern, path, matches):
     assert (Policy(weights=((pattern, A),)).weight(path) is A) == matches
 
 
+@pytest.mark.slow
 def test_predicates_are_patterns():
     policy = Policy(
         weights=((str.isupper, None), (lambda path: "kernel" in path, A)),
@@ -137,6 +139,7 @@ def test_every_kind_is_tried():
     assert {type(factory()) for factory in FACTORIES.values()} == kinds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "of_weight", [granularity.TENSOR, granularity.gates(4), granularity.groups(16)]
 )
@@ -165,6 +168,7 @@ def test_predicates_have_no_json(which):
         as_json(policy)
 
 
+@pytest.mark.slow
 def test_policies_are_values():
     assert len({POLICY, dataclasses.replace(POLICY), Policy(), Policy()}) == 2
     assert Policy(weights=((".*", A),)) != Policy(weights=((".*", B),))

@@ -68,6 +68,7 @@ def flat(tree):
 # Application.
 
 
+@pytest.mark.slow
 def test_first_clips_are_those_of_the_quantizers():
     params = make_params()
     clips = fake_quantize(POLICY).init(params)
@@ -76,12 +77,14 @@ def test_first_clips_are_those_of_the_quantizers():
         assert_trees_equal(found, POLICY.weight(path).init(flat(params)[path]))
 
 
+@pytest.mark.slow
 def test_clips_have_shapes_before_there_are_parameters():
     shapes = jax.eval_shape(make_params)
     clips = jax.eval_shape(fake_quantize(POLICY).init, shapes)
     assert jax.tree.map(lambda clip: clip.shape, clips) == CLIP_SHAPES
 
 
+@pytest.mark.release
 def test_codes_are_those_of_the_quantizers():
     params, clips, codes, numbers = applied()
     assert_trees_equal(numbers, dequantize_tree(codes))
@@ -107,6 +110,7 @@ def test_an_empty_policy_is_the_identity():
     assert all(map(lambda one, other: one is other, *map(jax.tree.leaves, (found, params))))
 
 
+@pytest.mark.slow
 def test_quantizing_changes_nothing_but_the_result():
     """Nothing is patched: parameters, clips and a second model in float are as before."""
 
@@ -131,6 +135,7 @@ def test_quantizing_changes_nothing_but_the_result():
         assert np.abs(outputs - plain[0]).max() > 0.1
 
 
+@pytest.mark.slow
 def test_compiles_once():
     transform, traces = fake_quantize(POLICY), []
 
@@ -162,6 +167,7 @@ def first_codes(engine):
     return jax.tree.map(lambda *leaves: np.stack(leaves), *each)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_learners_quantize_as_one_does(engine):
     (found, clips), (expected, expected_clips) = map(first_codes, (engine, None))
@@ -172,6 +178,7 @@ def test_learners_quantize_as_one_does(engine):
 # Deployment.
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_are_int8_and_multiply_with_the_same_bits():
     codes = applied()[2]
@@ -194,6 +201,7 @@ def test_deployed_codes_are_int8_and_multiply_with_the_same_bits():
     assert_trees_equal(dequantize_tree(small), dequantize_tree(codes))
 
 
+@pytest.mark.slow
 def test_all_of_int8_is_deployed():
     codes = Quantized(jnp.asarray([[-128.0, 0.0, 127.0]]), jnp.asarray(0.5), 8, 128)
     found = deploy([codes])[0].codes
@@ -201,6 +209,7 @@ def test_all_of_int8_is_deployed():
     assert found.tolist() == [[-128, 0, 127]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [7, 8])
 def test_codes_beyond_int8_are_refused(bits):
     """Asymmetric codes of 7 bits reach 127, those of 8 bits 255."""
@@ -214,6 +223,7 @@ def test_codes_beyond_int8_are_refused(bits):
             deploy(codes)
 
 
+@pytest.mark.slow
 def test_is_quantized():
     assert is_quantized(Quantized(jnp.ones(2), jnp.ones([])))
     assert not is_quantized(jnp.ones(2))

@@ -17,6 +17,7 @@ from gossamer.core.training import loop
 from .policy_cases import A
 
 
+@pytest.mark.slow
 def test_gradients_reach_weights_and_clips():
     transform = fake_quantize(Policy(weights=(("a", quantizers.pact(4)), ("b", A))))
     generator = np.random.default_rng(0)
@@ -36,6 +37,7 @@ def test_gradients_reach_weights_and_clips():
     np.testing.assert_allclose(by_clips["a"]["clip"], outside, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_training_moves_clips_at_a_rate_of_their_own():
     transform = fake_quantize(Policy(weights=(("kernel", quantizers.pact_plus(3)),)))
     generator = np.random.default_rng(0)
@@ -85,7 +87,7 @@ def test_clip_labels():
     assert clip_labels({"model": 1, "clips": {}}) == {"model": "weights", "clips": {}}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_training_under_gossip_is_the_same_on_devices_as_simulated(engine):
     """Weights, clips and codes of four learners on a ring, bit for bit."""

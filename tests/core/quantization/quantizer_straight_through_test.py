@@ -12,6 +12,7 @@ CODES = np.array([-2, -2, -1, 0, 2, 3, 3])
 INSIDE = np.array([False, False, True, True, True, False, False])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("residual", [True, False])
 def test_derivatives_of_the_product_with_the_scale(residual):
     def values(x, scale, low, high):
@@ -35,6 +36,7 @@ def test_derivatives_of_the_product_with_the_scale(residual):
     np.testing.assert_array_equal(by_high, 0.5 * (X >= 1.5))
 
 
+@pytest.mark.slow
 def test_passing_reaches_every_value_and_nothing_else():
     def total(x, scale):
         return jnp.sum(0.5 * round_clip(x, scale, -2, 3, True, False))
@@ -44,6 +46,7 @@ def test_passing_reaches_every_value_and_nothing_else():
     assert by_scale == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_compiled_codes_are_those_of_single_operations(key):
     scale = jnp.float32(0.3)
@@ -52,16 +55,19 @@ def test_compiled_codes_are_those_of_single_operations(key):
     np.testing.assert_array_equal(codes, round_clip(ties, scale, -9, 9, False, True))
 
 
+@pytest.mark.slow
 def test_rounding_has_the_slope_of_the_identity():
     value, slope = jax.value_and_grad(round_through)(2.6)
     assert (value, slope) == (3, 1)
 
 
+@pytest.mark.slow
 def test_a_gradient_is_scaled_and_its_value_kept():
     value, slope = jax.value_and_grad(lambda x: scale_gradient(x, 0.25) ** 2)(3.0)
     assert (value, slope) == (9, 1.5)
 
 
+@pytest.mark.slow
 def test_scales_of_zero_blocks_can_divide():
     scale = positive(jnp.zeros([]))
     assert 0 < float(scale) < 1e-15
@@ -69,6 +75,7 @@ def test_scales_of_zero_blocks_can_divide():
     assert positive(jnp.float32(0.5)) == 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clip", [-0.5, 0.0])
 def test_a_clip_pushed_out_of_range_comes_back(clip):
     quantizer = pact_plus(4, symmetric=True)

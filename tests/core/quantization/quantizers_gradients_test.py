@@ -35,6 +35,7 @@ INSIDE = np.abs(POINTS) <= CLIP
 BEYOND = np.where(POINTS >= CLIP, 1.0, np.where(POINTS <= -CLIP, -1.0, 0.0))
 
 
+@pytest.mark.slow
 def test_gradients_of_pact():
     by_params, by_x = partials(quantizers.pact(4), {"clip": CLIP}, POINTS)
     np.testing.assert_allclose(by_x, INSIDE.astype(float), rtol=1e-6)
@@ -42,6 +43,7 @@ def test_gradients_of_pact():
     assert np.all(by_params["clip"][POINTS <= -CLIP] == -1.0)  # a sign that others have wrong
 
 
+@pytest.mark.slow
 def test_gradients_of_pact_plus_symmetric():
     by_params, by_x = partials(FACTORIES["pact_plus_symmetric"](4), {"clip": CLIP}, POINTS)
     n = 2**4 - 2
@@ -55,6 +57,7 @@ def test_gradients_of_pact_plus_symmetric():
     assert np.all(by_params["clip"][POINTS <= -CLIP] == -1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("residual", [True, False])
 @pytest.mark.parametrize("zero_point", [-5.0, -5.3, 0.0])
 def test_gradients_of_asymmetric_clips(zero_point, residual):
@@ -79,6 +82,7 @@ def test_gradients_of_asymmetric_clips(zero_point, residual):
     np.testing.assert_allclose(by_params["clip_high"], by_high, **tolerance)
 
 
+@pytest.mark.slow
 def test_gradients_of_learned_step_size():
     by_params, by_x = partials(quantizers.lsq(4), {"step_size": STEP}, POINTS)
     v = POINTS / STEP
@@ -89,6 +93,7 @@ def test_gradients_of_learned_step_size():
     np.testing.assert_allclose(found, expected, rtol=1e-6, atol=2.0**-20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sawb", "sawb_plus", "max_abs", "fixed", "calibrated"])
 def test_gradients_without_a_learned_clip(name):
     quantizer, x = FACTORIES[name](4), weights()
@@ -128,6 +133,7 @@ def surrogate(name, kind, params, x, frozen):
     return scale * (clipped + error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in FACTORIES if name not in PASSING])
 def test_gradients_are_differences_of_the_straight_through_surrogate(name, float64):
     kind, x = "gate", weights().astype(np.float64)

@@ -71,6 +71,7 @@ def reference_ends(name, bits, kind, params, scale):
     return -levels - (name == "lsq"), levels
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("kind", BLOCKS)
 @pytest.mark.parametrize("name", FACTORIES)
 def test_forward_is_that_of_a_loop_over_blocks(name, kind):
@@ -111,6 +112,7 @@ FIRST_PARAMETERS = (
 )
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["tensor", "gate"])
 @pytest.mark.parametrize(("factory", "key", "of_block"), FIRST_PARAMETERS)
 def test_first_parameters(factory, key, of_block, kind):
@@ -127,6 +129,7 @@ def squared_error(x, x_hat):
 
 
 # Of numpy's generators; "uniform" lies on one side of zero, which is the same for symmetric codes.
+@pytest.mark.slow
 @pytest.mark.parametrize("density", ["standard_normal", "laplace", "uniform", "logistic"])
 def test_sawb_at_four_bits_is_close_to_the_best_clip(density):
     x = getattr(np.random.default_rng(0), density)(size=100_000).astype(np.float32)
@@ -149,6 +152,7 @@ def test_sawb_is_refused_where_its_clip_is_bad(bits, factory):
         factory(bits)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", range(2, 7))
 def test_sawb_stays_in_the_range_of_any_data(bits):
     quantizer = quantizers.sawb(bits, BLOCKS["matrix"])
@@ -171,6 +175,7 @@ def test_sawb_stays_in_the_range_of_any_data(bits):
     assert guarded[1] == (bits > 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FACTORIES)
 def test_zeros_stay_zero_and_let_gradients_pass(name):
     cotangent = 1e-6  # must not vanish in products with a tiny scale
@@ -188,6 +193,7 @@ def test_zeros_stay_zero_and_let_gradients_pass(name):
         assert all(np.all(np.isfinite(value)) for value in (by_x, *by_params.values()))
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", ["fixed", "calibrated", "pact_plus", "lsq"])
 def test_codes_do_not_depend_on_the_compiler(name):
@@ -211,6 +217,7 @@ def test_codes_do_not_depend_on_the_compiler(name):
         assert np.all(found.scale == scale), way
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["gate", "group"])
 @pytest.mark.parametrize("name", FACTORIES)
 def test_battery(name, kind):
@@ -244,6 +251,7 @@ def test_battery(name, kind):
         np.testing.assert_array_equal(again.codes, quantized.codes)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", CLASSES)
 def test_maps_over_tensors(name):
     quantizer = FACTORIES[name](4, BLOCKS["gate"])
@@ -257,6 +265,7 @@ def test_maps_over_tensors(name):
         np.testing.assert_allclose(mapped.scale[number], alone.scale, rtol=0.0, atol=atol)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [jnp.float32, jnp.bfloat16, jnp.float16])
 @pytest.mark.parametrize("name", CLASSES)
 def test_keeps_dtypes_also_beside_float64(name, dtype, float64):
@@ -270,6 +279,7 @@ def test_keeps_dtypes_also_beside_float64(name, dtype, float64):
     assert {leaf.dtype for leaf in wide} == {jnp.dtype(jnp.float32)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CLASSES)
 def test_calculates_in_float32(name):
     quantizer, x = FACTORIES[name](4), jnp.asarray(weights(), jnp.bfloat16)
@@ -278,6 +288,7 @@ def test_calculates_in_float32(name):
     np.testing.assert_array_equal(found.scale, expected.scale)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", range(2, 9))
 def test_largest_code_is_reached(bits):
     one_sided = jnp.asarray([[-1.0, -0.5, 0.0]])
@@ -293,6 +304,7 @@ def test_largest_code_is_reached(bits):
         assert np.max(np.abs(codes)) == largest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [0, 1, 9, 32])
 @pytest.mark.parametrize("name", FACTORIES)
 def test_refuses_widths(name, bits):

@@ -52,6 +52,7 @@ def small():
     return quantize_pretrained(apply, params, batches, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inputs", [draw_tokens(3), ANY_BATCH], ids=["fixed", "symbolic"])
 def test_a_program_that_is_read_back_takes_the_quantized_parameters(small, inputs):
     assert not small.report.float_convolutions
@@ -59,6 +60,7 @@ def test_a_program_that_is_read_back_takes_the_quantized_parameters(small, input
     assert_same(export.deserialize(data).call(small.params, draw_tokens(3)), small, draw_tokens(3))
 
 
+@pytest.mark.slow
 def test_a_program_with_its_weights_runs_without_gossamer(small, tmp_path):
     closed = jax.jit(lambda tokens: small.apply(small.params, tokens))
     (tmp_path / "program").write_bytes(export.export(closed)(ANY_BATCH).serialize())
@@ -67,6 +69,7 @@ def test_a_program_with_its_weights_runs_without_gossamer(small, tmp_path):
     assert_same(np.load(tmp_path / "outputs.npy"), small, draw_tokens(5))
 
 
+@pytest.mark.slow
 def test_a_mapped_function_has_kernels_unless_it_is_exported(small):
     mapped = jax.jit(jax.vmap(small.apply, (None, 0)))
     tokens = draw_tokens(6).reshape(2, 3, 8)

@@ -4,6 +4,7 @@ import flax.linen as nn
 import jax
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.core.quantization.policy import Policy
 from gossamer.core.quantization.quantizers import fixed, pact_plus
@@ -39,17 +40,20 @@ def test_without_a_rule_activations_pass():
         assert Network(rules).apply({}, X) is X
 
 
+@pytest.mark.slow
 def test_codes_pass_as_they_are():
     codes = fixed(4).codes({}, X)
     assert Network(policy(fixed(4, 2.0))).apply({}, codes) is codes
 
 
+@pytest.mark.slow
 def test_a_quantizer_without_parameters():
     found = Network(policy(fixed(4, 2.0))).apply({}, X)
     assert isinstance(found, Quantized)
     np.testing.assert_array_equal(found.codes, fixed(4, 2.0).codes({}, X).codes)
 
 
+@pytest.mark.slow
 def test_clips_are_variables_of_the_layer():
     quantizer = pact_plus(4)
     network = Network(policy(quantizer))
@@ -61,6 +65,7 @@ def test_clips_are_variables_of_the_layer():
     np.testing.assert_array_equal(found.codes, quantizer.codes(changed, X).codes)
 
 
+@pytest.mark.slow
 def test_calibration_leaves_activations_in_float_and_notes_clips():
     quantizer = pact_plus(4)
     network = Network(policy(quantizer))

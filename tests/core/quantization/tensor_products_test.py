@@ -68,6 +68,7 @@ def multiply_all(pairs):
     return {form: matmul(*both) for form, both in pairs.items()}
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(("x_form", "w_form"), FORMS)
 def test_product_is_the_scaled_sum_of_integers(x_form, w_form):
     pairs, results = products(x_form)
@@ -82,6 +83,7 @@ def test_product_is_the_scaled_sum_of_integers(x_form, w_form):
         assert np.all(np.abs(found - exact) <= 1e-6 * sum(map(np.abs, expected)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("x_form", ["[rows, in] []", "[rows, in] [groups]"])
 def test_deployed_codes_have_the_same_products(x_form):
     pairs, expected = products(x_form)
@@ -89,6 +91,7 @@ def test_deployed_codes_have_the_same_products(x_form):
     assert_trees_equal(found, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("x_form", "w_form"),
     [
@@ -119,6 +122,7 @@ def test_product_and_gradients_are_those_of_the_dequantized_float_product(x_form
     assert all(np.any(leaf) for leaf in jax.tree.leaves(found))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("of_weight", "shape"),
     [(granularity.gates(2), (2,)), (granularity.groups(4), (3, 4))],
@@ -151,6 +155,7 @@ def test_training_through_codes_has_the_gradients_of_fake_quantization(of_weight
     assert all(np.any(leaf) for leaf in jax.tree.leaves(found))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", ["x", "w"])
 def test_one_operand_in_float_meets_the_numbers_of_the_other(which):
     x, w = pair("[rows, in] [groups]", "[1, out]", levels=7, dyadic=True)
@@ -161,6 +166,7 @@ def test_one_operand_in_float_meets_the_numbers_of_the_other(which):
     np.testing.assert_array_equal(found, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [jnp.float32, jnp.bfloat16])
 def test_two_arrays_meet_as_ever(dtype):
     generator = np.random.default_rng(0)
@@ -170,6 +176,7 @@ def test_two_arrays_meet_as_ever(dtype):
     np.testing.assert_array_equal(found, jnp.matmul(x, w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("groups", [1, 2])
 def test_long_sums_of_wide_codes_are_added_from_exact_ones(groups):
     """Sums of 3,000 products of 8-bit codes reach 2^25, beyond what float32 holds exactly."""
@@ -188,6 +195,7 @@ def test_long_sums_of_wide_codes_are_added_from_exact_ones(groups):
     np.testing.assert_array_equal(found, matmul(*deployed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("x_form", [form for form in X_FORMS if "groups" in form])
 @pytest.mark.parametrize("w_form", [form for form in W_FORMS if "stack" in form])
 def test_groups_of_stacked_weights_are_refused(x_form, w_form):
@@ -195,6 +203,7 @@ def test_groups_of_stacked_weights_are_refused(x_form, w_form):
         matmul(*pair(x_form, w_form))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_eager_compiled_and_mapped_products_have_the_same_bits():
     """With a leading axis of learners, for each of whom the scales are [] and [1, out]."""
@@ -206,6 +215,7 @@ def test_eager_compiled_and_mapped_products_have_the_same_bits():
         np.testing.assert_array_equal(jax.jit(matmul)(*own), mapped[learner])
 
 
+@pytest.mark.slow
 def test_gradients_map_over_learners():
     x = tensor(((3, 5, 12), (3,)), levels=7, dyadic=True)
     w = tensor(((3, 12, 4), (3, 3, 4)), seed=1, levels=7, dyadic=True)
@@ -215,6 +225,7 @@ def test_gradients_map_over_learners():
         assert_trees_equal(own_slice(mapped, learner), gradient(*own_slice((x, w), learner)))
 
 
+@pytest.mark.slow
 def test_compiles_once():
     traces = []
 
@@ -228,6 +239,7 @@ def test_compiles_once():
     assert len(traces) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [(5, 12), (2, 3, 12)])
 def test_bfloat16_weights_round_both_factors_and_sum_in_float32(shape, key):
     x = jax.random.normal(key, shape)
@@ -250,6 +262,7 @@ def test_bfloat16_weights_round_both_factors_and_sum_in_float32(shape, key):
     np.testing.assert_allclose(gradients[1], expected, rtol=0.02, atol=0.03)
 
 
+@pytest.mark.slow
 def test_codes_meet_bfloat16_weights(key):
     x = tensor(X_FORMS["[rows, in] []"])
     weight = jax.random.normal(key, (12, 4)).astype(jnp.bfloat16)
@@ -267,6 +280,7 @@ def scopes(function, *arguments):
     return {str(equation.source_info.name_stack) for equation in jaxpr.eqns}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bits_w", "bits_x"), [(8, 4), (8, 32), (32, 4), (32, 32)])
 def test_products_are_named(bits_w, bits_x):
     x, w = tensor(((5, 12), ()), levels=7), tensor(((12, 4), (1, 4)))
@@ -275,6 +289,7 @@ def test_products_are_named(bits_w, bits_x):
     assert found == {f"quantized[encoder_1.kernel|w{bits_w}|x{bits_x}]"}
 
 
+@pytest.mark.slow
 def test_grouped_products_and_lookups_are_named():
     x, w = pair("[rows, in] [groups]", "[groups, out]")
     assert scopes(lambda x, w: matmul(x, w, name="a/b/c"), x, w) == {"quantized[a.b.c|w8|x8]"}

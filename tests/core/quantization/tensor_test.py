@@ -15,12 +15,14 @@ from .tensor_cases import W_FORMS, X_FORMS, by_hand, tensor
 # Numbers.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", W_FORMS)
 def test_dequantized_weights(form):
     w = tensor(W_FORMS[form])
     np.testing.assert_array_equal(dequantize(w), by_hand(w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [np.int8, jnp.bfloat16])
 def test_numbers_have_the_dtype_of_the_scale(dtype):
     w = tensor(W_FORMS["[1, out]"], dtype=dtype)
@@ -29,12 +31,14 @@ def test_numbers_have_the_dtype_of_the_scale(dtype):
     np.testing.assert_array_equal(found, by_hand(w))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", X_FORMS)
 def test_dequantized_activations(form):
     x = tensor(X_FORMS[form])
     np.testing.assert_array_equal(dequantize(x), by_hand(x, activation=True))
 
 
+@pytest.mark.slow
 def test_dequantized_stacks_of_groups():
     w = tensor(((2, 12, 4), (2, 3, 4)))
     np.testing.assert_array_equal(dequantize(w), by_hand(w))
@@ -42,11 +46,13 @@ def test_dequantized_stacks_of_groups():
     np.testing.assert_array_equal(dequantize(each_input), each_input.codes * each_input.scale)
 
 
+@pytest.mark.slow
 def test_arrays_are_numbers_already():
     x = jnp.arange(3, dtype=jnp.bfloat16)
     assert dequantize(x) is x
 
 
+@pytest.mark.slow
 def test_double_precision_scales_give_double_precision(float64):
     w = Quantized(jnp.asarray([[3.0], [-2.0]], jnp.float32), jnp.asarray(0.1, jnp.float64), 4, 7)
     assert dequantize(w).dtype == jnp.float64
@@ -56,6 +62,7 @@ def test_double_precision_scales_give_double_precision(float64):
 # Dropout.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [jnp.float32, jnp.int8])
 def test_masked_codes_stay_integers(dtype):
     x = tensor(X_FORMS["[rows, in] []"], dtype=dtype)
@@ -67,6 +74,7 @@ def test_masked_codes_stay_integers(dtype):
     np.testing.assert_array_equal(masked.scale, x.scale / np.float32(0.75))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["[rows, in] []", "[rows, in] [groups]", "[rows, in] [1, 1]"])
 def test_masked_keeps_the_expectation(form):
     """Over all masks that drop whole thirds of the inputs, each with its probability."""
@@ -82,6 +90,7 @@ def test_masked_keeps_the_expectation(form):
 # Moving elements.
 
 
+@pytest.mark.slow
 def test_codes_move_under_their_scale():
     w = tensor(W_FORMS["[]"])
     found = map_codes(jnp.transpose, w)
@@ -92,6 +101,7 @@ def test_codes_move_under_their_scale():
     np.testing.assert_array_equal(map_codes(jnp.transpose, numbers), np.transpose(numbers))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [(), (1, 4), (3, 1, 1), (3, 6, 4)])
 def test_select(scale):
     stack = tensor(((3, 12, 4), scale))
@@ -103,6 +113,7 @@ def test_select(scale):
     np.testing.assert_array_equal(select(numbers, 1), np.asarray(numbers)[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "scale", "dtype"),
     [((), (), np.float32), ((3,), (1, 1), np.float32), ((2, 3), (1, 1), np.int8)],
@@ -119,6 +130,7 @@ def test_take(shape, scale, dtype):
     np.testing.assert_array_equal(take(dequantize(table), indices), numbers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [(1, 4), (7, 1)])
 def test_rows_with_scales_of_their_own_are_refused(scale):
     with pytest.raises(ValueError, match=r"`weight` must have one scale .*tensor or matrix"):
@@ -128,6 +140,7 @@ def test_rows_with_scales_of_their_own_are_refused(scale):
 # Trees.
 
 
+@pytest.mark.slow
 def test_is_a_tree_of_codes_and_scale():
     w = tensor(W_FORMS["[1, out]"], levels=7)
     leaves, structure = jax.tree.flatten(w)
@@ -153,6 +166,7 @@ def test_replace_keeps_the_rest():
         assert (found.bits, found.max_abs_code) == (4, 7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outputs", [2, 5])
 def test_products_of_numbers_have_the_derivatives_of_plain_ones(outputs):
     x, weight = jnp.arange(12.0).reshape(4, 3), jnp.arange(3.0 * outputs).reshape(3, outputs)

@@ -39,6 +39,7 @@ def make_tree():
     }
 
 
+@pytest.mark.slow
 def test_every_kind_of_leaf_comes_back_with_its_bits(tmp_path, assert_same_bits):
     tree, metadata = make_tree(), {"data": {"next_index": 3}, "values": [0.1, None, "é"]}
     checkpoint.save(tmp_path, 7, tree, metadata)
@@ -50,6 +51,7 @@ def test_every_kind_of_leaf_comes_back_with_its_bits(tmp_path, assert_same_bits)
     assert_same_bits(restored, tree)
 
 
+@pytest.mark.slow
 def test_abstract_template_and_python_numbers(tmp_path, assert_same_bits):
     tree = {"x": jnp.arange(3), "key": jax.random.key(1), "n": 2}
     checkpoint.save(tmp_path, 0, tree)
@@ -64,6 +66,7 @@ def test_no_checkpoint_is_none(tmp_path):
     assert checkpoint.restore(tmp_path, {}) is None
 
 
+@pytest.mark.slow
 def test_newest_are_kept_and_later_ones_forgotten(tmp_path):
     for step in (1, 2, 30):
         checkpoint.save(tmp_path, step, {"x": jnp.full(2, step)}, keep=2)
@@ -75,6 +78,7 @@ def test_newest_are_kept_and_later_ones_forgotten(tmp_path):
     assert (step, state["x"].tolist()) == (10, [-1, -1])
 
 
+@pytest.mark.slow
 def test_sharding_follows_the_template(tmp_path, assert_same_bits):
     placement = learners.learner_sharding(4)
     tree = {"x": jax.device_put(jnp.arange(8.0).reshape(4, 2), placement), "free": jnp.ones(2)}
@@ -100,6 +104,7 @@ def damage(path, way):
     return data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["truncated", "flipped", "removed"])
 def test_damage_is_noticed_or_harmless_in_every_file(way, tmp_path, assert_same_bits):
     good, newest = {"x": jnp.arange(500.0)}, {"x": jnp.arange(500.0) + 1}
@@ -120,6 +125,7 @@ def test_damage_is_noticed_or_harmless_in_every_file(way, tmp_path, assert_same_
     assert min(step for name, step in results.items() if len(name) == 32) == 1  # Array data.
 
 
+@pytest.mark.slow
 def test_only_damaged_checkpoints_are_an_error(tmp_path):
     checkpoint.save(tmp_path, 4, {"x": jnp.ones(3)})
     damage(tmp_path / "4" / "record" / "metadata", "truncated")
@@ -130,6 +136,7 @@ def test_only_damaged_checkpoints_are_an_error(tmp_path):
         checkpoint.restore(tmp_path, {"x": jnp.ones(3)})
 
 
+@pytest.mark.slow
 def test_unfinished_checkpoint_is_ignored_and_swept(tmp_path):
     checkpoint.save(tmp_path, 1, {"x": jnp.ones(3)})
     torn = tmp_path / "2.orbax-checkpoint-tmp-1"
@@ -142,6 +149,7 @@ def test_unfinished_checkpoint_is_ignored_and_swept(tmp_path):
     assert sorted(x.name for x in tmp_path.iterdir()) == ["1", "2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("template", "difference"),
     [
@@ -158,6 +166,7 @@ def test_other_structure_is_named(template, difference, tmp_path):
         checkpoint.restore(tmp_path, template)
 
 
+@pytest.mark.slow
 def test_bad_arguments_write_nothing(tmp_path):
     with pytest.raises(ValueError, match="`keep` must be at least 1, got 0"):
         checkpoint.save(tmp_path / "a", 1, {}, keep=0)
@@ -168,6 +177,7 @@ def test_bad_arguments_write_nothing(tmp_path):
     assert not (tmp_path / "a").exists()
 
 
+@pytest.mark.slow
 def test_record_is_plain_json(tmp_path):
     checkpoint.save(tmp_path, 1, {"x": jnp.ones(3)}, {"note": "here"})
     record = json.loads((tmp_path / "1" / "record" / "metadata").read_text())
@@ -175,12 +185,14 @@ def test_record_is_plain_json(tmp_path):
     assert record["content"]["leaves"]["x"]["shape"] == [3]
 
 
+@pytest.mark.slow
 def test_any_name_of_a_folder_will_do(odd_folder):
     checkpoint.save(odd_folder / "try[1]", 1, {"weight": np.ones(2, np.float32)})
     moved = (odd_folder / "try[1]").rename(odd_folder.parent / "moved")
     assert checkpoint.restore(moved, {"weight": jnp.zeros(2)})[1]["weight"].tolist() == [1, 1]
 
 
+@pytest.mark.slow
 def test_what_cannot_be_read_back_stops_at_once_and_costs_no_earlier_one(tmp_path, monkeypatch):
     folder, state = tmp_path / "[1]", {"weight": jnp.ones(2)}
     checkpoint.save(folder, 1, state, keep=1)
@@ -192,6 +204,7 @@ def test_what_cannot_be_read_back_stops_at_once_and_costs_no_earlier_one(tmp_pat
     assert checkpoint.restore(folder, state)[0] == 1
 
 
+@pytest.mark.slow
 def test_folders_of_the_user_stay(tmp_path):
     for name in ("1", "2026"):
         (tmp_path / name).mkdir()
@@ -220,6 +233,7 @@ sys.exit(main.main(["translate"]))
 """
 
 
+@pytest.mark.release
 def test_a_full_disk_is_one_line(tmp_path):
     command = [sys.executable, "-c", FULL_DISK]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
@@ -250,6 +264,7 @@ abandon("a fault of the user's own")
 """
 
 
+@pytest.mark.release
 def test_abandoned_writes_are_silent_and_other_tasks_are_not(tmp_path):
     command = [sys.executable, "-c", LATE_ERRORS]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
@@ -274,12 +289,14 @@ gc.collect()
 """
 
 
+@pytest.mark.release
 def test_many_damaged_arrays_are_one_warning(tmp_path):
     command = [sys.executable, "-c", DAMAGED]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     assert (done.stdout, done.stderr) == ("1 1\n", "")
 
 
+@pytest.mark.slow
 def test_a_checkpoint_that_fails_takes_no_room(tmp_path, monkeypatch):
     def full(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -291,12 +308,14 @@ def test_a_checkpoint_that_fails_takes_no_room(tmp_path, monkeypatch):
     assert [entry.name for entry in tmp_path.iterdir()] == ["1"]
 
 
+@pytest.mark.slow
 def test_half_precision_is_restored_into_float32(tmp_path):
     checkpoint.save(tmp_path, 1, {"anchor": jnp.full(2, 1.5, jnp.bfloat16)})
     found = checkpoint.restore(tmp_path, {"anchor": jnp.zeros(2)})[1]["anchor"]
     assert (found.dtype, found.tolist()) == (jnp.float32, [1.5, 1.5])
 
 
+@pytest.mark.slow
 def test_checkpoints_of_another_program_stay(tmp_path):
     for step in "19":  # as orbax leaves them for ``Composite(state=...)``
         (tmp_path / step / "state").mkdir(parents=True)

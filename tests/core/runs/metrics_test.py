@@ -44,6 +44,7 @@ def test_no_log_is_empty(tmp_path):
     assert metrics.read_log(tmp_path / "absent.jsonl") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", range(1, 20))
 def test_torn_last_line_is_ignored(cut, tmp_path):
     whole = json.dumps({"step": 1, "loss": 2.0}) + "\n"

@@ -53,6 +53,7 @@ def test_same_config_opens_again(tmp_path):
     assert run_folder.read_config(tmp_path)["progress"] is True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "seed", "match"),
     [

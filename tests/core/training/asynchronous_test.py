@@ -76,6 +76,7 @@ def replay(folder, step, state=None):
     return simulation.replay(*arguments, batches=draw, state=state)[0]
 
 
+@pytest.mark.slow
 def test_the_loop_logs_validates_and_keeps_what_the_learners_do(tmp_path):
     state = train(tmp_path)
     assert int(state.steps.sum()) == 6 * N
@@ -96,6 +97,7 @@ def test_the_loop_logs_validates_and_keeps_what_the_learners_do(tmp_path):
     np.testing.assert_array_equal(again.params["x"], state.params["x"])
 
 
+@pytest.mark.slow
 def test_a_signal_saves_and_the_same_call_continues(tmp_path, capsys):
     def interrupt(state):
         os.kill(os.getpid(), signal.SIGTERM)
@@ -120,11 +122,13 @@ def test_a_signal_saves_and_the_same_call_continues(tmp_path, capsys):
     np.testing.assert_allclose(state.params["x"], replayed.params["x"], rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_learners_that_are_never_finite_stop_the_run(tmp_path):
     with pytest.raises(FloatingPointError, match="was not finite in 10 steps in a row"):
         train(tmp_path, num_steps=20, batches=lambda learner, step: broken(1, step))
 
 
+@pytest.mark.slow
 def test_bad_gradients_are_left_out(tmp_path):
     state = train(tmp_path, batches=broken)
     assert np.isfinite(state.params["x"]).all()
@@ -134,6 +138,7 @@ def test_bad_gradients_are_left_out(tmp_path):
     assert min(finite) < 1
 
 
+@pytest.mark.slow
 def test_a_dead_learner_is_named_and_does_not_stop_the_others(tmp_path, capsys):
     def fail(learner, step):
         if learner == 1:
@@ -145,6 +150,7 @@ def test_a_dead_learner_is_named_and_does_not_stop_the_others(tmp_path, capsys):
     assert capsys.readouterr().err.count("learner 1 died (no data any more)") >= 1
 
 
+@pytest.mark.slow
 def test_the_schedule_follows_the_progress_of_all():
     rule = scale_by_progress(lambda step: 10.0**-step, 4)
     for progress, rate in ((0, 1.0), (3, 1.0), (4, 0.1), (9, 0.01)):

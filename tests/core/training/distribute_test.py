@@ -16,6 +16,7 @@ START = jnp.array([[0.0], [3.0], [6.0]])
 RULE = optax.with_extra_args_support(optax.sgd(1.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -37,6 +38,7 @@ def test_one_step_of_each_algorithm(options, expected):
     np.testing.assert_allclose(found, expected, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("of", ["gradients", "updates"])
 def test_a_linear_rule_does_not_care_what_is_compressed(of):
     gradients = jax.random.normal(jax.random.key(0), (3, 40, 64))
@@ -45,6 +47,7 @@ def test_a_linear_rule_does_not_care_what_is_compressed(of):
     np.testing.assert_array_equal(moved, -0.5 * expected)
 
 
+@pytest.mark.slow
 def test_adam_moves_weights_as_far_by_compressed_updates_but_not_by_compressed_gradients():
     always_one = jnp.ones((3, 512, 64))
     rule = optax.adam(1.0, b2=0.98)
@@ -74,6 +77,7 @@ def run_compressed(rule, of, gradients):
     return jax.vmap(train, axis_name="learner")(gradients)
 
 
+@pytest.mark.slow
 def test_without_noise_the_loss_is_itself():
     def loss(params, batch, key):
         return jnp.sum(params), {}
@@ -83,6 +87,7 @@ def test_without_noise_the_loss_is_itself():
     assert noisy(jnp.zeros(5), None, jax.random.key(0))[0] != 0
 
 
+@pytest.mark.slow
 def test_gossip_in_eight_bits_is_gossip_up_to_their_rounding(key):
     updates = jax.random.uniform(key, (3, 50))
     config = CompressionConfig(gossip_bits=8)
@@ -95,6 +100,7 @@ def test_gossip_in_eight_bits_is_gossip_up_to_their_rounding(key):
     assert 1e-4 < jnp.abs(error).max() < 1 / 127
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["sparse", "low_rank"])
 def test_two_schemes_give_a_rule_their_optimizers(scheme, key):
     learners, config = LearnersConfig(number=2, algorithm="ssgd"), CompressionConfig(scheme, 10)

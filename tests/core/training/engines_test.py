@@ -24,6 +24,7 @@ def loss(params, batch, key):
     return sum(jnp.mean((x - batch.mean()) ** 2) for x in jax.tree.leaves(params)), {}
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("options", "scheme", "always", "at_most"),
     [
@@ -70,11 +71,13 @@ def sent(optimizer, params, **options):
     return traffic.measure(many.lower(state, np.ones((N, 2))).compile())
 
 
+@pytest.mark.slow
 def test_train_step_measures_no_distance_between_equal_learners():
     found = sent(optax.chain(scalecom(100), optax.sgd(0.1)), jnp.zeros(SIZE))
     assert found.most == pytest.approx(SPARSE * BYTES + REDUCED * 4 * 4)  # a flag, three metrics
 
 
+@pytest.mark.slow
 def test_without_global_messages_gossip_sends_only_what_is_trained_to_neighbors():
     ring = gossip.dpsgd(optax.sgd(0.1), topology.ring(N))
     optimizer = optax.selective_transform(ring, freeze_mask={"base": True, "adapter": False})

@@ -19,6 +19,7 @@ def draws(seed, n=N, size=240):
     return np.random.default_rng(seed).standard_normal((n, size)).astype(np.float32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [CHUNKWISE, SORTED])
 def test_hamming_distance(kind):
     x, rate, leader = draws(0), 8.0, 2
@@ -36,6 +37,7 @@ def test_hamming_distance(kind):
     np.testing.assert_array_equal(run(equal), 0.0)
 
 
+@pytest.mark.slow
 def test_residual_cosine():
     x = draws(1)
     units = x / np.linalg.norm(x, axis=1, keepdims=True)
@@ -48,6 +50,7 @@ def test_residual_cosine():
     np.testing.assert_array_equal(run(jnp.zeros_like(x)), 0.0)
 
 
+@pytest.mark.slow
 def test_diagnostics_measure_what_is_compressed():
     optimizer = optax.chain(
         sparsification.scalecom({"a": 8.0, "b": 1.0}, 0.5), optax.sgd(0.1, momentum=0.9)
@@ -85,7 +88,7 @@ def test_an_optimizer_without_error_feedback_is_refused():
         gradient_similarity.find_state(optax.adam(1e-3).init(jnp.zeros(3)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("correlation", [0.99, 0.0])
 def test_contraction_of_the_mean_is_within_its_bound(correlation, float64):
     """E ||y - sent||^2 <= (1 - gamma_0 (1 - d / 2k)) ||y||^2, averaged over the leaders."""

@@ -39,6 +39,7 @@ def fill(**environment):
     return told == "True", int(faults)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc is asked")
 def test_what_a_thread_gave_back_is_there_again():
     told, faults = fill()
@@ -46,6 +47,7 @@ def test_what_a_thread_gave_back_is_there_again():
     assert faults < 1000
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc is asked")
 @pytest.mark.parametrize("name", ["MALLOC_ARENA_MAX", "GLIBC_TUNABLES"])
 def test_an_environment_that_chooses_is_left_alone(name):

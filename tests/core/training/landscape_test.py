@@ -64,6 +64,7 @@ def test_effective_learning_rate_of_an_example_by_hand():
     np.testing.assert_allclose(found, 0.044, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_shared_hessian_keeps_the_learning_rate_and_adds_no_noise(float64):
     """g_a = H (w_a - t) = g wherever the learners are."""
     root = draw(FEATURES, FEATURES, seed=0)
@@ -84,6 +85,7 @@ def test_shared_hessian_keeps_the_learning_rate_and_adds_no_noise(float64):
     np.testing.assert_allclose(noise, np.zeros(4), atol=1e-20)
 
 
+@pytest.mark.slow
 def test_noise_of_linear_regression_against_numpy(float64):
     """g_DP - g_S = (1/n) sum_j H_j (w_j - w_a) exactly, the H_j those of the minibatches."""
     a, w, batch = (
@@ -123,6 +125,7 @@ def test_smoothed_gradient_of_a_quadratic_is_exact(key, float64):
     np.testing.assert_allclose(found, 3.0 * w.mean(axis=0) - 1.0, rtol=1e-10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("axis_name", [None, "learner"])
 def test_smoothed_gradient_of_a_cosine_shrinks(axis_name, key, float64):
     """E cos'(w + d) = -exp(-s^2 / 2) sin(w); the learners' own spread gives s where it is left."""
@@ -181,7 +184,7 @@ REFERENCE = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_diagnostics_agree_between_engines_and_leave_the_training_alone(engine, key):
     diagnostics = landscape.diagnose(
@@ -205,6 +208,7 @@ def test_diagnostics_agree_between_engines_and_leave_the_training_alone(engine, 
     np.testing.assert_allclose(found[1]["predicted_learning_rate"], np.full(N, 0.1), rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_metrics_of_a_step_against_numpy(key):
     schedule = optax.linear_schedule(0.1, 0.3, 2)
     diagnostics = landscape.diagnose(squares, learning_rate=schedule, reference=REFERENCE)
@@ -236,6 +240,7 @@ def test_own_minibatches_as_reference_have_no_minibatch_noise(key):
     assert (reports[2]["landscape_noise"] > 0).all()
 
 
+@pytest.mark.slow
 def test_steps_between_measurements_compute_nothing(key):
     """Under `vmap` too the measurement stays behind a condition."""
     optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(N))
@@ -277,7 +282,7 @@ def digit_losses(digits, optimizer_of, seeds, num_steps=500, num_learners=6, bat
     return np.asarray(jax.jit(lambda *x: jax.lax.map(lambda run: train(*run), x))(keys, batches))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_large_steps_fail_synchronously_and_converge_on_the_ring(digits):
     """One initial weight vector, seeds of the batches alone: setting A of the experiments."""

@@ -84,7 +84,7 @@ def cut():
     raise PowerCut
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("steps_per_life", [5, 7])
 def test_power_cuts_leave_no_trace(steps_per_life, reference, tmp_path, assert_same_run):
     def wrap(batches):
@@ -100,7 +100,7 @@ def test_power_cuts_leave_no_trace(steps_per_life, reference, tmp_path, assert_s
     assert_same_run(tmp_path, reference)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sigkill_at_random_moments_leaves_no_trace(tmp_path, assert_same_run):
     steps, environment = 60, os.environ | {"JAX_PLATFORMS": "cpu"}
 
@@ -126,7 +126,7 @@ def test_sigkill_at_random_moments_leaves_no_trace(tmp_path, assert_same_run):
     assert_same_run(tmp_path / "killed", tmp_path / "reference")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_saves_and_the_same_call_continues(
     number, reference, tmp_path, capsys, assert_same_run
@@ -145,6 +145,7 @@ def test_signal_saves_and_the_same_call_continues(
     assert_same_run(tmp_path, reference)
 
 
+@pytest.mark.slow
 def test_signal_while_validating_saves_that_step(key, tmp_path):
     def validate(state):
         os.kill(os.getpid(), signal.SIGTERM)
@@ -162,6 +163,7 @@ def test_signal_while_validating_saves_that_step(key, tmp_path):
     assert checkpoint.steps(tmp_path / "checkpoints") == [3]
 
 
+@pytest.mark.release
 def test_finished_run_is_returned_as_it_is(reference, assert_same_bits):
     before = timeless(reference)
     state = RUN["train"](reference, 12)
@@ -185,6 +187,7 @@ class Constant(NumberedBatches):
         return self.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "batch", "named"),
     [
@@ -211,11 +214,13 @@ def test_a_finished_run_is_not_given_for_another(options, batch, named, key, tmp
         fit_quadratic(tmp_path, batches, key=other, **first)
 
 
+@pytest.mark.slow
 def test_callers_state_survives_donation(key, tmp_path):
     _, state = fit_quadratic(tmp_path, itertools.repeat(jnp.zeros(2)), key=key)
     np.testing.assert_array_equal(state.params["x"], np.ones(2))
 
 
+@pytest.mark.slow
 def test_plain_iterators_start_anew_and_are_forwarded(key, tmp_path, assert_same_bits):
     def batches():
         return iter(jnp.arange(24.0).reshape(12, 2))
@@ -226,6 +231,7 @@ def test_plain_iterators_start_anew_and_are_forwarded(key, tmp_path, assert_same
     assert_same_bits(parts, whole)
 
 
+@pytest.mark.slow
 def test_too_many_bad_steps_stop_with_a_report(key, tmp_path):
     good, bad = jnp.zeros(2), jnp.full(2, jnp.inf)
     batches = itertools.chain([good] * 3, [bad] * 2, [good] * 2, itertools.repeat(bad))
@@ -247,6 +253,7 @@ def test_too_many_bad_steps_stop_with_a_report(key, tmp_path):
     np.testing.assert_allclose([row["finite"] for row in rows], [0.75, 0.5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "best_step"), [("min", 4), ("max", 8)])
 def test_best_state_is_kept(mode, best_step, key, tmp_path):
     scores = {2: 3.0, 4: 1.0, 6: 1.0, 8: 5.0, 10: float("nan"), 12: 2.0}
@@ -276,6 +283,7 @@ def test_log_lines_are_means_of_their_window(key, tmp_path):
     np.testing.assert_allclose([row["loss"] for row in rows], expected, rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "match"),
     [
@@ -295,6 +303,7 @@ def test_bad_arguments_are_refused(options, match, key, tmp_path):
         fit_quadratic(tmp_path, itertools.repeat(jnp.zeros(2), 12), key=key, **options)
 
 
+@pytest.mark.release
 def test_grain_run_refuses_to_continue_on_plain_batches(tmp_path):
     RUN["train"](tmp_path, 3)
     with pytest.raises(ValueError, match="`batches` must have `set_state`"):

@@ -61,7 +61,7 @@ def make_task(config, **options):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("engine", ["vmap", "shard_map", "pmap", "threads"])
 def test_learners_find_the_mean_under_every_engine(engine, tmp_path):
     config = Config(LearnersConfig(topology="complete", engine=engine))
@@ -74,6 +74,7 @@ def test_learners_find_the_mean_under_every_engine(engine, tmp_path):
     assert again.model.params == trained.model.params
 
 
+@pytest.mark.slow
 def test_the_best_model_is_given(tmp_path):
     config = Config(steps=4)
     distances = []
@@ -87,6 +88,7 @@ def test_the_best_model_is_given(tmp_path):
     assert abs(float(trained.model.params["x"]) - 4.7) == min(distances) < distances[-1]
 
 
+@pytest.mark.slow
 def test_a_first_loss_comes_first(tmp_path):
     config = Config(steps=3)
 
@@ -102,6 +104,7 @@ def test_a_first_loss_comes_first(tmp_path):
         runner.train(make_task(threads, first=(still, 2)), threads, tmp_path / "other")
 
 
+@pytest.mark.slow
 def test_a_folder_belongs_to_one_run_and_its_data(tmp_path):
     folder, data = tmp_path / "run", digest({"texts": ["a", "b"], "classes": ["x"]})
     config = Config(run="run")
@@ -132,6 +135,7 @@ def test_training_seconds_are_kept(tmp_path):
     assert json.loads(path.read_text()) == {"accuracy": 0.6, "training_seconds": 12.0}
 
 
+@pytest.mark.slow
 def test_learners_that_do_not_wait_share_the_rate_of_the_run():
     config = Config(LearnersConfig(engine="threads", topology="complete"))
     optimizer = make_task(config).optimizer
@@ -140,6 +144,7 @@ def test_learners_that_do_not_wait_share_the_rate_of_the_run():
     assert float(updates["x"]) == pytest.approx(-0.1, rel=1e-6)
 
 
+@pytest.mark.slow
 def test_the_consensus_distance_is_measured_at_the_steps_that_are_logged(tmp_path):
     config = Config(log_every=2)
     with engines.open_engine(make_task(config), config, tmp_path) as engine:
@@ -149,6 +154,7 @@ def test_the_consensus_distance_is_measured_at_the_steps_that_are_logged(tmp_pat
     assert (second["consensus_distance"] > 0).all()
 
 
+@pytest.mark.slow
 def test_a_folder_that_does_not_say_which_arrays_are_compressed_goes_on_with_all(tmp_path):
     def train(config):
         params = {"x": jnp.asarray(5.0), "large": jnp.ones(1000)}
@@ -206,6 +212,7 @@ def with_statistics(config):
     return dataclasses.replace(task, loss=loss)
 
 
+@pytest.mark.slow
 def test_asynchronous_learners_keep_statistics_and_go_on_in_another_number(tmp_path):
     def train(make, steps, number):
         config = Config(LearnersConfig(number, engine="threads", elastic=True), steps=steps)

@@ -31,6 +31,7 @@ def problem():
     return params, batch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_parts", [2, 3, 12])
 def test_parts_have_the_gradient_of_the_whole(problem, key, num_parts):
     params, batch = problem
@@ -42,6 +43,7 @@ def test_parts_have_the_gradient_of_the_whole(problem, key, num_parts):
     assert found[1]["noise"] != whole[1]["noise"]  # each part has a key of its own
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_a_part_at_a_time_is_in_memory(key):
     def wide(params, batch, key):
@@ -56,6 +58,7 @@ def test_a_part_at_a_time_is_in_memory(key):
     assert temporary_bytes(8) < temporary_bytes(1) / 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 def test_learners_accumulate(problem, key, engine):
     params, batch = problem
@@ -72,6 +75,7 @@ def test_learners_accumulate(problem, key, engine):
     np.testing.assert_allclose(parts.params["w"], whole.params["w"], rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_bad_numbers_of_parts_are_refused(problem, key):
     with pytest.raises(ValueError, match="`num_parts` must be at least 1, got 0"):
         gradient_in_parts(loss, 0)
@@ -85,6 +89,7 @@ def quadratic(params, batch, key):
     return 0.5 * jnp.sum(jnp.square(params["x"] - batch)), {"first": params["x"][0]}
 
 
+@pytest.mark.slow
 def test_single_learner_takes_an_sgd_step(key):
     optimizer = optax.sgd(0.1)
     state = init_state({"x": jnp.array([1.0, 2.0])}, optimizer, key)
@@ -97,6 +102,7 @@ def test_single_learner_takes_an_sgd_step(key):
     assert (int(state.step), int(state.skipped)) == (1, 0)
 
 
+@pytest.mark.slow
 def test_learners_follow_the_dense_mixing_matrix(key):
     ring = topology.ring(4)
     optimizer = gossip.dpsgd(optax.sgd(0.1), ring)
@@ -119,6 +125,7 @@ def test_learners_follow_the_dense_mixing_matrix(key):
         )
 
 
+@pytest.mark.slow
 def test_the_consensus_distance_is_measured_as_often_as_asked(key):
     optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(4))
     batch = jnp.arange(12.0).reshape(4, 3)
@@ -143,6 +150,7 @@ def test_the_consensus_distance_is_measured_as_often_as_asked(key):
         run(0)
 
 
+@pytest.mark.slow
 def test_delayed_optimizer_gets_the_gradient_at_the_weights_of_one_step_before(key):
     optimizer = gossip.delay_by_one(optax.sgd(0.1), 4, form="B")
     start = np.float32([1.0, 2.0, -1.0])
@@ -160,6 +168,7 @@ def test_delayed_optimizer_gets_the_gradient_at_the_weights_of_one_step_before(k
     np.testing.assert_allclose(state.params, x, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_statistics_follow_what_each_learner_saw(key):
     def loss(params, batch, key):
         value, metrics = quadratic(params, batch, key)
@@ -181,6 +190,7 @@ def test_statistics_follow_what_each_learner_saw(key):
     assert state.statistics["mean"].tolist() == [1.0, 0.75 + 0.25 * 5.0]
 
 
+@pytest.mark.slow
 def test_statistics_of_parts_are_averaged(key):
     def loss(params, batch, key):
         return jnp.mean(params * batch), ({}, jnp.mean(batch))
@@ -193,6 +203,7 @@ def test_statistics_of_parts_are_averaged(key):
         train_step(loss, optax.sgd(0.1), statistics_decay=1.0)
 
 
+@pytest.mark.slow
 def test_one_bad_learner_makes_all_skip_without_recompiling(key, assert_same_bits):
     optimizer = gossip.dpsgd(optax.adam(0.1), topology.ring(4))
     step = learners.parallelize(train_step(quadratic, optimizer, axis_name="learner"), 4)
@@ -219,6 +230,7 @@ def test_one_bad_learner_makes_all_skip_without_recompiling(key, assert_same_bit
     assert step._cache_size() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 def test_engines_take_the_same_steps(engine, key):
     optimizer = gossip.dpsgd(optax.adam(0.1), topology.ring(4))
@@ -233,6 +245,7 @@ def test_engines_take_the_same_steps(engine, key):
     chex.assert_trees_all_close(expected, got, rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", [optax.adam(optax.cosine_onecycle_schedule(9, 0.1))])
 def test_step_keeps_types_and_compiles_once(optimizer, key):
     state = init_state({"x": jnp.ones(2), "y": jnp.ones(2, jnp.bfloat16)}, optimizer, key)
@@ -243,6 +256,7 @@ def test_step_keeps_types_and_compiles_once(optimizer, key):
     assert jax.tree.map(lambda x: x.dtype, next_state) == jax.tree.map(lambda x: x.dtype, state)
 
 
+@pytest.mark.slow
 def test_loss_receives_the_key_of_its_learner_and_step(key):
     def loss(params, batch, key):
         return jnp.sum(params["x"]), {"draw": jax.random.uniform(key)}
@@ -285,6 +299,7 @@ def test_stages_hand_over_at_their_step(key):
     assert calls[-1] == "then"
 
 
+@pytest.mark.slow
 def test_options_reach_the_update_of_the_optimizer(key):
     optimizer = sparsification.scalecom(3.0)
 
@@ -303,6 +318,7 @@ def mean_of_valid(params, batch, key):
     return total / jnp.maximum(jnp.sum(batch["valid"]), 1), {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_parts", [1, 2])
 def test_learners_and_parts_count_by_their_weight(num_parts):
     batch = {"valid": np.zeros((4, 4), "f4"), "x": np.ones((4, 4), "f4")}
@@ -316,6 +332,7 @@ def test_learners_and_parts_count_by_their_weight(num_parts):
     np.testing.assert_allclose(metrics["loss"], (4 + 36) / 2 / 5, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_without_global_messages_a_bad_gradient_counts_as_zero():
     optimizer = optax.chain(optax.sgd(1.0, momentum=0.5), gossip.mix(topology.ring(4), order="atc"))
     step = train_step(mean_of_valid, optimizer, axis_name="learner", global_messages=False)
@@ -327,6 +344,7 @@ def test_without_global_messages_a_bad_gradient_counts_as_zero():
     assert all(np.isfinite(x).all() for x in jax.tree.leaves(state.opt_state))
 
 
+@pytest.mark.slow
 def test_a_mean_that_acts_now_and_then_does_not_pass_for_consensus():
     optimizer = optax.chain(local_sgd.every(gossip.all_reduce(), 2), optax.sgd(1.0))
     state = init_state(jnp.zeros(()), optimizer, jax.random.key(0), num_learners=2)
@@ -335,6 +353,7 @@ def test_a_mean_that_acts_now_and_then_does_not_pass_for_consensus():
     assert step(state, batch)[1]["consensus_distance"].tolist() == [4, 4]
 
 
+@pytest.mark.slow
 def test_the_first_state_can_be_donated():
     optimizer = optax.sgd(1.0)
     step = jax.jit(train_step(mean_of_valid, optimizer), donate_argnums=0)
@@ -343,6 +362,7 @@ def test_the_first_state_can_be_donated():
     assert (state.step, state.params) == (1, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("agrees", [False, True])
 def test_learners_stay_equal_after_an_overflow_if_none_undoes_its_step_alone(agrees, key):
     optimizer = optax.chain(sparsification.scalecom(4, dense=False), optax.sgd(0.1))

@@ -21,6 +21,7 @@ def arguments():
     return params, batch, jax.random.split(jax.random.key(1), 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["vmap", "shard_map"])
 def test_values_gradients_and_curvature(arguments, engine):
     def measure(loss):
@@ -34,6 +35,7 @@ def test_values_gradients_and_curvature(arguments, engine):
     chex.assert_trees_all_close(measure(in_turns(loss)), measure(loss), rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_convolutions_are_not_grouped(arguments):
     def program(loss):
         return str(jax.make_jaxpr(jax.vmap(jax.grad(loss, has_aux=True)))(*arguments))

@@ -17,6 +17,7 @@ def reveal(params, batch, key):
     return 0.5 * jnp.sum(jnp.square(params["x"])), {"key": jax.random.uniform(key)}
 
 
+@pytest.mark.slow
 def test_gradient_is_taken_at_weights_with_fresh_normal_noise(key):
     size, scale = 100_000, 0.01
     gradient = jax.grad(weight_noise.perturb(reveal, scale), has_aux=True)
@@ -29,6 +30,7 @@ def test_gradient_is_taken_at_weights_with_fresh_normal_noise(key):
     assert abs(np.corrcoef(first, second)[0, 1]) < 4.0 / np.sqrt(size)
 
 
+@pytest.mark.slow
 def test_zero_noise_is_the_loss_itself(key):
     params = {"x": jnp.arange(3.0)}
     assert weight_noise.perturb(reveal, 0.0)(params, None, key)[0] == 2.5
@@ -53,6 +55,7 @@ def test_negative_noise_is_refused():
         weight_noise.perturb(reveal, -1.0)
 
 
+@pytest.mark.slow
 def test_filters_keep_their_lengths(key):
     params = {
         "kernel": 3.0 * jax.random.normal(key, (3 * 3 * 4 * 5,)).reshape(3, 3, 4, 5),

@@ -53,12 +53,14 @@ def test_losses_are_what_they_say(params):
     )
 
 
+@pytest.mark.slow
 def test_the_margin_is_over_the_mean_of_the_other_classes(params):
     logits = jax.jit(Predict(MODEL))(params, EXAMPLE)
     found = jax.jit(Margin(MODEL))(params, EXAMPLE)
     np.testing.assert_allclose(found, (logits[0] + logits[2]) / 2 - logits[1], rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_taps_see_every_dense_layer(params):
     loss, inputs = jax.jit(TappedNll(MODEL))(params, {}, EXAMPLE)
     np.testing.assert_allclose(loss, jax.jit(Nll(MODEL))(params, EXAMPLE), rtol=1e-6)
@@ -68,6 +70,7 @@ def test_taps_see_every_dense_layer(params):
     assert inputs["head"].shape == (1, 4)
 
 
+@pytest.mark.slow
 def test_taps_add_to_outputs(params):
     taps = {"head": jnp.array([[0.0, 5.0, 0.0]])}
     logits = jax.jit(Predict(MODEL))(params, EXAMPLE) + taps["head"][0]
@@ -75,7 +78,7 @@ def test_taps_add_to_outputs(params):
     np.testing.assert_allclose(loss, -jax.nn.log_softmax(logits)[1], rtol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rows_of_predictions_give_the_gauss_newton_matrix(params, key):
     vector = jax.tree.map(lambda leaf: jax.random.normal(key, leaf.shape), params)
 
@@ -97,7 +100,7 @@ def test_rows_of_predictions_give_the_gauss_newton_matrix(params, key):
     chex.assert_trees_all_close(found, wanted, rtol=1e-7, atol=1e-6 * scale)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ekfac_inverts_all_parameters(params):
     train = jax.tree.map(lambda leaf: jnp.stack([leaf, leaf]), EXAMPLE)
     train["ids"] = train["ids"].at[1, 1].set(7)

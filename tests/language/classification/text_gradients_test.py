@@ -22,14 +22,14 @@ def params(float64, key):
     return jax.tree.map(lambda leaf: leaf.astype(float), drawn)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("loss", [losses.Nll(MODEL), losses.Margin(MODEL)])
 def test_lengths(loss, params):
     found = text_gradients.norms(loss, params, TEXTS, Blocks(2))
     np.testing.assert_allclose(found, gradient_norms(loss, params, TEXTS), rtol=1e-10)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sketches_go_on_in_the_journal_of_formed_ones(params, key, tmp_path):
     loss, blocks = losses.Nll(MODEL), Blocks(2, journal=tmp_path)
     wanted = sketch_gradients(loss, params, TEXTS, key, size=4, blocks=blocks)

@@ -22,6 +22,7 @@ def test_phrases_are_learned(phrases):
     assert 0.4 < phrases["result"].majority < 0.7
 
 
+@pytest.mark.release
 def test_variants_are_near_and_different(phrases):
     model = phrases["model"]
     for variant in model.variants:
@@ -31,6 +32,7 @@ def test_variants_are_near_and_different(phrases):
     assert jnp.abs(first - second).max() > 0
 
 
+@pytest.mark.release
 def test_a_finished_run_is_there_at_once(phrases, monkeypatch, tmp_path):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     assert training.train(phrases["config"]) == phrases["result"]
@@ -39,6 +41,7 @@ def test_a_finished_run_is_there_at_once(phrases, monkeypatch, tmp_path):
         training.train(other)
 
 
+@pytest.mark.release
 def test_a_checkpoint_of_one_learner_gains_its_axis(phrases, tmp_path):
     config = phrases["config"]
     start = training.initial_classifier(config, phrases["corpus"])
@@ -55,7 +58,7 @@ def test_a_checkpoint_of_one_learner_gains_its_axis(phrases, tmp_path):
         assert found[1].key[0] == state.key
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_several_learners_learn_with_and_without_a_barrier(phrases, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     for engine in ("vmap", "threads"):
@@ -64,7 +67,7 @@ def test_several_learners_learn_with_and_without_a_barrier(phrases, tmp_path, mo
         assert training.train(config).accuracy > 0.9
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_learn_from_sparse_gradients(phrases, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     config = dataclasses.replace(
@@ -76,7 +79,7 @@ def test_learners_learn_from_sparse_gradients(phrases, tmp_path, monkeypatch):
     assert training.train(config).accuracy > 0.9
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_texts_decide_how_far_is_read(phrases, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     corpus = phrases["corpus"]
@@ -97,6 +100,7 @@ def test_texts_decide_how_far_is_read(phrases, tmp_path, monkeypatch, capsys):
     assert start.tokenizer.max_length == 48
 
 
+@pytest.mark.release
 def test_changed_texts_are_refused(phrases, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path))
     corpus = phrases["corpus"]
@@ -117,6 +121,7 @@ def test_options_out_of_range_are_refused_before_training(phrases, options):
         training.train(dataclasses.replace(phrases["config"], **options))
 
 
+@pytest.mark.slow
 def test_masks_spare_special_tokens():
     seen = []
 

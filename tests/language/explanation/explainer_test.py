@@ -39,7 +39,7 @@ def run(tmp_path_factory):
     return folder / "run"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_is_explained_by_texts_with_the_deciding_word(run):
     assert json.loads((run / "result.json").read_text())["accuracy"] > 0.95
     explainer = Explainer(run)
@@ -60,7 +60,7 @@ def test_a_run_is_explained_by_texts_with_the_deciding_word(run):
     np.testing.assert_allclose(scores[0], -scores[1], atol=1e-4 * np.abs(scores).max())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_index_goes_on_and_follows_model_and_table(run, tmp_path, monkeypatch):
     monkeypatch.setattr(_index, "TEXTS_PER_PART", 128)
     model, table = bert.load(run), shutil.copy(run.parent / "texts.tsv", tmp_path)
@@ -85,7 +85,7 @@ def test_an_index_goes_on_and_follows_model_and_table(run, tmp_path, monkeypatch
     assert not set(ask(model)[1]) & set(files)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_command_writes_a_page_or_lines(run, tmp_path, capsys):
     words = ["explain", str(run / "model"), "--corpus", str(run.parent / "texts.tsv")]
     assert main([*words, "<b>awful</b> soup", "--label", "Negative"]) == 0
@@ -102,7 +102,7 @@ def test_the_command_writes_a_page_or_lines(run, tmp_path, capsys):
         assert main([*words, TEXT, "--classes", "positive, negative"]) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_logit_explains_as_the_two_classes_that_it_stands_for(run):
     model, table = bert.load(run), run.parent / "texts.tsv"
     head = {name: x[..., 1:] - x[..., :1] for name, x in model.params["head"].items()}
@@ -164,6 +164,7 @@ def test_another_architecture_is_explained_by_its_graph(tmp_path):
     assert found.scores[4] > 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("labels", "classes", "wanted"),
     [
@@ -186,6 +187,7 @@ def test_labels_are_classes_by_name_or_by_number(labels, classes, wanted, tmp_pa
         assert [x.label for x in _training_texts.read("t.csv", classes, columns)] == wanted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "words", "message"),
     [

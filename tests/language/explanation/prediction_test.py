@@ -24,6 +24,7 @@ def words_of(text, span):
     return text[span.start : span.end]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("number", range(6))
 def test_the_deciding_word_is_found_on_both_sides(phrases, number):
     text = phrases["corpus"].test[number]
@@ -37,7 +38,7 @@ def test_the_deciding_word_is_found_on_both_sides(phrases, number):
     assert all(evidence.text.label != found.label for evidence in found.opposing)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_training_spans_are_the_deciding_words(phrases):
     shown = []
     for text in phrases["corpus"].test[:12]:
@@ -49,6 +50,7 @@ def test_training_spans_are_the_deciding_words(phrases):
     assert decisive > 19
 
 
+@pytest.mark.release
 def test_all_training_texts_have_a_score(phrases):
     trained, texts = phrases["model"], phrases["corpus"].train
     found = explain_phrase(phrases, "The soup was awful, and the car was red.", span="awful")
@@ -69,7 +71,7 @@ def test_all_training_texts_have_a_score(phrases):
     np.testing.assert_allclose(found.scores / scale, expected / scale, atol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_many_texts_are_explained_as_one_by_one(phrases):
     texts = [each.text for each in phrases["corpus"].test[:5]]
     options = {"candidates": 8, "top": 3}
@@ -93,6 +95,7 @@ def test_many_texts_are_explained_as_one_by_one(phrases):
         assert describe(together)["supporting"][0]["text"] == alone.supporting[0].text.text
 
 
+@pytest.mark.slow
 def test_duplicates_come_first(phrases):
     text = phrases["corpus"].train[70]
     found = explain_phrase(phrases, f" {text.text.upper()}")
@@ -101,11 +104,13 @@ def test_duplicates_come_first(phrases):
     assert rest == sorted(rest, reverse=True)
 
 
+@pytest.mark.slow
 def test_what_is_not_read_is_known(phrases):
     text = "The soup was awful, and the car was red. Later the garden was round, too."
     assert explain_phrase(phrases, text).read == text.index(" was round")
 
 
+@pytest.mark.slow
 def test_span_and_label_may_be_given(phrases):
     text = "The soup was awful, and the car was red."
     found = explain_phrase(phrases, text, span=(29, 36), label=1)
@@ -117,6 +122,7 @@ def test_span_and_label_may_be_given(phrases):
     assert reports == sorted(reports)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -139,7 +145,7 @@ def test_bad_input_is_refused(phrases, options, message):
         explain(phrases["model"], **(arguments | options))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_shortlist_holds_what_matters(phrases):
     train = phrases["corpus"].train
     texts = [*(each.text for each in phrases["corpus"].test[:4]), train[7].text]
@@ -159,6 +165,7 @@ def test_a_shortlist_holds_what_matters(phrases):
         next(explain_all(phrases["model"], train, texts, shortlist=10, **options))
 
 
+@pytest.mark.release
 def test_sketches_are_kept_for_other_texts(phrases, tmp_path):
     first, second = (each.text for each in phrases["corpus"].test[:2])
     alone = explain_phrase(phrases, second, shortlist=100)

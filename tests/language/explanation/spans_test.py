@@ -77,7 +77,7 @@ def hidden_rows(trained, texts):
     return spans.Hidden(*(jnp.concatenate(fields) for fields in zip(*rows, strict=True)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scores_are_those_of_the_definition(phrases):
     trained = phrases["model"]
     train = hidden_rows(trained, phrases["corpus"].train[:6])

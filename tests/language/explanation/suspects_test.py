@@ -28,12 +28,14 @@ def planted(phrases):
     return corpus, wrong, found
 
 
+@pytest.mark.release
 def test_wrong_labels_come_first(planted):
     _, wrong, found = planted
     assert faithfulness.mislabel_auc(found.scores, wrong) > 0.99
     assert wrong[found.first(60)].mean() > 0.95
 
 
+@pytest.mark.release
 def test_evidence_has_the_other_label(planted, phrases):
     corpus, _, found = planted
     rows = found.first(6)
@@ -42,6 +44,7 @@ def test_evidence_has_the_other_label(planted, phrases):
         assert [each.label for each in evidence] == [1 - corpus.train[row].label] * 2
 
 
+@pytest.mark.release
 def test_the_table_is_a_corpus_with_mended_labels(planted, phrases, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     corpus, _, found = planted
@@ -54,6 +57,7 @@ def test_the_table_is_a_corpus_with_mended_labels(planted, phrases, tmp_path, mo
     assert [each[1:] for each in mended.test] == [each[1:] for each in corpus.test]
 
 
+@pytest.mark.release
 def test_labels_that_look_right_stay(planted):
     corpus, wrong, found = planted
     head, *rows = suspects.as_table(corpus, found, relabel=len(corpus.train))
@@ -61,6 +65,7 @@ def test_labels_that_look_right_stay(planted):
     assert len(changed) == (found.scores > 0).sum() < 1.5 * wrong.sum()
 
 
+@pytest.mark.release
 def test_sentences_are_judged_by_their_embeddings_too(planted, monkeypatch):
     """With one that knows the right label of each sentence."""
     corpus, wrong, _ = planted
@@ -85,6 +90,7 @@ def test_equal_texts_do_not_judge_each_other():
     assert sorted(found.first(2)) == [4, 22]
 
 
+@pytest.mark.release
 def test_what_cannot_be_judged_is_refused(phrases):
     train = phrases["corpus"].train
     with pytest.raises(ValueError, match="`folds` must be from 2 to 960 training texts, got 1"):

@@ -26,6 +26,7 @@ LOGITS = {
 ROUNDING = 2e-5  # of float32 through a dozen layers, in another order of the sums
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", LOGITS)
 def test_logits_are_those_of_transformers_and_so_are_the_written_tensors(kind, tmp_path):
     folder = checkpoints.write(tmp_path / "model", kind, classes=("no", "yes"))
@@ -40,7 +41,7 @@ def test_logits_are_those_of_transformers_and_so_are_the_written_tensors(kind, t
     np.testing.assert_allclose(bert.logits(bert.load(tmp_path), TEXTS), LOGITS[kind], atol=ROUNDING)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_classifier_of_the_hub(needs_hub):
     with needs_hub():
         model = bert.load("distilbert/distilbert-base-uncased-finetuned-sst-2-english")
@@ -48,6 +49,7 @@ def test_a_classifier_of_the_hub(needs_hub):
     np.testing.assert_allclose(found, [[4.775209, -3.842094], [-2.241424, 2.299492]], atol=ROUNDING)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", LOGITS)
 def test_spans_are_whole_words_of_one_text_of_a_pair(kind, tmp_path):
     tokenizer = bert.load(checkpoints.write(tmp_path / "model", kind, layers=1)).tokenizer
@@ -60,6 +62,7 @@ def test_spans_are_whole_words_of_one_text_of_a_pair(kind, tmp_path):
     np.testing.assert_array_equal(tokenizer.encode(text).ids, *tokenizer.encode_ids([text]))
 
 
+@pytest.mark.slow
 def test_packing_keeps_every_text_and_wastes_little(tmp_path):
     tokenizer = bert.load(checkpoints.write(tmp_path / "model", layers=1)).tokenizer
     lengths = [300, 129, *np.random.default_rng(0).integers(3, 60, 300)]
@@ -73,12 +76,14 @@ def test_packing_keeps_every_text_and_wastes_little(tmp_path):
     assert len(batches) <= sum(lengths) // 512 + 2
 
 
+@pytest.mark.slow
 def test_camembert_is_roberta_under_another_name(tmp_path):
     options = {"classes": ("no", "yes"), "model_type": "camembert"}
     model = bert.load(checkpoints.write(tmp_path / "model", "xlm-roberta", **options))
     np.testing.assert_allclose(bert.logits(model, TEXTS), LOGITS["xlm-roberta"], atol=ROUNDING)
 
 
+@pytest.mark.slow
 def test_an_encoder_of_an_early_release_gets_a_new_head(tmp_path, key):
     folder = checkpoints.write(tmp_path / "model", layers=1, architectures=["BertModel"])
     tensors = safetensors.numpy.load_file(folder / "model.safetensors")
@@ -95,6 +100,7 @@ def test_an_encoder_of_an_early_release_gets_a_new_head(tmp_path, key):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
@@ -115,6 +121,7 @@ def test_other_networks_are_refused_by_name(changes, message, tmp_path):
         bert.load(folder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["config.json", "model.safetensors", "vocab.txt"])
 def test_a_missing_file_is_named_with_the_remedy(name, tmp_path):
     (checkpoints.write(tmp_path / "model", layers=1) / name).unlink()

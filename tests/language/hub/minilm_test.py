@@ -11,6 +11,7 @@ from gossamer.language.hub import minilm
 from gossamer.language.networks import Encoder
 
 
+@pytest.mark.slow
 def test_every_tensor_has_its_place():
     generator = np.random.default_rng(0)
     sizes = {"intermediate.dense": (3, 4), "output.dense": (4, 3)}
@@ -37,6 +38,7 @@ def test_every_tensor_has_its_place():
     np.testing.assert_allclose(params["layer_0"]["expand"]["kernel"], kernel, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_a_failed_download_is_told(monkeypatch):
     def fail(*_, **__):
         raise FileNotFoundError("No connection.\nTraceback")

@@ -39,6 +39,7 @@ def save(path, rows):
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["jsonl", "json", "jsonl.gz", "parquet", "xlsx"])
 def test_formats(tmp_path, suffix, capsys):
     path = save(tmp_path / f"a.{suffix}", ROWS)
@@ -56,6 +57,7 @@ def test_formats(tmp_path, suffix, capsys):
         data.read_table(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("written", "columns", "expected", "remark"),
     [
@@ -110,6 +112,7 @@ def test_a_list_of_texts_may_begin_with_the_name_of_a_column(tmp_path):
     assert data.read_texts(tmp_path / "a.txt") == ["Question, please", "Yes, do"]
 
 
+@pytest.mark.slow
 def test_translations_in_nested_columns(tmp_path):
     rows = [{"translation": {"de": "Ja", "en": "Yes"}, "split": "validation"}]
     path = save(tmp_path / "a.parquet", rows)

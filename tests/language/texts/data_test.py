@@ -16,6 +16,7 @@ def cache(tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
 
 
+@pytest.mark.slow
 def test_phrases_come_through_their_records():
     corpus = data.load_corpus("phrases")
     assert corpus.classes == ("negative", "positive")
@@ -42,6 +43,7 @@ def test_texts_of_a_file(tmp_path, content):
         data.read_texts(path)
 
 
+@pytest.mark.slow
 def test_a_table_of_ones_own(tmp_path):
     table = tmp_path / "table.tsv"
     table.write_text(
@@ -57,6 +59,7 @@ def test_a_table_of_ones_own(tmp_path):
     np.testing.assert_array_equal(arrays["label"], [1, 0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "message"),
     [

@@ -87,7 +87,7 @@ def texts():
     return {"ids": ids, "masked": masked, "label": generator.integers(0, 2, 13)}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("loss", [Nll(MODEL), Removal(MODEL)], ids=["whole", "span"])
 def test_scores_are_those_of_whole_rows(loss, texts, key):
     params = jax.jit(MODEL.init)(key, jnp.ones((1, 40), jnp.int32))["params"]

@@ -30,6 +30,7 @@ def learn_slowly(texts, number):
     return merges
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("texts", [TEXTS, ["aaaa aaa aaab baaa abab bababa"] * 3])
 def test_merges_are_the_most_frequent_pairs(texts):
     learned = byte_pairs.learn(texts, 160)

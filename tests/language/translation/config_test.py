@@ -22,6 +22,7 @@ def test_the_defaults_are_fine():
     assert NetworkConfig("tiny", dropout=0.3).sizes.dropout == 0.3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [

@@ -43,7 +43,7 @@ def all_translations():
     return np.array(pad), np.array([len(x) for x in [*ended, *cut]]), len(ended)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("alpha", [0.0, 0.6])
 def test_a_wide_beam_finds_the_best_of_all(params, alpha):
     targets, lengths, num_ended = all_translations()
@@ -72,7 +72,7 @@ def greedy(params, source, length):
     return tokens + [PAD] * (length - len(tokens))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_beam_of_one_is_greedy(params):
     found = beam_search(MODEL, params, SOURCE, beam=1, max_length=8)
     for row in range(3):
@@ -81,6 +81,7 @@ def test_a_beam_of_one_is_greedy(params):
         np.testing.assert_allclose(found.log_probabilities[row], total, rtol=1e-5)
 
 
+@pytest.mark.release
 def test_more_hypotheses_do_not_score_lower(params):
     one, four = (
         beam_search(MODEL, params, SOURCE, beam=beam, max_length=8, alpha=0.0) for beam in (1, 4)
@@ -91,6 +92,7 @@ def test_more_hypotheses_do_not_score_lower(params):
     assert (np.diff(scores, axis=1) <= 0).all()
 
 
+@pytest.mark.release
 def test_padding_and_company_do_not_matter(params):
     together = beam_search(MODEL, params, SOURCE, beam=2, max_length=4)
     alone = beam_search(MODEL, params, SOURCE[1:2, :2], beam=2, max_length=4)
@@ -98,6 +100,7 @@ def test_padding_and_company_do_not_matter(params):
     np.testing.assert_allclose(together.scores[1], alone.scores[0], rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_bad_input_is_refused(params):
     with pytest.raises(ValueError, match="`beam` and `max_length` must be at least 1, got 0"):
         beam_search(MODEL, params, SOURCE, beam=0)

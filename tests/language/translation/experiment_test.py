@@ -39,7 +39,7 @@ def test_a_run_leaves_its_scores_and_its_translator(translation_run):
     assert [row["step"] for row in validations] == [15, 30]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_interrupted_run_continues_bit_for_bit(translation_run, tmp_path, monkeypatch):
     config, folder = translation_run["config"], translation_run["folder"]
 
@@ -62,6 +62,7 @@ def test_another_configuration_is_refused(translation_run):
         experiment.train(config, translation_run["folder"])
 
 
+@pytest.mark.slow
 def test_scoring_again_gives_the_same(translation_run):
     folder = translation_run["folder"]
     seconds = json.loads((folder / "result.json").read_text())["training_seconds"]
@@ -71,6 +72,7 @@ def test_scoring_again_gives_the_same(translation_run):
         experiment.score_run(folder.parent)
 
 
+@pytest.mark.slow
 def test_changed_pairs_are_noticed(translation_run, tmp_path, capsys):
     folder = tmp_path / "run"
     shutil.copytree(translation_run["folder"], folder)
@@ -83,7 +85,7 @@ def test_changed_pairs_are_noticed(translation_run, tmp_path, capsys):
         experiment.train(translation_run["config"], folder)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_need_not_wait(translation_run, tmp_path):
     config = translation_run["config"]
     learners = replace(config.learners, engine="threads")

@@ -14,6 +14,7 @@ VERBS = {verb.english: verb for verb in words.VERBS}
 SHE = Phrase("she", "sie", "third")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("phrase", "english", "german"),
     [
@@ -92,6 +93,7 @@ def test_times_move():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("said", "english", "german"),
     [
@@ -113,6 +115,7 @@ def test_numbers_dates_and_times(said, english, german):
     assert said == (english, german)
 
 
+@pytest.mark.slow
 def test_sentences_are_a_function_of_the_seed():
     pairs = grammar.draw_sentences(300, seed=1)
     assert pairs == grammar.draw_sentences(300, seed=1)

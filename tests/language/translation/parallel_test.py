@@ -12,6 +12,7 @@ def cache(tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
 
 
+@pytest.mark.slow
 def test_splits_of_the_sentences_have_nothing_in_common(monkeypatch):
     monkeypatch.setattr(parallel.make_sentences, "__defaults__", (400,))
     text = parallel.load_parallel("sentences")
@@ -28,6 +29,7 @@ def test_splits_of_the_sentences_have_nothing_in_common(monkeypatch):
     assert text.train[3:5] == [text.train[3], text.train[4]]
 
 
+@pytest.mark.slow
 def test_a_table_of_ones_own(tmp_path):
     table = tmp_path / "pairs.tsv"
     table.write_text(
@@ -40,6 +42,7 @@ def test_a_table_of_ones_own(tmp_path):
     assert list(text.test) == [Pair("three", "drei")]
 
 
+@pytest.mark.slow
 def test_two_texts_line_by_line(tmp_path):
     lines = [f"number {number}" for number in range(60)]
     (tmp_path / "text.en").write_text("\n".join([*lines, "", "number 3"]))
@@ -104,6 +107,7 @@ class Made(tfds.core.GeneratorBasedBuilder):
             yield number, {"de": f"Satz {number}, {split}", "en": f"sentence {number}, {split}"}
 
 
+@pytest.mark.slow
 def test_wmt14_is_read_in_both_directions(tmp_path):
     Made(tmp_path).download_and_prepare()
     text = parallel.load_parallel("wmt14/en-de", data_dir=tmp_path)

@@ -32,6 +32,7 @@ def params(key):
     return jax.jit(lambda key: MODEL.init(key, source, target)["params"])(key)
 
 
+@pytest.mark.slow
 def test_the_rate_is_that_of_the_paper():
     size, warmup = 512, 4000
     rate = recipe.schedule(OptimizerConfig(learning_rate=(size * warmup) ** -0.5, warmup=warmup))
@@ -40,7 +41,7 @@ def test_the_rate_is_that_of_the_paper():
         np.testing.assert_allclose(rate(step - 1), expected, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_loss_is_that_of_smoothed_targets(key, params):
     value, metrics = jax.jit(recipe.loss_function(MODEL, 0.1))(params, BATCH, key)
     logits = jax.jit(MODEL.apply)({"params": params}, BATCH["source"], BATCH["target"])
@@ -54,7 +55,7 @@ def test_the_loss_is_that_of_smoothed_targets(key, params):
     np.testing.assert_allclose(metrics["accuracy"], right, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("scheme", ["none", "scalecom"])
 def test_learners_that_average_gradients_stay_equal(key, params, scheme):
     config = TranslationConfig(

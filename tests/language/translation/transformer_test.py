@@ -77,7 +77,7 @@ def translate(p, source, target):
     return x @ p["tokens"].T
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_numpy_agrees(float64, params):
     found = jax.jit(MODEL.apply)({"params": params}, SOURCE, TARGET)
     plain = jax.tree.map(np.asarray, params)
@@ -87,7 +87,7 @@ def test_numpy_agrees(float64, params):
         np.testing.assert_allclose(found[row, : lengths[1]], expected, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_cache_changes_nothing(params):
     whole = jax.jit(MODEL.apply)({"params": params}, SOURCE, TARGET)
     variables = {"params": params}
@@ -104,6 +104,7 @@ def test_the_cache_changes_nothing(params):
         np.testing.assert_allclose(logits[:, 0], whole[:, position], rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.release
 def test_no_token_sees_a_later_one(params):
     apply = jax.jit(MODEL.apply)
     first = apply({"params": params}, SOURCE, TARGET)
@@ -124,6 +125,7 @@ def count_parameters(config, vocabulary):
     return vocabulary * d + config.layers * (encoder + decoder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "vocabulary"), [("tiny", 100), ("small", 800), ("base", 37000)])
 def test_parameters_are_as_many_as_the_formula_says(name, vocabulary):
     model = Transformer(PRESETS[name], vocabulary)
@@ -135,7 +137,7 @@ def test_parameters_are_as_many_as_the_formula_says(name, vocabulary):
         assert found == 63_082_496  # the paper rounds its own to 65 million
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_dropout_needs_a_key_and_changes_logits(key, params):
     model = Transformer(dataclasses.replace(CONFIG, dropout=0.5), 9)
 
@@ -150,6 +152,7 @@ def test_dropout_needs_a_key_and_changes_logits(key, params):
     np.testing.assert_array_equal(*without)
 
 
+@pytest.mark.slow
 def test_positions_are_sines_and_cosines():
     found = sinusoids(jnp.array([0, 3]), 4)
     expected = [[0, 0, 1, 1], [np.sin(3), np.sin(0.03), np.cos(3), np.cos(0.03)]]

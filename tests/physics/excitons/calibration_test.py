@@ -29,7 +29,7 @@ def deviations(found):
     return np.array([(getattr(found, name) - truth[name]) / found.errors[name] for name in truth])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_all_parameters_come_back_without_noise():
     found = fit(measure(0.0))
     # Interpolation leaves a thousandth of the height of the lines.
@@ -43,7 +43,7 @@ def test_all_parameters_come_back_without_noise():
     assert 1720 < found.photon_energy[0] < 1780  # 1s is left out
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_errors_hold_in_repetitions():
     found = np.array([deviations(fit(measure(0.02, seed))) for seed in range(8)])
     # Of 8 normal numbers, in 99% of cases.
@@ -51,7 +51,7 @@ def test_errors_hold_in_repetitions():
     assert np.all((np.std(found, axis=0, ddof=1) > 0.38) & (np.std(found, axis=0, ddof=1) < 1.70))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_order_sign_gaps_and_spikes_do_no_harm():
     current = -measure(0.02)
     current[3, 100:110], current[5], current[8, 112], current[10, 140] = np.nan, 0.0, 5e-9, -5e-9
@@ -64,7 +64,7 @@ def test_order_sign_gaps_and_spikes_do_no_harm():
     assert "zero_field_bias" not in found.errors
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_map_without_an_effect_of_the_field_has_no_errors():
     current = np.outer(np.arange(1, 14), solve()[0][2, :, 0])
     current += (
@@ -76,7 +76,7 @@ def test_a_map_without_an_effect_of_the_field_has_no_errors():
     assert found.errors["field_per_volt"] == found.errors["splitting"] == np.inf
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_line_that_the_model_lacks_is_warned_of():
     current = measure(0.01) + 2e-10 / (1 + ((ENERGY - 1785) / 3) ** 2)
     with pytest.warns(UserWarning, match="scatters about the fit"):
@@ -84,6 +84,7 @@ def test_a_line_that_the_model_lacks_is_warned_of():
     assert np.all(np.abs(deviations(fit(current, window=(1797, 1895)))) < 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "match"),
     [

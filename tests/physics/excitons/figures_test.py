@@ -14,7 +14,7 @@ DRAWINGS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("draw", DRAWINGS)
 def test_figures(float64, exciton_study, draw):
     figure = draw(exciton_study)

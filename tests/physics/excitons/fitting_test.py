@@ -25,7 +25,7 @@ def lines(float64):
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_four_parameters_come_back(lines):
     start = dataclasses.replace(
         TUNGSTEN, reduced_mass=0.23, dielectric=4.1, screening_length=4.0, band_gap=1895.0
@@ -39,6 +39,7 @@ def test_four_parameters_come_back(lines):
     assert np.abs(fit.residuals).max() < 0.01
 
 
+@pytest.mark.release
 def test_lines_without_field_leave_mass_and_dielectric_open(lines):
     still = [line for line in lines if line.field == 0]
     free = ("reduced_mass", "dielectric", "screening_length")
@@ -49,6 +50,7 @@ def test_lines_without_field_leave_mass_and_dielectric_open(lines):
     assert np.abs(fit.residuals).max() < 0.01
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", [name for name, each in MATERIALS.items() if not each.band_gap])
 def test_sets_without_a_gap_find_one(float64, name):
     start = find(name)
@@ -63,6 +65,7 @@ def test_sets_without_a_gap_find_one(float64, name):
     assert fit.material.dielectric == pytest.approx(start.dielectric, rel=1e-3)
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_refused(lines):
     with pytest.raises(ValueError, match=r"`free` must name parameters of band_gap, .*'mass'"):
         fit_material(TUNGSTEN, lines, ("mass",))

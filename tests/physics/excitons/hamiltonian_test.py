@@ -16,12 +16,14 @@ def levels(whole, m, num):
     return np.sort_complex(np.linalg.eigvals(np.asarray(whole.channels[m])))[:num]
 
 
+@pytest.mark.release
 def test_hydrogen_levels(float64):
     whole = hamiltonian.build(0.0, 0.0, REAL)
     np.testing.assert_allclose(levels(whole, 0, 3), hydrogen.energy(jnp.arange(1, 4)), rtol=1e-8)
     np.testing.assert_allclose(levels(whole, 1, 2), hydrogen.energy(jnp.arange(2, 4)), rtol=1e-8)
 
 
+@pytest.mark.slow
 def test_hydrogen_linear_stark_effect(float64):
     whole = hamiltonian.build(0.0, 0.0, REAL)
     energies = np.linalg.eigvalsh(np.asarray(whole.matrix(1e-7)))
@@ -29,6 +31,7 @@ def test_hydrogen_linear_stark_effect(float64):
     assert shift == pytest.approx(hydrogen.STARK_DIPOLE_N2, rel=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rotation", [0.3, 0.4, 0.45])
 def test_bound_states_do_not_turn(float64, rotation):
     still = levels(hamiltonian.build(0.84, 0.0, REAL), 0, 2)
@@ -36,6 +39,7 @@ def test_bound_states_do_not_turn(float64, rotation):
     np.testing.assert_allclose(turned, still, atol=2e-5)  # the cusp converges as 1 / radial^4
 
 
+@pytest.mark.slow
 def test_energies_do_not_depend_on_the_decay(float64):
     for m, tolerance in ((1, 1e-6), (2, 1e-8)):  # what the logarithm at r = 0 leaves
         one, other = (
@@ -45,6 +49,7 @@ def test_energies_do_not_depend_on_the_decay(float64):
         np.testing.assert_allclose(one, other, rtol=tolerance)
 
 
+@pytest.mark.slow
 def test_p_states_shift_alone(float64):
     plain, shifted = (hamiltonian.build(0.84, shift, REAL) for shift in (0.0, 0.01))
     difference = shifted.channels - plain.channels
@@ -53,6 +58,7 @@ def test_p_states_shift_alone(float64):
     assert not difference[2].any()
 
 
+@pytest.mark.slow
 def test_matrix_is_symmetric_and_couples_neighbors(float64):
     basis = REAL._replace(rotation=0.4, angular=4)
     whole = hamiltonian.build(0.84, 0.0, basis)
@@ -62,12 +68,14 @@ def test_matrix_is_symmetric_and_couples_neighbors(float64):
     np.testing.assert_allclose(matrix[1, :, 2], 0.1 * whole.couplings[1], rtol=1e-15)
 
 
+@pytest.mark.slow
 def test_float32_serves_energies():
     whole = hamiltonian.build(0.0, 0.0, REAL)
     assert whole.channels.dtype == jnp.float32
     np.testing.assert_allclose(levels(whole, 0, 2), [-2, -2 / 9], rtol=2e-4)  # eps * lam^2 * N^2
 
 
+@pytest.mark.slow
 def test_it_traces_and_differentiates(float64):
     def bottom(screening):
         return jnp.linalg.eigvalsh(hamiltonian.build(screening, 0.0, REAL).channels[0])[0]

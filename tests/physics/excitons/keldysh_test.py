@@ -15,24 +15,28 @@ pytestmark = pytest.mark.usefixtures("float64")
 TUNGSTEN = find("WSe2/hBN")
 
 
+@pytest.mark.slow
 def test_reference_values():
     z = jnp.array([0.01, 0.3, 2.0, 20.0])
     expected = [3.01182176407207, 0.996356513076796, 0.280483176858351, 0.0317531012719396]
     np.testing.assert_allclose(struve_difference(z), expected, rtol=1e-12)
 
 
+@pytest.mark.slow
 def test_against_scipy_from_short_to_long_distances():
     z = np.geomspace(1e-6, 10.0, 40)  # beyond, scipy's difference loses digits
     expected = scipy.special.struve(0, z) - scipy.special.y0(z)
     np.testing.assert_allclose(struve_difference(jnp.asarray(z)), expected, rtol=1e-12)
 
 
+@pytest.mark.slow
 def test_asymptotic_series():
     z = 200.0
     expected = 2 / np.pi * (1 / z - 1 / z**3 + 9 / z**5 - 225 / z**7)
     np.testing.assert_allclose(struve_difference(jnp.asarray(z)), expected, rtol=1e-12)
 
 
+@pytest.mark.slow
 def test_rotated_distances_solve_the_same_equation():
     """The potential is analytic: values on a circle give the value at its center."""
     center, radius = 0.7 * np.exp(0.5j), 0.3
@@ -41,6 +45,7 @@ def test_rotated_distances_solve_the_same_equation():
     np.testing.assert_allclose(struve_difference(jnp.asarray(center)), mean, rtol=1e-11)
 
 
+@pytest.mark.slow
 def test_far_away_it_is_coulomb_in_the_surroundings():
     """This limit tells apart conventions that differ by factors of kappa or 2."""
     r = 1000.0
@@ -55,6 +60,7 @@ def test_close_by_it_is_a_logarithm():
     np.testing.assert_allclose(keldysh_potential(r, TUNGSTEN), expected, rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_without_screening_it_is_coulomb_everywhere():
     r = jnp.geomspace(1e-3, 1e3, 7)
     bare = Material(1.0, 0.0, 1.0)
@@ -62,6 +68,7 @@ def test_without_screening_it_is_coulomb_everywhere():
     assert pytest.approx(27211.386, rel=1e-7) == COULOMB / BOHR
 
 
+@pytest.mark.slow
 def test_gradient_against_differences():
     def value(r, length):
         return screened_inverse(r, length)
@@ -76,6 +83,7 @@ def test_gradient_against_differences():
         np.testing.assert_allclose(jax.grad(value, argument)(*point), difference, rtol=1e-8)
 
 
+@pytest.mark.slow
 def test_shapes_and_float32():
     with jax.enable_x64(False):
         values = keldysh_potential(jnp.ones((2, 3)), TUNGSTEN)

@@ -2,6 +2,7 @@
 
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.physics.excitons.ladder import climb
 
@@ -20,6 +21,7 @@ def turning(angle):
     return solve, asked
 
 
+@pytest.mark.slow
 def test_steps_are_as_small_as_a_state_needs():
     solve, asked = turning(lambda field: 40 * field if 0.5 < field < 1 else 20 * (field > 0.5))
     found = climb(solve, jnp.zeros((1, 2)), np.array([2.0, 0.25, 0.0]), 0.25)
@@ -28,6 +30,7 @@ def test_steps_are_as_small_as_a_state_needs():
     assert len(asked) > 30
 
 
+@pytest.mark.slow
 def test_what_is_lost_costs_few_steps():
     solve, asked = turning(lambda field: 1e6 * field**2)
     found = climb(solve, jnp.zeros((1, 2)), np.array([50.0]), 1.0)

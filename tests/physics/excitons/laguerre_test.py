@@ -18,6 +18,7 @@ def quadrature(power, values):
     return values(nodes), weights
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("m", range(ANGULAR))
 def test_functions_are_orthonormal(m):
     nodes, weights = quadrature(2 * m + 1, lambda x: x)
@@ -26,6 +27,7 @@ def test_functions_are_orthonormal(m):
     np.testing.assert_allclose((functions * weights) @ functions.T, np.eye(RADIAL), atol=1e-11)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("m", [0, 1, 3])
 def test_functions_against_scipy(m):
     x = np.linspace(0.1, 40.0, 50)
@@ -36,6 +38,7 @@ def test_functions_against_scipy(m):
     np.testing.assert_allclose(found, expected, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("m", range(ANGULAR))
 def test_kinetic_energy_against_derivatives(m):
     tables = laguerre.tabulate(RADIAL, ANGULAR)
@@ -50,6 +53,7 @@ def test_kinetic_energy_against_derivatives(m):
     np.testing.assert_allclose(tables.kinetic[m], kinetic, atol=1e-6)  # the step, squared
 
 
+@pytest.mark.slow
 def test_position_between_channels():
     tables = laguerre.tabulate(RADIAL, ANGULAR)
     x = np.linspace(0.0, 120.0, 240_001)
@@ -62,6 +66,7 @@ def test_position_between_channels():
         np.testing.assert_allclose(tables.position[m], expected, atol=1e-8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("m", range(ANGULAR))
 def test_exponentials_against_quadrature(m):
     tables = laguerre.tabulate(RADIAL, ANGULAR)
@@ -75,6 +80,7 @@ def test_exponentials_against_quadrature(m):
         np.testing.assert_allclose(tables.laplace[place, m], expected, atol=1e-12)
 
 
+@pytest.mark.slow
 def test_values_at_the_origin():
     tables = laguerre.tabulate(RADIAL, ANGULAR)
     at_zero = laguerre.radial_functions(jnp.zeros(()), RADIAL, 0) / np.sqrt(2 * np.pi)

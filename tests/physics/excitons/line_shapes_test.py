@@ -41,6 +41,7 @@ def test_step_without_field():
         franz_keldysh(material, 1.0, 0.0)
 
 
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:1s")  # there is none
 def test_the_basis_without_attraction(float64):
     """A dielectric constant of 1e4 turns the attraction off; the decay is in its large a*."""
@@ -61,6 +62,7 @@ def test_the_basis_without_attraction(float64):
     np.testing.assert_allclose(found, expected, rtol=0.02, atol=0.01 * float(free_step(free)))
 
 
+@pytest.mark.slow
 def test_cold_and_hot():
     phonons = Phonons(residual=2.0, acoustic=0.02, optical=10.0, optical_energy=30.0)
     np.testing.assert_allclose(thermal_broadening(0.0, phonons), 2.0)
@@ -70,6 +72,7 @@ def test_cold_and_hot():
     assert np.isfinite(jax.grad(lambda t: thermal_broadening(t, phonons))(0.0))
 
 
+@pytest.mark.slow
 def test_negative_temperatures_are_refused():
     with pytest.raises(ValueError, match="`temperature` must be at least 0, in K, got -1"):
         thermal_broadening(-1.0)
@@ -102,6 +105,7 @@ def test_averages_over_junctions():
         np.testing.assert_allclose(row, peak ** np.arange(4) / np.arange(1, 5), rtol=1e-9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "match"),
     [

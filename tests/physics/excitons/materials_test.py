@@ -24,6 +24,7 @@ def test_surroundings_change_the_dielectric_constant_alone():
     assert bare.surrounded(1.0, 2.1).tag == "derived"
 
 
+@pytest.mark.slow
 def test_stacked_materials_are_arrays():
     both = stack([find("WSe2/hBN"), find("MoS2/hBN")])
     np.testing.assert_array_equal(both.reduced_mass, [0.2, 0.275])
@@ -33,12 +34,14 @@ def test_stacked_materials_are_arrays():
         stack([])
 
 
+@pytest.mark.slow
 def test_gradients_need_not_be_materials():
     gradient = jax.grad(lambda material: -1.0 * material.reduced_mass)(find("WSe2/hBN"))
     assert gradient.reduced_mass == -1.0
     assert gradient.name == "WSe2/hBN"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("numbers", "match"),
     [

@@ -9,7 +9,7 @@ import pytest
 from gossamer.physics.excitons import report
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_figures_and_page(tmp_path, float64, exciton_study):
     page = report.write_figures(exciton_study, tmp_path, "gossamer exciton")
     text = page.read_text()
@@ -22,6 +22,7 @@ def test_figures_and_page(tmp_path, float64, exciton_study):
     assert not list(tmp_path.glob("*.part"))
 
 
+@pytest.mark.slow
 def test_names_are_escaped(float64, exciton_study):
     material = dataclasses.replace(exciton_study.material, name="<b>", source="<i>")
     images = dict.fromkeys(report.FIGURES, b"")

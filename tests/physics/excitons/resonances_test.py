@@ -30,6 +30,7 @@ def symmetric(seed, kind):
     return jnp.asarray(matrix + matrix.T)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["real", "complex"])
 def test_eigensystem(kind):
     matrix = symmetric(0, kind)
@@ -38,6 +39,7 @@ def test_eigensystem(kind):
     np.testing.assert_allclose(vectors.T @ vectors, np.eye(6), atol=1e-12)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["real", "complex"])
 def test_derivatives_against_differences(kind):
     matrix, change = symmetric(0, kind), symmetric(1, kind)
@@ -60,12 +62,13 @@ def test_derivatives_against_differences(kind):
     np.testing.assert_allclose(jax.jit(second)(0.0), difference, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_equal_energies_have_no_derivative_of_their_mixing():
     gradient = jax.grad(lambda t: eigensystem(jnp.diag(jnp.array([1.0, 1.0, 2.0])) * t)[0].sum())
     assert gradient(1.0) == pytest.approx(4.0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hydrogen_resonances():
     forces = jnp.array([0.25, 0.5, 1.0, 2.0])
     whole = hamiltonian.build(0.0, 0.0, Basis(radial=20, angular=14, rotation=0.4, decay=4.0))
@@ -77,6 +80,7 @@ def test_hydrogen_resonances():
     np.testing.assert_allclose(-2 * energies.imag, widths, rtol=1e-5)
 
 
+@pytest.mark.release
 def test_weak_fields_follow_the_series():
     whole = hamiltonian.build(0.0, 0.0, Basis(radial=20, angular=6, rotation=0.0, decay=3.0))
     start = resonances.field_free(whole, ((0, 0),))
@@ -89,12 +93,13 @@ def test_weak_fields_follow_the_series():
     np.testing.assert_allclose(quartic[1], -hydrogen.HYPERPOLARIZABILITY, rtol=0.02)
 
 
+@pytest.mark.slow
 def test_states_are_told_apart():
     overlaps = jnp.array([[0.9, 0.8, 0.0], [0.95, 0.1, 0.2]])
     np.testing.assert_array_equal(resonances._match(overlaps), [1, 0])
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("solve", [solve_exciton, solve_magnetoexciton])
 def test_batches_of_matrices_are_decomposed_in_turn(solve, optimized_code):
     """In the machine code, each batch needs what comes from the one before."""

@@ -110,7 +110,7 @@ def test_rydberg_series_of_nine_materials(float64):
         assert d_state < p_state < s_state
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_field_dressed_states(float64, dressed):
     for field, rows in DRESSED.items():
         for name, (energy, width, strength) in zip(("1s", "2p", "2s"), rows, strict=True):
@@ -120,6 +120,7 @@ def test_field_dressed_states(float64, dressed):
             assert state.oscillator_strength[field] == pytest.approx(strength, abs=2e-4)
 
 
+@pytest.mark.release
 def test_a_field_brightens_2p_at_the_cost_of_2s(float64, dressed):
     assert (np.diff(dressed["2p"].oscillator_strength) > 0).all()
     assert (np.diff(dressed["2s"].oscillator_strength) < 0).all()
@@ -136,6 +137,7 @@ def test_bound_states_live_long(float64, dressed):
     assert (dressed["2p"].lifetime[3:] < 1).all()
 
 
+@pytest.mark.release
 def test_2s_and_2p_mix(float64, dressed):
     np.testing.assert_allclose(dressed.dipoles[0, 1, 2] ** 2, 3.2623**2, rtol=1e-4)
     np.testing.assert_allclose(dressed.dipoles[0, 0, 1] ** 2, 1.0166**2, rtol=1e-4)
@@ -146,6 +148,7 @@ def test_2s_and_2p_mix(float64, dressed):
     assert (np.diff(state.composition[:4, place]) > 0).all()
 
 
+@pytest.mark.release
 def test_weights_of_2s_add_up_with_those_of_all_other_states(float64, dressed):
     """The others come from a diagonalization of the test's own."""
     spectrum, units = jax.tree.map(lambda leaf: leaf[4], dressed), scales(TUNGSTEN)
@@ -182,7 +185,7 @@ def test_curvature_is_the_polarizability(float64):
     np.testing.assert_allclose(-curvature * 1e-15, 2.2537e-17, rtol=2e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gradients_of_a_width_by_material(float64):
     def width(material):
         options = {"states": ("2p",), "steps": 3, "basis": SMALL}
@@ -199,14 +202,14 @@ def test_gradients_of_a_width_by_material(float64):
         assert float(getattr(gradient, name)) == pytest.approx(difference, rel=5e-3), name
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("rotation", [0.3])
 def test_resonances_do_not_depend_on_the_rotation(float64, dressed, rotation):
     turned = solve_exciton(TUNGSTEN, 5.0, basis=Basis(rotation=rotation))
     np.testing.assert_allclose(turned.energies, dressed.energies[5], atol=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ionization_of_the_ground_state(float64):
     spectrum = solve_exciton(TUNGSTEN, [20.0, 40.0], states=("1s",), steps=2)
     np.testing.assert_allclose(spectrum["1s"].width, [0.8800, 20.916], atol=1e-3)
@@ -215,7 +218,7 @@ def test_ionization_of_the_ground_state(float64):
     np.testing.assert_allclose(spectrum["1s"].lifetime[0], 0.748, rtol=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_traced_fields_give_what_given_ones_do(float64, dressed):
     one = jax.vmap(lambda field: solve_exciton(TUNGSTEN, field, steps=4))(jnp.array([2.0]))
     np.testing.assert_allclose(one.energies[0], dressed.energies[2], rtol=1e-9)
@@ -235,7 +238,7 @@ def test_the_opposite_field_is_the_mirror_image(float64):
     np.testing.assert_allclose(ratio, ratio[0], rtol=1e-9)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_wave_function_of_the_ground_state(float64):
     basis = Basis(radial=24, angular=2, rotation=0.0)
     spectrum = solve_exciton(TUNGSTEN, states=("1s", "2p"), steps=1, basis=basis)
@@ -251,6 +254,7 @@ def test_wave_function_of_the_ground_state(float64):
         solve_exciton(TUNGSTEN, [0.0, 1.0], basis=SMALL).wavefunction("1s", *grid)
 
 
+@pytest.mark.release
 def test_p_states_take_a_shift(float64):
     shifted = dataclasses.replace(TUNGSTEN, p_shift=2.2)
     options = {"states": ("1s", "2p", "2s"), "steps": 1, "basis": SMALL}
@@ -258,6 +262,7 @@ def test_p_states_take_a_shift(float64):
     np.testing.assert_allclose((other.energies - one.energies).real, [0, 2.2, 0], atol=1e-9)
 
 
+@pytest.mark.release
 def test_error_of_the_basis_is_estimated_and_warned_about(float64):
     exact = -161.4493
     for decay in (0.5, 0.9):
@@ -272,6 +277,7 @@ def test_error_of_the_basis_is_estimated_and_warned_about(float64):
         solve_exciton(TUNGSTEN, states=("1s",), steps=1, basis=tiny)
 
 
+@pytest.mark.slow
 def test_lost_states_are_warned_about(float64, monkeypatch):
     monkeypatch.setattr(ladder, "KEPT", 0.0)  # one step from zero field to 8 V/um
     monkeypatch.setattr(solver, "FIRST_STEP", 1.0)
@@ -281,6 +287,7 @@ def test_lost_states_are_warned_about(float64, monkeypatch):
     assert any("cannot be followed to 8 V/um" in str(each.message) for each in caught)
 
 
+@pytest.mark.release
 def test_float32_gives_energies_and_refuses_widths():
     spectrum = solve_exciton(TUNGSTEN, steps=1, basis=Basis(18, 3, 0.0, decay=1.0))
     assert spectrum.energies.dtype == jnp.float32
@@ -289,6 +296,7 @@ def test_float32_gives_energies_and_refuses_widths():
         solve_exciton(TUNGSTEN)
 
 
+@pytest.mark.slow
 def test_it_does_not_compile_twice(float64):
     options = {"steps": 1, "basis": SMALL}
     solve_exciton(TUNGSTEN, 1.0, **options)
@@ -297,6 +305,7 @@ def test_it_does_not_compile_twice(float64):
         solve_exciton(TUNGSTEN, 2.0, steps=1, basis=SMALL._replace(rotation=0.3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "match"),
     [
@@ -318,13 +327,14 @@ def test_unknown_states_are_refused(float64, dressed):
         dressed["4s"]
 
 
+@pytest.mark.slow
 def test_bare_material_needs_no_gap(float64):
     spectrum = solve_exciton(Material(0.2, 4.5, 4.5), steps=1, basis=SMALL)
     line = absorption(spectrum, jnp.array([-161.4]))
     assert line > absorption(spectrum, jnp.array([-150.0]))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_followed_level_does_not_depend_on_other_fields(float64):
     """3s crosses the levels of its shell at weak fields already."""
     alone, among = (
@@ -334,7 +344,7 @@ def test_a_followed_level_does_not_depend_on_other_fields(float64):
     assert alone[0] == among[2] == pytest.approx(-29.51, abs=0.01)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_radii_are_those_of_the_wave_function(float64):
     """The 1s exciton of WSe2 in hBN has a radius of 1.7 nm (Stier et al. 2018)."""
     spectrum = solve_exciton(find("WSe2/hBN"), states=("1s", "2p"))

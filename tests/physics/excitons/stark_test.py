@@ -28,17 +28,20 @@ REFERENCE = {  # eV / (V/m)^2
 }
 
 
+@pytest.mark.slow
 def test_polarizabilities_of_eight_materials():
     found = jax.vmap(polarizability)(stack([find(name) for name in REFERENCE]))
     expected = np.array(list(REFERENCE.values())) / EV_PER_SQUARE_VOLT_PER_METER
     np.testing.assert_allclose(found, expected, rtol=2e-4)
 
 
+@pytest.mark.slow
 def test_hydrogen_is_exact():
     found = polarizability(Material(1.0, 0.0, 1.0)) * HARTREE / BOHR**2
     np.testing.assert_allclose(found, 21 / 128, rtol=1e-10)
 
 
+@pytest.mark.slow
 def test_two_levels():
     levels = two_level(find("WSe2/hBN"), jnp.array([0.0, 1.0, 1.679]))
     np.testing.assert_allclose(levels.lower[:2], [-48.3487, -49.2465], atol=1e-3)
@@ -62,6 +65,7 @@ def test_degenerate_levels_share_evenly(radial):
     np.testing.assert_array_equal(by_field, 0.0)  # the mean of -|F| and |F| on both sides
 
 
+@pytest.mark.slow
 def test_2p_is_repelled_by_2s_above_and_pushes_it_up():
     dark, bright = (float(polarizability(find("WSe2/hBN"), state)) for state in ("2p", "2s"))
     assert dark > 2 > 0 > bright

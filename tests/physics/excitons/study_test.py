@@ -9,6 +9,7 @@ import pytest
 from gossamer.physics.excitons.study import write_tables
 
 
+@pytest.mark.slow
 def test_a_study(float64, exciton_study):
     num = len(exciton_study.photon_energy)
     assert exciton_study.absorption.shape == exciton_study.photocurrent.shape == (3, num)
@@ -22,6 +23,7 @@ def test_a_study(float64, exciton_study):
     assert exciton_study.photocurrent[0].max() < 2
 
 
+@pytest.mark.slow
 def test_wave_functions(exciton_study):
     assert [(wave.state, wave.field) for wave in exciton_study.waves] == [
         (state, field) for field in (0.0, 1.0, 2.0) for state in ("1s", "2p", "2s")
@@ -31,6 +33,7 @@ def test_wave_functions(exciton_study):
     assert (ground > 0).mean() > 0.99
 
 
+@pytest.mark.slow
 def test_tables(tmp_path, float64, exciton_study):
     write_tables(exciton_study, tmp_path)
     with open(tmp_path / "states.csv", newline="") as file:
@@ -44,6 +47,7 @@ def test_tables(tmp_path, float64, exciton_study):
     assert len(rows) == 3 * len(exciton_study.photon_energy)
 
 
+@pytest.mark.slow
 def test_a_small_basis_has_no_weight_of_d(tmp_path, float64, exciton_study):
     spectrum = exciton_study.spectrum
     two = {name: getattr(spectrum, name)[..., :2, :] for name in ("coefficients", "origins")}

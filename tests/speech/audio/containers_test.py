@@ -30,6 +30,7 @@ def wave(tmp_path):
     return write
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [0, 0xFFFFFFFF, 0x7FFFFFFF * 2])
 def test_a_wave_file_without_a_length_is_read_whole(wave, length):
     np.testing.assert_allclose(audio.read(wave(length), 8000), TONE, atol=2**-15)
@@ -62,6 +63,7 @@ def test_flac_of_unknown_length(tmp_path):
         audio.read(tmp_path / "a.flac", 8000, max_seconds=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("largest", "scale"), [(20000, 2**15), (2**22, 2**23)])
 def test_float_samples_that_hold_integers(tmp_path, largest, scale):
     integers = np.rint(TONE * largest)
@@ -75,6 +77,7 @@ def test_float_samples_of_no_known_scale_are_refused(tmp_path):
         audio.read(tmp_path / "a.wav", 8000)
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 @pytest.mark.parametrize("name", ["a.m4a", "a.mp4", "-b; c.m4a"])
 def test_what_only_ffmpeg_reads(tmp_path, name):
@@ -85,6 +88,7 @@ def test_what_only_ffmpeg_reads(tmp_path, name):
     assert np.corrcoef(waveform[:8000], TONE)[0, 1] > 0.99
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 def test_a_playlist_opens_no_other_file(tmp_path):
     soundfile.write(tmp_path / "secret.wav", TONE, 8000)
@@ -111,6 +115,7 @@ def find_sound(path, **options):
     return np.flatnonzero(abs(audio.read(path, 8000, **options)) > 0.2)[[0, -1]] / 8000
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 @pytest.mark.parametrize("name", ["late.mp4", "late.mkv", "late.ts"])
 def test_times_are_those_of_the_video(tmp_path, name):
@@ -121,6 +126,7 @@ def test_times_are_those_of_the_video(tmp_path, name):
     assert find_sound(path) == pytest.approx([2, 3], abs=0.05)  # AAC's frames have 21 ms
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 def test_gaps_are_silence_and_endless_ones_are_refused(tmp_path):
     words = "-y -i tone.wav -af asetpts='PTS+gte(T,0.5)*{}/TB' -c:a flac -frame_size 400 gap.mkv"
@@ -129,6 +135,7 @@ def test_gaps_are_silence_and_endless_ones_are_refused(tmp_path):
         find_sound(ffmpeg(tmp_path, words.format(1_000_000)))
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 def test_the_default_audio_stream_is_read_or_the_one_asked_for(tmp_path):
     streams = "-f lavfi -i anullsrc=r=8000:cl=mono:d=1 -i tone.wav -map 0 -map 1 -c:a flac"
@@ -140,6 +147,7 @@ def test_the_default_audio_stream_is_read_or_the_one_asked_for(tmp_path):
             audio.read(file, 8000, audio_stream=3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind",
     [

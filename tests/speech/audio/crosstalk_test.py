@@ -9,6 +9,7 @@ def remove(*channels):
     return np.concatenate([*crosstalk.remove(blocks, 8000)]).T
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("gain", "delay"), [(0.3, 0.08), (1.5, 0.3)])
 def test_an_echo_goes_and_own_speech_stays(talkers, room, gain, delay):
     far, near = talkers
@@ -20,6 +21,7 @@ def test_an_echo_goes_and_own_speech_stays(talkers, room, gain, delay):
     assert (found_near - near)[both].std() < 0.4 * echo[both].std()
 
 
+@pytest.mark.slow
 def test_an_echo_goes_although_the_clocks_drift(prompt, room):
     far = prompt("demo-congrats")[:120_000]
     slower = np.fft.irfft(np.fft.rfft(far), len(far) + 10)[: len(far)]  # by 83 in a million
@@ -27,16 +29,19 @@ def test_an_echo_goes_although_the_clocks_drift(prompt, room):
     assert remove(echo, far)[0].std() < 0.03 * echo.std()
 
 
+@pytest.mark.slow
 def test_a_call_without_an_echo_keeps_its_samples(talkers):
     np.testing.assert_array_equal(remove(*talkers), talkers)
 
 
+@pytest.mark.slow
 def test_two_channels_do_not_cancel_each_other(talkers, room):
     first, second = room(talkers[0], 0.002, -5), room(talkers[0], 0.002, -5)
     found = remove(first, second)
     assert max(found[0].std() / first.std(), found[1].std() / second.std()) > 0.9
 
 
+@pytest.mark.slow
 def test_an_echo_goes_at_the_borders_of_excerpts_too(prompt, room, monkeypatch):
     monkeypatch.setattr(crosstalk, "_EXCERPT_SECONDS", 6)
     far = prompt("demo-congrats")[:100_000]

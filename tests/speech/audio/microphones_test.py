@@ -1,8 +1,10 @@
 import numpy as np
+import pytest
 
 from gossamer.speech.audio import microphones
 
 
+@pytest.mark.slow
 def test_each_talker_is_heard_through_the_nearest_microphone(prompt, room):
     first = np.pad(prompt("demo-congrats")[:32_000], (0, 32_000))
     second = np.pad(prompt("demo-instruct")[:32_000], (32_000, 0))
@@ -13,6 +15,7 @@ def test_each_talker_is_heard_through_the_nearest_microphone(prompt, room):
     np.testing.assert_allclose(found[-16_000:, 0], right[-16_000:], atol=1e-6)
 
 
+@pytest.mark.slow
 def test_speech_goes_on_once_when_the_best_microphone_dies(prompt, room):
     speech = prompt("demo-congrats")[:48_000]
     dying, other = speech * (np.arange(48_000) < 16_000), room(speech, 0.005)

@@ -20,6 +20,7 @@ def test_cuts_inside_the_pause():
     assert 4.2 * RATE < boundaries[1] < 4.6 * RATE
 
 
+@pytest.mark.slow
 @given(st.integers(1, 60 * RATE), st.floats(0.5, 20.0), st.integers(0, 5))
 def test_pieces_cover_the_recording_and_are_short_enough(samples, max_seconds, seed):
     waveform = np.random.default_rng(seed).normal(size=samples).astype(np.float32)
@@ -31,6 +32,7 @@ def test_pieces_cover_the_recording_and_are_short_enough(samples, max_seconds, s
     assert np.all(pieces <= max_seconds * RATE)
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 3 * RATE), min_size=1), st.integers(0, 5))
 def test_a_recording_that_comes_in_blocks_is_cut_at_the_same_places(sizes, seed):
     waveform = np.random.default_rng(seed).normal(size=sum(sizes)).astype(np.float32)

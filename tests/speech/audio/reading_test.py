@@ -18,6 +18,7 @@ def test_sixteen_bit_samples_are_exact(tmp_path, suffix):
     np.testing.assert_array_equal(waveform, pulses / np.float32(32768))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file_rate", [16000, 44100, 11025])
 def test_other_rates_are_resampled(tmp_path, file_rate):
     soundfile.write(tmp_path / "a.wav", sine(1.0, file_rate), file_rate, subtype="FLOAT")
@@ -46,6 +47,7 @@ def write(path, samples, sample_rate=8000, subtype="FLOAT"):
     soundfile.write(path, samples, sample_rate, subtype=subtype)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "options", "message"),
     [
@@ -78,6 +80,7 @@ def test_raw_samples_are_refused(tmp_path):
         audio.read(tmp_path / "greeting.raw", 8000)
 
 
+@pytest.mark.slow
 def test_ten_hours_are_refused_unread(tmp_path):
     write(tmp_path / "long.flac", np.zeros(36_000 * 100, np.int16), 100, subtype="PCM_16")
     with pytest.raises(audio.AudioError, match=r"36000 s exceed the limit of 3600 s; cut it"):

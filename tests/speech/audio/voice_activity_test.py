@@ -11,10 +11,12 @@ def find(samples, rate=8000, blocks=7):
     return [(first, x) for first, x in joined if len(x)]
 
 
+@pytest.mark.slow
 def test_sounds_are_no_speech(no_speech):
     assert [name for name, samples in no_speech.items() if find(samples)] == []
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("rate", "level"), [(8000, 1), (16_000, 0.003), (22_050, 1)])
 def test_utterances_are_the_samples_at_their_places(prompt, rate, level):
     said = level * soxr.resample(prompt("auth-thankyou"), 8000, rate)

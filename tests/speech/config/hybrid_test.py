@@ -22,11 +22,13 @@ def test_bad_sizes_are_refused():
 CONFIG = HybridRun()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
 def test_named_runs_are_sound(name):
     RUNS[name].check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [

@@ -18,6 +18,7 @@ def test_a_file_gives_back_what_was_written(tmp_path):
     assert alternatives.read(path)["one"] == ("a b", "é", "c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     ["{", '["one"]', '{"name": "one"}', '{"name": 1, "alternatives": []}',

@@ -7,6 +7,7 @@ from gossamer.speech.corpora import conversations
 from gossamer.speech.corpora.conversations import Segment
 
 
+@pytest.mark.slow
 def test_splits_depend_on_the_name_alone():
     names = [f"sw{number:05d}" for number in range(2001, 7001)]
     splits = [conversations.split_by_hash(name) for name in names]

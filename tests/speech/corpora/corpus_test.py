@@ -39,6 +39,7 @@ def write_list(folder, *rows, name="list.tsv"):
     return path
 
 
+@pytest.mark.slow
 def test_bundled_recordings_are_the_published_ones():
     with (corpus.PROMPTS / "recordings.tsv").open(encoding="utf-8") as file:
         recordings = list(csv.DictReader(file, delimiter="\t"))
@@ -52,6 +53,7 @@ def test_bundled_recordings_are_the_published_ones():
     assert len(list(corpus.PROMPTS.rglob("*.flac"))) == len(recordings)
 
 
+@pytest.mark.slow
 def test_segments_tile_their_recordings(table):
     ends = collections.defaultdict(float)
     for row in table:
@@ -86,6 +88,7 @@ def test_no_transcript_and_no_recording_on_two_sides(table):
         assert all(len(side) == 1 for side in sides.values())
 
 
+@pytest.mark.slow
 def test_prompts_have_the_promised_shares_and_lengths(prompts):
     seconds = {split: part.seconds.sum() for split, part in splits(prompts).items()}
     total = sum(seconds.values())
@@ -98,6 +101,7 @@ def test_prompts_have_the_promised_shares_and_lengths(prompts):
     assert sum(len(part) for part in splits(prompts).values()) == 616
 
 
+@pytest.mark.slow
 def test_transcripts_are_plausible_for_their_durations(prompts):
     for part in splits(prompts).values():
         rates = [len(text) / s for text, s in zip(part.texts, part.seconds, strict=True)]
@@ -106,6 +110,7 @@ def test_transcripts_are_plausible_for_their_durations(prompts):
         assert min(sentences) > 5  # "m i s d n"; any other is over 7.9
 
 
+@pytest.mark.release
 def test_prompts_read_as_stored(prompts, table):
     assert prompts.sample_rate == 8000
     assert "".join(prompts.vocabulary.characters) == " 'abcdefghijklmnopqrstuvwxyz"
@@ -119,6 +124,7 @@ def test_prompts_read_as_stored(prompts, table):
     np.testing.assert_array_equal(utterance.waveform * 32768, pulses[first:last])
 
 
+@pytest.mark.slow
 def test_utterances_are_a_sequence(prompts):
     assert prompts.dev[-1].name == prompts.dev[len(prompts.dev) - 1].name
     part = prompts.dev[10:20:3]
@@ -128,6 +134,7 @@ def test_utterances_are_a_sequence(prompts):
         prompts.dev[len(prompts.dev)]
 
 
+@pytest.mark.slow
 def test_manifest_of_another_language_and_rate(tmp_path):
     write_recording(tmp_path, "a.wav", sample_rate=44100)
     write_recording(tmp_path, "b.flac", sample_rate=16000, seconds=1.0)
@@ -146,6 +153,7 @@ def test_manifest_of_another_language_and_rate(tmp_path):
     assert [len(loaded.train[0].waveform), len(loaded.dev[0].waveform)] == [8000, 8000]
 
 
+@pytest.mark.slow
 def test_the_list_chooses_channels(tmp_path):
     stereo = np.stack([np.full(4000, 0.25), np.full(4000, -0.25)], axis=1)
     soundfile.write(tmp_path / "a.wav", stereo, 8000)
@@ -155,6 +163,7 @@ def test_the_list_chooses_channels(tmp_path):
     assert [loaded.train[0].waveform[0], loaded.dev[0].waveform[0]] == [-0.25, 0.25]
 
 
+@pytest.mark.slow
 def test_changed_recordings_are_prepared_anew(tmp_path):
     path = write_list(tmp_path, ("a.wav", "hello", "train"))
     write_recording(tmp_path, seconds=0.5)
@@ -163,6 +172,7 @@ def test_changed_recordings_are_prepared_anew(tmp_path):
     assert corpus.manifest(path, data_dir=tmp_path / "data").train.seconds[0] == 0.75
 
 
+@pytest.mark.slow
 def test_durations_and_texts_are_kept(tmp_path):
     write_recording(tmp_path, seconds=0.5)
     path = write_list(tmp_path, ("a.wav", "été", "train"))
@@ -193,6 +203,7 @@ def make_mixed_list(folder):
     )
 
 
+@pytest.mark.slow
 def test_bad_lines_are_refused_and_nothing_is_written(tmp_path):
     path = make_mixed_list(tmp_path)
     data = tmp_path / "data"
@@ -206,6 +217,7 @@ def test_bad_lines_are_refused_and_nothing_is_written(tmp_path):
     assert not [file for file in data.rglob("*") if file.is_file()]
 
 
+@pytest.mark.slow
 def test_bad_lines_are_left_out_with_a_counted_warning(tmp_path):
     path = make_mixed_list(tmp_path)
     for _ in range(2):  # prepared, then read again: the warning stays
@@ -215,6 +227,7 @@ def test_bad_lines_are_left_out_with_a_counted_warning(tmp_path):
         assert len(loaded.dev) == len(loaded.test) == 0
 
 
+@pytest.mark.slow
 def test_a_given_vocabulary_is_enforced_and_kept(tmp_path):
     write_recording(tmp_path)
     path = write_list(tmp_path, ("a.wav", "cab", "train"))

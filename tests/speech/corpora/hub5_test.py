@@ -3,6 +3,7 @@ import pytest
 from gossamer.speech.corpora import hub5
 
 
+@pytest.mark.slow
 def test_stm_and_rules_are_found(ldc):
     found = hub5.read_reference(ldc / "LDC2002T43")
     assert found.rules == ldc / "LDC2002T43/reference/en20000405_hub5.glm"

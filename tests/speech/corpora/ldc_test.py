@@ -25,6 +25,7 @@ def read(path):
         return {row["name"]: row for row in csv.DictReader(file, delimiter="\t")}
 
 
+@pytest.mark.slow
 def test_everything_together(sources, tmp_path):
     gathered = ldc.build(tmp_path / "swb", ldc.Sources(**sources))
     rows = read(tmp_path / "swb/switchboard.tsv")
@@ -59,6 +60,7 @@ def test_everything_together(sources, tmp_path):
     assert utterance.waveform.tolist() == samples[:, 1].astype("float32").tolist()
 
 
+@pytest.mark.slow
 def test_switchboard_alone_has_a_test_split(sources, tmp_path):
     some = {name: sources[name] for name in ("audio", "transcripts", "fisher_transcripts")}
     ldc.build(tmp_path / "swb", ldc.Sources(**some))
@@ -74,6 +76,7 @@ def test_switchboard_alone_has_a_test_split(sources, tmp_path):
     assert not (tmp_path / "swb/switchboard.stm").exists()
 
 
+@pytest.mark.slow
 def test_decoded_recordings_are_preferred(sources, tmp_path):
     path = sources["audio"][0] / "swb1_d1/data/sw02001.sph"
     samples, rate = soundfile.read(path)
@@ -88,6 +91,7 @@ def test_decoded_recordings_are_preferred(sources, tmp_path):
     assert read(tmp_path / "swb/switchboard.tsv")["sw2001A-ms98-a-0002"]["audio"].endswith(".wav")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
@@ -103,6 +107,7 @@ def test_incomplete_sources_are_refused(sources, tmp_path, changes, message):
         ldc.build(tmp_path / "swb", ldc.Sources(**{**sources, **changes}))
 
 
+@pytest.mark.slow
 def test_recordings_of_another_corpus_are_refused(sources, tmp_path):
     sources["audio"] = sources["fisher_audio"]
     with pytest.raises(

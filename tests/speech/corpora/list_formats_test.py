@@ -83,6 +83,7 @@ FORMS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "times"), FORMS)
 def test_each_form_gives_the_same_rows(tmp_path, make, times):
     for name in TEXTS:
@@ -93,6 +94,7 @@ def test_each_form_gives_the_same_rows(tmp_path, make, times):
     assert {(row.start, row.end) for row in rows} == {times}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "times"), FORMS)
 def test_each_form_gives_training_batches(tmp_path, monkeypatch, make, times):
     monkeypatch.setenv("TFDS_DATA_DIR", str(tmp_path / "data"))
@@ -177,6 +179,7 @@ def test_channels_of_lhotse_count_across_files(read_files):
         read_files("cuts.jsonl", cut(0, [0], transforms=[{"name": "Speed"}]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
 def test_decimal_commas_and_ends_of_lines(read_files, end):
     lines = ["audio;text;start;duration", "a.wav;one;0,5;1,250", "b.wav;two;2;1", ""]

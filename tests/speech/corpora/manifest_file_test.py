@@ -53,6 +53,7 @@ def test_names_repeated_with_their_times_become_unique(tmp_path):
     assert found == ["x@5:5", "x", "x@5", "x@5:5:5"]
 
 
+@pytest.mark.slow
 def test_without_a_split_equal_texts_go_together(tmp_path):
     texts = [f"number {n}" for n in range(1000)] * 2
     path = write(tmp_path / "a.tsv", "audio\ttext\n" + "".join(f"x\t{t}\n" for t in texts))
@@ -102,6 +103,7 @@ def test_decomposed_and_composed_texts_are_one(tmp_path):
     assert first.text == second.text == "été à noël"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [

@@ -24,6 +24,7 @@ def test_a_text_is_normalized_without_repetitions_and_split(tmp_path):
     assert sentences.read_sentences([str(zipped)]) == found
 
 
+@pytest.mark.slow
 def test_prompts_keep_their_split():
     found = sentences.read_sentences(["prompts"])
     assert len(found.train) > 300

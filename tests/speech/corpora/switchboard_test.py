@@ -5,6 +5,7 @@ from gossamer.speech.corpora import switchboard
 ACRONYMS = {"IBM": "i b m"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("written", "spoken"),
     [
@@ -44,6 +45,7 @@ def test_acronyms_by_their_sound():
     assert found == {"AT&T": "a t and t", "US": "u s", "TV's": "t v's"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

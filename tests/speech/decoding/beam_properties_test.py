@@ -14,6 +14,7 @@ from gossamer.speech.decoding.beam import Fusion, beam_search
 from .beam_cases import BATCH, SIZE, VOCABULARY, build, random_frames, random_model, read
 
 
+@pytest.mark.slow
 def test_scores_no_less_than_greedy_decoding():
     # Greedy decoding follows one alignment, the beam sums many.  A pruned beam cannot promise it,
     # and without a bound on symbols per frame it fails on such models.
@@ -27,6 +28,7 @@ def test_scores_no_less_than_greedy_decoding():
         assert (found.scores[:, 0] >= path.scores - 1e-5).all()
 
 
+@pytest.mark.slow
 def test_lists_are_sorted_distinct_and_padded():
     model = random_model(5, blank_bias=1.0)
     lengths = (11, 6, 1, 0)
@@ -45,6 +47,7 @@ def test_lists_are_sorted_distinct_and_padded():
     assert (found.frames[found.label_paddings == 1] == 0).all()
 
 
+@pytest.mark.slow
 def test_frames_are_those_of_the_emission():
     # Certain: label 1 at frame 1 and labels 2, 3 at frame 3, nothing else.
     logits = np.full((5, 4, VOCABULARY), -20.0, np.float32)  # [frames, labels so far, vocabulary]
@@ -66,6 +69,7 @@ def test_frames_are_those_of_the_emission():
     assert found.frames[0, 0].tolist() == [1, 3, 3, 0, 0]
 
 
+@pytest.mark.slow
 def test_stopping_early_loses_nothing():
     # A fusion of zeros adds nothing, but the search cannot know that and runs to the end.
     def fuse(*arguments, **options):
@@ -91,6 +95,7 @@ def test_never_blank_still_ends():
     assert not found.label_paddings[0].any()  # the beam holds labels only, until none is allowed
 
 
+@pytest.mark.slow
 def test_always_blank_emits_nothing():
     model = random_model(2, blank_bias=1e3)
     encoded, paddings = random_frames(2, (11, 6, 1, 0))
@@ -107,6 +112,7 @@ def test_logits_that_are_no_numbers_end_with_empty_lists():
     assert found.label_paddings.all()
 
 
+@pytest.mark.slow
 def test_padding_and_the_batch_change_nothing():
     model = random_model(6, blank_bias=1.0)
     encoded, paddings = random_frames(6, (11, 6, 1, 0))
@@ -131,6 +137,7 @@ def test_can_be_had_from_decoding():
     assert decoding.beam_search is beam_search
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "padding_shape", "options", "argument"),
     [

@@ -101,6 +101,7 @@ def check_lists(found, expected):
         assert scores[labels] == pytest.approx(score, rel=1e-5, abs=1e-5)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fused", [False, True])
 def test_a_wide_beam_finds_what_enumeration_finds(fused):
     # 40 sequences of at most 3 labels from 3; no alignment length has more hypotheses.
@@ -115,6 +116,7 @@ def test_a_wide_beam_finds_what_enumeration_finds(fused):
         assert read(found, 3) == [((), 0.0)]
 
 
+@pytest.mark.slow
 def test_bounds_labels_by_frames_by_default():
     model = random_model(3)
     encoded, paddings = random_frames(3, (3, 2, 1, 0))
@@ -124,6 +126,7 @@ def test_bounds_labels_by_frames_by_default():
         check_lists(read(found, row), enumerate_all(model, encoded[row, :length], length))
 
 
+@pytest.mark.slow
 def test_another_blank():
     model = random_model(4)
     encoded, paddings = random_frames(4, (3, 2, 1, 0))
@@ -132,7 +135,7 @@ def test_another_blank():
     assert (found.labels[found.label_paddings == 1] == 2).all()
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("beam", "fused", "max_symbols"),
     [(1, False, 1), (2, True, None), (5, False, None), (5, True, 2)],
@@ -156,6 +159,7 @@ def test_a_narrow_beam_agrees_with_the_search_over_dictionaries(beam, fused, max
     assert run._cache_size() == 1
 
 
+@pytest.mark.release
 def test_agrees_with_a_time_synchronous_search():
     run = build(beam=64, nbest=5, max_labels=12, max_symbols_per_frame=3)
     for seed in range(4):

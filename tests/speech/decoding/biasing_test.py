@@ -39,7 +39,7 @@ def test_words_are_spelled_as_listed():
     assert " ".join(word.text for word in found) == "Zoë's (iPhone), New York. Router"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("model", "name", "word", "boost"),
     [  # No near ties, which processors round differently: these hold under a dither of 1e-5.

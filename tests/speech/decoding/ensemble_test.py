@@ -59,6 +59,7 @@ def total_score(toys, weights, labels):
     return np.logaddexp.reduce(totals)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("weights", [None, (0.8, 0.2)])
 def test_a_beam_sums_over_alignments_of_the_mean(weights):
     toys = [Toy(0, 2), Toy(1, 4)]
@@ -75,6 +76,7 @@ def test_a_beam_sums_over_alignments_of_the_mean(weights):
             assert score == pytest.approx(expected[sequence], abs=1e-4)
 
 
+@pytest.mark.slow
 def test_one_network_twice_is_that_network():
     network = Toy(2, 3).network()
     one = greedy_decode(**network._asdict())
@@ -83,6 +85,7 @@ def test_one_network_twice_is_that_network():
     np.testing.assert_allclose(one.scores, two.scores, rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_refusals():
     network, short = Toy(0, 2).network(), Toy(1, 2, frames=2).network()
     with pytest.raises(ValueError, match=r"as many frames .* the same `reduction`"):

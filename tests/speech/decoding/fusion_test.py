@@ -75,6 +75,7 @@ def lists(found):
     }
 
 
+@pytest.mark.slow
 def test_shallow_fusion_agrees_with_hand_computation():
     found = search(shallow_fusion(Bigram(EXTERNAL), weight=0.4, length_reward=0.25))
     scores = lists(found)
@@ -97,6 +98,7 @@ def test_density_ratio_agrees_with_hand_computation():
         assert score == pytest.approx(expected, rel=1e-5, abs=1e-6)
 
 
+@pytest.mark.slow
 def test_zero_weights_change_nothing():
     fusion = density_ratio(Bigram(EXTERNAL), Bigram(SOURCE), external_weight=0.0, source_weight=0.0)
     plain, fused = search(None), search(fusion)
@@ -104,6 +106,7 @@ def test_zero_weights_change_nothing():
     np.testing.assert_array_equal(plain.scores, fused.scores)
 
 
+@pytest.mark.slow
 def test_equal_models_cancel():
     fusion = density_ratio(Bigram(SOURCE), Bigram(SOURCE), external_weight=0.5, source_weight=0.5)
     # The two terms are rounded to float32 before they cancel.
@@ -118,7 +121,7 @@ def test_the_blank_gets_nothing():
     assert float(found.scores[0, 0]) == pytest.approx(acoustic(()), rel=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", [None, "int4_paper"])
 def test_an_lstm_model_scores_as_it_does_on_whole_sequences(name):
     config = LanguageModelConfig(layers=2, size=5, embedding_size=4)

@@ -102,6 +102,7 @@ def check(hypotheses, model, encoded, lengths, max_symbols, max_labels, blank_id
         np.testing.assert_allclose(hypotheses.scores[row], score, rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("blank_bias", [-1.0, 2.0])
 @pytest.mark.parametrize("max_symbols", [1, 4])
 @pytest.mark.parametrize("lookahead", [1, 4])
@@ -115,6 +116,7 @@ def test_agrees_with_the_textbook_loop(blank_bias, max_symbols, lookahead):
     check(hypotheses, model, encoded, LENGTHS, max_symbols, None)
 
 
+@pytest.mark.slow
 def test_agrees_with_the_textbook_loop_on_many_models():
     # One model per row would need one compilation each; instead the model's arrays are traced.
     @jax.jit
@@ -140,6 +142,7 @@ def test_agrees_with_the_textbook_loop_on_many_models():
     assert run._cache_size() == 1
 
 
+@pytest.mark.slow
 def test_never_blank_emits_the_bound_at_every_frame():
     model = random_model(1, blank_bias=-1e3)
     encoded, paddings = random_frames(1)
@@ -149,6 +152,7 @@ def test_never_blank_emits_the_bound_at_every_frame():
     check(hypotheses, model, encoded, LENGTHS, 3, None)  # the blank of the last frame counts
 
 
+@pytest.mark.slow
 def test_always_blank_emits_nothing():
     model = random_model(2, blank_bias=1e3)
     encoded, paddings = random_frames(2)
@@ -158,6 +162,7 @@ def test_always_blank_emits_nothing():
     np.testing.assert_array_equal(hypotheses.scores, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_labels", [1, 3])
 def test_a_full_hypothesis_stops(max_labels):
     model = random_model(3, blank_bias=-1.0)
@@ -168,6 +173,7 @@ def test_a_full_hypothesis_stops(max_labels):
     check(hypotheses, model, encoded, LENGTHS, 4, max_labels)
 
 
+@pytest.mark.slow
 def test_another_blank():
     model = random_model(4, blank_bias=1.0)
     model = model._replace(bias=np.roll(model.bias, 2))
@@ -176,6 +182,7 @@ def test_another_blank():
     check(hypotheses, model, encoded, LENGTHS, 4, None, blank_id=2)
 
 
+@pytest.mark.slow
 def test_padding_changes_nothing():
     model = random_model(5, blank_bias=1.0)
     encoded, paddings = random_frames(5)
@@ -191,6 +198,7 @@ def test_padding_changes_nothing():
     chex.assert_trees_all_equal(short, long)
 
 
+@pytest.mark.slow
 def test_an_utterance_alone_is_read_as_in_a_batch():
     model = random_model(6, blank_bias=1.0)
     encoded, paddings = random_frames(6)
@@ -202,6 +210,7 @@ def test_an_utterance_alone_is_read_as_in_a_batch():
         np.testing.assert_allclose(alone.scores[0], together.scores[row], rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "padding_shape", "options", "argument"),
     [

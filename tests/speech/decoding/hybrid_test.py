@@ -31,6 +31,7 @@ def waveforms(noise):
     return [noise(seconds, seed) for seed, seconds in enumerate((0.9, 0.5, 0.7))]
 
 
+@pytest.mark.slow
 def test_likelihoods_are_posteriors_over_priors(model, waveforms):
     scaled = hybrid.log_likelihoods(model, waveforms)
     posteriors = hybrid.log_likelihoods(model, waveforms, prior_scale=0.0)
@@ -40,6 +41,7 @@ def test_likelihoods_are_posteriors_over_priors(model, waveforms):
         np.testing.assert_allclose(scores, log_probs - model.log_priors, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_neighbors_in_a_batch_change_nothing(model, waveforms):
     together = hybrid.log_likelihoods(model, waveforms)
     for waveform, scores in zip(waveforms, together, strict=True):
@@ -48,6 +50,7 @@ def test_neighbors_in_a_batch_change_nothing(model, waveforms):
     assert hybrid.log_likelihoods(model, []) == []
 
 
+@pytest.mark.slow
 def test_features_are_those_that_the_network_reads(model, waveforms):
     found = hybrid.read_features(model.data, waveforms)
     (scores,) = hybrid.log_likelihoods(model, waveforms[:1], prior_scale=0.0)
@@ -56,6 +59,7 @@ def test_features_are_those_that_the_network_reads(model, waveforms):
     np.testing.assert_allclose(jax.nn.log_softmax(logits)[0], scores, atol=2e-5)
 
 
+@pytest.mark.slow
 def test_an_alignment_is_the_best_of_all_paths(model, waveforms):
     graph = state_graph.build(["ab"], lexicon.graphemic(["ab"]), model.tying)
     short = waveforms[0][:1500]
@@ -82,11 +86,13 @@ def every_path(graph, num_frames):
     return [path for path in paths if graph.is_last[path[-1]]]
 
 
+@pytest.mark.slow
 def test_too_short_for_its_text(model, noise):
     spoken = lexicon.graphemic(["ababab"])
     assert hybrid.align(model, [noise(0.1)], ["ababab"], spoken) == [None]
 
 
+@pytest.mark.slow
 def test_a_packed_hybrid_gives_the_same(model, waveforms, tmp_path):
     hybrid.save(tmp_path / "hybrid.safetensors", model)
     again = hybrid.load(tmp_path / "hybrid.safetensors")

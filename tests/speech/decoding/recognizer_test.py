@@ -56,7 +56,7 @@ def waveforms():
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_reading_together_equals_reading_alone(model, waveforms):
     together = recognizer.transcribe(model, waveforms)
     assert any(transcript.text for transcript in together)
@@ -68,6 +68,7 @@ def test_reading_together_equals_reading_alone(model, waveforms):
         assert alone.score == pytest.approx(transcript.score, rel=1e-4)
 
 
+@pytest.mark.release
 def test_long_recordings_are_read_piece_by_piece(model, waveforms):
     (transcript,) = recognizer.transcribe(model, [waveforms[3]], max_seconds=1.0)
     times = [time for _, time in transcript.labels]
@@ -76,7 +77,7 @@ def test_long_recordings_are_read_piece_by_piece(model, waveforms):
     assert max(times) > 2.0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_beam_reads_together_as_alone_and_no_worse_than_greedy(model, waveforms):
     greedy = recognizer.transcribe(model, waveforms)
     together = recognizer.transcribe_nbest(model, waveforms, beam=4, nbest=3)
@@ -90,7 +91,7 @@ def test_a_beam_reads_together_as_alone_and_no_worse_than_greedy(model, waveform
         assert alone.score == pytest.approx(transcripts[0].score, rel=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_alternatives_of_a_long_recording_combine_those_of_its_pieces(model, waveforms):
     cut = {"max_seconds": 1.0, "beam": 4}
     (transcripts,) = recognizer.transcribe_nbest(model, [waveforms[3]], nbest=4, **cut)
@@ -108,6 +109,7 @@ def test_refuses_lists_longer_than_the_beam(model, waveforms, beam, nbest):
         recognizer.transcribe_nbest(model, waveforms, beam=beam, nbest=nbest)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("samples", [0, 1, 100])
 def test_hardly_any_sound_gives_no_text(model, samples):
     (transcript,) = recognizer.transcribe(model, [np.zeros(samples, np.float32)])
@@ -129,7 +131,7 @@ def partner(model):
     return Recognizer(config, model.vocabulary, params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("beam", [1, 4])
 def test_recognizers_read_together(model, partner, waveforms, beam):
     alone, other, twice, both = (
@@ -147,6 +149,7 @@ def test_recognizers_read_together(model, partner, waveforms, beam):
     assert both not in (alone, other)
 
 
+@pytest.mark.release
 def test_recognizers_that_do_not_fit_together_are_refused(model, partner, tmp_path):
     letters = partner._replace(vocabulary=Vocabulary.of(["abcd"]))
     with pytest.raises(ValueError, match="must have the same letters"):
@@ -164,6 +167,7 @@ def test_recognizers_that_do_not_fit_together_are_refused(model, partner, tmp_pa
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.release
 def test_packing_gives_the_model_back(model, waveforms, tmp_path):
     path = tmp_path / "model.safetensors"
     recognizer.save(path, model)
@@ -228,7 +232,7 @@ def quantized(model):
     return Recognizer(config, model.vocabulary, deploy_variables(policy, variables))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_packing_gives_the_quantized_model_back(quantized, waveforms, tmp_path):
     path = tmp_path / "model.safetensors"
     recognizer.save(path, quantized)

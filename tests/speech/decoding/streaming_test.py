@@ -53,7 +53,7 @@ def model():
     return make_recognizer()
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seconds", [0.0, 0.01, 0.6, 0.82, 2.0, 2.013])
 def test_a_stream_gives_the_text_of_the_whole(model, seconds):
     waveform = noise(seconds)
@@ -70,6 +70,7 @@ def test_a_stream_gives_the_text_of_the_whole(model, seconds):
     assert len(whole.labels) > 5 * seconds - 1  # there is something to compare
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("sizes", [(16000,), (1,) * 30 + (15970,), (5000, 7000, 4000)])
 def test_how_samples_arrive_does_not_matter(model, sizes):
     waveform = noise(2.0)
@@ -83,6 +84,7 @@ def test_how_samples_arrive_does_not_matter(model, sizes):
     ]
 
 
+@pytest.mark.slow
 def test_text_comes_within_the_promised_time(model):
     waveform = noise(3.0)
     whole = recognizer.transcribe(model, [waveform])[0].labels
@@ -94,6 +96,7 @@ def test_text_comes_within_the_promised_time(model):
     assert 0.2 < stream.seconds < 0.6
 
 
+@pytest.mark.slow
 def test_samples_that_come_later_change_nothing_before(model):
     """The encoder waits for the look-ahead and no longer."""
     first, second = noise(3.0), noise(3.0, seed=1)
@@ -108,7 +111,7 @@ def test_samples_that_come_later_change_nothing_before(model):
     assert texts[0] == texts[1] != []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_recognizers_of_whole_recordings_are_refused():
     both = dataclasses.replace(CONFIG, bidirectional=True, lookahead=0)
     late = dataclasses.replace(CONFIG, reduce_after=(0, 1))
@@ -123,7 +126,7 @@ def test_recognizers_of_whole_recordings_are_refused():
         Stream(make_recognizer(), part_seconds=0.01)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_quantized_encoders_look_ahead():
     config = SpeechConfig(
         data=DataConfig(normalization="running"), model=CONFIG, quantize="int4_paper"

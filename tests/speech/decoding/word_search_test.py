@@ -52,6 +52,7 @@ def test_words_and_when_they_begin(search, heard):
     np.testing.assert_allclose(starts, [0, 9 * FRAME_SECONDS])
 
 
+@pytest.mark.slow
 def test_silence_is_no_word_however_large_its_prior(search, heard):
     silence = np.eye(3)[search.model.tying.pdf("SIL", "SIL", "SIL", 0)]
     log_priors = np.log(0.05 + 0.85 * silence)
@@ -63,7 +64,7 @@ def test_silence_is_no_word_however_large_its_prior(search, heard):
     assert [each.text for each in word_search.transcribe_nbest(search, [unsure], 3)[0]] == [""]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_bundled_recognizer_hears_no_words_in_noise():
     model = packed_hybrid.read(hybrid_folder.ENGLISH / hybrid_folder.PACKED)
     search = word_search.open_run(hybrid_folder.ENGLISH, model=model)
@@ -72,6 +73,7 @@ def test_the_bundled_recognizer_hears_no_words_in_noise():
     assert [each.text for each in found] == ["", "", ""]
 
 
+@pytest.mark.slow
 def test_a_long_recording_is_read_in_parts(search, monkeypatch):
     """Each part is heard as "ba" here; its words begin where it does."""
     lengths = []
@@ -91,6 +93,7 @@ def test_a_long_recording_is_read_in_parts(search, monkeypatch):
     assert sorted({second for _, second in found.labels}) == pytest.approx(starts)
 
 
+@pytest.mark.slow
 def test_the_best_of_several_is_the_best(search, heard):
     found = word_search.transcribe_nbest(search, heard, 2)
     best = word_search.transcribe(search, heard)
@@ -118,6 +121,7 @@ def test_refusals(search, name):
         dataclasses.replace(search, **{name: 0.0})
 
 
+@pytest.mark.slow
 def test_rescoring_gives_what_the_graph_of_the_other_model_finds(search):
     other = ngram.train(["ba ba"] * 9 + ["ab"], order=1)
     graph = decoding_graph.build(search.graph.lexicon, other, search.model.tying)

@@ -54,6 +54,7 @@ def multiply(kind, x, weight, quantizer, clips, bias=None):
     return run(graph, x=x)
 
 
+@pytest.mark.sampled(0, 11)
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize("blocks", [TENSOR, MATRIX, gates(4)], ids=lambda blocks: blocks.kind)
 @pytest.mark.parametrize("name", ACTIVATIONS)
@@ -65,6 +66,7 @@ def test_products_equal_those_of_jax_to_the_last_bit(name, blocks, kind):
     np.testing.assert_array_equal(found, np.asarray(expected))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clip", [0.5, 1.0, 2.0])
 def test_what_cannot_saturate_is_not_clipped(clip):
     quantizer, x = fixed(4, clip), np.clip(draw(ROWS, INPUTS), -1, 1)
@@ -77,6 +79,7 @@ def test_what_cannot_saturate_is_not_clipped(clip):
     np.testing.assert_array_equal(run(graph, x=x), quantizer.codes({}, jnp.asarray(x)).codes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [2, 3, 8])
 def test_other_widths_of_weights(bits):
     weight, x = quantized_weight(max_abs(bits)), draw(ROWS, INPUTS)
@@ -86,6 +89,7 @@ def test_other_widths_of_weights(bits):
     np.testing.assert_array_equal(found, np.asarray(expected))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [7, 8])
 def test_the_largest_codes_do_not_saturate(bits):
     largest = 2 ** (bits - 1) - 1
@@ -105,6 +109,7 @@ def test_the_largest_codes_do_not_saturate(bits):
     assert types[node.input[1]] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["integer", "float", "blockwise"])
 def test_a_bias_is_added(kind):
     weight, x, bias = quantized_weight(sawb_plus(4)), draw(ROWS, INPUTS), draw(OUTPUTS, seed=3)
@@ -113,6 +118,7 @@ def test_a_bias_is_added(kind):
     np.testing.assert_allclose(found, without + bias, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inputs", [10, 36, 300])
 def test_blockwise_products_round_one_operand_to_8_bits(inputs):
     weight = quantized_weight(sawb_plus(4, gates(4)), (inputs, OUTPUTS))
@@ -128,6 +134,7 @@ def test_blockwise_products_round_one_operand_to_8_bits(inputs):
     assert (error > 0).any()
 
 
+@pytest.mark.slow
 def test_parts_with_scales_of_their_own():
     weight = quantized_weight(sawb_plus(4, gates(4)))
     codes = np.random.default_rng(2).integers(-7, 8, (ROWS, INPUTS))
@@ -145,6 +152,7 @@ def test_parts_with_scales_of_their_own():
     np.testing.assert_array_equal(found, codes.astype(np.float32) * np.repeat(scale, INPUTS // 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["integer", "blockwise", "float"])
 def test_numbers_meet_quantized_weights(kind):
     weight, x = quantized_weight(sawb_plus(4)), draw(ROWS, INPUTS)
@@ -156,6 +164,7 @@ def test_numbers_meet_quantized_weights(kind):
     np.testing.assert_allclose(run(graph, x=x), expected, atol=tolerance * np.abs(expected).max())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [4, 8])
 @pytest.mark.parametrize("kind", ["integer", "float"])
 def test_rows_of_an_embedding(kind, bits):
@@ -166,6 +175,7 @@ def test_rows_of_an_embedding(kind, bits):
     np.testing.assert_array_equal(run(graph), np.asarray(dequantize(weight)))
 
 
+@pytest.mark.slow
 def test_refusals():
     graph = Graph("refused")
     x = graph.input("x", [ROWS, INPUTS])

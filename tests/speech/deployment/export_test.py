@@ -82,6 +82,7 @@ def test_four_bits_make_small_files(make_recognizer, tmp_path):
     assert 6 < sizes[None] / sizes["int4_paper"] < 8
 
 
+@pytest.mark.slow
 def test_refusals_leave_nothing(make_recognizer, tmp_path):
     made = make_recognizer()
     (tmp_path / "there").mkdir()
@@ -97,6 +98,7 @@ def test_refusals_leave_nothing(make_recognizer, tmp_path):
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["there"]
 
 
+@pytest.mark.slow
 def test_an_export_is_replaced_when_the_new_one_is_complete(make_recognizer, tmp_path):
     export(make_recognizer("int8"), tmp_path / "exported")
     with pytest.raises(ValueError, match=r"exported: exists; .* `overwrite`"):

@@ -22,6 +22,7 @@ def test_an_export_hears_the_same_words(tmp_path, capsys):
     assert heard[0] == heard[1]
 
 
+@pytest.mark.release
 def test_an_export_knows_the_words_of_its_language_model(tmp_path, capsys):
     texts = ["please enter your password", "followed by the pound key", "an unheard aardvark"]
     arpa.write_arpa(tmp_path / "few.arpa", ngram.train(texts))
@@ -37,6 +38,7 @@ def test_an_export_knows_the_words_of_its_language_model(tmp_path, capsys):
     assert word_search.open_run(small).acoustic_scale == 0.3
 
 
+@pytest.mark.slow
 def test_options_of_transducers_are_refused(tmp_path, capsys):
     words = ["--output", str(tmp_path / "a")]
     assert main(["export", "hybrid", "--quantize", "int4_paper", *words]) == 2
@@ -46,6 +48,7 @@ def test_options_of_transducers_are_refused(tmp_path, capsys):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["notes", "few.arpa"])
 def test_other_folders_are_left_alone(tmp_path, capsys, name):
     (tmp_path / name).mkdir()
@@ -53,6 +56,7 @@ def test_other_folders_are_left_alone(tmp_path, capsys, name):
     assert "is no export; choose another folder" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "reason"), [("seed", "is no export"), ("mine.txt", "(mine.txt)")])
 def test_only_an_export_is_overwritten(tmp_path, capsys, name, reason):
     for file in ("hybrid.safetensors", name):

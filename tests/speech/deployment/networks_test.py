@@ -35,7 +35,7 @@ def apply(made, *arguments, method):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize(
     ("quantize", "reduce_after"),
@@ -53,7 +53,7 @@ def test_encoder(make_recognizer, quantize, kind, reduce_after):
         np.testing.assert_allclose(found, expected[padding == 0], **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 @pytest.mark.parametrize("lookahead", [0, 3])
 def test_encoder_in_parts(make_recognizer, quantize, lookahead):
@@ -79,6 +79,7 @@ def test_encoder_in_parts(make_recognizer, quantize, lookahead):
     np.testing.assert_allclose(np.concatenate(parts), np.asarray(expected)[0], **CLOSE)
 
 
+@pytest.mark.slow
 def test_blockwise_encoder_is_near(make_recognizer):
     made = make_recognizer("int4_paper")
     x = draw(12, 240)
@@ -89,6 +90,7 @@ def test_blockwise_encoder_is_near(make_recognizer):
     assert 0 < error < 0.5  # 8 bits where there were none, which turns some codes of 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_predictor(make_recognizer, quantize, kind):
@@ -101,7 +103,7 @@ def test_predictor(make_recognizer, quantize, kind):
         np.testing.assert_allclose(ours, np.asarray(theirs), **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("joiner", ["additive", "multiplicative"])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_joiner(make_recognizer, quantize, joiner):
@@ -113,7 +115,7 @@ def test_joiner(make_recognizer, quantize, joiner):
     np.testing.assert_allclose(found, np.asarray(jax.nn.log_softmax(logits)), **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("layers", [1, 2])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_language_model(quantize, layers):

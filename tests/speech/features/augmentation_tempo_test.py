@@ -11,6 +11,7 @@ def dominant(sound):
     return np.argmax(spectrum) * RATE / (1 << 16)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tempo", [0.5, 0.9, 1.1, 2.0])
 @pytest.mark.parametrize("hertz", [137.0, 440.0, 1234.5])
 def test_a_tone_keeps_its_pitch_and_level(tempo, hertz):
@@ -25,6 +26,7 @@ def test_a_tone_keeps_its_pitch_and_level(tempo, hertz):
     assert periods.max() < 1.01
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tempo", [0.8, 1.25])
 def test_what_is_said_when_moves_with_the_tempo(tempo):
     time = np.arange(2 * RATE) / RATE

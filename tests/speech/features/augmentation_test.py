@@ -21,10 +21,12 @@ def paddings():
     return jnp.asarray(np.arange(200)[None] >= LENGTHS[:, None], jnp.float32)
 
 
+@pytest.mark.slow
 def test_no_masks_is_the_identity(key, features, paddings):
     np.testing.assert_array_equal(spec_augment(key, features, paddings, **NO_MASKS), features)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("width", "fraction"), [(20, 0.1), (3, 1.0), (1000, 1.0), (0, 0.5)])
 def test_a_time_mask_is_one_bounded_run_of_valid_frames(key, features, paddings, width, fraction):
     options = NO_MASKS | {"num_time_masks": 1}
@@ -55,12 +57,14 @@ def test_a_frequency_mask_is_one_bounded_band(key, features, paddings):
             assert zero[row][:length, where].all()
 
 
+@pytest.mark.slow
 def test_several_masks_stay_below_the_sum_of_their_bounds(key, features, paddings):
     zero = np.asarray(spec_augment(key, features, paddings) == 0)
     masked = zero.all(axis=2).sum(axis=1)
     assert (masked <= 4 * np.minimum(20, LENGTHS // 10)).all()
 
 
+@pytest.mark.slow
 def test_unmasked_entries_and_padding_are_untouched(key, features, paddings):
     masked = np.asarray(spec_augment(key, features, paddings))
     np.testing.assert_array_equal(masked[masked != 0], np.asarray(features)[masked != 0])
@@ -68,6 +72,7 @@ def test_unmasked_entries_and_padding_are_untouched(key, features, paddings):
     np.testing.assert_array_equal(masked[padded], np.asarray(features)[padded])
 
 
+@pytest.mark.slow
 def test_masks_depend_on_the_key_alone(key, features, paddings):
     first = spec_augment(key, features, paddings)
     again = spec_augment(key, 2 * features, paddings)
@@ -76,11 +81,13 @@ def test_masks_depend_on_the_key_alone(key, features, paddings):
     assert (first != other).any()
 
 
+@pytest.mark.slow
 def test_recordings_of_a_batch_get_different_masks(key):
     masked = spec_augment(key, jnp.ones((4, 200, 40)), jnp.zeros((4, 200)))
     assert len({row.tobytes() for row in np.asarray(masked)}) == 4
 
 
+@pytest.mark.slow
 def test_widths_are_uniform(key):
     # Of 4000 draws each of 11 widths expects 364 with a standard deviation of 18; five make 91.
     masked = spec_augment(
@@ -96,6 +103,7 @@ def test_widths_are_uniform(key):
     assert (abs(widths - 4000 / 11) < 91).all()
 
 
+@pytest.mark.release
 def test_sequence_noise_adds_the_energies_of_another_recording(key):
     generator = np.random.default_rng(0)
     lengths = np.array([30, 20, 25, 3])
@@ -129,6 +137,7 @@ def test_sequence_noise_adds_the_energies_of_another_recording(key):
     np.testing.assert_array_equal(again[:, :30], noisy)
 
 
+@pytest.mark.slow
 def test_sequence_noise_comes_with_its_probability_from_all_others_alike(key):
     rows = 2000
     log_mel = jnp.log(1.0 + jnp.arange(rows, dtype=jnp.float32))[:, None, None]
@@ -140,6 +149,7 @@ def test_sequence_noise_comes_with_its_probability_from_all_others_alike(key):
     assert abs(partners[noisy_rows].mean() - (rows + 1) / 2) < 5 * spread
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"weight": 0.0}, {"probability": 0.0}])
 def test_no_sequence_noise_is_the_identity(key, features, paddings, options):
     noisy = sequence_noise(key, features, paddings, **{"probability": 1.0} | options)

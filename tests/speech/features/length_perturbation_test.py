@@ -56,7 +56,7 @@ def frames_of(features, paddings):
     return [row[padding == 0, 0].tolist() for row, padding in zip(features, paddings, strict=True)]
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "changes", [{}, {"drop_run": 0}, {"insert_run": 0}, {"drop_fraction": 0.5}]
 )
@@ -70,6 +70,7 @@ def test_equals_the_reference(key, changes):
     assert (result.dtype, paddings.dtype) == (FEATURES.dtype, PADDINGS.dtype)
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("with_replacement", [False, True])
 def test_the_number_of_inserted_frames_is_exact(key, with_replacement):
     options = OPTIONS | {"with_replacement": with_replacement, "drop_run": 0}
@@ -79,6 +80,7 @@ def test_the_number_of_inserted_frames_is_exact(key, with_replacement):
         assert [frame for frame in frames if frame] == list(range(1, length + 1))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("with_replacement", [False, True])
 def test_overlapping_runs_leave_the_exact_fraction(key, with_replacement):
     rows, length, run = 4000, 50, 7
@@ -103,6 +105,7 @@ def test_overlapping_runs_leave_the_exact_fraction(key, with_replacement):
     assert abs(kept.mean() - length * (1 - 0.1 * run)) > 5  # runs merge
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("changes", [{"probability": 0.0}, {"drop_run": 0, "insert_run": 0}])
 def test_nothing_to_do_is_the_identity(key, changes):
     result, paddings = length_perturb(key, FEATURES, PADDINGS, **OPTIONS | changes)
@@ -111,6 +114,7 @@ def test_nothing_to_do_is_the_identity(key, changes):
     assert (paddings[:, 60:] == 1).all()
 
 
+@pytest.mark.slow
 def test_a_part_of_the_recordings_is_perturbed(key):
     rows = 2000
     _, paddings = length_perturb(
@@ -120,6 +124,7 @@ def test_a_part_of_the_recordings_is_perturbed(key):
     assert abs(perturbed - 600) < 5 * math.sqrt(rows * 0.3 * 0.7)
 
 
+@pytest.mark.slow
 def test_too_short_a_rest_keeps_all_frames(key):
     result, paddings = length_perturb(
         key, FEATURES, PADDINGS, drop_fraction=1.0, drop_run=1, insert_run=0
@@ -131,6 +136,7 @@ def test_too_short_a_rest_keeps_all_frames(key):
     assert [len(frames) for frames in frames_of(result, paddings)] == [60, 37, 6, 1, 0]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("with_replacement", [False, True])
 def test_padding_further_changes_nothing(key, with_replacement):
     options = OPTIONS | {"with_replacement": with_replacement}
@@ -142,6 +148,7 @@ def test_padding_further_changes_nothing(key, with_replacement):
     assert frames_of(*other) != first
 
 
+@pytest.mark.slow
 def test_compiles_once(key):
     options = OPTIONS | {"insert_run": 5}
     length_perturb(key, FEATURES, PADDINGS, **options)
@@ -150,6 +157,7 @@ def test_compiles_once(key):
     assert length_perturb._cache_size() == size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -39,6 +39,7 @@ def speechlike(num_samples, seed=0, sample_rate=8000):
     return (0.2 * envelope * voiced + noise + 0.01).astype(np.float32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sample_rate", [8000, 16000])
 @pytest.mark.parametrize("num_samples", [400, 8000, 24123])
 def test_log_mel_agrees_with_kaldi(sample_rate, num_samples):
@@ -52,12 +53,14 @@ def test_log_mel_agrees_with_kaldi(sample_rate, num_samples):
     np.testing.assert_allclose(ours, theirs, atol=1e-3, rtol=0)
 
 
+@pytest.mark.slow
 def test_silence_reaches_the_floor_of_kaldi():
     silence = np.zeros(8000, np.float32)
     ours, _ = log_mel(jnp.asarray(silence))
     np.testing.assert_allclose(ours, kaldi_log_mel(silence), rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_log_mel_of_a_tone_peaks_at_its_filter():
     tone = 0.5 * jnp.sin(2 * jnp.pi * 1000 * jnp.arange(8000) / 8000)
     energies, _ = log_mel(tone)
@@ -71,6 +74,7 @@ def kaldi_deltas(x):
     return np.asarray(knf.compute_deltas(options, x))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_frames", [1, 3, 20])
 def test_deltas_agree_with_kaldi(num_frames):
     x = np.random.default_rng(1).standard_normal((num_frames, 7)).astype(np.float32)
@@ -78,6 +82,7 @@ def test_deltas_agree_with_kaldi(num_frames):
     np.testing.assert_allclose(ours, kaldi_deltas(x), rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_deltas_repeat_the_last_valid_frame():
     x = np.random.default_rng(2).standard_normal((2, 12, 3)).astype(np.float32)
     lengths = [12, 5]
@@ -89,6 +94,7 @@ def test_deltas_repeat_the_last_valid_frame():
         assert not ours[row, length:].any()
 
 
+@pytest.mark.slow
 def test_normalize_gives_zero_mean_and_unit_variance():
     x = 5 + 3 * np.random.default_rng(3).standard_normal((2, 50, 4)).astype(np.float32)
     paddings = (np.arange(50)[None] >= np.array([[50], [31]])).astype(np.float32)
@@ -100,6 +106,7 @@ def test_normalize_gives_zero_mean_and_unit_variance():
         assert not ours[row, length:].any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("stack", "skip"), [(2, 2), (3, 1), (3, 2), (1, 3)])
 @pytest.mark.parametrize("num_frames", [1, 6, 7])
 def test_stack_frames_by_definition(stack, skip, num_frames):
@@ -111,6 +118,7 @@ def test_stack_frames_by_definition(stack, skip, num_frames):
     assert paddings.shape == (len(expected),)
 
 
+@pytest.mark.slow
 def test_assembled_features_are_scaled_deltas_in_stacks():
     x = np.random.default_rng(6).standard_normal((6, 2)).astype(np.float32)
     assembled, _ = jax.jit(features.assemble)(jnp.asarray(x), jnp.zeros(6))
@@ -119,6 +127,7 @@ def test_assembled_features_are_scaled_deltas_in_stacks():
     np.testing.assert_allclose(assembled, expected.reshape(3, 12), rtol=1e-5, atol=1e-5)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("length", [200, 1000, 3999, 4000])
 def test_padding_changes_no_valid_frame(length):
     rng = np.random.default_rng(5)
@@ -144,6 +153,7 @@ def test_contents_of_padding_do_not_matter():
     np.testing.assert_array_equal(extracted[0], extracted[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [0.0, 0.25, 1.0])
 def test_constant_audio_gives_finite_features(level):
     waveform = jnp.full((2, 4000), level)
@@ -153,6 +163,7 @@ def test_constant_audio_gives_finite_features(level):
     assert not extracted[1].any()  # no whole frame is valid
 
 
+@pytest.mark.slow
 def test_vmap_and_jit_give_the_same_as_a_batch():
     waveform = jnp.stack([jnp.asarray(speechlike(4000, seed)) for seed in range(3)])
     batched, _ = extract(waveform)
@@ -160,6 +171,7 @@ def test_vmap_and_jit_give_the_same_as_a_batch():
     np.testing.assert_allclose(batched, mapped, rtol=1e-4, atol=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "argument"),
     [
@@ -184,6 +196,7 @@ def test_frame_size_has_whole_samples(sample_rate, expected):
     assert len(frames) == 2
 
 
+@pytest.mark.slow
 def test_stack_frames_refuses_an_empty_stack():
     with pytest.raises(ValueError, match="`stack`"):
         features.stack_frames(jnp.zeros((4, 2)), jnp.zeros(4), stack=0)

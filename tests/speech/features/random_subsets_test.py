@@ -6,10 +6,12 @@ import math
 import jax
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.speech.features.random_subsets import draw_subset, draw_uniform
 
 
+@pytest.mark.slow
 def test_sizes_and_candidates(key):
     candidates = np.random.default_rng(0).random((6, 20)) < 0.6
     counts = jnp.asarray([0, 1, 3, 5, 100, -1])
@@ -19,6 +21,7 @@ def test_sizes_and_candidates(key):
     np.testing.assert_array_equal(chosen.sum(axis=1), expected)
 
 
+@pytest.mark.slow
 def test_all_subsets_are_equally_likely(key):
     rows = 20_000
     candidates = jnp.tile(jnp.asarray([[True, True, False, True, True]]), (rows, 1))
@@ -31,6 +34,7 @@ def test_all_subsets_are_equally_likely(key):
     np.testing.assert_allclose(found, rows * share, atol=bound, rtol=0)
 
 
+@pytest.mark.slow
 def test_padding_changes_no_draw(key):
     short = draw_uniform(key, (3, 10))
     np.testing.assert_array_equal(draw_uniform(key, (3, 17))[:, :10], short)

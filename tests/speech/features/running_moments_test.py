@@ -2,6 +2,7 @@ import chex
 import jax
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.speech.features import mel, running_moments
 from gossamer.speech.features.running_moments import PRIOR_FRAMES, PRIOR_MEAN, PRIOR_VARIANCE
@@ -15,6 +16,7 @@ def make_features(frames=50):
     return jnp.asarray(x), jnp.asarray(paddings)
 
 
+@pytest.mark.slow
 def test_each_frame_is_normalized_by_those_up_to_it():
     x, paddings = make_features()
     found, _ = jax.jit(running_moments.normalize)(x, paddings)
@@ -29,6 +31,7 @@ def test_each_frame_is_normalized_by_those_up_to_it():
     assert not found[1, 30:].any()
 
 
+@pytest.mark.slow
 def test_parts_give_the_whole():
     x, paddings = make_features()
     normalize = jax.jit(running_moments.normalize)
@@ -41,6 +44,7 @@ def test_parts_give_the_whole():
     chex.assert_trees_all_close(moments, last, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_an_hour_of_speech_loses_no_digits():
     rng = np.random.default_rng(1)
     x = (12 + 4 * rng.standard_normal((1, 360_000, 1))).astype(np.float32)
@@ -49,6 +53,7 @@ def test_an_hour_of_speech_loses_no_digits():
     np.testing.assert_allclose(found[0, -1], expected, rtol=2e-3, atol=2e-3)
 
 
+@pytest.mark.slow
 def test_the_whole_recording_is_normalized_by_default():
     x, paddings = make_features()
     normalize = jax.jit(mel.normalize, static_argnums=2)

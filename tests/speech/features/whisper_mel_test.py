@@ -1,12 +1,14 @@
 import jax
 import kaldi_native_fbank as knf
 import numpy as np
+import pytest
 
 from gossamer.speech.features import whisper_mel
 
 OFFSET = 40  # samples by which that library's second frame begins after the recording
 
 
+@pytest.mark.slow
 def test_energies_are_those_of_kaldi_native_fbank(noise):
     waveform = noise(2.0)  # read as if it were at 16 kHz
     theirs = knf.OnlineWhisperFbank(knf.WhisperFeatureOptions())
@@ -32,6 +34,7 @@ def test_half_the_rate_gives_the_same_features():
     assert found[0].max() - found[0].min() == 2  # eight powers of ten
 
 
+@pytest.mark.slow
 def test_padding_changes_nothing_in_jax(noise):
     waveform = noise(0.5)
     read = jax.jit(lambda x, paddings: whisper_mel.log_mel(x, paddings, 8000))

@@ -73,6 +73,7 @@ def test_kaldilm_reads_the_same_model(tmp_path, texts, order):
         assert found == pytest.approx(model.log_prob(sentence), rel=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.arpa", "a.arpa.gz"])
 @pytest.mark.parametrize("order", [1, 3, 9])
 def test_models_are_read_back(tmp_path, texts, name, order):
@@ -125,6 +126,7 @@ def test_pruned_suffixes_are_skipped(tmp_path):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [

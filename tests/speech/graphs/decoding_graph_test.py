@@ -68,6 +68,7 @@ def relation(model, tying, frames, *, stay, silence):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [1, 2, 3])
 def test_graph_weighs_every_sentence_as_by_definition(all_paths, pair_tying, order):
     model, tying, frames = ngram.train(TEXTS, order=order), pair_tying(WORDS.phones), 5
@@ -120,6 +121,7 @@ def test_graphs_are_written_and_read(tmp_path, pair_tying):
     assert [path.name for path in tmp_path.iterdir()] == ["a.graph"]
 
 
+@pytest.mark.slow
 def test_small_files_hold_the_same_graph_but_for_the_rounding_of_costs(tmp_path, pair_tying):
     graph = decoding_graph.build(WORDS, ngram.train(TEXTS), pair_tying(WORDS.phones))
     decoding_graph.write(tmp_path / "a.graph", graph)
@@ -132,6 +134,7 @@ def test_small_files_hold_the_same_graph_but_for_the_rounding_of_costs(tmp_path,
         np.testing.assert_allclose(theirs, ours, rtol=0, atol=tolerance)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("small", [False, True])
 def test_broken_files_are_refused(tmp_path, pair_tying, small):
     path = tmp_path / "a.graph"
@@ -147,6 +150,7 @@ def test_broken_files_are_refused(tmp_path, pair_tying, small):
         decoding_graph.read(tmp_path / "missing")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["targets", "inputs", "outputs", "costs", "finals"])
 def test_graphs_are_checked(pair_tying, field):
     graph = decoding_graph.build(WORDS, ngram.train(TEXTS), pair_tying(WORDS.phones))

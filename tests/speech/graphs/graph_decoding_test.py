@@ -26,6 +26,7 @@ def draw(graph, frames, seed):
     return np.random.default_rng(seed).normal(size=(frames, graph.num_pdfs))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_both_engines_find_the_same_path(graph, seed):
     likelihoods = draw(graph, 40, seed)
@@ -42,6 +43,7 @@ def test_both_engines_find_the_same_path(graph, seed):
     assert kaldis.score == pytest.approx(ours.score, abs=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["kaldi", "numpy"])
 def test_words_and_phones_are_found_where_they_were_said(graph, pair_tying, engine):
     tying = pair_tying(WORDS.phones)
@@ -63,6 +65,7 @@ def test_words_and_phones_are_found_where_they_were_said(graph, pair_tying, engi
     assert decoded.complete
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_nbest_lists_hold_the_best_of_all_paths(graph, all_paths, seed):
     likelihoods = draw(graph, 4, seed)
@@ -84,6 +87,7 @@ def test_nbest_lists_hold_the_best_of_all_paths(graph, all_paths, seed):
     assert len(graph_decoding.decode_nbest(graph, likelihoods, 6, lattice_beam=0.01)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["kaldi", "numpy"])
 def test_speech_that_breaks_off_is_told(graph, pair_tying, engine):
     tying = pair_tying(WORDS.phones)
@@ -114,6 +118,7 @@ def test_matching_prefers_what_fits_wholly():
     assert graph_decoding._match(lexicon, [], ["SIL"], complete=True) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frames", [1, 7])
 def test_both_engines_find_the_same(graph, frames):
     likelihoods = draw(graph, frames, 3)

@@ -46,6 +46,7 @@ def test_shared_pronunciations_are_marked(all_paths):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [1, 2, 3])
 def test_sentences_cost_what_the_model_says(order):
     generator = np.random.default_rng(0)

@@ -38,6 +38,7 @@ def test_letters_that_the_sample_lacks_are_aligned_too(monkeypatch):
     assert reader.pronounce("xb") == ("X", "B")
 
 
+@pytest.mark.slow
 def test_regular_spelling_is_learned_exactly(regular):
     learned, held_out = regular
     reader = letter_to_sound.learn(learned)
@@ -45,6 +46,7 @@ def test_regular_spelling_is_learned_exactly(regular):
     assert not wrong
 
 
+@pytest.mark.slow
 def test_missing_words_are_read(regular):
     learned, _ = regular
     assert letter_to_sound.cover(learned, list(learned.pronunciations)[:3]) is learned
@@ -56,6 +58,7 @@ def test_missing_words_are_read(regular):
     assert again.pronunciations == covered.pronunciations
 
 
+@pytest.mark.slow
 def test_letters_that_no_word_has_are_named(regular):
     with pytest.raises(ValueError, match="got y, z in 'taxyz'; add its pronunciation"):
         letter_to_sound.cover(regular[0], ["taxyz"])
@@ -103,7 +106,7 @@ def test_best_alignment_takes_the_likeliest_phones():
     assert aligned[2][0] == ("a", ("AA",))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_english_words_are_mostly_read_right():
     cmu = lexicon.cmu()
     words = sorted(cmu.pronunciations)

@@ -66,6 +66,7 @@ PUBLISHED = {  # lines in the forms of each, and what they say
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PUBLISHED)
 def test_published_dictionaries_are_read(tmp_path, name):
     text, words = PUBLISHED[name]
@@ -87,6 +88,7 @@ def test_other_languages_keep_their_letters(tmp_path):
     assert lexicon.read(path, language="de")["zoë"] == (("z", "o", "e1"),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["word", "word AH SIL", "word 0.5", "word # AH"])
 def test_broken_lines_are_named(tmp_path, line):
     path = tmp_path / "a.dict"
@@ -136,6 +138,7 @@ def test_pronunciations_are_checked(pronunciations, message):
         Lexicon(pronunciations)
 
 
+@pytest.mark.release
 def test_cmu_dictionary_covers_english():
     cmu = lexicon.cmu()
     assert len(cmu) > 120_000

@@ -24,6 +24,7 @@ def predict(model, history):
     return dict(zip(model.words[1:], np.exp(log_probs), strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("history", [(), ("a",), ("d",), ("<s>",), ("a", "b"), ("<s>", "d")])
 def test_listed_n_grams_have_the_mean_of_their_probabilities(models, history):
     mixed = mixing.mix(models, [0.7, 0.3])

@@ -78,6 +78,7 @@ def probs_after(model, history):
     return np.exp(model.advance(np.repeat(context, len(words)), words)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [1, 2, 3, 5])
 def test_probabilities_are_those_of_the_definition(sentences, order):
     model, slow = ngram.train(sentences, order=order), Slow(sentences, order)
@@ -90,6 +91,7 @@ def test_probabilities_are_those_of_the_definition(sentences, order):
         np.testing.assert_allclose(probs_after(model, history), wanted, rtol=1e-10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", range(1, 6))
 def test_probabilities_sum_to_one_after_every_history(sentences, order):
     model = ngram.train(sentences, order=order, vocabulary=[*WORDS[:6], "never said"])
@@ -124,6 +126,7 @@ def test_one_word_models_are_smoothed_frequencies():
     np.testing.assert_allclose(probs_after(model, ()), np.add(wanted, uniform), rtol=1e-10)
 
 
+@pytest.mark.slow
 def test_longer_histories_predict_held_out_prompts_better():
     rows = corpus.prompt_rows()
     texts = {
@@ -142,6 +145,7 @@ def test_orders_beyond_all_sentences_change_nothing():
     assert long.score(["a b a", "", "b"])[0] == pytest.approx(short.score(["a b a"])[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sentences", "order", "message"),
     [

@@ -45,6 +45,7 @@ def histories(model):
     return [(), *((word,) for word in words), *((v, w) for v in words for w in words)]
 
 
+@pytest.mark.slow
 def test_what_an_n_gram_tells_is_the_divergence_without_it(model, histories):
     found, before = pruning.relative_entropies(model), tabulate(model, histories)
     often = stationary(model, histories)
@@ -58,6 +59,7 @@ def test_what_an_n_gram_tells_is_the_divergence_without_it(model, histories):
     assert np.isinf(found[: model.offsets[2]]).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threshold", [0.0, 1e-3, 1e-2, 1.0])
 def test_probabilities_sum_to_one(model, histories, threshold):
     smaller = pruning.prune(model, threshold)

@@ -31,6 +31,7 @@ def by_words(text):
     return masses / masses.sum()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "texts", [[""], ["a", "c"], ["a ca", "ab's", "bad ", "a ab"], ["a cab a", "cab a c", "ddd a c"]]
 )

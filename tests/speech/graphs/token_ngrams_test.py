@@ -22,6 +22,7 @@ def model(tmp_path):
     return arpa.read_arpa(tmp_path / "model.arpa")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("history", ["", "a", "a b", "c c a", "b a c a ."])
 def test_a_label_goes_on_with_the_sentence_or_begins_the_next(model, history):
     def probability(history, word):

@@ -16,6 +16,7 @@ def draw(seed, states=4, arcs=11, symbols=3):
     return Automaton.of(np.column_stack((sources, targets, inputs, outputs, costs)), finals)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(20))
 def test_cheapest_of_all_paths_is_found(all_paths, seed):
     automaton, frames = draw(seed), 4
@@ -55,6 +56,7 @@ def test_paths_that_do_not_end_are_told():
     assert viterbi.search(automaton, costs) == ([1, 2], [1, 2], 3.75, False)
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("seed", range(20))
 def test_lattices_hold_all_good_paths(all_paths, seed):
     automaton, frames = draw(seed), 4

@@ -5,6 +5,7 @@ from gossamer.speech.graphs import word_lattice
 from gossamer.speech.graphs.automaton import Automaton
 
 
+@pytest.mark.sampled(14)
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("n", [1, 3, 50])
 def test_texts_are_the_best_of_all_paths(all_paths, seed, n):

@@ -26,16 +26,19 @@ def transducer(tensors):
     return icefall.load(tensors, SYMBOLS)
 
 
+@pytest.mark.slow
 def test_features(reference, transducer):
     found = transducer.extract(transducer.params["features"], reference["waveform"])
     np.testing.assert_allclose(found, reference["features"], atol=2e-3)
 
 
+@pytest.mark.slow
 def test_logits(reference, transducer, find_logits):
     found = find_logits(transducer, reference["features"], reference["labels"])
     np.testing.assert_allclose(found, reference["logits"], rtol=1e-4, atol=1e-3)
 
 
+@pytest.mark.slow
 def test_twelve_layers_run_in_the_order_of_their_numbers(reference, transducer, monkeypatch):
     encoder, visited = transducer.params["encoder"], []
     layers = {f"layer_{n}": encoder["layers"]["layer_0"] | {"number": n} for n in range(12)}
@@ -45,6 +48,7 @@ def test_twelve_layers_run_in_the_order_of_their_numbers(reference, transducer, 
     assert visited == list(range(12))
 
 
+@pytest.mark.slow
 def test_transcript(reference, transducer):
     assert len(reference["found"]) > 3
     expected = "".join(SYMBOLS[label] for label in reference["found"]).replace("▁", " ").strip()
@@ -61,6 +65,7 @@ def test_few_bits(reference, transducer, find_logits):
     assert np.std(found - reference["logits"]) < 0.05 * np.std(reference["logits"])
 
 
+@pytest.mark.slow
 def test_scales_may_be_part_of_the_weights(reference, tensors, find_logits):
     """As icefall writes them for export."""
     merged = {
@@ -72,6 +77,7 @@ def test_scales_may_be_part_of_the_weights(reference, tensors, find_logits):
     np.testing.assert_allclose(found, reference["logits"], rtol=1e-4, atol=1e-3)
 
 
+@pytest.mark.slow
 def test_what_does_not_belong_together_is_refused(tensors):
     with pytest.raises(ValueError, match="`symbols` must be those of 7 labels, got 6"):
         icefall.load(tensors, SYMBOLS[1:])

@@ -23,29 +23,33 @@ def transducer(tensors):
     return mlperf.load(tensors)
 
 
+@pytest.mark.slow
 def test_features(reference, transducer):
     found = mlperf.extract(transducer.params["features"], reference["waveform"])
     np.testing.assert_allclose(found, reference["features"], atol=2e-3)
 
 
+@pytest.mark.slow
 def test_channels_are_not_mixed_up(reference, transducer):
     for waveform in (reference["waveform"][:99], np.zeros((16000, 2))):
         with pytest.raises(ValueError, match="must be one channel of at least 1600 samples"):
             imported.transcribe(transducer, waveform)
 
 
+@pytest.mark.slow
 def test_logits(reference, transducer, find_logits):
     found = find_logits(transducer, reference["features"], reference["labels"])
     np.testing.assert_allclose(found, reference["logits"], rtol=1e-4, atol=1e-3)
 
 
+@pytest.mark.slow
 def test_transcript(reference, transducer):
     expected = "".join(mlperf.CHARACTERS[label] for label in reference["found"])
     assert 3 < len(expected) < 100
     assert imported.transcribe(transducer, reference["waveform"]) == expected.strip()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_few_bits(reference, transducer, find_logits):
     activations = ("upper/.*", max_abs(8, CHANNEL)), (".*", max_abs(8))  # one of the encoder alone
     policy = Policy(((".*/kernel", max_abs(8, CHANNEL)),), activations)

@@ -14,6 +14,7 @@ def test_labels_count_from_the_blank_and_spell_the_text_as_it_is_written(parakee
     assert tokens.vocabulary.decode([0, 1, *labels]) == "Ten red hens, 2?"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "change", "message"),
     [

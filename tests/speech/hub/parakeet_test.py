@@ -46,6 +46,7 @@ def padded_batch():
     return batch, np.array([len(waveform), batch.shape[1]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("xp", [np, jnp])
 def test_features(by_transformers, xp):
     features, lengths = parakeet_mel.extract(*map(xp.asarray, padded_batch()), miniatures.FILTERS)
@@ -53,6 +54,7 @@ def test_features(by_transformers, xp):
     assert not features[0, lengths[0] :].any()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["tdt", "rnnt"])
 def test_a_padded_batch_gives_what_transformers_gives_alone(parakeets, by_transformers, kind):
     checkpoint = open_checkpoint(parakeets[kind])
@@ -65,6 +67,7 @@ def test_a_padded_batch_gives_what_transformers_gives_alone(parakeets, by_transf
     assert found.frames[0][is_label].tolist() == by_transformers[f"{kind}/frames"].tolist()
 
 
+@pytest.mark.slow
 def test_it_lowers_for_accelerators(parakeets):
     checkpoint = open_checkpoint(parakeets["tdt"])
     inputs = checkpoint.load_params(), *padded_batch(), np.zeros((1, 2), np.int32)

@@ -17,7 +17,7 @@ from gossamer.speech.hub import whisper, whisper_files
 TOKENS = np.array([[50258, 50259, 50359, 50363, 2555, 3242, 428, 11524]])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_logits_are_those_of_transformers(whisper_tiny, prompt):
     features = whisper_mel.window(prompt("agent-pass", 16_000), 3000)[None]
     encoder, decoder = (
@@ -33,7 +33,7 @@ def test_logits_are_those_of_transformers(whisper_tiny, prompt):
     np.testing.assert_allclose(found, expected, atol=2e-3)  # 1e-4 of logits of up to 25, in float32
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_packed_texts_do_not_see_each_other_and_all_lowers_for_accelerators(whisper_tiny, prompt):
     features = whisper_mel.window(prompt("auth-thankyou", 16_000), 200)[None]
     params = whisper_files.open_checkpoint(whisper_tiny).load_params()
@@ -48,6 +48,7 @@ def test_packed_texts_do_not_see_each_other_and_all_lowers_for_accelerators(whis
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("samples", "filters"), [(0, 80), (5000, 80), (15_900, 128), (16_000, 80)])
 def test_features_are_those_of_a_padded_recording(samples, filters):
     waveform = np.random.default_rng(0).normal(0, 0.1, samples).astype(np.float32)
@@ -79,13 +80,13 @@ def folder(whisper_tiny, tmp_path):
     return tmp_path
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_fine_tuned_folder_transcribes(folder, prompt):
     found = gossamer.speech.load(folder, bits=32).transcribe(prompt("agent-pass"), 8000)
     assert (found.text[:26], found.language) == ("Please enter your password", "en")
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [

@@ -52,6 +52,7 @@ def test_a_line_that_was_cut_off_is_decoded_again(tmp_path, read):
     assert path.read_bytes() == whole
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["to do\n", "to do", "\xff\n", "3\n", '{"text": ""}\nto do'])
 def test_a_file_of_something_else_is_left_alone(tmp_path, read, text):
     path = tmp_path / "notes.txt"

@@ -1,6 +1,7 @@
 """A list with one fault of each kind: each is named with its line."""
 
 import numpy as np
+import pytest
 import soundfile
 
 from gossamer.cli.main import main
@@ -17,6 +18,7 @@ LINES = {
 }
 
 
+@pytest.mark.slow
 def test_each_kind_of_fault_is_named(tmp_path, capsys):
     random = np.random.default_rng(0)
     sounds = {name: random.uniform(-0.3, 0.3, 8000) for name in LINES if name != "missing"}

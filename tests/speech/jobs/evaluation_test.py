@@ -30,6 +30,7 @@ def model(monkeypatch):
     monkeypatch.setattr(recognizer, "transcribe", hear)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("model")
 def test_counts_errors_in_order(utterances):
     result = evaluation.evaluate(None, utterances, timed=False)  # type: ignore[arg-type]
@@ -39,6 +40,7 @@ def test_counts_errors_in_order(utterances):
     assert np.isnan(result.real_time_factor)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("model")
 def test_shows_sentences_first_and_pairs_them_rightly(utterances):
     result = evaluation.evaluate(None, utterances, timed=False)  # type: ignore[arg-type]
@@ -50,6 +52,7 @@ def test_shows_sentences_first_and_pairs_them_rightly(utterances):
     assert len(evaluation.showcase(utterances, result, number=9)) == 3
 
 
+@pytest.mark.slow
 def test_long_sets_are_read_in_parts_of_like_length(monkeypatch, capsys):
     """Nothing but a part is in memory, and what is told is the order of the list."""
     monkeypatch.setattr(evaluation, "PART_MINUTES", 2 / 60)

@@ -85,7 +85,7 @@ def trained(config):
     return hybrid_run.train(config)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_learns_where_the_tones_are(config, trained):
     facts = json.loads((config.run / "result.json").read_text())
     assert facts["frame_error"] < 0.35
@@ -100,6 +100,7 @@ def test_it_learns_where_the_tones_are(config, trained):
     assert [word.label for word in words] == ["ab"]
 
 
+@pytest.mark.release
 def test_a_finished_run_is_not_run_again(config, trained):
     again = hybrid_run.train(config)
     np.testing.assert_array_equal(again.log_priors, trained.log_priors)
@@ -108,6 +109,7 @@ def test_a_finished_run_is_not_run_again(config, trained):
         hybrid_run.train(dataclasses.replace(config, seed=1))
 
 
+@pytest.mark.release
 def test_a_run_gives_its_model_and_its_pronunciations(config, trained, tmp_path):
     assert hybrid_run.read_run(config.run).tying == trained.tying
     spoken = pronunciations.of_run(config.run, None, ["ab", "bab"])
@@ -117,6 +119,7 @@ def test_a_run_gives_its_model_and_its_pronunciations(config, trained, tmp_path)
         hybrid_run.read_run(tmp_path)
 
 
+@pytest.mark.release
 def test_the_command_line_aligns(config, trained, tmp_path, capsys):
     soundfile.write(tmp_path / "one two.wav", speak("ab"), 8000)
     words = ["align", "--run", str(config.run), str(tmp_path / "one two.wav")]
@@ -136,6 +139,7 @@ def test_the_command_line_aligns(config, trained, tmp_path, capsys):
     assert "at least one word" in capsys.readouterr().err
 
 
+@pytest.mark.release
 def test_the_command_line_reads(config, trained, tmp_path, capsys):
     run = str(config.run)
     assert main(["evaluate", run, "--tune", "--sclite", str(tmp_path / "scores")]) == 0
@@ -171,6 +175,7 @@ def test_the_command_line_reads(config, trained, tmp_path, capsys):
     assert len(capsys.readouterr().out.splitlines()) == 2
 
 
+@pytest.mark.release
 def test_a_graph_is_built_once(config, trained, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     words = config.run / "words.arpa"
@@ -188,6 +193,7 @@ def test_a_graph_is_built_once(config, trained, tmp_path, monkeypatch):
     assert word_search.open_run(config.run, language_model=words).graph is built.graph
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -203,7 +209,7 @@ def test_the_command_line_refuses(config, trained, capsys, options, message):
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "options",
     [
@@ -224,7 +230,7 @@ def test_learners_share_the_work(config, tmp_path, options):
     assert found.tying.num_pdfs == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("policy", ["int4_paper", "int4_max"])
 def test_training_goes_on_in_four_bits(config, trained, policy):
     options = dataclasses.replace(
@@ -257,7 +263,7 @@ def test_training_goes_on_in_four_bits(config, trained, policy):
         hybrid_run.train(dataclasses.replace(options, start_from=options.run))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_quantized_export_is_adapted_and_keeps_words_and_priors(config, trained, tmp_path):
     idle = OptimizerConfig(steps=1, peak_learning_rate=1e-9)
     options = dataclasses.replace(config, realignments=0, optimizer=idle)
@@ -312,7 +318,7 @@ def rounded(pretrained):
     return folder
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_frozen_layers_stay_as_they_are(pretrained):
     found = hybrid.read_run(pretrained.run).params["params"]
     for name, layer in whisper.load_weights("whisper-tiny").items():
@@ -322,7 +328,7 @@ def test_frozen_layers_stay_as_they_are(pretrained):
         hybrid_run.train(dataclasses.replace(pretrained, frozen_layers=3))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_rounded_export_is_closer_to_float_than_the_nearest_codes(pretrained, rounded):
     exact, found = hybrid.read_run(pretrained.run), hybrid.read_run(rounded)
     assert found.params["params"]["expand_1"]["kernel"].bits == 4
@@ -333,6 +339,7 @@ def test_a_rounded_export_is_closer_to_float_than_the_nearest_codes(pretrained, 
     assert np.mean((found - exact) ** 2) < 0.5 * np.mean((nearest - exact) ** 2)
 
 
+@pytest.mark.release
 def test_only_transformers_in_float_are_rounded(config, rounded, tmp_path):
     for folder, message in (config.run, "has an LSTM"), (rounded, "is quantized already"):
         with pytest.raises(ValueError, match=message):
@@ -340,6 +347,7 @@ def test_only_transformers_in_float_are_rounded(config, rounded, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.release
 def test_recordings_over_the_last_bucket_are_not_aligned(config, trained):
     spoken = training_data.load_corpus(config.speech).train
     model = hybrid.read_run(config.run)
@@ -350,7 +358,7 @@ def test_recordings_over_the_last_bucket_are_not_aligned(config, trained):
     assert any(each is None for each in found)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
     config, rounded, tmp_path, capsys
 ):
@@ -367,7 +375,7 @@ def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
         assert "ring" in shown
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, pretrained):
     options, found = pretrained, hybrid.read_run(pretrained.run)
     assert found.config == WHISPER
@@ -389,7 +397,7 @@ def test_a_pretrained_encoder_takes_over_states_and_alignment(config, trained, p
         hybrid_run.train(dataclasses.replace(options, quantize="int8", run=None))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_mmi_parts_the_alignment_from_its_rivals(config, trained, tmp_path):
     options = dataclasses.replace(
         config,
@@ -407,7 +415,7 @@ def test_mmi_parts_the_alignment_from_its_rivals(config, trained, tmp_path):
     assert json.loads((tmp_path / "run/result.json").read_text())["frame_error"] < 0.35
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_other_recordings_are_aligned_by_the_run_to_go_on_from(config, trained, tmp_path):
     same = dataclasses.replace(config, data=trained.data, start_from=config.run, seed=1)
     assert hybrid_source.kept_targets(same)
@@ -428,6 +436,7 @@ def test_other_recordings_are_aligned_by_the_run_to_go_on_from(config, trained, 
     assert agreement > 0.8
 
 
+@pytest.mark.release
 def test_a_run_goes_on_only_from_one_of_the_same_data(config, trained):
     data = dataclasses.replace(config.data, sample_rate=16000)
     with pytest.raises(ValueError, match=r"`data.sample_rate` must be 8000, that of"):

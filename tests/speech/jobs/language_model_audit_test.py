@@ -4,6 +4,7 @@ import jax
 import jax.numpy as jnp
 import pytest
 
+from gossamer.cli.main import main
 from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config.language_model import LanguageModelConfig
 from gossamer.speech.jobs import language_model
@@ -31,10 +32,11 @@ def save(tmp_path):
     return write
 
 
-@pytest.mark.slow
-def test_tables_of_a_quantized_model(save):
+def test_tables_of_a_quantized_model(save, capsys):
     folder = save("int4_paper")
     text = describe(folder)
+    assert main(["audit", str(folder)]) == 0
+    assert capsys.readouterr().out == f"{text}\n"
     assert text == describe(folder / language_model.PACKED)
     macs = 4 * 24 + 6 * 24 + 6 * 24 + 6 * 24 + 6 * 5  # both layers, the output
     products, sizes = (part.splitlines() for part in text.split("\n\n"))
@@ -45,12 +47,14 @@ def test_tables_of_a_quantized_model(save):
     assert sizes[-1].startswith("total")
 
 
+@pytest.mark.slow
 def test_a_model_in_float_is_told_the_way(save):
     folder = save(None)
     with pytest.raises(ValueError, match="a language model in float; quantize it by"):
         describe(folder)
 
 
+@pytest.mark.slow
 def test_what_a_language_model_is(save, tmp_path):
     folder = save(None)
     assert is_language_model(folder)

@@ -61,7 +61,7 @@ def test_perplexity_by_the_chain_rule():
     assert found.word == pytest.approx(math.exp(total / 6), rel=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_learns_packs_and_is_complete(tmp_path):
     folder = tmp_path / "lm"
     config = run_config(folder, learners=LearnersConfig(number=2, engine="auto"))
@@ -79,6 +79,7 @@ def test_a_run_learns_packs_and_is_complete(tmp_path):
         language_model.train(dataclasses.replace(config, seed=1))
 
 
+@pytest.mark.slow
 def test_what_is_no_language_model_is_refused(tmp_path):
     path = tmp_path / "nothing.safetensors"
     with pytest.raises(ValueError, match="there is no such file; train it by"):
@@ -104,6 +105,7 @@ def test_what_is_no_language_model_is_refused(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_saved_parameters_come_back_in_half_precision(tmp_path):
     trained = trained_at_random(Vocabulary.of(["abc"]))
     path = tmp_path / "lm.safetensors"
@@ -130,7 +132,7 @@ def test_reads_files_of_the_first_format(tmp_path):
     chex.assert_trees_all_equal_structs(loaded.params, trained.params)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_under_a_policy_starts_from_a_float_one_and_packs_codes(tmp_path):
     text = tmp_path / "text.txt"
     text.write_text("".join(f"press {a}{b} now\n" for a in "abcdefgh" for b in "stuvwxyz"))
@@ -182,7 +184,7 @@ def test_a_run_under_a_policy_starts_from_a_float_one_and_packs_codes(tmp_path):
     assert not (tmp_path / "x").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_under_a_policy_may_start_from_scratch(tmp_path):
     config = run_config(tmp_path / "lm", quantize="int8", learners=LearnersConfig(number=2))
     found = language_model.train(config)

@@ -63,7 +63,7 @@ def test_adapters_learn_the_texts_and_every_command_opens_the_run(train, parakee
     assert train(words + " --seed 1") == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeets, monkeypatch):
     listing = "--corpus list.tsv --beam 2 --number 2 --output lists.jsonl"
     assert main(["alternatives", str(parakeets["tdt"]), *listing.split()]) == 0
@@ -89,7 +89,6 @@ def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeet
     chex.assert_trees_all_equal(whole, resumed)
 
 
-@pytest.mark.slow
 def test_plain_texts_are_styled_and_a_transducer_without_durations_trains(
     train, parakeets, tmp_path
 ):
@@ -145,6 +144,7 @@ def test_frozen_frames_are_computed_once_unless_damaged_or_augmented(
     assert encoded == [1, 1, 2, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [("--blocks 3", "at most 2"), ("--rank 0", "rank"), ("--from unfinished", "not finished")],

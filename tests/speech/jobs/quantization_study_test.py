@@ -51,7 +51,7 @@ def variables():
     return {"params": params, "clips": clips}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_study(variables):
     batches, calls = [make_batch(2), make_batch(3)], []
     found = study(
@@ -86,6 +86,7 @@ def test_study(variables):
     assert 0 < float_share(found.audit) < 0.1
 
 
+@pytest.mark.slow
 def test_bad_input(variables):
     with pytest.raises(ValueError, match="`model` must have a policy"):
         study(FLOAT, variables, [make_batch(1)], data=DataConfig())

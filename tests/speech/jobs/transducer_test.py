@@ -16,7 +16,7 @@ from gossamer.speech.jobs import transducer
 from gossamer.speech.text import Vocabulary
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_language_model_of_a_run(tmp_path):
     utterances = Utterances.of([Utterance("u", "abc", np.zeros(8000, np.float32), 8000)])
     data = Corpus("one", utterances, utterances, utterances, Vocabulary.of(["abc"]), 8000)
@@ -43,7 +43,7 @@ def test_what_a_run_starts_from_is_looked_up_before_its_corpus(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_on_a_trunk_is_calibrated_trained_in_a_band_and_packed(noise, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE", str(tmp_path / "cache"))
     spoken = Utterances.of([Utterance("u", "ab ba", noise(0.5), 8000)])

@@ -60,6 +60,7 @@ def test_all_weights_learn_texts_as_written_and_every_command_opens_the_run(trai
     assert train(words + " --seed 1") == 2
 
 
+@pytest.mark.slow
 def test_rows_without_a_language_get_the_one_that_the_model_names(
     train, miniature, tmp_path, monkeypatch, capsys
 ):
@@ -79,7 +80,7 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
     assert set(prefixes) == {tuple(Tokens(open_checkpoint(miniature)).prefix("de"))}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("words", ["", "--quantize int4_paper"])
 def test_adapters_train_on_four_bits_and_merge_for_transformers(train, words):
     rate = "--optimizer.peak-learning-rate 1e-2"
@@ -97,7 +98,7 @@ def test_adapters_train_on_four_bits_and_merge_for_transformers(train, words):
     assert json.loads(run.find("generation_config.json").read_text())["language"] == "de"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monkeypatch, capsys):
     listing = f"alternatives {miniature} --corpus list.tsv --beam 2 --number 2 --output n.jsonl"
     assert main(listing.split()) == 0
@@ -120,7 +121,7 @@ def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monk
     chex.assert_trees_all_equal(whole, parts)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize(
     "words",
     [
@@ -136,6 +137,7 @@ def test_other_learners_train_both_factors(train, words):
     assert np.abs(trained["encoder.layers.0.fc1.lora_A"]).max() > 64**-0.5  # its first bound
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "row", "message"),
     [
@@ -157,7 +159,6 @@ def test_bad_input_is_refused_and_leaves_no_run(train, tmp_path, capsys, words, 
     assert not (tmp_path / "runs").exists()
 
 
-@pytest.mark.slow
 def test_the_demo_compares_widths_and_trains_its_preset(miniature, train, monkeypatch, capsys):
     trained = []
     monkeypatch.setattr(demo, "_adapt", lambda run: trained.append(str(run)))

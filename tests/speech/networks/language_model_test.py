@@ -35,6 +35,7 @@ def build(policy=None):
     return model, variables
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [None, "int4_paper"])
 def test_steps_give_what_a_run_gives(name):
     model, variables = build(named_policy(name))
@@ -48,6 +49,7 @@ def test_steps_give_what_a_run_gives(name):
         np.testing.assert_allclose(logits, expected[:, position], rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_a_logit_depends_on_the_prefix_alone():
     model, variables = build()
     apply = jax.jit(model.apply)
@@ -56,6 +58,7 @@ def test_a_logit_depends_on_the_prefix_alone():
     assert not np.allclose(changed[:, 4:], expected[:, 4:])
 
 
+@pytest.mark.slow
 def test_dropout_is_drawn_in_training_only():
     model, variables = build()
     train = jax.jit(functools.partial(model.apply, deterministic=False))
@@ -63,6 +66,7 @@ def test_dropout_is_drawn_in_training_only():
     assert not np.allclose(*draws)
 
 
+@pytest.mark.slow
 def test_every_product_is_quantized():
     policy = named_policy("int4_paper")
     model = LanguageModel(CONFIG, VOCABULARY, policy)
@@ -72,7 +76,7 @@ def test_every_product_is_quantized():
     assert len(found.products) == 6  # the embedding, two products a layer, the output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", ["int4_paper", "int8"])
 def test_packed_codes_give_the_bits_of_training(name, tmp_path):

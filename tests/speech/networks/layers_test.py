@@ -38,6 +38,7 @@ def fake_quantized(x, low, high):
     return scale * np.reshape(values, x.shape)
 
 
+@pytest.mark.slow
 def test_dense_without_policy_is_that_of_flax(key, inputs):
     layer, twin = Dense(4), nn.Dense(4)
     variables = layer.init(key, inputs)
@@ -48,6 +49,7 @@ def test_dense_without_policy_is_that_of_flax(key, inputs):
     )
 
 
+@pytest.mark.slow
 def test_embedding_without_policy_is_that_of_flax(key):
     indices = jnp.array([[0, 3, 3], [8, 1, 0]])
     layer, twin = Embedding(9, 4), nn.Embed(9, 4)
@@ -56,6 +58,7 @@ def test_embedding_without_policy_is_that_of_flax(key):
     np.testing.assert_array_equal(layer.apply(variables, indices), twin.apply(variables, indices))
 
 
+@pytest.mark.slow
 def test_embedding_gives_codes_where_it_holds_codes(key):
     table = jax.random.normal(key, (9, 4))
     quantized = max_abs(4, MATRIX).codes({}, table)
@@ -66,6 +69,7 @@ def test_embedding_gives_codes_where_it_holds_codes(key):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocks", [MATRIX, CHANNEL], ids=["matrix", "channel"])
 def test_dense_with_codes_equals_its_fake_quantized_twin(key, inputs, blocks):
     layer = Dense(4, POLICY)
@@ -81,6 +85,7 @@ def test_dense_with_codes_equals_its_fake_quantized_twin(key, inputs, blocks):
     np.testing.assert_allclose(outputs, expected, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_a_bounded_site_needs_no_clips(key, inputs):
     layer = Dense(4, Policy(activations=(("input", fixed(4)),)))
     variables = layer.init(key, inputs)
@@ -94,6 +99,7 @@ def test_a_bounded_site_needs_no_clips(key, inputs):
     )
 
 
+@pytest.mark.slow
 def test_rules_go_by_the_path_of_the_layer(key, inputs):
     policy = Policy(activations=(("layers_0/input", None), (".*/input", fixed(2, 0.5))))
     network = nn.Sequential([Dense(4, policy), Dense(4, policy)])  # layers_0 and layers_1
@@ -106,6 +112,7 @@ def test_rules_go_by_the_path_of_the_layer(key, inputs):
     )
 
 
+@pytest.mark.slow
 def test_calibration_leaves_numbers_and_notes_clips(key, inputs):
     layer = Dense(4, POLICY)
     variables = {name: layer.init(key, inputs)[name] for name in ("params", "clips")}
@@ -118,6 +125,7 @@ def test_calibration_leaves_numbers_and_notes_clips(key, inputs):
     np.testing.assert_allclose(found["clip_high"], high, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_codes_pass_as_they_are(key, codes):
     layer, plain = Dense(4, POLICY), Dense(4)
     variables = layer.init(key, codes)
@@ -141,6 +149,7 @@ class Dropout(nn.Module):
         return dropout(self, x, self.rate, deterministic=self.deterministic)
 
 
+@pytest.mark.slow
 def test_dropout_keeps_whole_numbers_and_the_expectation(codes):
     number, rate = 4000, 0.25
     keys = jax.random.split(jax.random.key(1), number)
@@ -158,6 +167,7 @@ def test_dropout_keeps_whole_numbers_and_the_expectation(codes):
     assert np.any(found[0] != found[1])
 
 
+@pytest.mark.slow
 def test_dropout_on_codes_drops_what_it_drops_from_numbers(key, codes):
     layer, rngs = Dropout(0.25), {"dropout": key}
     np.testing.assert_allclose(
@@ -167,11 +177,13 @@ def test_dropout_on_codes_drops_what_it_drops_from_numbers(key, codes):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", [Dropout(0.0), Dropout(0.25, deterministic=True)])
 def test_no_dropout_needs_no_key(codes, layer):
     assert layer.apply({}, codes) is codes
 
 
+@pytest.mark.slow
 def test_padding_becomes_zero_in_any_dtype(inputs):
     paddings = jnp.zeros((3, 7)).at[1, 4:].set(1)
     for x in (inputs, jnp.ones((3, 7, 5), jnp.int8), jnp.ones((3, 7))):

@@ -119,6 +119,7 @@ def stack(request):
     return BLOCKS[request.param], params, clips
 
 
+@pytest.mark.slow
 def test_a_quantized_stack_agrees_with_plain_fake_quantization(stack, batch):
     blocks, params, clips = stack
     inputs, paddings, lengths = batch
@@ -134,7 +135,7 @@ def test_a_quantized_stack_agrees_with_plain_fake_quantization(stack, batch):
     assert len(np.unique(outputs[0])) > 15  # numbers, not codes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_gradients_of_a_quantized_stack_equal_automatic_differentiation(stack):
     blocks, *variables = stack
@@ -154,6 +155,7 @@ def test_gradients_of_a_quantized_stack_equal_automatic_differentiation(stack):
     assert all(np.all(np.isfinite(x)) and np.any(x != 0) for x in jax.tree.leaves(gradients))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_padding_changes_nothing_with_codes(stack, batch):
     """Not even far beyond the clips; that lengths do not matter, the plain recursion shows."""
@@ -174,6 +176,7 @@ def test_padding_changes_nothing_with_codes(stack, batch):
     assert np.any(silent[1] != 0)
 
 
+@pytest.mark.slow
 def test_codes_of_a_layer_are_its_quantized_outputs(stack, batch):
     """What the next layer multiplies, with the scale of each half of a frame."""
     blocks, params, clips = stack
@@ -194,6 +197,7 @@ def test_codes_of_a_layer_are_its_quantized_outputs(stack, batch):
     np.testing.assert_allclose(dequantize(codes), expected * scales, rtol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns_codes", [False, True])
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_quantized_steps_equal_the_whole_sequence(stack, batch, returns_codes):
@@ -215,6 +219,7 @@ def test_quantized_steps_equal_the_whole_sequence(stack, batch, returns_codes):
     chex.assert_trees_all_close(state, last, rtol=1e-6, atol=1e-7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stack", ["per direction"], indirect=True)
 def test_calibration_of_a_layer_stays_in_float(stack, batch):
     blocks, (params, _), (clips, _) = stack

@@ -89,6 +89,7 @@ def draw(variables):
     return jax.tree.map_with_path(fill, variables)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", BITS)
 def test_every_weight_but_the_auxiliary_head_has_the_bits_of_the_name(name):
     policy, (weight_bits, activation_bits) = named_policy(name), BITS[name]
@@ -130,7 +131,7 @@ def test_without_policy_variables_stay_as_they_are():
     assert deploy_variables(None, variables) is variables
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_deployed_codes_give_the_same_bits():
     policy, model, inputs = named_policy("int4_paper"), network("int4_paper"), arguments()
@@ -166,7 +167,7 @@ def make_batch(seed, rows=2, samples=2400):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_quantized_learners_learn():
     small = dataclasses.replace(MODEL, encoder_layers=1)
     model = network(CONFIG.quantize, small)

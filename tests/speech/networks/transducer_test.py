@@ -46,7 +46,7 @@ def run(model, *arguments, **options):
     return jax.jit(functools.partial(model.apply, **options))(*arguments)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_shapes_and_paddings(setup):
     model, params, features, paddings, labels = setup
     logits, frame_paddings, connectionist = run(model, params, features, paddings, labels)
@@ -55,6 +55,7 @@ def test_shapes_and_paddings(setup):
     np.testing.assert_array_equal(frame_paddings, [[0, 0, 0, 0, 0], [0, 0, 0, 1, 1]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reduce_after", "frames"), [((), 9), ((0,), 5), ((2,), 5), ((0, 1), 3)])
 def test_every_reduction_halves_the_rate(key, reduce_after, frames):
     config = TransducerConfig(**{**vars(CONFIG), "reduce_after": reduce_after})
@@ -67,6 +68,7 @@ def test_every_reduction_halves_the_rate(key, reduce_after, frames):
     assert frames == -(-9 // config.reduction)
 
 
+@pytest.mark.slow
 def test_predictor_steps_equal_the_whole_sequence(setup):
     model, params, _, _, labels = setup
     whole = run(model, params, labels, method="predict")
@@ -78,6 +80,7 @@ def test_predictor_steps_equal_the_whole_sequence(setup):
         np.testing.assert_allclose(predicted, whole[:, position], rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_the_predictor_sees_only_earlier_labels(setup):
     model, params, _, _, labels = setup
     changed = labels.at[:, 1].set(7)
@@ -99,6 +102,7 @@ def test_padding_changes_no_valid_frame(setup):
     assert np.sum(1 - frame_paddings) == 8
 
 
+@pytest.mark.slow
 def test_joiners_are_sum_and_product(setup):
     model, params, _, _, _ = setup
     encoded, predicted = jnp.full((1, 7), 0.5), jnp.full((1, 7), 0.25)
@@ -109,7 +113,7 @@ def test_joiners_are_sum_and_product(setup):
     np.testing.assert_allclose(logits, expected, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 def test_dropout_acts_in_training_only(setup):
     model, params, features, paddings, labels = setup
     rngs = {"dropout": jax.random.key(3)}
@@ -120,12 +124,14 @@ def test_dropout_acts_in_training_only(setup):
         assert np.any(jax.tree.leaves(quiet)[0] != jax.tree.leaves(noisy)[0])
 
 
+@pytest.mark.slow
 def test_paper_preset_has_57_million_parameters():
     # 240 spectral features and 100 of the speaker, 45 characters and the blank (arXiv:2103.09935 as
     # remembered); 57.13 M and the 256 x 46 + 46 of the auxiliary output.
     assert num_parameters(PRESETS["paper"], 46, 340) == pytest.approx(57.14e6, rel=1e-3)
 
 
+@pytest.mark.slow
 def test_pairs_are_joined_and_odd_ends_kept():
     frames = jnp.arange(6.0).reshape(1, 3, 2)
     joined, paddings = join_pairs(frames, jnp.zeros((1, 3)))
@@ -138,7 +144,7 @@ STREAMING = TransducerConfig(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_parts_of_a_recording_are_encoded_as_the_whole(key):
     model = Transducer(STREAMING, vocabulary_size=9)
     features = jax.random.normal(key, (2, 31, 3))
@@ -170,6 +176,7 @@ def test_parts_of_a_recording_are_encoded_as_the_whole(key):
     assert np.flatnonzero(differs)[0] == 10 - 4
 
 
+@pytest.mark.slow
 def test_what_cannot_be_encoded_in_parts_is_refused(key):
     features, paddings = jnp.ones((1, 5, 3)), jnp.zeros((1, 5))
     for config, message in ((CONFIG, "whole recordings"), (STREAMING, "within a pair of frames")):

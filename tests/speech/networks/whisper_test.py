@@ -32,6 +32,7 @@ def arguments(frames):
     )
 
 
+@pytest.mark.slow
 def test_padding_changes_nothing(small):
     model, variables = small
     x = jax.random.normal(jax.random.key(1), (2, 9, 160))
@@ -43,6 +44,7 @@ def test_padding_changes_nothing(small):
     np.testing.assert_allclose(together[1, :5], alone[0], atol=1e-5)
 
 
+@pytest.mark.slow
 def test_every_tensor_has_its_place(small):
     _, variables = small
     generator = np.random.default_rng(0)
@@ -61,7 +63,7 @@ def test_every_tensor_has_its_place(small):
     assert jax.tree.map(jnp.shape, found) == jax.tree.map(jnp.shape, expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_released_weights_compute_what_they_do_in_onnx_runtime(needs_hub):
     with needs_hub():
         weights = whisper.load_weights("whisper-tiny")

@@ -35,6 +35,7 @@ def recording(tmp_path):
     return str(tmp_path / "sweep.wav")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tdt", "rnnt"])
 def test_the_text_is_that_of_transformers(parakeets, by_transformers, kind):
     tokenizer = open_checkpoint(parakeets[kind]).tokens.tokenizer
@@ -44,6 +45,7 @@ def test_the_text_is_that_of_transformers(parakeets, by_transformers, kind):
     assert set(starts) <= set(by_transformers[f"{kind}/frames"].tolist())
 
 
+@pytest.mark.slow
 def test_chunks_and_batches_change_no_frame(parakeets, by_transformers, tmp_path):
     checkpoint, waveform = open_checkpoint(parakeets["tdt"]), miniatures.waveform()
     programs = Programs(checkpoint, checkpoint.load_params(), 32, tmp_path / "programs")
@@ -53,6 +55,7 @@ def test_chunks_and_batches_change_no_frame(parakeets, by_transformers, tmp_path
     assert (len(short), len(none)) == (3, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beam", [1, 4])
 def test_a_piece_without_a_frame_has_no_words(parakeets, beam):
     engine = speech.load(parakeets["tdt"], bits=32, beam=beam).engine
@@ -60,17 +63,20 @@ def test_a_piece_without_a_frame_has_no_words(parakeets, beam):
     assert (result.transcripts[0].text, result.words) == ("", [])
 
 
+@pytest.mark.slow
 def test_a_beam_that_finds_no_text_gives_way_to_greedy_search(parakeets):
     greedy = transcribe(parakeets["tdt"]).text
     assert transcribe(parakeets["tdt"], beam=4, length_reward=-30.0).text == greedy != ""
 
 
+@pytest.mark.slow
 def test_an_nbest_list_is_sorted_and_distinct(parakeets):
     alternatives = transcribe(parakeets["tdt"], nbest=3, beam=8).alternatives
     assert len({alternative.text for alternative in alternatives}) == 3
     assert alternatives == sorted(alternatives, key=lambda alternative: -alternative.score)
 
 
+@pytest.mark.slow
 def test_hotwords_and_a_text_are_preferred(parakeets, tmp_path):
     (tmp_path / "text").write_text("Zed zed.\n" * 9)
     assert "zed" not in transcribe(parakeets["tdt"], beam=16).text.lower()
@@ -78,6 +84,7 @@ def test_hotwords_and_a_text_are_preferred(parakeets, tmp_path):
     assert "zed" in transcribe(parakeets["tdt"], domain=tmp_path / "text", language_weight=3.0).text
 
 
+@pytest.mark.slow
 def test_an_unsure_text_names_whisper(parakeets):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
@@ -85,6 +92,7 @@ def test_an_unsure_text_names_whisper(parakeets):
     assert any("Whisper knows 99 languages" in str(warning.message) for warning in caught)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["ngram", pytest.param("language-model", marks=pytest.mark.slow)])
 def test_language_models_are_trained_in_its_tokens(parakeets, tmp_path, recording, capsys, kind):
     model, text = str(parakeets["tdt"]), tmp_path / "text"
@@ -101,6 +109,7 @@ def test_language_models_are_trained_in_its_tokens(parakeets, tmp_path, recordin
     assert main(["transcribe", "--pretrained=prompts", *options[2:], recording]) == 2
 
 
+@pytest.mark.slow
 def test_the_short_name_and_the_variable_choose_the_pinned_model(
     parakeets, mock_hub, monkeypatch, recording, capsys
 ):
@@ -115,6 +124,7 @@ def test_the_short_name_and_the_variable_choose_the_pinned_model(
     assert not mock_hub.requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lacking", "message"), [("disk", "HF_HUB_CACHE"), ("memory", "GB of mem")]
 )
@@ -135,6 +145,7 @@ def test_too_small_a_machine_is_told_before_the_download(
     assert not any("model.safetensors" in str(request) for request in mock_hub.requests)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -163,7 +174,7 @@ def test_wrong_options_get_one_line_before_any_work(
     assert message in line
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_all_of_it_goes_into_four_bits_and_one_file(parakeets, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(_calibration, "_BATCHES", 3)
     original, path = shutil.copytree(parakeets["tdt"], tmp_path / "original"), tmp_path / "small"

@@ -48,6 +48,7 @@ def test_a_long_recording_is_read_in_pieces(folder, capsys):
     np.testing.assert_allclose(np.diff(starts), 1.5, atol=0.2)  # a pause has 0.2 s
 
 
+@pytest.mark.slow
 def test_one_unreadable_file_does_not_stop_the_others(folder, capsys):
     assert batch.run([folder], READER, Options(), prefix="gossamer: ") == 2
     shown = capsys.readouterr()
@@ -57,6 +58,7 @@ def test_one_unreadable_file_does_not_stop_the_others(folder, capsys):
     assert shown.err.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_a_file_of_results_for_each_recording(folder, capsys):
     options = Options(format="vtt", output=folder / "results" / "vtt")
     assert batch.run([folder], READER, options) == 2
@@ -97,6 +99,7 @@ def test_each_piece_is_flushed(folder, monkeypatch):
     assert [text for text in seen if text][:2] == ["0.1", "0.1 0.2"]
 
 
+@pytest.mark.slow
 def test_loud_sound_without_words_is_told_on_standard_error(prompt, tmp_path, capsys):
     soundfile.write(tmp_path / "a.wav", prompt("agent-pass"), 8000)
     deaf = Engine(8000, 12.0, one_by_one(lambda *_: Result([Transcript("", [], 0.0)], [])))

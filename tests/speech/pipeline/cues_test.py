@@ -23,6 +23,7 @@ def test_cues_end_at_sentences_and_commas():
     assert found[-1] == ["the meeting took place as planned", "and ended well before noon."]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line_length", "lines"), [(42, 2), (20, 1), (30, 3), (9, 2)])
 def test_all_words_fit(line_length, lines):
     found = cues(TEXT.split(), line_length=line_length, lines=lines)

@@ -40,6 +40,7 @@ def test_heard_speech_without_words_is_decoded_again():
     assert settled.words == first + missed + last
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_live", [False, True])
 def test_a_deaf_detector_loses_no_speech_and_steady_sound_is_not_decoded(
     prompt, no_speech, monkeypatch, is_live

@@ -121,6 +121,7 @@ def test_an_arrow_is_no_line_of_times():
     assert write("srt", word="-->").count("-->") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["=1+1", "tab\there", "line\nbreak", '"quoted', ";;comment"])
 def test_names_break_no_table(name, tmp_path):
     (tmp_path / "a.tsv").write_text(write("tsv", name))

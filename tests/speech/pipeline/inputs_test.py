@@ -55,7 +55,7 @@ def test_folders_are_searched_and_sorted(tmp_path):
         inputs.find([tmp_path / "empty"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("stream", [True, False])
 @pytest.mark.parametrize("options", [{"format": "WAV"}, {"format": "FLAC"}, {"format": "OGG"}])
 @pytest.mark.parametrize("rate", [8000, 16000])
@@ -82,6 +82,7 @@ def test_raw_samples(read_piped):
         np.testing.assert_array_equal(found[:, 0] * 32768, samples)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "content",
     [
@@ -100,6 +101,7 @@ def test_what_is_no_speech_is_refused(read_piped, content):
     assert len(read_piped(content, raw=True)) == len(content) // 2
 
 
+@pytest.mark.slow
 def test_formats_that_need_a_file(read_piped):
     with pytest.raises(audio.AudioError, match="leave out `--stream`"):
         read_piped(b"\0\0\0\x20ftypM4A " + bytes(999))

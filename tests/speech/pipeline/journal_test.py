@@ -59,6 +59,7 @@ def interrupted(tmp_path):
     return command
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit)]
 )
@@ -83,6 +84,7 @@ def test_another_model_starts_anew(interrupted):
     assert interrupted.run(model="other") == EVERYTHING
 
 
+@pytest.mark.slow
 def test_another_option_starts_anew(interrupted):
     interrupted.options = dataclasses.replace(interrupted.options, line_length=30)
     assert interrupted.run() == EVERYTHING
@@ -94,6 +96,7 @@ def test_changed_recordings_get_no_old_results(interrupted):
     assert interrupted.run() == "0.7 0.8 0.9 0.4 0.5 0.9"
 
 
+@pytest.mark.slow
 def test_results_that_were_replaced_are_written_again(interrupted):
     expected = interrupted.read()["a.srt"]
     (interrupted.output / "a.srt").write_text("of another command")
@@ -101,6 +104,7 @@ def test_results_that_were_replaced_are_written_again(interrupted):
     assert interrupted.read()["a.srt"] == expected
 
 
+@pytest.mark.slow
 def test_half_a_line_costs_only_its_piece(interrupted):
     (journal,) = interrupted.output.glob(".*.journal")
     journal.write_bytes(journal.read_bytes()[:-20])

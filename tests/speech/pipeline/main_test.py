@@ -10,6 +10,7 @@ from gossamer.speech.pipeline.main import main, read
 from gossamer.speech.transcriber.transcriber import Search, Transcriber
 
 
+@pytest.mark.slow
 def test_an_export_writes_all_formats(make_recognizer, noise, tmp_path, capsys):
     export(make_recognizer(), tmp_path / "exported")
     (tmp_path / "calls").mkdir()

@@ -27,6 +27,7 @@ def test_the_last_words_come_while_the_sender_stalls(prompt, monkeypatch):
     assert part.transcripts[0].text == str(len(samples))
 
 
+@pytest.mark.slow
 def test_a_silent_channel_is_not_read_to_its_end_at_once():
     given = []
     blocks = (given.append(x) or np.zeros(8000, np.float32) for x in range(1000))

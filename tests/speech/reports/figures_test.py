@@ -29,6 +29,7 @@ def test_smoothing_is_a_mean_over_the_past(window):
     np.testing.assert_allclose(figures.smooth(values, window=window), expected, rtol=1e-10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("draw", [figures.draw_loss, figures.draw_consensus])
 def test_curves_are_inline_svg_in_the_colors_of_the_page(draw):
     svg = draw(LOG)
@@ -42,6 +43,7 @@ def test_curves_are_inline_svg_in_the_colors_of_the_page(draw):
     assert not [color for color in figures._VARIABLES if color in svg]
 
 
+@pytest.mark.slow
 def test_two_figures_share_no_id_and_repeat_exactly():
     def read_ids(svg):
         return [e.get("id") for e in ElementTree.fromstring(svg).iter() if e.get("id")]
@@ -52,6 +54,7 @@ def test_two_figures_share_no_id_and_repeat_exactly():
     assert loss == figures.draw_loss(LOG)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "log",
     [
@@ -72,6 +75,7 @@ def test_nothing_to_draw_is_no_figure():
     assert figures.draw_consensus([]) == ""
 
 
+@pytest.mark.slow
 def test_single_learner_shows_the_learning_rate_alone():
     log = [{"step": s, "consensus_distance": 0.0, "learning_rate": 1e-3} for s in (1, 2)]
     svg = figures.draw_consensus(log)
@@ -79,6 +83,7 @@ def test_single_learner_shows_the_learning_rate_alone():
     assert "Consensus distance</text>" not in svg
 
 
+@pytest.mark.slow
 def test_effective_learning_rate_joins_the_panel_of_the_learning_rate():
     log = [{"step": s, "learning_rate": 1e-3, "effective_learning_rate": 5e-4} for s in (1, 2)]
     svg = figures.draw_consensus(log)
@@ -90,6 +95,7 @@ def test_effective_learning_rate_joins_the_panel_of_the_learning_rate():
     assert "Learning rate" in alone
 
 
+@pytest.mark.slow
 def test_diagnostics_have_a_panel_for_each_group_that_was_measured():
     log = [{"step": s, "minibatch_noise": 1.0, "landscape_noise": -0.1} for s in (5, 10)]
     svg = figures.draw_diagnostics(log)
@@ -103,6 +109,7 @@ def test_diagnostics_have_a_panel_for_each_group_that_was_measured():
     assert figures.draw_diagnostics(LOG) == ""
 
 
+@pytest.mark.slow
 def test_settings_of_matplotlib_stay_as_they_were():
     before = dict(matplotlib.rcParams)
     figures.draw_loss(LOG)

@@ -38,7 +38,7 @@ def params():
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_each_gate_and_matrix_has_a_panel_with_its_error(params):
     clips = fake_quantize(POLICY).init(params)
     figure = draw_weights(params, POLICY, clips)
@@ -60,6 +60,7 @@ def test_each_gate_and_matrix_has_a_panel_with_its_error(params):
     figure.savefig(io.BytesIO())
 
 
+@pytest.mark.slow
 def test_clips_are_drawn_by_site():
     log = [
         {"step": step, "clip/a/hidden/clip/0": step, "clip/a/hidden/clip/1": 2, "clip/b/x/clip": 1}
@@ -72,6 +73,7 @@ def test_clips_are_drawn_by_site():
     assert draw_clips([{"step": 1, "loss": 2.0}]) is None
 
 
+@pytest.mark.slow
 def test_sensitivities_are_sorted_bars_in_percent():
     found = [Sensitivity("a", 0.02, 0.01, 5), Sensitivity("b", -0.01, 0.03, 7)]
     left, right = draw_sensitivities(found, loss=2.0).axes

@@ -73,6 +73,7 @@ def make_run(**changes):
     return run._replace(**changes)
 
 
+@pytest.mark.slow
 def test_page_is_well_formed_and_complete():
     page = Page(report.render_report(make_run(), [make_prompt()], LOG))
     assert len(page.find("svg")) == 2
@@ -91,6 +92,7 @@ def test_page_is_well_formed_and_complete():
     assert set(ids.values()) == {1}
 
 
+@pytest.mark.slow
 def test_page_loads_nothing_from_elsewhere():
     page = Page(report.render_report(make_run(), [make_prompt()], LOG))
     for _, attributes in page.tags:
@@ -101,6 +103,7 @@ def test_page_loads_nothing_from_elsewhere():
     assert "url(" not in page.text
 
 
+@pytest.mark.slow
 def test_page_speaks_to_screen_readers():
     page = Page(report.render_report(make_run(), [make_prompt()], LOG))
     assert page.find("html")[0]["lang"] == "en"
@@ -111,6 +114,7 @@ def test_page_speaks_to_screen_readers():
     assert "thank at 0.00 seconds, to at 0.30 seconds" in canvas["aria-label"]
 
 
+@pytest.mark.slow
 def test_texts_cannot_become_markup():
     hostile = "<script>alert(1)</script> \"'&<b onload=x>"
     prompt = make_prompt(name=hostile, reference=hostile, hypothesis=hostile + " <i>")
@@ -124,11 +128,13 @@ def test_texts_cannot_become_markup():
     assert hostile in page.text
 
 
+@pytest.mark.slow
 def test_dollar_signs_in_texts_stay():
     page = Page(report.render_report(make_run(command="echo $title $$"), [], []))
     assert "echo $title $$" in page.text
 
 
+@pytest.mark.slow
 def test_recording_survives_the_embedding():
     prompt = make_prompt()
     page = Page(report.render_report(make_run(), [prompt], LOG))
@@ -139,6 +145,7 @@ def test_recording_survives_the_embedding():
     np.testing.assert_allclose(waveform, prompt.waveform, rtol=0.0, atol=1.5 / 32768)
 
 
+@pytest.mark.slow
 def test_errors_carry_a_sign_beside_the_color():
     page = report.render_report(make_run(), [make_prompt(reference="a b", hypothesis="a c d")], [])
     card = page[page.index('<ol class="alignment">') :]
@@ -146,6 +153,7 @@ def test_errors_carry_a_sign_beside_the_color():
     assert card.count("≠") == card.count(">+<") == 1
 
 
+@pytest.mark.slow
 def test_page_without_prompts_and_metrics():
     page = Page(report.render_report(make_run(real_time_factor=None, attribution=""), [], []))
     assert not page.find("audio")
@@ -153,17 +161,20 @@ def test_page_without_prompts_and_metrics():
     assert "Real-time factor" not in page.text
 
 
+@pytest.mark.slow
 def test_a_caption_tells_what_its_figure_shows():
     alone = [line | {"consensus_distance": 0.0} for line in LOG]
     pages = [report.render_report(make_run(), [], log) for log in (LOG, alone)]
     assert ["weights lie from their mean" in page for page in pages] == [True, False]
 
 
+@pytest.mark.slow
 def test_same_run_gives_the_same_page():
     first, second = (report.render_report(make_run(), [make_prompt()], LOG) for _ in range(2))
     assert first == second
 
 
+@pytest.mark.slow
 def test_report_appears_whole_or_not_at_all(tmp_path, monkeypatch):
     path = tmp_path / "run" / "report.html"
     report.write_report(path, make_run(), [make_prompt()], LOG)
@@ -209,6 +220,7 @@ def read_palettes():
     return {"light": light, "dark": light | dark}
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("mode", ["light", "dark"])
 @pytest.mark.parametrize(
     ("text", "ground"),
@@ -228,6 +240,7 @@ def test_contrast_reaches_wcag_aa(mode, text, ground):
     assert (high + 0.05) / (low + 0.05) >= 4.5
 
 
+@pytest.mark.slow
 def test_remarks_give_each_prompt_its_earlier_transcript_as_text():
     prompts = [make_prompt(name="one"), make_prompt(name="another-one")]
     change = word_error.Difference(-0.1, -0.3, 0.1)

@@ -56,6 +56,7 @@ def test_durations_have_two_units(seconds, text):
     assert summary.format_seconds(seconds) == text
 
 
+@pytest.mark.slow
 def test_verdict_is_one_sentence_with_rate_interval_and_extent():
     errors = make_run().errors._replace(rate=0.12345, low=0.09, high=0.171, words=312)
     assert summary.state_verdict(make_run(errors=errors, num_prompts=54)) == (
@@ -64,6 +65,7 @@ def test_verdict_is_one_sentence_with_rate_interval_and_extent():
     )
 
 
+@pytest.mark.slow
 def test_unknown_values_have_no_row():
     labels = [label for label, _ in summary.list_facts(make_run())]
     assert "Training time" not in labels
@@ -102,6 +104,7 @@ def test_marks_stand_beneath_their_words():
     assert reference.plain.index("***") == hypothesis.plain.index("the") == marks.plain.index("I")
 
 
+@pytest.mark.slow
 def test_printing_takes_texts_literally():
     screen = io.StringIO()
     prompts = [make_prompt("press [bold]one", "press [/bold]one")]
@@ -110,6 +113,7 @@ def test_printing_takes_texts_literally():
         assert text in screen.getvalue()
 
 
+@pytest.mark.slow
 def test_escapes_in_names_are_shown():
     console = Console(file=io.StringIO())
     prompt = make_prompt("one", "one")._replace(name="red\x1b[31m")

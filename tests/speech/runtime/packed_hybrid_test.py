@@ -18,7 +18,7 @@ from gossamer.speech.networks import acoustic
 from gossamer.speech.runtime import packed_hybrid
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "config",
     [
@@ -45,6 +45,7 @@ def test_likelihoods_are_those_of_jax(noise, tmp_path, monkeypatch, config):
         np.testing.assert_allclose(ours, theirs, atol=1e-4)  # of features to five digits
 
 
+@pytest.mark.slow
 def test_a_long_recording_is_read_in_parts(monkeypatch):
     model = packed_hybrid.read(PRETRAINED / PACKED)
     rows = [row for row in corpus.prompt_rows() if len(row.text.split()) > 9][:3]

@@ -80,7 +80,7 @@ def check_encoder(made, frames=13):
     np.testing.assert_allclose(state.run(x, is_last=True), np.asarray(expected)[0], **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "options",
     [
@@ -95,7 +95,7 @@ def test_kinds_of_encoders(pack, quantize, options):
     check_encoder(pack(quantize, **options)[0])
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("quantize", [None, *POLICIES])
 def test_policies(pack, quantize):
     made, _ = pack(quantize)
@@ -104,6 +104,7 @@ def test_policies(pack, quantize):
     check_steps(made)
 
 
+@pytest.mark.slow
 def test_a_joiner_that_multiplies(pack):
     check_steps(pack(joiner="multiplicative")[0])
 
@@ -123,7 +124,7 @@ def check_steps(made):
     np.testing.assert_allclose(found, np.asarray(jax.nn.log_softmax(logits)), **CLOSE)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seconds", [0.0, 0.02, 2.4])
 def test_texts_are_those_of_jax(pack, noise, seconds):
     made, path = pack()
@@ -136,7 +137,7 @@ def test_texts_are_those_of_jax(pack, noise, seconds):
         check(ours, theirs)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("lookahead", [0, 3])
 @pytest.mark.parametrize("seconds", [0.04, 1.713])
 def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):
@@ -153,6 +154,7 @@ def test_a_stream_gives_the_whole(pack, noise, lookahead, seconds):
     check(found, transcriber.transcribe(waveform)[0])
 
 
+@pytest.mark.slow
 def test_other_files_are_refused(pack, tmp_path):
     with pytest.raises(ValueError, match="there is no such file"):
         packed_transducer.read(tmp_path / "none")
@@ -164,7 +166,7 @@ def test_other_files_are_refused(pack, tmp_path):
         packed_transducer.read(tmp_path / "damaged")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_language_models_count_as_in_jax(pack, noise, tmp_path):
     """Two layers in 4 bits against another in float; and one of other letters is refused."""
     made, path = pack()

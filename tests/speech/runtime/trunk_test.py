@@ -35,6 +35,7 @@ def made(make_recognizer):
     return make_recognizer(trunk="english", bidirectional=False, lookahead=1, blank_bias=0.0)
 
 
+@pytest.mark.slow
 def test_the_cache_gives_the_same_frames_and_mends_itself(noise, cache):
     found, sound = trunk.find("english"), noise(0.5)
     frames = found.recall(sound)
@@ -67,6 +68,7 @@ def test_a_stream_tells_every_frame_once_with_its_past_and_future(parts):
     assert 7.5 - at[-1] <= trunk.STEP_SECONDS + trunk.FUTURE_SECONDS + 0.02
 
 
+@pytest.mark.slow
 def test_batches_hold_frames_and_only_those_of_plain_recordings_are_kept(noise, cache):
     spoken = Utterances.of([Utterance("u", "ab", noise(0.5), 8000)])
     data = Corpus("one", spoken, spoken, spoken, Vocabulary.of(["ab"]), 8000)
@@ -80,7 +82,7 @@ def test_batches_hold_frames_and_only_those_of_plain_recordings_are_kept(noise, 
     np.testing.assert_array_equal(frames, np.load(*cache.rglob("*.npy")))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_jax_and_numpy_read_alike_with_a_model_of_words(made, noise, tmp_path, cache):
     path, words = tmp_path / "made.safetensors", tmp_path / "words.arpa"
     recognizer.save(path, made)
@@ -97,6 +99,7 @@ def test_jax_and_numpy_read_alike_with_a_model_of_words(made, noise, tmp_path, c
     assert not cache.exists()  # of what users transcribe nothing is kept
 
 
+@pytest.mark.release
 def test_a_trunk_that_was_changed_or_removed_is_refused(made, tmp_path):
     own, path = tmp_path / "own" / hybrid_folder.PACKED, tmp_path / "made.safetensors"
     own.parent.mkdir()
@@ -113,6 +116,7 @@ def test_a_trunk_that_was_changed_or_removed_is_refused(made, tmp_path):
         recognizer.load(path)
 
 
+@pytest.mark.slow
 def test_what_does_not_suit_a_trunk_is_refused(made, tmp_path):
     noisy = replace(PRESET.augmentation, sequence_noise=SequenceNoiseConfig(probability=0.5))
     for message, change in {
@@ -127,6 +131,7 @@ def test_what_does_not_suit_a_trunk_is_refused(made, tmp_path):
             use(made, tmp_path / "out")
 
 
+@pytest.mark.slow
 def test_a_folder_of_its_name_does_not_hide_the_bundled_trunk(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "english").mkdir()

@@ -41,11 +41,13 @@ SCLITE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reference", "hypothesis", "counts"), SCLITE)
 def test_counts_of_sclite(reference, hypothesis, counts):
     assert alternations.count_errors(reference, hypothesis) == counts
 
 
+@pytest.mark.slow
 def test_plain_texts_are_aligned_at_the_costs_of_sclite():
     generator = np.random.default_rng(0)
     for _ in range(50):
@@ -80,6 +82,7 @@ def test_rates():
     assert Counts(insertions=1).rate == float("inf")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["{ a / b", "a }", "{ a { b / c }", "(a", "a)", "((a)"])
 def test_signs_must_be_in_pairs(text):
     with pytest.raises(ValueError, match=r"brace|parentheses"):

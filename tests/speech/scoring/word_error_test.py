@@ -17,6 +17,7 @@ def random_texts(seed, num_texts=40, shortest=1):
     return [" ".join(rng.choice(WORDS, rng.integers(shortest, 9))) for _ in range(num_texts)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_rates_agree_with_jiwer(seed):
     references, hypotheses = random_texts(seed), random_texts(seed + 100, shortest=0)
@@ -30,6 +31,7 @@ def test_rates_agree_with_jiwer(seed):
     assert ours.insertions - ours.deletions == theirs.insertions - theirs.deletions
 
 
+@pytest.mark.slow
 def test_counts_by_hand():
     errors = word_error_rate(["a b c", "d", "e f"], ["a x c", "", "e f g"])
     assert (errors.substitutions, errors.deletions, errors.insertions) == (1, 1, 1)
@@ -38,11 +40,13 @@ def test_counts_by_hand():
     assert errors.character_error_rate == (1 + 1 + 2) / (5 + 1 + 3)
 
 
+@pytest.mark.slow
 def test_white_space_does_not_count():
     errors = word_error_rate(["  thank   you "], ["thank you"])
     assert (errors.rate, errors.character_error_rate) == (0, 0)
 
 
+@pytest.mark.slow
 def test_interval_agrees_with_the_binomial():
     # One word per utterance, a third of them wrong: a draw has binomial(300, 1/3) errors, with a
     # standard deviation of 8.2.  Of 10,000 draws the 2.5% quantile has a standard error of
@@ -69,6 +73,7 @@ def test_interval_depends_on_the_seed_alone():
     assert first[1:3] != word_error_rate(references, hypotheses, **options, seed=1)[1:3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("references", "hypotheses", "rate"),
     [
@@ -86,6 +91,7 @@ def test_empty_texts(references, hypotheses, rate):
     assert errors.low <= errors.high
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("reference", "hypothesis", "columns"),
     [
@@ -100,6 +106,7 @@ def test_align_by_hand(reference, hypothesis, columns):
     assert align(reference, hypothesis) == columns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_an_alignment_spells_both_texts(seed):
     (reference,), (hypothesis,) = random_texts(seed, 1), random_texts(seed + 50, 1)
@@ -110,6 +117,7 @@ def test_an_alignment_spells_both_texts(seed):
     assert errors / len(reference.split()) == pytest.approx(jiwer.wer(reference, hypothesis))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "options", "error", "message"),
     [

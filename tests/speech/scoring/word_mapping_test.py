@@ -33,6 +33,7 @@ def rules(tmp_path):
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "rewritten"),
     [

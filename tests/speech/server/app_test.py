@@ -67,6 +67,7 @@ def wait_for_requests(client, number):
     pytest.fail(f"the server never had {number} request(s)")
 
 
+@pytest.mark.slow
 def test_each_format_holds_what_the_library_transcribes(serve, prompts_recognizer):
     client, expected = serve(), prompts_recognizer.transcribe(RECORDING)
     seconds = soundfile.info(RECORDING).duration
@@ -86,6 +87,7 @@ def test_each_format_holds_what_the_library_transcribes(serve, prompts_recognize
     ]
 
 
+@pytest.mark.slow
 def test_wrong_requests_name_their_field(serve, caplog):
     client = serve()
     for status, name, fields in [
@@ -121,6 +123,7 @@ def test_wrong_requests_name_their_field(serve, caplog):
     assert not caplog.text  # clients cannot fill the log
 
 
+@pytest.mark.slow
 def test_language_prompt_and_task_reach_the_engine(serve):
     def find_language(written):
         if written != "ja":
@@ -142,6 +145,7 @@ def test_language_prompt_and_task_reach_the_engine(serve):
         ask(client, language="klingon", **fields)
 
 
+@pytest.mark.slow
 def test_a_key_guards_all_but_health(serve):
     client = serve(key="secret")
     assert [model.id for model in client.models.list()] == ["a/b", "whisper-1"]
@@ -155,6 +159,7 @@ def test_a_key_guards_all_but_health(serve):
     wait_for_requests(client, 0)
 
 
+@pytest.mark.slow
 def test_limits_of_bytes_and_seconds(serve):
     client = serve(max_bytes=50_000, max_seconds=1.5)
     for seconds, code in [(2, "audio_too_long"), (100, "request_too_large")]:
@@ -170,6 +175,7 @@ def test_limits_of_bytes_and_seconds(serve):
         assert connection.getresponse().status == 413
 
 
+@pytest.mark.slow
 def test_an_upload_that_breaks_off_or_stalls_frees_its_place(serve, monkeypatch):
     client, headers = serve(max_requests=1), FORM_TYPE | {"content-length": "1000"}
     with connect(client) as connection:
@@ -185,6 +191,7 @@ def test_an_upload_that_breaks_off_or_stalls_frees_its_place(serve, monkeypatch)
     wait_for_requests(client, 0)
 
 
+@pytest.mark.slow
 def test_events_come_before_the_end_and_a_client_that_leaves_frees_its_place(serve):
     turns = threading.Semaphore(1)  # pieces that the engine may finish
     client = serve(scripted(lambda piece: str(turns.acquire(timeout=100))), vad=False)
@@ -200,6 +207,7 @@ def test_events_come_before_the_end_and_a_client_that_leaves_frees_its_place(ser
     assert "".join(event.delta for event in deltas) == done.text == whole
 
 
+@pytest.mark.slow
 def test_a_failure_of_the_engine_is_told_without_its_details(serve, prompts_recognizer, caplog):
     failures = [ValueError("private"), ValueError("private")]
 
@@ -217,6 +225,7 @@ def test_a_failure_of_the_engine_is_told_without_its_details(serve, prompts_reco
     assert "ValueError: private" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_the_example_of_the_guide(serve, tmp_path, monkeypatch, capsys):
     page = (Path(__file__).parents[3] / "docs/server.md").read_text(encoding="utf-8")

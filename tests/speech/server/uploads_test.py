@@ -31,6 +31,7 @@ def encode(folder, *options):
     return subprocess.run(command, check=True, capture_output=True).stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("container", ["FLAC", "MP3"])
 def test_the_limit_counts_all_channels(tmp_path, container):
     path = tmp_path / "a"
@@ -48,6 +49,7 @@ def test_too_many_channels_are_refused(tmp_path):
         decode((tmp_path / "a.wav").read_bytes())
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 def test_webm_without_a_length_as_browsers_record_it(tmp_path):
     content = encode(tmp_path, "-f", "webm", "-live", "1")
@@ -56,6 +58,7 @@ def test_webm_without_a_length_as_browsers_record_it(tmp_path):
         decode(content, 1)
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 def test_what_ffmpeg_did_not_finish_is_refused_and_not_shortened(tmp_path):
     content = encode(tmp_path, "-ar", "192000", "-c:a", "flac", "-f", "matroska")
@@ -63,6 +66,7 @@ def test_what_ffmpeg_did_not_finish_is_refused_and_not_shortened(tmp_path):
         decode(content, 3)
 
 
+@pytest.mark.slow
 @needs_ffmpeg
 @pytest.mark.parametrize("kind", ["concat", "hls of a file", "hls of an address"])
 def test_playlists_are_refused(tmp_path, monkeypatch, kind):

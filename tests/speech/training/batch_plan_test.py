@@ -38,6 +38,7 @@ def test_without_augmentation_every_utterance_is_heard_once_per_epoch():
     assert 0 <= extra <= sum(bucket.rows - 1 for bucket in BUCKETS)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(
     count=st.integers(1, 60),
@@ -67,6 +68,7 @@ def test_rows_fit_and_all_are_heard(count, seed, join, speed, tempo):
     assert min(counts.values()) >= 2
 
 
+@pytest.mark.slow
 def test_a_batch_repeats_no_utterance_while_data_last():
     # Each bucket gets far more new items per epoch than it has rows.
     plan = make_plan(make_lengths(600), join_probability=0.2, speed=(0.8, 1.25))
@@ -99,6 +101,7 @@ def test_epochs_are_shuffled_anew():
     assert all(set(count_utterances(epoch).values()) == {1} for epoch in epochs)
 
 
+@pytest.mark.slow
 def test_threads_see_the_same_plan():
     plan, alone = make_plan(), make_plan()
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
@@ -128,6 +131,7 @@ def test_length_and_bounds():
         finite[len(finite)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("buckets", "rate", "message"),
     [

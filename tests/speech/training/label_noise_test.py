@@ -36,7 +36,7 @@ def assert_law(found, probabilities):
         assert abs(seen - number * probability) < bound
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("exact", [False, True])
 @pytest.mark.parametrize("temperature", [0.3, 0.8, 5.0])
 def test_the_number_of_replacements_has_its_law(key, temperature, exact):
@@ -54,6 +54,7 @@ def test_the_number_of_replacements_has_its_law(key, temperature, exact):
     assert_law(found, np.array(weights) / sum(weights))
 
 
+@pytest.mark.slow
 def test_each_position_and_each_other_label_is_as_likely(key):
     labels, paddings = repeat(20_000)
     noisy = switchout(key, labels, paddings, vocabulary_size=VOCABULARY, temperature=1.0)
@@ -84,6 +85,7 @@ def test_switchout_leaves_padding_alone_and_low_temperature_everything(key, exac
     np.testing.assert_array_equal(again[:, :8], hot)
 
 
+@pytest.mark.slow
 def test_sampled_labels_follow_the_language_model(key):
     labels, paddings = repeat(20_000)
     logits = jnp.asarray(np.random.default_rng(0).normal(size=(1, 5, VOCABULARY)), jnp.float32)
@@ -96,6 +98,7 @@ def test_sampled_labels_follow_the_language_model(key):
         assert_law(np.bincount(np.asarray(noisy[:, position]), minlength=VOCABULARY), law)
 
 
+@pytest.mark.slow
 def test_sampling_leaves_padding_alone(key):
     logits = jnp.zeros((4, 9, VOCABULARY))
     noisy = scheduled_sampling(key, LABELS, LABEL_PADDINGS, logits, rate=1.0)
@@ -114,6 +117,7 @@ def test_sampling_leaves_padding_alone(key):
     np.testing.assert_array_equal(wider[:, :8], noisy)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ramp", ["linear", "exponential", "inverse_sigmoid"])
 def test_ramps_rise_from_nothing_to_the_final_rate(ramp):
     rates = [float(sampling_rate(s, final=0.3, ramp=ramp)) for s in np.linspace(0, 1, 11)]
@@ -125,6 +129,7 @@ def test_ramps_rise_from_nothing_to_the_final_rate(ramp):
     assert float(sampling_rate(1.5, final=0.3, ramp=ramp)) == pytest.approx(0.3, rel=1e-6)
 
 
+@pytest.mark.slow
 def test_a_constant_rate_is_constant():
     assert float(sampling_rate(0.0, final=0.3, ramp="constant")) == pytest.approx(0.3)
     with pytest.raises(ValueError, match="`ramp` must be constant, linear"):
@@ -140,6 +145,7 @@ def make_alternatives(rows):
     return jnp.asarray(alternatives), jnp.asarray(paddings)
 
 
+@pytest.mark.slow
 def test_alternatives_are_drawn_whole_with_their_probabilities(key):
     rows = 20_000
     labels, paddings = repeat(rows)
@@ -155,6 +161,7 @@ def test_alternatives_are_drawn_whole_with_their_probabilities(key):
         )
 
 
+@pytest.mark.slow
 def test_the_truth_stays_without_alternatives_or_probability(key):
     others = make_alternatives(4)
     for alternatives, paddings, probability in [
@@ -168,6 +175,7 @@ def test_the_truth_stays_without_alternatives_or_probability(key):
         np.testing.assert_array_equal(target_paddings, LABEL_PADDINGS)
 
 
+@pytest.mark.slow
 def test_draws_depend_on_the_key_alone_and_compile_once(key):
     logits = jnp.zeros((4, 9, VOCABULARY))
     calls = {
@@ -187,6 +195,7 @@ def test_draws_depend_on_the_key_alone_and_compile_once(key):
         assert function._cache_size() == size
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_refused(key):
     options = {"vocabulary_size": VOCABULARY, "temperature": 0.0}
     with pytest.raises(ValueError, match="`temperature` must be positive, got 0"):

@@ -1,6 +1,7 @@
 import jax
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.speech.training import lattice
 
@@ -25,6 +26,7 @@ def paddings(lengths, size):
     return (np.arange(size) >= np.asarray(lengths)[:, None]).astype(np.float64)
 
 
+@pytest.mark.slow
 def test_posteriors_count_alignments_of_equal_weight(float64):
     # The last of 4 blanks comes last; 3 blanks and 2 labels in any order make 10 paths of equal
     # weight, and those that begin with a blank order 2 blanks and 2 labels: 6.
@@ -35,6 +37,7 @@ def test_posteriors_count_alignments_of_equal_weight(float64):
     np.testing.assert_allclose(posteriors.label[0, 0, 0], 4 / 10, rtol=1e-14)
 
 
+@pytest.mark.slow
 def test_gradient_is_minus_the_posterior(float64):
     log_probs = log_probs_of(0)
     rest = paddings([6, 3, 1], 6), paddings([4, 2, 0], 4)
@@ -43,6 +46,7 @@ def test_gradient_is_minus_the_posterior(float64):
     jax.tree.map(lambda x, y: np.testing.assert_array_equal(x, -y), gradient, posteriors)
 
 
+@pytest.mark.slow
 def test_every_frame_has_one_blank_and_every_label_one_frame(float64):
     lengths, label_lengths = np.array([6, 3, 1]), np.array([4, 2, 0])
     rest = paddings(lengths, 6), paddings(label_lengths, 4)
@@ -52,6 +56,7 @@ def test_every_frame_has_one_blank_and_every_label_one_frame(float64):
     assert np.all(posteriors.label[:, :, -1] == 0)
 
 
+@pytest.mark.slow
 def test_low_precision_arcs_get_gradients_of_their_own_type():
     log_probs = jax.tree.map(lambda x: jnp.asarray(x, jnp.bfloat16), log_probs_of(2))
     rest = paddings([6, 3, 1], 6), paddings([4, 2, 0], 4)
@@ -60,6 +65,7 @@ def test_low_precision_arcs_get_gradients_of_their_own_type():
     assert gradient.blank.dtype == gradient.label.dtype == jnp.bfloat16
 
 
+@pytest.mark.slow
 def test_infinite_log_probabilities_stay_finite():
     log_probs = jax.tree.map(lambda x: jnp.asarray(x, jnp.float32), log_probs_of(3))
     blocked = log_probs._replace(label=jnp.full_like(log_probs.label, -jnp.inf))

@@ -44,6 +44,7 @@ def rows(batch):
     return [round(float(value) * 100) - 1 for value in batch["waveform"][..., 0].ravel()]
 
 
+@pytest.mark.slow
 def test_rows_hold_an_utterance_each():
     utterances = make_utterances()
     for batch in itertools.islice(start(utterances), 20):
@@ -70,6 +71,7 @@ def test_rows_hold_an_utterance_each():
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_threads", [0, 3])
 def test_resumed_iterator_sees_the_same_batches(num_threads):
     options = {
@@ -91,6 +93,7 @@ def test_resumed_iterator_sees_the_same_batches(num_threads):
         assert_equal(next(resumed), batch)
 
 
+@pytest.mark.slow
 def test_learners_have_disjoint_shards_of_the_same_batch():
     together, shards = start(), start(num_learners=4)
     for _ in range(20):
@@ -102,6 +105,7 @@ def test_learners_have_disjoint_shards_of_the_same_batch():
             np.testing.assert_array_equal(value.reshape(whole[name].shape), whole[name])
 
 
+@pytest.mark.slow
 def test_a_learner_reads_its_own_rows_alone():
     options = {"sample_rate": RATE, "buckets": BUCKETS, "num_learners": 2, "seed": 7}
     options |= {"speed": (0.9, 1.1), "join_probability": 0.5}
@@ -140,6 +144,7 @@ def test_alternatives_must_be_of_the_vocabulary():
         start(alternatives={"u0": ["xyz"]})
 
 
+@pytest.mark.slow
 def test_seeds_differ_and_repeat():
     def take(seed):
         return [rows(batch) for batch in itertools.islice(start(seed=seed), 10)]
@@ -216,6 +221,7 @@ def test_evaluation_sees_everything_once_in_order():
     assert sorted(seen) == list(range(29))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("utterance", "message"),
     [
@@ -242,6 +248,7 @@ def test_unusable_utterances_are_refused_or_counted(utterance, message):
         start(Utterances.of([utterance]), on_error="skip")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -54,6 +54,7 @@ def batch():
     }
 
 
+@pytest.mark.slow
 def test_masks_differ_by_key_and_only_when_asked_for(batch):
     quiet, _ = augmented_features(CONFIG, batch, jax.random.key(0))
     plain, _ = jax.jit(mel.extract)(batch["waveform"], waveform_paddings=batch["waveform_paddings"])
@@ -64,7 +65,7 @@ def test_masks_differ_by_key_and_only_when_asked_for(batch):
     assert np.any(first != second)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_length_perturbation_only_moves_the_stacked_frames_with_the_same_masks(batch, key):
     length = LengthPerturbationConfig(probability=1.0, drop_run=3, insert_run=2)
     masks = with_augmentation(num_frequency_masks=2)
@@ -84,6 +85,7 @@ def test_length_perturbation_only_moves_the_stacked_frames_with_the_same_masks(b
         assert len(where) < len(source)
 
 
+@pytest.mark.slow
 def test_sequence_noise_comes_before_normalization(batch, key):
     noise = SequenceNoiseConfig(probability=1.0, weight=0.5)
     plain, paddings = augmented_features(CONFIG, batch, key)
@@ -111,12 +113,14 @@ def test_the_frames_needed_are_those_of_the_auxiliary_loss():
         assert ((losses > 1e4) == bool(missing)).all()
 
 
+@pytest.mark.slow
 def test_switched_off_nothing_changes(batch, key):
     assert perturbation.smoothed_targets(CONFIG, batch, key) is batch
     prefixes = perturbation.noisy_prefixes(CONFIG, batch, key, VOCABULARY, None)
     assert prefixes is batch["labels"]
 
 
+@pytest.mark.slow
 def test_switchout_and_sampling_change_what_the_predictor_reads(batch, key):
     def certain(labels):  # of the label 3
         return jnp.tile(jnp.eye(VOCABULARY)[3] * 100, (3, labels.shape[1] + 1, 1))
@@ -129,6 +133,7 @@ def test_switchout_and_sampling_change_what_the_predictor_reads(batch, key):
     assert np.any(prefixes != batch["labels"])
 
 
+@pytest.mark.slow
 def test_the_rate_of_sampling_rises_with_the_step(batch, key):
     def certain(labels):
         return jnp.tile(jnp.eye(VOCABULARY)[4] * 100, (3, labels.shape[1] + 1, 1))
@@ -142,6 +147,7 @@ def test_the_rate_of_sampling_rises_with_the_step(batch, key):
     np.testing.assert_array_equal(prefixes, jnp.where(batch["label_paddings"] == 0, 4, 0))
 
 
+@pytest.mark.slow
 def test_alternatives_become_targets(batch, key):
     config = with_noise(nbest=1.0, alternatives="nbest.jsonl")
     smoothed = perturbation.smoothed_targets(config, batch, key)

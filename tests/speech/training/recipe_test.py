@@ -70,7 +70,7 @@ def params():
     return transducer.initial_parameters(NETWORK, seed=0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_loss_equals_the_sum_of_its_parts(params, key):
     batch = make_batch(0)
     total, parts = loss_of(params, batch, key)
@@ -87,6 +87,7 @@ def test_loss_equals_the_sum_of_its_parts(params, key):
     assert float(total) == pytest.approx(expected + 0.5 * expected_ctc, rel=1e-5)
 
 
+@pytest.mark.slow
 def test_more_labels_than_frames_leaves_the_auxiliary_loss_out(params, key):
     batch = make_batch(0, num_labels=60)
     batch["labels"] = jnp.full_like(batch["labels"], 2)
@@ -96,7 +97,7 @@ def test_more_labels_than_frames_leaves_the_auxiliary_loss_out(params, key):
     assert np.isfinite(float(total))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_empty_batch_costs_nothing(params, key):
     batch = jax.tree.map(jnp.zeros_like, make_batch(0))
     batch["waveform_paddings"] = jnp.ones_like(batch["waveform_paddings"])
@@ -107,6 +108,7 @@ def test_an_empty_batch_costs_nothing(params, key):
     assert all(not np.any(leaf) for leaf in jax.tree.leaves(gradient))
 
 
+@pytest.mark.release
 def test_noise_reaches_the_predictor_and_leaves_targets_and_encoder_alone(params, key):
     batch = make_batch(0)
     clean, clean_parts = loss_of(params, batch, key)
@@ -131,7 +133,7 @@ def test_sampling_needs_a_language_model():
         recipe.loss_function(config, NETWORK)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("algorithm", ["dpsgd", "ssgd", "delay_by_one"])
 def test_learners_learn_together(params, algorithm):
     noise = 1e-3 if algorithm == "ssgd" else 0.0
@@ -156,7 +158,7 @@ def test_learners_learn_together(params, algorithm):
         np.testing.assert_allclose(np.asarray(rates)[measured], expected, rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("scheme", ["scalecom", "power_sgd"])
 def test_learners_learn_from_compressed_gradients(params, scheme):
     config = dataclasses.replace(
@@ -180,6 +182,7 @@ def test_learners_learn_from_compressed_gradients(params, scheme):
     np.testing.assert_array_equal(np.asarray(ratios)[measured] > 0, measured > dense_steps)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "message"),
     [
@@ -203,6 +206,7 @@ def test_noise_out_of_range_is_refused_before_training(part, message):
     type(part)().check()
 
 
+@pytest.mark.slow
 def test_schedule_rises_to_the_peak_and_falls():
     schedule = jax.jit(recipe.schedule(CONFIG.optimizer))
     rates = [float(schedule(step)) for step in range(20)]
@@ -211,7 +215,7 @@ def test_schedule_rises_to_the_peak_and_falls():
     assert rates[-1] < rates[0] < rates[np.argmax(rates)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_initialization_trains_the_encoder_by_the_auxiliary_loss_alone(params, key):
     batch = make_batch(0)
     _, parts = loss_of(params, batch, key)
@@ -224,7 +228,7 @@ def test_initialization_trains_the_encoder_by_the_auxiliary_loss_alone(params, k
     assert moved == {"encoder_1", "encoder_projection", "ctc_output"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bfloat16_products_barely_change_loss_and_gradients(params, key):
     batch = make_batch(0)
     half = dataclasses.replace(CONFIG, precision="bfloat16")
@@ -241,6 +245,7 @@ def test_bfloat16_products_barely_change_loss_and_gradients(params, key):
     assert float(difference / optax.tree.norm(reference)) < 0.05
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "learners_options", "message"),
     [

@@ -34,6 +34,7 @@ def with_gradient(function):
     return jax.jit(jax.vmap(run))
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("durations", [None, (0, 1, 2, 4)])
 def test_learners_get_the_loss_and_gradient_of_all_logits(durations):
     def sparse(*inputs):
@@ -52,6 +53,7 @@ def test_learners_get_the_loss_and_gradient_of_all_logits(durations):
     assert np.linalg.norm((gradients[1] - wanted[1])[:, 2]) < 1e-3 * np.linalg.norm(wanted[1][:, 2])
 
 
+@pytest.mark.slow
 def test_the_joiner_skips_padding_and_then_the_improbable_nodes():
     seen = []
 

@@ -34,6 +34,7 @@ def config(tmp_path, monkeypatch):
     return SpeechConfig(data=data, learners=LearnersConfig(number=2))
 
 
+@pytest.mark.slow
 def test_each_learner_reads_its_rows_here_and_elsewhere(config, tmp_path, monkeypatch):
     data = training_data.load_corpus(config)
     mine = training_data.learner_batches(config, data)
@@ -50,6 +51,7 @@ def test_each_learner_reads_its_rows_here_and_elsewhere(config, tmp_path, monkey
                     np.testing.assert_array_equal(value, batch[name][learner])
 
 
+@pytest.mark.slow
 def test_long_recordings_get_buckets_with_as_much_sound(config):
     data = training_data.load_corpus(config)
     long = replace(data.train, seconds=np.append(data.train.seconds[:-1], 16.0))
@@ -63,6 +65,7 @@ def test_long_recordings_get_buckets_with_as_much_sound(config):
     ).data.buckets == ((4.0, 16), (9.0, 8))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "last"), [(8.9, 10.0), (2.0, 9.0)])
 def test_a_fast_reader_gets_a_longer_bucket_and_a_wrong_text_none(config, seconds, last):
     data = training_data.load_corpus(config)
@@ -71,6 +74,7 @@ def test_a_fast_reader_gets_a_longer_bucket_and_a_wrong_text_none(config, second
     assert training_data.fit_buckets(config, replace(data, train=fast)).data.buckets[-1][0] == last
 
 
+@pytest.mark.slow
 def test_what_would_stop_a_run_is_refused_first(config):
     data = training_data.load_corpus(config)
     training_data.check(config, data)
@@ -91,6 +95,7 @@ def test_a_run_keeps_what_it_decided_when_it_began(tmp_path):
     assert training_data.as_begun(other, tmp_path).buckets == other.buckets
 
 
+@pytest.mark.slow
 def test_only_lists_that_were_trained_on_are_split(config, tmp_path):
     text = (tmp_path / "manifest.tsv").read_text()
     lines = [line.rsplit("\t", 1)[0] for line in text.splitlines()]
@@ -112,6 +117,7 @@ def test_only_lists_that_were_trained_on_are_split(config, tmp_path):
     assert len(training_data.load_other(trained, "copy.tsv").test) == 10
 
 
+@pytest.mark.slow
 def test_alternatives_and_the_step_are_read_where_asked_for(config, tmp_path, monkeypatch):
     alternatives.write(tmp_path / "nbest.jsonl", {f"{number}.wav": ["ba"] for number in range(10)})
     noise = LabelNoiseConfig(nbest=0.5, alternatives="nbest.jsonl", scheduled_sampling=0.1)

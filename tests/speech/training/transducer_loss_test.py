@@ -100,6 +100,7 @@ def single(arguments):
     return tuple(jnp.asarray(x, None if x.dtype.kind == "i" else jnp.float32) for x in arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("frames", "labels"), [(1, 0), (1, 1), (1, 3), (3, 0), (2, 4), (4, 3)])
 def test_equals_the_sum_over_all_alignments(frames, labels, float64):
     arguments = problem(frames + 10 * labels, frames=frames, labels=labels)
@@ -107,7 +108,7 @@ def test_equals_the_sum_over_all_alignments(frames, labels, float64):
     np.testing.assert_allclose(loss_of(*arguments), expected, rtol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @hypothesis.settings(max_examples=8, deadline=None)
 @hypothesis.given(
     seed=strategies.integers(0, 2**32 - 1),
@@ -124,6 +125,7 @@ def test_equals_the_recursion_in_double_precision(seed, batch, frames, labels, v
     )
 
 
+@pytest.mark.slow
 def test_gradient_equals_finite_differences(float64):
     logits, *rest = problem(1, batch=2, frames=3, labels=2, vocabulary=3)
     gradient = np.asarray(gradient_of(logits, *rest))
@@ -139,6 +141,7 @@ def test_gradient_equals_finite_differences(float64):
         np.testing.assert_allclose(gradient[index], difference, atol=1e-9)  # step**2 and 1e-15/step
 
 
+@pytest.mark.slow
 def test_gradient_equals_autodiff_of_the_plain_recursion(float64):
     arguments = problem(2, batch=2, frames=4, labels=3)
     gradient = gradient_of(*arguments)
@@ -150,6 +153,7 @@ def test_gradient_equals_autodiff_of_the_plain_recursion(float64):
         np.testing.assert_allclose(gradient[i, :frames, :nodes], expected, atol=1e-13)
 
 
+@pytest.mark.slow
 def test_float32_stays_accurate_on_long_recordings(float64):
     logits, *rest = problem(3, batch=1, frames=1200, labels=100, vocabulary=5)
     logits = logits.astype(np.float32)
@@ -162,6 +166,7 @@ def test_float32_stays_accurate_on_long_recordings(float64):
     np.testing.assert_allclose(gradient, gradient_of(wide, *rest), atol=7e-5)
 
 
+@pytest.mark.slow
 def test_padding_changes_nothing_and_gets_no_gradient():
     logits, logit_paddings, labels, label_paddings = problem(4, ragged=False)
     frames, nodes = logits.shape[1:3]
@@ -181,6 +186,7 @@ def test_padding_changes_nothing_and_gets_no_gradient():
     assert np.all(gradient == 0)
 
 
+@pytest.mark.slow
 def test_a_sequence_without_frames_has_no_loss_and_no_gradient():
     logits, logit_paddings, labels, label_paddings = single(problem(5))
     logit_paddings = logit_paddings.at[1].set(1)
@@ -193,6 +199,7 @@ def test_a_sequence_without_frames_has_no_loss_and_no_gradient():
     assert np.all(np.isfinite(gradient))
 
 
+@pytest.mark.slow
 def test_labels_of_probability_zero_cost_the_floor():
     logits, *rest = single(problem(6, ragged=False))
     impossible = logits.at[0, :, :, rest[1][0, 0]].set(-jnp.inf)
@@ -204,6 +211,7 @@ def test_labels_of_probability_zero_cost_the_floor():
     assert np.all(np.isfinite(gradient_of(impossible, *rest)))
 
 
+@pytest.mark.slow
 def test_unused_symbols_of_probability_zero_are_harmless(float64):
     logits, paddings, labels, label_paddings = problem(7)
     masked = np.pad(logits, ((0, 0), (0, 0), (0, 0), (0, 1)), constant_values=-np.inf)
@@ -213,6 +221,7 @@ def test_unused_symbols_of_probability_zero_are_harmless(float64):
     np.testing.assert_allclose(gradient_of(masked, *rest), expected, atol=1e-14)
 
 
+@pytest.mark.slow
 def test_a_certain_alignment_has_loss_zero():
     labels = jnp.array([[1, 2]])
     logits = jnp.zeros((1, 3, 3, 3)).at[:, :, 2, 0].set(200)
@@ -222,6 +231,7 @@ def test_a_certain_alignment_has_loss_zero():
     assert np.signbit(loss[0]) == 0
 
 
+@pytest.mark.slow
 def test_bfloat16_logits_use_a_float32_recursion():
     logits, *rest = single(problem(8))
     low = logits.astype(jnp.bfloat16)
@@ -234,6 +244,7 @@ def test_bfloat16_logits_use_a_float32_recursion():
     np.testing.assert_array_equal(gradient, expected)
 
 
+@pytest.mark.slow
 def test_the_blank_may_be_any_symbol(float64):
     logits, paddings, labels, label_paddings = problem(9)
     moved = np.concatenate([logits[..., 1:], logits[..., :1]], axis=-1)
@@ -273,7 +284,7 @@ def assert_trees_close(actual, expected, atol):
     chex.assert_trees_all_close(actual, expected, rtol=1e-7, atol=atol)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("frames_per_tile", [None, 1, 3])
 def test_tiles_equal_the_dense_loss(frames_per_tile, float64):
     arguments = joint_problem(10)
@@ -282,6 +293,7 @@ def test_tiles_equal_the_dense_loss(frames_per_tile, float64):
     assert_trees_close(tiled(*arguments), dense(*arguments), atol=1e-12)
 
 
+@pytest.mark.slow
 def test_learners_under_vmap_equal_a_loop(float64):
     problems = [joint_problem(seed) for seed in range(3)]
     stacked = jax.tree.map(lambda *x: jnp.stack(x), *problems)
@@ -300,6 +312,7 @@ def test_learners_under_shard_map_equal_vmap(float64):
     assert_trees_close(sharded(*stacked), jax.jit(jax.vmap(tiled))(*stacked), atol=1e-12)
 
 
+@pytest.mark.slow
 def test_batch_shards_of_shared_weights_sum_to_the_whole_gradient(float64):
     weights, *data = joint_problem(11)
     data = jax.tree.map(lambda x: jnp.concatenate([x, x[:1]]), data)
@@ -322,6 +335,7 @@ def test_batch_shards_of_shared_weights_sum_to_the_whole_gradient(float64):
     )
 
 
+@pytest.mark.slow
 def test_tiles_never_hold_the_logits():
     batch, frames, nodes, size, vocabulary = 2, 64, 17, 16, 256
     shapes = [(batch, frames, size), (batch, nodes, size), (size, vocabulary)]
@@ -340,6 +354,7 @@ def test_tiles_never_hold_the_logits():
     assert compiled.memory_analysis().temp_size_in_bytes < logits / 4
 
 
+@pytest.mark.slow
 def test_bad_arguments_are_named():
     logits, logit_paddings, labels, label_paddings = single(problem(13))
     with pytest.raises(ValueError, match="`logit_paddings` must have shape"):
@@ -353,6 +368,7 @@ def test_bad_arguments_are_named():
         joint_losses(weights, encoded, predicted, rest, frames_per_tile=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("platform", "frames"), [("cpu", 8), ("cuda", 512), ("tpu", 512)])
 def test_tiles_follow_the_platform(platform, frames):
     def arcs(encoded, predicted):

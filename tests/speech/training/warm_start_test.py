@@ -17,11 +17,13 @@ PARAMS = {"output": {"kernel": jnp.ones((4, 3)), "bias": jnp.ones(3)}}
 SOURCE = TrainedLanguageModel(LanguageModelConfig(size=4), VOCABULARY, {"params": PARAMS})
 
 
+@pytest.mark.slow
 def test_what_fits_is_taken():
     drawn = {"output": {"kernel": jnp.zeros((4, 3)), "bias": jnp.zeros(3)}}
     assert fit_parameters("lm", SOURCE, VOCABULARY, drawn) is PARAMS
 
 
+@pytest.mark.slow
 def test_what_does_not_fit_is_refused():
     with pytest.raises(ValueError, match=r"has another vocabulary.*'ab' there, 'abc' here"):
         fit_parameters("lm", SOURCE, Vocabulary.of(["abc"]), PARAMS)

@@ -119,7 +119,7 @@ def check(found, expected):
     np.testing.assert_allclose([hypothesis.score for hypothesis in found], scores, atol=2e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(("width", "nbest"), [(2, 1), (5, 5)])
 def test_the_nbest_list_is_that_of_jax(seed, width, nbest):
@@ -129,7 +129,7 @@ def test_the_nbest_list_is_that_of_jax(seed, width, nbest):
     check(search.best(nbest), case.expected(beam=width, nbest=nbest))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("weights", [(0.6,), (0.8, -0.5)])
 def test_so_it_is_with_language_models(seed, weights):
@@ -139,6 +139,7 @@ def test_so_it_is_with_language_models(seed, weights):
     check(search.best(4), case.expected(weights, length_reward=0.3, beam=4, nbest=4))
 
 
+@pytest.mark.slow
 def test_a_language_model_is_asked_where_it_matters():
     case = Case(1, num_frames=30, blank_bias=4.0)
     search = case.search(beam=4, nbest=4, models=case.fused((0.6,)))
@@ -147,6 +148,7 @@ def test_a_language_model_is_asked_where_it_matters():
     check(search.best(4), case.expected((0.6,), beam=4, nbest=4))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("fused", [False, True])
 def test_pieces_give_the_whole(seed, fused):
@@ -159,6 +161,7 @@ def test_pieces_give_the_whole(seed, fused):
     assert parts.best(2) == whole.best(2)
 
 
+@pytest.mark.slow
 def test_a_stream_keeps_only_the_frames_that_it_needs():
     case = Case(0, num_frames=60, blank_bias=2.0)
     whole, parts = case.search(beam=4), case.search(beam=4)
@@ -176,6 +179,7 @@ def test_a_stream_shows_what_it_holds():
     assert search.best()[0].labels
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_frames", [0, 1])
 def test_short_utterances(num_frames):
     case = Case(0, num_frames=num_frames)
@@ -187,6 +191,7 @@ def test_short_utterances(num_frames):
         check(search.best(3), case.expected(beam=3, nbest=3))
 
 
+@pytest.mark.slow
 def test_pruning_keeps_the_best_and_does_less():
     case = Case(2, num_frames=30)
     full, pruned = case.search(beam=8), case.search(beam=8, prune=3.0)
@@ -197,6 +202,7 @@ def test_pruning_keeps_the_best_and_does_less():
     assert case.predictor.rows - before < before
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("blank_bias", [-2.0, 1.0])
 def test_greedy_search_is_that_of_jax(seed, blank_bias):

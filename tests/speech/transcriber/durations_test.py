@@ -72,6 +72,7 @@ class Case:
         return {labels: math.log(total) for labels, total in totals.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_wide_beam_sums_all_paths(seed):
     case = Case(seed, num_frames=3)
@@ -89,6 +90,7 @@ def test_a_narrow_beam_is_that_of_jax_also_in_parts(seed):
         check(case.on_host(parts=parts, beam=5, nbest=3), expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_greedy_search_is_that_of_jax_also_in_parts(seed):
     case = Case(seed, num_frames=30)
@@ -97,6 +99,7 @@ def test_greedy_search_is_that_of_jax_also_in_parts(seed):
         check(case.on_host(GreedySearch, parts, max_symbols_per_frame=2), expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_one_hypothesis_with_one_duration_is_greedy(seed):
     case = Case(seed, num_frames=30)
@@ -104,6 +107,7 @@ def test_one_hypothesis_with_one_duration_is_greedy(seed):
     assert (found.labels, found.frames) == (greedy.labels, greedy.frames)
 
 
+@pytest.mark.slow
 def test_recombination_saves_work_and_ends_with_a_text():
     rows = np.zeros(2)
     for seed, (place, options) in itertools.product(range(8), enumerate([{}, {"context": 1}])):

@@ -13,12 +13,14 @@ def exported(make_recognizer, tmp_path):
     return tmp_path / "exported"
 
 
+@pytest.mark.slow
 def test_an_intact_folder(exported):
     manifest = folder.read(exported)
     assert manifest["quantize"] == "int4_paper"
     assert set(manifest["files"]) >= {"encoder.onnx", "predictor.onnx", "joiner.onnx"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["encoder.onnx", "front_end.npz"])
 def test_damage_is_noticed(exported, name):
     content = bytearray((exported / name).read_bytes())
@@ -28,6 +30,7 @@ def test_damage_is_noticed(exported, name):
         Transcriber(exported)
 
 
+@pytest.mark.slow
 def test_a_missing_network_is_noticed(exported):
     (exported / "joiner.onnx").unlink()
     with pytest.raises(folder.ExportError, match=r"joiner\.onnx: missing"):
@@ -42,6 +45,7 @@ def test_networks_of_another_export_are_noticed(exported, make_recognizer, tmp_p
         Transcriber(exported)
 
 
+@pytest.mark.slow
 def test_other_folders(exported, tmp_path):
     with pytest.raises(folder.ExportError, match="no exported recognizer there"):
         folder.read(tmp_path)

@@ -15,6 +15,7 @@ def align(table, labels):
     return forced.align(joiner, *(np.arange(n)[:, None] for n in table.shape[:2]), labels)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_the_path_is_the_best_of_all(seed):
     generator = np.random.default_rng(seed)
@@ -28,6 +29,7 @@ def test_the_path_is_the_best_of_all(seed):
     assert align(table, labels) == list(max(paths, key=score))
 
 
+@pytest.mark.slow
 def test_the_band_follows_a_long_text_and_tells_when_it_is_not_spoken():
     frames = np.arange(1, 1000, 2)
     table = np.zeros((1000, 501, 2))

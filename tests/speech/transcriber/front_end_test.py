@@ -10,6 +10,7 @@ from gossamer.speech.transcriber.front_end import FeatureStream, FrontEnd
 CLOSE = {"rtol": 1e-4, "atol": 2e-4}
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seconds", [0.03, 0.05, 0.4, 1.013])
 @pytest.mark.parametrize("normalization", ["recording", "running"])
 def test_features_equal_those_in_jax(make_recognizer, noise, normalization, seconds):
@@ -21,6 +22,7 @@ def test_features_equal_those_in_jax(make_recognizer, noise, normalization, seco
     assert found.dtype == np.float32
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece", [50, 81, 1000])
 def test_pieces_give_the_whole(make_recognizer, noise, piece):
     constants, waveform = front_end(make_recognizer(normalization="running")), noise(0.613)
@@ -34,6 +36,7 @@ def test_pieces_give_the_whole(make_recognizer, noise, piece):
     assert len(parts[-1]) < len(whole)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("normalization", ["recording", "running"])
 def test_nothing_gives_nothing(make_recognizer, normalization):
     constants = front_end(make_recognizer(normalization=normalization))
@@ -42,11 +45,13 @@ def test_nothing_gives_nothing(make_recognizer, normalization):
         assert found.shape == (0, 240)
 
 
+@pytest.mark.slow
 def test_whole_recordings_come_whole(make_recognizer, noise):
     with pytest.raises(ValueError, match="whole recording"):
         FeatureStream(front_end(make_recognizer())).feed(noise(1.0))
 
 
+@pytest.mark.slow
 def test_file(make_recognizer, tmp_path):
     constants = front_end(make_recognizer(normalization="running"))
     constants.save(tmp_path / "front_end.npz")

@@ -30,6 +30,7 @@ class Predictor:
         return vector, [state]
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("blank_bias", [-2.0, 1.0])
 def test_greedy_search_is_that_of_jax(seed, blank_bias):

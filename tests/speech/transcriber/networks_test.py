@@ -7,6 +7,7 @@ from gossamer.speech.transcriber.folder import ExportError
 from gossamer.speech.transcriber.networks import Network, StepNetwork
 
 
+@pytest.mark.slow
 def test_a_step_network_has_its_states_in_order(make_recognizer, tmp_path):
     made = make_recognizer()
     model = exported.predictor(made.model, made.params, "integer")

@@ -30,7 +30,7 @@ def test_equal_sequences_are_one():
     assert (first.labels(), first.length, root.labels()) == ([3, 1], 2, [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_nobody_holds_is_forgotten():
     root = Prefix()
     reference = weakref.ref(root.extend(1))

@@ -51,6 +51,7 @@ def test_greedy_search(read, noise, seconds):
     assert found.text or seconds < 0.9
 
 
+@pytest.mark.slow
 def test_beam_search_of_a_long_recording(read, noise):
     model, transcriber = read()
     waveform = noise(2.4)
@@ -80,6 +81,7 @@ def test_a_stream_gives_the_whole(read, noise, lookahead, seconds):
     check(found, jax_stream.finish())
 
 
+@pytest.mark.slow
 def test_a_stream_with_a_beam(read, noise):
     _, transcriber = read(normalization="running", bidirectional=False, lookahead=3, blank_bias=4.0)
     waveform, search = noise(1.5), Search(beam=4)
@@ -89,6 +91,7 @@ def test_a_stream_with_a_beam(read, noise):
     check(stream.finish(), transcriber.transcribe(waveform, search)[0])
 
 
+@pytest.mark.slow
 def test_refusals(read):
     _, transcriber = read()
     with pytest.raises(ValueError, match="whole recordings"):

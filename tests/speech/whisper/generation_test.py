@@ -47,6 +47,7 @@ def change(whisper_tiny, tmp_path):
 UNFORCED = {"forced_decoder_ids": None}
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("generation", "config", "language", "task"),
     [
@@ -73,11 +74,13 @@ def test_language_and_task(change, generation, config, language, task):
     assert tokens.prefix("it", translate=tokens.translates) == [50258, ITALIAN, task, 50363]
 
 
+@pytest.mark.slow
 def test_english_that_only_openais_config_forces_gets_a_warning(change):
     with pytest.warns(UserWarning, match="make English its language"):
         assert Tokens(open_checkpoint(change(UNFORCED, {}))).language == "en"
 
 
+@pytest.mark.slow
 def test_unknown_settings_are_refused(change):
     with pytest.raises(ValueError, match="must be transcribe or translate"):
         Tokens(open_checkpoint(change({"task": "summarize"}, {})))
@@ -85,6 +88,7 @@ def test_unknown_settings_are_refused(change):
         _ = Tokens(open_checkpoint(change({"language": "klingon"}, {}))).language
 
 
+@pytest.mark.slow
 def test_suppressed_tokens_are_those_of_the_generation_config(change):
     generation = {"suppress_tokens": [5], "begin_suppress_tokens": [7]}
     tokens = Tokens(open_checkpoint(change(generation, {"suppress_tokens": [9]})))
@@ -92,7 +96,7 @@ def test_suppressed_tokens_are_those_of_the_generation_config(change):
     assert tokens.penalties(is_first=True)[: tokens.end].nonzero()[0].tolist() == [5, 7]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_search_begins_with_the_named_language_and_task(change, monkeypatch):
     search, calls = _search.search, []
 

@@ -44,6 +44,7 @@ def load(folder):
     return quantized_weights.load(open_checkpoint(folder), None, 4)
 
 
+@pytest.mark.slow
 def test_a_copy_shares_the_entry_and_another_quantizer_does_not(
     quantizer, miniature, tmp_path, monkeypatch
 ):
@@ -57,6 +58,7 @@ def test_a_copy_shares_the_entry_and_another_quantizer_does_not(
     assert len(quantizer.names) == 3
 
 
+@pytest.mark.slow
 def test_a_miniature_gets_the_codes_of_the_numbers_in_its_key(miniature, tmp_path, monkeypatch):
     monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path)
     checkpoint = open_checkpoint(miniature)
@@ -67,6 +69,7 @@ def test_a_miniature_gets_the_codes_of_the_numbers_in_its_key(miniature, tmp_pat
     assert {path.name for path in entry.glob("[!.]*")} == {"4-bits-lean.safetensors", "origin.txt"}
 
 
+@pytest.mark.slow
 def test_of_two_first_calls_one_works_and_the_other_waits(quantizer, miniature, monkeypatch):
     quantizer.may_end.clear()
     monkeypatch.setattr(locks, "show", lambda *_, **__: quantizer.may_end.set())  # "Waiting ..."
@@ -81,6 +84,7 @@ def test_of_two_first_calls_one_works_and_the_other_waits(quantizer, miniature, 
     assert len(quantizer.names) == 1
 
 
+@pytest.mark.slow
 def test_the_model_that_was_unused_for_longest_makes_room(quantizer, tmp_path, monkeypatch):
     monkeypatch.setenv("GOSSAMER_CACHE_GB", "2.9e-5")  # two models
     a, b, c = (miniatures.write(tmp_path / str(size), hidden=size) for size in (8, 16, 24))

@@ -31,6 +31,7 @@ def tiny(whisper_tiny, whisper_first_call):
     return gossamer.speech.load(whisper_tiny)
 
 
+@pytest.mark.release
 def test_four_bits_are_made_once_and_mend_themselves(
     whisper_tiny, whisper_first_call, monkeypatch, capsys
 ):
@@ -54,6 +55,7 @@ def test_four_bits_are_made_once_and_mend_themselves(
     assert gossamer.load_pretrained(path, print).report == small.report
 
 
+@pytest.mark.release
 def test_float_weights_give_the_text_too(whisper_tiny, capsys):
     assert main(["transcribe", "--pretrained", whisper_tiny, "--bits=32", PATH]) == 0
     assert plain(capsys.readouterr().out) == plain(TEXT)
@@ -74,12 +76,14 @@ def test_a_language_holds_for_one_call(tiny):
         tiny.transcribe(PATH, language="Klingon")
 
 
+@pytest.mark.release
 def test_no_words_without_speech(tiny, no_speech):
     assert {name: tiny.transcribe(x, 8000).text for name, x in no_speech.items()} == dict.fromkeys(
         no_speech, ""
     )
 
 
+@pytest.mark.release
 def test_a_long_recording_that_repeats_itself_is_written_as_often(tiny, prompt):
     turn = np.pad(prompt("agent-pass"), (0, 4000))
     found = tiny.transcribe(np.tile(turn, 12), 8000)
@@ -87,6 +91,7 @@ def test_a_long_recording_that_repeats_itself_is_written_as_often(tiny, prompt):
     np.testing.assert_allclose(starts, STARTS[3] + np.arange(12) * len(turn) / 8000, atol=0.3)
 
 
+@pytest.mark.release
 def test_a_folder_goes_in_batches_with_the_same_results(
     tiny, whisper_tiny, tmp_path, capsys, monkeypatch
 ):
@@ -109,6 +114,7 @@ def test_a_folder_goes_in_batches_with_the_same_results(
     assert sizes == [3, 2]
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("whisper_first_call")
 def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, capsys):
     command = ["transcribe", "--pretrained", whisper_tiny, PATH]
@@ -120,6 +126,7 @@ def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, cap
     assert capsys.readouterr().out.replace(",", "") == TEXT.replace("pound key", "PoundKey") + "\n"
 
 
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("espeak-ng") is None, reason="espeak-ng is not installed")
 @pytest.mark.usefixtures("whisper_first_call")
 def test_another_language_is_kept_or_translated(whisper_tiny, tmp_path):
@@ -136,6 +143,7 @@ def test_another_language_is_kept_or_translated(whisper_tiny, tmp_path):
     assert "my house" in english.text.lower()
 
 
+@pytest.mark.release
 def test_alignment_and_evaluation_take_texts_as_written(
     tiny, whisper_tiny, prompt, tmp_path, capsys
 ):
@@ -210,11 +218,13 @@ def test_a_second_language_after_a_short_pause_is_kept(tiny, prompt, tmp_path):
     assert {"grande", "casa", "agent", "number"} <= set(words)
 
 
+@pytest.mark.release
 def test_a_phrase_stands_as_often_as_it_was_said(tiny, prompt):
     said = join(*[prompt("conf-full")] * 4, prompt("agent-pass"), seconds=0.6)
     assert plain(tiny.transcribe(said, 8000).text).count("conference") == 4
 
 
+@pytest.mark.release
 def test_a_prompt_sets_the_spelling_also_in_a_batch_and_if_it_is_long(tiny):
     glossary = "Our keys are the Pound Key, the Star Key and the Hash Key."
     assert "Pound Key" not in tiny.transcribe(PATH).text
@@ -233,6 +243,7 @@ def test_a_sentence_goes_on_in_the_next_piece(tiny, prompt):
     assert (alone.words[0].text, going_on.words[0].text) == ("Please", "please")
 
 
+@pytest.mark.release
 def test_speech_that_is_passed_over_is_decoded_again(tiny, prompt, monkeypatch):
     search, calls = recognizer._search.search, []
 

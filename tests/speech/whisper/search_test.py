@@ -42,6 +42,7 @@ class Table:
         return found
 
 
+@pytest.mark.slow
 def test_a_wide_beam_ranks_all_texts_of_each_window_and_one_is_greedy():
     def score(window, text):
         return sum(Table.predict(window, text[:x])[token] for x, token in enumerate((*text, END)))
@@ -70,6 +71,7 @@ def test_loops(tokens, period):
     assert _search.find_loop(tokens) == period
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_warping_finds_the_best_division(seed):
     scores = np.random.default_rng(seed).normal(size=(4, 7))

@@ -10,6 +10,7 @@ def tokens(whisper_tiny):
     return Tokens(whisper_files.open_checkpoint(whisper_tiny))
 
 
+@pytest.mark.slow
 def test_special_tokens_are_those_of_the_settings(tokens, whisper_tiny):
     settings = whisper_files.open_checkpoint(whisper_tiny).read_json("generation_config.json")
     assert {f"<|{code}|>": x for code, x in tokens.languages.items()} == settings["lang_to_id"]
@@ -17,6 +18,7 @@ def test_special_tokens_are_those_of_the_settings(tokens, whisper_tiny):
     assert tokens.language is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "number"),
     [

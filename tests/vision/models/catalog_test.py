@@ -22,7 +22,7 @@ def count(tree):
     return sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(tree))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", CATALOG)
 def test_number_of_parameters_is_that_of_the_definition(name):
     entry = CATALOG[name]
@@ -30,7 +30,7 @@ def test_number_of_parameters_is_that_of_the_definition(name):
     assert count(variables_of(network, SIDES[entry.form])["params"]) == entry.num_parameters
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", CATALOG)
 def test_a_narrow_network_trains_on_gray_images(name):
     network = models.create(name, 7, width=0.1, dtype="bfloat16")
@@ -50,7 +50,7 @@ def test_a_narrow_network_trains_on_gray_images(name):
     assert {leaf.dtype for leaf in jax.tree.leaves(variables)} == {jnp.dtype("float32")}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_training_reports_the_statistics_of_the_batch():
     network = models.create("shufflenet", 3, width=0.1)
     images = jnp.asarray(np.random.default_rng(0).normal(size=(4, 8, 8, 1)), jnp.float32)
@@ -67,7 +67,7 @@ def test_training_reports_the_statistics_of_the_batch():
     np.testing.assert_allclose(first["var"], outputs.var((0, 1, 2)), rtol=1e-5)  # a sum of 256
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_evaluation_is_the_same_for_each_image():
     network = models.create("resnet18", 3, width=0.1)
     images = jnp.asarray(np.random.default_rng(0).normal(size=(4, 8, 8, 1)), jnp.float32)

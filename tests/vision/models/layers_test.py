@@ -22,6 +22,7 @@ def windows(x, size, stride, padding, fill, reduce):
     return y
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("size", "stride", "padding"), [(2, 2, 0), (3, 2, 1), (3, 1, 1), (3, 2, 0)]
 )
@@ -33,6 +34,7 @@ def test_pooling(size, stride, padding):
     np.testing.assert_allclose(mean_pool(jnp.asarray(x), size, stride, padding), mean, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_gradient_of_the_largest_goes_to_its_place():
     x = draw(1, 4, 4, 1)
     gradient = jax.grad(lambda x: jnp.sum(max_pool(x, 2, 2)))(jnp.asarray(x))
@@ -40,7 +42,7 @@ def test_gradient_of_the_largest_goes_to_its_place():
     np.testing.assert_array_equal(gradient, x == largest)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("side", [2, 7, 9])
 def test_adaptive_mean(side):
     x = draw(2, side, side, 3)
@@ -62,6 +64,7 @@ class Drop(nn.Module):
         return Layers(Options(), self.train).drop(self, x, 0.25, whole=self.whole)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("whole", [False, True])
 def test_dropout(whole):
     x = jnp.ones((400, 5, 1, 4))

@@ -36,7 +36,6 @@ def resnet():
     return network, jax.jit(network.init)(jax.random.key(0), images)
 
 
-@pytest.mark.slow
 def test_round_trip(resnet):
     _, variables = resnet
     state = state_of(variables) | {"bn1.num_batches_tracked": np.array(3)}

@@ -159,6 +159,7 @@ def kernel_operands(function, *inputs):
     return "".join(line for line in lines if calls.ATTENTION in line)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("name", RECOGNIZED)
 def test_attention_enters_the_kernel_and_gives_the_same(name):
     function, inputs = RECOGNIZED[name], (QUERY, KEY, VALUE, MASK)
@@ -168,17 +169,20 @@ def test_attention_enters_the_kernel_and_gives_the_same(name):
     np.testing.assert_allclose(lowered.compile()(*inputs), jax.jit(function)(*inputs), atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LEFT_ALONE)
 def test_what_is_not_surely_attention_is_left_alone(name):
     assert not kernel_operands(deploy(LEFT_ALONE[name]), QUERY, KEY, VALUE, MASK)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(jax.__version_info__ >= (0, 12), reason="every softmax is of this kind")
 def test_the_softmax_with_a_derivative_of_its_own_enters_the_kernel():
     with jax.softmax_custom_jvp(True):
         assert kernel_operands(deploy(by_jax), QUERY, KEY, VALUE, MASK)
 
 
+@pytest.mark.slow
 def test_the_option_and_policies_leave_attention_alone():
     inputs = QUERY, KEY, VALUE, MASK
     assert not kernel_operands(deploy(by_jax, native_attention=False), *inputs)
@@ -186,12 +190,14 @@ def test_the_option_and_policies_leave_attention_alone():
     assert not kernel_operands(network.apply, {}, {}, *inputs)
 
 
+@pytest.mark.slow
 def test_masks_and_repeated_keys_reach_the_kernel_unexpanded():
     call = kernel_operands(deploy(repeated_keys), QUERY, KEY, VALUE, MASK[:, :, :1])
     assert "tensor<2x37x2x1x40xf32>" in call
     assert "tensor<2x1x1x1x37xi1>" in call
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "shape", "axis"),
     [
@@ -214,6 +220,7 @@ def test_the_handler_refuses_arrays_that_do_not_fit(place, shape, axis):
         call(*arrays, **axes, is_shifted=True).block_until_ready()
 
 
+@pytest.mark.slow
 def test_gelu_beside_attention_is_computed_by_erf():
     def layer(*inputs):
         mixed = 4 * written(masked)(*inputs)
@@ -227,6 +234,7 @@ def test_gelu_beside_attention_is_computed_by_erf():
     np.testing.assert_allclose(lowered.compile()(*inputs), jax.jit(layer)(*inputs), atol=1e-5)
 
 
+@pytest.mark.slow
 def test_bfloat16_is_computed_in_float32():
     halves = [jnp.asarray(x, jnp.bfloat16) for x in (QUERY, KEY, VALUE)]
     found = jax.jit(deploy(by_jax))(*halves, MASK)
@@ -235,6 +243,7 @@ def test_bfloat16_is_computed_in_float32():
     np.testing.assert_allclose(np.float32(found), expected, rtol=2**-8, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_a_row_does_not_depend_on_its_batch():
     function = deploy(written(masked))
     together = jax.jit(function)(QUERY, KEY, VALUE, MASK)
@@ -242,6 +251,7 @@ def test_a_row_does_not_depend_on_its_batch():
     np.testing.assert_array_equal(together[1:], alone)
 
 
+@pytest.mark.slow
 def test_attention_is_mapped_differentiated_and_left_to_xla_elsewhere():
     def loss(function, queries):
         return jnp.sum(jax.vmap(lambda q: function(q, KEY, VALUE, MASK))(queries) ** 2)
@@ -255,6 +265,7 @@ def test_attention_is_mapped_differentiated_and_left_to_xla_elsewhere():
     assert calls.ATTENTION not in exported.mlir_module()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stored", ["bias", "memory"])
 def test_a_stored_weight_may_be_a_bias_but_stays_in_codes_as_keys(stored):
     def function(params, x):

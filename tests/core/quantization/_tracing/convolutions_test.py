@@ -71,6 +71,7 @@ CASES = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("channels", "method"), [(64, "pixels"), (13, "patches")])
 @pytest.mark.parametrize(("case", "bits"), [*zip(CASES, (4, 8, 8), strict=True)])
 def test_any_geometry_with_and_without_kernels(case, bits, channels, method, monkeypatch):
@@ -89,6 +90,7 @@ def test_any_geometry_with_and_without_kernels(case, bits, channels, method, mon
         assert error(deployed(function)(stored, x), found) < 5e-4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "method"),
     [
@@ -108,6 +110,7 @@ def test_the_method_follows_from_the_shape(shape, method):
     assert [candidate.convolution for candidate in found.values()] == [method]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("channels", "method"), [(32, "pixels"), (5, "patches")])
 def test_images_do_not_depend_on_their_batch(channels, method):
     kernel, x = draw(3, 3, channels, 32), draw(3, 20, 20, channels)
@@ -122,6 +125,7 @@ def test_images_do_not_depend_on_their_batch(channels, method):
     np.testing.assert_array_equal(together, jax.vmap(run, (0, None))(twice, x)[1])
 
 
+@pytest.mark.slow
 def test_gradients_pass_the_rounding_and_keep_taps_alike():
     kernel, x = draw(3, 3, 32, 32), draw(1, 5, 5, 32)
     stored = store(convolve, kernel, x, 8)
@@ -140,6 +144,7 @@ def test_gradients_pass_the_rounding_and_keep_taps_alike():
     assert max(map(error, found, expected)) < 1e-5
 
 
+@pytest.mark.slow
 def test_layers_of_a_scan_and_other_platforms():
     def function(kernels, x):
         return jax.lax.scan(lambda x, kernel: (convolve(kernel, x), None), x, kernels)[0]
@@ -154,6 +159,7 @@ def test_layers_of_a_scan_and_other_platforms():
     assert (calls.CONVOLUTION in run.lower(stored, x).as_text()) == calls.register()
 
 
+@pytest.mark.slow
 def test_a_part_of_a_kernel_is_convolved_in_float():
     def part(kernel, x):
         return convolve(kernel[:2, :, :, 3:], x)
@@ -164,6 +170,7 @@ def test_a_part_of_a_kernel_is_convolved_in_float():
     assert store(part, kernel, x, 8).convolution == "float"
 
 
+@pytest.mark.release
 def test_reports_and_files_tell_what_runs_in_float(tmp_path):
     def function(params, x):
         return convolve(params["narrow"], convolve(params["wide"], x))
@@ -193,6 +200,7 @@ def test_reports_and_files_tell_what_runs_in_float(tmp_path):
     assert 0 < error(jax.jit(loaded.apply)(loaded.params, x), expected) < 0.02
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not calls.register(), reason="no C++ compiler was there")
 @pytest.mark.parametrize(
     "change",

@@ -84,6 +84,7 @@ LOOKUPS = {
 }
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("name", [*PROGRAMS, *LOOKUPS])
 def test_whole_numbers_give_what_they_gave(name):
     function, *shapes = (PROGRAMS | LOOKUPS)[name]
@@ -98,6 +99,7 @@ def test_whole_numbers_give_what_they_gave(name):
         assert float_share(products) == 0
 
 
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize(
     "name", ["split", "frozen", "scan", "chosen experts", "ragged", "flipped", "positions"]
 )
@@ -113,6 +115,7 @@ def test_gradients_are_those_of_the_program(name):
     chex.assert_trees_all_equal(found, gradients(function))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["convolution", "flipped"])
 def test_each_patch_of_a_convolution_may_have_a_scale(name):
     function, *shapes = PROGRAMS[name]
@@ -122,6 +125,7 @@ def test_each_patch_of_a_convolution_may_have_a_scale(name):
     assert 0 < np.linalg.norm(found - expected) < np.linalg.norm(expected) / 127
 
 
+@pytest.mark.slow
 def test_a_checkpoint_keeps_nothing_more():
     def kept(function):
         residuals = jax.eval_shape(lambda w: jax.vjp(function, w)[1], whole(4, 4))
@@ -132,6 +136,7 @@ def test_a_checkpoint_keeps_nothing_more():
     assert kept(lambda w: network.apply(w, {}, x)) < 1.1 * kept(lambda w: function(w, x))
 
 
+@pytest.mark.slow
 def test_stacked_layers_have_scales_and_clips_of_their_own():
     def function(w, x):
         return jax.lax.scan(lambda x, w: (x @ w, None), x, w)[0]

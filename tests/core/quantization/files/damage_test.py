@@ -70,6 +70,7 @@ def refuse(folder, capsys):
     return printed.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DAMAGE)
 def test_shapes_are_held_to_the_header(name, tmp_path, capsys):
     source, change = DAMAGE[name]
@@ -79,6 +80,7 @@ def test_shapes_are_held_to_the_header(name, tmp_path, capsys):
         (recognizer if source == PROMPTS else hybrid).load(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [flip, replace("vocabulary", '"a", "b"', '"b", "a"')])
 def test_the_checksum_sees_what_shapes_do_not(change, tmp_path, capsys):
     damage(tmp_path, PROMPTS, change, has_checksum=True)

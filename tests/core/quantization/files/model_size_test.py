@@ -15,6 +15,7 @@ from gossamer.core.quantization.quantizers import max_abs, sawb_plus
 from gossamer.core.quantization.tensor import Quantized
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("bits", "shape"),
     [(bits, (5, 3)) for bits in range(2, 9)] + [(3, (7,)), (4, (64, 8)), (4, (2, 9, 4))],
@@ -29,6 +30,7 @@ def test_bytes_are_those_of_pack(bits, shape):
     assert (found.bits, found.float_bytes, found.shape) == (width, 4 * math.prod(shape), shape)
 
 
+@pytest.mark.slow
 def test_every_element_of_a_scale_counts():
     codes = jax.eval_shape(lambda: sawb_plus(4, CHANNEL).codes({}, jnp.ones((64, 8))))
     report = compression_report([codes, jnp.ones((3,)), jax.ShapeDtypeStruct((), jnp.float32)])
@@ -38,11 +40,13 @@ def test_every_element_of_a_scale_counts():
     assert report.ratio == report.float_bytes / report.packed_bytes
 
 
+@pytest.mark.slow
 def test_a_matrix_is_almost_eight_times_smaller():
     codes = jax.eval_shape(lambda: sawb_plus(4, gates(4)).codes({}, jnp.ones((256, 64))))
     assert compression_report(codes).ratio == 4 * 256 / (256 / 2 + 4)  # 7.76
 
 
+@pytest.mark.slow
 def test_codes_beyond_the_range_of_their_bits_take_more():
     codes = np.array([[15], [0], [3]])  # of asymmetric clips, in 4 bits without a sign
     (found,) = compression_report(Quantized(codes, np.ones(()), 4, 15)).tensors
@@ -54,6 +58,7 @@ def test_codes_beyond_the_range_of_their_bits_take_more():
 # Text.
 
 
+@pytest.mark.slow
 def test_table_of_a_compression():
     kernel = Quantized(np.zeros((64, 32), np.int8), np.ones(()), 4, 7)
     codes = {"kernel": kernel, "bias": jnp.ones((32,))}

@@ -42,6 +42,7 @@ def nnx_module():
     return lambda params, x: nnx.merge(graph, params)(x), params
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("make", [linen, equinox_module, nnx_module])
 def test_files_hold_the_whole_network(make, tmp_path):
     function, params = make()
@@ -55,6 +56,7 @@ def test_files_hold_the_whole_network(make, tmp_path):
     np.testing.assert_array_equal(network.apply(*found, x), network.apply(packed, clips, x))
 
 
+@pytest.mark.slow
 def test_another_network_is_refused(tmp_path):
     function, params = linen()
     x = jnp.ones((1, 4))
@@ -72,6 +74,7 @@ def dense(params, x):
     return x @ params["w"]
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("quantizer", "bits"), [(pact_plus(4, groups(64)), 5), (pact_plus(4), 4.2), (max_abs(2), 2.2)]
 )
@@ -85,6 +88,7 @@ def test_codes_take_their_bits(quantizer, bits, tmp_path):
     np.testing.assert_array_equal(found, network.apply(params, clips, x))
 
 
+@pytest.mark.slow
 def test_other_parameters_keep_their_type(tmp_path):
     params = {"table": draw(500, 8, dtype=jnp.bfloat16), "seed": jnp.int32(2**30 + 1)}
     save(tmp_path / "network", params, {})
@@ -92,6 +96,7 @@ def test_other_parameters_keep_their_type(tmp_path):
     chex.assert_trees_all_equal(load(tmp_path / "network", params)[0], params)
 
 
+@pytest.mark.slow
 def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):
     params, x, weights = {"w": draw(8, 4)}, draw(9, 8), (("w", max_abs(4)),)
     network = quantize(dense, Policy(weights, ((".*", pact_plus(4)),)))
@@ -104,6 +109,7 @@ def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):
         quantize(dense, Policy(weights, ((".*", pact_plus(8)),))).apply(*loaded, x)
 
 
+@pytest.mark.slow
 def test_no_flipped_bit_goes_unnoticed(tmp_path):
     params, path = {"w": draw(8, 4)}, tmp_path / "network"
     save(path, quantize(dense, Policy((("w", max_abs(4)),))).deploy(params, {}, draw(1, 8)), {})

@@ -36,6 +36,7 @@ def draw_codes(bits, shape, *, dtype=np.int8):
     return Quantized(jnp.asarray(codes, dtype), jnp.asarray(scale), bits, 2 ** (bits - 1))
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("bits", [2, 3, 4, 8])
 def test_codes_come_back_bit_for_bit(bits):
     layers = {f"layer_{i}": {"kernel": draw_codes(bits, s)} for i, s in enumerate(SHAPES)}
@@ -55,6 +56,7 @@ def test_codes_come_back_bit_for_bit(bits):
         }
 
 
+@pytest.mark.slow
 def test_codes_of_training_come_back_as_int8():
     codes = draw_codes(4, (3, 7), dtype=np.float32)
     found = unpack_tree(*pack_tree({"kernel": codes}))["kernel"]
@@ -62,6 +64,7 @@ def test_codes_of_training_come_back_as_int8():
     np.testing.assert_array_equal(found.codes, codes.codes)
 
 
+@pytest.mark.slow
 def test_numbers_are_halved():
     tree = {"params": {"output": {"bias": jnp.array([1.5, -1 / 3])}}}
     tensors, table = pack_tree(tree)
@@ -73,6 +76,7 @@ def test_numbers_are_halved():
     assert found["params"]["output"]["bias"].dtype == jnp.float32
 
 
+@pytest.mark.slow
 def test_numbers_beside_codes_keep_their_bits():
     tree = {
         "params": {"output": {"kernel": draw_codes(4, (3, 2)), "bias": jnp.array([1.5, -1 / 3])}},
@@ -81,6 +85,7 @@ def test_numbers_beside_codes_keep_their_bits():
     chex.assert_trees_all_equal(unpack_tree(*pack_tree(tree)), tree)
 
 
+@pytest.mark.slow
 def test_an_asymmetric_range_takes_the_width_that_holds_it():
     codes = jnp.arange(15, dtype=jnp.int8).reshape(5, 3)  # 4 bits, all on one side of zero
     tree = {"kernel": Quantized(codes, jnp.float32(0.5), 4, 15)}
@@ -90,6 +95,7 @@ def test_an_asymmetric_range_takes_the_width_that_holds_it():
     chex.assert_trees_all_equal(unpack_tree(tensors, table), tree)
 
 
+@pytest.mark.slow
 def test_codes_that_do_not_fit_are_refused():
     codes = jnp.array([[0.0, 255.0]])
     with pytest.raises(ValueError, match="`output/kernel` must have codes that fit 8 bits"):
@@ -100,6 +106,7 @@ def test_codes_that_do_not_fit_are_refused():
         pack_tree({"kernel": Quantized(jnp.array([[0, 0.5]]), jnp.float32(1), 4, 7)})
 
 
+@pytest.mark.slow
 def test_a_file_takes_half_a_byte_for_each_code(tmp_path):
     codes = draw_codes(4, (2, 240, 64))
     tensors, table = pack_tree({"params": {"encoder_1": {"kernel": codes}}})
@@ -113,6 +120,7 @@ def test_a_file_takes_half_a_byte_for_each_code(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_recognizer_and_language_models_of_the_paper_shrink_as_in_the_paper():
     """7.6 times in arXiv:2206.07882; the auxiliary head is not used in recognition."""
     policy = named_policy("int4_paper")
@@ -138,6 +146,7 @@ def test_recognizer_and_language_models_of_the_paper_shrink_as_in_the_paper():
     assert all(x.bits == 4 for x in report.tensors if x.path.endswith(("kernel", "recurrent")))
 
 
+@pytest.mark.slow
 def test_a_file_tells_its_format(tmp_path):
     path = tmp_path / "codes.safetensors"
     assert read_format(path) is None
@@ -152,6 +161,7 @@ def test_a_missing_file_is_one_line_with_what_makes_it(tmp_path):
         read(tmp_path / "missing", ["mine-1"], "model", "train it", lambda *_: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [4, 8])
 def test_transposed_arrays_keep_their_order(tmp_path, bits):
     numbers = np.arange(6, dtype=np.float32).reshape(2, 3).T

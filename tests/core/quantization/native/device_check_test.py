@@ -23,6 +23,7 @@ def check_of(kernel):
     return DeviceCheck(kernel, few_rows.multiply_unpacked, jax.devices()[0])
 
 
+@pytest.mark.release
 def test_a_right_kernel_passes_once_for_each_shape_even_while_tracing():
     tried = []
 
@@ -37,6 +38,7 @@ def test_a_right_kernel_passes_once_for_each_shape_even_while_tracing():
     assert tried == [2, 1]
 
 
+@pytest.mark.slow
 def test_a_stack_is_checked_by_two_of_its_matrices():
     shapes, format = shapes_and_format(1)
     lines, steps = jax.tree.map(
@@ -51,6 +53,7 @@ def one_wrong_code(operands, format):
     return KERNEL(operands._replace(lines=lines), format)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kernel", "message"),
     [

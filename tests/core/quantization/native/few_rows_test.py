@@ -53,11 +53,13 @@ def has_kernel(function, *arguments, platform="tpu"):
     return KERNELS[platform] in traced.lower(lowering_platforms=(platform,)).as_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("platform", KERNELS)
 def test_few_rows_get_the_kernel(params, platform):
     assert has_kernel(deployed(product), params, rows(2).astype(jnp.bfloat16), platform=platform)
 
 
+@pytest.mark.slow
 def test_rows_are_counted_after_vmap(params):
     mapped = jax.vmap(deployed(product), (None, 0))
     assert has_kernel(mapped, params, rows(16, 2))
@@ -65,6 +67,7 @@ def test_rows_are_counted_after_vmap(params):
     assert not has_kernel(deployed(product), params, rows(33))
 
 
+@pytest.mark.slow
 def test_sharded_and_exported_programs_have_no_kernel(params, monkeypatch):
     function, x = jax.jit(deployed(product)), rows(2)
     sharding = jax.NamedSharding(jax.sharding.Mesh(jax.devices()[:2], "rows"), jax.P("rows"))
@@ -88,12 +91,14 @@ def pretend_device(monkeypatch):
     few_rows._check_of.cache_clear()
 
 
+@pytest.mark.slow
 def test_a_kernel_that_fails_on_the_device_is_left_out(params, pretend_device):
     pretend_device(jax.devices()[0])  # a CPU compiles no kernel
     with pytest.warns(UserWarning, match="does not compile"):
         assert not has_kernel(deployed(product), params, rows(2))
 
 
+@pytest.mark.slow
 def test_an_older_gpu_is_not_tried(params, pretend_device):
     pretend_device(types.SimpleNamespace(compute_capability="8.9"))
     assert not has_kernel(deployed(product), params, rows(2), platform="cuda")
@@ -111,7 +116,7 @@ def over_weights(function):
     return mapped
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("apply", "transform", "shape"),
     [
@@ -142,7 +147,7 @@ def test_transformations_keep_kernel_and_results(apply, transform, shape, monkey
     chex.assert_trees_all_close(actual, expected, rtol=1e-4, atol=1e-3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_cpu_does_not_import_pallas():
     script = """
 import sys, jax, numpy as np

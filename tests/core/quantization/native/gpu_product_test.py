@@ -18,6 +18,7 @@ def multiply(monkeypatch):
     return lambda x, format: jax.jit(functools.partial(gpu_product.multiply, format=format))(x)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "sizes",  # matrices, rows, inputs, outputs, bits, rotation
     [

@@ -30,6 +30,7 @@ def kind(request, monkeypatch):
     return request.param
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.usefixtures("kind")
 @pytest.mark.parametrize(("bits", "inputs"), [(4, 70), (8, 70), (8, 2100)])
 def test_products_have_the_same_bits(bits, inputs):
@@ -39,6 +40,7 @@ def test_products_have_the_same_bits(bits, inputs):
     np.testing.assert_array_equal(found, jax.jit(matmul)(x, w))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("kind")
 def test_what_is_no_number_stays_so():
     """In its row alone."""
@@ -49,6 +51,7 @@ def test_what_is_no_number_stays_so():
     np.testing.assert_array_equal(found[::2], matmul(x, w)[::2])
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("kind")
 def test_rows_are_mapped_over():
     w, x = weight(4, 20, 33), rows(5, 2, 20)
@@ -58,7 +61,7 @@ def test_rows_are_mapped_over():
     np.testing.assert_array_equal(matmul(x, pack(several)), matmul(x, several))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("bits", [2, 4, 8])
 def test_codes_are_read_as_from_an_array(bits):
     w = weight(bits, 3, 21, 35)
@@ -74,11 +77,13 @@ def test_codes_are_read_as_from_an_array(bits):
     )
 
 
+@pytest.mark.slow
 def test_vectors_are_not_packed():
     tree = {"vector": Quantized(jnp.ones(4, jnp.int8), jnp.ones([])), "number": 1.0}
     assert pack(tree) == tree
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("kind")
 def test_groups_and_floats_meet_packed_codes():
     scale = jnp.asarray(np.random.default_rng(0).uniform(0.1, 0.2, (3, 40)), jnp.float32)
@@ -91,6 +96,7 @@ def test_groups_and_floats_meet_packed_codes():
     np.testing.assert_allclose(found[0], dequantize(w).sum(1), atol=1e-5)
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("kind")
 def test_steps_multiply_their_groups():
     codes = np.random.default_rng(0).integers(-8, 8, (2, 64, 37))
@@ -102,6 +108,7 @@ def test_steps_multiply_their_groups():
     np.testing.assert_array_equal(packed.multiply(x, 64), np.int64(x) @ whole)
 
 
+@pytest.mark.slow
 def test_arrays_that_do_not_fit_are_not_read():
     if not calls.register():
         pytest.skip("no C++ compiler was there")

@@ -11,6 +11,7 @@ from gossamer.core.quantization.native import tpu_product
 from . import few_rows_cases as cases
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "sizes",  # matrices, rows, inputs, outputs, bits, rotation
     [(2, 3, 4128, 270, 4, 32), (1, 32, 128, 17, 8, 128), (1, 1, 32, 1, 4, 1)],

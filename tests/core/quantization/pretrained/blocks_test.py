@@ -65,6 +65,7 @@ def call(block, weights, inputs):
     return block(weights, inputs)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("function", "params"), [(listed, LISTED), (scanned, STACKED), (indexed, STACKED)]
 )
@@ -79,6 +80,7 @@ def test_layers_are_cut_at_the_residual_stream_and_compiled_once(function, param
     assert len(cut._by_program) == 2 * 2  # kinds of blocks, and shapes
 
 
+@pytest.mark.slow
 def test_what_is_computed_early_and_used_late_does_not_pile_up():
     def decode(params, x):
         memories = [x @ weights["k"] for weights in params]
@@ -93,6 +95,7 @@ def test_what_is_computed_early_and_used_late_does_not_pile_up():
     )
 
 
+@pytest.mark.slow
 def test_a_function_with_effects_stays_whole():
     def count(params, x):
         total = jax.new_ref(jnp.zeros_like(x))
@@ -105,6 +108,7 @@ def test_a_function_with_effects_stays_whole():
     np.testing.assert_allclose(run_blocks(cut, BATCHES[0]), count(LISTED, *BATCHES[0]), atol=1e-5)
 
 
+@pytest.mark.slow
 def test_gram_matrices_are_those_of_the_inputs_and_shared_by_equal_ones(monkeypatch):
     monkeypatch.setattr(_grams, "_PANEL", 20)
     for batches in (BATCHES[:2], BATCHES):
@@ -119,6 +123,7 @@ def test_gram_matrices_are_those_of_the_inputs_and_shared_by_equal_ones(monkeypa
             assert grams[Part("q", 0)] is grams[Part("k", 0)] is grams[Part("v", 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimized_code")
 def test_panels_of_a_wide_gram_matrix_are_joined():
     x = draw(8, 2048)
@@ -127,6 +132,7 @@ def test_panels_of_a_wide_gram_matrix_are_joined():
     np.testing.assert_allclose(_grams._join_panels(panels)[0], gram, atol=1e-5)
 
 
+@pytest.mark.release
 def test_an_interrupted_call_goes_on_with_the_same_result(tmp_path, monkeypatch):
     def quantize(params, **options):
         rounded.clear()
@@ -173,7 +179,7 @@ print(1024 * int(peak), small.report.bytes, small.report.float_bytes)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="reads the peak of memory from /proc")
 def test_ten_times_the_layers_take_no_memory_but_for_the_result(tmp_path):
     def measure(layers):

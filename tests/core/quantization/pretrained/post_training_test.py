@@ -68,7 +68,7 @@ def divergence(network, tokens):
     return float(np.mean(np.sum(np.exp(p) * (p - q), axis=-1)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_report_is_true(small):
     assert small.report.bits == {"layers/w": 4, "table": 4}
     assert small.report.bytes == sum(x.nbytes for x in jax.tree.leaves(small.params))
@@ -78,6 +78,7 @@ def test_the_report_is_true(small):
     assert str(large).startswith("22.7 MB of 1,618, ")
 
 
+@pytest.mark.release
 def test_outliers_and_correlations_cost_less_than_with_nearest_codes():
     w = (0.1 * draw(200, 16)).at[7].set(5.0)
     x = (draw(900, 20, seed=1) @ draw(20, 200, seed=2) / 4).at[:, 7].set(30.0)
@@ -88,7 +89,7 @@ def test_outliers_and_correlations_cost_less_than_with_nearest_codes():
     assert found.report.divergence == pytest.approx(ours**2, rel=1e-2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_xla_gives_what_the_machine_code_gives(small, monkeypatch):
     """But for a few inputs that fall on the other side of a code's edge."""
     expected = jax.jit(small.apply)(small.params, BATCHES[0])
@@ -100,6 +101,7 @@ def test_xla_gives_what_the_machine_code_gives(small, monkeypatch):
     assert error(found, expected) < 1e-3
 
 
+@pytest.mark.release
 def test_accelerators_multiply_bytes(small):
     traced = jax.jit(small.apply).trace(small.params, BATCHES[0])
     text = traced.lower(lowering_platforms=("cuda",)).as_text()
@@ -107,6 +109,7 @@ def test_accelerators_multiply_bytes(small):
     assert "custom_call" not in text
 
 
+@pytest.mark.release
 def test_other_functions_take_the_same_parameters(small):
     rows = deployed(lambda params, tokens: params["table"][tokens])(small.params, np.arange(150))
     assert rows.dtype == jnp.bfloat16
@@ -121,6 +124,7 @@ def test_a_file_needs_nothing_but_the_function(small, tmp_path):
     chex.assert_trees_all_equal(found.params, small.params)
 
 
+@pytest.mark.release
 def test_a_budget_goes_to_the_weight_that_matters(tmp_path):
     def function(params, x):
         return jnp.tanh(x @ params["a"]) / 100 + jnp.tanh(x @ params["b"])
@@ -136,6 +140,7 @@ def test_a_budget_goes_to_the_weight_that_matters(tmp_path):
         quietly(function, params, batches, max_bytes=9000)
 
 
+@pytest.mark.release
 def test_costs_are_the_divergence_of_each_weight_alone(monkeypatch):
     params, batches, costs = {"w": draw(64, 256) / 8}, [(x,) for x in draw(7, 100, 64)], {}
     monkeypatch.setattr(_budget, "choose_for_eight_bits", lambda x, *_: costs.update(x) or ())
@@ -145,6 +150,7 @@ def test_costs_are_the_divergence_of_each_weight_alone(monkeypatch):
         assert costs["w"] == pytest.approx(found.report.divergence, rel=0.2)
 
 
+@pytest.mark.slow
 def test_layers_in_a_loop_without_gradients():
     def function(params, x):
         def step(state):
@@ -158,6 +164,7 @@ def test_layers_in_a_loop_without_gradients():
         assert 1e-3 < quietly(function, params, batches, logits=False).report.divergence < 0.03
 
 
+@pytest.mark.release
 def test_convolutions_of_flax_and_modules_of_equinox(key, tmp_path):
     network = nn.Sequential(
         [nn.Conv(24, (3, 3)), nn.relu, nn.Conv(24, (7, 7), feature_group_count=24)]
@@ -185,6 +192,7 @@ def test_convolutions_of_flax_and_modules_of_equinox(key, tmp_path):
     assert 0.05 < error(loaded.apply(loaded.params, x, 1.0), function(params, x, 1.0)) < 0.2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
@@ -206,7 +214,7 @@ def test_bad_input_is_told(changes, message):
         quietly(**arguments | changes)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize(
     "learners", [None, LearnersConfig(2, engine="shard_map"), LearnersConfig(2, engine="threads")]
 )
@@ -228,6 +236,7 @@ def test_training_comes_nearer(small, learners, tmp_path):
             distill(small, PARAMS | {"gain": jnp.ones(3)}, BATCHES, tmp_path / "other")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_sharded_weights_stay_so(kind):
     params, batches = {"w": draw(32, 128)}, list(draw(2, 50, 32))

@@ -2,6 +2,7 @@
 
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.core.quantization import quantize_pretrained
 from gossamer.core.quantization.pretrained import post_training
@@ -32,6 +33,7 @@ def test_a_miniature_gets_the_codes_and_the_layout_of_this_number():
     assert layout == (1, {"table": 4, "first": 4, "second": 4}, 10_752)
 
 
+@pytest.mark.slow
 def test_blocks_of_another_quantizer_are_not_resumed(tmp_path, monkeypatch):
     quantize(checkpoints=tmp_path)
     blocks = len([*tmp_path.iterdir()])

@@ -50,6 +50,7 @@ def error(found, right):
     return np.sum((np.asarray(found) - right) ** 2) / np.sum(np.square(right))
 
 
+@pytest.mark.release
 def test_a_file_gives_embeddings_without_its_model_and_without_onnx(tmp_path, capsys):
     folder = onnx_models.write_text_model(tmp_path / "model")
     modules = [{"type": f"models.{x}", "path": x} for x in ("Transformer", "Pooling", "Normalize")]
@@ -88,6 +89,7 @@ def test_a_file_gives_embeddings_without_its_model_and_without_onnx(tmp_path, ca
         gossamer.load_pretrained("small.safetensors")
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("answer", ["text", "tokens", "score"])
 def test_classifiers_give_labels_and_rerankers_scores(answer, tmp_path):
     folder = onnx_models.write_text_model(tmp_path / "model", answer)
@@ -105,6 +107,7 @@ def test_classifiers_give_labels_and_rerankers_scores(answer, tmp_path):
     assert model.classify(texts) == labels
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bits", ["4", "8"])
 def test_onnx_runtime_gets_the_very_weights(bits, tmp_path):
     folder = onnx_models.write_text_model(tmp_path / "model")
@@ -119,6 +122,7 @@ def test_onnx_runtime_gets_the_very_weights(bits, tmp_path):
     np.testing.assert_allclose(found, ours, atol=1e-4)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("bits", ["4", "8"])
 def test_both_kinds_of_integer_products_follow_gossamer(bits, tmp_path):
     path = onnx_models.write_perceptron(tmp_path / "model.onnx")
@@ -133,6 +137,7 @@ def test_both_kinds_of_integer_products_follow_gossamer(bits, tmp_path):
         assert error(found, ours) < 2e-3  # Each rounds its inputs to bytes in a way of its own.
 
 
+@pytest.mark.release
 def test_images_and_convolutions(tmp_path):
     folder, photos = tmp_path / "model", tmp_path / "photos"
     config = {
@@ -174,6 +179,7 @@ def test_a_bare_file_takes_arrays(tmp_path, capsys):
     assert error(gossamer.load_pretrained("small.safetensors")(rows), apply(params, rows)) < 0.03
 
 
+@pytest.mark.slow
 def test_calibration_sees_no_padding_and_every_closing_token(tmp_path):
     source = _sources.open_source(str(onnx_models.write_text_model(tmp_path / "model")))
     (tmp_path / "texts.txt").write_text("\n".join(draw_texts(300, range(1, 30))))
@@ -184,6 +190,7 @@ def test_calibration_sees_no_padding_and_every_closing_token(tmp_path):
         assert (batch["input_ids"][:, -1] == 2).all()
 
 
+@pytest.mark.slow
 def test_bad_input_gets_one_line_and_leaves_no_file(tmp_path, capsys, monkeypatch):
     def refused(words, model, samples, output="small.onnx"):
         assert quantize(model, samples, output) == 2

@@ -11,7 +11,7 @@ from gossamer.physics.excitons.line_shapes import Profile
 from . import simulated
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_spectra_between_anchors_and_rungs():
     exact, splitting = simulated.solve()
     shown = simulated.ENERGY > 1770
@@ -30,6 +30,7 @@ def test_spectra_between_anchors_and_rungs():
     assert np.abs(fine).max() < min(0.05, np.abs(coarse).max() / 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("row", "name"), [(1, "screening"), (2, "p_shift")])
 def test_slopes_are_differences_of_resolvents(row, name):
     anchor, step, z = poles.Anchor(simulated.BASIS, 0.9, 0.005), 1e-5, -0.17 + 0.01j

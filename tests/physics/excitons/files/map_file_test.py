@@ -52,6 +52,7 @@ SAVED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", SAVED)
 def test_ways_of_saving(tmp_path, way):
     found = load(tmp_path, SAVED[way])
@@ -60,6 +61,7 @@ def test_ways_of_saving(tmp_path, way):
     np.testing.assert_allclose(found.current, CURRENT, atol=1e-12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
 def test_encodings(tmp_path, encoding):
     found = load(tmp_path, "bias (V);energy (eV);I (µA)\n" + lines(POINTS, ";"), encoding)
@@ -94,6 +96,7 @@ def test_options_say_what_the_file_does_not(tmp_path):
         np.testing.assert_array_equal(load(tmp_path, text, column=column).current, CURRENT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "match"),
     [

@@ -48,6 +48,7 @@ def save(tmp_path):
     return write
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encode", ENCODINGS)
 @pytest.mark.parametrize("text", SAVED_LINES)
 def test_lines(save, text, encode):
@@ -57,6 +58,7 @@ def test_lines(save, text, encode):
         np.testing.assert_allclose(line[1:], expected[1:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encode", ENCODINGS)
 @pytest.mark.parametrize("text", SAVED_SPECTRA)
 def test_a_spectrum(save, text, encode):
@@ -90,6 +92,7 @@ def test_thousands_are_told_by_the_unit(save):
         assert line.photon_energy == 1723
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "match"),
     [
@@ -123,6 +126,7 @@ def test_options_settle_doubts(save):
         assert spectrum.values[0] == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "match"),
     [
@@ -141,6 +145,7 @@ def test_no_damaged_row_vanishes(save, text, match):
         measured_file.read(save(text))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

@@ -22,6 +22,7 @@ def write(texts):
     return [*map(Path, texts)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "wanted"),
     [
@@ -66,6 +67,7 @@ def test_each_spectrum_may_have_its_own_energies():
         read_spectra("a.csv", column="3")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "at", "message"),
     [

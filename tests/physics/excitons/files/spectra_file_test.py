@@ -29,6 +29,7 @@ def test_the_reference_may_be_a_column(divide):
     np.testing.assert_allclose(found.spectra[0].values, [0.5, -0.25])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("reference", "match"),
     [

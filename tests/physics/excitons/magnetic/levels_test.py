@@ -20,6 +20,7 @@ def _(float64):
     pass
 
 
+@pytest.mark.slow
 def test_hydrogen_in_a_weak_field():
     """Perturbation of exp(-2 r) by b^2 r^2 / 8 with polynomials: 3/64 b^2 - 159/65536 b^4."""
     field = np.array([0.1, 0.2])
@@ -33,6 +34,7 @@ def test_hydrogen_in_a_weak_field():
     assert coefficient == pytest.approx(3 / 64, rel=1e-6)
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize(("state", "field", "energy"), [("2s", 4.0, 4.0), ("3p", 4 / 3, 2.0)])
 def test_hydrogen_in_fields_with_a_closed_solution(state, field, energy):
     """r^m (1 - 2 r / (2 m + 1)) exp(-b r^2 / 4) solves it if b = 4 / (2 m + 1)."""
@@ -42,6 +44,7 @@ def test_hydrogen_in_fields_with_a_closed_solution(state, field, energy):
         assert float(level.energy) / ENERGY == pytest.approx(energy, abs=1e-5)
 
 
+@pytest.mark.slow
 def test_landau_levels():
     """Without attraction, and with a hole so heavy that the electron alone turns."""
     free = Material(0.2, 0.0, 1e6)
@@ -71,6 +74,7 @@ def grid_energies(material, field, m, step, num):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", [0.0, 65.0])
 def test_against_a_grid(field):
     material = find("WSe2/hBN")
@@ -84,6 +88,7 @@ def test_against_a_grid(field):
         np.testing.assert_allclose(found, expected, atol=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "state", "radius", "coefficient"),
     [
@@ -100,6 +105,7 @@ def test_measured_radii_and_shifts(name, state, radius, coefficient):
     assert coefficient[0] < shift < coefficient[1]
 
 
+@pytest.mark.slow
 def test_terms_of_valleys_and_turns():
     material, field = find("WSe2/hBN"), np.array([0.0, 10.0])
     levels = solve_magnetoexciton(
@@ -116,6 +122,7 @@ def test_terms_of_valleys_and_turns():
     assert not levels["2p+"].oscillator_strength.any()
 
 
+@pytest.mark.slow
 def test_it_traces_and_differentiates():
     """The derivative by B is the diamagnetic moment, 2 sigma B of the radius in the field."""
     material = find("WSe2/hBN")
@@ -142,6 +149,7 @@ def test_bad_arguments_are_refused(options, match):
         solve_magnetoexciton(find("WSe2/hBN"), **{"magnetic_field": 1.0} | options)
 
 
+@pytest.mark.slow
 def test_small_bases_are_reported():
     with pytest.warns(UserWarning, match=r"1s is converged to .* meV only; raise `radial`"):
         solve_magnetoexciton(find("WSe2/hBN"), 1.0, states=("1s",), basis=Basis(radial=6))

@@ -19,6 +19,7 @@ def study(float64):
     return run_study(material, np.array([10.0, 60.0]), basis=Basis(radial=20), **options)
 
 
+@pytest.mark.slow
 def test_page_and_table(tmp_path, study):
     text = report.write_report(study, tmp_path, "<u>").read_text()
     assert "&lt;b&gt;" in text
@@ -32,6 +33,7 @@ def test_page_and_table(tmp_path, study):
     assert shift == pytest.approx(study.coefficient("1s") / 10, rel=1e-3)
 
 
+@pytest.mark.slow
 def test_figure_in_photon_energies(study):
     figure = report.draw_fan(study._replace(axes=Axes("kOe", 0.1, 1890.0)))
     upper, _, lower, _ = figure.axes

@@ -13,6 +13,7 @@ ENERGY = np.arange(1660.0, 1900.0, 0.6)
 LINES = ((1720.0, 2.0, 1.5), (1845.0, 2.5, 0.15))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("stack", [Stack(10.5, 58.0, 285.0), Stack(None, None, 285.0)])
 def test_the_stack_takes_out_the_radiative_shift(stack):
     sample, beside = reflectances(ENERGY, LINES, 10.0, 60.0, 285.0)
@@ -25,6 +26,7 @@ def test_the_stack_takes_out_the_radiative_shift(stack):
         assert line.strength == pytest.approx(strength, rel=0.2)  # twice the spread of the share
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("given", [None, 0.8])
 def test_an_objective_fills_the_minimum_of_the_reflectance(given):
     sample, beside = reflectances(ENERGY, LINES, 25.0, 35.0, 285.0, aperture=0.8)

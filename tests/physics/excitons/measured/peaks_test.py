@@ -17,6 +17,7 @@ def make_spectrum(asymmetry):
     return values
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("asymmetry", [0.0, 0.8])
 def test_errors_hold_for_two_thirds(asymmetry):
     generator = np.random.default_rng(0)
@@ -32,6 +33,7 @@ def test_errors_hold_for_two_thirds(asymmetry):
     assert abs(inside - 0.683 * number) < 3 * np.sqrt(number * 0.683 * 0.317)
 
 
+@pytest.mark.slow
 def test_noise_has_no_lines():
     noise = np.random.default_rng(1).normal(size=len(ENERGY))
     with pytest.raises(ValueError, match="no line that stands out of the noise"):

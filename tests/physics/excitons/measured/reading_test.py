@@ -20,6 +20,7 @@ def read(energy, values, name="column 2", **setup):
     return named, " ".join(reading.notes)
 
 
+@pytest.mark.slow
 def test_luminescence_is_told_by_its_shape_and_a_cosmic_ray_is_no_line():
     energy, counts = luminescence()
     counts[np.searchsorted(energy, 1790.0)] += 3000
@@ -30,6 +31,7 @@ def test_luminescence_is_told_by_its_shape_and_a_cosmic_ray_is_no_line():
     assert "left out, at 1790 meV" in notes
 
 
+@pytest.mark.slow
 def test_absorption_is_told_from_reflectance():
     assert "taken for absorption" in read(ENERGY, PLAIN)[1]
     assert "taken for reflectance" in read(*with_shoulder())[1]
@@ -37,22 +39,26 @@ def test_absorption_is_told_from_reflectance():
     assert read(ENERGY, -PLAIN, "PHOTOCURRENT") == ({"1s": 1725, "2s": 1850}, "")
 
 
+@pytest.mark.slow
 def test_a_window_leaves_lines_out():
     assert read(ENERGY, PLAIN, "abs", window=(1800.0, 1660.0))[0] == {"1s": 1725}
 
 
+@pytest.mark.slow
 def test_a_line_too_weak_to_be_found_is_fitted_where_it_is_named():
     values = PLAIN + peaks(ENERGY, [(1872, 3, 0.007)])
     assert "3s" not in read(ENERGY, values, "abs")[0]
     assert read(ENERGY, values, "abs", names={"3S": 1872.0})[0]["3s"] == pytest.approx(1872, abs=2)
 
 
+@pytest.mark.slow
 def test_a_wrong_stack_is_noticed():
     sample, beside = reflectances(ENERGY, [(1720.0, 2.0, 1.5)], 0.0, 0.0, 285.0)
     _, notes = read(ENERGY, noisy(1 - sample / beside, 0.002), stack=Stack(oxide=285.0))
     assert "the stack does not explain the spectrum" in notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("setup", "match"),
     [

@@ -17,6 +17,7 @@ def describe(values, at, dispersive=False):
     return min(fit.shapes, key=lambda shape: abs(shape.maximum.value - at))
 
 
+@pytest.mark.slow
 def test_the_errors_of_a_voigt_line_are_its_scatter():
     line = 20 * voigt_profile(ENERGY - 1725, 10 / PER_DEVIATION, 3)
     fine = np.linspace(0, 20, 200_001)
@@ -28,6 +29,7 @@ def test_the_errors_of_a_voigt_line_are_its_scatter():
     np.testing.assert_allclose(np.sqrt(np.mean(misses**2, axis=0)), 1, atol=0.4)
 
 
+@pytest.mark.slow
 def test_a_broad_gaussian_beside_a_narrow_one_is_one_gaussian_line():
     values = noisy(gaussians(ENERGY, [(1700, 26, 1), (1760, 8, 1)]), 0.004)
     for at, width in (1700, 26), (1760, 8):
@@ -39,6 +41,7 @@ def test_a_broad_gaussian_beside_a_narrow_one_is_one_gaussian_line():
         )
 
 
+@pytest.mark.slow
 def test_a_dispersive_line_has_the_width_of_its_absorptive_part():
     shape = describe(noisy(peaks(ENERGY, [(1725, 4, 1)], 1.0), 0.003), 1725, dispersive=True)
     assert shape.lorentzian.value == pytest.approx(8, abs=0.3)

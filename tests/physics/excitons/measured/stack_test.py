@@ -10,6 +10,7 @@ from .samples import PLANCK, reflect
 ENERGY = np.linspace(1500.0, 2500.0, 41)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("medium", "wavelength", "index", "tolerance"),
     [
@@ -26,6 +27,7 @@ def test_indices(medium, wavelength, index, tolerance):
     assert abs(refractive_index(medium, np.array([PLANCK / wavelength]))[0] - index) < tolerance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("films", [(0.0, 0.0, 0.0), (0.0, 0.0, 285.0), (12.0, 47.0, 90.0)])
 # Three rings integrate a phase of two radians to about 2^6 / 2016000 (Gauss), 3e-5.
 @pytest.mark.parametrize(("aperture", "tolerance"), [(0.0, 1e-7), (0.8, 1e-4)])

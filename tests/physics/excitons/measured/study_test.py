@@ -9,7 +9,6 @@ from gossamer.physics.excitons import Basis, absorption, find, solve_exciton
 from gossamer.physics.excitons.measured.study import Spectrum, run_study, write_study
 
 
-@pytest.mark.slow
 def test_a_spectrum_gives_its_material(float64, tmp_path):
     truth = find("WSe2/hBN")
     solved = solve_exciton(truth, states=("1s",), basis=Basis(angular=2))
@@ -28,6 +27,7 @@ def test_a_spectrum_gives_its_material(float64, tmp_path):
     assert write_study(study, tmp_path).read_bytes().startswith(b"\x89PNG")
 
 
+@pytest.mark.slow
 def test_what_lines_do_not_fix_has_no_number(float64):
     from gossamer.physics.excitons.fitting import Line
 

@@ -28,6 +28,7 @@ def chain(exchange):
     return Crystal(np.eye(3), np.zeros((1, 3)), bonds, np.zeros((1, 3, 3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["triangular", "honeycomb", "square"])
 def test_neighbors_have_other_colors(kind):
     crystal = with_shells(kind, [Shell(2.0), Shell(-1.0), Shell(0.5)])
@@ -38,6 +39,7 @@ def test_neighbors_have_other_colors(kind):
         assert color not in neighbors[bonded] // each
 
 
+@pytest.mark.slow
 def test_the_energy_is_the_sum_over_pairs():
     crystal = with_shells("triangular", [Shell(2.0, dmi=0.4), Shell(-1.0)], axis=0.3)
     size = (6, 6, 1)
@@ -55,6 +57,7 @@ def test_the_energy_is_the_sum_over_pairs():
     np.testing.assert_allclose(found[1], total / 36, rtol=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exchange", [1.0, -1.0])
 def test_runs_begin_in_order(exchange):
     """Where it is collinear: neighbors of the square lattice are parallel or opposite."""
@@ -74,6 +77,7 @@ def test_a_chain_has_its_exact_energy():
     np.testing.assert_allclose(np.mean(series.energy[200:], 0), expected, atol=5e-3)
 
 
+@pytest.mark.release
 def test_an_easy_axis_is_that_of_boltzmann():
     """Without coupling <z^2> is an integral over z."""
     crystal = with_shells("square", [Shell(1e-6)], axis=1.5)
@@ -87,6 +91,7 @@ def test_an_easy_axis_is_that_of_boltzmann():
     np.testing.assert_allclose(np.mean(series.energy[50:]), expected, atol=5e-3)
 
 
+@pytest.mark.slow
 def test_terms_that_a_block_has_not_are_refused():
     crystal = dataclasses.replace(chain(1.0), cubic=np.ones(1))
     with pytest.raises(ValueError, match="scan_transition"):

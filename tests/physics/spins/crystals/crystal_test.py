@@ -20,7 +20,7 @@ def energy_of(crystal, size, spiral):
     return total
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", ["triangular", "honeycomb", "square"])
 def test_energies_are_those_of_the_lattice_model(kind):
     size, constant = (6, 6), 0.4
@@ -39,6 +39,7 @@ def test_energies_are_those_of_the_lattice_model(kind):
     np.testing.assert_allclose(energy(model, spins), expected, rtol=2e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "numbers"),
     [("triangular", (3, 3, 3)), ("honeycomb", (3, 6, 3)), ("square", (2, 2, 2))],
@@ -83,6 +84,7 @@ def test_refusals():
         Crystal(np.eye(3), np.zeros((1, 3)), (Bond(0, 3, (1, 0, 0), np.eye(3)),), good)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("terms", "message"),
     [

@@ -178,6 +178,7 @@ def read_among(name, path):
         return read(path.with_name("inpsd.dat"))
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("name", ["tb2j", "vampire", "mcsolver", "espins", "inpsd.dat", "jfile"])
 def test_all_programs_give_the_same_magnet(name, encoding, tmp_path):

@@ -15,6 +15,7 @@ SQUARE = 4 * zeta(1.5) * BETA  # the sum of 1 / r^3
 TRIANGULAR = 6 * zeta(1.5) * (zeta(1.5, 1 / 3) - zeta(1.5, 2 / 3)) / 3**1.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("crystal", "vector", "expected"),
     [
@@ -37,6 +38,7 @@ def test_columns_of_a_cubic_crystal(vector, energy):
     assert -found.real / DIPOLE / 2 == pytest.approx(energy, abs=1e-3)
 
 
+@pytest.mark.slow
 def test_a_buckled_layer_is_its_sum_over_images():
     crystal = everything()
     direct = sum_dipoles(crystal, (3, 1, 1))[:2].reshape(2, 3, 3, 2, 3)

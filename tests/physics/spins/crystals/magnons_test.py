@@ -17,6 +17,7 @@ GAMMA = np.cos(2 * np.pi * Q[:, :2]).mean(1)  # of the square lattice
 CLOSE = {"rtol": 1e-6, "atol": 1e-3}
 
 
+@pytest.mark.slow
 def test_a_ferromagnet_with_every_local_term():
     terms = {"moments": np.array([3.0]), "field": np.array([0, 0, 2.0]), "cubic": np.array([0.05])}
     crystal = with_biquadratic(layer("square", 2.0, axis=0.3, **terms), 0.4)
@@ -25,6 +26,7 @@ def test_a_ferromagnet_with_every_local_term():
     np.testing.assert_allclose(magnon_bands(crystal, Q).energies[:, 0], expected, rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_an_antiferromagnet_splits_in_a_field():
     crystal = layer("square", -2.0, axis=0.3, moments=np.array([2.0]), field=np.array([0, 0, 1.0]))
     expected = np.sqrt((8 + 0.6) ** 2 - (8 * GAMMA) ** 2)[:, None]
@@ -34,6 +36,7 @@ def test_an_antiferromagnet_splits_in_a_field():
         assert (np.abs(found - branch).min(1) < 1e-6).all()
 
 
+@pytest.mark.slow
 def test_spins_at_120_degrees():
     crystal = layer("triangular", -1.0)
     steps = np.array([bond.cell for bond in crystal.bonds])
@@ -42,6 +45,7 @@ def test_spins_at_120_degrees():
     assert (np.abs(magnon_bands(crystal, Q).energies - expected[:, None]).min(1) < 1e-3).all()
 
 
+@pytest.mark.slow
 def test_the_bands_of_a_honeycomb_meet_at_k():
     bands = magnon_bands(layer("honeycomb", 2.0, moments=np.full(2, 3.0)))
     assert "".join(bands.labels.values()) == "ΓMKΓ"
@@ -49,6 +53,7 @@ def test_the_bands_of_a_honeycomb_meet_at_k():
     np.testing.assert_allclose(bands.energies[list(bands.labels)], expected, **CLOSE)
 
 
+@pytest.mark.slow
 def test_dipoles_give_the_resonance_of_a_film():
     """Kittel's sqrt(H (H + M)), with the lattice sum 9.0336 in the place of M."""
     terms = {"moments": np.array([3.0]), "field": np.array([0.5, 0, 0]), "dipoles": True}
@@ -75,6 +80,7 @@ def test_waves_to_the_left_and_to_the_right_cost_what_their_cones_do():
     assert abs(found[0] - found[1]) == pytest.approx(0.4)
 
 
+@pytest.mark.slow
 def test_a_magnetic_cell_has_the_energy_and_derivatives_of_all_terms():
     crystal = everything()
     cell = _ground.MagneticCell(crystal, (3, 2, 1))
@@ -93,6 +99,7 @@ FCC, BCC = 1 - np.eye(3), 1 - 2 * np.eye(3)
 HEXAGONAL = np.array([[1, 0, 0], [0.5, 0.75**0.5, 0], [0, 0, 1.7]])
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("cell", "names", "first"),
     [
@@ -118,12 +125,14 @@ def test_lattices_have_their_usual_path(cell, names, first):
     )
 
 
+@pytest.mark.slow
 def test_other_lattices_have_their_points_named_by_coordinates():
     crystal = bravais([[1, 0, 0], [0.3, 1.2, 0], [0, 0, 5]], {(1, 0, 0): 1.0, (0, 1, 0): 1.0})
     names = ["Γ", "(0.5 0 0)", "(0.5 0.5 0)", "(0 0.5 0)", "Γ"]
     assert list(magnon_bands(crystal).labels.values()) == names
 
 
+@pytest.mark.slow
 def test_a_spiral_of_another_period_is_said():
     chain = bravais(np.eye(3), {(1, 0, 0): 1.0, (2, 0, 0): -0.8})
     with pytest.warns(UserWarning, match="not stable"):

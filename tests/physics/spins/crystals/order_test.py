@@ -14,6 +14,7 @@ from gossamer.physics.spins.crystals.order import find_period, reduce_cell
 from gossamer.physics.units import BOLTZMANN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "exchange", "period"),
     [
@@ -48,6 +49,7 @@ def test_weak_bonds_are_long_to_fluctuations():
     np.testing.assert_allclose(lengths / lengths[0], [1, 1, 2], rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_layers_are_found_in_a_cell_that_leads_across_them():
     cell = np.array([[2, 0, 6], [-1, 3**0.5, 6], [-1, -(3**0.5), 6]], float)
     bonds = [Bond(0, 0, steps, 10.0 * np.eye(3)) for steps in ((1, -1, 0), (0, 1, -1), (-1, 0, 1))]

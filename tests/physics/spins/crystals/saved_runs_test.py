@@ -1,10 +1,12 @@
 import numpy as np
+import pytest
 
 from gossamer.physics.spins.crystals import saved_runs
 
 from .magnets import layer
 
 
+@pytest.mark.slow
 def test_damaged_files_and_those_of_other_runs_are_computed_again(key, tmp_path):
     def run(exchange, folder):
         (block,) = saved_runs.prepare(

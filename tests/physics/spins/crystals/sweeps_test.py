@@ -42,6 +42,7 @@ def assert_exact(crystal, spins, weights, kt):
         assert found.error < 0.01 * abs(found.value)
 
 
+@pytest.mark.slow
 def test_the_energy_is_the_sum_over_all_terms():
     crystal, size = everything(), (3, 2, 1)
     spins = np.random.default_rng(1).normal(size=(4, *size, 2, 3))
@@ -61,6 +62,7 @@ def kernels(request):
     calls.use(library.load())
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "crystal",
     [
@@ -83,6 +85,7 @@ def test_the_native_sweep_is_that_of_xla(crystal, kernels):
     np.testing.assert_allclose(energy, right[1], atol=2e-2)
 
 
+@pytest.mark.slow
 def test_the_kernel_refuses_a_neighbor_that_is_not_there(kernels):
     tables = make_tables(layer("square", 1.0), (2, 2, 1))
     native = _native.make_sweep(tables._replace(neighbors=tables.neighbors + 1), 1)
@@ -123,6 +126,7 @@ def test_a_biquadratic_chain_has_the_energy_of_one_bond(strength):
     assert found.error < 0.005
 
 
+@pytest.mark.slow
 def test_partners_of_biquadratic_exchange_have_other_colors():
     square = layer("square", 1.0)
     further = with_biquadratic(layer("square", 0.0, 1.0), 1.0).biquadratic

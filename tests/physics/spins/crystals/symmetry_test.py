@@ -25,6 +25,7 @@ def test_a_layer_across_the_border_of_its_cell_is_one():
     assert reduced.shells() == crystal.shells()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("crystal", "number"),
     [

@@ -19,7 +19,7 @@ from .magnets import bravais, cubic, layer
 SMALL = {"sites": 60, "measurements": 300, "replicas": 2, "num": 5}
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(("sign", "axis"), [(1, 0.0), (-1, 0.01)])
 def test_a_cubic_magnet(sign, axis):
     """K_c = 0.693035 (Chen, Ferrenberg, Landau 1993), whatever the sign of J.
@@ -40,7 +40,7 @@ def test_a_cubic_magnet(sign, axis):
     assert found.error < 0.02 * expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_a_frustrated_magnet_orders_by_a_transition_of_first_order(key):
     """38.5 K: the peak of the specific heat of 14^3 cells in ESpinS's second example."""
@@ -51,7 +51,7 @@ def test_a_frustrated_magnet_orders_by_a_transition_of_first_order(key):
     assert scan.transition.error < 0.5
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_two_phases_are_seen(key):
     """Ising antiferromagnet, fcc: 1.72 J (Beath and Ryan 2005), which blocks near as 1 / L."""
@@ -70,7 +70,7 @@ def test_an_isotropic_layer_and_a_chain_have_no_order(key):
             assert transition_temperature(crystal, key=key)[:2] == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_an_easy_plane_has_the_temperature_of_kosterlitz_and_thouless(key):
     """0.70 J for vectors that are coupled only in the plane (Evertz and Landau 1996).
@@ -82,7 +82,7 @@ def test_an_easy_plane_has_the_temperature_of_kosterlitz_and_thouless(key):
     assert scan.transition.temperature * BOLTZMANN == pytest.approx(0.70, rel=0.05)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_a_layer_orders_by_an_axis_too_weak_to_hold_its_blocks(key):
     """Above the random phase, 4 pi J / (3 ln(16 J / K)); below the 0.73 J of K = J / 10."""
@@ -91,7 +91,7 @@ def test_a_layer_orders_by_an_axis_too_weak_to_hold_its_blocks(key):
     assert "too high" in scan.reason
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.filterwarnings("ignore:the order remembers")  # as so few measurements may
 def test_a_site_without_bonds_leaves_the_temperature_of_onsager(key):
@@ -105,6 +105,7 @@ def test_a_site_without_bonds_leaves_the_temperature_of_onsager(key):
     assert found.error < 0.03 * exact
 
 
+@pytest.mark.slow
 def test_a_nearly_isotropic_layer_is_told_before_it_is_simulated(key, monkeypatch):
     monkeypatch.delattr(saved_runs.Runner, "run")
     with pytest.raises(UserWarning, match="cancels in its order"):
@@ -117,7 +118,7 @@ def in_field(exchange, field, **terms):
     return layer("square", exchange, moments=np.ones(1), field=field, **terms)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.filterwarnings("ignore:the order remembers")  # as so few measurements may
 def test_a_field_lowers_the_neel_temperature_and_rounds_that_of_curie(key):
@@ -132,6 +133,7 @@ def test_a_field_lowers_the_neel_temperature_and_rounds_that_of_curie(key):
     assert found.temperature * BOLTZMANN > 2.269
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("crystal", "period", "weights"),
     [
@@ -157,6 +159,7 @@ def test_blocks_hold_whole_periods():
     assert choose_size(cubic(1.0), (1, 1, 1), 100, np.array([1, 1, 99])) == (18, 18, 2)
 
 
+@pytest.mark.release
 def test_the_nearest_block_is_taken_unless_a_run_has_begun(key, tmp_path):
     assert choose_size(cubic(1.0), (1, 1, 1), 70, np.ones(3), nearest=True) == (4, 4, 4)
     assert choose_size(cubic(1.0), (1, 1, 1), 130, np.ones(3), nearest=True) == (6, 6, 6)

@@ -58,7 +58,7 @@ def sum_pairs(model, spins):
     return total
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", BASIS)
 @pytest.mark.parametrize("stacking", ["AA", "AB"])
 def test_energy_is_the_sum_over_pairs(key, kind, stacking):
@@ -68,6 +68,7 @@ def test_energy_is_the_sum_over_pairs(key, kind, stacking):
     np.testing.assert_allclose(found, sum_pairs(model, spins), rtol=3e-6)
 
 
+@pytest.mark.release
 def test_field_is_the_derivative(key):
     model = SpinModel(Lattice("triangular", (3, 6), 2, constant=1.0), dmi=0.3, interlayer=0.2)
     spins = make_init(model)(key, 1.0).spins
@@ -76,7 +77,7 @@ def test_field_is_the_derivative(key):
     np.testing.assert_allclose(field, -slope, atol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("periodic", [True, False])
 @pytest.mark.parametrize("kind", BASIS)
 def test_dipoles_against_sums_over_pairs(key, kind, periodic):
@@ -105,6 +106,7 @@ def test_dipoles_against_sums_over_pairs(key, kind, periodic):
     np.testing.assert_allclose(found, DIPOLE * 9 * total, rtol=1e-4, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_grids(key):
     lattice = Lattice("honeycomb", (4, 5), 3)
     values = jax.random.normal(key, lattice.shape)

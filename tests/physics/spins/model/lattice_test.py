@@ -32,7 +32,7 @@ def find_pairs(lattice):
                     yield (*pair, bond.across)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", BASIS)
 @pytest.mark.parametrize(("layers", "stacking"), [(1, "AA"), (2, "AA"), (3, "AA"), (3, "AB")])
 def test_neighbors_stand_beside_each_other(kind, layers, stacking):
@@ -57,6 +57,7 @@ def test_neighbors_stand_beside_each_other(kind, layers, stacking):
         assert (color[:, 0] != color[:, 1]).all()
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", BASIS)
 def test_number_of_bonds(kind):
     lattice = Lattice(kind, (6, 12), 4)
@@ -68,6 +69,7 @@ def test_number_of_bonds(kind):
     assert lattice.occupied.sum() * 72 == sites * colors
 
 
+@pytest.mark.slow
 def test_twisted_edges_of_a_long_lattice():
     lattice = Lattice("triangular", (9, 6))
     assert len(list(find_pairs(lattice))) == 6 * 54
@@ -81,6 +83,7 @@ def test_an_odd_number_of_alternating_layers_leaves_one_empty():
     assert lattice.num_sites == 96
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "match"),
     [

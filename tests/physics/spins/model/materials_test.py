@@ -27,6 +27,7 @@ def test_laws_of_thickness():
         find("VS2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bulk", "magnetic", "expected"),
     [
@@ -42,6 +43,7 @@ def test_the_moment_of_a_film_is_the_mean_of_its_layers(bulk, magnetic, expected
     np.testing.assert_allclose([magnet.moment_of(n) for n in (1, 2, 3, 6)], expected)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("law", LAWS)
 def test_energies_follow_the_square_of_the_moment(law):
     """Hence Curie temperatures do, and fields that turn a domain over follow the moment."""

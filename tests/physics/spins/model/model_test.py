@@ -18,6 +18,7 @@ from gossamer.physics.spins.model.model import (
 SMALL = Lattice("triangular", (3, 3), 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "match"),
     [
@@ -35,6 +36,7 @@ def test_bad_models(options, match):
         SpinModel(SMALL, **options)
 
 
+@pytest.mark.slow
 def test_a_pytree_of_numbers():
     model = SpinModel(SMALL, field=jnp.arange(3.0))
     assert len(jax.tree.leaves(model)) == 7

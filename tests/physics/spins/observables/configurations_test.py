@@ -68,7 +68,7 @@ def parse_vtk(content):
     return np.concatenate([found[b"POINTS"], found[b"VECTORS"]], 1), title.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 def test_files_hold_each_spin_at_its_place(tmp_path, lattice):
     spins = heat_bath(SpinModel(lattice)).init(jax.random.key(0), 10.0).spins
     expected = sites(lattice, spins)
@@ -97,6 +97,7 @@ def test_files_hold_each_spin_at_its_place(tmp_path, lattice):
         np.testing.assert_array_equal(grid[round(k), round(j), round(i)], np.float32([x, y, z]))
 
 
+@pytest.mark.slow
 def test_sites_move_by_whole_periods_alone(lattice):
     period = lattice.constant * lattice.size[0]
     moved = (locate_sites(lattice) - lattice.positions) / period

@@ -1,6 +1,7 @@
 """Crossings of curves of a known form, and curves that do not cross."""
 
 import numpy as np
+import pytest
 
 from gossamer.physics.spins.observables.crossing import fit_crossing
 
@@ -12,6 +13,7 @@ def curves(center, slopes=(8.0, 16.0), height=0.4):
     return np.array([2 / 3 / (1 + np.exp(height + slope * t)) for slope in slopes])
 
 
+@pytest.mark.slow
 def test_curves_cross_where_they_were_made_to():
     errors = np.full((2, 7), 5e-3)
     noise = errors * np.random.default_rng(0).normal(size=(2, 7))
@@ -21,12 +23,14 @@ def test_curves_cross_where_they_were_made_to():
     assert abs(found.height - 2 / 3 / (1 + np.exp(0.4))) < 0.03
 
 
+@pytest.mark.slow
 def test_curves_that_cross_elsewhere_do_not():
     errors = np.full((2, 7), 5e-3)
     for center in (0.6, 1.8):
         assert fit_crossing(TEMPERATURES, curves(center), errors) is None
 
 
+@pytest.mark.slow
 def test_two_blocks_far_below_their_transition():
     """Of a magnet of weakly coupled layers; the form fits badly, at any temperature."""
     values = [

@@ -27,7 +27,7 @@ def ising(kind):
 CLOSE = 0.033  # four times the scatter of such runs
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["triangular", "honeycomb"])
 def test_ising(kind, key):
     model, exact, temperatures = ising(kind)
@@ -38,7 +38,6 @@ def test_ising(kind, key):
     assert found.binder == pytest.approx(0.611, abs=0.04)
 
 
-@pytest.mark.slow
 def test_an_antiferromagnet_has_the_temperature_of_the_ferromagnet(key):
     model, exact, temperatures = ising("square")
     options = {"sizes": (6, 12), "temperatures": temperatures, "measurements": 1000}
@@ -47,6 +46,7 @@ def test_an_antiferromagnet_has_the_temperature_of_the_ferromagnet(key):
     assert found.temperature == pytest.approx(exact, rel=CLOSE)
 
 
+@pytest.mark.release
 def test_errors_are_those_of_repetitions():
     """A crossing is known as well as it says: curves with noise, of the form of real ones."""
     temperatures = np.linspace(0.92, 1.08, 7)
@@ -64,7 +64,7 @@ def test_errors_are_those_of_repetitions():
     assert 0.7 < np.sqrt(np.mean(np.square(pulls))) < 1.3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_easy_axis():
     """Against 16 to 64 sites wide lattices of another program, known to 0.005.
 
@@ -83,6 +83,7 @@ def test_an_easy_axis():
     assert found.temperature * BOLTZMANN == pytest.approx(expected, rel=CLOSE)
 
 
+@pytest.mark.release
 def test_short_runs_say_so(key):
     """Single flips in the ordered phase: half of the runs begin at random, and stay so."""
     model = SpinModel(Lattice("square", (32, 32)), spin="ising")
@@ -96,7 +97,7 @@ def test_competing_couplings_are_refused(key):
         curie_temperature(SpinModel(Lattice(), exchange=-1.0, anisotropy=0.1), key=key)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_refusals_and_the_warning(key):
     model = SpinModel(Lattice("triangular", (3, 3)))
     with pytest.raises(ValueError, match="`sizes` must be at least two rising"):
@@ -131,7 +132,7 @@ def test_noise_that_hides_a_crossing(make_scan):
         cross(*(make_scan(temperatures, curve, np.full(5, 0.1)) for curve in curves))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("transition", [93.0, 97.0, 100.0, 106.0])
 def test_what_is_far_away_does_not_move_a_crossing(transition, make_scan):
     """Both curves are flat there, and in the ordered phase known a hundred times as well."""
@@ -146,7 +147,7 @@ def test_what_is_far_away_does_not_move_a_crossing(transition, make_scan):
     assert height == pytest.approx(1 / 3, abs=0.03)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scans_that_share_a_program_have_their_own_anisotropy(key):
     """Nearly free spins have the energy -K <z^2> of the weights exp(K z^2 / kT)."""
     z, thermal = np.linspace(0, 1, 2001), 1.0  # meV

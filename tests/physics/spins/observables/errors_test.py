@@ -16,6 +16,7 @@ def autoregressive(rho, shape, seed=0):
     return series
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rho", [0.0, 0.5, 0.9])
 def test_integrated_time(rho):
     tau = (1 + rho) / (2 * (1 - rho))
@@ -24,6 +25,7 @@ def test_integrated_time(rho):
     assert found == pytest.approx(tau, rel=4 * np.sqrt(2 * (12 * tau + 1) / 128000))
 
 
+@pytest.mark.slow
 def test_errors_are_those_of_many_runs():
     series = autoregressive(0.8, (200, 2000), seed=1)
     means = series.mean(1)

@@ -19,6 +19,7 @@ from gossamer.physics.units import BOHR_MAGNETON, BOLTZMANN
 TRIANGULAR = Lattice("triangular", (6, 6), constant=1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ratio", "expected"), [(0.01, 0.8873), (0.1, 1.2502), (1.0, 2.2734)])
 def test_random_phase(ratio, expected):
     found = random_phase(SpinModel(TRIANGULAR, anisotropy=ratio), points=384)
@@ -32,6 +33,7 @@ def test_torelli_olsen_for_chromium_iodide():
     assert torelli_olsen(model) == pytest.approx(36.9, abs=0.1)
 
 
+@pytest.mark.slow
 def test_mean_field():
     for kind, neighbors in (("triangular", 6), ("square", 4), ("honeycomb", 3)):
         lattice = Lattice(kind, (6, 6))
@@ -58,6 +60,7 @@ def test_magnons():
         random_phase(SpinModel(TRIANGULAR))
 
 
+@pytest.mark.release
 def test_an_anisotropic_exchange_opens_a_gap_too():
     """Spins turned by a small angle together: z J (lambda - 1) costs as much as 2 K."""
     lattice = Lattice("triangular", (6, 6))

@@ -15,7 +15,7 @@ ANISOTROPY = 0.1  # meV
 SWITCHING = 2 * ANISOTROPY / BOHR_MAGNETON  # T, 2 K / mu
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("angle", [0.01, np.pi / 4])
 def test_stoner_wohlfarth(angle):
     """A single domain switches at 2 K / mu along its axis and at K / mu 45 degrees off it.

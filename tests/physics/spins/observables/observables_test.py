@@ -19,6 +19,7 @@ def spiral(lattice):
     return jnp.asarray(spins * lattice.occupied[:, :, None, None], jnp.float32), angle
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("kind", BASIS)
 def test_order_and_waves(kind):
     model = SpinModel(Lattice(kind, (6, 6), 3, constant=1.0), exchange=2.0)
@@ -35,6 +36,7 @@ def test_order_and_waves(kind):
     np.testing.assert_allclose(turned.structure[1], model.lattice.num_sites / 2, rtol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["triangular", "square"])
 def test_stiffness_of_order(kind):
     """At T = 0 the stiffness is J sum x^2 / 2 over neighbors: 3 J / 2 and J of one spin."""
@@ -46,6 +48,7 @@ def test_stiffness_of_order(kind):
     np.testing.assert_allclose(found.current, 0, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_averages_of_made_up_runs():
     """Normal magnetizations have U = 0, and the variances that went in come out."""
     model = SpinModel(Lattice("square", (8, 8)), anisotropy=0.2, moment=2.0)
@@ -67,6 +70,7 @@ def test_averages_of_made_up_runs():
     assert average(model, ordered, 10.0).binder.value == pytest.approx(2 / 3)
 
 
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     ("lattice", "couplings"),
     [

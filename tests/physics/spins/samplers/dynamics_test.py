@@ -33,6 +33,7 @@ def precess(time_step, num, damping=0.2, field=20.0):
     return np.asarray(state.spins[:, 0, 0, 0, 0]), exact
 
 
+@pytest.mark.release
 def test_larmor_precession_to_second_order(float64):
     errors = []
     for num in (200, 400):
@@ -43,7 +44,7 @@ def test_larmor_precession_to_second_order(float64):
     np.testing.assert_allclose(found, exact, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_steps_extrapolate_to_monte_carlo():
     """Energies are off by a term linear in the time step; two steps take it away."""

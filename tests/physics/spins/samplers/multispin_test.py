@@ -18,6 +18,7 @@ TINY = {"triangular": (3, 3), "square": (4, 4), "honeycomb": (3, 2)}
 KT = {"triangular": 4.0, "square": 2.5, "honeycomb": 1.6}
 
 
+@pytest.mark.slow
 def test_counting_neighbors():
     planes = [jnp.asarray([sum(1 << b for b in range(32) if b >> p & 1)], jnp.uint32)
               for p in range(5)]  # fmt: skip
@@ -30,6 +31,7 @@ def test_counting_neighbors():
         assert bin(most).count("1") == sum(bin(b).count("1") <= number for b in range(32))
 
 
+@pytest.mark.slow
 def test_decisions_compare_numbers():
     generator = np.random.default_rng(0)
     draws = [
@@ -46,7 +48,7 @@ def test_decisions_compare_numbers():
     np.testing.assert_array_equal(bits, numbers < threshold)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("kind", TINY)
 def test_replicas_against_enumeration(kind):
     lattice = Lattice(kind, TINY[kind])
@@ -78,6 +80,7 @@ def test_replicas_against_enumeration(kind):
     assert abs(found.value - exact) < 4 * found.error
 
 
+@pytest.mark.release
 def test_replicas_are_independent_and_unpacked(key):
     model = SpinModel(Lattice("square", (8, 8)), spin="ising")
     sampler = multispin.multispin_metropolis(model)

@@ -3,10 +3,12 @@
 import jax
 import jax.numpy as jnp
 import numpy as np
+import pytest
 
 from gossamer.physics.spins.samplers.sampler import circle, three_uniforms, threefry, words
 
 
+@pytest.mark.slow
 def test_known_answers():
     """The answers that Salmon et al. publish for 20 rounds."""
     for key, counter, answer in (
@@ -18,6 +20,7 @@ def test_known_answers():
         assert tuple(int(each[0]) for each in found) == answer
 
 
+@pytest.mark.slow
 def test_uniforms_and_the_circle(key):
     count = jnp.arange(200_000, dtype=jnp.uint32)
     draw = jax.jit(lambda key: three_uniforms(*threefry(words(key), count, count * 0)))

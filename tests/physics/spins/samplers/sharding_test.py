@@ -15,7 +15,7 @@ def both(model, axis_name=None):
     return chain(heat_bath(model, axis_name=axis_name), over_relaxation(model, axis_name=axis_name))
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("edges", [(True, True, False), (False, False, False)])
 def test_the_same_path(key, edges):
     lattice = Lattice("triangular", (12, 24), 2, "AA", edges)

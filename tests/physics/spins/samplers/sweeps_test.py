@@ -47,7 +47,7 @@ def agree(series, exact, sigmas=4.0):
     assert abs(found.value - exact) < sigmas * found.error
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(3, 3)
 @pytest.mark.parametrize("kind", TINY)
 @pytest.mark.parametrize("make", [metropolis, heat_bath, wolff, swendsen_wang])
 def test_ising_against_enumeration(make, kind):
@@ -59,7 +59,7 @@ def test_ising_against_enumeration(make, kind):
     agree(np.abs(series.magnetization[..., 2]), exact_order)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("make", [metropolis, heat_bath])
 def test_layers_in_a_field_against_enumeration(make):
     lattice = Lattice("honeycomb", (2, 2), 2, "AB", (False, True, False))
@@ -72,7 +72,7 @@ def test_layers_in_a_field_against_enumeration(make):
     agree(np.abs(series.magnetization[..., 2]), exact_order)
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("make", [metropolis, lambda m: metropolis(m, width=0.8), heat_bath])
 def test_free_spins_have_the_distribution_of_boltzmann(make):
     """The cosine to a field along z with an easy axis has the density exp((h z + K z^2) / kT)."""
@@ -87,6 +87,7 @@ def test_free_spins_have_the_distribution_of_boltzmann(make):
         1.7 * BOHR_MAGNETON * field * z + anisotropy * z**2, weights=weight))  # fmt: skip
 
 
+@pytest.mark.release
 def test_a_paramagnet_follows_langevin():
     kt, field = 0.4, np.array([6.0, -3.0, 2.0])
     model = SpinModel(Lattice("square", (4, 4)), exchange=0.0, field=field)
@@ -103,7 +104,7 @@ MAGNETS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["axis", "plane", "film"])
 def test_samplers_of_vectors_agree(name):
     """Metropolis with any direction, the plainest, against the others, on nine or 18 spins."""
@@ -125,7 +126,6 @@ def test_samplers_of_vectors_agree(name):
             assert a.error < 0.03
 
 
-@pytest.mark.slow
 def test_over_relaxation_keeps_the_energy(key):
     model = SpinModel(Lattice("honeycomb", (4, 4), 3), exchange_anisotropy=0.5, interlayer=0.3)
     sampler = over_relaxation(model)
@@ -142,7 +142,6 @@ def test_over_relaxation_keeps_the_energy(key):
     assert (new.spins[:, ~model.lattice.occupied] == 0).all()
 
 
-@pytest.mark.slow
 def test_cold_spins_stay_and_long_steps_are_refused():
     model = SpinModel(Lattice("triangular", (3, 3)), anisotropy=0.2)
     series = sample(heat_bath(model), 1e-4, measurements=10, how="up")
@@ -157,6 +156,7 @@ def test_cold_spins_stay_and_long_steps_are_refused():
             make()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "match"),
     [

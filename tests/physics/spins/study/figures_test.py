@@ -15,7 +15,7 @@ DRAWINGS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize("draw", DRAWINGS)
 def test_figures(spin_parts, draw):
     figure = draw(spin_parts)
@@ -23,18 +23,21 @@ def test_figures(spin_parts, draw):
     figure.savefig(io.BytesIO(), dpi=20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("draw", DRAWINGS)
 def test_figures_of_nothing(draw):
     """A study whose parts are yet to come: warnings would be errors here."""
     draw({}).savefig(io.BytesIO(), dpi=20)
 
 
+@pytest.mark.slow
 def test_laws_start_from_the_same_monolayer(spin_parts):
     lines = figures.draw_curie(spin_parts).axes[1].lines
     assert [list(line.get_xdata()) for line in lines] == [[1, 2], [1, 2]]
     assert list(lines[1].get_ydata()) == [3.6, 1.8]
 
 
+@pytest.mark.slow
 def test_a_moment_that_varies_has_its_panel_and_the_curve_without_it(spin_parts):
     thin = {"moment": 0.5, "weight": 0.25}
     parts = {name: dict(part) for name, part in spin_parts.items()}

@@ -11,7 +11,7 @@ from gossamer.physics.spins.study import report
 from gossamer.physics.spins.study.study import Settings
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_figures_and_page(tmp_path, spin_parts):
     page = report.write_figures(find("VSe2"), Settings(), spin_parts, tmp_path, "gossamer spins")
     text = page.read_text()

@@ -15,6 +15,7 @@ from gossamer.physics.spins.study.study import Settings
 VANADIUM = find("VSe2")
 
 
+@pytest.mark.slow
 def test_parts_of_a_study():
     parts = study.list_parts(VANADIUM, Settings(layers=(1, 2, 3)))
     curie = [name for name in parts if name.startswith("curie")]
@@ -50,6 +51,7 @@ def test_each_part_has_an_easy_axis_of_its_own(numbers, expected):
     assert {name for name in parts if name.startswith(("curie", "loop"))} == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bulk", "films"), [(None, 0), (3.61, 0), (0.0, 2), (0.1, 2)])
 def test_the_law_of_surfaces_is_followed_where_it_is_another(bulk, films):
     magnet = dataclasses.replace(VANADIUM, bulk_anisotropy=bulk)
@@ -57,6 +59,7 @@ def test_the_law_of_surfaces_is_followed_where_it_is_another(bulk, films):
     assert sum(name.startswith("curie-surface") for name in parts) == films
 
 
+@pytest.mark.release
 def test_loops_of_a_film_reach_its_own_field():
     magnet = dataclasses.replace(VANADIUM, anisotropy=0.0, bulk_anisotropy=2.0)
     settings = Settings(layers=(1, 2), loop_size=3, loop_steps=400, temperature=30.0)
@@ -79,7 +82,7 @@ def test_a_fast_loop_widens_until_it_closes(key):
         narrow["loop-rate-16"](key)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_part_again_is_the_same_bits(tmp_path):
     settings = Settings(layers=(1, 2), loop_size=3, loop_steps=400, temperature=30.0, seed=3)
     name = "loop-layers-2"
@@ -118,6 +121,7 @@ def test_tables(tmp_path, spin_parts):
     assert float(first["curie_K"]) == 320.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "match"),
     [
@@ -135,6 +139,7 @@ def test_bad_settings(change, match):
         study.check(VANADIUM, dataclasses.replace(Settings(), **change))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value", "match"),
     [

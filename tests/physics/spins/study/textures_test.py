@@ -15,6 +15,7 @@ def test_colors_are_directions():
     np.testing.assert_allclose(colors[2:], 0.25 + 0.75 * np.eye(3), atol=1e-9)
 
 
+@pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("kind", ["triangular", "honeycomb", "square"])
 @pytest.mark.parametrize("periodic", [True, False])
 def test_each_site_has_its_color_at_its_place_and_an_equal_share(kind, periodic):

@@ -23,6 +23,7 @@ def make(sizes):
     return Utterances.of(recordings), words
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(1, 6), min_size=1, max_size=5), st.integers(0, 3))
 def test_sound_and_text_of_a_sentence_belong_together(sizes, seed):
     utterances, words = make(sizes)

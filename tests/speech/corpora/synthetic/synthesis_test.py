@@ -12,6 +12,7 @@ def loudest_hertz(waveform, sample_rate):
     return np.argmax(spectrum) * sample_rate / len(waveform)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_espeak")
 @pytest.mark.parametrize(("speed", "pitch"), [(1.0, 1.0), (1.25, 1.0), (1.0, 1.1), (0.8, 0.9)])
 def test_speed_and_pitch_are_independent(speed, pitch):
@@ -23,6 +24,7 @@ def test_speed_and_pitch_are_independent(speed, pitch):
     np.testing.assert_array_equal(again, waveform)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_espeak")
 def test_failures_are_told():
     with pytest.raises(SynthesisError, match="espeak-ng failed with status 1: cannot say it"):
@@ -37,6 +39,7 @@ def test_silence_is_trimmed():
     assert len(synthesis.trim(np.zeros(100), 8000)) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", voices.ENGINES)
 def test_real_synthesizers(engine):
     if not voices.is_installed(engine):

@@ -33,6 +33,7 @@ def samples(folder):
     return {path.name: path.read_bytes() for path in sorted(folder.rglob("*.flac"))}
 
 
+@pytest.mark.slow
 def test_a_corpus_that_a_recognizer_can_train_on(make_plan, tmp_path):
     told = []
     result = synthetic_corpus.build(
@@ -55,6 +56,7 @@ def test_a_corpus_that_a_recognizer_can_train_on(make_plan, tmp_path):
     assert len(heard.waveform) / 8000 == soundfile.info(tmp_path / "a" / rows[0]["audio"]).duration
 
 
+@pytest.mark.slow
 def test_more_hours_begin_with_the_same(make_plan, tmp_path):
     plan = make_plan(seed=1)
     synthetic_corpus.build(tmp_path / "a", plan, hours=3 / 3600, processes=0)
@@ -67,7 +69,7 @@ def test_more_hours_begin_with_the_same(make_plan, tmp_path):
     assert read(tmp_path / "a/synthetic.tsv")[: len(some)] == some
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_processes_and_interruptions_change_nothing(make_plan, tmp_path, monkeypatch):
     plan = make_plan(seed=2)
     synthetic_corpus.build(tmp_path / "a", plan, hours=4 / 3600, processes=0)
@@ -89,6 +91,7 @@ def test_processes_and_interruptions_change_nothing(make_plan, tmp_path, monkeyp
     assert samples(tmp_path / "a").items() <= samples(tmp_path / "b").items()
 
 
+@pytest.mark.slow
 def test_a_folder_holds_one_plan(make_plan, tmp_path):
     synthetic_corpus.build(tmp_path / "a", make_plan(), hours=1 / 3600, processes=0)
     other = make_plan(train=TEXTS[1:], seed=1)
@@ -96,6 +99,7 @@ def test_a_folder_holds_one_plan(make_plan, tmp_path):
         synthetic_corpus.build(tmp_path / "a", other, hours=1 / 3600, processes=0)
 
 
+@pytest.mark.release
 def test_what_cannot_be_said_is_left_out(make_plan, tmp_path):
     plan = make_plan(train=["good", "do fail", "silent one"], max_seconds=0.9)
     result = synthetic_corpus.build(tmp_path / "a", plan, hours=4 / 3600, processes=0)
@@ -109,6 +113,7 @@ def test_what_cannot_be_said_is_left_out(make_plan, tmp_path):
         synthetic_corpus.build(tmp_path / "c", plan, hours=1 / 3600, processes=0)
 
 
+@pytest.mark.slow
 def test_draws_are_spread(make_plan):
     plan = make_plan(snr=(3.0, 4.0))
     jobs = [plan.draw(number) for number in range(2000)]
@@ -122,6 +127,7 @@ def test_draws_are_spread(make_plan):
     assert jobs[1234].path.as_posix() == "audio/001/001234.flac"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [
@@ -139,6 +145,7 @@ def test_bad_plans_are_refused(make_plan, options, message):
         Plan.of(TEXTS, [], voices=())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hours", "processes"), [(0.0, 0), (float("inf"), 0), (1.0, -1)])
 def test_bad_amounts_are_refused(make_plan, tmp_path, hours, processes):
     with pytest.raises(

@@ -36,6 +36,7 @@ def test_noise_at_its_ratio():
     assert ratio == pytest.approx(10, abs=0.3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("color", [0.0, 1.0, 2.0])
 def test_noise_of_each_color(color):
     noise = telephone.draw_noise(1 << 17, color, np.random.default_rng(0))
@@ -48,6 +49,7 @@ def test_noise_of_each_color(color):
     assert np.log2(low / high) == pytest.approx(4 * color, abs=0.4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", telephone.CODECS)
 def test_codecs_keep_length_and_sound(codec):
     # Any length, also of broken blocks.

@@ -4,6 +4,7 @@ from gossamer.speech.corpora.synthetic import voices
 from gossamer.speech.corpora.synthetic.voices import SynthesisError, Voice
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_espeak")
 def test_voices_of_what_is_installed():
     assert voices.find_voices() == [
@@ -13,6 +14,7 @@ def test_voices_of_what_is_installed():
     assert voices.find_voices(names=["en-gb+m1"]) == [Voice("espeak-ng", "en-gb+m1", "male")]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_espeak")
 @pytest.mark.parametrize(
     ("options", "message"),

@@ -45,6 +45,7 @@ def best_path(graph, log_likelihoods):
     return best
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_best_path_is_found(seed):
     generator = np.random.default_rng(seed)
@@ -61,6 +62,7 @@ def test_the_best_path_is_found(seed):
         assert one.states.tolist() == path
 
 
+@pytest.mark.slow
 def test_too_few_frames():
     graph = build(["ab", "ab"], LEXICON, TYING)
     assert graph.num_frames == 4
@@ -103,6 +105,7 @@ def test_the_first_alignment_is_even():
     assert alignment.uniform(graph, 5) is None
 
 
+@pytest.mark.slow
 def test_refusals():
     graph = build(["a"], LEXICON, TYING)
     with pytest.raises(ValueError, match=r"must be .batch, frames, pdfs"):
@@ -123,6 +126,7 @@ def speak(graph, frames, seed=0, loudness=2):
     return scores
 
 
+@pytest.mark.slow
 def test_parts_are_followed_like_a_whole():
     graph = build(["ab", "b", "a"] * 30, LEXICON, TYING)
     scores = speak(graph, 2000)
@@ -136,6 +140,7 @@ def test_parts_are_followed_like_a_whole():
     assert alignment.follow([], graph) is None
 
 
+@pytest.mark.slow
 def test_graphs_beyond_a_batch_are_aligned():
     graph = build(["ab", "b", "a"] * 200, LEXICON, TYING)
     assert len(graph.pdfs) > alignment.LARGEST
@@ -145,6 +150,7 @@ def test_graphs_beyond_a_batch_are_aligned():
     assert np.abs(graph.slots[found.states] - graph.slots[expected]).max() < 30
 
 
+@pytest.mark.release
 def test_a_long_recording_keeps_no_more_than_what_is_open():
     phones = "ABCDEFGH"
     texts = np.random.default_rng(0).choice(list(phones), (200, 4)).tolist()

@@ -53,6 +53,7 @@ def expected_contexts(phones):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["a"], ["ab"], ["ca", "ab"], ["ab", "a", "ca"]])
 def test_paths_are_all_ways_to_say_it(words):
     graph = build(words, LEXICON, TYING)

@@ -43,6 +43,7 @@ def test_states_without_context_have_numbers_of_their_own():
     assert tying.num_states(SILENCE) == 1
 
 
+@pytest.mark.slow
 def test_a_tree_finds_the_neighbors_that_matter(spoken):
     base = monophones(PHONES, states=1)
     tying = grow(
@@ -57,6 +58,7 @@ def test_a_tree_finds_the_neighbors_that_matter(spoken):
     assert tying.num_pdfs == base.num_pdfs + 1
 
 
+@pytest.mark.slow
 def test_the_first_question_gains_most(spoken):
     """Against all questions tried one by one on the frames themselves."""
     spoken = {c: x for c, x in spoken.items() if c.left != SILENCE or c.phone != "B"}
@@ -86,6 +88,7 @@ def test_the_first_question_gains_most(spoken):
     np.testing.assert_allclose(gain(tree.side, tree.phones), max(every), rtol=1e-9)
 
 
+@pytest.mark.slow
 def test_growth_stops_where_frames_or_gain_run_out(spoken):
     base = monophones(PHONES, states=1)
     statistics = {c: moments(x) for c, x in spoken.items()}

@@ -29,6 +29,7 @@ def examples():
     return Examples(utterances, [(7, number % 2) for number in range(24)], vocabulary, hear, others)
 
 
+@pytest.mark.slow
 def test_rows_hold_whole_recordings_of_one_language(examples):
     batches = WindowBatches(examples, DATA, num_learners=2, seed=0)
     counts, joined = np.zeros(24), 0
@@ -49,6 +50,7 @@ def test_rows_hold_whole_recordings_of_one_language(examples):
     assert 9 <= counts.min() <= counts.max() <= 11
 
 
+@pytest.mark.slow
 def test_a_batch_is_a_function_of_seed_and_number(examples):
     first, second, other = (
         WindowBatches(examples, DATA, num_learners=1, seed=x) for x in (0, 0, 1)

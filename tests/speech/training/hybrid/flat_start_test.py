@@ -40,6 +40,7 @@ def agreement(graphs, paths, truth):
     return np.concatenate([graph.pdfs[path.states] == pdfs for graph, path, pdfs in pairs]).mean()
 
 
+@pytest.mark.slow
 def test_it_finds_the_bounds(states, spoken):
     features, graphs, truth = spoken
     first = [alignment.uniform(graph, len(x)) for graph, x in zip(graphs, features, strict=True)]
@@ -55,6 +56,7 @@ def test_it_finds_the_bounds(states, spoken):
         np.testing.assert_array_equal(one.states, other.states)
 
 
+@pytest.mark.slow
 def test_differences_of_scores_are_those_of_gaussians(states, spoken):
     features, graphs, _ = spoken
     paths = [alignment.uniform(graph, len(x)) for graph, x in zip(graphs, features, strict=True)]
@@ -73,6 +75,7 @@ def test_differences_of_scores_are_those_of_gaussians(states, spoken):
     )
 
 
+@pytest.mark.slow
 def test_a_state_without_frames_is_like_all(spoken):
     features, graphs, _ = spoken
     paths = [alignment.uniform(graph, len(x)) for graph, x in zip(graphs, features, strict=True)]
@@ -82,6 +85,7 @@ def test_a_state_without_frames_is_like_all(spoken):
     np.testing.assert_array_equal(split.score(features[0])[:, 0], split.score(features[0])[:, 1])
 
 
+@pytest.mark.slow
 def test_what_is_too_short_is_left_out(states, spoken):
     features, graphs, _ = spoken
     short = [features[0][:1], *features[1:4]]

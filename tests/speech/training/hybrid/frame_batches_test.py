@@ -43,6 +43,7 @@ def rows(batch):
         yield round(float(sound.max()) * 10) - 1, targets[targets != NO_TARGET]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("samples", [199, 200, 280, 360, 8000, 8079, 8080])
 def test_frames_are_those_of_the_features(samples):
     sound = np.zeros(max(samples, 200), np.float32)
@@ -67,6 +68,7 @@ def test_every_recording_comes_in_each_pass_with_its_targets(utterances):
         assert set(seen) == set(range(7))
 
 
+@pytest.mark.slow
 def test_no_recording_is_slowed_down_beyond_the_last_bucket(utterances):
     batches = make(utterances, speed=(0.5, 0.6))
     seen = {found[0] // 100: len(found) for _ in range(8) for _, found in rows(next(batches))}
@@ -74,6 +76,7 @@ def test_no_recording_is_slowed_down_beyond_the_last_bucket(utterances):
     assert seen[6] >= num_frames(7900, 8000)
 
 
+@pytest.mark.slow
 def test_a_position_can_be_resumed(utterances):
     one, other = make(utterances, speed=(0.9, 1.1)), make(utterances, speed=(0.9, 1.1))
     for _ in range(4):

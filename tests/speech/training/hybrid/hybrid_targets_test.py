@@ -35,6 +35,7 @@ def spoken():
     return Utterances.of(rows), ends
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [8, 3])
 def test_a_flat_start_finds_the_bounds_in_all_recordings(spoken, number):
     utterances, ends = spoken

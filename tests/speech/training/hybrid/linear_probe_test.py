@@ -2,10 +2,12 @@
 
 import jax
 import numpy as np
+import pytest
 
 from gossamer.speech.training.hybrid import linear_probe
 
 
+@pytest.mark.slow
 def test_it_finds_the_posteriors_of_gaussians_at_any_offset_and_scale(key):
     random = np.random.default_rng(0)
     priors, means = np.array([0.6, 0.3, 0.1]), 0.4 * random.normal(size=(3, 4))

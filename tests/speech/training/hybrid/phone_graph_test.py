@@ -15,6 +15,7 @@ def build(*texts):
     return [state_graph.build(text.split(), LEXICON, TYING) for text in texts]
 
 
+@pytest.mark.slow
 def test_probabilities_sum_to_one(walk):
     graph = unite(build("a ab", "ba", "ba a"))
     np.testing.assert_allclose(walk(graph).sum(axis=1), 1, rtol=1e-6)
@@ -22,12 +23,14 @@ def test_probabilities_sum_to_one(walk):
     assert (np.diff(graph.junctions[graph.junctions != WITHIN]) >= 0).all()
 
 
+@pytest.mark.slow
 def test_an_utterance_is_as_often_in_each_state_at_all_times(walk):
     graph = unite(build("a ab", "ba", "ba a"))
     assert graph.first.sum() == pytest.approx(1)
     np.testing.assert_allclose(graph.first @ walk(graph), graph.first, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_phones_with_the_same_successor_and_states_are_one():
     once, twice = unite(build("a ab")), unite(build("a ab", "a ab"))
     for one, other in zip(once, twice, strict=True):
@@ -36,6 +39,7 @@ def test_phones_with_the_same_successor_and_states_are_one():
     assert np.sum(unite(build("a ab", "ab", "a a")).junctions != WITHIN) == 5
 
 
+@pytest.mark.slow
 def test_what_is_said_more_often_is_likelier(walk):
     graph = unite(build("ab", "ab", "ba"))
     (silence,) = np.flatnonzero(graph.pdfs == TYING.pdf("SIL", "SIL", "SIL", 0))

@@ -44,13 +44,14 @@ def enumerate_paths(graph, walk):
     return find
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_sum_is_that_of_all_paths(graph, scores, enumerate_paths):
     expected = [np.logaddexp.reduce(list(enumerate_paths(x).values())) for x in scores]
     found = jax.jit(lambda x: log_total(graph, x, jnp.ones(x.shape[:2], bool)))(scores)
     np.testing.assert_allclose(found, expected, rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_arcs_may_lead_from_state_to_state(graph, scores, walk):
     moves = walk(graph)
     np.fill_diagonal(moves, moves.diagonal() - 0.5)  # the loops
@@ -62,6 +63,7 @@ def test_arcs_may_lead_from_state_to_state(graph, scores, walk):
     np.testing.assert_allclose(found, log_total(graph, jnp.asarray(scores), valid), rtol=1e-6)
 
 
+@pytest.mark.slow
 def test_frames_without_a_target_are_skipped(graph, scores, enumerate_paths):
     valid = np.array([[False, True, True, False, True], [True, True, False, False, False]])
     found = log_total(graph, jnp.asarray(scores), jnp.asarray(valid))
@@ -72,6 +74,7 @@ def test_frames_without_a_target_are_skipped(graph, scores, enumerate_paths):
     np.testing.assert_array_equal(nothing, 0)
 
 
+@pytest.mark.slow
 def test_the_gradient_is_expectation_less_alignment(graph, scores, enumerate_paths):
     targets = np.array([[0, 1, 1, 2, 0], [2, 2, 1, NO_TARGET, NO_TARGET]])
     scale, frames = 0.7, 8
@@ -88,6 +91,7 @@ def test_the_gradient_is_expectation_less_alignment(graph, scores, enumerate_pat
     np.testing.assert_allclose(gradient, scale * expected / frames, atol=2e-6)
 
 
+@pytest.mark.slow
 def test_a_constant_of_a_frame_changes_nothing(graph, scores):
     targets = np.array([[0, 1, 1, 2, 0], [2, 2, 1, 1, 1]])
     shift = (
@@ -97,6 +101,7 @@ def test_a_constant_of_a_frame_changes_nothing(graph, scores):
     np.testing.assert_allclose(before, after, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_long_recordings_are_read_in_parts(graph):
     generator = np.random.default_rng(2)
     scores = generator.normal(size=(2, 2 * PART, TYING.num_pdfs)).astype(np.float32)

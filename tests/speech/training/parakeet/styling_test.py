@@ -5,6 +5,7 @@ import pytest
 from gossamer.speech.training.parakeet.styling import are_plain, restyle
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "transcript", "styled"),
     [

@@ -51,6 +51,7 @@ def by_hand(inputs, targets):
     return pytest.approx(-log_probs[inputs, targets].mean(), rel=1e-6)
 
 
+@pytest.mark.slow
 def test_the_text_and_its_end_count_but_neither_prefix_nor_padding():
     loss, features, tokens = run()
     assert tokens.tolist() == [[10, 11, 2, 4, 6], [10, 11, 6, 9, 9]]
@@ -58,10 +59,12 @@ def test_the_text_and_its_end_count_but_neither_prefix_nor_padding():
     np.testing.assert_array_equal(features, BATCH["features"])
 
 
+@pytest.mark.slow
 def test_nbest_smoothing_changes_inputs_and_targets():
     assert run(nbest=1.0)[0] == by_hand([11, 4, 4, 11, 2, 2, 2], [4, 4, 9, 2, 2, 2, 9])
 
 
+@pytest.mark.slow
 def test_scheduled_sampling_and_switchout_change_the_inputs_alone():
     targets = [2, 4, 6, 9, 6, 9]
     assert run(scheduled_sampling=1.0, ramp="constant")[0] == by_hand([11, 2, 2, 2, 11, 2], targets)
@@ -71,6 +74,7 @@ def test_scheduled_sampling_and_switchout_change_the_inputs_alone():
     assert loss == by_hand([*tokens[0, 1:], *tokens[1, 1:3]], targets)
 
 
+@pytest.mark.slow
 def test_length_perturbation_never_pushes_speech_out_of_the_window():
     longer = LengthPerturbationConfig(1.0, drop_fraction=0, insert_fraction=0.2, insert_run=2)
     short, full = run(longer)[1][..., 0]

@@ -16,6 +16,7 @@ def make_run(temperatures, energy, order, components=1):
     return Run(supercell, temperatures, energy, order, order, np.zeros(SPINS))
 
 
+@pytest.mark.slow
 def test_reweighting_finds_where_two_phases_weigh_the_same():
     """Two bells of the specific heat k, 0.4 meV a spin apart, that coexist at 40.3 K."""
     generator, temperatures = np.random.default_rng(0), np.linspace(39, 42, 7)

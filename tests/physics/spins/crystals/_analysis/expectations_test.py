@@ -7,6 +7,7 @@ from gossamer.physics.spins.crystals import Shell, with_shells
 from gossamer.physics.spins.crystals._analysis.expectations import count_directions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shell", "axis", "cubic", "directions"),
     [

@@ -58,6 +58,7 @@ def test_what_is_set_aside_is_named(read_text):
         read_text(PLAIN + "Boundary = Open")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

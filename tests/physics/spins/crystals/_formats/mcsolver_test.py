@@ -71,6 +71,7 @@ def test_a_repeated_bond_is_skipped_and_another_added(second, total, read_text):
     assert [bond.exchange[0, 0] for bond in found.bonds] == pytest.approx([-total * BOLTZMANN] * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("more", "message"),
     [

@@ -39,6 +39,7 @@ def test_merged_tensors_and_chirality(read_text, energy, spins):
     assert energy(read_text(text(J_ANI, information=MERGED)), spins) == pytest.approx(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("axis", range(3))
 def test_one_spin_direction_gives_only_what_is_physical(axis, read_text, energy, spins):
     """J_ani along the moments would turn the ferromagnet into an antiferromagnet."""
@@ -65,6 +66,7 @@ def test_merging_that_leaves_no_word_is_known_by_its_tensors(read_text):
     assert read_text(text(traceless)).bonds[0].exchange[2, 2] == pytest.approx(2 * 5.2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "extra",
     [
@@ -87,6 +89,7 @@ def test_tensor_of_single_ions(read_text):
     np.testing.assert_allclose(found.anisotropy[1], [[1, 2, 3], [2, 4, 5], [3, 5, 6]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "message"),
     [

@@ -46,6 +46,7 @@ def test_energy_with_all_terms(read_run, energy, spins):
     assert energy(found, spins) == pytest.approx(MRY * (-2 * pair + sites) + zeeman)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cell", "lines", "vector", "neighbors", "distance"),
     [
@@ -75,6 +76,7 @@ def test_a_row_holds_for_all_sites_of_its_type(read_run):
     np.testing.assert_allclose([bond.exchange[0, 0] for bond in found.bonds], MRY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("maptype", "step"), [(2, 0), (3, -1)])
 def test_cells_count_from_sites_moved_into_the_cell_or_as_given(maptype, step, read_run):
     files = TWO | {"posfile": "1 1 0 0 0\n2 2 -0.25 0 0"}
@@ -101,6 +103,7 @@ def test_dipoles(read_run):
     assert found.moments == pytest.approx([2.2])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rows", "lines", "message", "exchange"),
     [
@@ -117,6 +120,7 @@ def test_what_is_assumed_is_named(rows, lines, message, exchange, read_run):
     assert found.bonds[0].exchange[0, 0] == pytest.approx(exchange)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "files", "message"),
     [

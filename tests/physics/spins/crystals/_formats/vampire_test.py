@@ -29,6 +29,7 @@ def material(*lines):
     return f"material:num-materials = 1\n{rows}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "constant"),
     [
@@ -67,6 +68,7 @@ def test_exponents_that_tb2j_padded_with_a_zero(read_text):
     np.testing.assert_allclose(found.bonds[0].exchange, 10 * np.eye(3), rtol=5e-6)  # six digits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "neighbors", "distance", "atoms"),
     [("sc", 6, 1, 1), ("bcc", 8, 0.75**0.5, 2), ("fcc", 12, 0.5**0.5, 4)],
@@ -91,6 +93,7 @@ def test_atoms_that_are_not_magnetic_are_removed(read_text):
     np.testing.assert_allclose([*found.positions[0], *found.moments], [0.5, 0.5, 0.5, 5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["uniaxial", "second-order-uniaxial"])
 @pytest.mark.parametrize(
     "value",
@@ -162,6 +165,7 @@ def test_what_is_set_aside_is_named(line, read_text):
         read_text(cell(), material(line))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "line", "message"),
     [
