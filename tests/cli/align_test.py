@@ -43,7 +43,7 @@ def test_another_text_is_told(capsys):
     assert "s do not fit the 120 words; is it the right text?" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_channel_of_a_call(tmp_path, capsys):
     samples, rate = soundfile.read(RECORDING)
     soundfile.write(tmp_path / "call.wav", np.stack([0 * samples, samples], 1), rate)

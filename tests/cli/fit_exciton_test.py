@@ -76,7 +76,7 @@ def as_text(header, *columns):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_gap_does_not_depend_on_the_set_that_it_starts_from(fit):
     text = "state,energy (eV)\n1s,2.09\n2s,2.25\n3s,2.31\n"
     assert fit(text, "--material", "WS2/hBN")[0]["band_gap"] == pytest.approx([2405, 10], abs=0.5)

@@ -10,6 +10,7 @@ from gossamer.core.asynchrony import _ray_nodes
 
 @pytest.fixture(autouse=True)
 def newcomer(tmp_path, monkeypatch):
+    _ray_nodes.import_ray()  # which reads RAY_AUTH_MODE once, for all later tests of this process
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RAY_AUTH_MODE", "token")
     for name in "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH":

@@ -64,7 +64,7 @@ def test_the_wrong_labels_are_counted(tmp_path, rows, capsys):
     assert len(WRONG) / 2 <= int(count[1]) <= 1.2 * len(WRONG)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_long_text_does_not_pad_the_others(tmp_path, rows):
     review(tmp_path, ["ID", "text", "label"], rows)  # which imports all
     rows[0][1] = "word " * 20_000

@@ -127,7 +127,7 @@ def test_an_ensemble_gets_the_bundled_model_of_its_kind(name):
     assert transcribe._parse(["--combine", name, "--", "a.wav"]).model == name
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_example_is_found_from_any_folder(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     assert main(["transcribe", "--example"]) == 0

@@ -23,7 +23,7 @@ def arrange(image, kernel, options):
     return [random.normal(size=x).astype(np.float32) for x in (image, kernel)], defaults | options
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("case", CASES)
 def test_outputs_and_gradients_are_those_of_xla(case):
     arrays, options = arrange(*case)

@@ -172,7 +172,7 @@ def call(tmp_path_factory):
     return path
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("form", ["txt", "srt", "vtt", "tsv", "jsonl", "ctm"])
 def test_python_writes_what_the_command_does(prompts, call, form, tmp_path, capsys):
     command = ["transcribe", "--pretrained=prompts", "--line-length=20", f"--format={form}"]
@@ -296,7 +296,7 @@ def test_an_unreadable_recording_among_many(toy, tmp_path):
         recognizer.transcribe_all(SAMPLES, RATE)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_exports_and_jax_agree_with_numpy(prompts, tmp_path):
     assert main(["export", "prompts", "--output", str(tmp_path / "exported")]) == 0
     expected = [x[:3] for x in prompts.align(PATH, TEXT).words]

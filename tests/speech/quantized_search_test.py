@@ -67,7 +67,7 @@ def audit_search(source_policy):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_product_of_the_search_is_of_codes():
     products = audit_search(POLICY).products
     # The features are computed in float: Fourier transform and mel filters.

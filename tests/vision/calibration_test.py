@@ -43,7 +43,7 @@ def test_the_first_layer_has_the_moments_of_all_images(model):
     np.testing.assert_allclose(statistics["var"], np.var(outputs, (0, 1, 2)), rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_statistics_of_one_batch_normalize_it(model):
     images, found = model
     batch = next(experiment.training_batches(CONFIG, images))

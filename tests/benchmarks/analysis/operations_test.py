@@ -41,7 +41,7 @@ def external(policy=POLICY, labels=LABELS):
     return LanguageModel(LanguageModelConfig(size=8, embedding_size=2), labels, policy)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_encoder_by_hand():
     """Two layers of 2 x 6 cells over 20 frames: 2 x 24 gates, whose input is read once."""
     stages = encoder_stages(Transducer(CONFIG, LABELS, POLICY), SCENARIO)
@@ -79,7 +79,7 @@ def test_an_encoder_by_hand():
     assert [stage.name for stage in stages] == [operation.name for operation in expected]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_search_by_hand():
     parts = search_parts(Transducer(CONFIG, LABELS, POLICY), {"external": external()})
     stage = search_stage(parts, SCENARIO)

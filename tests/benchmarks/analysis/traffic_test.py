@@ -27,7 +27,7 @@ def mixing(graph):
     return compiled(step, params, states)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("graph", "arrays"),
     [

@@ -170,7 +170,7 @@ def assert_replays(world):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_arrival_replays_to_the_same_weights(seed, float64):
     world = World(pull_to_target, seed)

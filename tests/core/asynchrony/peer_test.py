@@ -292,7 +292,7 @@ def test_halves_below_the_precision_of_bfloat16_are_not_lost(network):
     gossip(peers, trees, lambda: (np.stack(trees) == 258).all())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_arrays_stay_on_their_devices(network):
     mesh = jax.make_mesh((2,), ("model",), devices=jax.devices()[2:4])
     rows = jax.NamedSharding(mesh, jax.P("model"))
@@ -321,7 +321,7 @@ def test_modules_of_nnx_share_statistics_and_keep_their_random_keys(network, nnx
     np.testing.assert_array_equal(keys[1], keys[2])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_modules_of_equinox_keep_their_functions_and_share_their_state(network):
     eqx = pytest.importorskip("equinox")
 

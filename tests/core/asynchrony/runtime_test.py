@@ -56,7 +56,7 @@ def assert_replays(found, start):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_log_replays_to_the_same_weights():
     start = starts(spread=0.1)
     found = run(start, num_updates=60)
@@ -199,7 +199,7 @@ def test_batches_by_a_function_come_in_several_shapes():
     assert observed.shape == (len(found.trace.time), 6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_run_is_watched_and_goes_on_from_a_snapshot():
     """Snapshots and reports come while it runs, and the trace replays to the snapshot."""
     has_snapshot = threading.Event()

@@ -22,7 +22,7 @@ def test_checkpoints_add_up(regression, tmp_path):
     assert {path.name for path in tmp_path.iterdir()} == {"0001", "0002"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scores_are_what_training_took_off(regression):
     rate, params = 1e-4, other_params(regression, 0.0)
     losses = jax.vmap(regression.loss, (None, 0))

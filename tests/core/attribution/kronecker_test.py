@@ -126,7 +126,7 @@ def solve(method, params, train, damping=0.2):
     return ravel_pytree(found.vectors)[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_relative_damping_is_a_share_of_the_mean_squared_gradient(float64, key):
     """Eigenvalues add up to the trace, whatever the basis."""
     params, train = draw(key)
@@ -141,7 +141,7 @@ def test_relative_damping_is_a_share_of_the_mean_squared_gradient(float64, key):
         EKFAC(tapped_loss, relative_damping=-1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sampled_rows_give_the_same_matrix_in_the_mean(float64, key):
     params, train = draw(key, 1)
     train = jax.tree.map(lambda leaf: jnp.repeat(leaf, 10_000, axis=0), train)

@@ -17,7 +17,7 @@ def test_the_largest_eigenvalue_has_its_sign(float64, key):
     np.testing.assert_allclose(found, -4, rtol=1e-10)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_leading_pairs_are_those_of_the_matrix(regression, key):
     system = make_system(Hessian(regression.loss), regression.params, regression.train, damping=0.0)
     for steps in (4, 9):  # more steps than dimensions change nothing

@@ -140,7 +140,7 @@ def test_momentum_tracking_reaches_the_optimum(float64):
     np.testing.assert_allclose(found[-1], np.broadcast_to(OPTIMUM, (N, 3)), rtol=0, atol=1e-10)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 @pytest.mark.parametrize("name", METHODS)
 @pytest.mark.parametrize("inner", ["momentum", "adam"])

@@ -24,7 +24,7 @@ from .gossip_cases import (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("graph", [topology.ring(4), CHANGING], ids=["ring", "changing"])
 def test_follows_the_dense_matrix_step_by_step(graph, order, float64):
@@ -83,7 +83,7 @@ def test_keeps_dtypes(dtype, order):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_composes_with_schedules_and_injected_hyperparameters():
     @functools.partial(optax.inject_hyperparams, static_args=("graph",))
     def optimizer_for(learning_rate, graph):

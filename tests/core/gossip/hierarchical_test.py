@@ -126,7 +126,7 @@ def test_sends_what_the_module_says(graph, neighbors, order):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_changing_graphs_of_nodes_unroll():
     graph = GRAPHS["one-peer exponential"]
 

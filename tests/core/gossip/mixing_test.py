@@ -159,7 +159,7 @@ def test_a_bad_batch_counts_as_a_gradient_of_zero(name):
     assert all(np.isfinite(x).all() for x in jax.tree.leaves(found))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_bad_batch_stops_no_engine(engine):
     found = exchange(EXCHANGES["ScaleCom"], np.inf, engine)

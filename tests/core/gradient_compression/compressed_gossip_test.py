@@ -77,7 +77,7 @@ def test_on_devices_few_bytes_travel(name):
     assert not any("f32[64,64]" in line or "f32[4096]" in line for line in sent)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("graph", "code", "rate"),
     [
@@ -104,7 +104,7 @@ def test_no_rate_makes_a_coarse_code_diverge(graph, code, rate):
     np.testing.assert_allclose(found, jnp.broadcast_to(nudges.mean(0), found.shape), atol=1e-2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_hundred_arrays_take_two_messages_to_each_neighbor():
     link, params = compressed_mix(RING, compressed_gossip.few_bits(4)), [jnp.ones((8, 8))] * 100
     shapes = jax.eval_shape(lambda: learners.replicate((params, link.init(params)), N))

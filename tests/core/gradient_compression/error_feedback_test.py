@@ -52,7 +52,7 @@ def mean(tree):
     return jax.tree.map(lambda x: np.asarray(x, np.float64).mean(0), tree)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ["shard_map", "pmap"])
 @pytest.mark.parametrize("name", COMPRESSORS)
 def test_battery(name, engine):
@@ -388,7 +388,7 @@ def test_devices_of_a_learner_compress_their_own_parts(kind):
         np.testing.assert_allclose(ours["matrix"], joined, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hyperparameters_may_change():
     """A schedule, or `optax.inject_hyperparams`, gives the filter of each step."""
     gradients = {"x": np.random.default_rng(0).normal(size=(4, 40)).astype(np.float32)}

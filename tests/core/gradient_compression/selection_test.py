@@ -92,7 +92,7 @@ def test_refuses_chunks_out_of_range(chunk):
         selection.largest_in_chunks(jnp.ones(4), chunk)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", [selection.CHUNKWISE, selection.SORTED])
 @pytest.mark.parametrize(("size", "rate"), [(1, 2.0), (1000, 7.6), (1000, 400.0), (10, 99.0)])
 def test_counts_are_what_is_chosen(kind, size, rate, key):

@@ -104,7 +104,7 @@ def test_random_k_draws_the_same_on_all_and_anew_each_step():
     assert not np.array_equal(means[0] != 0, means[1] != 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_arrays_of_several_index_widths_share_their_messages():
     compressor = sparsification.clt_k()
     arrays = [jnp.asarray(draws(seed)) for seed in range(3)]

@@ -106,7 +106,7 @@ def test_beyond_a_limit_comes_one_line(name):
     assert "\n" not in str(caught.value)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_up_to_the_limits_all_is_read(monkeypatch):
     assert len(exciton.parse_fields("1:10000:1")) == limits.FIELDS
     assert len(spins.parse_layers("1:200")) == limits.LAYERS

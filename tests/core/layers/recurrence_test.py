@@ -138,7 +138,7 @@ def test_integers_alone_give_the_same_codes(problem):
     np.testing.assert_array_equal(matmul(seen, weight), expected)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_weights_alone_may_be_codes(problem):
     projected, recurrent, state, _ = problem
     codes = quantizers.sawb(4).codes({}, recurrent)

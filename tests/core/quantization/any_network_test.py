@@ -149,7 +149,7 @@ def test_images_meet_kernels_as_codes(key):
     np.testing.assert_allclose(ours.apply(stored, {}, images), found, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_grouped_convolutions_of_many_channels():
     """Whose sums would be cut into slices if the groups were not known."""
     network = nn.Conv(4, (3, 3), feature_group_count=2, use_bias=False)
@@ -343,7 +343,7 @@ def test_sharded_weights_stay_so(kind):
         np.testing.assert_allclose(jax.jit(network.apply)(packed, {}, x), expected, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("platform", ["cuda", "tpu"])
 @pytest.mark.parametrize(
     ("weights", "activations", "dtype", "operands"),

@@ -129,7 +129,7 @@ EXPECTED = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("form", ["shapes", "arrays", "deployed"])
 def test_quantized_network(form):
     transform = fake_quantize(POLICY)

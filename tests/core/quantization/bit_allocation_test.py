@@ -149,7 +149,7 @@ def test_allocation_of_a_tensor_left_in_float_is_refused():
         ba.apply_allocation(policy, {"output": 4})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_from_a_loss_to_a_policy_of_four_and_a_half_bits():
     names = ("input", "hidden", "deep", "output")
     *kernels, inputs = np.random.default_rng(0).normal(size=(5, 16, 16)).astype(np.float32)

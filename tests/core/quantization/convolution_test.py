@@ -45,7 +45,7 @@ def draw(name, generate):
     return x, kernel, {"stride": stride, "padding": padding, "groups": groups}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", SHAPES)
 def test_of_numbers(name):
     x, kernel, options = draw(name, np.random.default_rng(0).standard_normal)
@@ -78,7 +78,7 @@ def test_long_sums_of_eight_bits_are_cut_into_exact_ones():
     assert convolve(*codes).item() == np.float32(9 * 512 * 127**2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["plain", "two groups", "depthwise"])
 def test_gradient_of_codes_is_that_of_numbers(name):
     x, kernel, options = draw(name, np.random.default_rng(2).standard_normal)
@@ -136,7 +136,7 @@ def test_audit_counts_every_product(name):
     assert sum(p.macs for p in found.products) == outputs * kernel[..., 0].size
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_refuses_what_does_not_fit():
     images = jnp.ones((1, 4, 4, 6))
     with pytest.raises(ValueError, match=r"`kernel` must be .* in 2 groups for images of 6"):

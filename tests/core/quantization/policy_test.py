@@ -167,7 +167,7 @@ def first_codes(engine):
     return jax.tree.map(lambda *leaves: np.stack(leaves), *each)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("engine", ENGINES)
 def test_learners_quantize_as_one_does(engine):
     (found, clips), (expected, expected_clips) = map(first_codes, (engine, None))

@@ -37,7 +37,7 @@ def test_gradients_reach_weights_and_clips():
     np.testing.assert_allclose(by_clips["a"]["clip"], outside, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_training_moves_clips_at_a_rate_of_their_own():
     transform = fake_quantize(Policy(weights=(("kernel", quantizers.pact_plus(3)),)))
     generator = np.random.default_rng(0)

@@ -60,7 +60,7 @@ def test_a_program_that_is_read_back_takes_the_quantized_parameters(small, input
     assert_same(export.deserialize(data).call(small.params, draw_tokens(3)), small, draw_tokens(3))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_program_with_its_weights_runs_without_gossamer(small, tmp_path):
     closed = jax.jit(lambda tokens: small.apply(small.params, tokens))
     (tmp_path / "program").write_bytes(export.export(closed)(ANY_BATCH).serialize())

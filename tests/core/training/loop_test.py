@@ -187,7 +187,7 @@ class Constant(NumberedBatches):
         return self.value
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "batch", "named"),
     [

@@ -212,7 +212,7 @@ def with_statistics(config):
     return dataclasses.replace(task, loss=loss)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_asynchronous_learners_keep_statistics_and_go_on_in_another_number(tmp_path):
     def train(make, steps, number):
         config = Config(LearnersConfig(number, engine="threads", elastic=True), steps=steps)

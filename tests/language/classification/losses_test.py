@@ -39,7 +39,7 @@ def params(key):
     return jax.jit(MODEL.init)(key, EXAMPLE["ids"][None])["params"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_losses_are_what_they_say(params):
     whole = jax.jit(Predict(MODEL))(params, EXAMPLE)
     hidden = jax.jit(Predict(MODEL))(params, EXAMPLE | {"ids": EXAMPLE["masked"]})
@@ -53,7 +53,7 @@ def test_losses_are_what_they_say(params):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_margin_is_over_the_mean_of_the_other_classes(params):
     logits = jax.jit(Predict(MODEL))(params, EXAMPLE)
     found = jax.jit(Margin(MODEL))(params, EXAMPLE)
@@ -70,7 +70,7 @@ def test_taps_see_every_dense_layer(params):
     assert inputs["head"].shape == (1, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_taps_add_to_outputs(params):
     taps = {"head": jnp.array([[0.0, 5.0, 0.0]])}
     logits = jax.jit(Predict(MODEL))(params, EXAMPLE) + taps["head"][0]

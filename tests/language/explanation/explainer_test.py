@@ -133,7 +133,7 @@ def test_several_labels_are_explained_one_by_one(tmp_path):
     assert shown == {"red soup": 1, "old car": 0, "fresh view": 0, "dull plot": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_why_this_class_and_not_that_one(tmp_path, capsys):
     folder = checkpoints.write(tmp_path / "model", layers=1)
     texts = [x.text for x in data.make_phrases(40)]

@@ -110,7 +110,7 @@ def test_what_is_not_read_is_known(phrases):
     assert explain_phrase(phrases, text).read == text.index(" was round")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_span_and_label_may_be_given(phrases):
     text = "The soup was awful, and the car was red."
     found = explain_phrase(phrases, text, span=(29, 36), label=1)

@@ -49,7 +49,7 @@ def test_a_failed_download_is_told(monkeypatch):
         minilm.load_minilm.__wrapped__()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_embeddings_mean_something(needs_hub):
     with needs_hub():
         encoder = minilm.load_minilm()

@@ -43,7 +43,7 @@ def all_translations():
     return np.array(pad), np.array([len(x) for x in [*ended, *cut]]), len(ended)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("alpha", [0.0, 0.6])
 def test_a_wide_beam_finds_the_best_of_all(params, alpha):
     targets, lengths, num_ended = all_translations()

@@ -58,7 +58,7 @@ def test_p_states_shift_alone(float64):
     assert not difference[2].any()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_matrix_is_symmetric_and_couples_neighbors(float64):
     basis = REAL._replace(rotation=0.4, angular=4)
     whole = hamiltonian.build(0.84, 0.0, basis)
@@ -68,7 +68,7 @@ def test_matrix_is_symmetric_and_couples_neighbors(float64):
     np.testing.assert_allclose(matrix[1, :, 2], 0.1 * whole.couplings[1], rtol=1e-15)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_float32_serves_energies():
     whole = hamiltonian.build(0.0, 0.0, REAL)
     assert whole.channels.dtype == jnp.float32

@@ -62,7 +62,7 @@ def test_derivatives_against_differences(kind):
     np.testing.assert_allclose(jax.jit(second)(0.0), difference, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_equal_energies_have_no_derivative_of_their_mixing():
     gradient = jax.grad(lambda t: eigensystem(jnp.diag(jnp.array([1.0, 1.0, 2.0])) * t)[0].sum())
     assert gradient(1.0) == pytest.approx(4.0)
@@ -99,7 +99,7 @@ def test_states_are_told_apart():
     np.testing.assert_array_equal(resonances._match(overlaps), [1, 0])
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("solve", [solve_exciton, solve_magnetoexciton])
 def test_batches_of_matrices_are_decomposed_in_turn(solve, optimized_code):
     """In the machine code, each batch needs what comes from the one before."""

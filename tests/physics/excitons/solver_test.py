@@ -93,7 +93,7 @@ def dressed():
         return solve_exciton(TUNGSTEN, np.arange(7.0))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_rydberg_series_of_nine_materials(float64):
     materials = stack([find(name) for name in RYDBERG])
     basis = Basis(radial=36, angular=3, rotation=0.0)
@@ -162,7 +162,7 @@ def test_weights_of_2s_add_up_with_those_of_all_other_states(float64, dressed):
     assert followed + others.sum().real == pytest.approx(1, abs=1e-8)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hellmann_feynman(float64):
     """dE/dF = <x>, also where the state is ionized."""
 
@@ -175,7 +175,7 @@ def test_hellmann_feynman(float64):
     np.testing.assert_allclose(slope, dipole, rtol=1e-8)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_curvature_is_the_polarizability(float64):
     def energy(field):
         options = {"states": ("1s",), "steps": 1, "basis": Basis(angular=3)}
@@ -225,7 +225,7 @@ def test_traced_fields_give_what_given_ones_do(float64, dressed):
     assert one["2p"].energy.shape == (1,)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_opposite_field_is_the_mirror_image(float64):
     options = {"states": ("2p", "2s"), "steps": 2, "basis": SMALL}
     both = solve_exciton(TUNGSTEN, [-1.5, 1.5], **options)
@@ -296,7 +296,7 @@ def test_float32_gives_energies_and_refuses_widths():
         solve_exciton(TUNGSTEN)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_does_not_compile_twice(float64):
     options = {"steps": 1, "basis": SMALL}
     solve_exciton(TUNGSTEN, 1.0, **options)
@@ -327,7 +327,7 @@ def test_unknown_states_are_refused(float64, dressed):
         dressed["4s"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bare_material_needs_no_gap(float64):
     spectrum = solve_exciton(Material(0.2, 4.5, 4.5), steps=1, basis=SMALL)
     line = absorption(spectrum, jnp.array([-161.4]))

@@ -144,14 +144,14 @@ def test_long_lived_excitons_all_come_apart(float64, in_fields):
     np.testing.assert_allclose(current[2][above], absorbed[2][above], rtol=0.02, atol=4e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bound_excitons_give_none(float64, in_fields):
     at_1s = np.abs(ENERGIES - 1728.5) < 4
     current = photocurrent(in_fields, ENERGIES)[0][at_1s]
     assert (np.abs(current) < 0.02 * absorption(in_fields, ENERGIES)[0][at_1s]).all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_2p_rises_against_2s_once_it_is_ionized(float64, in_fields):
     """What the conversion adds: eta of 2p grows from 0.16 at 2 V/um to 0.9 at 4 V/um."""
     share = dissociation_share(in_fields["2p"].width, 1.0)
@@ -163,7 +163,7 @@ def test_2p_rises_against_2s_once_it_is_ionized(float64, in_fields):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bad_lifetimes_are_refused(float64, in_fields):
     with pytest.raises(ValueError, match="`lifetime` must be positive, got 0"):
         photocurrent(in_fields, ENERGIES, lifetime=0.0)

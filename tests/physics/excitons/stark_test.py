@@ -50,7 +50,7 @@ def test_two_levels():
     np.testing.assert_allclose(levels.share, [0, 0.0704, np.sin(np.pi / 8) ** 2], atol=2e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("radial", [16, 28])  # half the distance is 0, or all but 0
 def test_degenerate_levels_share_evenly(radial):
     def levels(length, field):
@@ -65,7 +65,7 @@ def test_degenerate_levels_share_evenly(radial):
     np.testing.assert_array_equal(by_field, 0.0)  # the mean of -|F| and |F| on both sides
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_2p_is_repelled_by_2s_above_and_pushes_it_up():
     dark, bright = (float(polarizability(find("WSe2/hBN"), state)) for state in ("2p", "2s"))
     assert dark > 2 > 0 > bright

@@ -77,7 +77,7 @@ def test_float_samples_of_no_known_scale_are_refused(tmp_path):
         audio.read(tmp_path / "a.wav", 8000)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_ffmpeg
 @pytest.mark.parametrize("name", ["a.m4a", "a.mp4", "-b; c.m4a"])
 def test_what_only_ffmpeg_reads(tmp_path, name):
@@ -115,7 +115,7 @@ def find_sound(path, **options):
     return np.flatnonzero(abs(audio.read(path, 8000, **options)) > 0.2)[[0, -1]] / 8000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_ffmpeg
 @pytest.mark.parametrize("name", ["late.mp4", "late.mkv", "late.ts"])
 def test_times_are_those_of_the_video(tmp_path, name):

@@ -42,7 +42,7 @@ def test_header(tmp_path):
     assert (header["channel_count"], header["sample_max"]) == (2, 0.5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "content",
     [

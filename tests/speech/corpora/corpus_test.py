@@ -88,7 +88,7 @@ def test_no_transcript_and_no_recording_on_two_sides(table):
         assert all(len(side) == 1 for side in sides.values())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_prompts_have_the_promised_shares_and_lengths(prompts):
     seconds = {split: part.seconds.sum() for split, part in splits(prompts).items()}
     total = sum(seconds.values())
@@ -101,7 +101,7 @@ def test_prompts_have_the_promised_shares_and_lengths(prompts):
     assert sum(len(part) for part in splits(prompts).values()) == 616
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_transcripts_are_plausible_for_their_durations(prompts):
     for part in splits(prompts).values():
         rates = [len(text) / s for text, s in zip(part.texts, part.seconds, strict=True)]
@@ -124,7 +124,7 @@ def test_prompts_read_as_stored(prompts, table):
     np.testing.assert_array_equal(utterance.waveform * 32768, pulses[first:last])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_utterances_are_a_sequence(prompts):
     assert prompts.dev[-1].name == prompts.dev[len(prompts.dev) - 1].name
     part = prompts.dev[10:20:3]

@@ -14,7 +14,7 @@ from gossamer.speech.decoding.beam import Fusion, beam_search
 from .beam_cases import BATCH, SIZE, VOCABULARY, build, random_frames, random_model, read
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scores_no_less_than_greedy_decoding():
     # Greedy decoding follows one alignment, the beam sums many.  A pruned beam cannot promise it,
     # and without a bound on symbols per frame it fails on such models.
@@ -69,7 +69,7 @@ def test_frames_are_those_of_the_emission():
     assert found.frames[0, 0].tolist() == [1, 3, 3, 0, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_stopping_early_loses_nothing():
     # A fusion of zeros adds nothing, but the search cannot know that and runs to the end.
     def fuse(*arguments, **options):
@@ -112,7 +112,7 @@ def test_logits_that_are_no_numbers_end_with_empty_lists():
     assert found.label_paddings.all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_padding_and_the_batch_change_nothing():
     model = random_model(6, blank_bias=1.0)
     encoded, paddings = random_frames(6, (11, 6, 1, 0))

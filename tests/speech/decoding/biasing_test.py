@@ -25,7 +25,7 @@ def test_only_whole_entries_keep_their_bonus_however_they_are_cut():
         assert total(bias, text) == pytest.approx(0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_domain_earns_its_density_ratio_and_forbids_nothing(tmp_path):
     (tmp_path / "text.txt").write_text("Take the Ibuprofen.\nThe ibuprofen helps.\n")
     bias = Bias([], biasing.read_domain(tmp_path / "text.txt"))

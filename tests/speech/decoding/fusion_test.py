@@ -98,7 +98,7 @@ def test_density_ratio_agrees_with_hand_computation():
         assert score == pytest.approx(expected, rel=1e-5, abs=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_zero_weights_change_nothing():
     fusion = density_ratio(Bigram(EXTERNAL), Bigram(SOURCE), external_weight=0.0, source_weight=0.0)
     plain, fused = search(None), search(fusion)

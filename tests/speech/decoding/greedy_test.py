@@ -198,7 +198,7 @@ def test_padding_changes_nothing():
     chex.assert_trees_all_equal(short, long)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_utterance_alone_is_read_as_in_a_batch():
     model = random_model(6, blank_bias=1.0)
     encoded, paddings = random_frames(6)

@@ -41,7 +41,7 @@ def test_likelihoods_are_posteriors_over_priors(model, waveforms):
         np.testing.assert_allclose(scores, log_probs - model.log_priors, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_neighbors_in_a_batch_change_nothing(model, waveforms):
     together = hybrid.log_likelihoods(model, waveforms)
     for waveform, scores in zip(waveforms, together, strict=True):
@@ -50,7 +50,7 @@ def test_neighbors_in_a_batch_change_nothing(model, waveforms):
     assert hybrid.log_likelihoods(model, []) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_features_are_those_that_the_network_reads(model, waveforms):
     found = hybrid.read_features(model.data, waveforms)
     (scores,) = hybrid.log_likelihoods(model, waveforms[:1], prior_scale=0.0)

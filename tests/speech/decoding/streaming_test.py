@@ -84,7 +84,7 @@ def test_how_samples_arrive_does_not_matter(model, sizes):
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_text_comes_within_the_promised_time(model):
     waveform = noise(3.0)
     whole = recognizer.transcribe(model, [waveform])[0].labels

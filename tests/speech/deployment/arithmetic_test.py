@@ -118,7 +118,7 @@ def test_a_bias_is_added(kind):
     np.testing.assert_allclose(found, without + bias, rtol=1e-6, atol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("inputs", [10, 36, 300])
 def test_blockwise_products_round_one_operand_to_8_bits(inputs):
     weight = quantized_weight(sawb_plus(4, gates(4)), (inputs, OUTPUTS))

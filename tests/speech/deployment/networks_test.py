@@ -90,7 +90,7 @@ def test_blockwise_encoder_is_near(make_recognizer):
     assert 0 < error < 0.5  # 8 bits where there were none, which turns some codes of 4
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["integer", "float"])
 @pytest.mark.parametrize("quantize", [None, "int4_paper"])
 def test_predictor(make_recognizer, quantize, kind):

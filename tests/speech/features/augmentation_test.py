@@ -57,7 +57,7 @@ def test_a_frequency_mask_is_one_bounded_band(key, features, paddings):
             assert zero[row][:length, where].all()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_several_masks_stay_below_the_sum_of_their_bounds(key, features, paddings):
     zero = np.asarray(spec_augment(key, features, paddings) == 0)
     masked = zero.all(axis=2).sum(axis=1)

@@ -124,7 +124,7 @@ def test_a_part_of_the_recordings_is_perturbed(key):
     assert abs(perturbed - 600) < 5 * math.sqrt(rows * 0.3 * 0.7)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_too_short_a_rest_keeps_all_frames(key):
     result, paddings = length_perturb(
         key, FEATURES, PADDINGS, drop_fraction=1.0, drop_run=1, insert_run=0

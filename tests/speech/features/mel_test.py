@@ -39,7 +39,7 @@ def speechlike(num_samples, seed=0, sample_rate=8000):
     return (0.2 * envelope * voiced + noise + 0.01).astype(np.float32)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("sample_rate", [8000, 16000])
 @pytest.mark.parametrize("num_samples", [400, 8000, 24123])
 def test_log_mel_agrees_with_kaldi(sample_rate, num_samples):
@@ -127,7 +127,7 @@ def test_assembled_features_are_scaled_deltas_in_stacks():
     np.testing.assert_allclose(assembled, expected.reshape(3, 12), rtol=1e-5, atol=1e-5)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("length", [200, 1000, 3999, 4000])
 def test_padding_changes_no_valid_frame(length):
     rng = np.random.default_rng(5)

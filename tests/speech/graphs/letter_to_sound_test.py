@@ -38,7 +38,7 @@ def test_letters_that_the_sample_lacks_are_aligned_too(monkeypatch):
     assert reader.pronounce("xb") == ("X", "B")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_regular_spelling_is_learned_exactly(regular):
     learned, held_out = regular
     reader = letter_to_sound.learn(learned)

@@ -55,7 +55,7 @@ def test_transcript(reference, transducer):
     assert imported.transcribe(transducer, reference["waveform"]) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_few_bits(reference, transducer, find_logits):
     policy = Policy(((".*/kernel", max_abs(8, CHANNEL)),), ((".*", max_abs(8)),))
     small = imported.quantize_parts(transducer, reference["waveform"], policy)

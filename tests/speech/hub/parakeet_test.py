@@ -46,7 +46,7 @@ def padded_batch():
     return batch, np.array([len(waveform), batch.shape[1]])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("xp", [np, jnp])
 def test_features(by_transformers, xp):
     features, lengths = parakeet_mel.extract(*map(xp.asarray, padded_batch()), miniatures.FILTERS)

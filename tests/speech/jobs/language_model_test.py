@@ -44,7 +44,7 @@ def trained_at_random(vocabulary, config=TINY):
     return TrainedLanguageModel(config, vocabulary, jax.jit(model.init)(jax.random.key(0), labels))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_perplexity_by_the_chain_rule():
     vocabulary = Vocabulary.of(["ab "])
     trained = trained_at_random(vocabulary)

@@ -120,7 +120,7 @@ def test_the_frozen_blocks_are_those_of_the_whole_encoder_in_any_process(parakee
     holding.check(f"frames-{FRAMES_VERSION}", [heard["frames"][1, :16]], tolerance=0.15)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_frozen_frames_are_computed_once_unless_damaged_or_augmented(
     parakeets, tmp_path, monkeypatch
 ):

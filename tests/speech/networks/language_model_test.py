@@ -35,7 +35,7 @@ def build(policy=None):
     return model, variables
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", [None, "int4_paper"])
 def test_steps_give_what_a_run_gives(name):
     model, variables = build(named_policy(name))

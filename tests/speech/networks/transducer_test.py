@@ -90,7 +90,7 @@ def test_the_predictor_sees_only_earlier_labels(setup):
     assert np.all(np.any(before[:, 2:] != after[:, 2:], axis=-1))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_padding_changes_no_valid_frame(setup):
     model, params, features, paddings, _ = setup
     encoded, _ = run(model, params, features, paddings, method="encode")

@@ -32,7 +32,7 @@ def arguments(frames):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_padding_changes_nothing(small):
     model, variables = small
     x = jax.random.normal(jax.random.key(1), (2, 9, 160))

@@ -76,7 +76,7 @@ def test_an_nbest_list_is_sorted_and_distinct(parakeets):
     assert alternatives == sorted(alternatives, key=lambda alternative: -alternative.score)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hotwords_and_a_text_are_preferred(parakeets, tmp_path):
     (tmp_path / "text").write_text("Zed zed.\n" * 9)
     assert "zed" not in transcribe(parakeets["tdt"], beam=16).text.lower()

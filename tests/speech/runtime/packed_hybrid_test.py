@@ -18,7 +18,7 @@ from gossamer.speech.networks import acoustic
 from gossamer.speech.runtime import packed_hybrid
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "config",
     [

@@ -95,7 +95,7 @@ def test_kinds_of_encoders(pack, quantize, options):
     check_encoder(pack(quantize, **options)[0])
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("quantize", [None, *POLICIES])
 def test_policies(pack, quantize):
     made, _ = pack(quantize)

@@ -67,7 +67,7 @@ def test_each_position_and_each_other_label_is_as_likely(key):
         assert_law(found, [0.0 if x in (0, own) else 0.25 for x in range(VOCABULARY)])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("exact", [False, True])
 def test_switchout_leaves_padding_alone_and_low_temperature_everything(key, exact):
     options = {"vocabulary_size": VOCABULARY, "exact": exact}

@@ -30,7 +30,7 @@ def test_it_learns_the_circle_and_a_finished_run_is_there_at_once(tmp_path):
     chex.assert_trees_all_equal(train(tmp_path / "run"), variables)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_loss_is_that_of_the_labels_alone(key):
     variables = jax.jit(MODEL.init)(key, jnp.zeros((1, 2), jnp.int32))
     batch = sentences.pad(sentences.encode(TEXTS, VOCABULARY))

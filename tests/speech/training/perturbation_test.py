@@ -54,7 +54,7 @@ def batch():
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_masks_differ_by_key_and_only_when_asked_for(batch):
     quiet, _ = augmented_features(CONFIG, batch, jax.random.key(0))
     plain, _ = jax.jit(mel.extract)(batch["waveform"], waveform_paddings=batch["waveform_paddings"])
@@ -98,7 +98,7 @@ def test_sequence_noise_comes_before_normalization(batch, key):
         assert abs(static.mean()) < 0.1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_frames_needed_are_those_of_the_auxiliary_loss():
     labels = jnp.asarray([[1, 1, 2, 2, 2], [1, 2, 3, 1, 2], [3, 0, 0, 0, 0]])
     paddings = jnp.asarray([[0, 0, 0, 0, 0], [0, 0, 0, 0, 0], [0, 1, 1, 1, 1]], jnp.float32)

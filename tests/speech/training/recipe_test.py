@@ -87,7 +87,7 @@ def test_loss_equals_the_sum_of_its_parts(params, key):
     assert float(total) == pytest.approx(expected + 0.5 * expected_ctc, rel=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_more_labels_than_frames_leaves_the_auxiliary_loss_out(params, key):
     batch = make_batch(0, num_labels=60)
     batch["labels"] = jnp.full_like(batch["labels"], 2)

@@ -34,7 +34,7 @@ def with_gradient(function):
     return jax.jit(jax.vmap(run))
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("durations", [None, (0, 1, 2, 4)])
 def test_learners_get_the_loss_and_gradient_of_all_logits(durations):
     def sparse(*inputs):

@@ -153,7 +153,7 @@ def test_gradient_equals_autodiff_of_the_plain_recursion(float64):
         np.testing.assert_allclose(gradient[i, :frames, :nodes], expected, atol=1e-13)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_float32_stays_accurate_on_long_recordings(float64):
     logits, *rest = problem(3, batch=1, frames=1200, labels=100, vocabulary=5)
     logits = logits.astype(np.float32)
@@ -302,7 +302,7 @@ def test_learners_under_vmap_equal_a_loop(float64):
     assert_trees_close(jax.jit(jax.vmap(tiled))(*stacked), expected, atol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_learners_under_shard_map_equal_vmap(float64):
     stacked = jax.tree.map(lambda *x: jnp.stack(x), *(joint_problem(seed) for seed in range(4)))
     mesh = jax.make_mesh((4,), ("learner",), axis_types=(AxisType.Auto,))
@@ -312,7 +312,7 @@ def test_learners_under_shard_map_equal_vmap(float64):
     assert_trees_close(sharded(*stacked), jax.jit(jax.vmap(tiled))(*stacked), atol=1e-12)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_batch_shards_of_shared_weights_sum_to_the_whole_gradient(float64):
     weights, *data = joint_problem(11)
     data = jax.tree.map(lambda x: jnp.concatenate([x, x[:1]]), data)

@@ -36,7 +36,7 @@ def test_pieces_give_the_whole(make_recognizer, noise, piece):
     assert len(parts[-1]) < len(whole)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("normalization", ["recording", "running"])
 def test_nothing_gives_nothing(make_recognizer, normalization):
     constants = front_end(make_recognizer(normalization=normalization))

@@ -209,6 +209,7 @@ def join(*parts, seconds):
     return np.concatenate([np.pad(part, (0, round(8000 * seconds))) for part in parts])
 
 
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("espeak-ng") is None, reason="espeak-ng is not installed")
 def test_a_second_language_after_a_short_pause_is_kept(tiny, prompt, tmp_path):
     text = "Buenos días. Mi casa es muy grande, y tengo un perro que come mucho todos los días."

@@ -159,7 +159,7 @@ def test_layers_of_a_scan_and_other_platforms():
     assert (calls.CONVOLUTION in run.lower(stored, x).as_text()) == calls.register()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_part_of_a_kernel_is_convolved_in_float():
     def part(kernel, x):
         return convolve(kernel[:2, :, :, 3:], x)

@@ -99,7 +99,7 @@ def test_whole_numbers_give_what_they_gave(name):
         assert float_share(products) == 0
 
 
-@pytest.mark.sampled(0, 2)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "name", ["split", "frozen", "scan", "chosen experts", "ragged", "flipped", "positions"]
 )
@@ -136,7 +136,7 @@ def test_a_checkpoint_keeps_nothing_more():
     assert kept(lambda w: network.apply(w, {}, x)) < 1.1 * kept(lambda w: function(w, x))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_stacked_layers_have_scales_and_clips_of_their_own():
     def function(w, x):
         return jax.lax.scan(lambda x, w: (x @ w, None), x, w)[0]

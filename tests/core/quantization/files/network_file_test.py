@@ -56,7 +56,7 @@ def test_files_hold_the_whole_network(make, tmp_path):
     np.testing.assert_array_equal(network.apply(*found, x), network.apply(packed, clips, x))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_network_is_refused(tmp_path):
     function, params = linen()
     x = jnp.ones((1, 4))
@@ -74,7 +74,7 @@ def dense(params, x):
     return x @ params["w"]
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("quantizer", "bits"), [(pact_plus(4, groups(64)), 5), (pact_plus(4), 4.2), (max_abs(2), 2.2)]
 )

@@ -120,7 +120,7 @@ def test_a_file_takes_half_a_byte_for_each_code(tmp_path):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_recognizer_and_language_models_of_the_paper_shrink_as_in_the_paper():
     """7.6 times in arXiv:2206.07882; the auxiliary head is not used in recognition."""
     policy = named_policy("int4_paper")

@@ -40,7 +40,7 @@ def test_products_have_the_same_bits(bits, inputs):
     np.testing.assert_array_equal(found, jax.jit(matmul)(x, w))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("kind")
 def test_what_is_no_number_stays_so():
     """In its row alone."""

@@ -150,7 +150,7 @@ def test_costs_are_the_divergence_of_each_weight_alone(monkeypatch):
         assert costs["w"] == pytest.approx(found.report.divergence, rel=0.2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_layers_in_a_loop_without_gradients():
     def function(params, x):
         def step(state):
@@ -236,7 +236,7 @@ def test_training_comes_nearer(small, learners, tmp_path):
             distill(small, PARAMS | {"gain": jnp.ones(3)}, BATCHES, tmp_path / "other")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["Auto", "Explicit"])
 def test_sharded_weights_stay_so(kind):
     params, batches = {"w": draw(32, 128)}, list(draw(2, 50, 32))

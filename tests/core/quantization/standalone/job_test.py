@@ -89,7 +89,7 @@ def test_a_file_gives_embeddings_without_its_model_and_without_onnx(tmp_path, ca
         gossamer.load_pretrained("small.safetensors")
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("answer", ["text", "tokens", "score"])
 def test_classifiers_give_labels_and_rerankers_scores(answer, tmp_path):
     folder = onnx_models.write_text_model(tmp_path / "model", answer)

@@ -74,7 +74,7 @@ def grid_energies(material, field, m, step, num):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("field", [0.0, 65.0])
 def test_against_a_grid(field):
     material = find("WSe2/hBN")

@@ -51,7 +51,7 @@ def test_a_line_too_weak_to_be_found_is_fitted_where_it_is_named():
     assert read(ENERGY, values, "abs", names={"3S": 1872.0})[0]["3s"] == pytest.approx(1872, abs=2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_wrong_stack_is_noticed():
     sample, beside = reflectances(ENERGY, [(1720.0, 2.0, 1.5)], 0.0, 0.0, 285.0)
     _, notes = read(ENERGY, noisy(1 - sample / beside, 0.002), stack=Stack(oxide=285.0))

@@ -17,7 +17,7 @@ def describe(values, at, dispersive=False):
     return min(fit.shapes, key=lambda shape: abs(shape.maximum.value - at))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_errors_of_a_voigt_line_are_its_scatter():
     line = 20 * voigt_profile(ENERGY - 1725, 10 / PER_DEVIATION, 3)
     fine = np.linspace(0, 20, 200_001)

@@ -57,7 +57,7 @@ def test_the_energy_is_the_sum_over_pairs():
     np.testing.assert_allclose(found[1], total / 36, rtol=1e-4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("exchange", [1.0, -1.0])
 def test_runs_begin_in_order(exchange):
     """Where it is collinear: neighbors of the square lattice are parallel or opposite."""

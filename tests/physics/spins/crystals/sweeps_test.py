@@ -62,7 +62,7 @@ def kernels(request):
     calls.use(library.load())
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     "crystal",
     [
@@ -93,7 +93,7 @@ def test_the_kernel_refuses_a_neighbor_that_is_not_there(kernels):
         jax.block_until_ready(native(jnp.ones((4, 3, 2)), np.uint32([0, 0]), jnp.ones(2), None))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_spins_with_all_terms_are_those_of_boltzmann():
     heights, weights = np.polynomial.legendre.leggauss(14)
     z, angle = (x.ravel() for x in np.meshgrid(heights, np.arange(24) * np.pi / 12, indexing="ij"))
@@ -103,7 +103,7 @@ def test_two_spins_with_all_terms_are_those_of_boltzmann():
     assert_exact(everything(), pairs, np.outer(weights, weights).ravel(), kt=1.2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ising_spins_with_a_field_and_strong_dipoles_are_those_of_enumeration():
     crystal = layer(
         "square", 1.0, -0.2, moments=np.array([12.0]), field=np.array([3.0, 0.0, 0.5]),

@@ -19,7 +19,7 @@ from .magnets import bravais, cubic, layer
 SMALL = {"sites": 60, "measurements": 300, "replicas": 2, "num": 5}
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize(("sign", "axis"), [(1, 0.0), (-1, 0.01)])
 def test_a_cubic_magnet(sign, axis):
     """K_c = 0.693035 (Chen, Ferrenberg, Landau 1993), whatever the sign of J.

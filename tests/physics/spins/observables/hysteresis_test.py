@@ -41,7 +41,7 @@ def test_stoner_wohlfarth(angle):
     assert 0 <= -switched / SWITCHING - part < 0.04
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_loops_close_with_temperature_and_open_with_rate():
     model = SpinModel(Lattice("triangular", (6, 6)), exchange=5.0, anisotropy=2.0)
     options = {"key": jax.random.key(0), "amplitude": 120.0, "num": 61, "replicas": 8}

@@ -19,7 +19,7 @@ def spiral(lattice):
     return jnp.asarray(spins * lattice.occupied[:, :, None, None], jnp.float32), angle
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("kind", BASIS)
 def test_order_and_waves(kind):
     model = SpinModel(Lattice(kind, (6, 6), 3, constant=1.0), exchange=2.0)
@@ -36,7 +36,7 @@ def test_order_and_waves(kind):
     np.testing.assert_allclose(turned.structure[1], model.lattice.num_sites / 2, rtol=1e-5)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["triangular", "square"])
 def test_stiffness_of_order(kind):
     """At T = 0 the stiffness is J sum x^2 / 2 over neighbors: 3 J / 2 and J of one spin."""

@@ -72,7 +72,7 @@ def test_layers_in_a_field_against_enumeration(make):
     agree(np.abs(series.magnetization[..., 2]), exact_order)
 
 
-@pytest.mark.sampled(0, 1)
+@pytest.mark.release
 @pytest.mark.parametrize("make", [metropolis, lambda m: metropolis(m, width=0.8), heat_bath])
 def test_free_spins_have_the_distribution_of_boltzmann(make):
     """The cosine to a field along z with an easy axis has the density exp((h z + K z^2) / kT)."""

@@ -68,7 +68,7 @@ def test_loops_of_a_film_reach_its_own_field():
     assert round(times, 6) in (1, 2, 3, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_fast_loop_widens_until_it_closes(key):
     settings = Settings(layers=(1,), loop_size=6)
     part = study.list_parts(VANADIUM, settings)["loop-rate-16"](key)

@@ -33,7 +33,7 @@ def samples(folder):
     return {path.name: path.read_bytes() for path in sorted(folder.rglob("*.flac"))}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_corpus_that_a_recognizer_can_train_on(make_plan, tmp_path):
     told = []
     result = synthetic_corpus.build(

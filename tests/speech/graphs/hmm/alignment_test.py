@@ -126,7 +126,7 @@ def speak(graph, frames, seed=0, loudness=2):
     return scores
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_parts_are_followed_like_a_whole():
     graph = build(["ab", "b", "a"] * 30, LEXICON, TYING)
     scores = speak(graph, 2000)
@@ -140,7 +140,7 @@ def test_parts_are_followed_like_a_whole():
     assert alignment.follow([], graph) is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_graphs_beyond_a_batch_are_aligned():
     graph = build(["ab", "b", "a"] * 200, LEXICON, TYING)
     assert len(graph.pdfs) > alignment.LARGEST

@@ -74,7 +74,7 @@ def test_frames_without_a_target_are_skipped(graph, scores, enumerate_paths):
     np.testing.assert_array_equal(nothing, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_gradient_is_expectation_less_alignment(graph, scores, enumerate_paths):
     targets = np.array([[0, 1, 1, 2, 0], [2, 2, 1, NO_TARGET, NO_TARGET]])
     scale, frames = 0.7, 8

@@ -9,7 +9,7 @@ from scipy.special import expit, logit
 from gossamer.physics.spins.crystals._analysis import searches
 
 
-@pytest.mark.sampled(0, 3)
+@pytest.mark.sampled(0, 2)
 @pytest.mark.parametrize("start", [40.0, 50.0, 68.0])
 @pytest.mark.parametrize("height", [0.66, 0.61, 0.35])  # several axes, one, and a weak one
 def test_the_window_moves_to_the_crossing(height, start, monkeypatch):
