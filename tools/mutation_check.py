@@ -5,7 +5,7 @@
 
 Draws places in the modules, by default all of `core`, and writes the module with + for -, * for /,
 < for <= and so on, each in a copy of the repository.  There the tests of that module run (those
-that mirror it, without the third tier) until one fails.  What survives is printed with its line: judge
+that mirror it, of two tiers) until one fails.  What survives is printed with its line: judge
 whether a test is missing, or whether the two programs are the same.  Where the tests do not pass
 before anything is broken they have no baseline, and nothing is said of their module.
 """
