@@ -68,7 +68,7 @@ def check_not_input(
         for path in filter(os.path.isfile, named):
             if os.path.isfile(output) and os.path.samefile(output, path):
                 raise ValueError(
-                    f"{os.fspath(path)} is read, and would be overwritten; choose another place "
+                    f"{os.fspath(path)} would be overwritten, but is read; choose another place "
                     "for the results."
                 )
 

@@ -28,5 +28,5 @@ def test_an_input_is_not_overwritten(name, command, tmp_path, monkeypatch, capsy
         Path(path).write_text(content)
     Path("link").symlink_to(name)
     assert main(command.split()) == 2
-    assert f"{name} is read, and would be overwritten" in capsys.readouterr().err
+    assert f"{name} would be overwritten, but is read" in capsys.readouterr().err
     assert Path(name).read_text() == content
