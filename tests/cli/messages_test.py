@@ -59,7 +59,7 @@ def test_a_home_that_is_read_only_names_the_cache(tmp_path, monkeypatch, capsys)
         make(path, *others, **options)
 
     monkeypatch.setenv("HOME", str(tmp_path))
-    for name in ("GOSSAMER_CACHE", "TFDS_DATA_DIR"):
+    for name in ("GOSSAMER_CACHE", "XDG_CACHE_HOME", "TFDS_DATA_DIR"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(os, "mkdir", mkdir)
     assert main(["evaluate", "hybrid"]) == 2
