@@ -9,6 +9,7 @@ from .core.gossip import delay_by_one as delay_by_one
 from .core.gossip import dpsgd as dpsgd
 from .core.gossip import topology as topology
 from .core.gossip.local_sgd import local_steps as local_steps
+from .core.gradient_compression import low_rank_adamw as low_rank_adamw
 from .core.gradient_compression import power_sgd as power_sgd
 from .core.gradient_compression import scalecom as scalecom
 from .core.gradient_compression import sparse_adamw as sparse_adamw
@@ -17,6 +18,11 @@ from .core.gradient_compression.low_rank import low_rank as low_rank
 from .core.learners import average as average
 from .core.learners import parallelize as parallelize
 from .core.learners import replicate as replicate
+from .core.mesh_nodes import across_nodes as across_nodes
+from .core.mesh_nodes import from_dense as from_dense
+from .core.mesh_nodes import mean_model as mean_model
+from .core.mesh_nodes import measure_traffic as measure_traffic
+from .core.mesh_nodes import per_node as per_node
 from .core.onnx_graphs import from_onnx as from_onnx
 from .core.quantization import Policy as Policy
 from .core.quantization import deployed as deployed

@@ -4,6 +4,7 @@ from . import gossip as gossip
 from . import gradient_compression as gradient_compression
 from . import learners as learners
 from . import learners_config as learners_config
+from . import mesh_nodes as mesh_nodes
 from . import onnx_graphs as onnx_graphs
 from . import processes as processes
 from . import quantization as quantization

@@ -28,7 +28,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.core import Tracer
 
-from . import processes
+from . import annotations, processes
 from .models.cluster_programs import keep_programs
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
@@ -129,7 +129,8 @@ def place(
     """Puts arrays [num_learners, ...] where `parallelize` with the same options leaves its results.
 
     A state placed elsewhere makes a multi-device step compile twice.  With several processes, all
-    pass the same arrays, and each transfers the shards of its own devices.
+    pass the same arrays, and each transfers the shards of its own devices.  An array that is
+    sharded over other axes of the mesh stays so.
 
     Example:
         >>> state = place(training.init_state(params, optimizer, key, num_learners=8), 8,
@@ -138,7 +139,14 @@ def place(
     if _choose_engine(num_learners, engine, devices, mesh) != "shard_map":
         return tree
     sharding = learner_sharding(num_learners, axis_name=axis_name, devices=devices, mesh=mesh)
-    return jax.tree.map(lambda leaf: processes.put(leaf, sharding), tree)
+    others = tuple(axis for axis in sharding.mesh.axis_names if axis != axis_name)
+
+    def put(leaf: Any) -> jax.Array:
+        inside = annotations.restrict(_spec_of(leaf)[1:], others)
+        spec = jax.sharding.PartitionSpec(axis_name, *inside) if any(inside) else sharding.spec
+        return processes.put(leaf, sharding.update(spec=spec))
+
+    return jax.tree.map(put, tree)
 
 
 def learner_sharding(
@@ -182,10 +190,11 @@ def learner_sharding(
     return jax.sharding.NamedSharding(mesh, jax.sharding.PartitionSpec(axis_name))
 
 
-def replicate(tree: Any, num_learners: int) -> Any:
+def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> Any:
     """Gives every learner the same values: the start that decentralized training needs.
 
-    Typed random keys are split instead, so that each learner draws its own dropout.
+    Typed random keys are split instead, so that each learner draws its own dropout.  A sharded array
+    stays so, and if its mesh has the axis `axis_name`, each copy goes to its learner.
 
     Returns:
         The pytree with a leading axis [num_learners, ...] on every leaf.
@@ -204,7 +213,10 @@ def replicate(tree: Any, num_learners: int) -> Any:
                 f"`tree` must hold arrays, got the function {getattr(x, '__name__', x)}; part an "
                 "equinox module first, by eqx.partition(module, eqx.is_array)."
             )
-        return jnp.stack([x] * num_learners)
+        mesh = getattr(x.sharding, "mesh", None) if any(_spec_of(x)) else None
+        if mesh is None or mesh.shape.get(axis_name) != num_learners:
+            return jnp.stack([x] * num_learners)
+        return copy_to_learners(x, mesh, axis_name, _spec_of(x))
 
     return jax.tree.map(copy, tree)
 
@@ -244,6 +256,35 @@ def average(params: Any) -> Any:
         return means(jax.device_get(params))
     everywhere = jax.sharding.NamedSharding(spread[0].sharding.mesh, jax.sharding.PartitionSpec())
     return jax.device_get(jax.jit(means, out_shardings=everywhere)(params))
+
+
+def copy_to_learners(
+    array: jax.Array, mesh: jax.sharding.Mesh, axis_name: str, spec: Any
+) -> jax.Array:
+    """An array as [learners, ...] on a mesh, of which no device ever holds more than its shard.
+
+    Args:
+        array: the same for all learners.
+        mesh: has the axis of learners.
+        axis_name: the name of that axis.
+        spec: how each learner's devices share the array.
+    """
+    inside = annotations.restrict(spec, tuple(x for x in mesh.axis_names if x != axis_name))
+    return _broadcast(array, jax.NamedSharding(mesh, jax.P(axis_name, *inside)))
+
+
+@functools.partial(jax.jit, static_argnames="sharding")
+def _broadcast(array: jax.Array, sharding: jax.NamedSharding) -> jax.Array:
+    copies = jnp.broadcast_to(array, (sharding.mesh.shape[sharding.spec[0]], *array.shape))
+    if sharding.mesh.explicit_axes:
+        return jax.reshard(copies, sharding)
+    return jax.lax.with_sharding_constraint(copies, sharding)
+
+
+def _spec_of(leaf: Any) -> tuple[Any, ...]:
+    """How an array is sharded over the axes of its mesh; empty if it has none."""
+    sharding = None if isinstance(leaf, Tracer) else getattr(leaf, "sharding", None)
+    return tuple(sharding.spec) if isinstance(sharding, jax.NamedSharding) else ()
 
 
 def _is_on_devices(leaf: Any) -> bool:

@@ -25,8 +25,10 @@ PACKAGES = [
 # Modules that kept their names, by their old and their new folder.
 # fmt: off
 KEPT = {
+    ("benchmarks.analysis", "core.wire"): ("hlo",),
     ("cli", "physics.excitons.files"): ("measured_file",),
-    ("core", "benchmarks.analysis"): ("accelerator", "hlo", "overlap", "traffic"),
+    ("core", "benchmarks.analysis"): ("accelerator", "overlap", "traffic"),
+    ("core", "core.wire"): ("hlo",),
     ("core", "core.asynchrony"): ("event_scan", "journal", "ray_runtime", "schemes", "stragglers",
         "traces"),
     ("core", "core.files"): ("code_pages", "data_folder", "page", "table_file", "text_table",

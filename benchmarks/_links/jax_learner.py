@@ -11,6 +11,7 @@ import numpy as np
 import optax
 
 from ...core import learners, processes
+from ...core.gradient_compression import low_rank_adamw
 from ...core.gradient_compression.error_feedback import ErrorFeedbackState
 from ...core.training import distribute, host_memory, loop
 from . import task
@@ -118,6 +119,10 @@ def _program(kind: task.Task, run: Run) -> tuple[Any, Callable[..., Any]]:
         method.compression,
         num_steps=run.steps,
     )
+    if method.is_low_rank_adamw:
+        optimizer = low_rank_adamw(
+            lambda step: jnp.asarray(rates)[step], *task.BETAS, weight_decay=task.WEIGHT_DECAY
+        )
     step = loop.train_step(loss, optimizer, axis_name="learner", global_messages=False)
 
     def step_with_shared_weights(state: Any, batch: Any) -> Any:

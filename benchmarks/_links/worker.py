@@ -32,7 +32,7 @@ class Link(NamedTuple):
 def score(job: Job) -> list[dict[str, float]]:
     """For each seed the score, see `task.score`. Our learners are simulated in one process."""
     if METHODS[job.run.method].library == "torch":
-        return _launch(job, Link(0, 0), {})[1]
+        return launch(__name__, job, job.run.number, Link(0, 0), {})[1]
     return _train(job, FIRST, 1, 0)
 
 
@@ -41,31 +41,37 @@ def clock(job: Job, link: Link, cache: Path) -> dict[str, float]:
 
     Compiled programs are looked for in the folder `cache`, and kept there.
     """
-    launch, (found,) = _launch(job, link, {"JAX_COMPILATION_CACHE_DIR": str(cache)})
-    return found | {name: found[name] - launch for name in ("start_up", "seconds")}
+    variables = {"JAX_COMPILATION_CACHE_DIR": str(cache)}
+    start, (found,) = launch(__name__, job, job.run.number, link, variables)
+    return found | {name: found[name] - start for name in ("start_up", "seconds")}
 
 
-def _launch(job: Job, link: Link, variables: dict[str, str]) -> tuple[float, Any]:
-    """Runs a process on each host: the time of their launch, and what the first one found."""
+def launch(
+    module: str, job: Any, num_hosts: int, link: Link, variables: dict[str, str]
+) -> tuple[float, Any]:
+    """Runs a module on each host: the time of their launch, and what the first one found.
+
+    Its argument is the JSON of the job, the host's index, and the file for the first one's result.
+    """
     variables = os.environ | variables | {"HF_HUB_OFFLINE": "1", "JAX_PLATFORMS": "cpu"}
     variables["GLOO_SOCKET_IFNAME"] = network.DEVICE
     with contextlib.ExitStack() as stack:
         result = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "result.json"
-        hosts = stack.enter_context(network.open_hosts(job.run.number))
+        hosts = stack.enter_context(network.open_hosts(num_hosts))
         for host in hosts if link.megabits else ():
             network.limit(host, link.megabits)
         if link.round_trip:
             stack.enter_context(network.delay(hosts, link.round_trip))
-        launch, workers = time.time(), []
+        start, workers = time.time(), []
         for index in range(len(hosts)):
-            command = [sys.executable, "-m", __name__, json.dumps([job, index, str(result)])]
+            command = [sys.executable, "-m", module, json.dumps([job, index, str(result)])]
             started = network.start(hosts, index, command, env=variables, stdout=subprocess.DEVNULL)
             workers.append(stack.enter_context(started))
         while (codes := {worker.poll() for worker in workers}) != {0}:
             if any(codes):
-                raise ValueError(f"a process of {job.run.method} failed, see above.")
+                raise ValueError("a process of the run failed, see above.")
             time.sleep(0.2)
-        return launch, json.loads(result.read_text())
+        return start, json.loads(result.read_text())
 
 
 def _train(job: Job, address: str, num_processes: int, index: int) -> list[dict[str, float]]:

@@ -20,7 +20,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from . import hlo, traffic
+from ...core.wire import hlo
+from . import traffic
 
 
 class Flight(NamedTuple):

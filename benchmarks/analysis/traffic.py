@@ -3,36 +3,29 @@
 The compiler decides what is communicated, so its own text is asked: collectives are found in the
 optimized HLO of a program for several devices and counted along the calls from its entry. A loop
 counts as often as it runs, of the branches of a conditional one runs, and the start and the end of
-an asynchronous collective are one. With M bytes of payload and groups of n devices a device sends,
-by the ring algorithms,
+an asynchronous collective are one. `core.wire.volume` has the bytes of each kind of collective.
 
-    all-reduce 2 (n - 1) / n M      all-gather, reduce-scatter, all-to-all (n - 1) / n M
-    collective-permute M            M the whole result of a gather, the whole operand else
-
-Hence gossip on a ring, two permutes, sends no fewer bytes than a ring all-reduce, (n - 1) / n of
-2 M: it saves latency, 1 step of messages instead of 2 (n - 1), and the barrier. One-peer graphs
+Gossip on a ring, two permutes of M bytes, sends no fewer bytes than a ring all-reduce, (n - 1) / n
+of 2 M: it saves latency, 1 step of messages instead of 2 (n - 1), and the barrier. One-peer graphs
 halve the bytes.
-
-References:
-    P. Patarasuk, X. Yuan, "Bandwidth optimal all-reduce algorithms for clusters of workstations",
-        2009, Journal of Parallel and Distributed Computing 69.
 """
 
-import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple
+
+import numpy as np
 
 from ...core.gossip.messages import find_messages
 from ...core.gossip.mixing import _FEW, _is_uniform
 from ...core.gossip.mixing_matrix import Topology
-from . import hlo
+from ...core.wire import hlo, volume
 
 
 class Collective(NamedTuple):
     """A collective in the program."""
 
     kind: str  # "all-reduce", "collective-permute", ...
-    payload: int  # bytes M, see the module
+    payload: int  # bytes M, see `core.wire.volume`
     sent: float  # bytes that a device sends each time, averaged over devices
     times: float  # how often it runs in a call; branches count as equally likely
 
@@ -88,18 +81,6 @@ def predict(topology: Topology, num_bytes: float) -> float:
     return num_bytes * sum(sent) / len(sent) / n
 
 
-_GROUPS = re.compile(r"replica_groups=(?:\{\{([\d,]*)\}|\[\d+,(\d+)\])")
-_KINDS = (
-    "all-reduce",
-    "all-gather",
-    "reduce-scatter",
-    "all-to-all",
-    "ragged-all-to-all",
-    "collective-broadcast",
-    "collective-permute",
-)
-
-
 def _count(program: hlo.Program, name: str) -> Traffic:
     computation = program.computations[name]
     shapes = computation.shapes
@@ -125,44 +106,17 @@ def count_instruction(
     if kind == "while":
         body = _count(program, called[0])
         if body.most:
-            if instruction.trip_count is None:
-                raise ValueError(
-                    "`compiled` must have loops of known length around collectives, but "
-                    f"{instruction.name} has none; use jax.lax.scan or a fori_loop of fixed bounds."
-                )
-            yield _scale(body, instruction.trip_count)
+            yield _scale(body, volume.count_trips(instruction))
     elif kind == "conditional":
         branches = [_count(program, name) for name in called]
         likely = _sum([_scale(branch, 1 / len(branches)) for branch in branches])
         yield likely._replace(most=max(branch.most for branch in branches))
-    elif kind.removesuffix("-start") in _KINDS:
-        yield _measure_collective(instruction, shapes, program.num_devices)
-    elif called:
-        # Reductions and most fusions hold no collectives, but calls and asynchronous wrappers do.
-        # Of the fusions that one collective is spread over, the one that starts it counts.
-        inside = program.computations[called[0]]
-        if not inside.chains() or inside.chains("Start"):
-            yield _count(program, called[0])
-
-
-def _measure_collective(instruction: hlo.Instruction, shapes, num_devices: int) -> Traffic:
-    kind = instruction.kind.removesuffix("-start")
-    payload = sum(hlo.num_bytes(shapes[name]) for name in instruction.operands)
-    groups = _GROUPS.search(instruction.rest)
-    size = num_devices
-    if groups:
-        size = int(groups[2]) if groups[2] else len(groups[1].split(",")) if groups[1] else size
-    if kind == "all-gather":
-        payload *= size
-    share = (size - 1) / size
-    if kind == "collective-permute":
-        pairs = re.findall(r"\{(\d+),(\d+)\}", instruction.rest)
-        sent = payload * sum(source != target for source, target in pairs) / num_devices
-    elif kind == "all-reduce":
-        sent = 2 * share * payload
-    else:
-        sent = share * payload
-    return Traffic(sent, sent, (Collective(kind, payload, sent, 1.0),))
+    elif volume.is_collective(instruction):
+        each_for_itself = np.arange(program.num_devices)
+        kind, payload, sent, _, _ = volume.measure(instruction, shapes, each_for_itself)
+        yield Traffic(sent, sent, (Collective(kind, payload, sent, 1.0),))
+    elif volume.is_call(program, instruction):
+        yield _count(program, called[0])
 
 
 def _scale(traffic: Traffic, times: float) -> Traffic:

@@ -118,6 +118,7 @@ def mix_by(
         del extra_args
         next_state = MixState(step=jnp.asarray(optax.safe_increment(state.step)))
         if axis_name is None:
+            surroundings.warn_if_averaged(updates)
             return updates, next_state
         params = surroundings.check_average(params)
         mixing.check_learners(params, num_learners, axis_name)
@@ -260,7 +261,9 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
         >>> gradient_params(state, jnp.ones(2)).tolist()  # the weights of the step before
         [0.0, 0.0]
     """
-    return next((state.previous for state in find(opt_state, DelayState)), params)
+    previous = next((state.previous for state in find(opt_state, DelayState)), params)
+    # flax and `across_nodes` put the arrays of a state into boxes of their own.
+    return jax.tree.structure(params).unflatten(jax.tree.leaves(previous))
 
 
 def _remember() -> optax.GradientTransformation:

@@ -27,7 +27,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
-from . import gossip, mixing
+from ..wire import notes
+from . import gossip, mixing, surroundings
 from .mixing_matrix import Topology, check_positive
 
 
@@ -94,7 +95,11 @@ def every(
         del extra_args
         return _is_due(jnp.asarray(step), num_steps, axis_name)
 
-    return optax.conditionally_transform(link, acts)
+    def update(updates, state, params=None):
+        with notes.once_in(num_steps):
+            return link.update(updates, state, params)
+
+    return optax.conditionally_transform(optax.GradientTransformation(link.init, update), acts)
 
 
 def outer_step(
@@ -133,11 +138,14 @@ def outer_step(
     def update(updates, state, params=None, **extra_args):
         if params is None:
             raise ValueError("`params` must be given to the update of `outer_step`.")
+        if axis_name is None:
+            surroundings.warn_if_averaged(updates)
         updates = mixing.leave_out_bad(updates)
         updates, inner_state = inner.update(updates, state.inner, params, **extra_args)
 
         updates = _widen(updates)
 
+        @notes.once_in(num_steps)
         def synchronize():
             local = optax.apply_updates(_widen(params), updates)
             way_back = optax.tree.sub(state.anchor, local)

@@ -23,7 +23,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from . import collectives, surroundings
+from . import collectives, shards, surroundings
 from .messages import Message, find_messages
 from .mixing_matrix import Exchange, Topology
 from .surroundings import have_devices
@@ -126,7 +126,10 @@ def mean_over_learners(tree: Any, axis_name: str, dtype: Any = None, groups: Any
 
 
 def packed_mean(tree: Any, axis_name: str) -> Any:
-    """Averages many small arrays as one message, unless a learner's devices may share them."""
+    """Averages many small arrays as one message, of which each device of a learner sends a part."""
+    if shards.inner_axes(axis_name):
+        mean = functools.partial(mean_over_learners, axis_name=axis_name)
+        return _map_vectors(lambda x: shards.map_divided(mean, x, axis_name), tree)
     if not have_devices(axis_name) or collectives.use_gloo(axis_name):  # which packs any mean
         return mean_over_learners(tree, axis_name)
     return _map_vectors(lambda x: mean_over_learners(x, axis_name), tree)

@@ -5,6 +5,7 @@ while JAX traces the program.
 """
 
 import inspect
+import warnings
 from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
@@ -39,8 +40,9 @@ def check(axis_name: str) -> None:
     except NameError:
         raise NameError(
             f"there is no axis of learners {axis_name!r} here: run the step by "
-            "`learners.parallelize(step, number)` or your own jax.shard_map, or give "
-            "`axis_name=None` for a single learner."
+            "`learners.parallelize(step, number)` or your own jax.shard_map. In a program of "
+            "jax.jit and shardings use `across_nodes` and `per_node`, and give the transform their "
+            "`axis_name`."
         ) from None
     on_devices = axis_name in jax.sharding.get_abstract_mesh().manual_axes
     if on_devices and any(_is_in(frame, "apply_if_finite") for frame in _callers()):
@@ -49,6 +51,18 @@ def check(axis_name: str) -> None:
             "for one that skips it; put it around the optimizer alone, as in "
             "optax.chain(all_reduce(), optax.apply_if_finite(optax.sgd(0.1), 5)). Exchanges leave "
             "out gradients that are not finite."
+        )
+
+
+def warn_if_averaged(updates: Any) -> None:
+    """Warns a transform without an axis of learners whose gradients come from several devices."""
+    meshes = (jax.typeof(x).sharding.mesh for x in jax.tree.leaves(updates))
+    if any(mesh.size > 1 and not mesh.manual_axes for mesh in meshes):
+        warnings.warn(
+            "with `axis_name=None` nothing is saved: on several devices jax.jit has already "
+            "averaged the gradients, and sent every byte of them. Name the slow axis of the mesh, "
+            "and use `gossamer.across_nodes` and `gossamer.per_node`.",
+            stacklevel=2,
         )
 
 

@@ -157,6 +157,7 @@ def compressed_mix(
     def update(updates, state, params=None, **extra_args):
         del extra_args
         if axis_name is None:
+            surroundings.warn_if_averaged(updates)
             return updates, state
         axis: str = axis_name
         params = surroundings.check_average(params)

@@ -21,8 +21,9 @@ References:
         Distributed Training of Speech DNNs", 2014, Interspeech (error feedback).
 """
 
+import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import jax
@@ -30,11 +31,16 @@ import jax.numpy as jnp
 import optax
 from jax.core import Tracer
 
-from ..gossip import mixing
+from .. import annotations, trees
+from ..gossip import mixing, shards, surroundings
+from ..wire import notes
+from ..wire.volume import all_reduce_bytes
 
 Rate = float | Any | Callable[[Any], Any]
 
 SMALL = 1000  # elements, below which an array stays dense by default
+_PACKED = 2**16  # elements, up to which each device of a learner may hold a whole array
+_TOLERATED = 2  # times the bytes of its rate that an array may take, as indices add to them
 
 
 class Reduced(NamedTuple):
@@ -93,7 +99,7 @@ def error_feedback(
             that has residuals of those keeps them, see `as_stored`.
         warmup_steps: number of first steps that are dense.
         specs: tree of ``jax.P`` like the parameters', where a learner's arrays are sharded over
-            several devices, each of which compresses its shard.  Inferred on explicit mesh axes.
+            several devices, each of which compresses its shard.  By default it is inferred.
 
     Returns:
         A transform of local gradients that keeps their dtype.  Its ``update`` takes
@@ -113,16 +119,17 @@ def error_feedback(
         leaves, tree = jax.tree.flatten(params)
         rates = resolve_rates(params, rate, dense)
         residual = [
-            optax.MaskedNode() if r == 1 else jnp.zeros(jnp.shape(x), _wide(x))
+            optax.MaskedNode() if r == 1 else jnp.zeros_like(x, _wide(x))
             for x, r in zip(leaves, rates, strict=True)
         ]
         memory = compressor.init(*_compressed(leaves, rates))
         return ErrorFeedbackState(jnp.zeros([], jnp.int32), tree.unflatten(residual), memory)
 
-    def update(updates, state, params=None, *, compress=True, **extra_args):
+    def update(updates, state, params=None, *, compress=True, known_specs=None, **extra_args):
         del extra_args
         next_step = jnp.asarray(optax.safe_increment(state.step))
         if axis_name is None:
+            surroundings.warn_if_averaged(updates)
             return updates, state._replace(step=next_step)
         axis: str = axis_name
         mixing.check_own(updates if params is None else params, axis)
@@ -131,15 +138,22 @@ def error_feedback(
         gradients, kept_rates = _compressed(leaves, rates)
         gradients = [g.astype(_wide(g)) for g in gradients]
         step = mixing.share_step(state.step, axis)
+        leaf_specs = _find_specs(updates, specs, known_specs or {}, axis)
+        if not surroundings.are_simulated(axis):
+            notes.note(*_find_misses(updates, rates, compressor, jax.lax.axis_size(axis)))
 
         def plain(gradients, residual, memory):
             return mixing.mean_over_learners(gradients, axis), residual, memory
+
+        def warm_up(*arguments):
+            with notes.at_the_start():
+                return plain(*arguments)
 
         def sparse(gradients, residual, memory):
             sums = optax.tree.add(residual, gradients)
             reduce = compressor.reduce
             if not jax.tree.leaves(memory):
-                reduce = _on_own_parts(reduce, _find_specs(updates, rates, specs))
+                reduce = _on_own_parts(reduce, _compressed(leaf_specs, rates)[0])
             reduced = reduce(sums, kept_rates, memory, step, axis)
             if isinstance(beta, int | float) and beta == 1.0:
                 return reduced.mean, reduced.rest, reduced.memory
@@ -153,10 +167,10 @@ def error_feedback(
         if not compress or not gradients:
             means, residual, memory = plain(*arguments)
         elif has_dense_steps:
-            means, residual, memory = jax.lax.cond(step < warmup_steps, plain, sparse, *arguments)
+            means, residual, memory = jax.lax.cond(step < warmup_steps, warm_up, sparse, *arguments)
         else:
             means, residual, memory = sparse(*arguments)
-        rest = mixing.packed_mean([x for x, r in zip(leaves, rates, strict=True) if r == 1], axis)
+        rest = _mean_of_whole(_whole(leaves, rates), _whole(leaf_specs, rates), axis)
         sources = iter(rest), iter(means)
         averaged = [
             next(sources[r > 1]).astype(x.dtype) for x, r in zip(leaves, rates, strict=True)
@@ -214,7 +228,7 @@ def as_stored(template: Any, stored: Any) -> Any:
 
 def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
     """The compression rate of each leaf of a tree, from `rate` and `dense`; 1 for dense leaves."""
-    rate = rate(tree) if callable(rate) else rate
+    rate = _for_tree(rate, tree)
     if any(isinstance(r, Tracer) for r in jax.tree.leaves(rate)):
         raise TypeError(
             "`rate` tells the shapes of what is sent, so it must be a number when the step is "
@@ -232,7 +246,7 @@ def resolve_rates(tree: Any, rate: Rate, dense: Any = None) -> list[float]:
         if all(small) or not jax.tree_util.all_leaves([rate]):
             return rates
         dense = jax.tree.structure(tree).unflatten(small)
-    dense = jax.tree.leaves(jax.tree.broadcast(dense(tree) if callable(dense) else dense, tree))
+    dense = jax.tree.leaves(jax.tree.broadcast(_for_tree(dense, tree), tree))
     return [1.0 if is_dense else r for r, is_dense in zip(rates, dense, strict=True)]
 
 
@@ -256,15 +270,15 @@ def traffic(
     """
     leaves = jax.tree.leaves(params)
     rates = resolve_rates(params, rate, dense)
-    left = [x for x, r in zip(leaves, rates, strict=True) if r == 1]
-    rest = sum(x.size * jnp.dtype(x.dtype).itemsize for x in left)
+    rest = sum(x.size * jnp.dtype(x.dtype).itemsize for x in _whole(leaves, rates))
     sent = compressor.traffic(*_compressed(leaves, rates), num_learners)
     return all_reduce_bytes(rest, num_learners) + sent
 
 
-def all_reduce_bytes(num_bytes: float, num_learners: int) -> float:
-    """What a device sends in a ring all-reduce of `num_bytes`: 2 (n - 1) / n of them."""
-    return 2.0 * (num_learners - 1) / num_learners * num_bytes
+def _for_tree(option: Any, tree: Any) -> Any:
+    """An option that may be a function of the parameters. A tree like a module is callable too."""
+    is_function = callable(option) and all(map(callable, jax.tree.leaves(option)))
+    return option(tree) if is_function else option
 
 
 def _name(path: Any) -> str:
@@ -286,29 +300,68 @@ def _compressed(leaves: list[Any], rates: list[float]) -> tuple[list[Any], list[
     return [x for x, _ in kept], [r for _, r in kept]
 
 
-def _find_specs(updates: Any, rates: list[float], specs: Any) -> list[jax.P]:
-    """How the devices of a learner share each array that is compressed."""
-    if specs is None:
-        specs = jax.tree.map(lambda x: jax.typeof(x).sharding.spec, updates)
-    leaf_specs = jax.tree.leaves(jax.tree.broadcast(specs, updates))
-    return [spec for spec, r in zip(leaf_specs, rates, strict=True) if r > 1]
+def _whole(leaves: list[Any], rates: list[float]) -> list[Any]:
+    """The arrays that are not compressed."""
+    return [x for x, r in zip(leaves, rates, strict=True) if r == 1]
+
+
+def _find_specs(
+    updates: Any, specs: Any, known_specs: dict[str, jax.P | None], axis_name: str
+) -> list[jax.P]:
+    """How the devices of a learner share each array; `across_nodes` knows some by their names.
+
+    On automatic axes a traced program may not know it. Then it chooses: a wrong guess costs
+    messages inside the learner, while an array that is not divided is sent by every device.
+    """
+    if specs is not None:
+        return jax.tree.leaves(jax.tree.broadcast(specs, updates))
+    axes = shards.inner_axes(axis_name)
+    if not axes:
+        return [jax.typeof(x).sharding.spec for x in jax.tree.leaves(updates)]
+    nodes = jax.tree.leaves(updates, is_leaf=annotations.is_box)
+    annotated = [annotations.known_spec(x, tuple(axes)) for x in nodes if jax.tree.leaves(x)]
+    return [
+        shards.complete(known_specs.get(name) or spec, x.shape, axes)
+        for (name, x), spec in zip(trees.named_leaves(updates), annotated, strict=True)
+    ]
+
+
+def _find_misses(
+    updates: Any, rates: list[float], compressor: Compressor, num_learners: int
+) -> Iterator[notes.Miss]:
+    """The arrays that are sent whole, or in far more bytes than their rate promises."""
+    for (name, x), rate in zip(trees.named_leaves(updates), rates, strict=True):
+        if rate == 1:
+            sent = all_reduce_bytes(x.size * x.dtype.itemsize, num_learners)
+            yield notes.Miss(name, sent, "sent whole")
+            continue
+        dense = all_reduce_bytes(x.size * jnp.dtype(_wide(x)).itemsize, num_learners)
+        sent = compressor.traffic([x], [rate], num_learners)
+        if sent > _TOLERATED * dense / rate:
+            yield notes.Miss(name, sent, f"reaches a rate of {dense / sent:.0f}, not {rate:g}")
+
+
+def _mean_of_whole(arrays: list[jax.Array], specs: list[jax.P], axis_name: str) -> list[jax.Array]:
+    """The means of uncompressed arrays, in one message of each device; large ones stay sharded."""
+    mean = functools.partial(mixing.packed_mean, axis_name=axis_name)
+    are_small = all(x.size < _PACKED for x in arrays)
+    if are_small or not shards.inner_axes(axis_name):
+        return mean(arrays)
+    return shards.on_shards(mean, (specs,), specs)(arrays)
 
 
 def _on_own_parts(reduce: Callable[..., Reduced], specs: list[jax.P]) -> Callable[..., Reduced]:
     """A `Compressor.reduce` without memory that each device runs for its part of the arrays."""
-    if not any(axis for spec in specs for axis in spec):
+    are_sharded = any(axis for spec in specs for axis in spec)
+    if not are_sharded or jax.sharding.get_abstract_mesh().empty:
         return reduce
 
     def call(arrays, rates, memory, step, axis_name):
-        mesh = jax.sharding.get_abstract_mesh()
-        on_parts = jax.shard_map(
-            lambda arrays, step: reduce(arrays, rates, memory, step, axis_name)[:2],
-            in_specs=(specs, jax.P()),
-            out_specs=(specs, specs),
-            axis_names=set(mesh.axis_names) - set(mesh.manual_axes),
-            check_vma=False,
-        )
-        return Reduced(*on_parts(arrays, step), memory)
+        def on_parts(arrays, step):
+            return reduce(arrays, rates, memory, step, axis_name)[:2]
+
+        mean, rest = shards.on_shards(on_parts, (specs, jax.P()), (specs, specs))(arrays, step)
+        return Reduced(mean, rest, memory)
 
     return call
 

@@ -26,6 +26,8 @@ import jax
 import jax.numpy as jnp
 import optax
 
+from .. import annotations
+from . import subspaces
 from .error_feedback import SMALL, Compressor, error_feedback, resolve_rates
 from .sparsification import clt_k
 
@@ -39,6 +41,14 @@ class FactoredState(NamedTuple):
     step: jax.Array  # [] int32: number of updates so far
     rows: Any  # for each array [..., 1]: the mean over its last axis
     columns: Any  # for each array [1, ..., 1, last axis]: the mean over all other axes
+
+
+class _Scaled(NamedTuple):
+    """What a step makes of one array."""
+
+    direction: jax.Array
+    rows: jax.Array
+    columns: jax.Array
 
 
 def sparse_adamw(
@@ -94,6 +104,64 @@ def sparse_adamw(
     return optax.chain(
         _compressed_mean(compressor, rate, is_dense, axis_name, specs),
         _partition(is_dense, adam, without_momentum),
+        optax.add_decayed_weights(weight_decay, mask),
+        optax.scale_by_learning_rate(learning_rate),
+    )
+
+
+def low_rank_adamw(
+    learning_rate: optax.ScalarOrSchedule,
+    b1: float = 0.9,
+    b2: float = 0.999,
+    eps: float = 1e-8,
+    eps_root: float = 0.0,
+    mu_dtype: Any = None,
+    weight_decay: optax.ScalarOrSchedule = 1e-4,
+    mask: Any = None,
+    *,
+    nesterov: bool = False,
+    rate: float = 100,
+    axis_name: str | None = "learner",
+) -> optax.GradientTransformationExtraArgs:
+    """In place of ``optax.adamw``, to train from scratch with a hundredth of its bytes.
+
+    Each weight matrix sends two thin factors of its gradient, in four bits, and moves along the
+    orthonormal directions of their mean, see `subspaces`. Vectors and small arrays are sent in four
+    bits too, and get AdamW. All of that is one exchange. Keep the learning rate that dense training
+    had, and leave out your ``pmean``. Clipping goes in front of it in a chain.
+
+    Args:
+        learning_rate: as for ``optax.adamw``, like the arguments up to `nesterov`.
+        b1: decay of the momentum, which only vectors and small arrays have.
+        b2: decay of the second moments.
+        eps: is added to the root of the second moments.
+        eps_root: is added to the second moments.
+        mu_dtype: of the momentum.
+        weight_decay: is multiplied by the learning rate.
+        mask: which arrays decay; by default all.
+        nesterov: whether the momentum is Nesterov's.
+        rate: bytes of a matrix in float32 for each byte that is sent; 1 is dense AdamW.
+        axis_name: the axis of learners; None for a single learner, which gets ``optax.adamw``.
+
+    Returns:
+        An optimizer whose updates are the same on all learners. Its state is each learner's own.
+
+    Example:
+        >>> optimizer = low_rank_adamw(1e-3, rate=100)
+    """
+    is_dense = _find_dense(rate, False, axis_name)
+
+    def gets_adam(params: Any) -> Any:
+        def for_array(is_dense: bool, x: Any) -> bool:
+            return is_dense or not subspaces.is_matrix(jnp.shape(x))
+
+        return jax.tree.map(for_array, is_dense(params), params)
+
+    adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
+    without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
+    return optax.chain(
+        _compressed_mean(subspaces.orthonormal_directions(), rate, is_dense, axis_name, None),
+        _partition(gets_adam, adam, without_momentum),
         optax.add_decayed_weights(weight_decay, mask),
         optax.scale_by_learning_rate(learning_rate),
     )
@@ -201,12 +269,11 @@ def _scale_by_factored_rms(
 
         rows = jax.tree.map(lambda x: zeros(x, (*x.shape[:-1], 1)[: x.ndim]), params)
         columns = jax.tree.map(lambda x: zeros(x, (1,) * (x.ndim - 1) + x.shape[-1:]), params)
+        rows, columns = annotations.unshard_single_elements((rows, columns))
         return FactoredState(jnp.zeros([], jnp.int32), rows, columns)
 
     @jax.jit  # traced once for a shape
-    def find_direction(
-        gradient: jax.Array, rows: jax.Array, columns: jax.Array, step: jax.Array
-    ) -> tuple[jax.Array, jax.Array, jax.Array]:
+    def scale(gradient: jax.Array, rows: jax.Array, columns: jax.Array, step: jax.Array) -> _Scaled:
         wide = gradient.astype(rows.dtype)
         axes = tuple(range(wide.ndim))
         rows = b2 * rows + (1 - b2) * jnp.mean(wide**2, axes[-1:], keepdims=True)
@@ -217,15 +284,17 @@ def _scale_by_factored_rms(
         direction = _GAIN * wide / (jnp.sqrt(second_moments + eps_root) + eps)
         direction = jnp.clip(direction, -largest, largest)
         rms = jnp.sqrt(jnp.mean(direction**2))
-        return (direction / jnp.maximum(rms, 1)).astype(gradient.dtype), rows, columns
+        return _Scaled((direction / jnp.maximum(rms, 1)).astype(gradient.dtype), rows, columns)
 
     def update(updates: Any, state: Any, params: Any = None) -> tuple[Any, FactoredState]:
         del params
         step = jnp.asarray(optax.safe_increment(state.step))
-        gradients, tree = jax.tree.flatten(updates)
-        moments = map(jax.tree.leaves, (state.rows, state.columns))
-        found = [find_direction(*arrays, step) for arrays in zip(gradients, *moments, strict=True)]
-        updates, rows, columns = (tree.unflatten([x[i] for x in found]) for i in range(3))
-        return updates, FactoredState(step, rows, columns)
+        # The three trees have the same leaves, but may differ in their annotations.
+        leaves = map(jax.tree.leaves, (updates, state.rows, state.columns))
+        scaled = [scale(*arrays, step) for arrays in zip(*leaves, strict=True)]
+        directions = jax.tree.structure(updates).unflatten(x.direction for x in scaled)
+        rows = jax.tree.structure(state.rows).unflatten(x.rows for x in scaled)
+        columns = jax.tree.structure(state.columns).unflatten(x.columns for x in scaled)
+        return directions, FactoredState(step, rows, columns)
 
     return optax.GradientTransformation(init, update)

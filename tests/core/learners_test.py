@@ -363,3 +363,17 @@ def test_processes_train_as_the_simulation_does(num_processes, tmp_path, free_ad
                 np.testing.assert_allclose(
                     trained[f"compressed {i}"], simulated["compressed"][i], rtol=1e-5, atol=1e-6
                 )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
+def test_replicate_and_place_gather_no_sharded_array(kind):
+    kinds = (getattr(jax.sharding.AxisType, kind),) * 2
+    mesh = jax.make_mesh((2, 4), ("learner", "fsdp"), axis_types=kinds)
+    values = np.arange(32.0, dtype=np.float32).reshape(4, 8)
+    weights = jax.device_put(values, jax.NamedSharding(mesh, jax.P(None, "fsdp")))
+    copies = learners.replicate(weights, 2)
+    on_all = jax.device_put(copies, jax.NamedSharding(mesh, jax.P(None, None, "fsdp")))
+    for found in (copies, learners.place(on_all, 2, engine="shard_map", mesh=mesh)):
+        assert found.addressable_shards[0].data.shape == (1, 4, 2)
+        np.testing.assert_array_equal(found, [values, values])

@@ -4,7 +4,7 @@ XLA prints an optimized program as computations in HLO, one instruction a line,
 
     %name = shape kind(%operand, %operand), attribute=..., attribute=...
 
-from which `traffic` counts bytes and `overlap` what is computed meanwhile.  Where a module says
+from which `volume` counts bytes, and benchmarks what is computed meanwhile.  Where a module says
 ``is_scheduled=true`` the order of lines is the order of execution.  On TPU an asynchronous
 collective may be spread over several fusions, which all print the whole collective: one that
 starts it, some that move it on beside their own products, and one that waits for its end.  They
@@ -14,6 +14,8 @@ share the ``chain_id`` of the collective.
 import math
 import re
 from typing import Any, NamedTuple
+
+import numpy as np
 
 
 class Instruction(NamedTuple):
@@ -91,6 +93,7 @@ _LINE = re.compile(r"^\s+(?:ROOT )?%?([\w.\-]+) = (\(.*?\)|\S+) ([\w\-]+)\((.*)$
 _ARRAY = re.compile(r"\b([a-z]+\d*\w*)\[([\d,]*)\]")
 _NAMES = re.compile(r"%([\w.\-]+)")
 _CALLED = re.compile(r"\b(?:to_apply|calls|called_computations)=\{?%([\w.\-]+)")
+_IOTA = r"\[([\d,]+)\](?:T\(([\d,]+)\))?"
 _BRANCHES = re.compile(r"branch_computations=\{([^}]*)\}")
 
 
@@ -129,6 +132,48 @@ def dimensions(shape: str) -> list[int]:
     """The dimensions of an array, the first in a tuple, by its printed shape."""
     array = _ARRAY.search(shape)
     return _sizes(array[2]) if array else []
+
+
+def device_groups(collective: Instruction, num_devices: int) -> list[list[int]]:
+    """The groups of devices of a collective, or the pairs of a permute.
+
+    XLA lists them, or names them by an array of all devices that it reshapes and transposes, or by
+    the axes of a mesh.
+    """
+    if listed := find(r"(?:replica_groups|source_target_pairs)=\{(\{.*?\})\}", collective.rest):
+        return [_sizes(group) for group in re.findall(r"\{([\d,]*)\}", listed)]
+    if iota := re.search(rf"replica_groups=\[([\d,]+)\]<={_IOTA}", collective.rest):
+        return _arrange(iota[2], iota[3]).reshape(_sizes(iota[1])).tolist()
+    if mesh := re.search(r"replica_groups=mesh\[(.*?)\](.*?)\{(.*?)\}", collective.rest):
+        return _groups_of_mesh(*mesh.groups())
+    if re.search(r"replica_groups=(?!\{\})", collective.rest):
+        raise ValueError(f"the groups of {collective.name} have a notation that gossamer lacks.")
+    return [list(range(num_devices))]
+
+
+def _arrange(shape: str, order: str | None) -> np.ndarray:
+    """The numbers of all devices in an array of this shape, with its axes in this order."""
+    numbers = np.arange(math.prod(_sizes(shape))).reshape(_sizes(shape))
+    return numbers.transpose(_sizes(order)) if order else numbers
+
+
+def _groups_of_mesh(axes: str, devices: str, used: str) -> list[list[int]]:
+    """Reads ``mesh['a'=2,'b'=4], device_ids=(...) {'b':(1)2}``: the groups lie along `used`."""
+    sizes = {name: int(size) for name, size in re.findall(r"'([^']+)'=(\d+)", axes)}
+    positions = np.arange(math.prod(sizes.values()))
+    if iota := re.search(_IOTA, devices):
+        numbers = _arrange(iota[1], iota[2]).ravel()
+    else:
+        numbers = np.array(re.findall(r"\d+", devices) or positions, int)
+    coordinates = dict(zip(sizes, np.unravel_index(positions, list(sizes.values())), strict=True))
+    # Devices are in one group if they agree once the used axes are set to zero.
+    for name, before, length in re.findall(r"'([^']+)'(?::\((\d+)\)(\d+))?", used):
+        # A part of an axis is the middle one of three factors: before, length, and the rest.
+        length = int(length or sizes[name])
+        stride = sizes[name] // (int(before or 1) * length)
+        coordinates[name] = coordinates[name] - coordinates[name] // stride % length * stride
+    firsts = np.ravel_multi_index(list(coordinates.values()), list(sizes.values()))
+    return [numbers[firsts == first].tolist() for first in np.unique(firsts)]
 
 
 def find(pattern: str, text: str) -> Any:

@@ -4,7 +4,7 @@ import jax
 import jax.numpy as jnp
 import pytest
 
-from gossamer.benchmarks.analysis import hlo
+from gossamer.core.wire import hlo
 
 # Recorded from XLA for TPU v5e and shortened: shapes with tiles, a tuple, an index comment.
 TPU = """HloModule jit_step, is_scheduled=true, num_partitions=8

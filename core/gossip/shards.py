@@ -1,0 +1,84 @@
+"""How the devices of one learner divide an array, so that each element leaves the learner once.
+
+A learner may be a node of several devices. If all of them held a whole message, all of them would
+send it. So what is exchanged is first divided among them, over their fast links.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+
+from ..annotations import as_axes
+
+
+def inner_axes(axis_name: str) -> dict[str, int]:
+    """The sizes of the automatic mesh axes inside a learner.
+
+    Simulated learners and single devices have none. On explicit axes arrays stay as they are typed.
+    """
+    mesh = jax.sharding.get_abstract_mesh()
+    if axis_name not in mesh.manual_axes or mesh.explicit_axes:
+        return {}
+    sizes = mesh.shape.items()
+    return {axis: size for axis, size in sizes if axis not in mesh.manual_axes and size > 1}
+
+
+def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P:
+    """Extends a sharding by the axes that it leaves out, each on a dimension that it divides.
+
+    Example:
+        >>> complete(jax.P(None, "fsdp"), (3, 64), {"fsdp": 4, "tensor": 2})
+        P(None, ('fsdp', 'tensor'))
+    """
+    entries = [*map(as_axes, spec), *[()] * (len(shape) - len(spec))]
+    shard = list(shape)
+    for dimension, entry in enumerate(entries):
+        for axis in entry:
+            shard[dimension] //= axes.get(axis, 1)
+    for axis, size in axes.items():
+        is_used = any(axis in entry for entry in entries)
+        divisible = [dimension for dimension, length in enumerate(shard) if length % size == 0]
+        if is_used or not divisible:
+            continue
+        longest = max(divisible, key=shard.__getitem__)
+        entries[longest] += (axis,)
+        shard[longest] //= size
+    return jax.P(*(entry or None for entry in entries))
+
+
+def on_shards(function: Callable[..., Any], in_specs: Any, out_specs: Any) -> Callable[..., Any]:
+    """Runs a function on each device of a learner, for that device's part of the arrays."""
+    mesh = jax.sharding.get_abstract_mesh()
+    return jax.shard_map(
+        function,
+        in_specs=in_specs,
+        out_specs=out_specs,
+        axis_names=set(mesh.axis_names) - set(mesh.manual_axes),
+        check_vma=False,
+    )
+
+
+def map_divided(exchange: Callable[[jax.Array], Any], rows: jax.Array, axis_name: str) -> Any:
+    """Lets each device of a learner exchange a part of an array's rows.
+
+    Args:
+        exchange: gives a tree of arrays with a row for each row that it takes.
+        rows: a small array, which every device holds.
+        axis_name: the axis of learners.
+    """
+    axes = tuple(inner_axes(axis_name))
+    if not axes:
+        return exchange(rows)
+
+    def exchange_own_part(whole: jax.Array) -> Any:
+        num_devices = jax.lax.axis_size(axes)
+        padding = [(0, -len(whole) % num_devices)] + [(0, 0)] * (whole.ndim - 1)
+        parts = jnp.pad(whole, padding).reshape(num_devices, -1, *whole.shape[1:])
+        results = exchange(parts[jax.lax.axis_index(axes)])
+        return jax.tree.map(
+            lambda x: jax.lax.all_gather(x, axes, tiled=True)[: len(whole)], results
+        )
+
+    return on_shards(exchange_own_part, jax.P(), jax.P())(rows)

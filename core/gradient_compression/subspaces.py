@@ -1,0 +1,152 @@
+"""Directions of low rank from one message of four bits: what `low_rank_adamw` exchanges.
+
+All learners share two orthonormal bases for a matrix, P [rows, r] and Q [columns, r]. Learner i has
+M_i, its gradient plus its residual, and sends what lies in these subspaces:
+
+    Y_i = M_i^T P,    X_i = (M_i - P Y_i^T) Q,    residual = M_i - P Y_i^T - X_i Q^T.
+
+The means X and Y give the next bases P' = qr(X) and Q' = qr(Y). That is a step of power iteration,
+so the bases turn towards the largest parts that wait in the residuals. Unlike PowerSGD's two sums,
+X and Y do not wait for each other, and travel as one message.
+
+The mean gradient that has arrived is P Y^T + X Q^T. The weights move along
+
+    P Q'^T + P' Q^T,
+
+which has its row and column spaces, with all singular values near 1, as Muon's update has. The few
+large directions of a gradient then no longer drown the others, which makes up for the low rank.
+
+References:
+    T. Vogels et al., "PowerSGD", 2019, arXiv:1905.13727.
+    K. Jordan et al., "Muon: An optimizer for hidden layers in neural networks", 2024.
+    K. Ahn et al., "Dion: Distributed Orthonormalized Updates", 2025, arXiv:2504.05295.
+"""
+
+import functools
+import math
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+
+from ..wire.volume import all_reduce_bytes
+from . import four_bits
+from .error_feedback import SMALL, Compressor, Reduced
+
+
+class Factors(NamedTuple):
+    """One thin matrix for each side of a weight matrix."""
+
+    left: jax.Array  # [rows, rank]: P or X
+    right: jax.Array  # [columns, rank]: Q or Y
+
+
+def is_matrix(shape: tuple[int, ...]) -> bool:
+    """Whether an array is sent as factors; vectors and small ones go whole, in four bits."""
+    return math.prod(shape) >= SMALL and min(as_matrix(shape)) > 1
+
+
+def as_matrix(shape: tuple[int, ...]) -> tuple[int, int]:
+    """Rows and columns of an array, parted between the axes where the factors are smallest.
+
+    Example:
+        >>> as_matrix((512, 8, 64)), as_matrix((8, 64, 512))  # attention's heads stay together
+        ((512, 512), (512, 512))
+    """
+    splits = [(math.prod(shape[:i]), math.prod(shape[i:])) for i in range(len(shape) + 1)]
+    return min(splits, key=sum)
+
+
+def choose_rank(shape: tuple[int, ...], rate: float) -> int:
+    """The largest rank whose factors take 1 / `rate` of the bytes of float32; at least 1."""
+    rows, columns = as_matrix(shape)
+    bytes_of_one_rank = (rows + columns) * four_bits.BLOCK_BYTES / four_bits.BLOCK
+    rank = int(4 * rows * columns / rate / bytes_of_one_rank)
+    return min(max(rank, 1), rows, columns)
+
+
+def orthonormal_directions() -> Compressor:
+    """The compressor above. For a matrix it gives a direction, and for other arrays their mean."""
+
+    def init(arrays: list[Any], rates: list[float]) -> list[Factors | None]:
+        def draw(number: int, array: Any, rate: float) -> Factors | None:
+            if not is_matrix(array.shape):
+                return None
+            sides, rank = as_matrix(array.shape), choose_rank(array.shape, rate)
+            return _draw_bases(number, sides, rank, jnp.promote_types(array.dtype, jnp.float32))
+
+        return list(map(draw, range(len(arrays)), arrays, rates))
+
+    def reduce(
+        arrays: list[jax.Array], rates: list[float], memory: Any, step: jax.Array, axis_name: str
+    ) -> Reduced:
+        del rates, step
+        parts = [
+            x if bases is None else _project(x, bases)
+            for x, bases in zip(arrays, memory, strict=True)
+        ]
+        # Transposed, the elements of a block belong to one direction, and so are of one size.
+        leaves, structure = jax.tree.flatten(parts)
+        means, sent = (
+            structure.unflatten([x.T for x in result])
+            for result in four_bits.mean([x.T for x in leaves], axis_name)
+        )
+
+        directions, rests, new_memory = [], [], []
+        for array, bases, mean, own in zip(arrays, memory, means, sent, strict=True):
+            if bases is None:
+                direction, rest, new_bases = mean, array - own, None
+            else:
+                direction, rest, new_bases = _advance(array, bases, mean, own)
+            directions.append(direction)
+            rests.append(rest)
+            new_memory.append(new_bases)
+        return Reduced(directions, rests, new_memory)
+
+    def traffic(arrays: list[Any], rates: list[float], num_learners: int) -> float:
+        sizes = []
+        for array, rate in zip(arrays, rates, strict=True):
+            if is_matrix(array.shape):
+                sizes += [side * choose_rank(array.shape, rate) for side in as_matrix(array.shape)]
+            else:
+                sizes.append(array.size)
+        return all_reduce_bytes(sum(map(four_bits.num_bytes, sizes)), num_learners)
+
+    return Compressor(init, reduce, traffic)
+
+
+@functools.partial(jax.jit, static_argnames=("sides", "rank", "dtype"))
+def _draw_bases(seed: int, sides: tuple[int, int], rank: int, dtype: Any) -> Factors:
+    """Random orthonormal bases, the same on all learners."""
+    drawn = jax.random.normal(jax.random.key(seed), (sum(sides), rank), dtype)
+    return Factors(*(jnp.linalg.qr(part)[0] for part in jnp.split(drawn, [sides[0]])))
+
+
+@jax.jit  # traced once for a shape
+def _project(array: jax.Array, bases: Factors) -> Factors:
+    """X and Y of one learner."""
+    matrix = array.reshape(len(bases.left), len(bases.right))
+    right = matrix.T @ bases.left
+    left = matrix @ bases.right - bases.left @ (right.T @ bases.right)
+    return Factors(left, right)
+
+
+@jax.jit
+def _advance(
+    array: jax.Array, bases: Factors, mean: Factors, own: Factors
+) -> tuple[jax.Array, jax.Array, Factors]:
+    """The direction and the residual of a matrix, and its next bases."""
+
+    def expand(factors: Factors) -> jax.Array:
+        """P Y^T + X Q^T, as one product."""
+        left = jnp.concatenate([bases.left, factors.left], axis=1)
+        right = jnp.concatenate([factors.right, bases.right], axis=1)
+        return (left @ right.T).reshape(array.shape)
+
+    new_bases, directions = [], []
+    for factor in mean:
+        basis, triangle = jnp.linalg.qr(factor)
+        new_bases.append(basis)
+        # The signs of a basis are arbitrary. A zero, as of a frozen weight, leaves no direction.
+        directions.append(basis * jnp.sign(jnp.diagonal(triangle))[None])
+    return expand(Factors(*directions)), array - expand(own), Factors(*new_bases)

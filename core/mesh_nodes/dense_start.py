@@ -1,0 +1,93 @@
+"""Continues a dense training: its counts and moments become those of an optimizer on nodes."""
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from .. import annotations
+from . import paths
+from .paths import Path
+from .state import is_per_node
+
+
+class _Place(NamedTuple):
+    """What an array of an optimizer's state is, wherever its transform stands in a chain."""
+
+    transform: type  # of the state that has it, such as ``optax.ScaleByAdamState``
+    field: Path  # such as ("mu", "layer", "kernel")
+
+
+def from_dense(dense_state: optax.OptState, new_state: optax.OptState) -> optax.OptState:
+    """Carries the state of a dense optimizer over into a new one, to continue its training.
+
+    Schedules go on from their step. Arrays that the new optimizer gives to Adam or to a momentum
+    keep their moments, on every node. Residuals and the moments of compressed arrays begin at zero,
+    since dense training has none like them.
+
+    Args:
+        dense_state: as restored from a checkpoint; for nnx, the `opt_state` of its optimizer.
+        new_state: what ``init`` of the new optimizer gives for the restored weights.
+
+    Returns:
+        A state like `new_state`.
+
+    Raises:
+        ValueError: if the states have no transform in common, or are of different weights.
+
+    Example:
+        >>> weights, schedule = jnp.ones(3), optax.cosine_decay_schedule(0.1, 100)
+        >>> dense = optax.adamw(schedule)
+        >>> _, restored = dense.update(weights, dense.init(weights), weights)
+        >>> state = gossamer.from_dense(restored, gossamer.sparse_adamw(schedule).init(weights))
+        >>> int(state[-1].count)  # the step of the schedule
+        1
+    """
+    dense = {place: array for _, place, array in _walk(dense_state, (), None)}
+    carried = {
+        path: _like(dense[place], array, path)
+        for path, place, array in _walk(new_state, (), None)
+        if place in dense
+    }
+    if not carried:
+        raise ValueError(
+            "`dense_state` must be the state of an optax optimizer with moments or a schedule, and "
+            "`new_state` that of one with the same, but they have nothing in common."
+        )
+    return paths.replace(new_state, carried)
+
+
+def _walk(node: Any, path: Path, place: _Place | None) -> Iterator[tuple[Path, _Place, Any]]:
+    """The arrays inside the states of optax's transforms, and their paths."""
+    if annotations.is_box(node) or jax.tree_util.all_leaves([node]):
+        if place is not None:
+            yield from ((path, place, array) for array in jax.tree.leaves(node))
+        return
+    children = jax.tree.leaves_with_path(node, is_leaf=lambda child: child is not node)
+    is_state = isinstance(node, tuple) and type(node).__module__.startswith("optax.")
+    for keys, child in children:
+        key = paths.as_path(keys)
+        if is_state:
+            inner = _Place(type(node), key)
+        elif place is None or is_per_node((*path, *key)):
+            inner = place
+        else:
+            inner = place._replace(field=(*place.field, *key))
+        yield from _walk(child, (*path, *key), inner)
+
+
+def _like(dense: Any, new: jax.Array, path: Path) -> jax.Array:
+    """An array of the dense state with the shape, type and sharding of the one that it replaces."""
+    shape = new.shape[1:] if is_per_node(path) else new.shape
+    if jnp.shape(dense) != shape:
+        raise ValueError(
+            f"both states must be of the same weights, got the shapes {jnp.shape(dense)} and "
+            f"{shape} at {paths.show(path)}."
+        )
+
+    def broadcast(array: jax.Array) -> jax.Array:
+        return jnp.broadcast_to(array, new.shape).astype(new.dtype)
+
+    return jax.jit(broadcast, out_shardings=new.sharding if new.committed else None)(dense)

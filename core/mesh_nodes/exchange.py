@@ -1,0 +1,186 @@
+"""The update of all nodes at once, which leaves the ``jax.vmap`` of their step.
+
+It is a batching rule, and runs the optimizer under ``jax.shard_map`` over the axis of nodes alone.
+There the transforms are those of any other learner. Their collectives are the only messages between
+nodes, while the compiler still shards the arrays inside a node.
+"""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import jax
+import optax
+
+from .. import annotations, trees
+from ..gossip import shards
+from . import paths
+from .mapping import Nodes, on_each_node
+from .paths import Path
+from .state import NodesState, Stacked, is_per_node, went_apart, without_mark
+
+
+class _Layout(NamedTuple):
+    """How a node's devices share a weight and its like. None leaves it to the compiler."""
+
+    # During the exchange, over all devices, so that no two send the same. It extends the weight's
+    # annotation. Any other would cost messages inside the node, but none between nodes.
+    divided: jax.P | None = None
+    placed: jax.P | None = None  # afterwards: as the program had it
+
+
+class Exchange:
+    """One update of an optimizer on all nodes.
+
+    Args:
+        optimizer: that of one node.
+        nodes: the slow axis.
+        state: as one node sees it.
+        params: as one node sees them.
+    """
+
+    def __init__(
+        self,
+        optimizer: optax.GradientTransformationExtraArgs,
+        nodes: Nodes,
+        state: NodesState,
+        params: Any,
+    ):
+        self._optimizer, self._nodes = optimizer, nodes
+        state_arrays, weights = paths.flatten(state.node_optimizer), paths.flatten(params)
+        self._is_own = list(map(is_per_node, state_arrays))
+        self._weights_differ = state.node_offsets is not None
+        # nnx swaps and strips the boxes of a state, so the optimizer is asked for its structure.
+        self._structure = jax.tree.structure(jax.eval_shape(optimizer.init, params))
+        layouts = _find_layouts(params, state, nodes)
+        self._weight_layouts = [layouts.get(name, _Layout()) for name in weights]
+        names = (
+            paths.find_counterpart(without_mark(path), x, weights)
+            for path, x in state_arrays.items()
+        )
+        self._state_layouts = [_Layout() if x is None else layouts.get(x, _Layout()) for x in names]
+
+    def batching_rule(self, size: int, is_batched: list[Any], node: Any, *operands: Any) -> Any:
+        """Updates all nodes, for ``jax.custom_batching.custom_vmap``.
+
+        Args:
+            size: of the mapped axis.
+            is_batched: for `node` and each array of `operands`, whether it is [nodes, ...].
+            node: is batched, and only that matters.
+            *operands: the gradients, the arrays of the state, the weights, and extra arguments.
+
+        Returns:
+            The updates and the new arrays of the state; and which of them are [nodes, ...].
+        """
+        del size, node
+        differs = tuple(is_batched[1:])
+        self._check(*differs[:2])
+        gradients, arrays, *_ = operands
+        is_own = jax.tree.map(lambda _: self._weights_differ, gradients), self._is_own
+
+        def on_node(*operands: Any) -> Any:
+            own = jax.tree.map(lambda is_stacked, x: x[0] if is_stacked else x, differs, operands)
+            results = self._update(*own)
+            return jax.tree.map(lambda is_stacked, x: x[None] if is_stacked else x, is_own, results)
+
+        mesh, axis_name = self._nodes.mesh, self._nodes.axis_name
+        on_all = on_each_node(on_node, _automatic(mesh), axis_name, differs, is_own)
+        if mesh.explicit_axes:  # results keep the types of what they replace
+            types = jax.tree.map(self._type_like, (gradients, arrays), differs[:2], is_own)
+            with jax.sharding.use_abstract_mesh(mesh.abstract_mesh):
+                return jax.sharding.auto_axes(on_all, out_sharding=types)(*operands), is_own
+        return on_all(*operands), is_own
+
+    def _type_like(self, operand: jax.Array, was_stacked: bool, is_stacked: bool) -> jax.P:
+        inside = jax.typeof(operand).sharding.spec[int(was_stacked) :]
+        return jax.P(self._nodes.axis_name, *inside) if is_stacked else jax.P(*inside)
+
+    def _update(self, gradients: Any, arrays: list[jax.Array], params: Any, extra_args: Any) -> Any:
+        """The update of one node."""
+        gradients, params = (_divide(tree, self._weight_layouts) for tree in (gradients, params))
+        state = self._structure.unflatten(_divide(arrays, self._state_layouts))
+        layouts = zip(trees.named_leaves(gradients), self._weight_layouts, strict=True)
+        known_specs = {name: layout.divided for (name, _), layout in layouts}
+
+        def update() -> tuple[Any, Any]:
+            updates, new_state = self._optimizer.update(
+                gradients, state, params, known_specs=known_specs, **extra_args
+            )
+            new_arrays = optax.tree.cast_like(jax.tree.leaves(new_state), arrays)
+            return optax.tree.cast_like(updates, gradients), self._structure.unflatten(new_arrays)
+
+        accumulates = isinstance(state, optax.MultiStepsState)
+        updates, new_state = _only_when_due(update, state) if accumulates else update()
+        new_arrays = jax.tree.leaves(new_state)
+        return _put_back(updates, self._weight_layouts), _put_back(new_arrays, self._state_layouts)
+
+    def _check(self, gradients: Any, arrays: list[bool]) -> None:
+        """Takes which arrays differ between the nodes."""
+        if not any(jax.tree.leaves(gradients)):
+            raise ValueError(
+                "the gradients must be each node's own, but all nodes have the same: they were "
+                "averaged already, or do not depend on the `batch` of `per_node`. Name the step's "
+                "argument that holds the examples, and leave the mean to the optimizer."
+            )
+        if any(differs and not own for differs, own in zip(arrays, self._is_own, strict=True)):
+            raise ValueError(went_apart("the optimizer's state"))
+
+
+def _divide(tree: Any, layouts: list[_Layout]) -> Any:
+    """Shards arrays for the exchange. Their placement keeps that from spreading to the program."""
+    return _shard(_shard(tree, [x.placed for x in layouts]), [x.divided for x in layouts])
+
+
+def _put_back(tree: Any, layouts: list[_Layout]) -> Any:
+    """Undoes `_divide`."""
+    return _shard(_shard(tree, [x.divided for x in layouts]), [x.placed for x in layouts])
+
+
+def _shard(tree: Any, specs: list[jax.P | None]) -> Any:
+    """Shards those leaves of a tree that have a spec; None stays None."""
+    arrays, structure = jax.tree.flatten(tree)
+    return structure.unflatten(
+        array if spec is None else jax.lax.with_sharding_constraint(array, spec)
+        for array, spec in zip(arrays, specs, strict=False)
+    )
+
+
+def _automatic(mesh: jax.sharding.Mesh) -> jax.sharding.Mesh:
+    """The same mesh with automatic axes, on which no operation needs to be told its sharding."""
+    kinds = (jax.sharding.AxisType.Auto,) * len(mesh.axis_names)
+    return jax.sharding.Mesh(mesh.devices, mesh.axis_names, axis_types=kinds)
+
+
+def _only_when_due(update: Callable[[], Any], state: optax.MultiStepsState) -> tuple[Any, Any]:
+    """``optax.MultiSteps`` runs its optimizer for each microbatch, and discards most results.
+
+    Here it runs in a branch. Outside that only the accumulation is used, and JAX drops the rest.
+    """
+    update = jax.jit(update)  # traced once
+    updates, accumulated = update()
+
+    def wait() -> tuple[Any, Any]:
+        return optax.tree.zeros_like(updates), state.inner_opt_state
+
+    def exchange() -> tuple[Any, Any]:
+        updates, new_state = update()
+        return updates, new_state.inner_opt_state
+
+    is_due = accumulated.gradient_step != state.gradient_step
+    updates, inner_state = jax.lax.cond(is_due, exchange, wait)
+    return updates, accumulated._replace(inner_opt_state=inner_state)
+
+
+def _find_layouts(params: Any, state: NodesState, nodes: Nodes) -> dict[Path, _Layout]:
+    """The layouts of the weights for which each node keeps something, such as a residual."""
+    axes = {axis: nodes.mesh.shape[axis] for axis in nodes.inner_axes if nodes.mesh.shape[axis] > 1}
+    weights, layouts = paths.flatten(params), {}
+    for keys, node in jax.tree.leaves_with_path(state, is_leaf=lambda x: isinstance(x, Stacked)):
+        if not axes or not isinstance(node, Stacked):
+            continue
+        (array,) = jax.tree.leaves(node)
+        name = paths.find_counterpart(without_mark(paths.as_path(keys)), array, weights)
+        if name is not None:
+            annotated = annotations.restrict(node.spec[1:], tuple(axes))
+            divided = shards.complete(annotated, array.shape, axes)
+            layouts[name] = _Layout(divided, node.placement.spec)
+    return layouts

@@ -1,0 +1,163 @@
+"""The state of an optimizer on several nodes, and how its parts are sharded.
+
+It is the state of the optimizer itself. What all nodes agree on, such as moments and counts, keeps
+its shape. What each node has for itself, such as a residual, gains a leading axis, which is sharded
+over the nodes, and stands under the key `PER_NODE`. Keys, unlike types, survive ``nnx.state``,
+``nn.unbox`` and a checkpoint, so everything else finds these arrays by that key.
+"""
+
+import dataclasses
+import functools
+import sys
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+import jax
+from jax.core import Tracer
+
+from .. import annotations, learners
+from .paths import Path
+
+PER_NODE = "per_node"
+STEPS, OFFSETS = "node_steps", "node_offsets"  # fields of `NodesState`
+
+
+@dataclasses.dataclass(frozen=True)
+class Placement:
+    """How a weight lay inside its node when the state was made; None if that was not known.
+
+    A traced program cannot see this on automatic axes. It changes no result, so it is no part of a
+    tree's structure: a state matches the one that ``jax.eval_shape`` gives.
+    """
+
+    spec: jax.P | None = dataclasses.field(compare=False)
+
+
+@functools.partial(
+    jax.tree_util.register_dataclass,
+    data_fields=["value"],
+    meta_fields=["spec", "placement", "linen_box"],
+)
+@dataclasses.dataclass(frozen=True)
+class Stacked:
+    """An array of each node. Its methods are those by which linen asks for a sharding."""
+
+    value: Any  # [nodes, ...]; for nnx in an annotated `Variable`
+    spec: jax.P  # the axis of nodes, then the annotation of its weight
+    placement: Placement
+    linen_box: Any = None  # the structure of its weight's box, if any
+
+    def get_partition_spec(self) -> jax.P:
+        """For ``nn.get_partition_spec``."""
+        return self.spec
+
+    def get_sharding(self, mesh: jax.sharding.Mesh) -> jax.NamedSharding:
+        """For ``nn.get_sharding``."""
+        return jax.NamedSharding(mesh, self.spec)
+
+    def unbox(self) -> Any:
+        """For ``nn.unbox``."""
+        return self.value
+
+
+class NodesState(NamedTuple):
+    """State of `across_nodes`. It also answers to the fields of the state inside."""
+
+    node_optimizer: Any  # the state of the optimizer
+    node_steps: jax.Array  # [] int32: number of updates so far
+    node_offsets: Any  # of each node's weights from the program's; None if they never differ
+
+    def __getattr__(self, name: str) -> Any:
+        # Programs read such fields as `gradient_step` of `optax.MultiSteps`.
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return _unmark(getattr(self.node_optimizer, name))
+
+
+def is_per_node(path: Path) -> bool:
+    """Whether an array of the state has a leading axis of nodes."""
+    return PER_NODE in path
+
+
+def without_mark(path: Path) -> Path:
+    """The path that an array would have in the optimizer's own state."""
+    return path[: path.index(PER_NODE)] if is_per_node(path) else path
+
+
+def is_in_state(path: Path) -> bool:
+    """Whether an array belongs to a `NodesState`."""
+    return any(field in path for field in NodesState._fields)
+
+
+def find_roots(arrays: Iterable[Path]) -> list[Path]:
+    """The paths of the `NodesState`s in a flattened tree."""
+    return [path[:-1] for path in arrays if path[-1:] == (STEPS,)]
+
+
+def went_apart(what: str) -> str:
+    """The message for a step in which the nodes treat what they share differently."""
+    return (
+        f"{what} must stay the same on all nodes, but the step changes it by a value of one node, "
+        "as when it skips an update whose loss is not finite; always take the update. The "
+        "optimizer leaves out a node's gradient that is not finite."
+    )
+
+
+def actual_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
+    """How an array or a box is sharded over some axes; in a traced program, as far as is known."""
+    (array,) = jax.tree.leaves(node)
+    sharding = None if isinstance(array, Tracer) else getattr(array, "sharding", None)
+    if isinstance(sharding, jax.NamedSharding):
+        return annotations.restrict(sharding.spec, axis_names)
+    return annotations.known_spec(node, axis_names)
+
+
+def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stacked]:
+    """Gives each node a copy of an array or of a box, sharded inside the node as the array is."""
+    _introduce_to_flax()
+    (array,) = jax.tree.leaves(node)
+    inner_axes = tuple(axis for axis in mesh.axis_names if axis != axis_name)
+    actual = actual_spec(node, inner_axes)
+    copies = learners.copy_to_learners(array, mesh, axis_name, actual)
+    placement = Placement(None if isinstance(array, Tracer) and not any(actual) else actual)
+
+    # Annotations are part of the tree's structure, which must be the same if `init` is traced.
+    inside = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
+    names = (axis_name, *inside)
+    spec = jax.P(*names)
+    if annotations.is_variable(node):
+        variable = annotations.with_names(jax.tree.map(lambda _: copies, node), names)
+        if jax.sharding.get_abstract_mesh().empty:
+            variable.set_metadata(mesh=mesh)  # nnx shards a variable as soon as it is made
+        return {PER_NODE: Stacked(variable, spec, placement)}
+    linen_box = jax.tree.structure(node) if annotations.is_box(node) else None
+    return {PER_NODE: Stacked(copies, spec, placement, linen_box)}
+
+
+def _unmark(tree: Any) -> Any:
+    """A part of the state with the structure that the optimizer gave it."""
+
+    def is_marked(node: Any) -> bool:
+        return isinstance(node, dict) and PER_NODE in node
+
+    def unmark(node: Any) -> Any:
+        stacked = node[PER_NODE] if is_marked(node) else node
+        if not isinstance(stacked, Stacked):
+            return stacked
+        box = stacked.linen_box
+        return stacked.value if box is None else box.unflatten([stacked.value])
+
+    return jax.tree.map(unmark, tree, is_leaf=is_marked)
+
+
+def _introduce_to_flax() -> None:
+    """Lets linen shard and save a `Stacked`, if the program uses flax."""
+    meta, serialization = (sys.modules.get(f"flax.{x}") for x in ("core.meta", "serialization"))
+    if meta is None or serialization is None or issubclass(Stacked, meta.AxisMetadata):
+        return
+    meta.AxisMetadata.register(Stacked)
+    serialization.register_serialization_state(
+        Stacked,
+        lambda stacked: {"value": stacked.value},
+        lambda stacked, stored: dataclasses.replace(stacked, value=stored["value"]),
+    )

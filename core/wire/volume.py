@@ -1,0 +1,136 @@
+"""The bytes that the collectives of a compiled program send from one node to others.
+
+A node is a set of devices, or a single one. What stays inside a node is not counted. A collective
+has groups of g devices, k of them in each of m nodes. With a payload of M bytes each of these nodes
+sends, by the ring algorithms,
+
+    all-reduce 2 (m - 1) / m M      all-gather, reduce-scatter (m - 1) / m M
+    all-to-all k (g - k) / g M      collective-permute M for each pair that leaves it
+
+M is the whole result of a gather, and one device's operand otherwise.
+
+References:
+    P. Patarasuk, X. Yuan, "Bandwidth optimal all-reduce algorithms for clusters of workstations",
+        2009, Journal of Parallel and Distributed Computing 69.
+"""
+
+import math
+from typing import NamedTuple
+
+import numpy as np
+
+from . import hlo, notes
+
+KINDS = (
+    "all-reduce",
+    "all-gather",
+    "reduce-scatter",
+    "all-to-all",
+    "ragged-all-to-all",
+    "collective-broadcast",
+    "collective-permute",
+)
+
+
+class Message(NamedTuple):
+    """A collective of a step."""
+
+    kind: str  # one of `KINDS`
+    payload: int  # bytes M, see the module
+    sent: float  # bytes that leave a node each time, averaged over the nodes
+    times: float  # how often it runs in a step of a long training
+    source: str  # the operation of JAX that it comes from
+
+
+def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
+    """The collectives that leave a node. Of several branches, the one that sends most counts.
+
+    Args:
+        program: a compiled step.
+        node_of: [devices], the node of each device, in the order of the program's mesh.
+    """
+
+    def inside(name: str, counted: set[float]) -> list[Message]:
+        """Of a computation whose callers have applied the shares `counted` already."""
+        messages, computation = [], program.computations[name]
+        shapes = computation.shapes
+        for instruction in computation.instructions:
+            if is_collective(instruction):
+                messages.append(measure(instruction, shapes, node_of))
+            elif instruction.kind == "conditional":
+                branches = (in_branch(branch, counted) for branch in instruction.called)
+                messages += max(branches, key=total_bytes)
+            elif instruction.kind == "while":
+                body = inside(instruction.called[0], counted)
+                messages += _repeat(body, count_trips(instruction)) if body else []
+            elif is_call(program, instruction):
+                messages += inside(instruction.called[0], counted)
+        return [message for message in messages if message.sent and message.times]
+
+    def in_branch(name: str, counted: set[float]) -> list[Message]:
+        # Compilers merge collectives and drop their names, so any operation may bear the mark.
+        text = "".join(x.rest for x in program.computations[name].instructions)
+        shares = notes.find_shares(text)
+        return _repeat(inside(name, counted | shares), math.prod(shares - counted))
+
+    return inside(program.entry, set())
+
+
+def total_bytes(messages: list[Message]) -> float:
+    """What a node sends in a step, on average."""
+    return sum(message.sent * message.times for message in messages)
+
+
+def all_reduce_bytes(num_bytes: float, num_learners: int) -> float:
+    """What a device sends in a ring all-reduce of `num_bytes`: 2 (n - 1) / n of them."""
+    return 2.0 * (num_learners - 1) / num_learners * num_bytes
+
+
+def is_collective(instruction: hlo.Instruction) -> bool:
+    """Whether an instruction is a collective, or starts an asynchronous one."""
+    return instruction.kind.removesuffix("-start") in KINDS
+
+
+def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
+    """Whether the collectives that an instruction calls count for it.
+
+    Of the fusions that one collective is spread over on a TPU, the one that starts it counts.
+    """
+    if not instruction.called or instruction.kind in ("async-update", "async-done"):
+        return False
+    called = program.computations[instruction.called[0]]
+    return not called.chains() or bool(called.chains("Start"))
+
+
+def count_trips(loop: hlo.Instruction) -> int:
+    """How often a loop with collectives runs; refuses one of unknown length."""
+    if loop.trip_count is None:
+        raise ValueError(
+            "`compiled` must have loops of known length around collectives, but "
+            f"{loop.name} has none; use jax.lax.scan or a fori_loop of fixed bounds."
+        )
+    return loop.trip_count
+
+
+def measure(collective: hlo.Instruction, shapes: dict[str, str], node_of: np.ndarray) -> Message:
+    """Counts one collective; `shapes` are those of the computation that it stands in."""
+    kind = collective.kind.removesuffix("-start")
+    payload = sum(hlo.num_bytes(shapes[name]) for name in collective.operands)
+    groups = hlo.device_groups(collective, len(node_of))
+    if kind == "all-gather":
+        payload *= len(groups[0])
+
+    def payloads_sent(group: list[int]) -> float:
+        """By all nodes of a group together."""
+        _, devices_in_node = np.unique(node_of[group], return_counts=True)
+        if kind.endswith("all-to-all"):
+            return float(devices_in_node @ (1 - devices_in_node / len(group)))
+        return (len(devices_in_node) - 1) * (2 if kind == "all-reduce" else 1)
+
+    sent = payload * sum(map(payloads_sent, groups)) / len(np.unique(node_of))
+    source = hlo.find(r'op_name="([^"]*)"', collective.rest) or ""
+    return Message(kind, payload, sent, 1.0, source)
+
+
+def _repeat(messages: list[Message], times: float) -> list[Message]:
+    return [message._replace(times=message.times * times) for message in messages]

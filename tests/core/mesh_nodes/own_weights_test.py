@@ -1,0 +1,84 @@
+"""Local steps and gossip in programs of `jax.jit`, against the learners of `parallelize`."""
+
+import chex
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+
+import gossamer
+from gossamer.core.gossip import gossip
+
+from . import programs
+from .programs import make_mesh
+
+SGD = optax.sgd(0.5, momentum=0.9)
+OPTIMIZERS = {
+    "local_steps": lambda: gossamer.local_steps(SGD, 2),
+    "dpsgd": lambda: gossamer.dpsgd(SGD, gossamer.topology.one_peer_exponential(4)),
+    "delay_by_one": lambda: gossamer.delay_by_one(SGD, 4),
+    "local_gossip": lambda: gossamer.local_steps(SGD, 2, gossamer.topology.ring(4)),
+    "local_scalecom": lambda: gossamer.local_steps(SGD, 2, gossamer.low_rank(10)),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(0, 2)
+@pytest.mark.parametrize("name", OPTIMIZERS)
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
+def test_the_mean_model_is_that_of_the_learners(name, kind):
+    program = programs.plain(OPTIMIZERS[name](), make_mesh(4, 2, kind=kind), mean_every=2)
+    after_two, after_three = (
+        programs.train_learners(OPTIMIZERS[name](), program, x) for x in (2, 3)
+    )
+    (weights, state), _ = program.train(range(3))
+    found = jax.device_get((weights, gossamer.mean_model(weights, state)))
+    expected = gossamer.average(after_two), gossamer.average(after_three)
+    chex.assert_trees_all_close(found, expected, atol=1e-5)
+
+
+@pytest.mark.slow
+def test_local_steps_send_a_hundredth_and_take_no_further_mean():
+    traffic = programs.plain(gossamer.local_steps(SGD, 100), make_mesh(2, 4)).traffic()
+    loss_of_each_device = 4 * 4
+    assert traffic.num_bytes == pytest.approx(traffic.dense_bytes / 100 + loss_of_each_device)
+
+
+@pytest.mark.release
+def test_the_mean_of_a_module_of_nnx_is_a_module():
+    optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(2))
+    program = programs.with_nnx(optimizer, make_mesh(2, 2, 2))
+    dense = programs.with_nnx(optax.sgd(0.1), program.mesh, dense=True)
+    (model, optimizer, _), _ = program.train([0])
+    found = program.weights([gossamer.mean_model(model, optimizer)])
+    chex.assert_trees_all_close(found, dense.weights(dense.train([0])[0]), atol=1e-5)
+
+
+def test_the_gradient_of_form_b_is_taken_at_the_nodes_last_weights():
+    mesh, rows = make_mesh(2, 1), np.array([[1.0], [3.0]], np.float32)
+    optimizer = gossamer.across_nodes(gossamer.delay_by_one(optax.sgd(0.5), 2, form="B"), mesh)
+
+    def step(weights, state, rows):
+        gradient = gossip.gradient_params(state, weights) - rows[0]
+        updates, state = optimizer.update(gradient, state, weights)
+        return weights + updates, state
+
+    step = jax.jit(gossamer.per_node(step, mesh, batch="rows"))
+    weights = np.zeros(1, np.float32)
+    state = jax.device_put(weights, jax.NamedSharding(mesh, jax.P())), optimizer.init(weights)
+    for _ in range(3):
+        state = step(*state, rows)
+    # The mean follows x <- x - (x of the step before - 2) / 2, from 0: 1, 2, 2.5.
+    assert gossamer.mean_model(*state).tolist() == [2.5]
+
+
+@pytest.mark.slow
+def test_a_second_tree_like_the_weights_is_refused():
+    mesh, weights = make_mesh(2, 1), {"kernel": jnp.zeros(3)}
+    optimizer = gossamer.across_nodes(gossamer.local_steps(SGD, 2), mesh)
+    step = gossamer.per_node(lambda weights, average, state, rows: None, mesh, batch="rows")
+    with pytest.raises(ValueError, match=r"exactly one tree .* got average and weights"):
+        jax.jit(step)(weights, weights, optimizer.init(weights), jnp.ones(2))
+    with pytest.raises(ValueError, match="must have one state of `across_nodes`, got 0"):
+        gossamer.mean_model(weights, SGD.init(weights))

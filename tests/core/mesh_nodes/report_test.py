@@ -1,0 +1,77 @@
+"""The report on a step's traffic, against counts by hand and against dense programs."""
+
+import functools
+
+import jax
+import numpy as np
+import optax
+import pytest
+
+import gossamer
+from gossamer.core.mesh_nodes import Traffic
+
+from . import programs
+from .programs import make_mesh
+
+
+def test_only_what_leaves_a_node_counts():
+    mesh = make_mesh(2, 4)
+    array = jax.device_put(
+        np.ones((2, 4, 100), "f4"), jax.NamedSharding(mesh, jax.P("learner", "fsdp"))
+    )
+    across, inside = (
+        gossamer.measure_traffic(jax.jit(lambda x, axis=axis: x.sum(axis)), array, mesh=mesh)
+        for axis in (0, 1)
+    )
+    assert isinstance(across, Traffic)
+    assert (across.num_bytes, across.num_messages, across.dense_bytes) == (4 * 400, 1, None)
+    assert "this is dense training" in str(across)
+    assert (inside.num_bytes, inside.num_messages) == (0, 0)
+
+
+@pytest.mark.slow
+def test_dense_bytes_are_those_of_the_dense_program():
+    mesh = make_mesh(4, 1)
+    dense = programs.plain(optax.adam(0.1), mesh, dense=True).traffic()
+    # The dense start is no part of a long training's steps.
+    sparse = programs.plain(gossamer.scalecom(128, warmup_steps=5), mesh).traffic()
+    assert dense.num_bytes == sparse.dense_bytes + 1.5 * 4  # and the loss
+    assert sparse.num_bytes == 1.5 * (5 * 2 * 256 * 256 / 128 + 4 * 256 + 4)
+    assert str(sparse).splitlines()[1:] == [
+        "dense training: 787,968 bytes, 85.4 times as many",
+        "       1,536  bias: sent whole",
+    ]
+
+
+@pytest.mark.slow
+def test_arrays_that_miss_their_rate_are_named():
+    optimizer = gossamer.sparse_adamw(0.1, rate=1000, compressor=gossamer.power_sgd())
+    misses = programs.plain(optimizer, make_mesh(2, 1)).traffic().misses
+    assert [(miss.name, miss.reason) for miss in misses] == [
+        ("out", "reaches a rate of 128, not 1000"),
+        ("table", "reaches a rate of 128, not 1000"),
+        ("bias", "sent whole"),
+    ]
+
+
+@pytest.mark.slow
+def test_residuals_that_the_users_shardings_gather_are_named():
+    mesh = make_mesh(2, 1)
+    optimizer = gossamer.across_nodes(gossamer.sparse_adamw(0.1), mesh)
+    program = programs.plain(gossamer.sparse_adamw(0.1), mesh)
+    step = gossamer.per_node(functools.partial(programs.plain_step, optimizer), mesh, batch=2)
+    step = jax.jit(step, out_shardings=jax.NamedSharding(mesh, jax.P()))
+    traffic = program._replace(step=step).traffic()
+    assert traffic.num_bytes > traffic.dense_bytes
+    assert "residual/out" in traffic.misses[0].name
+    assert traffic.misses[0].reason.startswith("gathered from all nodes")
+
+
+@pytest.mark.slow
+def test_steps_that_are_not_those_of_the_training_are_refused():
+    with pytest.raises(TypeError, match="`step` must be compiled"):
+        gossamer.measure_traffic(np.sum, np.ones(2), mesh=make_mesh(2, 1))
+    with pytest.raises(
+        ValueError, match="must run on the 2 devices of `mesh`, got a program for 1"
+    ):
+        gossamer.measure_traffic(jax.jit(lambda x: x + 1), np.ones(2), mesh=make_mesh(2, 1))
