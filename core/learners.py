@@ -193,8 +193,8 @@ def learner_sharding(
 def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> Any:
     """Gives every learner the same values: the start that decentralized training needs.
 
-    Typed random keys are split instead, so that each learner draws its own dropout.  A sharded array
-    stays so, and if its mesh has the axis `axis_name`, each copy goes to its learner.
+    Typed random keys are split instead, so that each learner draws its own dropout.  A sharded
+    array stays so, and if its mesh has the axis `axis_name`, each copy goes to its learner.
 
     Returns:
         The pytree with a leading axis [num_learners, ...] on every leaf.
