@@ -3,7 +3,7 @@ from . import language as language
 from . import physics as physics
 from . import speech as speech
 from . import vision as vision
-from .core.asynchrony.peer import join as join
+from .core.asynchrony.peers.peer import join as join
 from .core.gossip import consensus_distance as consensus_distance
 from .core.gossip import delay_by_one as delay_by_one
 from .core.gossip import dpsgd as dpsgd

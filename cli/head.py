@@ -1,16 +1,21 @@
 """``gossamer head``: the meeting point of peers that train without a barrier."""
 
+import contextlib
 import dataclasses
 import os
+import sys
+import threading
+from typing import Any
 
 import tyro
 
 from ..core.asynchrony import _ray_cluster, _ray_nodes
+from ..core.asynchrony.peers import roster
 from ..core.guards.texts import show
 from ..core.interruption import exit_on_sigterm
 
 DESCRIPTION = """Start the head of a Ray cluster, where peers of `gossamer.join` find each other.
-It runs until Ctrl-C. Whoever has its token can run code on all machines of the cluster.
+It shows them until Ctrl-C. Whoever has its token can run code on all machines of the cluster.
 
 examples:
   gossamer head
@@ -25,11 +30,16 @@ class _Arguments:
     """The address of this machine in your network; by default only its own programs can join."""
     cpus: int = 0
     """Learners of `gossamer train --engine ray` that this machine takes."""
+    show_every: float = 60.0
+    """Seconds between two tables of the peers, which standard error also gets whenever one comes
+    or goes; 0 shows none."""
 
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer head`` with the words after it; returns the exit status."""
     arguments = tyro.cli(_Arguments, prog="gossamer head", description=DESCRIPTION, args=words)
+    if not arguments.show_every >= 0:
+        raise ValueError(f"`--show-every` must be at least 0 seconds, got {arguments.show_every}.")
     with (
         exit_on_sigterm(),
         _ray_nodes.open_head(arguments.host, arguments.port, arguments.cpus) as head,
@@ -37,7 +47,18 @@ def main(words: list[str]) -> int:
         show("The head runs until Ctrl-C. Before you start a peer, type in its terminal:\n")
         show(f"    export RAY_ADDRESS={head.address}\n")
         show(_advise(head.node_ip_address))
+        if arguments.show_every:
+            # In a thread, so that a terminal which takes no more output does not stop the watch.
+            shown = head.get_gcs_client(), arguments.show_every
+            threading.Thread(target=_show_peers, args=shown, daemon=True).start()
         _ray_nodes.watch(head)
+
+
+def _show_peers(store: Any, seconds: float) -> None:
+    # If the store has ended, `_ray_nodes.watch` says so.
+    with contextlib.suppress(_ray_cluster.import_ray().exceptions.RpcError):
+        for table in roster.watch(store, seconds):
+            show(table, file=sys.stderr)
 
 
 def _advise(address: str) -> str:

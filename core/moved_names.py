@@ -43,6 +43,7 @@ KEPT = {
     ("core", "core.runs"): ("checkpoint", "metrics", "progress", "run_folder"),
     ("core", "core.training"): ("diagnostics", "host_memory", "landscape", "moving_average",
         "weight_noise"),
+    ("core.asynchrony", "core.asynchrony.peers"): ("peer",),
     ("core.quantization", "core"): ("integers",),
     ("core.quantization", "core.quantization.files"): ("model_size", "network_file", "packed_file",
         "packing"),

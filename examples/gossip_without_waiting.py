@@ -4,15 +4,17 @@
     RAY_ADDRESS=127.0.0.1:6379 python examples/gossip_without_waiting.py
 
 Start the second line in as many terminals as you like, at any time. Kill one, and start it again.
+With a `--checkpoint` for each, you may kill all, and start them in any order.
 """
 
 import argparse
 import time
+from pathlib import Path
 
 import jax
 import numpy as np
 import optax
-from flax import nnx
+from flax import nnx, serialization
 
 import gossamer
 from gossamer.vision.data import open_data
@@ -48,36 +50,61 @@ def step(model, state, pixels, labels, learning_rate):
     return state
 
 
+def save(path, model, progress):
+    """Writes the weights with their count of updates; a kill leaves the last file whole."""
+    draft = path.with_name(path.name + ".draft")
+    weights = nnx.to_pure_dict(nnx.state(model))
+    draft.write_bytes(serialization.to_bytes({"weights": weights, "progress": progress}))
+    draft.replace(path)
+
+
+def load(path, model):
+    """Gives the model the saved weights, and returns their count of updates."""
+    template = {"weights": nnx.to_pure_dict(nnx.state(model)), "progress": 0}
+    saved = serialization.from_bytes(template, path.read_bytes())
+    nnx.update(model, saved["weights"])
+    return saved["progress"]
+
+
+def accuracy(model, pixels, labels):
+    """The share of images that get their label."""
+    logits = nnx.view(model, use_running_average=True)(pixels)
+    return np.mean(logits.argmax(1) == labels)
+
+
 def main():
     """Trains until all peers together have made the updates."""
     parser = argparse.ArgumentParser(description="One peer of a run without a barrier.")
     parser.add_argument("--updates", type=int, default=4000, help="of all peers together")
     parser.add_argument("--pause", type=float, default=0.04, help="as if a step took so long, in s")
+    parser.add_argument("--checkpoint", type=Path, help="a file of this peer, to resume from")
     options = parser.parse_args()
 
     data = open_data("fashion")
     pixels, labels = read(data.train)
-    generator = np.random.default_rng()  # Without a seed, each peer draws other rows.
+    test = read(data.test)
     model = create_model(nnx.Rngs(0))
     state = optax.adam(1.0).init(nnx.state(model, nnx.Param))
     schedule = jax.jit(optax.cosine_decay_schedule(2e-3, options.updates))
+    is_resumed = options.checkpoint is not None and options.checkpoint.exists()
+    progress = load(options.checkpoint, model) if is_resumed else 0
 
-    with gossamer.join("fashion") as peer:
+    with gossamer.join("fashion", progress=progress) as peer:
+        generator = np.random.default_rng(peer.seed)  # so that each peer draws other rows
         model, state = peer.start(model, state)
-        shown = 0
+        shown = peer.progress
         while peer.progress < options.updates:
             rows = generator.integers(len(labels), size=ROWS)
             state = step(model, state, pixels[rows], labels[rows], schedule(peer.progress))
-            model = peer.mix(model, state)
+            peer.mix(model, state)  # changes the model in place
             time.sleep(options.pause)
             if peer.progress >= shown + options.updates // 10:
                 shown = peer.progress
-                print(f"{shown:5} updates, {peer.num_peers} peers", flush=True)
+                if options.checkpoint:
+                    save(options.checkpoint, model, shown)
+                print(f"accuracy {accuracy(model, *test):.1%} after {peer.status}", flush=True)
         model = peer.average()
-
-    model.eval()
-    pixels, labels = read(data.test)
-    print(f"accuracy of the mean {np.mean(model(pixels).argmax(1) == labels):.1%}")
+    print(f"accuracy of the mean {accuracy(model, *test):.1%}")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """The processes of a run in their namespaces: their launch, their deaths and their diaries."""
 
 import contextlib
+import functools
 import importlib
 import json
 import os
@@ -13,10 +14,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
 from ...core.interruption import exit_on_sigterm
-from .._links import network, task
+from .._links import jax_model, network, task
 from .._links.job import Job
 from .._links.worker import Link
 from . import machine
@@ -38,6 +37,7 @@ class Fleet:
         self._is_elastic = LIBRARIES[job.run.method] in ("gossamer", "torchft")
         self._variables = os.environ | {
             "JAX_PLATFORMS": "cpu",
+            "HF_HUB_OFFLINE": "1",
             "JAX_COMPILATION_CACHE_DIR": str(folder / "programs"),
             "GLOO_SOCKET_IFNAME": network.DEVICE,
             "RAY_AUTH_TOKEN": secrets.token_hex(32),
@@ -80,14 +80,26 @@ class Fleet:
         """The end of what a machine has printed."""
         return (self._folder / f"{index}.output").read_text(errors="replace")[-2000:]
 
-    def score(self, split: str) -> float:
-        """The loss of the first machine's result."""
+    def score(self, split: str) -> dict[str, float]:
+        """The loss and the accuracy of the first machine's result."""
         weights = pickle.loads(machine.weights_path(self._folder, 0).read_bytes())
+        logits = functools.partial(jax_model.logits, weights)
+        return task.score(self._job.task, logits, task.read(self._job.rows, split))
 
-        def logits(batch: task.Batch) -> np.ndarray:
-            return task.predict_letters(weights, batch["ids"], lambda x: np.maximum(x, 0))
+    def wait(self, kills: Iterator[tuple[float, int]]) -> int:
+        """Waits for the first machine's result; returns how many of the `kills` were due by then.
 
-        return task.score(self._job.task, logits, task.read(self._job.rows, split))["loss"]
+        Each kill is the seconds since the launch, and the index of a machine.
+        """
+        num_kills, due = 0, next(kills, None)
+        while not self.has_result():
+            if failed := self.find_failed():
+                raise ValueError(f"{self._job.run} failed:\n{self.last_words(failed[0])}")
+            if due is not None and time.time() - self.launches[0][0] > due[0]:
+                self.kill(due[1])
+                num_kills, due = num_kills + 1, next(kills, None)
+            time.sleep(0.1)
+        return num_kills
 
     def has_result(self) -> bool:
         """Whether the first machine has written the trained weights."""

@@ -1,7 +1,7 @@
 """The process of one machine. It imports only the library that it measures.
 
-A gradient takes a stated pause, as if a device were working, and the little time that it really
-takes. Each process appends what it does to a diary, and at its end writes the trained weights.
+A gradient takes the time that it really takes, and may take a stated pause, as if a device were
+working. Each process appends what it does to a diary, and at its end writes the trained weights.
 """
 
 import importlib
@@ -22,12 +22,15 @@ FIRST = network.address(0)
 HEAD_PORT, GROUP_PORT = 6379, 7177
 LIBRARIES = {
     "peers": "gossamer",
+    "dense": "jax",
     "local": "jax",
     "sparse": "jax",
     "torch_local": "torch",
     "torchft": "torchft",
 }
 _CHECKPOINT_STEPS = 8  # or the period of local steps, if that is longer
+_FINE_TUNING_CHECKPOINT_STEPS = 16  # since each is 360 MB
+_MOST_LIVES = 1000  # of a machine, each of which has batches of its own
 
 
 class Machine(NamedTuple):
@@ -50,12 +53,13 @@ class Machine(NamedTuple):
 
     def draw_batch(self, rows: task.Batch, step: int) -> task.Batch:
         """The rows of this machine, for methods in which it counts its own steps."""
-        batch = task.draw_batch(self.job.task, rows, self.job.run.number, self.life, step)
+        seed = self.job.seeds[0] * _MOST_LIVES + self.life
+        batch = task.draw_batch(self.job.task, rows, self.job.run.number, seed, step)
         return {name: x[self.rank] for name, x in batch.items()}
 
     def finish(self, weights: dict[str, Any]) -> None:
         """Writes the result of the run."""
-        _write(weights_path(self.folder, self.rank), {k: np.asarray(x) for k, x in weights.items()})
+        _write(weights_path(self.folder, self.rank), _to_host(weights))
 
 
 def diary_path(folder: str | Path, index: int) -> Path:
@@ -85,7 +89,8 @@ def _train_in_step(machine: Machine, library: str) -> None:
     learner = importlib.import_module(f".._links.{library}_learner", __package__)
     learner.join(f"{FIRST}:{GROUP_PORT}", job.run.number, machine.rank)
     rows = task.read(job.rows, "train")
-    learners = learner.Learners(job, rows, seed=0)
+    learners = learner.Learners(job, rows, job.seeds[0])
+    period = _FINE_TUNING_CHECKPOINT_STEPS if job.task.is_fine_tuning else _CHECKPOINT_STEPS
 
     def checkpoint(step: int) -> Path:
         return Path(machine.folder) / f"{step}.checkpoint{machine.rank}"
@@ -94,10 +99,16 @@ def _train_in_step(machine: Machine, library: str) -> None:
         learners.restore(pickle.loads(checkpoint(machine.first_step).read_bytes()))
     for step in range(machine.first_step, job.run.steps):
         machine.compute()
-        learners.step(step, task.draw_batch(job.task, rows, job.run.number, 0, step))
-        if (step + 1) % max(_CHECKPOINT_STEPS, job.run.period) == 0:
+        learners.step(step, task.draw_batch(job.task, rows, job.run.number, job.seeds[0], step))
+        if (step + 1) % max(period, job.run.period) == 0:
             _write(checkpoint(step + 1), learners.save())
     machine.finish(learners.weights())
+
+
+def _to_host(weights: Any) -> Any:
+    if isinstance(weights, dict):
+        return {name: _to_host(x) for name, x in weights.items()}
+    return np.asarray(weights)
 
 
 def _write(path: Path, content: Any) -> None:

@@ -117,17 +117,11 @@ class Race:
         """A whole run, from the launch of its machines to the first machine's trained weights."""
         pauses = [self._pause] * (NUMBER - 1) + [setting.slowdown * self._pause]
         victims = itertools.cycle(range(1, NUMBER - 1))
+        kills = zip(itertools.count(KILL_SECONDS, KILL_SECONDS), victims)
         with fleet.launch(self._make_job(run), pauses, LINK) as machines:
-            launch, num_kills = machines.launches[0][0], 0
-            while not machines.has_result():
-                if failed := machines.find_failed():
-                    raise ValueError(f"{run} failed:\n{machines.last_words(failed[0])}")
-                if setting.has_kills and time.time() - launch > (num_kills + 1) * KILL_SECONDS:
-                    machines.kill(next(victims))
-                    num_kills += 1
-                time.sleep(0.1)
-            seconds = time.time() - launch
-            losses = {split: machines.score(split) for split in ("dev", "test")}
+            num_kills = machines.wait(kills if setting.has_kills else iter(()))
+            seconds = time.time() - machines.launches[0][0]
+            losses = {split: machines.score(split)["loss"] for split in ("dev", "test")}
             return {"seconds": seconds, "kills": num_kills} | losses | _read_diaries(machines)
 
 

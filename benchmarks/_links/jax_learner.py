@@ -14,7 +14,7 @@ from ...core import learners, processes
 from ...core.gradient_compression import low_rank_adamw
 from ...core.gradient_compression.error_feedback import ErrorFeedbackState
 from ...core.training import distribute, host_memory, loop
-from . import task
+from . import jax_model, task
 from .job import Job, Run
 from .methods import METHODS
 
@@ -33,11 +33,7 @@ class Learners:
         number, self._is_shared = job.run.number, _shares_weights(job.run)
         optimizer, self._step = _program(job.task, job.run)
         self._place = functools.partial(learners.place, num_learners=number, engine="auto")
-        params: dict[str, Any] = task.draw_weights(job.task, rows, seed)
-        if job.task.is_fine_tuning:
-            from ...language.hub import minilm
-
-            params["encoder"] = minilm.load_minilm(task.WIDTH).params
+        params = jax_model.first_weights(job.task, rows, seed)
         state = loop.init_state(params, optimizer, jax.random.key(seed))
         if self._is_shared:
 
@@ -69,14 +65,15 @@ class Learners:
         rows = jax.tree.map(lambda x: np.broadcast_to(x, (number, *x.shape[1:])), saved)
         self._state = self._place(rows)._replace(key=self._state.key)
 
-    def weights(self) -> dict[str, np.ndarray]:
-        """The perceptron of this process's learner."""
-        return {name: processes.local(x)[0] for name, x in self._state.params.items()}
+    def weights(self) -> dict[str, Any]:
+        """Those of this process's learner."""
+        return jax.tree.map(lambda x: processes.local(x)[0], self._state.params)
 
     def logits(self) -> Callable[[task.Batch], Any]:
         """The predictions of the mean of the learners."""
         params = self._state.params
-        return functools.partial(_logits, params if self._is_shared else learners.average(params))
+        mean = params if self._is_shared else learners.average(params)
+        return functools.partial(jax_model.logits, mean)
 
 
 def _shares_weights(run: Run) -> bool:
@@ -109,7 +106,7 @@ def _program(kind: task.Task, run: Run) -> tuple[Any, Callable[..., Any]]:
 
     def loss(params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         del key
-        total = -jnp.sum(batch["targets"] * jax.nn.log_softmax(_logits(params, batch)))
+        total = -jnp.sum(batch["targets"] * jax.nn.log_softmax(jax_model.logits(params, batch)))
         return total * run.number / kind.rows, {}
 
     optimizer = distribute.learner_optimizer(
@@ -132,17 +129,3 @@ def _program(kind: task.Task, run: Run) -> tuple[Any, Callable[..., Any]]:
     if _shares_weights(run):
         return optimizer, jax.jit(step_with_shared_weights, donate_argnums=0)
     return optimizer, learners.parallelize(step, run.number, engine="auto", donate_argnums=0)
-
-
-@jax.jit
-def _logits(params: Any, batch: Any) -> jax.Array:
-    if "encoder" not in params:
-        return task.predict_letters(params, batch["ids"], jax.nn.relu)
-    from ...language.config import MINILM
-    from ...language.networks import Encoder
-
-    encoder = Encoder(MINILM, len(params["encoder"]["tokens"]))
-    states = encoder.apply(
-        {"params": params["encoder"]}, batch["ids"], positions=batch["positions"]
-    )
-    return batch["pool"] @ states @ params["head"]

@@ -79,7 +79,7 @@ def disturb(machines: fleet.Fleet, options: argparse.Namespace) -> int:
 def count_peers(machines: fleet.Fleet) -> list[int]:
     """The number of peers that each machine knows of; 0 before its first gradient."""
     lives = [machines.read_lives(index)[-1] for index in range(NUMBER)]
-    return [entries[-1]["peers"] if entries else 0 for entries in lives]
+    return [entries[-1]["num_peers"] if entries else 0 for entries in lives]
 
 
 def report(machines: fleet.Fleet, pause: float, num_deaths: int) -> None:
@@ -96,6 +96,9 @@ def report(machines: fleet.Fleet, pause: float, num_deaths: int) -> None:
     print(f"peers that each machine knows at the end: {count_peers(machines)}")
     recent = [machines.read_lives(index)[-1][-NUM_LOSSES:] for index in range(NUMBER)]
     losses = [np.mean([entry["loss"] for entry in entries]) for entries in recent if entries]
+    lives = [life[-1] for index in range(NUMBER) for life in machines.read_lives(index) if life]
+    totals = {x: sum(life[x] for life in lives) for x in ("completed", "refused", "restarts")}
+    print(f"exchanges, as each of their two peers counts them: {totals}")
     print(f"their training losses: {min(losses):.2f} to {max(losses):.2f}")
 
 

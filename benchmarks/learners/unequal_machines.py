@@ -5,8 +5,9 @@
 
 A perceptron learns from scratch to predict the next letter of a plain text. Each machine is a
 process in a network namespace, behind a link of 100 Mbit/s with a round trip of 50 ms, and its
-gradient takes a pause, as if a device were working. What the file of results has is not measured
-again.
+gradient takes a pause, as if a device were working. A table of labeled texts in place of the plain
+text gives another race, in which two such machines fine-tune MiniLM with real gradients. What the
+file of results has is not measured again.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import contextlib
 import tempfile
 from pathlib import Path
 
+from gossamer.benchmarks._churn import fine_tuning
 from gossamer.benchmarks._churn.machine import LIBRARIES
 from gossamer.benchmarks._churn.race import SETTINGS, TITLES, Race
 from gossamer.benchmarks._harness import peers, plain_errors
@@ -26,7 +28,9 @@ Found = dict[tuple[str, str], tuple[Run, dict[str, float]]]  # by setting and me
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Training on unequal machines that come and go.")
-    parser.add_argument("text", type=Path, help="a plain text of at least 100,000 letters")
+    parser.add_argument(
+        "text", type=Path, help="a plain text of at least 100,000 letters, or a table"
+    )
     parser.add_argument("--methods", nargs="+", choices=TITLES, default=list(TITLES))
     parser.add_argument("--settings", nargs="+", choices=SETTINGS, default=list(SETTINGS))
     parser.add_argument("--target", type=float, default=1.7, help="loss on the development rows")
@@ -81,18 +85,23 @@ def draw(found: Found, target: float, path: Path) -> None:
 def main() -> None:
     options = parse_options()
     kind = task.describe(options.text)
-    if kind.is_fine_tuning:
-        raise ValueError(f"{options.text} must be a plain text, not a table.")
     found: Found = {}
     with tempfile.TemporaryDirectory() as rows:
         if not options.stored:
-            options.methods = [x for x in options.methods if peers.find(LIBRARIES[x])]
+            methods = [] if kind.is_fine_tuning else options.methods
+            options.methods = [x for x in methods if peers.find(LIBRARIES[x])]
             options.results.parent.mkdir(parents=True, exist_ok=True)
             task.prepare(options.text, Path(rows))
         results = Results(options.results, kind.name, measures=not options.stored)
-        race = Race(
-            results, lambda run: Job(kind, run, rows, "", (0,), ""), options.target, options.pause
-        )
+
+        def make_job(run: Run) -> Job:
+            return Job(kind, run, rows, "", (0,), "")
+
+        if kind.is_fine_tuning:
+            for row in fine_tuning.tabulate(results, make_job):
+                print(f"| {' | '.join(row)} |", flush=True)
+            return
+        race = Race(results, make_job, options.target, options.pause)
         for setting in options.settings:
             for method in options.methods:
                 with contextlib.suppress(NotMeasuredError):

@@ -4,8 +4,9 @@ from . import schemes as schemes
 from . import stragglers as stragglers
 from . import traces as traces
 from ._optimizers import with_statistics as with_statistics
-from .peer import Peer as Peer
-from .peer import join as join
+from .peers.peer import Peer as Peer
+from .peers.peer import join as join
+from .peers.status import Status as Status
 from .simulation import Scheme as Scheme
 from .simulation import replay as replay
 from .simulation import simulate as simulate

@@ -26,7 +26,7 @@ order of the run, which `asynchrony.replay` therefore repeats:
 
 Offers are numbered and an answer is kept until the next, so that to ask twice is harmless.  A crash
 loses the weights of the killed learner and at most one half for each of its neighbors.  Peers of
-`gossamer.join` are members too, without a log and with compressed messages.
+`gossamer.join` exchange the same halves, without a log and in compressed messages.
 
 References:
     X. Lian et al., "Asynchronous Decentralized Parallel Stochastic Gradient Descent", 2017,
@@ -47,7 +47,6 @@ import numpy as np
 from .journal import Journal, Update
 from .traces import NOBODY, Read, Trace
 
-Name = int | str  # of a learner: its number in a run with a log, else any word
 _NO_OFFER = (-1, -1)  # before the life and number of any offer
 
 
@@ -86,10 +85,10 @@ def check_finite(params: Any) -> None:
 class Offer(NamedTuple):
     """The weights that a learner sends to a neighbor."""
 
-    learner: Name
+    learner: int
     life: int  # number of the learner's restarts
     number: int  # of the offer in that life
-    weights: Any  # pytree of one learner's arrays; None asks only for an answer that was lost
+    weights: Any  # pytree of one learner's arrays
 
 
 class Receipt(NamedTuple):
@@ -165,32 +164,29 @@ class Member:
         update: ``update(gradients, opt_state, params, progress) -> (params, opt_state)``.
         write: submits its arguments to `Log.add` without waiting and returns a receipt.
         steps: updates made before.
-        respond: takes the place of the function `answer`, for offers that are compressed.
     """
 
     def __init__(
         self,
-        learner: Name,
+        learner: int,
         life: int,
         params: Any,
         opt_state: Any,
         update: Any,
         write: Any,
         steps: int = 0,
-        *,
-        respond: Callable[[Any, Any], tuple[Any, Any]] | None = None,
     ):
         self.learner, self.life, self._steps = learner, life, steps
         self.snapshot = self._params = params
         self._opt_state = opt_state
-        self._update, self._respond = update, respond or _answer
+        self._update = update
         self._write: Callable[..., Any] = write
         self._lock = threading.Lock()
         self._num_offers = 0
         # By neighbor: its last offer's name, the half sent back, and the log's receipt.
-        self._answers: dict[Name, tuple[tuple[int, int], Any, Any]] = {}
+        self._answers: dict[int, tuple[tuple[int, int], Any, Any]] = {}
         # By neighbor: the earliest life whose offers are still answered; see `retire`.
-        self._least_lives: dict[Name, int] = collections.defaultdict(int)
+        self._least_lives: dict[int, int] = collections.defaultdict(int)
 
     def offer(self) -> Offer:
         """The offer that the last event made; before any event, the initial weights."""
@@ -244,10 +240,8 @@ class Member:
             if offer.life < self._least_lives.get(offer.learner, 0) or name < known:
                 return None, None
             if name > known:
-                half = receipt = None
-                if offer.weights is not None:
-                    self._params, half = self._respond(self._params, offer.weights)
-                    receipt = self._log(self.learner, name, answers=offer.learner)
+                self._params, half = _answer(self._params, offer.weights)
+                receipt = self._log(self.learner, name, answers=offer.learner)
                 self._answers[offer.learner] = name, half, receipt
             return half, receipt
 
@@ -267,18 +261,12 @@ class Member:
             _, _, receipt = self._answers.pop(learner, (None, None, None))
             return receipt
 
-    def forget(self, learner: Name) -> None:
-        """Frees the half that was kept for a learner; to ask for it again then gets None."""
-        with self._lock:
-            if learner in self._answers:
-                self._answers[learner] = self._answers[learner][0], None, None
-
     def state(self) -> tuple[Any, Any, Any, int]:
         """Weights, snapshot, optimizer state and number of updates."""
         with self._lock:
             return self._params, self.snapshot, self._opt_state, self._steps
 
-    def _log(self, learner: Name, offer: tuple[int, int] | None = None, **event) -> Any:
+    def _log(self, learner: int, offer: tuple[int, int] | None = None, **event) -> Any:
         return self._write(self.learner, self.life, learner, offer, **event)
 
 

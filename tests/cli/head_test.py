@@ -33,6 +33,8 @@ def test_a_head_needs_a_free_port_at_an_address_of_its_own(taken, capsys):
     assert "the address by which others reach this one" in capsys.readouterr().err
     assert main(["head", "--port", "70000"]) == 2
     assert "must be from 1 to 65535" in capsys.readouterr().err
+    assert main(["head", "--show-every", "-1"]) == 2
+    assert "`--show-every` must be at least 0" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -252,16 +252,6 @@ def test_offers_from_a_past_life_are_refused():
     np.testing.assert_array_equal(member.state()[0], np.full(3, 0.5, np.float32))
 
 
-def test_an_inquiry_gets_the_half_that_was_lost_and_voids_an_offer_that_is_late():
-    member = Member(0, 0, np.ones(3), (), None, lambda *entry, **event: None)
-    half, _ = member.answer(Offer("other", 0, 1, np.zeros(3)))
-    assert member.answer(Offer("other", 0, 1, None))[0] is half
-    member.forget("other")
-    for number, weights in (1, np.zeros(3)), (2, None), (2, np.zeros(3)), (1, np.zeros(3)):
-        assert member.answer(Offer("other", 0, number, weights))[0] is None
-    np.testing.assert_array_equal(member.state()[0], 0.5)
-
-
 @pytest.mark.slow
 def test_halves_keep_dtypes():
     x, y = jnp.ones(3, jnp.bfloat16), jnp.zeros(3, jnp.bfloat16)

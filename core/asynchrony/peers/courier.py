@@ -6,11 +6,12 @@ actor, the `Mailbox`, under the peer's name. A message goes
 
     program -> its mailbox -> the other peer's mailbox -> that peer's program
 
-over a local socket, one call of an actor, and a local socket. The head only lists the names.
+over a local socket, one call of an actor, and a local socket. The head only keeps the `roster`.
 """
 
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import os
 import pickle
@@ -22,8 +23,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from . import _ray_nodes
-from ._ray_cluster import import_ray
+from .. import _ray_nodes
+from .._ray_cluster import import_ray
+from . import roster
 
 SOCKET, ERROR = "socket", "error"  # files in the folder of a courier
 _MOST_CALLERS = 64  # that a mailbox serves at once; others queue
@@ -39,6 +41,7 @@ class Channel:
 
     def __init__(self, connection: socket.socket, serve: Callable[..., Any]):
         self._connection, self._serve = connection, serve
+        self._writer = connection.makefile("wb")
         self._sending = threading.Lock()
         self._numbers = itertools.count()
         self._calls: dict[int, concurrent.futures.Future] = {}
@@ -64,6 +67,8 @@ class Channel:
                 self._receive(*pickle.load(stream))
         self._is_closed = True
         self._fail_all()
+        with self._sending, contextlib.suppress(OSError):
+            self._writer.close()
 
     def close(self) -> None:
         """Ends `listen` at both ends."""
@@ -88,8 +93,10 @@ class Channel:
 
     def _send(self, *message: Any) -> None:
         # If the other end is gone, `listen` finds that out too.
-        with self._sending, contextlib.suppress(OSError):
-            self._connection.sendall(pickle.dumps(message))
+        with self._sending, contextlib.suppress(OSError, ValueError):
+            # Into a file, large messages are pickled without a copy.
+            pickle.dump(message, self._writer, protocol=5)
+            self._writer.flush()
 
     def _fail_all(self) -> None:
         for number in list(self._calls):
@@ -100,8 +107,10 @@ class Channel:
 class Mailbox:
     """The actor of a peer. Messages are bytes that it does not open."""
 
-    def __init__(self, path: str):
+    def __init__(self, path: str, run: str, peer: str):
         self._ray = import_ray()
+        store = self._ray.experimental.internal_kv.internal_kv_get_gcs_client()
+        self._report = functools.partial(roster.write, store, run, peer)
         self._handles: dict[str, Any] = {}
         connection = socket.socket(socket.AF_UNIX)
         connection.connect(path)
@@ -110,18 +119,23 @@ class Mailbox:
     def work(self) -> None:
         """Serves the program until it closes its socket."""
         self._channel.listen()
+        self._report(None)
 
     def deliver(self, message: bytes) -> bytes:
         """The program's reply to the message of another peer."""
         return self._channel.call(message).result()
 
-    def _serve(self, peer: str | None, message: bytes | None) -> Any:
-        """The reply of another peer; without one, the names of all."""
-        if peer is None:
-            names = self._ray.util.list_named_actors()
-            for gone in set(self._handles) - set(names):
-                self._handles.pop(gone, None)
-            return names
+    def _serve(self, task: str, *arguments: Any) -> Any:
+        tasks = {"find_peers": self._find_peers, "send": self._send, "report": self._report}
+        return tasks[task](*arguments)
+
+    def _find_peers(self) -> list[str]:
+        names = self._ray.util.list_named_actors()
+        for gone in set(self._handles) - set(names):
+            self._handles.pop(gone, None)
+        return names
+
+    def _send(self, peer: str, message: bytes) -> bytes:
         # A handle is kept only while it works: the peer may have a new mailbox by now.
         handle = self._handles.pop(peer, None) or self._ray.get_actor(peer)
         reply = self._ray.get(handle.deliver.remote(message))
@@ -149,11 +163,13 @@ def main() -> None:
                 max_concurrency=_MOST_CALLERS,
                 enable_task_events=False,  # or the head would hear of every message
             )
-            actor = mailbox.remote(str(Path(folder) / SOCKET))
+            actor = mailbox.remote(str(Path(folder) / SOCKET), run, peer)
             working = actor.work.remote()
             # Children of the program may keep its socket open after its death.
-            while os.getppid() == program and not ray.wait([working], timeout=1.0)[0]:
-                pass
+            while os.getppid() == program:
+                if ray.wait([working], timeout=1.0)[0]:
+                    ray.get(working)  # raises Ray's reason, if it has ended the mailbox
+                    break
     except Exception as error:
         (Path(folder) / ERROR).write_text(str(error) or type(error).__name__, encoding="utf-8")
     finally:

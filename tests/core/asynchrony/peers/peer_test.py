@@ -1,9 +1,7 @@
-"""Peers in one process, on a post that loses, doubles and holds back their messages."""
+"""What a script sees of its peer, among others in one process."""
 
 import concurrent.futures
-import contextlib
 import threading
-import time
 
 import chex
 import jax
@@ -13,112 +11,10 @@ import optax
 import pytest
 
 import gossamer
-from gossamer.core.asynchrony import _arrival, _exchanges, peer
-from gossamer.core.asynchrony.peer import Peer
+from gossamer.core.asynchrony import Status
+from gossamer.core.asynchrony.peers import arrival, peer, status, transfers
 
-PATIENCE = 120.0  # seconds, which only a test that fails waits out
-
-
-class Network:
-    """All posts of a run. `deliver(serve, message)` carries an offer and gives its reply."""
-
-    def __init__(self):
-        self.serves, self.stack = {}, contextlib.ExitStack()
-        self.deliver = lambda serve, message: serve(message)
-
-    def join(self, **options):
-        return self.stack.enter_context(Peer(lambda *x: Post(self, *x), **options))
-
-    def start(self, *trees, **options):
-        """A peer for each tree, which has made that tree by its first update."""
-        peers = [self.join(**options) for _ in trees]
-        for one in peers:
-            one.start(trees[0], None)
-        return peers, [one.mix(tree) for one, tree in zip(peers, trees, strict=True)]
-
-
-class Post:
-    def __init__(self, network, name, serve):
-        self.network, self.name = network, name
-        network.serves[name] = serve
-
-    @property
-    def peers(self):
-        return [name for name in list(self.network.serves) if name != self.name]
-
-    def find_peers(self):
-        return self.peers
-
-    def send(self, name, message):
-        reply, serve = concurrent.futures.Future(), self.network.serves.get(name)
-
-        def carry():
-            try:
-                if serve is None:
-                    raise ConnectionError
-                is_offer = b"Exchange" in message
-                reply.set_result(
-                    self.network.deliver(serve, message) if is_offer else serve(message)
-                )
-            except ConnectionError as error:
-                reply.set_exception(error)
-
-        threading.Thread(target=carry, daemon=True).start()
-        return reply
-
-    def close(self):
-        self.network.serves.pop(self.name, None)
-
-
-@pytest.fixture
-def network(monkeypatch):
-    monkeypatch.setattr(_exchanges, "_RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(_exchanges, "_CODING_SHARE", 1.0)
-    monkeypatch.setattr(_arrival, "_ROUND_SECONDS", 0.01)
-    monkeypatch.setattr(peer, "_LINGER_SECONDS", 0.0)
-    network = Network()
-    with network.stack:
-        yield network
-
-
-def lose(serve, message):
-    raise ConnectionError
-
-
-def until(condition, action=lambda: None):
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end
-        action()
-        time.sleep(0.002)
-
-
-def gossip(peers, trees, condition):
-    """Lets peers mix without updates, in place, until the condition holds."""
-
-    def mix():
-        trees[:] = [one.mix(tree) for one, tree in zip(peers, trees, strict=True)]
-
-    until(condition, mix)
-
-
-def draw(number):
-    generator = np.random.default_rng(0)
-    shapes = {"kernel": (80, 64), "bias": (5,)}
-    return [
-        {name: generator.normal(size=shape).astype(np.float32) for name, shape in shapes.items()}
-        for _ in range(number)
-    ]
-
-
-def are_at(trees, target, tolerance):
-    return all(
-        np.abs(tree[name] - x).max() < tolerance for tree in trees for name, x in target.items()
-    )
-
-
-def mean_of(trees):
-    return jax.tree.map(lambda *x: np.mean(x, axis=0), *trees)
+from .network import PATIENCE, are_at, draw, gossip, lose, mean_of, until
 
 
 @pytest.mark.release
@@ -151,11 +47,28 @@ def test_mix_goes_on_while_an_answer_is_held_back_and_adds_it_when_it_comes(netw
     network.deliver = deliver
     (one, other), (x, y) = network.start(jnp.zeros(3), jnp.full(3, 8.0))
     for _ in range(100):
-        x = one.mix(x + 1)
-    np.testing.assert_array_equal(x, 100)
+        x = one.mix(x + 1 / 8)
+    np.testing.assert_array_equal(x, 12.5)
     may_arrive.set()
     trees = [x, y]
-    gossip([one, other], trees, lambda: np.allclose(trees, 54))
+    gossip([one, other], trees, lambda: np.allclose(trees, 10.25))
+
+
+@pytest.mark.slow
+def test_offers_that_cross_give_the_mean_and_not_a_swap(network):
+    both_are_sent = threading.Barrier(2)
+
+    def deliver(serve, message):
+        both_are_sent.wait(PATIENCE)
+        reply = serve(message)
+        both_are_sent.wait(PATIENCE)
+        return reply
+
+    network.deliver = deliver
+    peers, trees = network.start(jnp.full(3, -1.0), jnp.full(3, 3.0))
+    until(lambda: all(one.status.completed for one in peers))
+    network.cut_off = {peers[0].name}
+    np.testing.assert_array_equal([x.mix(w) for x, w in zip(peers, trees, strict=True)], 1)
 
 
 @pytest.mark.slow
@@ -219,7 +132,7 @@ def test_peers_that_arrive_together_begin_one_run(network, capsys):
 
 
 def test_a_newcomer_that_reaches_nobody_does_not_begin_a_run_of_its_own(network, monkeypatch):
-    monkeypatch.setattr(_arrival, "_UNREACHABLE_SECONDS", 0.1)
+    monkeypatch.setattr(arrival, "_UNREACHABLE_SECONDS", 0.1)
     network.serves["behind-a-firewall"] = None
     with pytest.raises(ConnectionError, match="no weights came from the peers behind-a-firewall"):
         network.join().mix(jnp.zeros(3))
@@ -253,7 +166,8 @@ def test_weights_that_are_not_finite_reach_nobody_and_end_their_peer(network, ca
 
 
 @pytest.mark.slow
-def test_the_average_is_that_of_those_who_live(network):
+def test_the_average_is_that_of_those_who_live(network, monkeypatch):
+    monkeypatch.setattr(transfers, "BATCH_BYTES", 100)  # a message for each array
     network.deliver = lose
     starts = draw(4)
     peers, _ = network.start(*starts)
@@ -306,42 +220,74 @@ def test_arrays_stay_on_their_devices(network):
         assert one.mix(starts[0])["kernel"].sharding == rows
 
 
-@pytest.mark.slow
-def test_modules_of_nnx_share_statistics_and_keep_their_random_keys(network, nnx):
-    def create(seed):
-        rngs = nnx.Rngs(seed)
-        model = nnx.Sequential(nnx.BatchNorm(2, momentum=0, rngs=rngs), nnx.Dropout(0.5, rngs=rngs))
-        model(jnp.full((4, 2), 2.0 * seed))
-        return model
-
-    peers, models = network.start(create(0), create(1))
-    gossip(peers, models, lambda: all(np.allclose(x.layers[0].mean[...], 1) for x in models))
-    keys = [jax.random.key_data(x.layers[1].rngs.key[...]) for x in (*models, create(1))]
-    assert (keys[0] != keys[1]).any()
-    np.testing.assert_array_equal(keys[1], keys[2])
-
-
-@pytest.mark.release
-def test_modules_of_equinox_keep_their_functions_and_share_their_state(network):
-    eqx = pytest.importorskip("equinox")
-
-    def create(seed):
-        def layers():
-            dense = eqx.nn.MLP(2, 2, 4, 1, key=jax.random.key(seed))
-            return eqx.nn.Sequential([dense, eqx.nn.BatchNorm(2, "rows", momentum=0, mode="batch")])
-
-        model, state = eqx.nn.make_with_state(layers)()
-        apply = jax.vmap(model, (0, None), (0, None), axis_name="rows")
-        return model, apply(jnp.ones((3, 2)), state)[1]
-
-    def floats(tree):
-        return jax.tree.leaves(eqx.filter(tree, eqx.is_inexact_array))
-
-    starts = create(0), create(1)
-    mean = dict(enumerate(mean_of([floats(x) for x in starts])))
+def test_the_status_counts_exchanges_and_bytes_and_each_peer_has_its_seed(network):
+    starts = [{"w": 1 + np.full(4000, x, np.float32)} for x in (0.0, 0.01)]
+    network.deliver = lose
     peers, trees = network.start(*starts)
-    gossip(peers, trees, lambda: are_at([floats(x) for x in trees], mean, 1e-5))
-    assert trees[1][0].layers[0].activation is starts[1][0].layers[0].activation
+    assert peers[0].status.distance is None
+    network.deliver = lambda serve, message: serve(message)
+    gossip(peers, trees, lambda: all(x.status.completed for x in peers))
+    one, other = (x.status for x in peers)
+    assert isinstance(one, Status)
+    assert (one.num_peers, one.refused, one.restarts) == (2, 0, 0)
+    assert 0 <= one.distance < 0.02
+    assert min(one.bytes_sent, other.bytes_received) > 2 * 4 * 4000  # the start, and an exchange
+    assert f"{one.completed} completed, 0 refused" in str(one)
+    assert peers[0].seed != peers[1].seed
+
+
+@pytest.mark.slow
+def test_a_peer_whose_offers_are_all_declined_warns_once(network, capsys):
+    one, other = network.join(), network.join()
+    network.cut_off = {other.name}
+    trees = [one.mix(jnp.ones(3)), other.mix(jnp.ones(4))]
+    network.cut_off = set()
+    gossip([one, other], trees, lambda: min(one.status.failed, other.status.failed) > 50)
+    assert capsys.readouterr().err.count("as if alone: the others have other arrays") == 2
+
+
+@pytest.mark.slow
+def test_a_peer_that_gets_no_answer_warns_but_not_one_without_company(network, monkeypatch, capsys):
+    monkeypatch.setattr(status, "_QUIET_SECONDS", -1e9)
+    network.deliver = lose
+    one = network.join()
+    one.mix(jnp.ones(3))
+    assert "as if alone" not in capsys.readouterr().err
+    network.serves["behind-a-firewall"] = None
+    one.mix(jnp.ones(3))
+    assert "as if alone: no answer has come" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_with_nothing_to_exchange_mix_returns_the_very_arrays(network):
+    one = network.join()
+    for weights in jnp.ones(5000), jnp.zeros(5000):
+        assert one.mix(weights) is weights
+
+
+@pytest.mark.slow
+def test_loops_that_donate_reach_their_mean_and_can_average_after_a_step(network):
+    step = jax.jit(lambda tree: jax.tree.map(lambda x: x + 0.0, tree), donate_argnums=0)
+    starts = draw(2)
+    peers, trees = network.start(*starts)
+
+    def train():
+        trees[:] = [one.mix(step(tree)) for one, tree in zip(peers, trees, strict=True)]
+
+    until(lambda: are_at(trees, mean_of(starts), 1e-4), train)
+    train()
+    step(trees[0])
+    assert are_at([peers[0].average()], mean_of(starts), 1e-3)
+
+
+@pytest.mark.slow
+def test_frozen_arrays_are_not_sent(network):
+    frozen = np.random.default_rng(0).normal(size=250_000).astype(np.float32)
+    peers, trees = network.start(*({"frozen": frozen} | tree for tree in draw(2)))
+    before = sum(x.status.bytes_sent for x in peers)
+    gossip(peers, trees, lambda: peers[0].status.completed > 10)
+    sent = sum(x.status.bytes_sent for x in peers) - before
+    assert sent / peers[0].status.completed < frozen.nbytes / 20
 
 
 @pytest.mark.slow

@@ -13,17 +13,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from ..guards.texts import show
-from . import _courier, _ray_nodes
-from ._ray_cluster import find_own_address
+from .. import _ray_nodes
+from .._ray_cluster import find_own_address
+from . import courier
+from .status import say
 
 Serve = Callable[[bytes], bytes]  # the reply to the message of another peer
+STATUS = b""  # the message whose reply is a line of status, which the head shows
 
 _LOOK_SECONDS = 2.0  # between two lists of the peers, and between two tries to reach the head
 _SILENT_SECONDS = 30.0  # without a list; by then Ray's head counts this node as dead, too
 _START_SECONDS = 180.0  # of a courier; it takes five on an idle machine
 _STOP_SECONDS = 5.0  # in which a courier tells the head that it leaves
-_COMMAND = f"from {_courier.__name__} import main; main()"
+_COMMAND = f"from {courier.__name__} import main; main()"
+# On a machine whose memory is nearly full, Ray would kill the mailbox, which frees next to none.
+_NO_MEMORY_MONITOR = {"RAY_memory_monitor_refresh_ms": "0"}
 
 
 class Post(Protocol):
@@ -66,7 +70,7 @@ class RayPost:
     def find_peers(self) -> list[str]:
         """See `Post.find_peers`."""
         try:
-            names = self._channel.call(None, None).result(_SILENT_SECONDS)
+            names = self._channel.call("find_peers").result(_SILENT_SECONDS)
         except OSError as error:
             raise ConnectionError(f"the head at {self._head} does not answer.") from error
         self.peers = [name for name in names if name != self._name]
@@ -74,7 +78,7 @@ class RayPost:
 
     def send(self, peer: str, message: bytes) -> concurrent.futures.Future:
         """See `Post.send`."""
-        return self._channel.call(peer, message)
+        return self._channel.call("send", peer, message)
 
     def close(self) -> None:
         """See `Post.close`."""
@@ -88,6 +92,7 @@ class RayPost:
             with self._courier, contextlib.suppress(ConnectionError):
                 while not self._closing.wait(_LOOK_SECONDS):
                     self.find_peers()
+                    self._channel.call("report", self._serve(STATUS).decode())
             self.peers = []
             if self._closing.is_set():
                 return
@@ -104,23 +109,24 @@ class RayPost:
                 return True
         return False
 
-    def _start_courier(self) -> _courier.Channel:
+    def _start_courier(self) -> courier.Channel:
         """The channel to a new courier, which ends with the context `_courier`."""
         find_own_address(self._head)  # fails sooner than a process
         with contextlib.ExitStack() as stack:
             folder = Path(stack.enter_context(_ray_nodes.make_folder()))
             door = stack.enter_context(socket.socket(socket.AF_UNIX))
-            door.bind(str(folder / _courier.SOCKET))
+            door.bind(str(folder / courier.SOCKET))
             door.listen()
             process = subprocess.Popen(
                 [sys.executable, "-P", "-c", _COMMAND, self._head, self._run, self._name, folder],
+                env=os.environ | _NO_MEMORY_MONITOR,
                 stdin=subprocess.DEVNULL,
                 stdout=stack.enter_context((folder / "output").open("wb")),
                 stderr=subprocess.STDOUT,
                 start_new_session=True,  # Ctrl-C is for the program, which may want to save.
             )
             stack.callback(_kill, process)
-            channel = _courier.Channel(self._accept(door, process, folder), self._serve)
+            channel = courier.Channel(self._accept(door, process, folder), self._serve)
             stack.callback(_wait, process)
             stack.callback(channel.close)
             threading.Thread(target=channel.listen, name="gossamer channel", daemon=True).start()
@@ -138,18 +144,13 @@ class RayPost:
                 connection, _ = door.accept()
                 connection.settimeout(None)
                 return connection
-        if (folder / _courier.ERROR).exists():
-            raise ConnectionError((folder / _courier.ERROR).read_text(encoding="utf-8"))
+        if (folder / courier.ERROR).exists():
+            raise ConnectionError((folder / courier.ERROR).read_text(encoding="utf-8"))
         last_words = (folder / "output").read_text(errors="replace").strip().rpartition("\n")[2]
         raise ConnectionError(
             f"no node of Ray could join {self._head} ({last_words or 'it said nothing'}); the head "
             "must reach all ports of this machine, and have the same versions of Python and Ray."
         )
-
-
-def say(line: str) -> None:
-    """Tells the user of a peer what has happened to it."""
-    show(f"gossamer: {line}", file=sys.stderr)
 
 
 def _wait(process: subprocess.Popen) -> None:

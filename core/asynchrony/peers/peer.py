@@ -15,6 +15,7 @@ References:
 """
 
 import concurrent.futures
+import contextlib
 import functools
 import hashlib
 import os
@@ -30,14 +31,18 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
-from ... import __version__
-from . import _calls, _layout
-from ._arrival import Arrival, is_usable
-from ._calls import Calls, Weights
-from ._exchanges import Exchanges
-from ._layout import Description, Rest
-from ._post import Post, RayPost, Serve, say
-from ._ray_cluster import require_ray
+from .... import __version__
+from .._ray_cluster import require_ray
+from . import calls, layout, transfers
+from .arrival import Arrival
+from .calls import Calls, Declined, Weights
+from .exchanges import Exchanges
+from .layout import Description, Rest
+from .lineage import Counter
+from .mean import fetch_mean
+from .member import Member
+from .post import Post, RayPost, Serve
+from .status import Status, say
 
 _OPT_STATE_SECONDS = 30.0  # that a newcomer waits for the next `mix` of its donor
 _FAREWELL_SECONDS = 2.0
@@ -53,7 +58,8 @@ def join(
         name: of the run.
         address: HOST:PORT of ``gossamer head``; by default that in the variable RAY_ADDRESS.
         bits: for each weight in an exchange; 32 sends weights as they are.
-        progress: updates that were made before, if all peers resume from a checkpoint.
+        progress: the updates in this script's own weights, if it has loaded a checkpoint. The run
+            goes on from the weights with the most updates, whichever peer comes first.
 
     Returns:
         The `Peer`, which leaves the run at the end of its context.
@@ -89,6 +95,8 @@ class Peer:
 
     Attributes:
         name: this peer's own, which no other has had.
+        seed: a random one of this peer, for its batches and its dropout. With a fixed seed all
+            peers would draw the same, and so would a script that is started again.
     """
 
     def __init__(
@@ -99,49 +107,67 @@ class Peer:
         if progress < 0:
             raise ValueError(f"`progress` must be at least 0, got {progress}.")
         self.name = f"{socket.gethostname()}-{secrets.token_hex(4)}"
+        self.seed = secrets.randbits(31)  # which every generator takes
         self._bits = bits
-        self._arrival = Arrival()
+        self._counter = Counter(self.name, int(progress))
+        self._arrival = Arrival(int(progress))
         self._description: Description = {}
-        self._exchanges: Exchanges | None = None
+        self._member: Member | None = None  # once it has started
+        self._exchanges: Exchanges
         self._rest: Rest  # of the tree that was last given
         self._shares_opt_state = False
         self._wishes = queue.SimpleQueue[concurrent.futures.Future]()  # for the optimizer's state
+        self._sender = transfers.Sender()
         self._leaving: set[str] = set()
         self._farewells = threading.Condition()  # notified of peers that leave
         self._linger_seconds = 0.0
         self._is_closed = False
         self._is_open = threading.Event()  # Messages may come before `Calls` returns.
-        self._calls = Calls(
-            self.name, int(progress), functools.partial(open_post, self.name), self._reply
-        )
+        own_post = functools.partial(open_post, self.name)
+        self._calls = Calls(self.name, own_post, self._reply, self._describe_status)
         self._is_open.set()
 
     @property
     def progress(self) -> int:
-        """The updates of all peers, past and present, for schedules and for the end of the run.
+        """The updates in this peer's weights, by all peers; for schedules, checkpoints and the end.
 
-        It never falls. The updates of others are known with a lag of a few exchanges.
+        The updates of others are known with a lag of a few exchanges. A peer that takes the weights
+        of another takes their count too; only then can it fall.
         """
-        return self._calls.progress
+        return self._counter.lineage.progress
 
     @property
     def num_peers(self) -> int:
         """The number of living peers, this one included, as of a few seconds ago."""
         return 1 + len(self._others())
 
+    @property
+    def status(self) -> Status:
+        """Its exchanges and bytes so far, and its distance to the others; print it for one line."""
+        member = self._member
+        return Status(
+            progress=self.progress,
+            updates=self._counter.updates,
+            num_peers=self.num_peers,
+            bytes_sent=self._calls.bytes_sent,
+            bytes_received=self._calls.bytes_received,
+            distance=member.distance if member else None,
+            **(member.tally if member else {}),
+        )
+
     def start(self, params: Any, opt_state: Any) -> tuple[Any, Any]:
-        """Takes the weights and the optimizer's state of a living peer; the first keeps its own.
+        """Takes the weights and the optimizer's state of a living peer that has trained as long.
 
         Call it before the loop, and pass the state to `mix` too, so that others can take it.
-        Without this call, the first `mix` takes the weights alone.
+        Without this call, the first `mix` takes the weights alone. Objects of nnx change in place.
 
         Raises:
             ValueError: if the peers have other trees; it names the arrays that differ.
         """
         self._check_open()
-        if self._exchanges is not None:
+        if self._member is not None:
             raise ValueError("`start` must come once, before the first `mix`.")
-        arrays, self._rest = _layout.split(params, _layout.is_weight)
+        arrays, self._rest = layout.split_weights(params)
         if not arrays:
             raise ValueError(
                 f"`params` must be a pytree with arrays of floats, got a {type(params).__name__} "
@@ -151,34 +177,40 @@ class Peer:
         self._shares_opt_state = opt_state is not None
         digest = hashlib.sha256(repr(self._description).encode()).hexdigest()
         num_bytes = sum(getattr(x, "nbytes", 0) for x in jax.tree.leaves((arrays, opt_state)))
-        request = _calls.Fetch(digest, with_opt_state=opt_state is not None)
-        seconds = _OPT_STATE_SECONDS + _calls.patience(num_bytes)
+        request = calls.Fetch(digest, with_opt_state=opt_state is not None)
+        seconds = _OPT_STATE_SECONDS + calls.patience(num_bytes)
 
-        found = self._arrival.fetch(self._calls, self._description, request, seconds)
-        if found is None:
-            say(f"{self.name} begins the run.")
+        donor = None
+        if found := self._arrival.fetch(self._calls, self._description, request, seconds):
+            donor = found.standing
+            progress = donor.lineage.progress
+            if opt_state is not None and progress:
+                opt_state = _take_opt_state(opt_state, found)
+            arrays = self._rest.place(found.params)
+            params = self._rest.fill(arrays)
+            say(f"{self.name} joins with the weights of {donor.name}, after {progress:,} updates.")
+        elif self.progress:
+            say(f"{self.name} resumes the run with its weights, after {self.progress:,} updates.")
         else:
-            donor, weights = found
-            types = zip(weights.params, self._rest.types(), strict=True)
-            params = self._rest.fill([x.astype(dtype) for x, (_, dtype) in types])
-            arrays, _ = _layout.split(params, _layout.is_weight)
-            if opt_state is not None and self.progress:
-                opt_state = _take_opt_state(opt_state, weights, donor)
-            say(f"{self.name} joins with the weights of {donor}, after {self.progress:,} updates.")
+            say(f"{self.name} begins the run.")
         with jax.set_mesh(None):
-            arrays = _layout.gather(arrays, self._rest)
-            self._exchanges = Exchanges(self._calls, arrays, digest, self._bits)
+            arrays = _own_arrays(arrays)
+        member = Member(self._calls, self._counter, arrays, donor, digest=digest, bits=self._bits)
+        self._exchanges = Exchanges(self._calls, member)
+        self._member = member
         return params, opt_state
 
     def mix(self, params: Any, opt_state: Any = None) -> Any:
         """Counts an update, and returns its weights with what exchanges have brought meanwhile.
 
         It waits neither for a message nor for the device, except in a first call without `start`.
+        If the weights have strayed, or lost to more trained ones, it returns those of another peer.
 
         Args:
-            params: any pytree: the result of the last `mix` or `start`, after one update. All
-                arrays of floats are averaged, statistics of batch normalization too. Other
-                leaves, such as counters and random keys, stay this peer's own.
+            params: any pytree: the result of the last `mix` or `start`, after one update. Modules
+                of nnx change in place. All arrays of floats are averaged, statistics of batch
+                normalization too. Counters, random keys and the state of an optimizer, as in a
+                ``TrainState``, stay this peer's own.
             opt_state: for newcomers that ask for it in `start`; it is never averaged.
 
         Raises:
@@ -186,44 +218,46 @@ class Peer:
             FloatingPointError: if earlier weights were not finite. No other peer has taken them.
         """
         self._check_open()
-        if self._exchanges is None:
+        if self._member is None:
             params, _ = self.start(params, None)
-        assert self._exchanges is not None
-        arrays, rest = _layout.split(params, _layout.is_weight)
+        assert self._member is not None
+        self._exchanges.raise_failure()
+        arrays, rest = layout.split_weights(params)
         if rest.types() != self._rest.types():
-            found = _layout.differences(self._describe(rest), self._description, "at first")
+            found = layout.differences(self._describe(rest), self._description, "at first")
             raise ValueError(f"`params` must keep its arrays, but {found}.")
         self._rest, self._linger_seconds = rest, 0.0
         self._shares_opt_state = opt_state is not None
-        self._calls.count_update()
         while not self._wishes.empty():
             self._wishes.get().set_result(_copy_opt_state(opt_state))
-        with jax.set_mesh(None):
-            return rest.fill(self._exchanges.mix(_layout.gather(arrays, rest), self._others()))
+        with jax.set_mesh(None):  # The user's mesh need not be that of every array.
+            arrays = self._member.update(_own_arrays(arrays), rest.place)
+        self._exchanges.offer_if_due(self._others())
+        self._sender.forget_overdue()
+        return rest.fill(arrays)
 
     def average(self) -> Any:
         """The mean of the weights of all living peers, which is the model to evaluate and to save.
 
-        It waits for one transfer from each peer, while those go on training. The leaves that are
-        not averaged are those of the last `mix`.
+        It waits for one transfer from each peer, while those go on training. Peers that would not
+        average with the most trained ones are left out. The leaves that are not averaged are those
+        of the last `mix`, and modules of nnx are new ones.
+
+        Raises:
+            FloatingPointError: if this peer's own weights are not finite.
         """
         self._check_open()
-        if self._exchanges is None:
+        if self._member is None:
             raise ValueError("`average` needs weights; call `mix` or `start` first.")
-        others, begin = self._calls.post.peers, time.monotonic()
-        seconds = _calls.patience(len(others) * self._exchanges.num_bytes)
-        total, number = jax.device_get(self._exchanges.weights()), 1
-        for _, weights in self._calls.ask_all(
-            others, _calls.Fetch(self._exchanges.digest), seconds
-        ):
-            if is_usable(weights):
-                total = [x + y for x, y in zip(total, weights.params, strict=True)]
-                number += 1
+        begin = time.monotonic()
+        mean, number = fetch_mean(self._calls, self._member)
         if number < self.num_peers:
-            say(f"the mean is that of {number} of {self.num_peers} peers; the others sent nothing.")
+            say(
+                f"the mean is that of {number} of {self.num_peers} peers; the others were refused, "
+                "or sent nothing."
+            )
         self._linger_seconds = _LINGER_SECONDS + time.monotonic() - begin
-        with jax.set_mesh(None):
-            return self._rest.fill(self._exchanges.narrow([x / np.float32(number) for x in total]))
+        return self._rest.fill_copy(self._rest.place(mean))
 
     def close(self) -> None:
         """Leaves the run.
@@ -235,9 +269,7 @@ class Peer:
             return
         self._is_closed = True
         try:
-            if self._exchanges is not None:
-                self._exchanges.close()
-            list(self._calls.ask_all(self._calls.post.peers, _calls.Farewell(), _FAREWELL_SECONDS))
+            self._say_farewell()
             with self._farewells:
                 self._farewells.wait_for(lambda: not self._others(), self._linger_seconds)
         finally:
@@ -259,25 +291,54 @@ class Peer:
     def _describe(self, rest: Rest) -> Description:
         return {"gossamer": __version__, "`bits`": str(self._bits)} | rest.describe("params")
 
-    def _reply(self, sender: str, request: Any) -> Any:
-        """The reply to another peer, see `_calls`."""
+    def _describe_status(self) -> str:
         self._is_open.wait()
-        exchanges = self._exchanges
-        if isinstance(request, _calls.Greeting):
-            wants_to_start, is_first = self._arrival.hear_greeting(sender)
-            description = self._description if is_first or exchanges else None
-            return _calls.Standing(wants_to_start, description, self._calls.updates)
-        if isinstance(request, _calls.Farewell):
-            with self._farewells:
-                self._leaving.add(sender)
-                self._farewells.notify_all()
-            return None
-        if exchanges is None or request.digest != exchanges.digest:
-            return None
-        if isinstance(request, _calls.Exchange):
-            return exchanges.answer(request.offer)
-        opt_state = self._wait_for_opt_state() if request.with_opt_state else None
-        return Weights(jax.device_get(exchanges.weights()), opt_state)
+        return str(self.status)
+
+    def _say_farewell(self) -> None:
+        others, visit = self._calls.post.peers, None
+        if self._member is not None:
+            self._exchanges.close()
+            if others and isinstance(own := self._member.weights(), Weights):
+                visit = calls.Visit(self._member.digest, own.standing)
+        list(self._calls.ask_all(others, calls.Farewell(visit), _FAREWELL_SECONDS))
+
+    def _reply(self, sender: str, request: Any) -> Any:
+        """The reply to another peer, see `calls`."""
+        self._is_open.wait()
+        member = self._member
+        match request:
+            case calls.Greeting():
+                wants_to_start, is_first = self._arrival.hear_greeting(sender, request)
+                description = self._description if is_first or member else None
+                updates = self._counter.updates
+                return calls.Presence(wants_to_start, description, self.progress, updates)
+            case calls.Farewell():
+                return self._hear_farewell(sender, request)
+            case _ if member is None:
+                return Declined("the others have not started")
+            case calls.Receipt():
+                return self._exchanges.take_receipt(sender, request)
+            case calls.FetchMore():
+                return self._sender.go_on(sender, request)
+            case _ if request.digest != member.digest:
+                return Declined("the others have other arrays or settings")
+            case calls.Exchange():
+                return self._exchanges.reply(sender, request)
+            case calls.Visit():
+                return member.visit(request.standing)
+            case calls.Fetch():
+                opt_state = self._wait_for_opt_state() if request.with_opt_state else None
+                if isinstance(own := member.weights(), Declined):
+                    return own
+                return self._sender.begin(sender, own._replace(opt_state=opt_state))
+
+    def _hear_farewell(self, sender: str, farewell: calls.Farewell) -> None:
+        if farewell.visit is not None and not self._is_closed:
+            self._reply(sender, farewell.visit)
+        with self._farewells:
+            self._leaving.add(sender)
+            self._farewells.notify_all()
 
     def _wait_for_opt_state(self) -> tuple[list[Any], Description] | None:
         """The optimizer's state of the next `mix`; between two calls a step may donate it."""
@@ -285,27 +346,32 @@ class Peer:
             return None
         wish = concurrent.futures.Future()
         self._wishes.put(wish)
-        try:
-            copy = wish.result(_OPT_STATE_SECONDS)
-        except TimeoutError:
-            return None
-        return copy and (jax.device_get(copy[0]), copy[1])
+        with contextlib.suppress(TimeoutError):
+            if copy := wish.result(_OPT_STATE_SECONDS):
+                return jax.device_get(copy[0]), copy[1]
+        return None
+
+
+def _own_arrays(arrays: list[Any]) -> list[jax.Array]:
+    """Arrays of NumPy are copied, since the user may change them in place."""
+    return [x if isinstance(x, jax.Array) else jnp.array(x) for x in arrays]
 
 
 def _copy_opt_state(opt_state: Any) -> tuple[list[Any], Description] | None:
     if opt_state is None:
         return None
-    arrays, rest = _layout.split(opt_state, _layout.is_state)
+    arrays, rest = layout.split_opt_state(opt_state)
     return [jnp.copy(x) for x in arrays], rest.describe("opt_state")
 
 
-def _take_opt_state(own: Any, weights: Weights, donor: str) -> Any:
+def _take_opt_state(own: Any, weights: Weights) -> Any:
     """The donor's state of the optimizer in a newcomer's tree, if it has sent a finite one."""
+    donor = weights.standing.name
     if weights.opt_state is None or any(np.isnan(x).any() for x in weights.opt_state[0]):
         say(f"{donor} passed no `opt_state` to `mix` in time; the optimizer starts afresh.")
         return own
     arrays, description = weights.opt_state
-    _, rest = _layout.split(own, _layout.is_state)
-    if found := _layout.differences(rest.describe("opt_state"), description, f"at {donor}"):
+    _, rest = layout.split_opt_state(own)
+    if found := layout.differences(rest.describe("opt_state"), description, f"at {donor}"):
         raise ValueError(f"peers must have the same optimizer to share its state, but {found}.")
-    return rest.fill(arrays)
+    return rest.fill(rest.place(arrays))

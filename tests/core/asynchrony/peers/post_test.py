@@ -13,10 +13,10 @@ import numpy as np
 import pytest
 
 import gossamer
-from gossamer.core.asynchrony import _post
+from gossamer.core.asynchrony.peers import post
 
 GOSSAMER = [sys.executable, "-c", "import sys, gossamer.cli.main as m; sys.exit(m.main())"]
-EXAMPLE = Path(__file__).parents[3] / "examples" / "gossip_without_waiting.py"
+EXAMPLE = Path(__file__).parents[4] / "examples" / "gossip_without_waiting.py"
 PATIENCE = 300.0  # seconds, which only a test that fails waits out
 
 
@@ -55,20 +55,56 @@ def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx)
         assert float(re.search(r"accuracy of the mean (.*)%", output)[1]) > 78
 
 
-def test_two_peers_meet_at_a_head_and_reach_their_mean(ray_head):
-    with ray_head(), gossamer.join("run") as first, gossamer.join("run") as second:
+@pytest.mark.release
+@pytest.mark.checkout
+@pytest.mark.parametrize("order", [("new", "early", "late"), ("late", "early", "new")])
+def test_the_example_resumes_from_its_best_checkpoint_in_any_order(ray_head, nnx, tmp_path, order):
+    def peer(name):
+        checkpoint = "--checkpoint", str(tmp_path / name)
+        return sys.executable, str(EXAMPLE), "--updates", "2000", "--pause", "0.03", *checkpoint
+
+    with ray_head(), contextlib.ExitStack() as stack:
+        with running(*peer("late"), until="accuracy") as late:
+            (tmp_path / "early").write_bytes((tmp_path / "late").read_bytes())
+            saved = read_until(late, "after 1,200 updates").splitlines()[-1]
+            late.kill()
+        peers = [stack.enter_context(running(*peer(name), until="gossamer:")) for name in order]
+        outputs = [x.communicate(timeout=PATIENCE)[0] for x in peers]
+    best = float(re.search(r"accuracy (.*)%", saved)[1])
+    for output in outputs:
+        assert float(re.search(r"accuracy of the mean (.*)%", output)[1]) >= best, outputs
+    assert sum(int(x.replace(",", "")) for x in last_counts(outputs)) < 1500, outputs
+
+
+def last_counts(outputs):
+    """The own updates that each peer has last shown; from scratch they would be 2,000 in all."""
+    return [counts[-1] for x in outputs if (counts := re.findall(r"([\d,]+) own", x))]
+
+
+def test_two_peers_meet_at_a_head_which_shows_them_though_memory_is_short(
+    ray_head, monkeypatch, capfd
+):
+    monkeypatch.setenv("RAY_memory_usage_threshold", "0.01")  # at which Ray kills actors
+    with (
+        ray_head("--show-every", "1"),
+        gossamer.join("run") as first,
+        gossamer.join("run") as second,
+    ):
         weights = [peer.start(jnp.zeros(8), None)[0] for peer in (first, second)]
         weights[0] += 2
         end = time.monotonic() + PATIENCE
-        while not np.allclose(weights, 1, atol=1e-3):
+        shown, said = rf"  run  {second.name}  .* 2 peers; exchanges: [1-9]", ""
+        while not (np.allclose(weights, 1, atol=1e-3) and re.search(shown, said)):
             assert time.monotonic() < end
+            said += capfd.readouterr().err
             weights = [first.mix(weights[0]), second.mix(weights[1])]
             time.sleep(0.02)
+    assert "lost the head" not in said
 
 
 @pytest.mark.slow
 def test_peers_train_on_without_their_head_and_meet_again(ray_head, monkeypatch, capsys):
-    monkeypatch.setattr(_post, "_SILENT_SECONDS", 8.0)
+    monkeypatch.setattr(post, "_SILENT_SECONDS", 8.0)
 
     def mix_until(condition):
         end = time.monotonic() + PATIENCE
@@ -90,10 +126,10 @@ def test_peers_train_on_without_their_head_and_meet_again(ray_head, monkeypatch,
             mix_until(lambda: np.allclose(trees, 1, atol=1e-3))
             first_head.kill()
         mix_until(lambda: [peer.num_peers for peer in peers] == [1, 1])
-        trees[0] += 2
-        np.testing.assert_allclose(peers[0].mix(trees[0]), peers[0].average(), rtol=1e-6)
+        trees[0] = peers[0].mix(trees[0] + 0.008)
+        np.testing.assert_allclose(trees[0], peers[0].average(), rtol=1e-6)
         with ray_head():
-            mix_until(lambda: np.allclose(trees, 2, atol=1e-3))
+            mix_until(lambda: np.allclose(trees, 1.004, atol=1.5e-3))
             stack.close()
     said = capsys.readouterr().err
     assert said.count("trains on alone") == len(re.findall(r"\d is back", said)) >= 2
