@@ -21,6 +21,7 @@ import optax
 import pytest
 
 import gossamer
+import gossamer
 from gossamer.core import hub, quantization
 from gossamer.core.training import init_state, train_step
 from gossamer.speech.corpora.corpus import PROMPTS
@@ -100,7 +101,7 @@ def look_up(name, module, request):
         if name in names.split():
             found = importlib.import_module(f"gossamer.{home}")
             return getattr(found, name, None) or importlib.import_module(f"{found.__name__}.{name}")
-    return {"jax": jax, "jnp": jnp, "np": np, "optax": optax}[name]
+    return {"gossamer": gossamer, "jax": jax, "jnp": jnp, "np": np, "optax": optax}[name]
 
 
 @pytest.mark.slow
