@@ -1,5 +1,6 @@
 """Exchanges one after the other, over trees of mixed scales, signs and types."""
 
+import tracemalloc
 import types
 
 import hypothesis
@@ -84,6 +85,21 @@ def test_every_array_reaches_its_mean_and_keeps_its_constants_and_its_sign(array
         mean, precision = pair.astype(float).mean(axis=0), 4 * float(jnp.finfo(dtype).eps)
         for array in now:
             np.testing.assert_allclose(np.asarray(array, float), mean, precision, 1e-3 * scale)
+
+
+@pytest.mark.slow
+def test_an_exchange_takes_little_more_memory_than_the_half_of_each_peer():
+    generator = np.random.default_rng(0)
+    pairs = [draw_pair("weights", 1.0, 2**18, np.float32, generator) for _ in range(32)]
+    peers = Pair(*zip(*pairs, strict=True))
+    peers.exchange(0)  # which only measures
+    tracemalloc.start()  # NumPy reports its arrays
+    try:
+        peers.exchange(0)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 2 <= peak / peers.members[0].num_bytes < 2.6
 
 
 @pytest.mark.slow
