@@ -261,7 +261,9 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
         >>> gradient_params(state, jnp.ones(2)).tolist()  # the weights of the step before
         [0.0, 0.0]
     """
-    previous = next((state.previous for state in find(opt_state, DelayState)), params)
+    previous = next((state.previous for state in find(opt_state, DelayState)), None)
+    if previous is None:
+        return params
     # flax and `across_nodes` put the arrays of a state into boxes of their own.
     return jax.tree.structure(params).unflatten(jax.tree.leaves(previous))
 
