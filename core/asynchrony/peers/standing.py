@@ -14,7 +14,7 @@ import numpy as np
 from .lineage import Lineage
 from .summary import Summary, distances
 
-# In usual spreads. Honest peers of the tests and the experiments stay below 3.
+# In usual spreads. Honest peers reached 1.7 in a trial, which leaves a wide margin.
 FAR = 10.0
 # How much farther than usual, and than the other peer, a stray one has moved by its own steps.
 _STRAY = 3.0
