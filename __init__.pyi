@@ -28,8 +28,11 @@ from .core.quantization import Policy as Policy
 from .core.quantization import deployed as deployed
 from .core.quantization import distill as distill
 from .core.quantization import load_pretrained as load_pretrained
+from .core.quantization import low_bits as low_bits
+from .core.quantization import pack_model as pack_model
 from .core.quantization import quantize as quantize
 from .core.quantization import quantize_pretrained as quantize_pretrained
+from .core.quantization import trainable as trainable
 from .core.training import init_state as init_state
 from .core.training import train_step as train_step
 

@@ -21,7 +21,6 @@ import optax
 import pytest
 
 import gossamer
-import gossamer
 from gossamer.core import hub, quantization
 from gossamer.core.training import init_state, train_step
 from gossamer.speech.corpora.corpus import PROMPTS

@@ -10,8 +10,9 @@ import jax.numpy as jnp
 
 from ...core import quantization
 from ...core.quantization import CHANNEL, gptq
+from ...core.quantization._tracing.candidates import find_candidates
 from ...core.quantization._tracing.stored import BY_ROW
-from ...core.quantization.pretrained import _candidates, _divergence, _rounding, distillation
+from ...core.quantization.pretrained import _divergence, _rounding, distillation
 from .program import Budget, Program, step
 
 SIZE = 256
@@ -19,7 +20,7 @@ SIZE = 256
 
 def round_all(apply: Callable[..., Any], params: dict[str, Any], *inputs: Any) -> dict[str, Any]:
     """Parameters as `quantize_pretrained` stores them, rounded without calibration."""
-    candidates, rounded = _candidates.find_candidates(apply, params, inputs), {}
+    candidates, rounded = find_candidates(apply, params, inputs), {}
     for name in (name for name in candidates if "positions" not in name):
         stored = _rounding.round_weight(params[name], None, None, candidates[name].layout, 4)
         rounded[name] = dataclasses.replace(stored, activation=BY_ROW)
@@ -74,7 +75,7 @@ def _few_rows(rows: int, inputs: int, outputs: int, n: int) -> Program:
 
 def _round(n: int) -> Program:
     def function(params: dict[str, Any], x: jax.Array) -> Any:
-        layout = _candidates.find_candidates(_apply, params, (x,))["first"].layout
+        layout = find_candidates(_apply, params, (x,))["first"].layout
         grams = jnp.matmul(x.T, x, precision="highest")[None]
         packed = _rounding.round_weight(params["first"], grams, None, layout, 4)
         return packed, gptq.round_matrix(quantization.max_abs(4, CHANNEL), params["first"], x)

@@ -46,7 +46,7 @@ def main() -> None:
         print(f"{name}, {options.split}: {len(texts)} recordings", flush=True)
         for run in options.runs:
             config = run_folder.read_config(run)
-            bits = 4 if config["rank"] else 32
+            bits = 4 if config["rank"] or config["quantize"] else 32
             source = 32 if config["quantize"] else bits
             before = transcribe(config["start_from"], held_out, options.folder, source)
             for scale in options.scales:
@@ -89,6 +89,8 @@ def transcribe(
 def write_scaled(run: Path, scale: float, folder: Path) -> Path:
     """The run with a fraction of its change."""
     config, checkpoint = run_folder.read_config(run), open_checkpoint(run)
+    if not config["rank"] and config["quantize"]:
+        raise ValueError(f"{run}: has trained codes, which have no fraction; leave out `--scales`.")
     if not config["rank"]:
         start = open_checkpoint(config["start_from"]).load_params()
         params = adapters.interpolate(start, checkpoint.load_params(), scale)

@@ -50,11 +50,12 @@ static auto given(const ffi::Buffer<kType>& array) {
 // XLA has checked types and ranks; sizes are checked here, since a program may come from anywhere.
 static ffi::Error RunProduct(ffi::ThreadPool pool, ffi::BufferR2<ffi::F32> x, ffi::Buffer<ffi::U8> lines,
                              ffi::Buffer<ffi::S8> steps, Numbers scales, Numbers smoothing, ffi::ResultBufferR2<ffi::F32> y,
-                             int32_t bits, int32_t kind, int32_t rotation) {
+                             int32_t bits, int32_t kind, int32_t rotation, int32_t stepped_bits) {
   const int64_t rows = x.dimensions()[0], inputs = x.dimensions()[1], outputs = y->dimensions()[1];
   const auto fits = [](int64_t size) { return 0 < size && size < 1 << 30; };
   if (!fits(rows + 1) || !fits(inputs) || !fits(outputs) || y->dimensions()[0] != rows || (bits != 4 && bits != 8) ||
-      kind < Inputs::kNumbers || kind > Inputs::kCodes)
+      kind < Inputs::kNumbers || kind > Inputs::kCodes ||
+      (stepped_bits && (stepped_bits < 2 || stepped_bits > 4 || inputs % kStepped)))
     return ffi::Error::InvalidArgument("a product of codes has wrong sizes or options");
   const int64_t groups = std::max<int64_t>(1, scales.element_count() / outputs);
   const Weight weight{lines.typed_data(), given(steps), given(scales), nullptr,
@@ -66,7 +67,7 @@ static ffi::Error RunProduct(ffi::ThreadPool pool, ffi::BufferR2<ffi::F32> x, ff
       (given(smoothing) && smoothing.element_count() != size_t(inputs)) ||
       (rotation != 1 && (rotation < 32 || rotation & (rotation - 1) || inputs % rotation)))
     return ffi::Error::InvalidArgument("the arrays of a packed weight do not fit its shape");
-  const Inputs from{x.typed_data(), given(smoothing), int(rows), Inputs::Kind(kind), rotation};
+  const Inputs from{x.typed_data(), given(smoothing), int(rows), Inputs::Kind(kind), rotation, stepped_bits};
   const Helpers helpers = helpers_of(pool);
   product(&weight, &from, y->typed_data(), &helpers);
   return ffi::Error::Success();
@@ -83,7 +84,8 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_product, RunProduct,
                                   .Ret<ffi::BufferR2<ffi::F32>>()
                                   .Attr<int32_t>("bits")
                                   .Attr<int32_t>("kind")
-                                  .Attr<int32_t>("rotation"));
+                                  .Attr<int32_t>("rotation")
+                                  .Attr<int32_t>("stepped_bits"));
 
 #include "attention_call.h"
 #include "convolution_call.h"

@@ -42,6 +42,7 @@ inline void run_each(int number, const Helpers* helpers, const std::function<voi
 }
 
 constexpr int kStepped = 32;  // inputs that share a step
+constexpr int kMaxStep = 15;  // so that a code of 4 bits times its step fits a byte
 
 // A packed weight [inputs, outputs], code x step x scale; products.cpp has the layout.  `_Weight` of library.py mirrors it.
 struct Weight {
@@ -87,6 +88,7 @@ struct Inputs {
   int rows;
   Kind kind;
   int rotation;  // inputs of each Hadamard transform after smoothing, a power of two from 32 on; or 1
+  int stepped_bits = 0;  // if 2 to 4, `kRounded` gives codes of that width, with a step for each `kStepped` inputs
 };
 
 void multiply_numbers(const Weight& weight, const Inputs& x, float* y, const Helpers* helpers);

@@ -131,19 +131,29 @@ float rotate_and_measure(const float* x, const float* factors, Floats* y, int le
   return largest_of(reinterpret_cast<const float*>(&highest), kLanes);
 }
 
-// Smooths and rotates pixels or patches, and rounds them exactly as `quantizers.max_abs(8)` does.  Each step of one waits for
-// the step before, so several are taken together.
+// As `rotate_and_measure`, without a transform.
+float smooth_and_measure(const float* x, const float* factors, Floats* y, int length) {
+  for (int i = 0; i < length / kLanes; ++i) y[i] = load<Floats>(x + i * kLanes) * load<Floats>(factors + i * kLanes);
+  return largest_of(reinterpret_cast<const float*>(y), length);
+}
+
+// Smooths and rotates pixels or patches, and rounds them as `Rows` does.  The work on one is a chain of steps that wait for each
+// other, so several are taken together.
 template <int kBits>
 class Rounder {
  public:
   Rounder(const Images& x, int length)
       : smoothing_(x.smoothing), length_(length), rotated_(scratch<float, 0>(size_t(kRoundedTogether) * length / kLanes)),
-        rotate_(x.rotation == 32 ? rotate_and_measure<32> : x.rotation == 64 ? rotate_and_measure<64> : rotate_and_measure<128>) {}
+        rotate_(x.rotation == 1    ? smooth_and_measure
+                : x.rotation == 32 ? rotate_and_measure<32>
+                : x.rotation == 64 ? rotate_and_measure<64>
+                                   : rotate_and_measure<128>),
+        stepped_bits_(x.stepped_bits), has_codes_(x.has_codes), to_scale_(float(1.0 / largest_input(x.stepped_bits))) {}
 
   // Reads `numbers` at once, and writes `groups` by the next `finish`.
   void add(const float* numbers, Group* groups) {
     const float clip = rotate_(numbers, smoothing_, reinterpret_cast<Floats*>(rotated_ + size_t(count_) * length_), length_);
-    scales_[count_] = std::max(clip * float(1.0 / 127), 0x1p-60f);  // which keeps a NaN
+    scales_[count_] = has_codes_ && clip <= 128 ? 1 : std::max(clip * to_scale_, 0x1p-60f);  // which keeps a NaN
     targets_[count_] = groups;
     if (++count_ == kRoundedTogether) finish();
   }
@@ -159,8 +169,12 @@ class Rounder {
     if (!std::isfinite(scale)) return std::fill(groups, end, Group{{}, 0, std::numeric_limits<float>::quiet_NaN()});
     const float inverse = 1 / scale;
     for (Group* group = groups; group < end; ++group, numbers += kStepped) {
-      for (int i = round_vectors(numbers, inverse, group->bytes, kStepped); i < kStepped; ++i)
-        group->bytes[i] = int8_t(std::nearbyint(numbers[i] * inverse));
+      if (stepped_bits_) {
+        round_in_steps(numbers, inverse, stepped_bits_, group->bytes);
+      } else {
+        for (int i = round_vectors(numbers, inverse, group->bytes, kStepped); i < kStepped; ++i)
+          group->bytes[i] = int8_t(std::nearbyint(numbers[i] * inverse));
+      }
       const int sum = sum_bytes(group->bytes);
       group->correction = kBits == 4 ? as_sum(-8 * sum) : -kByteZero * sum;
       group->scale = scale;
@@ -171,6 +185,9 @@ class Rounder {
   const int length_;
   float* const rotated_;  // [kRoundedTogether, length]
   float (*const rotate_)(const float*, const float*, Floats*, int);
+  const int stepped_bits_;
+  const bool has_codes_;
+  const float to_scale_;  // from the largest magnitude
   float scales_[kRoundedTogether];
   Group* targets_[kRoundedTogether];
   int count_ = 0;

@@ -19,9 +19,11 @@ struct Images {
   const float* smoothing;  // [channels] by pixel; else one factor for each input of the weight
   const int32_t* taps;     // [tap_count, 2]: positions within a patch, not negative, in the order of the weight's rows
   int batch, channels, tap_count;
-  int rotation;  // inputs of each Hadamard transform after smoothing: 32, 64 or 128
+  int rotation;  // inputs of each Hadamard transform after smoothing: 32, 64 or 128; or 1
   Axis axes[2];
   bool by_pixel;  // whether each pixel is rotated and rounded by itself, or each patch as a whole
+  int stepped_bits = 0;    // if 2 to 4, inputs are rounded to codes of that width with steps; else to bytes
+  bool has_codes = false;  // whether `numbers` are whole numbers that fit a byte with a sign, and need no rounding
 
   // The number of positions along an axis, up to the last one that a patch reads.
   int64_t extent(int axis) const {

@@ -46,7 +46,7 @@ class _Inputs(ctypes.Structure):
 
     _fields_ = (
         *((name, ctypes.c_void_p) for name in ("numbers", "smoothing")),
-        *((name, ctypes.c_int) for name in ("rows", "kind", "rotation")),
+        *((name, ctypes.c_int) for name in ("rows", "kind", "rotation", "stepped_bits")),
     )
 
 

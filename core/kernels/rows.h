@@ -76,6 +76,34 @@ inline int round_vectors(const float* x, float factor, int8_t* to, int length) {
   return done;
 }
 
+// The largest magnitude of a rounded input: of a byte, or of a code of `stepped_bits` times its step.
+inline int largest_input(int stepped_bits) { return stepped_bits ? kMaxStep << (stepped_bits - 1) : 127; }
+
+// Rounds a group of inputs times a factor to codes of `bits` with a step, exactly as `Stepped` of _stepped.py does, and writes
+// each code times the step.
+inline void round_in_steps(const float* x, float factor, int bits, int8_t* to) {
+  // With its sign moved to the lowest bit, a float's word orders by magnitude, and one search finds the extreme with its sign.
+  uint32_t word = 0;
+  for (int i = 0; i < kStepped; ++i) {
+    const float number = x[i] * factor;
+    word = std::max(word, load<uint32_t>(&number) << 1 | load<uint32_t>(&number) >> 31);
+  }
+  const uint32_t magnitude = word >> 1;
+  const float range = float(1 << (bits - 1));
+  constexpr float kRounder = 0x1.8p23f;  // a sum with it has no fraction
+  const float covering = std::min(std::max(load<float>(&magnitude) / range, 1.0f), float(kMaxStep));
+  const float step = ((covering + kRounder) - kRounder) * (word & 1 ? 1 : -1), inverse = 1 / step;
+  const Floats lowest = Floats{} - range, highest = Floats{} + (range - 1);
+  Floats codes[kStepped / kLanes];
+  for (int i = 0; i < kStepped / kLanes; ++i) {
+    const Floats quotients = load<Floats>(x + i * kLanes) * factor * inverse;
+    const Floats above = quotients > lowest ? quotients : lowest;
+    codes[i] = ((above < highest ? above : highest) + kRounder) - kRounder;
+  }
+  const float* const whole = reinterpret_cast<const float*>(codes);
+  for (int i = round_vectors(whole, step, to, kStepped); i < kStepped; ++i) to[i] = int8_t(whole[i] * step);
+}
+
 // Rows as signed bytes: x = (byte + shift) scale, padded with zeros to a multiple of four.  A row of ones follows the last; its
 // product gives the column sums of the weight, by which a shift is undone.
 struct Rows {
@@ -131,7 +159,7 @@ struct Rows {
     largest = std::min(128, std::max({largest, highest - offset, offset - lowest}));
   }
 
-  // Smooths and rotates one row, and rounds it exactly as `quantizers.max_abs(8)` does.
+  // Smooths and rotates one row, and rounds it exactly as `quantizers.max_abs(8)` does, or in steps.
   void round(int row, const Inputs& x) {
     const int inputs = length;
     const float* numbers = x.numbers + size_t(row) * inputs;
@@ -143,9 +171,13 @@ struct Rows {
     }
     const float clip = largest_of(numbers, inputs);
     if (!std::isfinite(clip)) return mark_not_finite(row);
-    scale[row] = std::max(clip * float(1.0 / 127), 0x1p-60f);
+    scale[row] = std::max(clip * float(1.0 / largest_input(x.stepped_bits)), 0x1p-60f);
     const float inverse = 1 / scale[row];
     int8_t* to = clear(row, inputs);
+    if (x.stepped_bits) {
+      for (int i = 0; i < inputs; i += kStepped) round_in_steps(numbers + i, inverse, x.stepped_bits, to + i);
+      return;
+    }
     for (int i = round_vectors(numbers, inverse, to, inputs); i < inputs; ++i) to[i] = int8_t(std::nearbyint(numbers[i] * inverse));
   }
 };

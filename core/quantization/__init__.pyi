@@ -16,11 +16,14 @@ from .policy import Policy as Policy
 from .policy import clip_labels as clip_labels
 from .policy import deploy as deploy
 from .policy import fake_quantize as fake_quantize
+from .policy import low_bits as low_bits
 from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
 from .pretrained.network import PretrainedNetwork as PretrainedNetwork
 from .pretrained.network import deployed as deployed
 from .pretrained.post_training import quantize_pretrained as quantize_pretrained
+from .pretrained.training import pack_model as pack_model
+from .pretrained.training import trainable as trainable
 from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
 from .quantizers import lsq as lsq

@@ -4,6 +4,7 @@ Such a program holds the structure of its arguments, and so the static fields of
 """
 
 import dataclasses
+import functools
 import json
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -12,7 +13,7 @@ import jax
 import jax.numpy as jnp
 
 from ._tracing.layouts import Axes, Layout
-from ._tracing.stored import Stored
+from ._tracing.stored import Stored, StoredWithClips
 from .native.packed_codes import PackedCodes
 from .policy import decode_quantizer, encode_quantizer
 from .tensor import Quantized
@@ -32,9 +33,10 @@ _CONVERSIONS: dict[str, tuple[Conversion, Conversion]] = {
 _UNCHANGED = (lambda x: x,) * 2
 
 
+@functools.cache
 def register() -> None:
     """Makes the nodes of quantized parameters known to `jax.export`."""
-    for kind in Stored, Quantized, PackedCodes:
+    for kind in Stored, StoredWithClips, Quantized, PackedCodes:
         _register(kind)
 
 

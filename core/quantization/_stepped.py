@@ -1,4 +1,4 @@
-"""Low-bit activations with per-group scales, whose products remain int8 products."""
+"""Codes of 2 to 4 bits with a step for each group, whose products remain int8 products."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -29,18 +29,34 @@ class Stepped(Quantizer):
         """See `Quantizer.max_abs_code`."""
         return _MAX_STEP * (self.levels + 1)
 
+    def __post_init__(self) -> None:
+        if not 2 <= self.bits <= 4:
+            raise ValueError(f"`bits` must be 2 to 4 for codes with steps, got {self.bits}.")
+
     def codes(self, params: Params, x: jax.Array) -> Quantized:
         """See `Quantizer.codes`."""
         rows = self._split(x).mT  # activations come transposed
-        scale, low, high = self._range(params, rows.mT)
+        scale = self._range(params, rows.mT)[0]
         groups = (rows * (1 / scale.mT)).reshape(*rows.shape[:-1], -1, GROUP)
-        lowest, highest = groups.min(-1, keepdims=True), groups.max(-1, keepdims=True)
+        codes, steps = self._round_groups(jax.lax.stop_gradient(groups), axis=-1)
+        # The straight-through estimator: the value is rounded, the gradient is not.
+        rounded = codes * steps + (groups - jax.lax.stop_gradient(groups))
+        return Quantized(rounded.reshape(rows.shape).mT, scale, self.bits, self.max_abs_code)
+
+    def split_weight(self, weight: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array]:
+        """Codes ``[..., in, out]``, steps ``[..., in / 32, out]`` and scales ``[..., 1, out]``."""
+        scale = self._range({}, weight)[0]
+        groups = (weight * (1 / scale)).reshape(*weight.shape[:-2], -1, GROUP, weight.shape[-1])
+        codes, steps = self._round_groups(groups, axis=-2)
+        return codes.reshape(weight.shape), steps[..., 0, :], scale
+
+    def _round_groups(self, groups: jax.Array, axis: int) -> tuple[jax.Array, jax.Array]:
+        """The codes of groups along an axis, and their steps; rows.h does the same."""
+        low, high = -self.levels - 1, self.levels
+        lowest, highest = groups.min(axis, keepdims=True), groups.max(axis, keepdims=True)
         steps = jnp.clip(jnp.round(jnp.maximum(highest, -lowest) * (1 / -low)), 1, _MAX_STEP)
         steps = jnp.where(highest > -lowest, -steps, steps)
-        rounded = jnp.clip(jnp.round(groups * (1 / steps)), low, high) * steps
-        # The straight-through estimator: the value is rounded, the gradient is not.
-        rounded = jax.lax.stop_gradient(rounded) + (groups - jax.lax.stop_gradient(groups))
-        return Quantized(rounded.reshape(rows.shape).mT, scale, self.bits, self.max_abs_code)
+        return jnp.clip(jnp.round(groups * (1 / steps)), low, high), steps
 
     def _range(self, params: Params, blocked: jax.Array) -> tuple[jax.Array, Any, Any]:
         del params

@@ -29,7 +29,7 @@ import jax.numpy as jnp
 from ..trees import join, named_leaves
 from . import quantizers
 from ._stepped import Stepped
-from .granularity import Granularity
+from .granularity import CHANNEL, Granularity
 from .quantizer import Quantizer
 from .tensor import Quantized, dequantize
 
@@ -75,6 +75,36 @@ class Policy:
     def activation(self, site: str) -> Quantizer | None:
         """The quantizer of an activation; None leaves it in float."""
         return _first(self.activations, site)
+
+
+def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None = None) -> Policy:
+    """The policy for any model, in the format of `quantize_pretrained`; the default of `quantize`.
+
+    It takes matrices, kernels and embeddings of 1,024 elements or more. They and their inputs are
+    rotated, and each 32 numbers get a step of their own, so there is no clip to calibrate.
+
+    Args:
+        weight_bits: 2 to 4.
+        activation_bits: 2 to 4, 8, or 32 for floats.
+        keep: a regular expression for the whole paths of parameters that stay in float.
+
+    Example:
+        >>> policy = low_bits(3, 8, keep=".*/head/kernel")
+    """
+    if weight_bits not in (2, 3, 4):
+        raise ValueError(f"`weight_bits` must be 2 to 4, got {weight_bits}; a `Policy` has others.")
+    kept = () if keep is None else ((keep, None),)
+    weights = (*kept, (".*", Stepped(weight_bits, CHANNEL)))
+    return Policy(weights, ((".*", quantize_rows(activation_bits)),))
+
+
+def quantize_rows(bits: int) -> Quantizer | None:
+    """The quantizer of rotated activations that the native kernels apply themselves."""
+    if bits not in (2, 3, 4, 8, 32):
+        raise ValueError(f"`activation_bits` must be 2 to 4, 8 or 32, got {bits}.")
+    if bits == 32:
+        return None
+    return quantizers.max_abs(8, CHANNEL) if bits == 8 else Stepped(bits, CHANNEL)
 
 
 class FakeQuantization(NamedTuple):
@@ -254,6 +284,8 @@ def _first(rules: tuple[Rule, ...], path: str) -> Quantizer | None:
 
 def matches_path(pattern: Pattern, path: str) -> bool:
     """Whether a rule's pattern selects the parameter with this path."""
+    # flax keeps the array of an nnx variable, or of a partitioned one, in a box.
+    paths = dict.fromkeys((path, path.removesuffix("/value")))
     if isinstance(pattern, str):
-        return re.fullmatch(pattern, path) is not None
-    return pattern(path)
+        return any(re.fullmatch(pattern, each) for each in paths)
+    return any(map(pattern, paths))

@@ -67,9 +67,9 @@ class WhisperRun:
     """Rank of the low-rank adapters (LoRA) on a frozen 4-bit base; 0 trains all weights."""
     interpolation: float = 0.6
     """Fraction of the trained change that the result keeps; less forgets less of other voices."""
-    quantize: Literal["int4_paper", "int4_max"] | None = None
-    """Train with weights and activations in 4 bits, by the papers' quantizers or with clips at the
-    maxima."""
+    quantize: Literal["int4", "int4_paper", "int4_max"] | None = None
+    """Train with weights and activations in 4 bits: with a step for each 32 activations, by the
+    papers' quantizers, or with clips at the maxima. With `--rank 0` the codes are trained."""
     augmentation: AugmentationConfig = field(
         default_factory=lambda: AugmentationConfig(num_time_masks=0, num_frequency_masks=0)
     )

@@ -117,7 +117,7 @@ def _make_task(
     options = config.optimizer
     steps = options.steps or max(_LEAST_STEPS, batches.count_steps(options.epochs))
     minutes = spelled.train.seconds[batches.usable].sum() / 60
-    number = sum(x.size for x in network.params.values())
+    number = sum(x.size for x in jax.tree.leaves(network.params))
     runner.console().out(
         f"Training {number:,} parameters for {steps} steps on {len(batches.usable)} of "
         f"{len(spelled.train)} recordings ({minutes:.1f} minutes).",

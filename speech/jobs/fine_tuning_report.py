@@ -88,8 +88,8 @@ def score(folder: Path, command: str, corpus: str | None = None) -> None:
         show(f"{corpus or config.data.corpus} has no dev or test rows, so nothing is scored.")
         return
     texts = tuple(map(normalize, held_out.texts, languages))
-    # A run with adapters (a rank above 0) is scored in 4 bits, as its frozen base has.
-    held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if config.rank else 32
+    # A run that trained on a 4-bit base is scored in 4 bits.
+    held_out, bits = dataclasses.replace(held_out, texts=texts), 4 if packed else 32
     rounds_activations = isinstance(config, WhisperRun) and config.quantize
     before = _evaluate(config.start_from, held_out, languages, 32 if rounds_activations else bits)
     after = _evaluate(folder, held_out, languages, bits)

@@ -8,10 +8,10 @@ from typing import Any
 
 import jax
 
-from ...core.quantization import model_cache
+from ...core.quantization import model_cache, pack_model
 from ...core.runs import data_digest, folder_lock, run_folder
 from ...core.training import runner
-from ..config.fine_tuning_folder import MODEL, PACKED
+from ..config.fine_tuning_folder import ADAPTERS, MODEL, PACKED
 from ..config.whisper import WhisperRun
 from ..corpora.corpus import Corpus
 from ..hub.whisper_files import Checkpoint, QuantizedCheckpoint, open_checkpoint
@@ -37,8 +37,6 @@ def train(config: WhisperRun) -> Path:
     """
     folder = config.folder
     config.check()
-    if config.quantize and not config.rank:
-        raise ValueError("`--quantize` trains adapters on 4-bit weights; leave out `--rank 0`.")
     runner.check_run(config, folder)
     checkpoint = dataclasses.replace(open_checkpoint(config.start_from), packed=())
     if isinstance(checkpoint, QuantizedCheckpoint):
@@ -62,6 +60,9 @@ def train(config: WhisperRun) -> Path:
         return trainables.apply(variables["params"], *inputs)
 
     def save(trained: dict[str, Any]) -> None:
+        if config.quantize and not config.rank:  # these codes replace those of the base
+            trained = pack_model(apply, trained).params
+            model_cache.write(folder / ADAPTERS, trained)
         merged = trainables.merge(trained)
         checkpoint.save(folder / MODEL, merged, language, translate=tokens.translates)
 
@@ -84,8 +85,8 @@ def train(config: WhisperRun) -> Path:
 def _open_trainables(
     config: WhisperRun, checkpoint: Checkpoint, tokens: Tokens, folder: Path
 ) -> Trainables:
-    """All weights in float, or adapters on a 4-bit base that the run stores in its folder."""
-    if not config.rank:
+    """All weights in float, or the codes or adapters of a 4-bit base that the run stores."""
+    if not (config.rank or config.quantize):
         return trainable_weights.all_weights(quantized_weights.load(checkpoint, tokens, 32))
 
     def keep_base() -> None:  # another processor would round some weights otherwise
@@ -97,9 +98,10 @@ def _open_trainables(
 
     if runner.is_missing(folder / PACKED):
         runner.write_once(keep_base)
-    return trainable_weights.adapters(
-        model_cache.read_run([folder / PACKED]), config.rank, config.seed
-    )
+    base = model_cache.read_run([folder / PACKED])
+    if not config.rank:
+        return trainable_weights.codes(base)
+    return trainable_weights.adapters(base, config.rank, config.seed)
 
 
 def _settle_languages(

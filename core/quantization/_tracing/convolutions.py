@@ -1,4 +1,4 @@
-"""Convolutions with the weights of `quantize_pretrained`, by one of three methods.
+"""Convolutions with packed weights, by one of three methods.
 
 A kernel ``[..., channels, out]`` is a matrix whose rows are the channels of each tap in turn.
 
@@ -8,6 +8,7 @@ A kernel ``[..., channels, out]`` is a matrix whose rows are the channels of eac
               for channels that fill no whole groups, such as 80 mel filters.
     FLOAT     XLA convolves with the dequantized weight, where integers would be slower.
 
+Weights of a policy name no method. They take the first two if these are faster, see `fits_kernel`.
 Codes of 8 bits keep to `native.convolution.MAX_BYTE_CODE` in the first two.
 Without the native kernels, and on other platforms, XLA rounds the inputs in the same way.
 """
@@ -25,11 +26,13 @@ from jax.lax import ConvDimensionNumbers
 
 from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
+from ..granularity import TENSOR
 from ..native import convolution
 from ..native.packed_codes import GROUP, PackedCodes
+from ..quantizer import Params, Quantizer
 from ..tensor import Quantized, dequantize, mark, unmarked_matmul
 from .layouts import Axes, Layout, elements
-from .stored import BY_ROW, Stored, rotate, round_rows
+from .stored import BY_ROW, Stored, count_stepped_bits, is_fused, rotate, round_rows
 from .views import View
 
 PIXELS, PATCHES, FLOAT = METHODS = "pixels", "patches", "float"
@@ -41,6 +44,7 @@ _ROUNDING_COST = {PIXELS: 17, PATCHES: 21}  # for each input that is rounded
 _PRODUCT_COST = 0.53  # for each multiplication by a code of 8 bits; 4 bits take two thirds of it
 
 _STRIP = 32  # outputs that the native kernel computes together
+_MAX_INPUT_CODE = 127
 _MAX_NATIVE_AXES = 2  # spatial ones
 
 Places = tuple[Any, np.ndarray, np.ndarray]  # the matrix, rows and columns that a product uses
@@ -76,6 +80,7 @@ class _Plan(NamedTuple):
     tap_order: tuple[int, ...]  # for each tap of the window, its place among the weight's taps
     rotation: int
     by_pixel: bool
+    quantizer: Quantizer | None  # a fused one; None if the inputs are codes already
 
 
 def choose_method(layout: Layout, view: View, axes: Axes) -> str:
@@ -99,35 +104,55 @@ def is_faster(method: str, taps: int, channels: int, outputs: int) -> bool:
     return rounding + _PRODUCT_COST * padded_inputs * padded_outputs < taps * channels * outputs
 
 
+def fits_kernel(of_weight: Quantizer | Quantized, of_inputs: Quantizer | None) -> bool:
+    """Whether the native kernel can take the codes of a policy's weight and of its inputs."""
+    if of_inputs is None or of_weight.max_abs_code > convolution.MAX_BYTE_CODE:
+        return False
+    has_byte_codes = of_inputs.blocks == TENSOR and of_inputs.max_abs_code <= _MAX_INPUT_CODE
+    return has_byte_codes or of_inputs == BY_ROW
+
+
 def count_channels(layout: Layout) -> int:
     """The inputs of one tap, in the layout of a kernel whose method is `PIXELS`."""
     return layout.shape[layout.axes.inputs[-1]]
 
 
 def convolve(
-    x: jax.Array, stored: Stored, places: Places, window: Window, name: str
+    x: jax.Array,
+    stored: Stored,
+    method: str,
+    places: Places,
+    window: Window,
+    rounding: tuple[Quantizer, Params],
+    name: str,
 ) -> jax.Array | None:
-    """Convolves ``[batch, ..., channels]`` in integers; None if the weight's method does not fit.
+    """Convolves ``[batch, ..., channels]`` in integers; None if the method does not fit.
 
-    `name` labels the product for the audit.
+    `rounding` is a fused quantizer, or one with a single scale and its clips. `name` labels the
+    product for the audit.
     """
     assert stored.layout is not None
-    channels, by_pixel = x.shape[-1], stored.convolution == PIXELS
+    channels, by_pixel, (quantizer, clips) = x.shape[-1], method == PIXELS, rounding
     tap_order = _order_taps(stored.layout, channels, *places[1:])
     if (
-        stored.convolution == FLOAT
+        method == FLOAT
         or tap_order is None
         or not 0 < len(window.shape) <= _MAX_NATIVE_AXES
         or not all(window.count_patches(x.shape[1:-1]))
         or (by_pixel and channels != count_channels(stored.layout))
     ):
         return None
-    codes, smoothing = _select_matrix(stored, places[0])
+    codes, smoothing, numbers = _select_matrix(stored, places[0])
+    if smoothing is None:
+        smoothing = jnp.ones(math.ceil(codes.shape[0] / GROUP) * GROUP, codes.scale.dtype)
     if by_pixel:  # The mean gives all taps the same gradient, so they stay equal in training.
         smoothing = smoothing.reshape(-1, channels).mean(0)
-    plan = _Plan(window, tap_order, stored.rotation, by_pixel)
-    with mark(name, stored.codes, Quantized(x, x, BY_ROW.bits)):
-        return _convolve_once_traced(plan, x.astype(smoothing.dtype), codes, smoothing)
+    fused = quantizer if is_fused(quantizer) else None
+    plan = _Plan(window, tap_order, stored.rotation, by_pixel, fused)
+    x = x.astype(smoothing.dtype)
+    inputs = Quantized(x, jnp.ones((), x.dtype)) if fused else quantizer.codes(clips, x)
+    with mark(name, stored.codes, Quantized(x, x, quantizer.bits)):
+        return _convolve_once_traced(plan, inputs, codes, smoothing, numbers)
 
 
 def gather_patches(x: jax.Array, window: Window) -> jax.Array:
@@ -165,34 +190,47 @@ def _order_taps(
     return tuple(order.tolist()) if has_whole_taps and has_all_outputs else None
 
 
-def _select_matrix(stored: Stored, index: Any) -> tuple[Quantized, jax.Array]:
-    """The codes and the smoothing factors of one matrix of a stack, by its flat index."""
+def _select_matrix(stored: Stored, index: Any) -> tuple[Quantized, Any, Any]:
+    """The codes, smoothing factors and `numbers` of one matrix of a stack, by its flat index."""
     stack, packed = stored.codes.shape[:-2], cast(PackedCodes, stored.codes.codes)
     one = cast(jax.Array, dataclasses.replace(packed, shape=packed.shape[-2:]))
+    scale = jnp.broadcast_to(stored.codes.scale, (*stack, 1, packed.shape[-1]))
 
     def select(array: jax.Array) -> jax.Array:
         return jnp.asarray(array).reshape(-1, *array.shape[len(stack) :])[index] if stack else array
 
-    return jax.tree.map(select, (stored.codes.replace(one), stored.smoothing))
+    return jax.tree.map(
+        select, (stored.codes.replace(one, scale), stored.smoothing, stored.numbers)
+    )
 
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
-def _convolve(plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array) -> jax.Array:
-    """Rounds the inputs and convolves them; the platform is chosen when the program is compiled."""
+def _convolve(
+    plan: _Plan, inputs: Quantized, codes: Quantized, smoothing: jax.Array, numbers: Any
+) -> jax.Array:
+    """Convolves in integers; the platform is chosen when the program is compiled.
+
+    With a quantizer in the plan, `inputs` are floats of the scale 1, which are rounded here.
+    `numbers` serve only the derivative.
+    """
+    del numbers
+    x, codes = inputs.codes, codes.replace(codes.codes, inputs.scale * codes.scale)
     in_xla = _round_pixels_in_xla if plan.by_pixel else _round_patches_in_xla
     plain = functools.partial(in_xla, plan, x, codes, smoothing)
+    if plan.quantizer is None:
+        plain = functools.partial(_convolve_codes_in_xla, plan, x, codes)
     if not calls.register() or x.dtype != jnp.float32 or codes.scale.dtype != jnp.float32:
         return plain()
 
     def native() -> jax.Array:
+        stepped_bits, has_codes = count_stepped_bits(plan.quantizer), plan.quantizer is None
         return convolution.convolve(
             x,
             cast(PackedCodes, codes.codes),
             codes.scale,
             smoothing,
-            rotation=plan.rotation,
             geometry=_find_geometry(plan, x.shape[1:-1]),
-            by_pixel=plan.by_pixel,
+            rounding=convolution.Rounding(plan.rotation, plan.by_pixel, stepped_bits, has_codes),
         )
 
     return native_on_cpu(native, plain)
@@ -201,10 +239,13 @@ def _convolve(plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array)
 @_convolve.defjvp
 def _convolve_jvp(plan: _Plan, primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
     # Straight-through estimator for the rounding of the inputs.
-    def in_floats(x: jax.Array, codes: Quantized, smoothing: jax.Array) -> jax.Array:
-        unrotated = rotate(dequantize(codes).T, plan.rotation).T
-        factors = jnp.tile(smoothing, len(unrotated) // len(smoothing))
-        return _convolve_floats(plan, x, unrotated * factors[:, None])
+    def in_floats(
+        inputs: Quantized, codes: Quantized, smoothing: jax.Array, numbers: Any
+    ) -> jax.Array:
+        if numbers is None:
+            unrotated = rotate(dequantize(codes).T, plan.rotation).T
+            numbers = unrotated * jnp.resize(smoothing, len(unrotated))[:, None]
+        return _convolve_floats(plan, dequantize(inputs), numbers)
 
     return _convolve(plan, *primals), jax.jvp(in_floats, primals, tangents)[1]
 
@@ -234,17 +275,24 @@ def _convolve_floats(plan: _Plan, x: jax.Array, matrix: jax.Array) -> jax.Array:
     return jax.lax.conv_general_dilated(x, kernel, *options, channels_last(x.ndim))
 
 
-def _round_rows(rows: jax.Array, smoothing: jax.Array, rotation: int) -> Quantized:
+def _round_rows(plan: _Plan, rows: jax.Array, smoothing: jax.Array) -> Quantized:
     """Smooths and rotates ``[rows, in]``, and rounds each row with a scale of its own."""
+    assert plan.quantizer is not None
     with mark("", rows, rows):  # no product of the weight
-        return round_rows(BY_ROW, {}, rotate(rows * smoothing[None], rotation))
+        return round_rows(plan.quantizer, {}, rotate(rows * smoothing[None], plan.rotation))
+
+
+def _convolve_codes_in_xla(plan: _Plan, x: jax.Array, codes: Quantized) -> jax.Array:
+    """Either method, for inputs that are codes."""
+    sums = _convolve_floats(plan, x, codes.codes.astype(x.dtype))
+    return sums * jnp.broadcast_to(codes.scale[0], sums.shape)
 
 
 def _round_pixels_in_xla(
     plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
 ) -> jax.Array:
     """The method `PIXELS`. Scales differ within a patch, so the sums are in float."""
-    pixels = _round_rows(x.reshape(-1, x.shape[-1]), smoothing, plan.rotation)
+    pixels = _round_rows(plan, x.reshape(-1, x.shape[-1]), smoothing)
     return _convolve_floats(plan, dequantize(pixels).reshape(x.shape), dequantize(codes))
 
 
@@ -254,7 +302,7 @@ def _round_patches_in_xla(
     """The method `PATCHES`, as a product of integers."""
     patches = gather_patches(x, plan.window)[..., np.argsort(plan.tap_order), :]
     rows = patches.reshape(-1, math.prod(patches.shape[-2:]))
-    rows = jnp.pad(rows, ((0, 0), (0, len(smoothing) - rows.shape[1])))
+    rows = jnp.pad(rows, ((0, 0), (0, codes.shape[0] - rows.shape[1])))
     unpacked = codes.replace(codes.codes.astype(jnp.int8))
-    y = unmarked_matmul(_round_rows(rows, smoothing, plan.rotation), unpacked)
+    y = unmarked_matmul(_round_rows(plan, rows, smoothing[: codes.shape[0]]), unpacked)
     return y.reshape(*patches.shape[:-2], -1)

@@ -13,11 +13,12 @@ from jax.extend.core import JaxprEqn
 from ... import depthwise
 from ..convolution import convolve_by
 from ..granularity import CHANNEL
+from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..tensor import Tensor, matmul
 from . import convolutions
 from .layouts import Axes, elements
-from .stored import BY_ROW, Stored, multiply, read, round_rows
+from .stored import BY_ROW, Stored, is_fused, multiply, read, round_rows
 from .views import View
 
 KINDS = ("dot_general", "ragged_dot_general", "conv_general_dilated")
@@ -184,8 +185,8 @@ def _ragged(options: Any, x: jax.Array, name: str, view: View, sizes: Any) -> Pr
 def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
     """A convolution, computed with channels last and a kernel ``[..., in, out]``.
 
-    A weight may name its method, see `convolutions`. For others, inputs with a scale for each row
-    give a product of patches; else XLA convolves the codes.
+    Where no method of `convolutions` serves, inputs with a scale for each row give a product of
+    patches; else XLA convolves the codes.
     """
     options = dict(options)
     images, kernel, results = options["dimension_numbers"]
@@ -203,10 +204,20 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
     axes = Axes((), tuple(range(x.ndim - 1)), (x.ndim - 1,))
     use = Use(name, view, axes, x, rows if has_rows else None, is_convolved=True)
 
-    def by_method(stored: Stored) -> jax.Array:
-        submatrix = places(stored.layout, use) if has_rows else None
-        y = submatrix and convolutions.convolve(x, stored, submatrix, window, name)
-        return without_method(stored, (None, {})) if y is None else y
+    def by_method(stored: Stored, rounding: Rounding) -> jax.Array:
+        (quantizer, clips), y = rounding, None
+        method = _find_method(stored, use, quantizer)
+        if method and quantizer and (submatrix := places(stored.layout, use)):
+            y = convolutions.convolve(
+                x, stored, method, submatrix, window, (quantizer, clips), name
+            )
+        if y is not None:
+            return y
+        # A weight that names its method takes floats where that does not serve.
+        has_floats = stored.convolution == convolutions.FLOAT or (
+            stored.convolution and is_fused(quantizer)
+        )
+        return without_method(stored, (None, {}) if has_floats else rounding)
 
     def without_method(stored: Stored, rounding: Rounding) -> jax.Array:
         quantizer, clips = rounding
@@ -228,19 +239,34 @@ def _convolution(options: Any, x: jax.Array, name: str, view: View) -> Product:
         return y
 
     def run(stored: Stored, rounding: Rounding) -> jax.Array:
-        has_method = stored.convolution == convolutions.FLOAT or (
-            stored.convolution and rounding[0] == BY_ROW
-        )
-        y = by_method(stored) if has_method else without_method(stored, rounding)
+        y = by_method(stored, rounding)
         return y.transpose(np.argsort((results[0], *results[2:], results[1])))
 
     return Product(use, run)
 
 
+def _find_method(stored: Stored, use: Use, quantizer: Quantizer | None) -> str:
+    """The method of `convolutions` for a weight and the quantizer of its inputs; or nothing."""
+    assert stored.layout is not None and use.axes is not None  # noqa: PT018
+    if use.rows is None:
+        return ""
+    if stored.convolution:
+        return stored.convolution if is_fused(quantizer) else ""
+    codes = stored.codes
+    is_plain = stored.smoothing is None and codes.scale.shape[-2:-1] <= (1,)
+    is_packed = isinstance(codes.codes, PackedCodes)
+    if not (is_plain and is_packed and convolutions.fits_kernel(codes, quantizer)):
+        return ""
+    method = convolutions.choose_method(stored.layout, use.view, use.axes)
+    # A policy's row is a whole patch.
+    return convolutions.PATCHES if quantizer == BY_ROW and method != convolutions.FLOAT else method
+
+
 def _kernel(stored: Stored, use: Use) -> Tensor:
     """A kernel ``[..., in, out]``: as codes if each output has one scale, else dequantized."""
     codes, submatrix = stored.codes, places(stored.layout, use)
-    if not submatrix or stored.smoothing is not None or codes.scale.shape[-2:-1] > (1,):
+    is_plain = stored.smoothing is None and stored.numbers is None
+    if not submatrix or not is_plain or codes.scale.shape[-2:-1] > (1,):
         return read(use.view, stored, use.name)
     (matrix, rows, columns), outputs = submatrix, codes.shape[-1]
     kernel = codes.codes.astype(jnp.float32).reshape(-1, *codes.shape[-2:])[matrix]

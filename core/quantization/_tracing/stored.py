@@ -17,17 +17,18 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...kernels import library
+from .._stepped import Stepped
 from ..granularity import CHANNEL
 from ..native import few_rows
 from ..native.operands import Source
-from ..native.packed_codes import PackedCodes
+from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import Params, Quantizer
 from ..quantizers import max_abs
 from ..tensor import Quantized, Tensor, dequantize, mark, unmarked_matmul
 from .layouts import Layout, elements, moving_axes
 from .views import View
 
-BY_ROW = max_abs(8, CHANNEL)  # the input quantizer that is fused into the native kernel
+BY_ROW = max_abs(8, CHANNEL)  # the usual input quantizer; see `is_fused`
 _STATIC = {"static": True}
 
 
@@ -52,9 +53,38 @@ class Stored:
     rotation: int = dataclasses.field(default=1, metadata=_STATIC)
     """The block size of the Hadamard transform that follows the smoothing."""
     numbers: jax.Array | None = None
-    """In training, the dequantized packed codes, through which gradients flow."""
+    """In training, the packed codes dequantized, unrotated and unsmoothed, for all gradients."""
     convolution: str = dataclasses.field(default="", metadata=_STATIC)
     """How convolutions take it: "pixels", "patches" or "float"; if empty, XLA gathers patches."""
+
+
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
+class StoredWithClips(Stored):
+    """A stored weight that carries the learned clips of its inputs."""
+
+    clips: Params = dataclasses.field(default_factory=dict)
+    """The parameters of `activation`."""
+
+
+def attach_clips(stored: Stored, clips: Params) -> Stored:
+    """A weight with the clips of its inputs, if there are any."""
+    return StoredWithClips(**vars(stored) | {"clips": clips}) if clips else stored
+
+
+def input_clips(stored: Stored) -> Params:
+    """The clips that `attach_clips` gave a weight."""
+    return stored.clips if isinstance(stored, StoredWithClips) else {}
+
+
+def is_fused(quantizer: Quantizer | None) -> bool:
+    """Whether the native kernels round inputs as a quantizer does."""
+    return quantizer == BY_ROW or (isinstance(quantizer, Stepped) and quantizer.blocks == CHANNEL)
+
+
+def count_stepped_bits(quantizer: Quantizer | None) -> int:
+    """How the native kernels are told a fused quantizer; see `Inputs` of calls.h."""
+    return quantizer.bits if isinstance(quantizer, Stepped) else 0
 
 
 class _Matrix(NamedTuple):
@@ -73,6 +103,25 @@ def rotate(x: jax.Array, size: int) -> jax.Array:
     signs = functools.reduce(np.kron, [np.array([[1, 1], [1, -1]])] * (size.bit_length() - 1))
     blocks = x.reshape(math.prod(x.shape) // size, size)
     return jnp.matmul(blocks, signs.astype(x.dtype), precision="highest").reshape(x.shape)
+
+
+def to_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
+    """What the codes of matrices ``[..., in, out]`` stand for: H diag(1 / s) W / size."""
+    if smoothing is None:
+        return matrices
+    return rotate((matrices * (1 / (smoothing * rotation))[..., None]).mT, rotation).mT
+
+
+def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
+    """Undoes `to_code_basis`."""
+    if smoothing is None:
+        return matrices
+    return rotate(matrices.mT, rotation).mT * smoothing[..., None]
+
+
+def with_gradients_of(values: jax.Array, source: jax.Array) -> jax.Array:
+    """The straight-through estimator: exactly `values`, with the derivatives of `source`."""
+    return jax.lax.stop_gradient(values) + (source - jax.lax.stop_gradient(source))
 
 
 def round_rows(quantizer: Quantizer, clips: Params, x: jax.Array) -> Quantized:
@@ -124,12 +173,14 @@ def read(view: View, stored: Stored, name: str) -> jax.Array:
     matrix_index, row_index, column_index = located
     along = sorted(moving_axes(row_index))  # the view's axes that run along a column
     across = [axis for axis in axes if axis not in along]
-    matrices = elements(matrix_index, across)
+    matrices, column_numbers = elements(matrix_index, across), elements(column_index, across)
     with mark(name, stored.codes, None):
-        columns = _columns(stored, matrices, elements(column_index, across))
+        columns = _columns(stored, matrices, column_numbers)
     if stored.smoothing is not None:
         factors = stored.smoothing.reshape(-1, columns.shape[-1])[matrices]
         columns = rotate(columns, stored.rotation) * factors
+    if stored.numbers is not None:
+        columns = with_gradients_of(columns, _take(stored.numbers, matrices, column_numbers))
     rows = elements(row_index, along)
     if not np.array_equal(rows, np.arange(columns.shape[-1])):
         columns = columns[..., rows]
@@ -139,9 +190,9 @@ def read(view: View, stored: Stored, name: str) -> jax.Array:
 def all_numbers(stored: Stored) -> jax.Array:
     """The dequantized weight ``[..., in, out]``, with smoothing and rotation undone."""
     assert stored.layout is not None
-    numbers = dequantize(stored.codes) if stored.numbers is None else stored.numbers
-    if stored.smoothing is not None:
-        numbers = rotate(numbers.mT, stored.rotation).mT * stored.smoothing[..., None]
+    numbers = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
+    if stored.numbers is not None:
+        numbers = with_gradients_of(numbers, stored.numbers)
     return numbers[..., : stored.layout.matrices[-2], :]
 
 
@@ -152,16 +203,16 @@ def _takes_whole_columns(matrices: View, rows: View, columns: View) -> bool:
 
 def _columns(stored: Stored, matrices: Any, columns: Any) -> jax.Array:
     """The dequantized columns ``[..., in]`` of some outputs."""
-
-    def take(array: jax.Array) -> jax.Array:
-        return jnp.asarray(array).reshape(-1, *array.shape[-2:])[matrices, :, columns]
-
-    if stored.numbers is not None:
-        return take(stored.numbers)
     codes = stored.codes.codes
-    taken = codes.columns(matrices, columns) if isinstance(codes, PackedCodes) else take(codes)
-    scale = take(_full_scale(stored.codes))
+    is_packed = isinstance(codes, PackedCodes)
+    taken = codes.columns(matrices, columns) if is_packed else _take(codes, matrices, columns)
+    scale = _take(_full_scale(stored.codes), matrices, columns)
     return taken * jnp.repeat(scale, taken.shape[-1] // scale.shape[-1], axis=-1)
+
+
+def _take(stack: jax.Array, matrices: Any, columns: Any) -> jax.Array:
+    """Columns ``[..., in]`` of a stack of matrices."""
+    return jnp.asarray(stack).reshape(-1, *stack.shape[-2:])[matrices, :, columns]
 
 
 def _full_scale(codes: Quantized) -> jax.Array:
@@ -215,13 +266,17 @@ def _multiply(
 ) -> jax.Array:
     """Smooths, rotates and rounds the inputs, and multiplies them by one matrix or a stack."""
     is_packed = isinstance(matrix.codes.codes, PackedCodes)
-    if is_packed and quantizer == BY_ROW:  # the kernel does all that itself
-        product, inputs = functools.partial(_deployed, rotation), x
+    has_groups = quantizer == BY_ROW or x.shape[-1] % GROUP == 0
+    if is_packed and is_fused(quantizer) and has_groups:  # the kernel does all that itself
+        product, inputs = functools.partial(_deployed, quantizer, rotation), x
     else:
         inputs = _smooth_and_rotate(x, matrix.smoothing, rotation)
         inputs = inputs if quantizer is None else round_rows(quantizer, clips, inputs)
+        if matrix.numbers is not None:
+            numbers = to_code_basis(matrix.numbers, matrix.smoothing, rotation)
+            matrix = matrix._replace(numbers=numbers)
         matrix = matrix._replace(smoothing=None)
-        product = functools.partial(_deployed, None) if is_packed else _unpacked
+        product = functools.partial(_deployed, None, 1) if is_packed else _unpacked
     if x.ndim == 2:
         return product(inputs, matrix)
     if isinstance(inputs, Quantized):
@@ -249,36 +304,43 @@ def _unpacked(x: Tensor, matrix: _Matrix) -> jax.Array:
     return unmarked_matmul(x, matrix.codes)
 
 
-@functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
-def _deployed(rotation: int | None, x: Any, matrix: _Matrix) -> jax.Array:
-    """The product with packed codes; with a `rotation`, it also quantizes the inputs."""
+@functools.partial(jax.custom_jvp, nondiff_argnums=(0, 1))
+def _deployed(quantizer: Quantizer | None, rotation: int, x: Any, matrix: _Matrix) -> jax.Array:
+    """The product with packed codes; with a fused `quantizer`, it also rounds the inputs."""
     weight = matrix.codes
-    if rotation is None:
+    if quantizer is None:
         return unmarked_matmul(x, weight)
 
     def plain() -> jax.Array:
         unpacked = cast(PackedCodes, weight.codes).astype(jnp.int8)
         evened = _smooth_and_rotate(x.astype(weight.scale.dtype), matrix.smoothing, rotation)
-        return unmarked_matmul(round_rows(BY_ROW, {}, evened), weight.replace(unpacked))
+        return unmarked_matmul(round_rows(quantizer, {}, evened), weight.replace(unpacked))
 
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
-    branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, matrix.source)
-    return codes.project(x, scale, library.ROUNDED_INPUTS, plain, smoothing, rotation, **branches)
+    branches = {}
+    if quantizer == BY_ROW:
+        source = matrix.source
+        branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
+    rounding = smoothing, rotation, count_stepped_bits(quantizer)
+    return codes.project(x, scale, library.ROUNDED_INPUTS, plain, *rounding, **branches)
 
 
 @_deployed.defjvp
-def _deployed_jvp(rotation: int | None, primals: Any, tangents: Any) -> tuple[jax.Array, jax.Array]:
+def _deployed_jvp(
+    quantizer: Quantizer | None, rotation: int, primals: Any, tangents: Any
+) -> tuple[jax.Array, jax.Array]:
     # Straight-through estimator for every rounding.
-    y, weight = _deployed(rotation, *primals), primals[1].codes
+    y, weight = _deployed(quantizer, rotation, *primals), primals[1].codes
     # The gradient of a scale for each output needs no product of its own.
     has_output_scales = primals[1].numbers is None and len(weight.scale) == 1
 
     def in_floats(x: Tensor, matrix: _Matrix) -> jax.Array:
-        evened = _smooth_and_rotate(dequantize(x), matrix.smoothing, rotation or 1)
+        if matrix.numbers is not None:
+            return (dequantize(x) @ matrix.numbers).astype(y.dtype)
+        evened = _smooth_and_rotate(dequantize(x), matrix.smoothing, rotation)
         if has_output_scales:
             return evened @ weight.codes.astype(y.dtype) * weight.scale
-        numbers = dequantize(matrix.codes) if matrix.numbers is None else matrix.numbers
-        return (evened @ numbers).astype(y.dtype)
+        return (evened @ dequantize(matrix.codes)).astype(y.dtype)
 
     tangent = jax.jvp(in_floats, primals, tangents)[1]
     if has_output_scales:

@@ -1,21 +1,23 @@
-"""Files of networks that `quantize` deployed: packed weights and clips of activations.
+"""Files of deployed networks: packed weights, other parameters and clips of activations.
 
 A safetensors file with a checksum. For each quantized weight it records the shape and dtype of the
 original parameter and the input quantizer; other parameters keep their dtype.
 """
 
+import dataclasses
 import json
 import os
+from collections.abc import Mapping
 from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 
 from ...trees import join, named_leaves
 from .._tracing.reader import is_stored
-from .._tracing.weights import of_codes
-from ..any_network import Clips, Stored
-from ..policy import is_quantized
+from .._tracing.stored import Stored, attach_clips, input_clips
+from .._tracing.traced import Clips, as_stored, is_weight
 from ..tensor import pack
 from . import packing, weight_file
 
@@ -37,17 +39,51 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
         >>> save("network.safetensors", network.deploy(params, clips, batch), clips)
         >>> packed, clips = load("network.safetensors", params)
     """
-    leaves = {
-        name: of_codes(leaf) if is_quantized(leaf) else leaf
-        for name, leaf in named_leaves(params, lambda leaf: is_stored(leaf) or is_quantized(leaf))
-    }
+    write(path, params, clips, {})
+
+
+def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[str, Any]) -> None:
+    """Writes weights with the clips that they carry or that are given, and plain `notes`."""
+    params = jax.tree.map(as_stored, params, is_leaf=is_weight)
+    leaves = dict(named_leaves(params, is_stored))
+    stored = {name: leaf for name, leaf in leaves.items() if is_stored(leaf)}
     grouped = {
         name
-        for name, leaf in leaves.items()
-        if is_stored(leaf) and leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
+        for name, leaf in stored.items()
+        if leaf.codes.scale.shape[-2:-1] > (1,) and leaf.site != name
     }
     kept = {name: site_clips for name, site_clips in clips.items() if name not in grouped}
-    weight_file.write(path, weight_file.Contents(leaves, kept, {}))
+    for name, leaf in stored.items():
+        if own := input_clips(leaf):
+            # Weights that began with one site have each learned clips of their own.
+            site = f"{name}/input" if leaf.site in kept else leaf.site
+            kept[site], leaves[name] = own, dataclasses.replace(leaf, site=site)
+    notes = notes | {"tree": _outline(params)}
+    weight_file.write(path, weight_file.Contents(leaves, kept, notes))
+
+
+def read(path: str | os.PathLike[str], like: Any) -> tuple[Any, dict[str, Any]]:
+    """The parameters of a file, whose weights carry their clips, and its notes.
+
+    `like` is as for `load`; it may be None if the parameters are plain containers.
+    """
+    leaves, clips, notes = _read_any(path)
+    for name, leaf in leaves.items():
+        if is_stored(leaf) and leaf.activation is not None:
+            leaves[name] = attach_clips(leaf, clips.get(leaf.site, {}))
+        elif is_stored(leaf) and not leaf.site and clips:
+            raise ValueError(
+                f"{os.fspath(path)}: does not say how the inputs of {name} are rounded; read it by "
+                "`core.quantization.load`, and run it by `quantize` with its policy."
+            )
+    if like is not None:
+        return place_leaves(leaves, like, path), notes
+    if notes.get("tree") is None:
+        raise ValueError(
+            f"{os.fspath(path)}: its parameters are a tree of classes; give them as `like`, or "
+            "their shapes by jax.eval_shape."
+        )
+    return _rebuild(notes["tree"], leaves), notes
 
 
 def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
@@ -69,12 +105,16 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
         >>> save("network.safetensors", network.deploy(params, clips, x), clips)
         >>> packed, clips = load("network.safetensors", like=params)  # for `network.apply`
     """
-    remedy = "write it by `save` of core.quantization"
-    if packing.read_format(path) == _FIRST:
-        leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
-    else:
-        leaves, clips, _ = weight_file.read(path, remedy)
+    leaves, clips, _ = _read_any(path)
     return place_leaves(leaves, like, path), clips
+
+
+def _read_any(path: str | os.PathLike[str]) -> weight_file.Contents:
+    remedy = "write it by `save` of a quantized network"
+    if packing.read_format(path) != _FIRST:
+        return weight_file.read(path, remedy)
+    leaves, clips = packing.read(path, (_FIRST,), weight_file.KIND, remedy, _build_first)
+    return weight_file.Contents(leaves, clips, {})
 
 
 def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str, Any], Clips]:
@@ -92,7 +132,8 @@ def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str
 def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
     """The leaves of a file in the tree of their parameters."""
     stored_shapes = {name: leaf.shape for name, leaf in leaves.items()}
-    wanted_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in named_leaves(like)}
+    wanted = named_leaves(like, is_weight)
+    wanted_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in wanted}
     if stored_shapes != wanted_shapes:
         differing = sorted({name for name, _ in stored_shapes.items() ^ wanted_shapes.items()})
         raise ValueError(
@@ -102,6 +143,39 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
 
     def place(key: Any, leaf: Any) -> Any:
         stored = leaves[join(key)]
-        return stored if is_stored(stored) else jnp.asarray(stored, jnp.result_type(leaf))
+        if is_stored(stored) or is_weight(leaf):
+            return stored
+        return jnp.asarray(stored, jnp.result_type(leaf))
 
-    return jax.tree.map_with_path(place, like)
+    return jax.tree.map_with_path(place, like, is_leaf=is_weight)
+
+
+def _outline(params: Any) -> Any:
+    """The structure of a tree of plain containers, as JSON with leaf names; else None."""
+    names = iter(name for name, _ in named_leaves(params, is_stored))
+
+    def outline(node: Any) -> Any:
+        if node is None:
+            return ["none", []]
+        if is_stored(node) or isinstance(node, jax.Array | np.ndarray):
+            return ["leaf", next(names)]
+        if type(node) in (list, tuple):
+            return [type(node).__name__, [*map(outline, node)]]
+        if type(node) is dict and all(type(key) in (str, int) for key in node):
+            return ["dict", [[key, outline(node[key])] for key in sorted(node)]]
+        raise TypeError(type(node))
+
+    try:
+        return outline(params)
+    except TypeError:
+        return None
+
+
+def _rebuild(outline: Any, leaves: Mapping[str, Any]) -> Any:
+    """The tree that `_outline` described, with the leaves of those names."""
+    kind, content = outline
+    if kind == "dict":
+        return {key: _rebuild(branch, leaves) for key, branch in content}
+    if kind in ("list", "tuple"):
+        return (list if kind == "list" else tuple)(_rebuild(branch, leaves) for branch in content)
+    return leaves[content] if kind == "leaf" else None

@@ -5,10 +5,11 @@ import math
 from typing import Any, NamedTuple
 
 import jax
+import jax.numpy as jnp
 import numpy as np
 
 from ...kernels import calls
-from .packed_codes import PackedCodes
+from .packed_codes import GROUP, PackedCodes
 
 MAX_BYTE_CODE = 63  # the largest magnitude of an 8-bit code that the kernel multiplies exactly
 
@@ -36,39 +37,50 @@ class Geometry(NamedTuple):
         )
 
 
+class Rounding(NamedTuple):
+    """What the kernel does to its inputs after it has smoothed them."""
+
+    rotation: int  # the size of the Hadamard transforms; 1 for none
+    by_pixel: bool  # whether each pixel is rotated and rounded by itself, or each patch as a whole
+    stepped_bits: int = 0  # 2 to 4 for codes with steps, see `Stepped`; 0 for bytes
+    has_codes: bool = False  # the inputs are whole numbers from -128 to 127, and stay as they are
+
+
 def convolve(
     x: jax.Array,
     codes: PackedCodes,
     scale: jax.Array,
     smoothing: jax.Array,
     *,
-    rotation: int,
     geometry: Geometry,
-    by_pixel: bool,
+    rounding: Rounding,
 ) -> jax.Array:
-    """Rounds images or sequences to 8 bits and convolves them, on a CPU with registered kernels.
+    """Rounds images or sequences and convolves them, on a CPU with registered kernels.
 
     Args:
         x: ``[batch, height, width, channels]`` or ``[batch, time, channels]``, float32.
-        codes: ``[taps x channels, out]``, padded to whole groups of inputs; in 4 bits with steps,
-            in 8 bits at most `MAX_BYTE_CODE` in magnitude.
+        codes: ``[taps x channels, out]``; in 8 bits at most `MAX_BYTE_CODE` in magnitude.
         scale: ``[1, out]``.
         smoothing: factors for the channels of a pixel, or for all inputs of a patch.
-        rotation: the size of the Hadamard transforms that follow the smoothing.
         geometry: of the patches.
-        by_pixel: whether each pixel is rotated and rounded by itself, or each patch as a whole.
+        rounding: of the inputs.
     """
     is_sequence = x.ndim == 3
     if is_sequence:
         x, geometry = x[:, None], geometry.with_height()
-    steps = np.zeros(0, np.int8) if codes.steps is None else codes.steps
-    call = _call(geometry, codes.shape[-1], codes.bits, rotation, by_pixel)
-    y = call(x, codes.lines, steps, scale, smoothing)
+    # The kernel takes whole groups of inputs, each with a step in 4 bits.
+    blocks, num_lines, _ = codes.lines.shape
+    groups = -(-codes.shape[0] // GROUP)
+    lines = jnp.pad(codes.lines, ((0, 0), (0, groups * GROUP // 4 - num_lines), (0, 0)))
+    steps = codes.steps
+    if steps is None:
+        steps = jnp.ones((blocks, groups, GROUP) if codes.bits == 4 else 0, jnp.int8)
+    y = _call(geometry, codes.shape[-1], codes.bits, rounding)(x, lines, steps, scale, smoothing)
     return y[:, 0] if is_sequence else y
 
 
 @functools.lru_cache(maxsize=1024)
-def _call(geometry: Geometry, outputs: int, bits: int, rotation: int, by_pixel: bool) -> Any:
+def _call(geometry: Geometry, outputs: int, bits: int, rounding: Rounding) -> Any:
     """``(images, *arrays of a weight) -> results``; all of them may be mapped over."""
     options = {
         "taps": np.array(geometry.taps, np.int32).ravel(),
@@ -76,8 +88,10 @@ def _call(geometry: Geometry, outputs: int, bits: int, rotation: int, by_pixel: 
             [geometry.strides, geometry.padding, geometry.spacings], np.int32
         ).T.ravel(),
         "bits": np.int32(bits),
-        "rotation": np.int32(rotation),
-        "by_pixel": by_pixel,
+        "rotation": np.int32(rounding.rotation),
+        "by_pixel": rounding.by_pixel,
+        "stepped_bits": np.int32(rounding.stepped_bits),
+        "has_codes": rounding.has_codes,
     }
 
     def run(x: jax.Array, *weight: jax.Array) -> jax.Array:

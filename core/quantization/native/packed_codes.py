@@ -72,6 +72,13 @@ class PackedCodes:
             halves *= jnp.moveaxis(self.steps, 1, 0)[index // GROUP]
         return halves.reshape(*jnp.shape(index), -1)[..., : self.shape[-1]]
 
+    def unpack_steps(self) -> jax.Array | None:
+        """The steps ``[..., in / 32, out]``, as `of` takes them."""
+        if self.steps is None:
+            return None
+        by_group = self.steps.swapaxes(-2, -3)
+        return by_group.reshape(*by_group.shape[:-2], -1)[..., : self.shape[-1]]
+
     def astype(self, dtype: DTypeLike) -> jax.Array:
         """The codes, unpacked."""
         *leading, inputs, outputs = self.shape
@@ -115,12 +122,13 @@ class PackedCodes:
         plain: Callable[[], jax.Array],
         smoothing: jax.Array | None = None,
         rotation: int = 1,
+        stepped_bits: int = 0,
         **branches: Callable[[], jax.Array],
     ) -> jax.Array:
         """The native product of `x` ``[..., in]`` with one matrix; falls back to `plain`, in XLA.
 
-        `scale` is the weight's; for `kind`, `smoothing` ``[in]`` and `rotation` see calls.h.
-        `branches` compute the product on other platforms, by their names.
+        `scale` is the weight's; for `kind`, `smoothing` ``[in]``, `rotation` and `stepped_bits` see
+        calls.h. `branches` compute the product on other platforms, by their names.
         """
         inputs, outputs = self.shape
         if x.shape[-1] != inputs:
@@ -140,7 +148,7 @@ class PackedCodes:
                 absent if smoothing is None else smoothing,
             )
             rows = x.reshape(-1, inputs).astype(jnp.float32)
-            y = _call(outputs, self.bits, kind, rotation)(rows, weight)
+            y = _call(outputs, self.bits, kind, rotation, stepped_bits)(rows, weight)
             return y.reshape(*x.shape[:-1], outputs)
 
         return native_on_cpu(native, plain, **branches)
@@ -172,16 +180,17 @@ _lines = jax.jit(library.pack_lines, static_argnums=(1, 2))
 
 
 @functools.cache
-def _call(outputs: int, bits: int, kind: int, rotation: int) -> Callable[..., jax.Array]:
+def _call(
+    outputs: int, bits: int, kind: int, rotation: int, stepped_bits: int
+) -> Callable[..., jax.Array]:
     """``(x [rows, in], arrays of a weight) -> x W``; both may be mapped over."""
+    options = {"bits": bits, "kind": kind, "rotation": rotation, "stepped_bits": stepped_bits}
 
     @jax.custom_batching.custom_vmap
     def multiply(x: jax.Array, weight: tuple[jax.Array, ...]) -> jax.Array:
         result = jax.ShapeDtypeStruct((x.shape[0], outputs), x.dtype)
         call = jax.ffi.ffi_call(calls.MULTIPLY, result)
-        return call(
-            x, *weight, bits=np.int32(bits), kind=np.int32(kind), rotation=np.int32(rotation)
-        )
+        return call(x, *weight, **{name: np.int32(value) for name, value in options.items()})
 
     @multiply.def_vmap
     def _(size: int, batched: list[Any], x: jax.Array, weight: tuple[jax.Array, ...]):

@@ -20,9 +20,9 @@ import numpy as np
 
 from ...training.host_memory import release_freed_memory
 from ...trees import named_leaves
+from .._tracing.candidates import Batch, Candidate
 from .._tracing.reader import Program
 from . import _graph
-from ._candidates import Batch, Candidate
 from ._graph import Graph, Part, Step, Value
 
 # Bytes of weights in float32 and Gram matrices at which a block ends even where much crosses. A

@@ -10,12 +10,12 @@ import jax.numpy as jnp
 import numpy as np
 
 from .._tracing import products
+from .._tracing.candidates import Candidate
 from .._tracing.layouts import Layout, elements
 from .._tracing.products import Use
 from .._tracing.reader import Program
 from .._tracing.stored import widen
 from ._blocks import Block, CutFunction, Stream
-from ._candidates import Candidate
 from ._graph import Part
 
 _PANEL = 512  # inputs; a Gram matrix is symmetric, so only panels up to its diagonal are multiplied

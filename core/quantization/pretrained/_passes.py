@@ -14,20 +14,18 @@ import numpy as np
 from rich.console import Console
 
 from ...runs.progress import Amount
-from .._stepped import Stepped
 from .._tracing import sharding
+from .._tracing.candidates import Batch
 from .._tracing.layouts import Layout
-from .._tracing.stored import BY_ROW, Stored
+from .._tracing.stored import Stored
 from ..files import weight_file
-from ..granularity import CHANNEL
+from ..policy import quantize_rows
 from . import _divergence, _grams, _rounding
 from ._blocks import Block, CutFunction, Stream, to_device
-from ._candidates import Batch
 from ._graph import Part
 from ._sensitivity import Tape
 from .network import count_bytes, deployed
 
-ACTIVATIONS = {4: Stepped(4, CHANNEL), 8: BY_ROW, 32: None}  # the quantizer of each width
 # Where each pass begins and ends on the bar, in percent: its share of the time for whisper-small.
 _PASSES = {"rounding": (0, 72), "weighing the errors": (72, 92), "comparing": (92, 100)}
 _LOG_LINES = 5
@@ -166,7 +164,8 @@ class Rounder:
         options = {"layout": candidate.layout, "bits": bits, "convolution": candidate.convolution}
         round_weight = functools.partial(_rounding.round_weight, **options)
         stored = jax.block_until_ready(sharding.like_weight(round_weight, weight, grams, smoothing))
-        return dataclasses.replace(stored, activation=ACTIVATIONS[max(self.activation_bits, bits)])
+        activation_bits = max(self.activation_bits, 8) if bits == 8 else self.activation_bits
+        return dataclasses.replace(stored, activation=quantize_rows(activation_bits))
 
 
 def compare(

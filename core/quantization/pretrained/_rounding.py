@@ -27,6 +27,7 @@ from jax.scipy.linalg import solve_triangular
 from .. import gptq
 from .._tracing import convolutions
 from .._tracing.layouts import Layout
+from .._tracing.rotation import cut_inputs, draw_signs
 from .._tracing.stored import Stored, rotate
 from ..granularity import CHANNEL
 from ..native.convolution import MAX_BYTE_CODE
@@ -41,7 +42,6 @@ _MAX_VALUE = -_LOWEST_CODE * _MAX_STEP
 _COLUMNS = 256  # outputs that are rounded together, so that their errors stay in the cache
 
 # Chosen by the divergence of SmolLM2-135M on development text.
-_MAX_ROTATION = 128  # inputs of one Hadamard transform
 _WEIGHT_POWER, _INPUT_POWER = 0.7, 0.3  # exponents of the two RMS values in a smoothing factor
 _DAMPING = 0.01  # added to the Hessian's diagonal, whose mean is 1
 _STEP_OFFSETS = (-2, -1, 0, 1)  # from the step that just covers a group's largest magnitude
@@ -75,12 +75,7 @@ def round_weight(
         convolution: the method by which convolutions will take the result, if any.
     """
     *stack, inputs, outputs = layout.matrices
-    padding = -inputs % GROUP
-    # A pixel can be rounded once only if all taps smooth and rotate its channels alike.
-    taps = (
-        inputs // convolutions.count_channels(layout) if convolution == convolutions.PIXELS else 1
-    )
-    rotation = math.gcd((inputs + padding) // taps, _MAX_ROTATION)
+    padding, taps, rotation = cut_inputs(layout, convolution)
     is_native = convolution in (convolutions.PIXELS, convolutions.PATCHES)
     max_byte_code = MAX_BYTE_CODE if is_native else 127
 
@@ -136,8 +131,7 @@ def _choose_smoothing(weight: jax.Array, gram: jax.Array | None, taps: int) -> j
     log_factors = _WEIGHT_POWER * log_rms(jnp.mean(weight**2, axis=1))
     if gram is not None:
         log_factors -= _INPUT_POWER * log_rms(jnp.diag(gram))
-    # Random signs keep the Hadamard transform from gathering a common mean in one element.
-    signs = np.random.default_rng(0).choice(np.array([-1, 1], np.float32), len(log_factors))
+    signs = draw_signs(len(log_factors))
     return jnp.tile(jnp.exp(log_factors - jnp.mean(log_factors)) * signs, taps)
 
 

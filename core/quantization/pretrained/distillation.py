@@ -27,9 +27,10 @@ from ...runs.data_digest import digest
 from ...training import distribute, runner
 from ...training.numbered_batches import NumberedBatches
 from ...trees import named_leaves
+from .._tracing.candidates import Batch
 from .._tracing.reader import is_stored
+from .._tracing.trainable import apply_gains, no_gains
 from . import _divergence
-from ._candidates import Batch
 from .network import PretrainedNetwork, deployed
 from .post_training import check_params, split_batches
 
@@ -227,12 +228,9 @@ def _no_changes(small: Any) -> list[dict[str, jax.Array]]:
 
     def zeros(leaf: Any) -> dict[str, jax.Array]:
         if is_stored(leaf):
-            arrays = {"scale": leaf.codes.scale, "smoothing": leaf.smoothing}
-        else:
-            arrays = {"numbers": leaf if jnp.issubdtype(leaf.dtype, jnp.floating) else None}
-        return {
-            name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items() if x is not None
-        }
+            return no_gains(leaf)
+        is_float = jnp.issubdtype(leaf.dtype, jnp.floating)
+        return {"numbers": jnp.zeros(leaf.shape, jnp.float32)} if is_float else {}
 
     return [*map(zeros, jax.tree.leaves(small, is_stored))]
 
@@ -245,12 +243,7 @@ def _apply_changes(small: Any, changes: Sequence[dict[str, jax.Array]]) -> Any:
             size = jnp.abs(leaf.astype(jnp.float32))
             size = jnp.where(jnp.isfinite(size), size, 0)  # infinite mask values stay fixed
             return (leaf + by["numbers"] * size).astype(leaf.dtype)
-        if "smoothing" in by:
-            leaf = dataclasses.replace(leaf, smoothing=leaf.smoothing * jnp.exp(by["smoothing"]))
-        if "scale" in by:
-            codes = leaf.codes.replace(leaf.codes.codes, leaf.codes.scale * jnp.exp(by["scale"]))
-            leaf = dataclasses.replace(leaf, codes=codes)
-        return leaf
+        return apply_gains(leaf, by) if is_stored(leaf) else leaf
 
     leaves, tree = jax.tree.flatten(small, is_stored)
     return tree.unflatten(map(change, leaves, changes))

@@ -1,21 +1,25 @@
-"""The result of `quantize_pretrained`, and its file format."""
+"""A deployed network, however it came to its codes, and its file."""
 
 import dataclasses
 import functools
 import math
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 import jax
 import jax.numpy as jnp
 
 from ...trees import named_leaves
+from .. import _serialization
 from .._tracing import convolutions
 from .._tracing.reader import is_stored
-from ..any_network import apply_stored
-from ..files import weight_file
-from ..files.network_file import place_leaves
+from .._tracing.traced import Traced
+from ..files import network_file
+from ..modules.frameworks import ModuleFunction, as_function
+
+_serialization.register()  # here, since whatever deploys quantized parameters imports this module
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,7 +35,8 @@ class Report:
     float_bytes: int
     """The size of the original parameters."""
     divergence: float
-    """The distance of the outputs from the float network's, on the batches that were held out."""
+    """The distance of the outputs from the float network's, on the batches that were held out;
+    NaN after training, where there is no float network to compare with."""
     logits: bool
     """Whether `divergence` is a KL divergence in nats; otherwise a relative squared error."""
     float_convolutions: tuple[str, ...] = ()
@@ -44,10 +49,12 @@ class Report:
         unit = "nats" if self.logits else "of the mean square"
         in_float = len(self.float_convolutions)
         remark = f"; convolutions that run in float: {in_float}" if in_float else ""
+        if not math.isnan(self.divergence):
+            divergence = f"divergence from float on held-out batches {self.divergence:.3g} {unit}"
+            remark = f"; {divergence}{remark}"
         return (
             f"{_in_megabytes(self.bytes)} MB of {_in_megabytes(self.float_bytes)}, "
-            f"{self.bits_per_weight:.2f} bits a weight (matrices: {counts}); "
-            f"divergence from float on held-out batches {self.divergence:.3g} {unit}{remark}"
+            f"{self.bits_per_weight:.2f} bits a weight (matrices: {counts}){remark}"
         )
 
 
@@ -61,21 +68,35 @@ class PretrainedNetwork:
     """The quantized parameters, in the tree structure of the float ones."""
     report: Report
 
-    def apply(self, params: Any, *inputs: Any, native_attention: bool = True) -> Any:
+    @property
+    def module(self) -> Any:
+        """For a model of nnx or equinox: a new module of its class with these weights."""
+        if not isinstance(self.function, ModuleFunction):
+            raise TypeError("this network is no module of nnx or equinox; call its `apply`.")
+        return self.function.bind(self.params)
+
+    def apply(
+        self, params: Any, *inputs: Any, native_attention: bool = True, **keywords: Any
+    ) -> Any:
         """The function's outputs, with integer products; jit it. See `deployed` for the option."""
-        return deployed(self.function, native_attention=native_attention)(params, *inputs)
+        function = deployed(self.function, native_attention=native_attention)
+        return function(params, *inputs, **keywords)
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Atomically writes a safetensors file with a checksum; see `load_pretrained`."""
         report = dataclasses.asdict(self.report)
         del report["float_convolutions"]  # the weights tell them, and older releases refuse the key
-        notes = {"report": report, "tree": _outline(self.params)}
-        leaves = dict(named_leaves(self.params, is_stored))
-        weight_file.write(path, weight_file.Contents(leaves, {}, notes))
+        network_file.write(path, self.params, {}, {"report": report})
+
+    def save_onnx(self, path: str | os.PathLike[str], original: str | os.PathLike[str]) -> None:
+        """Atomically writes the codes of a network of `from_onnx(original)` for ONNX Runtime."""
+        from ..standalone import _onnx_writer
+
+        _onnx_writer.write(Path(path), Path(original), self.params)
 
 
 def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> Callable[..., Any]:
-    """Lets any function of the float parameters take the quantized ones.
+    """Lets any function of the float parameters take quantized ones, packed or in training.
 
     Args:
         function: ``(params, *inputs) -> outputs``, such as one step of generating.
@@ -88,8 +109,9 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
     """
 
     @functools.wraps(function, updated=())
-    def apply(params: Any, *inputs: Any) -> Any:
-        return apply_stored(function, params, inputs, native_attention=native_attention)
+    def apply(params: Any, *inputs: Any, **keywords: Any) -> Any:
+        traced = Traced(function, params, inputs, keywords)
+        return traced.apply({}, native_attention=native_attention)
 
     return apply
 
@@ -97,31 +119,23 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
 def load_pretrained(
     path: str | os.PathLike[str], apply: Callable[..., Any], like: Any = None
 ) -> PretrainedNetwork:
-    """Loads what `PretrainedNetwork.save` wrote.
-
-    Args:
-        path: the file.
-        apply: the function, as `quantize_pretrained` took it.
-        like: the float parameters or their shapes; needed only where they are more than
-            dictionaries, lists and tuples, as those of equinox and flax nnx are.
-
-    Raises:
-        ValueError: if the file is of another format or network, or damaged.
-
-    Example:
-        >>> small = load_pretrained("model.safetensors", apply)
-    """
-    leaves, _, notes = weight_file.read(path, "write it by `save` of a pretrained network")
+    """Loads any file of quantized weights for its function or module; see `standalone.model`."""
+    function = as_function(apply)
+    if like is None and isinstance(function, ModuleFunction):
+        like = function.library.take_arrays(function.module)
+    params, notes = network_file.read(path, like)
     if "report" not in notes:
-        raise ValueError(f"{os.fspath(path)}: written by `save` of a policy; read it by `load`.")
-    if like is None and notes["tree"] is None:
-        raise ValueError(
-            f"{os.fspath(path)}: its parameters are a tree of classes; give them as `like`, or "
-            "their shapes by jax.eval_shape."
-        )
-    params = _rebuild(notes["tree"], leaves) if like is None else place_leaves(leaves, like, path)
+        return describe(function, params)
     report = Report(**notes["report"], float_convolutions=_name_float_convolutions(params))
-    return PretrainedNetwork(apply, params, report)
+    return PretrainedNetwork(function, params, report)
+
+
+def describe(function: Callable[..., Any], params: Any) -> PretrainedNetwork:
+    """A network of packed weights whose divergence from a float one is not known."""
+    leaves = jax.tree.leaves(params, is_stored)
+    float_bytes = sum(math.prod(x.shape) * jnp.dtype(x.dtype).itemsize for x in leaves)
+    report = make_report(params, float_bytes, math.nan, logits=True)
+    return PretrainedNetwork(function, params, report)
 
 
 def make_report(params: Any, float_bytes: int, divergence: float, *, logits: bool) -> Report:
@@ -157,34 +171,3 @@ def _in_megabytes(size: int) -> str:
 def count_bytes(tree: Any) -> int:
     """The size of all arrays of a tree."""
     return sum(leaf.size * leaf.dtype.itemsize for leaf in jax.tree.leaves(tree))
-
-
-def _outline(params: Any) -> Any:
-    """The structure of a tree of plain containers, as JSON with leaf names; else None."""
-    names = iter(name for name, _ in named_leaves(params, is_stored))
-
-    def outline(node: Any) -> Any:
-        if node is None:
-            return ["none", []]
-        if is_stored(node) or isinstance(node, jax.Array):
-            return ["leaf", next(names)]
-        if type(node) in (list, tuple):
-            return [type(node).__name__, [*map(outline, node)]]
-        if type(node) is dict and all(type(key) in (str, int) for key in node):
-            return ["dict", [[key, outline(node[key])] for key in sorted(node)]]
-        raise TypeError(type(node))
-
-    try:
-        return outline(params)
-    except TypeError:
-        return None
-
-
-def _rebuild(outline: Any, leaves: Mapping[str, Any]) -> Any:
-    """The tree that `_outline` described, with the leaves of those names."""
-    kind, content = outline
-    if kind == "dict":
-        return {key: _rebuild(branch, leaves) for key, branch in content}
-    if kind in ("list", "tuple"):
-        return (list if kind == "list" else tuple)(_rebuild(branch, leaves) for branch in content)
-    return leaves[content] if kind == "leaf" else None

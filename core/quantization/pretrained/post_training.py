@@ -15,7 +15,6 @@ References:
 
 import dataclasses
 import os
-import re
 import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -30,12 +29,14 @@ from rich.console import Console
 from ...files import locks
 from ...guards.texts import visible
 from ...trees import named_leaves
+from .._tracing.candidates import Batch, Candidate, find_candidates
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
+from ..modules.frameworks import ModuleFunction, as_function
+from ..policy import matches_path, quantize_rows
 from ..tensor import warn_without_native_kernels
 from . import _budget, _divergence, _passes, _sensitivity
 from ._blocks import CutFunction, to_device
-from ._candidates import Batch, Candidate, find_candidates
 from ._graph import Part
 from .network import PretrainedNetwork, count_bytes, make_report
 from .version import QUANTIZER_VERSION
@@ -63,15 +64,15 @@ def quantize_pretrained(
     """Quantizes a trained network, calibrated on sample inputs.
 
     Args:
-        apply: ``(params, *inputs) -> outputs`` of flax, equinox or plain JAX.
+        apply: ``(params, *inputs) -> outputs`` of flax, equinox or plain JAX; or a module of these.
         params: a tree of arrays, of any floating-point type. NumPy arrays may be mapped from files:
-            they are read a block at a time.
+            they are read a block at a time. None for a module of nnx or equinox, which has its own.
         batches: at least two representative inputs: each the one input of `apply`, or a tuple of
             all. About 16,000 rows (tokens, frames, pixels) in all are enough; each shape is
             compiled. The last tenth is held out.
         weight_bits: 4 or 8. With 4, the most sensitive matrices still get 8.
-        activation_bits: 8, with a scale for each row; 4, with a step for each 32 inputs too; or 32
-            for floats. The inputs of 8-bit matrices get at least 8.
+        activation_bits: 8, with a scale for each row; 2 to 4, with a step for each 32 inputs too;
+            or 32 for floats. The inputs of 8-bit matrices get at least 8.
         max_bytes: the file size limit; spare bytes go to 8-bit matrices.
         mixed: if False, all matrices get `weight_bits`, and their sensitivity is not measured.
         keep: a regular expression for the whole names of parameters that stay in float.
@@ -92,6 +93,9 @@ def quantize_pretrained(
     """
     _check_bits(weight_bits, activation_bits)
     _refuse_other_frameworks(apply, params)
+    apply = as_function(apply)
+    if params is None and isinstance(apply, ModuleFunction):
+        params = apply.library.take_arrays(apply.module)
     calibration, held_out = split_batches(batches)
     params = check_params(params)
     leaves, tree = dict(named_leaves(params)), jax.tree.structure(params)
@@ -151,8 +155,7 @@ def quantize_pretrained(
 def _check_bits(weight_bits: int, activation_bits: int) -> None:
     if weight_bits not in (4, 8):
         raise ValueError(f"`weight_bits` must be 4 or 8, got {weight_bits}; `quantize` has others.")
-    if activation_bits not in _passes.ACTIVATIONS:
-        raise ValueError(f"`activation_bits` must be 4, 8 or 32, got {activation_bits}.")
+    quantize_rows(activation_bits)
 
 
 def _refuse_other_frameworks(apply: Any, params: Any) -> None:
@@ -205,7 +208,7 @@ def _leave_out_kept(
     candidates: dict[str, Candidate], leaves: Mapping[str, Any], keep: str | None
 ) -> dict[str, Candidate]:
     """The candidates that `keep` does not match; ValueError for none, or for NaN in one."""
-    kept = [name for name in leaves if keep is not None and re.fullmatch(keep, name)]
+    kept = [name for name in leaves if keep is not None and matches_path(keep, name)]
     if keep is not None and not kept:
         raise ValueError(
             f"`keep` must match a parameter, got {keep!r}; names are {', '.join([*leaves][:20])}."

@@ -22,11 +22,11 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...files import whole_file
+from ...onnx_graphs.function import read_checked
 from ...onnx_graphs.graph import DTYPE_NUMBERS, Graph, Node
 from .._tracing.reader import is_stored
-from .._tracing.stored import Stored, rotate
+from .._tracing.stored import Stored, input_clips, rotate
 from ..native.packed_codes import GROUP
-from ._sources import Source
 
 _DOMAIN = "com.microsoft"
 _INT8_ACTIVATIONS, _FLOAT_ACTIVATIONS = 4, 0  # values of `accuracy_level`
@@ -35,17 +35,24 @@ _FLOAT = DTYPE_NUMBERS[np.dtype(np.float32)]
 _LARGEST_FILE = 2**31 - 1  # of protobuf
 
 
-def write(
-    path: Path, source: Source, graph: Graph, params: Mapping[str, Any], *, nbits: bool = False
-) -> None:
-    """Atomically writes the `graph` of a source, with quantized `params` as its weights.
+def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = False) -> None:
+    """Atomically writes the graph of the file `source`, with quantized `params` as its weights.
 
     With `nbits`, all products are MatMulNBits; else only those of float inputs.
     """
-    onnx = importlib.import_module("onnx")
+    if path.resolve() == source.resolve():
+        raise ValueError(f"{path}: is the original itself; give another path.")
+    onnx, graph = importlib.import_module("onnx"), read_checked(source)
+    _check_params(params, graph, source)
+    # Training also changes the parameters that stay in float.
+    floats = {
+        name: np.asarray(x, graph.arrays[name].dtype)
+        for name, x in params.items()
+        if not is_stored(x)
+    }
     writer = _Writer(onnx, {name: x for name, x in params.items() if is_stored(x)}, nbits)
-    nodes, arrays = writer.convert(graph)
-    original = onnx.load(source.path, load_external_data=False)
+    nodes, arrays = writer.convert(graph._replace(arrays={**graph.arrays, **floats}))
+    original = onnx.load(source, load_external_data=False)
     names = {given.name for given in graph.inputs}
     inputs = [value for value in original.graph.input if value.name in names]
     converted = onnx.helper.make_graph(nodes, "quantized", inputs, original.graph.output, arrays)
@@ -61,6 +68,21 @@ def write(
             f"{path}: would exceed the 2 GB of an ONNX file; write a .safetensors file."
         )
     whole_file.write_bytes(path, model.SerializeToString())
+
+
+def _check_params(params: Any, graph: Graph, source: Path) -> None:
+    """Refuses the weights of another graph, and those that ONNX Runtime has no operator for."""
+    shapes = {name: x.shape for name, x in graph.arrays.items()}
+    if not isinstance(params, Mapping) or any(
+        name not in shapes or shapes[name] != x.shape for name, x in params.items()
+    ):
+        raise ValueError(f"{source}: has other weights; give the file that `from_onnx` read.")
+    for name, x in params.items():
+        if is_stored(x) and (x.smoothing is None or input_clips(x)):
+            raise ValueError(
+                f"{name} is rounded by a policy of its own, which ONNX Runtime has no operator "
+                "for; take `low_bits` or `quantize_pretrained`."
+            )
 
 
 class _Writer:
@@ -191,7 +213,7 @@ class _Writer:
 
     def _unpack(self, name: str) -> str:
         """Codes times steps in float, [outputs x groups, inputs of a group]."""
-        (codes, steps), bits = self._write_codes(name), self._weights[name].codes.bits
+        (codes, steps), bits = self._write_codes(name), _count_bits(self._weights[name])
         numbers = self._add("Cast", self._reshape(codes, (-1, 1)), to=_FLOAT)
         if bits == 4:
             high = self._add("Floor", self._add("Div", numbers, self._constant(np.float32(16))))
@@ -215,16 +237,14 @@ class _Writer:
         if name not in self._codes:
             quantized = self._weights[name].codes
             packed: Any = quantized.codes
-            *_, inputs, outputs = quantized.shape
+            inputs = quantized.shape[-2]
             whole = np.asarray(packed.astype(jnp.int8)).swapaxes(-1, -2)  # code times step
             whole = whole.reshape(-1, inputs // GROUP, GROUP)
             steps = np.ones(whole.shape[:2], np.int8)
             if packed.steps is not None:
-                steps = np.asarray(packed.steps).swapaxes(-1, -2)
-                steps = steps.reshape(-1, math.prod(steps.shape[-3:-1]), steps.shape[-1])
-                steps = steps[:, :outputs].reshape(whole.shape[:2])
-            codes = whole // steps[..., None].astype(np.int16) + 2 ** (quantized.bits - 1)
-            if quantized.bits == 4:
+                steps = np.asarray(packed.unpack_steps()).swapaxes(-1, -2).reshape(whole.shape[:2])
+            codes = whole // steps[..., None].astype(np.int16) + 2 ** (packed.bits - 1)
+            if packed.bits == 4:
                 codes = codes[..., ::2] | codes[..., 1::2] << 4
             self._codes[name] = self._constant(codes.astype(np.uint8)), self._constant(steps)
         return self._codes[name]
@@ -263,7 +283,7 @@ class _Writer:
         return name
 
     def _add_quantized(self, operator: str, weight: Stored, inputs: Any, **attributes: Any) -> str:
-        attributes |= {"domain": _DOMAIN, "bits": weight.codes.bits, "block_size": GROUP}
+        attributes |= {"domain": _DOMAIN, "bits": _count_bits(weight), "block_size": GROUP}
         return self._add(operator, *inputs, **attributes)
 
     def _copy(self, node: Node) -> Any:
@@ -296,6 +316,11 @@ class _Writer:
 
     def _used_names(self, outputs: tuple[str, ...]) -> set[str]:
         return set(outputs).union(*map(_read_names, self._nodes))
+
+
+def _count_bits(weight: Stored) -> int:
+    """The width in which a weight's codes are stored."""
+    return 4 if weight.codes.bits <= 4 else 8
 
 
 def _read_names(node: Any) -> set[str]:

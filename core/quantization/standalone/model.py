@@ -146,13 +146,13 @@ class StandaloneModel(PretrainedNetwork):
 def load_pretrained(
     path: str | os.PathLike[str], apply: Callable[..., Any] | None = None, like: Any = None
 ) -> Any:
-    """Loads what ``gossamer quantize`` or `PretrainedNetwork.save` wrote.
+    """Loads a quantized network, whether it was rounded or trained, by a call or by the command.
 
     Args:
         path: the file.
-        apply: the function, as `quantize_pretrained` took it; a file of the command has its own.
-        like: the float parameters or their shapes; needed only where they are more than
-            dictionaries, lists and tuples, as those of equinox and flax nnx are.
+        apply: its float function or module; a file of ``gossamer quantize`` has its own.
+        like: the float parameters of a function, or their shapes; needed only where they are more
+            than dictionaries, lists and tuples.
 
     Returns:
         A `PretrainedNetwork`; without `apply`, a `StandaloneModel`.

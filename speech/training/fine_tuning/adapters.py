@@ -49,9 +49,13 @@ def interpolate(start: Params, trained: Params, fraction: float) -> Params:
 
     Of an adapter B A only B is scaled. It starts at zero, so this scales the product.
     """
+
+    def blend(first: Any, last: Any) -> Any:
+        return first + fraction * (last - first)
+
     trained = jax.device_get(trained)
     return {
-        name: x if name.endswith("lora_A") else start[name] + fraction * (x - start[name])
+        name: x if name.endswith("lora_A") else jax.tree.map(blend, start[name], x)
         for name, x in trained.items()
     }
 

@@ -1,7 +1,7 @@
-"""What a run trains of Whisper: all weights, or low-rank adapters on a frozen 4-bit base.
+"""What a run trains of Whisper: all weights, the codes of a 4-bit base, or adapters on that base.
 
 With a policy the base's activations have 4 bits too.  They are smoothed and rotated as its weights
-are, which leaves them nearly normal, and each frame or token has a clip of its own.
+are, which leaves them nearly normal, and each frame or token has a clip or steps of its own.
 """
 
 import dataclasses
@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 
 import jax
 
-from ....core.quantization import CHANNEL, deployed, max_abs, sawb
+from ....core.quantization import CHANNEL, deployed, max_abs, sawb, trainable
+from ....core.quantization.policy import quantize_rows
 from ...hub import whisper
 from ..fine_tuning import adapters as low_rank
 from .token_loss import Apply
@@ -20,7 +21,11 @@ from .token_loss import Apply
 Params = dict[str, Any]
 _LINEAR = re.compile(r".*\.layers\..*(_proj|fc\d)\.weight")
 _SINUSOIDS = "encoder.embed_positions.weight"
-_ACTIVATIONS = {"int4_paper": sawb(4, CHANNEL), "int4_max": max_abs(4, CHANNEL)}
+_ACTIVATIONS = {
+    "int4": quantize_rows(4),
+    "int4_paper": sawb(4, CHANNEL),
+    "int4_max": max_abs(4, CHANNEL),
+}
 
 
 class Trainables(NamedTuple):
@@ -47,12 +52,18 @@ def adapters(base: Params, rank: int, seed: int) -> Trainables:
     Returns their factors, the network as their function, and a function that merges them.
     """
     params = low_rank.draw(base, filter(_LINEAR.fullmatch, base), rank, seed)
+    return Trainables(params, _apply_beside(base), functools.partial(low_rank.merge, base))
 
-    def apply(trained: Params, *inputs: jax.Array) -> jax.Array:
-        # Behind the barrier, XLA does not unpack constant codes while it compiles.
-        return deployed(whisper.apply)(jax.lax.optimization_barrier(base) | trained, *inputs)
 
-    return Trainables(params, apply, functools.partial(low_rank.merge, base))
+def codes(base: Params) -> Trainables:
+    """Trains the codes of the linear layers of `base`, its biases and its normalizations."""
+    chosen = {name: x for name, x in base.items() if _LINEAR.fullmatch(name) or len(x.shape) == 1}
+    frozen = {name: x for name, x in base.items() if name not in chosen}
+    return Trainables(
+        trainable(chosen),
+        _apply_beside(frozen),
+        lambda trained: low_rank.merge(frozen | trained, {}),
+    )
 
 
 def with_activations(base: Params, policy: str) -> Params:
@@ -62,3 +73,11 @@ def with_activations(base: Params, policy: str) -> Params:
         name: dataclasses.replace(x, **changes) if _LINEAR.fullmatch(name) else x
         for name, x in base.items()
     }
+
+
+def _apply_beside(frozen: Params) -> Apply:
+    def apply(trained: Params, *inputs: jax.Array) -> jax.Array:
+        # Behind the barrier, XLA does not unpack constant codes while it compiles.
+        return deployed(whisper.apply)(jax.lax.optimization_barrier(frozen) | trained, *inputs)
+
+    return apply

@@ -49,7 +49,8 @@ static void multiply() {
   if (kind != Inputs::kRounded || inputs % rotation) rotation = 1;
   const Weight weight{lines.data(), has_steps ? steps.data() : nullptr, has_groups ? scales.data() : perhaps(scales),
                       perhaps(bias), bits, inputs, outputs, group};
-  const Inputs from{x.data(), kind == Inputs::kRounded ? perhaps(smoothing) : nullptr, rows, kind, rotation};
+  const int stepped_bits = inputs % kStepped || between(0, 1) ? 0 : between(2, 4);
+  const Inputs from{x.data(), kind == Inputs::kRounded ? perhaps(smoothing) : nullptr, rows, kind, rotation, stepped_bits};
   project_alone(&weight, &from, y.data(), between(1, 2));
 }
 
@@ -60,7 +61,8 @@ static void slide() {
   for (Axis& axis : x.axes) axis = {between(1, 9), between(1, between(0, 9) ? 4 : 15), between(1, 3), between(-3, 3), between(1, 2)};
   const int inputs = (x.tap_count * x.channels + kStepped - 1) / kStepped * kStepped, outputs = between(1, 70);
   const int bits = 4 * between(1, 2), rotated = x.by_pixel ? x.channels : inputs;
-  x.rotation = rotated % 64 ? 32 : 64;
+  x.rotation = !between(0, 3) ? 1 : rotated % 64 ? 32 : 64;
+  x.stepped_bits = between(0, 1) ? 0 : between(2, 4), x.has_codes = !between(0, 3);
   const auto taps = draw<int32_t>(2 * x.tap_count, 0, between(1, 4));
   const auto lines = draw_lines(bits, inputs, outputs);
   const auto steps = draw<int8_t>(size_t((outputs + 31) / 32) * inputs, -15, 15);

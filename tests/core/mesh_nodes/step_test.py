@@ -257,3 +257,43 @@ def test_tied_weights_and_batch_statistics_of_nnx():
     nnx.jit(gossamer.per_node(step, mesh, batch=2, mean_every=1))(model, optimizer, ROWS)
     assert model.second.kernel is model.first.kernel
     chex.assert_trees_all_close(*jax.device_get((nnx.state(model), nnx.state(dense))), atol=1e-6)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["Auto", "Explicit"])
+@pytest.mark.parametrize(
+    "inner",
+    [gossamer.sparse_adamw(3e-2, rate=8), gossamer.dpsgd(ADAM, gossamer.topology.ring(2))],
+    ids=["sparse", "gossip"],
+)
+def test_rounded_weights_train_across_nodes(inner, kind):
+    def apply(params, x):
+        return jax.nn.relu(x @ params["first"]) @ params["second"]
+
+    first, second, *batches = np.random.default_rng(0).normal(size=(4, 64, 64)).astype("f4")
+    floats = {"first": first / 8, "second": second / 8}
+    options = {"activation_bits": 4, "mixed": False, "show_progress": False}
+    small = gossamer.quantize_pretrained(apply, floats, batches, **options)
+    mesh = make_mesh(2, 2, kind=kind)
+    optimizer = gossamer.across_nodes(inner, mesh)
+
+    def step(params, state, rows):
+        loss, gradients = jax.value_and_grad(
+            lambda p: jnp.mean((small.apply(p, rows) - rows) ** 2)
+        )(params)
+        updates, state = optimizer.update(gradients, state, params)
+        return optax.apply_updates(params, updates), state, loss
+
+    with jax.set_mesh(mesh):
+        step = jax.jit(gossamer.per_node(step, mesh, batch="rows"))
+        params = jax.device_put(gossamer.trainable(small.params), jax.NamedSharding(mesh, jax.P()))
+        rows = jax.device_put(batches[0], jax.NamedSharding(mesh, jax.P(("learner", "fsdp"))))
+        state = optimizer.init(params)
+        for _ in range(40):
+            params, state, _ = jax.block_until_ready(step(params, state, rows))
+        params = gossamer.mean_model(params, state)
+    trained = gossamer.pack_model(small, jax.device_get(params))
+    before, after = (
+        np.mean((x.apply(x.params, batches[0]) - batches[0]) ** 2) for x in (small, trained)
+    )
+    assert after < 0.6 * before

@@ -15,7 +15,6 @@ from gossamer.core.quantization import (
     CHANNEL,
     TENSOR,
     Policy,
-    any_network,
     calibrated,
     gates,
     gptq,
@@ -23,6 +22,7 @@ from gossamer.core.quantization import (
     quantize,
 )
 from gossamer.core.quantization.audit import audit, float_share
+from gossamer.core.quantization.policy import weight_paths
 from gossamer.core.quantization.quantizers import max_abs, pact_plus, sawb_plus
 from gossamer.core.quantization.tensor import matmul
 
@@ -106,7 +106,7 @@ def test_a_flax_network_trains_in_four_bits_and_is_deployed(key):
         params=params,
     )
     marked = [each for each in found.products if each.weight_bits == 4]
-    assert len({each.name for each in marked}) == len(any_network.weight_paths(policy, params))
+    assert len({each.name for each in marked}) == len(weight_paths(policy, params))
     assert float_share(found) < 0.2  # queries meet keys, and these values, in float
 
     @jax.jit

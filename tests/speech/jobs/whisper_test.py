@@ -81,8 +81,8 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("words", ["", "--quantize int4_paper"])
-def test_adapters_train_on_four_bits_and_merge_for_transformers(train, words):
+@pytest.mark.parametrize("words", ["", "--quantize int4_paper", "--quantize int4 --rank 0"])
+def test_adapters_or_codes_train_on_four_bits_and_merge_for_transformers(train, words):
     rate = "--optimizer.peak-learning-rate 1e-2"
     assert train(f"--optimizer.steps 40 {rate} --interpolation 0.9 --run run {words}") == 0
     losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
@@ -144,7 +144,6 @@ def test_other_learners_train_both_factors(train, words):
         ("--rank -1", "", "`rank` must be at least 0"),
         ("--interpolation 2", "", "`interpolation` must be in"),
         ("--data.windows 40", "", "between 1 and 30 s"),
-        ("--rank 0 --quantize int4_max", "", "leave out `--rank 0`"),
         ("--data.language Klingon", "", "knows the language(s) de en, not 'Klingon'"),
         ("", "a.wav\tHi\ttrain\tfr", "knows the language(s) de en, not 'fr'"),
         ("", f"a.wav\t{'a' * 500}\ttrain\tde", "line 6: `text` has 501 tokens"),

@@ -183,11 +183,11 @@ def test_the_softmax_with_a_derivative_of_its_own_enters_the_kernel():
 
 
 @pytest.mark.slow
-def test_the_option_and_policies_leave_attention_alone():
+def test_the_option_leaves_attention_alone_and_policies_get_the_kernel():
     inputs = QUERY, KEY, VALUE, MASK
     assert not kernel_operands(deploy(by_jax, native_attention=False), *inputs)
     network = quantize(lambda _, *inputs: by_jax(*inputs), Policy())
-    assert not kernel_operands(network.apply, {}, {}, *inputs)
+    assert kernel_operands(network.apply, {}, {}, *inputs)
 
 
 @pytest.mark.slow

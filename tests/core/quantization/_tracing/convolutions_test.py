@@ -11,11 +11,21 @@ import pytest
 from scipy.linalg import hadamard
 
 from gossamer.core.kernels import calls
-from gossamer.core.quantization import deployed, load_pretrained, quantize_pretrained
+from gossamer.core.quantization import (
+    CHANNEL,
+    Policy,
+    deployed,
+    load_pretrained,
+    pact_plus,
+    quantize,
+    quantize_pretrained,
+    sawb_plus,
+)
 from gossamer.core.quantization._tracing import convolutions
+from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW, all_numbers
 from gossamer.core.quantization.files import packed_file, weight_file
-from gossamer.core.quantization.pretrained import _candidates, _rounding
+from gossamer.core.quantization.pretrained import _rounding
 
 from ....arrays import draw
 
@@ -28,7 +38,7 @@ def convolve(kernel, x, strides=(1, 1), padding="SAME", spacings=None, dilations
 
 def store(function, kernel, x, bits=4, method=None):
     """A kernel as `quantize_pretrained` stores it, without calibration, or for a given method."""
-    (found,) = _candidates.find_candidates(lambda p, x: function(p[0], x), [kernel], (x,)).values()
+    (found,) = find_candidates(lambda p, x: function(p[0], x), [kernel], (x,)).values()
     stored = _rounding.round_weight(
         kernel, None, None, found.layout, bits, method or found.convolution
     )
@@ -104,9 +114,7 @@ def test_any_geometry_with_and_without_kernels(case, bits, channels, method, mon
 def test_the_method_follows_from_the_shape(shape, method):
     ones, axes = (1,) * (len(shape) - 2), convolutions.channels_last(len(shape))
     x = draw(1, *shape[:-1])
-    found = _candidates.find_candidates(
-        lambda p, x: convolve(p[0], x, ones, axes=axes), [draw(*shape)], (x,)
-    )
+    found = find_candidates(lambda p, x: convolve(p[0], x, ones, axes=axes), [draw(*shape)], (x,))
     assert [candidate.convolution for candidate in found.values()] == [method]
 
 
@@ -123,6 +131,25 @@ def test_images_do_not_depend_on_their_batch(channels, method):
     assert not together[2].any()
     twice = jax.tree.map(lambda array: jnp.stack([array, array]), stored)
     np.testing.assert_array_equal(together, jax.vmap(run, (0, None))(twice, x)[1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("channels", [64, 45])
+def test_codes_of_a_policy_give_the_sums_of_numpy(channels):
+    params, x = {"kernel": draw(3, 3, channels, 200)}, np.abs(draw(2, 5, 4, channels)) - 0.3
+    of_weights, of_inputs = sawb_plus(4, CHANNEL), pact_plus(4)
+    policy = Policy((("kernel", of_weights),), ((".*", of_inputs),))
+    network = quantize(lambda params, x: convolve(params["kernel"], x), policy)
+    clips = jax.jit(network.init)(params, x)
+    program = jax.jit(network.apply).lower(params, clips, x)
+    assert (calls.CONVOLUTION in program.as_text()) == calls.register()
+
+    (of_site,) = clips.values()
+    padded = np.pad(of_inputs.apply(of_site, x), ((0, 0), (1, 1), (1, 1), (0, 0)))
+    patches = np.lib.stride_tricks.sliding_window_view(padded, (3, 3), (1, 2))
+    kernel = of_weights.apply({}, params["kernel"].reshape(-1, 200)).reshape(3, 3, -1, 200)
+    expected = np.einsum("nhwcij,ijco->nhwo", patches, kernel)
+    assert error(program.compile()(params, clips, x), expected) < 1e-5
 
 
 @pytest.mark.slow
@@ -211,11 +238,13 @@ def test_reports_and_files_tell_what_runs_in_float(tmp_path):
         {"axes": np.int32([2**29, 0, 1, 2**29, 0, 1])},
         {"rotation": np.int32(64)},
         {"bits": np.int32(4)},
+        {"stepped_bits": np.int32(5)},
     ],
 )
 def test_the_handler_refuses_what_does_not_fit(change):
     options = {"taps": np.int32([0, 0]), "axes": np.int32([1, 0, 1] * 2), "by_pixel": True}
     options |= {"bits": np.int32(8), "rotation": np.int32(32)}
+    options |= {"stepped_bits": np.int32(0), "has_codes": False}
     arrays = draw(1, 2, 2, 32), np.full(512, 128, np.uint8), np.int8([]), draw(16), draw(32)
     call = jax.ffi.ffi_call(calls.CONVOLUTION, jax.ShapeDtypeStruct((1, 2, 2, 16), np.float32))
     assert not call(*arrays, **options).any()

@@ -13,9 +13,10 @@ import pytest
 
 from gossamer.core.kernels import calls
 from gossamer.core.quantization import deployed
+from gossamer.core.quantization._tracing.candidates import find_candidates
 from gossamer.core.quantization._tracing.stored import BY_ROW
 from gossamer.core.quantization.native import few_rows
-from gossamer.core.quantization.pretrained import _candidates, _rounding
+from gossamer.core.quantization.pretrained import _rounding
 
 KERNELS = {"cuda": "mosaic_gpu", "tpu": "tpu_custom_call"}
 
@@ -34,7 +35,7 @@ def stacked(params, x):
 
 def quantize(apply, shape, x):
     weight = np.random.default_rng(0).normal(size=shape).astype(np.float32)
-    layout = _candidates.find_candidates(apply, {"w": weight}, (x,))["w"].layout
+    layout = find_candidates(apply, {"w": weight}, (x,))["w"].layout
     stored = _rounding.round_weight(weight, None, None, layout, 4)
     return {"w": dataclasses.replace(stored, activation=BY_ROW)}
 

@@ -168,6 +168,23 @@ def test_images_and_convolutions(tmp_path):
     assert (tmp_path / "small.onnx").stat().st_size < path.stat().st_size / 3
 
 
+@pytest.mark.slow
+def test_a_graph_trains_on_and_goes_back_to_onnx(tmp_path):
+    path = onnx_models.write_perceptron(tmp_path / "model.onnx")
+    apply, params = gossamer.from_onnx(path)
+    rows = np.random.default_rng(0).normal(size=(3, 100, 64)).astype(np.float32)
+    small = gossamer.quantize_pretrained(apply, params, [*rows], activation_bits=32, mixed=False)
+    changed = jax.tree.map(lambda x: x[::-1] + 0.01, gossamer.trainable(small.params))
+    trained = gossamer.pack_model(small, changed)
+    trained.save_onnx("trained.onnx", path)
+    session = onnxruntime.InferenceSession("trained.onnx")
+    (found,) = session.run(None, {apply.inputs[0].name: rows[0]})
+    assert error(found, jax.jit(small.apply)(changed, rows[0])) < 1e-4
+    assert error(found, apply(params, rows[0])) > 0.5
+    with pytest.raises(ValueError, match="the original itself"):
+        trained.save_onnx(path, path)
+
+
 def test_a_bare_file_takes_arrays(tmp_path, capsys):
     path = onnx_models.write_perceptron(tmp_path / "model.onnx")
     rows = np.random.default_rng(0).normal(size=(400, 64))

@@ -8,10 +8,10 @@ from typing import Any
 import jax.numpy as jnp
 
 from ...trees import named_leaves
-from .._tracing import convolutions, weights
-from .._tracing.layouts import Layout
-from .._tracing.products import Use
-from .._tracing.reader import Program
+from . import convolutions, weights
+from .layouts import Layout
+from .products import Use
+from .reader import Program
 
 Batch = tuple[Any, ...]  # the inputs of a function
 
@@ -51,28 +51,30 @@ class Candidate:
 def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:
     """The matrices and tables of a function, by name, in the order of their first use."""
     leaves = dict(named_leaves(params))
-    large = [
-        name
-        for name, x in leaves.items()
-        if jnp.ndim(x) > 1 and x.size >= _MIN_ELEMENTS and jnp.issubdtype(x.dtype, jnp.floating)
-    ]
+    large = [name for name, x in leaves.items() if is_large(x)]
     uses_by_name = Program.of(apply, params, batch).survey([*leaves.values()], batch, large)
-    candidates = {}
-    for name, uses in uses_by_name.items():
-        shape = leaves[name].shape
-        if (layout := weights.layout_of(shape, uses)) is None:
-            continue
-        # A weight has one set of codes, so all its products must take it the same way round.
-        if not all(use.rows and layout.find(use.view, use.axes) for use in uses if use.axes):
-            continue
-        is_multiplied = any(use.axes for use in uses)
-        if is_multiplied or shape[-2] >= _MIN_TABLE_ROWS:
-            has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
-            is_layered = has_layers_first and weights.is_layered(layout, uses)
-            candidates[name] = Candidate(
-                layout, is_multiplied, is_layered, _find_method(layout, uses)
-            )
-    return candidates
+    judged = {name: judge(leaves[name].shape, uses) for name, uses in uses_by_name.items()}
+    return {name: candidate for name, candidate in judged.items() if candidate}
+
+
+def is_large(x: Any) -> bool:
+    """Whether a parameter is a matrix of floats that is worth quantizing."""
+    return jnp.ndim(x) > 1 and x.size >= _MIN_ELEMENTS and jnp.issubdtype(x.dtype, jnp.floating)
+
+
+def judge(shape: Sequence[int], uses: Sequence[Use]) -> Candidate | None:
+    """A large parameter as a candidate; None if its uses keep it in float."""
+    if (layout := weights.layout_of(shape, uses)) is None:
+        return None
+    # A weight has one set of codes, so all its products must take it the same way round.
+    if not all(use.rows and layout.find(use.view, use.axes) for use in uses if use.axes):
+        return None
+    is_multiplied = any(use.axes for use in uses)
+    if not is_multiplied and shape[-2] < _MIN_TABLE_ROWS:
+        return None
+    has_layers_first = layout.axes.stack[:1] == (0,) and layout.shape[0] == shape[0]
+    is_layered = has_layers_first and weights.is_layered(layout, uses)
+    return Candidate(layout, is_multiplied, is_layered, _find_method(layout, uses))
 
 
 def _find_method(layout: Layout, uses: Sequence[Use]) -> str:

@@ -1,0 +1,79 @@
+"""The basis in which weights with steps are rounded; see `stored` for its equations."""
+
+import dataclasses
+import functools
+import math
+from typing import NamedTuple, cast
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .._stepped import Stepped
+from ..native.packed_codes import GROUP, PackedCodes
+from ..tensor import Quantized, dequantize
+from . import convolutions
+from .layouts import Layout
+from .stored import Stored, from_code_basis, to_code_basis, with_gradients_of
+
+_MAX_ROTATION = 128  # inputs; chosen by the divergence of SmolLM2-135M on development text
+
+
+class Blocks(NamedTuple):
+    """How the inputs of a weight are cut for rotating."""
+
+    padding: int  # zeros after the inputs, which fill the last group
+    taps: int  # equal parts of the inputs that must be smoothed and rotated alike
+    rotation: int  # inputs of one Hadamard transform
+
+
+def cut_inputs(layout: Layout, convolution: str) -> Blocks:
+    """The blocks of a weight that convolutions take by a method, or that has other products."""
+    inputs = layout.matrices[-2]
+    padding = -inputs % GROUP
+    # A pixel can be rounded once only if all taps smooth and rotate its channels alike.
+    is_by_pixel = convolution == convolutions.PIXELS
+    taps = inputs // convolutions.count_channels(layout) if is_by_pixel else 1
+    return Blocks(padding, taps, math.gcd((inputs + padding) // taps, _MAX_ROTATION))
+
+
+def draw_signs(number: int) -> np.ndarray:
+    """Fixed random signs, which keep a Hadamard transform from gathering a mean in one element."""
+    return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), number)
+
+
+@functools.partial(jax.jit, static_argnames=("quantizer", "layout", "convolution"))
+def round_rotated(
+    parameter: jax.Array, quantizer: Stepped, layout: Layout, convolution: str
+) -> Stored:
+    """A weight for training: its nearest codes after a rotation, with steps that follow it."""
+    *stack, inputs, _ = layout.matrices
+    padding, taps, rotation = cut_inputs(layout, convolution)
+    signs = np.tile(draw_signs((inputs + padding) // taps), taps)
+    smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
+    matrices = layout.arrange(parameter).astype(jnp.float32)
+    matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
+
+    rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)
+    codes, steps, scale = quantizer.split_weight(rotated)
+    unpacked = Quantized(codes, scale, quantizer.bits, quantizer.max_abs_code)
+    stored = Stored(
+        unpacked,
+        parameter.shape,
+        parameter.dtype,
+        layout,
+        smoothing=smoothing,
+        rotation=rotation,
+        convolution=convolution,
+    )
+    return pack_for_training(stored, steps, matrices)
+
+
+def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Array) -> Stored:
+    """Packs the codes of a weight with their steps; gradients go straight to `matrices`."""
+    codes = stored.codes
+    values = codes.codes if steps is None else codes.codes * jnp.repeat(steps, GROUP, axis=-2)
+    numbers = from_code_basis(dequantize(codes.replace(values)), stored.smoothing, stored.rotation)
+    bits = 4 if codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8) else 8
+    packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, bits, steps)))
+    return dataclasses.replace(stored, codes=packed, numbers=with_gradients_of(numbers, matrices))

@@ -1,0 +1,206 @@
+"""Weights in training: floats, with all that it takes to round them to `Stored` weights.
+
+A `Trainable` stands in a tree where a float parameter stood. Its leaves are floats that any
+optimizer may change. Its static part is one of two ways to round them:
+
+    Recipe    by a quantizer of a policy, whose scales follow the weight or are learned
+    Grid      to the levels of a weight that was rounded already, so that it starts at those codes
+"""
+
+import dataclasses
+import functools
+import hashlib
+import sys
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from .._stepped import Stepped
+from ..native.packed_codes import GROUP, PackedCodes
+from ..quantizer import Params, Quantizer, round_clip
+from ..tensor import Quantized, dequantize
+from . import convolutions, rotation, sharding, weights
+from .layouts import Layout
+from .stored import Stored, attach_clips, from_code_basis, input_clips, to_code_basis
+
+_ARRAYS = "weight", "weight_clips", "input_clips"
+
+
+@dataclasses.dataclass(frozen=True)
+class Recipe:
+    """How a policy rounds one weight and its inputs."""
+
+    quantizer: Quantizer
+    layout: Layout
+    packs: bool  # whether its products take packed codes
+    convolution: str  # see `Stored`, as for the next two
+    activation: Quantizer | None
+    site: str
+
+    def round(self, weight: jax.Array, clips: Params) -> Stored:
+        """The codes, with gradients for the weight and its clips."""
+        if isinstance(self.quantizer, Stepped):
+            options = {"layout": self.layout, "convolution": self.convolution}
+            rounder = functools.partial(rotation.round_rotated, quantizer=self.quantizer, **options)
+            stored = sharding.like_weight(rounder, weight)
+        else:
+            stored = weights.round_weight(weight, clips, self.quantizer, self.layout, self.packs)
+        return dataclasses.replace(stored, activation=self.activation, site=self.site)
+
+
+class Grid:
+    """The levels of a rounded weight.
+
+    Its arrays are a thirty-second of the weight. They are static, so that no weight decay moves
+    them, and two grids are equal if their contents are.
+    """
+
+    def __init__(self, stored: Stored, padding_rows: jax.Array):
+        codes = stored.codes.codes
+        self._is_packed = isinstance(codes, PackedCodes)
+        steps = codes.unpack_steps() if isinstance(codes, PackedCodes) else None
+        without_codes = dataclasses.replace(stored, codes=stored.codes.replace(np.zeros(0)))  # pyright: ignore[reportArgumentType]
+        self._arrays = jax.device_get((without_codes, steps, padding_rows))
+        leaves, structure = jax.tree.flatten(self._arrays)
+        digest = hashlib.sha256(f"{structure} {self._is_packed}".encode())
+        for leaf in leaves:
+            digest.update(np.ascontiguousarray(leaf).tobytes())
+        self._digest = digest.hexdigest()
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Grid) and self._digest == other._digest
+
+    def __hash__(self) -> int:
+        return hash(self._digest)
+
+    def __repr__(self) -> str:
+        return f"Grid({self._digest[:12]})"
+
+    def round(self, weight: jax.Array, gains: Params) -> Stored:
+        """The nearest levels, stretched by `gains`, with gradients for both."""
+        # Behind the barrier, XLA does not expand constant steps while it compiles.
+        arrays = jax.lax.optimization_barrier(self._arrays)
+        rounder = functools.partial(_round_to_grid, packs=self._is_packed)
+        return sharding.like_weight(rounder, weight, gains, *arrays)
+
+
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
+class Trainable:
+    """A weight that is rounded in each forward pass."""
+
+    weight: jax.Array
+    """Floats, in the shape of the original parameter."""
+    weight_clips: Params
+    """What the weight's rounding learns: the clips of a `Recipe`, or the gains of a `Grid`."""
+    input_clips: Params
+    """The learned clips of the activations that multiply it."""
+    rounding: Recipe | Grid = dataclasses.field(metadata={"static": True}, repr=False)
+
+    @property
+    def shape(self) -> tuple[int, ...]:
+        """The shape of the original parameter."""
+        return self.weight.shape
+
+    def round(self) -> Stored:
+        """The deployed codes, through which gradients reach all arrays."""
+        return attach_clips(self.rounding.round(self.weight, self.weight_clips), self.input_clips)
+
+
+def is_trainable(node: Any) -> bool:
+    """Whether a node of a tree is a `Trainable`, for ``is_leaf``."""
+    return isinstance(node, Trainable)
+
+
+def of_stored(stored: Stored, name: str) -> Trainable:
+    """A weight that rounds to exactly these codes, each from the middle of its level."""
+    codes, layout = stored.codes, stored.layout
+    has_steps = isinstance(codes.codes, PackedCodes) and codes.codes.steps is not None
+    if layout is None or (codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps):
+        raise ValueError(
+            f"{name} has codes with a zero point or of an early format, which cannot be trained "
+            "on; quantize its float weights again."
+        )
+    weight, padding_rows = _dequantize(stored)
+    grid = Grid(stored, padding_rows)
+    # Flat, so that no mask for weight decay takes them for matrices.
+    gains = {key: x.ravel() for key, x in no_gains(stored).items()}
+    return Trainable(weight, gains, input_clips(stored), grid)
+
+
+def no_gains(stored: Stored) -> Params:
+    """The gains that leave a weight as it is; see `apply_gains`."""
+    arrays = {"scale": stored.codes.scale, "smoothing": stored.smoothing}
+    return {name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items() if x is not None}
+
+
+def apply_gains(stored: Stored, gains: Params) -> Stored:
+    """Multiplies scales and smoothing factors by exp(gain), so that one learning rate suits all."""
+    codes, smoothing, numbers = stored.codes, stored.smoothing, stored.numbers
+    of_scales = jnp.exp(gains["scale"]).reshape(codes.scale.shape)
+    if numbers is not None:
+        numbers = dequantize(Quantized(numbers, of_scales))
+    if smoothing is not None:
+        of_inputs = jnp.exp(_tie_taps(gains["smoothing"].reshape(smoothing.shape), stored))
+        smoothing = smoothing * of_inputs
+        numbers = None if numbers is None else numbers * of_inputs[..., None]
+    codes = codes.replace(codes.codes, codes.scale * of_scales)
+    return dataclasses.replace(stored, codes=codes, smoothing=smoothing, numbers=numbers)
+
+
+def register_with_flax() -> None:
+    """Lets `flax.serialization` save and restore trainable weights, if the program uses flax."""
+    if serialization := sys.modules.get("flax.serialization"):
+
+        def take_apart(node: Trainable) -> dict[str, Any]:
+            return serialization.to_state_dict({name: getattr(node, name) for name in _ARRAYS})
+
+        def restore(node: Trainable, state: dict[str, Any]) -> Trainable:
+            arrays = {name: getattr(node, name) for name in _ARRAYS}
+            return dataclasses.replace(node, **serialization.from_state_dict(arrays, state))
+
+        serialization.register_serialization_state(Trainable, take_apart, restore, override=True)
+
+
+def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
+    """Gains ``[..., in]`` that are equal for all taps, where a pixel is rounded once for all."""
+    if stored.convolution != convolutions.PIXELS or stored.layout is None:
+        return gains
+    by_tap = gains.reshape(*gains.shape[:-1], -1, convolutions.count_channels(stored.layout))
+    return jnp.broadcast_to(by_tap.mean(-2, keepdims=True), by_tap.shape).reshape(gains.shape)
+
+
+@jax.jit
+def _dequantize(stored: Stored) -> tuple[jax.Array, jax.Array]:
+    """The parameter in float32, and the rows of its matrices that only fill the last group."""
+    assert stored.layout is not None
+    matrices = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
+    own_rows, padding_rows = jnp.split(matrices, [stored.layout.matrices[-2]], axis=-2)
+    return stored.layout.restore(own_rows).reshape(stored.shape), padding_rows
+
+
+@functools.partial(jax.jit, static_argnames="packs")
+def _round_to_grid(
+    weight: jax.Array,
+    gains: Params,
+    start: Stored,
+    steps: jax.Array | None,
+    padding_rows: jax.Array,
+    packs: bool,
+) -> Stored:
+    assert start.layout is not None
+    matrices = jnp.concatenate([start.layout.arrange(weight), padding_rows], axis=-2)
+    units = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
+    spacings = dequantize(start.codes.replace(units))
+    magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)
+    low, high = -min(magnitude, half), min(magnitude, half - 1)
+
+    source = jax.lax.stop_gradient(matrices) if packs else matrices
+    evened = to_code_basis(source, start.smoothing, start.rotation)
+    codes = round_clip(evened, spacings, low, high, True, False)
+    stored = dataclasses.replace(start, codes=start.codes.replace(codes))
+    if packs:
+        stored = rotation.pack_for_training(stored, steps, matrices)
+    return apply_gains(stored, gains)

@@ -1,0 +1,125 @@
+"""Modules of linen train in few bits with their own loops, and deploy as they were trained."""
+
+import flax.linen as nn
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+from flax import serialization
+from flax.training.train_state import TrainState
+
+import gossamer
+from gossamer.core.quantization import CHANNEL, load, lsq, max_abs, pact_plus, sawb_plus
+
+KEY = jax.random.key(0)
+IMAGES = np.random.default_rng(0).normal(size=(16, 4, 4, 3)).astype(np.float32)
+LABELS = np.arange(16) % 4
+POLICIES = {
+    "ready": None,
+    "two bits": gossamer.low_bits(2, 3),
+    "learned clips": gossamer.Policy(((".*/kernel", lsq(4, CHANNEL)),), ((".*", pact_plus(4)),)),
+    "rows": gossamer.Policy(
+        ((".*/kernel", sawb_plus(4, CHANNEL)),), ((".*", max_abs(8, CHANNEL)),)
+    ),
+}
+
+
+class Net(nn.Module):
+    def setup(self):
+        self.first, self.second = nn.Conv(64, (3, 3)), nn.Conv(64, (3, 3))
+        self.norm, self.dropout, self.head = nn.BatchNorm(), nn.Dropout(0.1), nn.Dense(32)
+
+    def embed(self, x, train=False):
+        x = nn.relu(self.norm(self.first(x), use_running_average=not train))
+        return nn.relu(self.second(x)).mean((1, 2))
+
+    def __call__(self, x, train=False):
+        return self.head(self.dropout(self.embed(x, train), deterministic=not train))
+
+
+@jax.jit
+def step(state, statistics, key):
+    def loss(params):
+        variables = {"params": params, "batch_stats": statistics}
+        logits, changed = state.apply_fn(
+            variables, IMAGES, train=True, mutable=["batch_stats"], rngs={"dropout": key}
+        )
+        return optax.softmax_cross_entropy_with_integer_labels(logits, LABELS).mean(), changed
+
+    (value, changed), gradients = jax.value_and_grad(loss, has_aux=True)(state.params)
+    return state.apply_gradients(grads=gradients), changed["batch_stats"], value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", POLICIES)
+def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy, tmp_path):
+    model = gossamer.quantize(Net(), POLICIES[policy])
+    first = jax.jit(model.init)(KEY, IMAGES)
+    state = TrainState.create(apply_fn=model.apply, params=first["params"], tx=optax.adamw(3e-3))
+    statistics, losses = first["batch_stats"], []
+    for key in jax.random.split(KEY, 40):
+        state, statistics, loss = step(state, statistics, key)
+        losses.append(float(loss))
+    assert losses[-1] < losses[0] / 3
+    trained = {"params": state.params, "batch_stats": statistics}
+    # All arrays have moved, the clips among them.
+    assert all(jax.tree.leaves(jax.tree.map(lambda a, b: (a != b).any(), first, trained)))
+    restored = serialization.from_bytes(first, serialization.to_bytes(trained))
+
+    gossamer.pack_model(model, restored).save(path := tmp_path / "net.safetensors")
+    small = gossamer.load_pretrained(path, Net())
+    program = jax.jit(small.apply).lower(small.params, IMAGES)
+    assert "gossamer_convolution" in program.as_text()
+    outputs = program.compile()(small.params, IMAGES)
+    # The last bit of SAWB's scales depends on how the compiler fuses their sums.
+    tolerance = 1e-4 if policy == "rows" else 0
+    np.testing.assert_allclose(outputs, jax.jit(model.apply)(trained, IMAGES), 0, tolerance)
+
+    any_batch = jax.ShapeDtypeStruct(jax.export.symbolic_shape("batch, 4, 4, 3"), "float32")
+    exported = jax.export.export(jax.jit(lambda x: small.apply(small.params, x)))(any_batch)
+    without_kernels = jax.export.deserialize(exported.serialize()).call(IMAGES[:5])
+    # Sums in another order may move an activation to the next level.
+    np.testing.assert_allclose(without_kernels, outputs[:5], atol=0.03 * np.abs(outputs).max())
+
+
+@pytest.mark.slow
+def test_other_methods_flags_and_float_variables():
+    floats = jax.jit(Net().init)(KEY, IMAGES)
+    model = gossamer.quantize(Net(), gossamer.low_bits(4, 8, keep=".*/head/kernel"))
+    with pytest.raises(ValueError, match="from_float"):
+        model.apply(floats, IMAGES)
+    variables = model.from_float(floats, IMAGES)
+    assert isinstance(variables["params"]["head"]["kernel"], jax.Array)
+    exact = Net().apply(floats, IMAGES, False, method="embed")
+    rounded = jax.jit(lambda v: model.apply(v, IMAGES, False, method=model.embed))(variables)
+    assert 1e-3 < np.linalg.norm(rounded - exact) / np.linalg.norm(exact) < 0.15
+
+
+@pytest.mark.slow
+def test_a_function_takes_keywords_and_its_file_has_the_one_loader(tmp_path):
+    variables = jax.jit(Net().init)(KEY, IMAGES)
+    network = gossamer.quantize(Net().apply, POLICIES["learned clips"])
+    clips = jax.jit(network.init)(variables, IMAGES)
+
+    def train(variables):
+        options = {"mutable": ["batch_stats"], "rngs": {"dropout": KEY}}
+        return network.apply(variables, clips, IMAGES, True, **options)
+
+    assert jax.jit(train)(variables)[1]["batch_stats"]["norm"]["mean"].any()
+    packed, path = jax.jit(network.deploy)(variables, clips, IMAGES), tmp_path / "net.safetensors"
+    gossamer.core.quantization.save(path, packed, clips)
+    small = gossamer.load_pretrained(path, Net().apply)
+    expected = jax.jit(network.apply)(*load(path, variables), IMAGES)
+    np.testing.assert_array_equal(jax.jit(small.apply)(small.params, IMAGES), expected)
+
+
+def test_what_would_stay_in_float_is_refused():
+    with pytest.raises(ValueError, match="1,024 elements"):
+        gossamer.quantize(nn.Dense(4)).init(KEY, jnp.ones((2, 8)))
+    with pytest.raises(AttributeError, match="`bind`"):
+        gossamer.quantize(Net()).bind({})
+    with pytest.raises(ValueError, match="no quantized weight"):
+        gossamer.pack_model(Net(), {"params": {"kernel": jnp.ones((2, 2))}})
+    with pytest.raises(ValueError, match="`weight_bits` must be 2 to 4, got 8"):
+        gossamer.low_bits(8)

@@ -1,0 +1,109 @@
+"""A quantized module of nnx is called, trained and changed in place as the float one is."""
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+from flax import nnx
+
+import gossamer
+from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
+
+TOKENS = np.random.default_rng(0).integers(128, size=(4, 9))
+LEARNED = gossamer.Policy(((".*/kernel", sawb_plus(4, CHANNEL)),), ((".*", pact_plus(4)),))
+
+
+class Model(nnx.Module):
+    def __init__(self, seed=0):
+        rngs = nnx.Rngs(seed)
+        self.embed, self.norm = nnx.Embed(128, 64, rngs=rngs), nnx.BatchNorm(64, rngs=rngs)
+        self.attention = nnx.MultiHeadAttention(2, 64, decode=False, rngs=rngs)
+        self.dropout = nnx.Dropout(0.1, rngs=rngs)
+        self.layers = nnx.List([nnx.Linear(64, 64, rngs=rngs)])
+
+    def encode(self, tokens, *, rngs=None, keeps=False):
+        x = self.norm(self.embed(tokens))
+        x = x + self.attention(x, mask=nnx.make_causal_mask(tokens))
+        if keeps:
+            self.attended = nnx.Intermediate(x)
+        return self.layers[0](self.dropout(x, rngs=rngs))
+
+    def __call__(self, tokens):
+        return self.embed.attend(self.encode(tokens))
+
+
+@nnx.jit
+def step(model, optimizer):
+    def loss(model):
+        logits = model(TOKENS[:, :-1])
+        return optax.softmax_cross_entropy_with_integer_labels(logits, TOKENS[:, 1:]).mean()
+
+    value, gradients = nnx.value_and_grad(loss)(model)
+    optimizer.update(model, gradients)
+    return value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", [None, LEARNED], ids=["ready", "learned clips"])
+def test_an_unchanged_loop_trains_and_the_file_gives_the_trained_outputs(policy, tmp_path):
+    original = Model()
+    model = gossamer.quantize(original, policy).init(TOKENS)
+    assert isinstance(model, Model)
+    optimizer = nnx.Optimizer(model, optax.adamw(1e-2), wrt=nnx.Param)
+    losses = [float(step(model, optimizer)) for _ in range(30)]
+    assert losses[-1] < losses[0] / 5
+    assert model.norm.mean[...].any()
+    assert not original.norm.mean[...].any()
+
+    model.eval()
+    gossamer.pack_model(model).save(path := tmp_path / "model.safetensors")
+    loaded = gossamer.load_pretrained(path, nnx.eval_shape(lambda: Model(1))).module
+    loaded.eval()
+    assert "gossamer_attention" in jax.jit(lambda: loaded(TOKENS)).lower().as_text()
+    run = nnx.jit(lambda model: model(TOKENS))
+    # The last bit of SAWB's scales depends on how the compiler fuses their sums.
+    np.testing.assert_allclose(run(loaded), run(model), 0, 1e-4 if policy else 0)
+
+
+@pytest.mark.slow
+def test_methods_and_submodules_change_what_the_float_ones_change():
+    models = Model(), gossamer.quantize(Model(), gossamer.low_bits(4, 8)).init(TOKENS)
+    found = []
+    for model in models:
+        rngs = nnx.Rngs(dropout=1)
+
+        @nnx.jit
+        def run(model, rngs):
+            first, second = (model.encode(TOKENS, rngs=rngs, keeps=True) for _ in range(2))
+            return first, second, model.embed(TOKENS)
+
+        outputs = run(model, rngs)
+        model.attention.init_cache((4, 9, 64))
+        assert model.attention.cached_key.shape == (4, 9, 2, 32)
+        assert rngs.dropout.count[...] == 2
+        found.append([*outputs, model.norm.var[...], model.attended[...]])
+    for exact, rounded in zip(*found, strict=True):
+        assert 0 < np.linalg.norm(rounded - exact) < 0.2 * np.linalg.norm(exact)
+
+
+@pytest.mark.slow
+def test_a_rounded_module_trains_on_from_its_codes():
+    model = Model()
+    model.eval()
+    options = {"activation_bits": 4, "mixed": False, "show_progress": False}
+    small = gossamer.quantize_pretrained(model, None, [TOKENS, TOKENS[::-1]], **options)
+    model, run = gossamer.trainable(small.module), nnx.jit(lambda model: model(TOKENS))
+    np.testing.assert_array_equal(run(model), run(small.module))
+    optimizer = nnx.Optimizer(model, optax.adamw(1e-2), wrt=nnx.Param)
+    losses = [float(step(model, optimizer)) for _ in range(20)]
+    assert losses[-1] < losses[0] / 3
+    np.testing.assert_array_equal(run(gossamer.pack_model(model).module), run(model))
+
+
+def test_a_module_needs_its_init():
+    quantizer = gossamer.quantize(nnx.Linear(32, 32, rngs=nnx.Rngs(0)))
+    with pytest.raises(TypeError, match=r"init\(x\)"):
+        quantizer(jnp.ones(32))
+    with pytest.raises(ValueError, match="quantized already"):
+        gossamer.quantize(quantizer.init(jnp.ones(32))).init(jnp.ones(32))
