@@ -14,10 +14,10 @@ from ...language.config import MINILM
 from .._links import jax_model, task
 from . import hub_resnets
 
-Batch = dict[str, np.ndarray]  # "targets" are one-hot, or zero where there is no example
+Batch = dict[str, Any]  # "targets" are one-hot, or zero where there is no example
 
-_SIDE = 64  # pixels, to which images are resized
-_IMAGES = 32  # of a batch
+_SIDE = 96  # pixels, to which images are resized; XLA is slow where a kernel exceeds its image
+_IMAGES = 16  # of a batch
 _TESTED_IMAGES = 2000
 
 

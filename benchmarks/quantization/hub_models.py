@@ -29,8 +29,9 @@ import numpy as np
 from gossamer.benchmarks._harness import hub_tasks, onnx_peers, plain_errors
 from gossamer.benchmarks._harness.results import Results
 from gossamer.benchmarks._harness.turns import alternate
+from gossamer.core.quantization.files import onnx_file
 from gossamer.core.quantization.pretrained import _divergence
-from gossamer.core.quantization.standalone import _onnx_writer, _samples, _sources
+from gossamer.core.quantization.standalone import _samples, _sources
 from gossamer.core.quantization.standalone._texts import TextReader
 from gossamer.core.quantization.standalone.model import StandaloneModel, load_pretrained
 
@@ -184,7 +185,7 @@ class Trial:
 
     def _write_ours(self, path: Path, *, nbits: bool = False) -> None:
         """What the command writes for an output that ends in .onnx."""
-        _onnx_writer.write(path, self._source.path, self._ours.params, nbits=nbits)
+        onnx_file.write(path, self._source.path, self._ours.params, nbits=nbits)
 
     def _write(self, name: str, writer: Callable[[Path], None]) -> Path:
         if not (path := self.folder / f"{name}.onnx").exists():

@@ -25,7 +25,7 @@ from gossamer.benchmarks._harness import low_bit_tasks, peers, plain_errors
 from gossamer.benchmarks._harness.low_bit_tasks import Batch, Task
 from gossamer.benchmarks._harness.results import NotMeasuredError, Results
 
-Apply = Callable[[Any, Batch], jax.Array]
+Apply = Callable[[Any, Batch], Any]  # gives logits
 Start = Callable[[Task, Any], tuple[Apply, Any]]  # from float variables to a contender's own
 
 CALIBRATION_BATCHES = 12
@@ -103,7 +103,7 @@ def measure_accuracy(task: Task, apply: Apply, variables: Any) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Training in few bits, beside rounding and qwix.")
     parser.add_argument("data", type=Path, help="a table of labeled texts, or a folder of images")
-    parser.add_argument("--steps", type=int, default=100, help="after twice as many in float")
+    parser.add_argument("--steps", type=int, default=50, help="after twice as many in float")
     parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=[*CONTENDERS])
     parser.add_argument("--results", type=Path, default=Path("runs/low_bit_training.json"))
     parser.add_argument("--stored", action="store_true", help="measure nothing, show the results")

@@ -6,7 +6,8 @@
 
 Our Parakeet searches greedily as `4`, `8`, `32` (its bits) and `4-activations`, and with a beam of
 16 as `beam`, `fusion` and `ratio` (n-grams of `--text-of`, without and with the source model) and
-`lstm` (`--lstm`, by density ratio).  `_harness/parakeet_peers.py` says how to get the peers
+`lstm` (`--lstm`, by density ratio). `ratio-4` is `ratio` with activations in 4 bits.
+`_harness/parakeet_peers.py` says how to get the peers
 `transformers`, `onnx` and `ggml`.  Any other name is a model for `speech.load`; Whisper is told the
 language.  Texts are compared after Whisper's normalizer.  Loading and compiling are not timed.
 """
@@ -74,6 +75,7 @@ def open_system(options: argparse.Namespace, system: str) -> Transcribe:
         "beam": (options.model, {"beam": 16}),
         "fusion": (options.model, {"domain": options.text, "source_weight": 0.0, **SHALLOW}),
         "ratio": (options.model, {"domain": options.text}),
+        "ratio-4": (options.model, {"domain": options.text, "activation_bits": 4}),
         "lstm": (options.model, {"beam": 16, "language_model": options.lstm}),
     }
     model, settings = ours.get(system, (system, {}))

@@ -244,7 +244,7 @@ def _convolve_jvp(plan: _Plan, primals: Any, tangents: Any) -> tuple[jax.Array, 
     ) -> jax.Array:
         if numbers is None:
             unrotated = rotate(dequantize(codes).T, plan.rotation).T
-            numbers = unrotated * jnp.resize(smoothing, len(unrotated))[:, None]
+            numbers = unrotated * jnp.resize(smoothing, (len(unrotated),))[:, None]
         return _convolve_floats(plan, dequantize(inputs), numbers)
 
     return _convolve(plan, *primals), jax.jvp(in_floats, primals, tangents)[1]

@@ -6,6 +6,7 @@ On request, attention is recognized and computed by a native kernel.
 """
 
 import collections
+import contextlib
 import dataclasses
 import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -151,7 +152,10 @@ class _Reader:
             return variable.val if isinstance(variable, Literal) else values[variable]
 
         for equation in program.eqns:
-            outputs = self._run(equation, [value(variable) for variable in equation.invars])
+            # Its context has the mesh of that moment, whose axes may have been made automatic.
+            is_plain = isinstance(equation, JaxprEqn)
+            with equation.ctx.manager if is_plain else contextlib.nullcontext():
+                outputs = self._run(equation, [value(variable) for variable in equation.invars])
             values |= zip(equation.outvars, outputs, strict=True)
         return [value(variable) for variable in program.outvars]
 
@@ -219,7 +223,9 @@ class _Reader:
         plain = [x if n == place else self._numbers(x) for n, x in enumerate(operands)]
         product = None
         if isinstance(weight, _Weight):
-            product = products.arrange(equation, plain, place, weight.name, weight.view)
+            # Only a watcher reads these rows, whose reshape explicit sharding might refuse.
+            whole = [x if n == place else sharding.replicate(x) for n, x in enumerate(plain)]
+            product = products.arrange(equation, whole, place, weight.name, weight.view)
         if product is None:
             return bind(equation, [*map(self._numbers, plain)])[0]
         self.notes = self.watch(product.use, self.notes)

@@ -33,6 +33,14 @@ def like_weight(function: Callable[..., Stored], parameter: Any, *others: Any) -
     return automatic(parameter, *others)
 
 
+def replicate(x: Any) -> Any:
+    """An array without the explicit sharding that it may have."""
+    sharding = jax.typeof(x).sharding
+    if not any(sharding.spec):
+        return x
+    return jax.sharding.reshard(x, NamedSharding(sharding.mesh, PartitionSpec()))
+
+
 def like_result(
     function: Callable[..., jax.Array], like: Any, view: View, *others: Any
 ) -> jax.Array:
@@ -41,6 +49,10 @@ def like_result(
     mesh = next((mesh for mesh in meshes if mesh.explicit_axes), None)
     if mesh is None:
         return function(view, *others)
+    if (current := jax.sharding.get_abstract_mesh()).are_all_axes_auto:
+        # The function has made the axes automatic here, as indexing does; its weight follows.
+        anywhere = NamedSharding(current, PartitionSpec())
+        return function(view, *jax.sharding.reshard(others, anywhere))
 
     def run(indices: list[jax.Array], *others: Any) -> jax.Array:
         picks = (

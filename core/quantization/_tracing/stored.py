@@ -69,7 +69,8 @@ class StoredWithClips(Stored):
 
 def attach_clips(stored: Stored, clips: Params) -> Stored:
     """A weight with the clips of its inputs, if there are any."""
-    return StoredWithClips(**vars(stored) | {"clips": clips}) if clips else stored
+    fields: dict[str, Any] = {**vars(stored), "clips": clips}
+    return StoredWithClips(**fields) if clips else stored
 
 
 def input_clips(stored: Stored) -> Params:

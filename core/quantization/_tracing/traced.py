@@ -12,7 +12,7 @@ from ..audit import site_of
 from ..granularity import CHANNEL
 from ..policy import Policy, is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
-from . import activations, candidates, convolutions, weights
+from . import activations, candidates, convolutions, sharding, weights
 from .arguments import split_static
 from .layouts import Layout
 from .products import Use
@@ -59,16 +59,19 @@ class Traced:
     ):
         params, self._complete_params = split_static(params, is_weight)
         self._inputs, complete_inputs = split_static((inputs, dict(keywords)))
+        completions: list[Callable[[Any], Any]] = []
 
         def of_arrays(params: Any, *arrays: Any) -> Any:
             inputs, keywords = complete_inputs(arrays)
             outputs = function(self._complete_params(params), *inputs, **keywords)
-            outputs, self._complete_outputs = split_static(outputs)
+            outputs, complete_outputs = split_static(outputs)
+            completions.append(complete_outputs)
             return outputs
 
         leaves, self._tree = jax.tree.flatten(params, is_weight)
         leaves = [*map(as_stored, leaves)]
         self._program = Program.of(of_arrays, self._tree.unflatten(leaves), self._inputs)
+        (self._complete_outputs,) = completions
         self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
         wanted = weight_paths(policy, dict.fromkeys(self._leaves, 0))
@@ -99,7 +102,8 @@ class Traced:
         clips = {}
         for name, recipe in self._recipes.items():
             with _named(name):
-                matrices = weights.matrices_of(self._leaves[name], recipe.layout, recipe.quantizer)
+                whole = sharding.replicate(self._leaves[name])
+                matrices = weights.matrices_of(whole, recipe.layout, recipe.quantizer)
                 if of_weight := recipe.quantizer.init(matrices):
                     clips[name] = of_weight
         rounded = functools.cache(lambda: [*self._rounded(clips).values()])
@@ -183,7 +187,7 @@ class Traced:
         return Recipe(adapted, layout, packs, "", site.quantizer, site.name)
 
     def _replace(self, replaced: Mapping[str, Any]) -> Any:
-        return self._complete_params(self._tree.unflatten((self._leaves | replaced).values()))
+        return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))
 
     def _rounded(self, clips: Clips) -> dict[str, Any]:
         return self._leaves | {name: self._round(name, clips) for name in self._recipes}

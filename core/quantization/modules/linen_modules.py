@@ -1,11 +1,14 @@
 """A module of flax linen with the `init` and `apply` of a quantized model."""
 
 import dataclasses
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from .._tracing.traced import Traced, has_weights
 from ..policy import Policy
+
+_OPTIONS_OF_INIT = "method", "mutable", "capture_intermediates"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -19,22 +22,32 @@ class QuantizedLinen:
     def init(self, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
         """As the module's `init`. Learned clips get their first values from these inputs."""
         variables = self.module.init(rngs, *inputs, **keywords)
-        keywords.pop("mutable", None)
-        return self.from_float(variables, *inputs, rngs=rngs, **keywords)
+        core = sys.modules["flax.core"]
+        method = keywords.get("method") or "__call__"
+        rngs = rngs if isinstance(rngs, Mapping) else {"params": rngs}
+
+        def run(scope: Any, *inputs: Any, **keywords: Any) -> Any:
+            bound = self.module.clone(parent=scope, _deep_clone=True)
+            if isinstance(method, str):
+                return getattr(bound, method)(*inputs, **keywords)
+            return getattr(method, "__func__", method)(bound, *inputs, **keywords)
+
+        # `init` once more, with these parameters. `apply` would differ: it fills caches, and
+        # averages batch statistics over axes that only the training step has.
+        again = core.apply(run, core.DenyList("params"), flags={"initializing": True})
+        own = {name: x for name, x in keywords.items() if name not in _OPTIONS_OF_INIT}
+        return self._convert(again, variables, inputs, own | {"rngs": rngs})
 
     def from_float(self, variables: Mapping[str, Any], *inputs: Any, **keywords: Any) -> Any:
         """The variables of the float module as those of this one; takes what `apply` takes."""
-        others = {name: x for name, x in variables.items() if name != "params"}
         if has_weights(variables):
             raise ValueError("`variables` are quantized already; give them to `apply`.")
 
         def apply(trained: Mapping[str, Any], *inputs: Any, **keywords: Any) -> Any:
-            return self.module.apply(others | dict(trained), *inputs, **keywords)
+            return self.module.apply({**variables, **trained}, *inputs, **keywords)
 
-        keywords = {"mutable": [*others]} | keywords
-        trained = {"params": variables["params"]}
-        traced = Traced(apply, trained, inputs, keywords, self.policy, self.sites)
-        return type(variables)(others | traced.make_trainable())  # pyright: ignore[reportCallIssue]
+        others = [name for name in variables if name != "params"]
+        return self._convert(apply, variables, inputs, {"mutable": others} | keywords)
 
     def apply(self, variables: Mapping[str, Any], *inputs: Any, **keywords: Any) -> Any:
         """As the module's `apply`, with integer products."""
@@ -54,3 +67,11 @@ class QuantizedLinen:
         if name.startswith("_") or name in ("module", "bind", "init_with_output", "lazy_init"):
             raise AttributeError(f"a quantized module has no `{name}`; use `init` and `apply`.")
         return getattr(self.module, name)
+
+    def _convert(
+        self, function: Callable[..., Any], variables: Any, inputs: Any, keywords: Any
+    ) -> Any:
+        """The variables with trainable weights, for how a function uses their "params"."""
+        trained = {"params": variables["params"]}
+        traced = Traced(function, trained, inputs, keywords, self.policy, self.sites)
+        return type(variables)({**variables, **traced.make_trainable()})

@@ -66,7 +66,7 @@ def _run(method: Callable[..., Any], module: Any, inputs: Any, keywords: Any) ->
         return method(module, *inputs, **keywords)
     # Arguments may have variables too, as `nnx.Rngs` has.
     arguments, structure = jax.tree.flatten((inputs, keywords), _has_variables)
-    nodes = [module, *filter(_has_variables, arguments)]
+    nodes: Any = [module, *filter(_has_variables, arguments)]
 
     def call(weights: Mapping[str, Any]) -> tuple[Any, dict[str, Any], bool]:
         copies = nnx.clone(nodes)

@@ -90,9 +90,9 @@ class PretrainedNetwork:
 
     def save_onnx(self, path: str | os.PathLike[str], original: str | os.PathLike[str]) -> None:
         """Atomically writes the codes of a network of `from_onnx(original)` for ONNX Runtime."""
-        from ..standalone import _onnx_writer
+        from ..files import onnx_file  # which needs the reader of graphs
 
-        _onnx_writer.write(Path(path), Path(original), self.params)
+        onnx_file.write(Path(path), Path(original), self.params)
 
 
 def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> Callable[..., Any]:

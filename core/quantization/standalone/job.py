@@ -12,10 +12,11 @@ import numpy as np
 from ...files import whole_file
 from ...guards import outside
 from ...models.onnx_files import OWN_GRAPHS
+from ..files import onnx_file
 from ..pretrained import _divergence
 from ..pretrained.network import deployed
 from ..pretrained.post_training import quantize_pretrained, split_batches
-from . import _onnx_writer, _samples, _sources
+from . import _samples, _sources
 from ._sources import Source
 from ._texts import Batch
 from .model import StandaloneModel
@@ -62,7 +63,7 @@ def quantize_model(
     held_out = [batch for (batch,) in split_batches(batches)[1]]
 
     if output.suffix.lower() == ".onnx":
-        _onnx_writer.write(output, source.path, small.params, nbits=nbits)
+        onnx_file.write(output, source.path, small.params, nbits=nbits)
         where = "ONNX Runtime"
         exact, rounded = _in_onnx_runtime(source.path, source), _in_onnx_runtime(output, source)
         divergence = np.mean([_compare(exact(x), rounded(x), logits) for x in held_out])

@@ -114,6 +114,14 @@ def test_a_function_takes_keywords_and_its_file_has_the_one_loader(tmp_path):
     np.testing.assert_array_equal(jax.jit(small.apply)(small.params, IMAGES), expected)
 
 
+def test_init_needs_no_axis_of_the_step_and_fills_no_cache():
+    norm = nn.BatchNorm(use_running_average=False, axis_name="devices")
+    model = gossamer.quantize(nn.Sequential([nn.MultiHeadAttention(2, decode=True), norm]))
+    variables = jax.eval_shape(model.init, KEY, jnp.ones((2, 5, 32)))
+    assert variables.keys() == {"params", "batch_stats", "cache"}
+    assert variables["params"]["layers_0"]["query"]["kernel"].weight.shape == (32, 2, 16)
+
+
 def test_what_would_stay_in_float_is_refused():
     with pytest.raises(ValueError, match="1,024 elements"):
         gossamer.quantize(nn.Dense(4)).init(KEY, jnp.ones((2, 8)))

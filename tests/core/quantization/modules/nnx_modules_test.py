@@ -107,3 +107,30 @@ def test_a_module_needs_its_init():
         quantizer(jnp.ones(32))
     with pytest.raises(ValueError, match="quantized already"):
         gossamer.quantize(quantizer.init(jnp.ones(32))).init(jnp.ones(32))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", [None, LEARNED], ids=["ready", "learned clips"])
+def test_explicit_shardings_of_weights_and_activations_change_nothing(policy):
+    class Sharded(nnx.Module):
+        def __init__(self, place):
+            table, kernel = np.random.default_rng(0).normal(size=(2, 128, 64)).astype(np.float32)
+            self.table = nnx.Param(place(table, "model", None))
+            self.kernel = nnx.Param(place(kernel.reshape(16, 4, 128), None, "model", "data"))
+
+        def __call__(self, tokens, spec):
+            rows = self.table[...].at[tokens].get(out_sharding=spec).reshape(*tokens.shape, 16, 4)
+            rows = jax.sharding.reshard(rows, jax.P("data", None, None, "model")) if spec else rows
+            return jnp.einsum("btsh,sho->bto", rows, self.kernel[...], out_sharding=spec)
+
+    def differentiate(place, spec):
+        model = nnx.Dict(layer=Sharded(place))
+        model = gossamer.quantize(model, policy).init(method=lambda m: m.layer(TOKENS, spec))
+        gradient = nnx.jit(nnx.grad(lambda m: (m.layer(TOKENS, spec) ** 2).mean()))
+        return jax.device_get(jax.tree.leaves(gradient(model)))
+
+    expected = differentiate(lambda x, *axes: jnp.asarray(x), None)
+    with jax.set_mesh(jax.make_mesh((2, 2), ("data", "model"))):
+        found = differentiate(lambda x, *axes: jax.device_put(x, jax.P(*axes)), jax.P("data"))
+    for ours, theirs in zip(found, expected, strict=True):
+        assert np.linalg.norm(ours - theirs) < 1e-3 * np.linalg.norm(theirs)
