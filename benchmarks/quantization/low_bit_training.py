@@ -9,9 +9,7 @@ What the file of results has is not measured again. qwix takes part if it is ins
 """
 
 import argparse
-import contextlib
 import functools
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -67,8 +65,8 @@ CONTENDERS: dict[str, Start] = {"float": in_float, "4, 4: quantize_pretrained": 
 }
 
 
-def train(task: Task, apply: Apply, variables: Any, steps: range) -> tuple[Any, float]:
-    """The variables after some steps of AdamW, and the median seconds of a step."""
+def train(task: Task, apply: Apply, variables: Any, steps: range) -> Any:
+    """The variables after some steps of AdamW."""
     rate = optax.warmup_cosine_decay_schedule(0, task.learning_rate, len(steps) // 10, len(steps))
     optimizer = optax.chain(optax.clip_by_global_norm(1.0), optax.adamw(rate))
 
@@ -81,11 +79,10 @@ def train(task: Task, apply: Apply, variables: Any, steps: range) -> tuple[Any, 
         return optax.apply_updates(variables, updates), state
 
     variables = jax.tree.map(jax.numpy.array, variables)  # a copy, for the step to consume
-    state, times = optimizer.init(variables), [time.perf_counter()]
+    state = optimizer.init(variables)
     for number in steps:
         variables, state = jax.block_until_ready(step(variables, state, draw_batch(task, number)))
-        times.append(time.perf_counter())
-    return variables, float(np.median(np.diff(times)))
+    return variables
 
 
 def measure_accuracy(task: Task, apply: Apply, variables: Any) -> float:
@@ -116,23 +113,26 @@ def main() -> None:
     def fine_tune() -> tuple[Task, Any]:
         load = low_bit_tasks.load_images if options.data.is_dir() else low_bit_tasks.load_texts
         task = load(options.data)
-        return task, train(task, task.module.apply, task.variables, first_steps)[0]
+        return task, train(task, task.module.apply, task.variables, first_steps)
 
     def measure(start: Start) -> dict[str, float]:
         task, floats = fine_tune()
         apply, variables = start(task, floats)
         accuracy = functools.partial(measure_accuracy, task, jax.jit(apply))
-        trained, seconds = train(task, apply, variables, steps)
-        return {"rounded": accuracy(variables), "trained": accuracy(trained), "step": seconds}
+        trained = train(task, apply, variables, steps)
+        return {"rounded": accuracy(variables), "trained": accuracy(trained)}
 
-    print(
-        "| Bits of weights, activations | Rounded, % | Trained, % | A step, s |\n|---|---|---|---|"
-    )
+    print("| Bits of weights, activations | Rounded, % | Trained, % |\n|---|---|---|")
     for name in options.contenders:
-        with contextlib.suppress(NotMeasuredError):
-            key = f"{name}; {options.steps} steps"
+        key = f"{name}; {options.steps} steps"
+        try:
             x = results.look_up(key, functools.partial(measure, CONTENDERS[name]))
-            print(f"| {name} | {x['rounded']:.1f} | {x['trained']:.1f} | {x['step']:.2f} |")
+        except NotMeasuredError:
+            continue
+        except jax.errors.JaxRuntimeError as error:  # as for qwix's convolutions in int4 on a CPU
+            print(f"| {name} | does not run: {str(error).splitlines()[0]:.100} | |")
+            continue
+        print(f"| {name} | {x['rounded']:.1f} | {x['trained']:.1f} |")
 
 
 if __name__ == "__main__":

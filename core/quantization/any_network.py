@@ -28,7 +28,14 @@ LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # 
 
 
 class QuantizedNetwork(NamedTuple):
-    """What `quantize` makes of a function: pure functions, which pass on all further arguments."""
+    """What `quantize` makes of a function: pure functions, which pass on all further arguments.
+
+    Example:
+        >>> network = quantize(lambda params, x: x @ params["kernel"])
+        >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
+        >>> network.apply(params, network.init(params, x), x).shape
+        (2, 32)
+    """
 
     init: Callable[..., Clips]
     """``init(params, *inputs) -> clips`` of weights and activations, from a batch."""
