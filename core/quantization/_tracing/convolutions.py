@@ -44,7 +44,7 @@ _ROUNDING_COST = {PIXELS: 17, PATCHES: 21}  # for each input that is rounded
 _PRODUCT_COST = 0.53  # for each multiplication by a code of 8 bits; 4 bits take two thirds of it
 
 _STRIP = 32  # outputs that the native kernel computes together
-_MAX_INPUT_CODE = 127
+_MAX_INPUT_CODE = 127  # the native kernel reads inputs as bytes with a sign
 _MAX_NATIVE_AXES = 2  # spatial ones
 
 Places = tuple[Any, np.ndarray, np.ndarray]  # the matrix, rows and columns that a product uses
