@@ -2,9 +2,8 @@
 
     python examples/quantize_modules.py
 
-`gossamer.quantize` traces a function and quantizes the products of the weights that a policy names.
-Each network is trained in float to classify two spirals, calibrated on one batch, fine-tuned in 4
-bits, and deployed as packed codes.
+Each network learns to tell two spirals apart, in its library's usual loop. One line quantizes it,
+and one deploys it: to a file in the working folder, from which it is opened and scored.
 """
 
 import equinox
@@ -15,16 +14,15 @@ import jax.numpy as jnp
 import optax
 
 import gossamer
-from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
 
-SIZES = (2, 64, 64, 1)
-BITS = sawb_plus(4, CHANNEL)  # a scale for each output, wherever a weight has this axis
-ACTIVATIONS = ((".*", pact_plus(4)),)
+WIDTH, STEPS = 64, 300
+OPTIMIZER = optax.adam(optax.cosine_decay_schedule(1e-2, STEPS))
 
 
-def draw(key, number=512):
+@jax.jit(static_argnames="number")
+def draw(seed, number=512):
     """Points of two spirals [number, 2], and which one they are of [number]."""
-    keys = jax.random.split(key, 3)
+    keys = jax.random.split(jax.random.key(seed), 3)
     labels = jax.random.bernoulli(keys[0], shape=(number,))
     radii = jax.random.uniform(keys[1], (number,), minval=0.1)
     angles = 7 * radii + jnp.pi * labels
@@ -32,84 +30,80 @@ def draw(key, number=512):
     return points + 0.02 * jax.random.normal(keys[2], points.shape), labels
 
 
-class Linen(nn.Module):
-    """A perceptron of flax linen, whose weights are ``[in, out]``."""
-
-    @nn.compact
-    def __call__(self, x):
-        """Logits of points."""
-        for size in SIZES[1:-1]:
-            x = nn.tanh(nn.Dense(size)(x))
-        return nn.Dense(SIZES[-1])(x)
+def loss(network, points, labels):
+    """The cross-entropy of a function from points to logits [number, 1]."""
+    return optax.sigmoid_binary_cross_entropy(network(points)[:, 0], labels).mean()
 
 
-def linen():
-    """A function of parameters and points, the parameters, and the pattern of its weights."""
-    network = Linen()
-    params = network.init(jax.random.key(0), jnp.zeros((1, 2)))
-    return network.apply, params, ".*kernel"
+def with_linen(points):
+    """The logits of the deployed perceptron of flax linen."""
+    module = nn.Sequential([nn.Dense(WIDTH), nn.tanh, nn.Dense(WIDTH), nn.tanh, nn.Dense(1)])
+    model = gossamer.quantize(module)
+
+    @jax.jit
+    def step(variables, state, batch):
+        gradients = jax.grad(lambda v: loss(lambda x: model.apply(v, x), *batch))(variables)
+        updates, state = OPTIMIZER.update(gradients, state)
+        return optax.apply_updates(variables, updates), state
+
+    variables = model.init(jax.random.key(0), points)
+    state = OPTIMIZER.init(variables)
+    for seed in range(STEPS):
+        variables, state = step(variables, state, draw(seed))
+
+    gossamer.pack_model(model, variables).save("linen.safetensors")
+    small = gossamer.load_pretrained("linen.safetensors", module)
+    return small.apply(small.params, points)
 
 
-def equinox_module():
-    """The function, parameters and weight pattern of equinox's MLP; weights are [out, in]."""
-    network = equinox.nn.MLP(2, 1, 64, 2, jax.nn.tanh, key=jax.random.key(0))
-    params, rest = equinox.partition(network, equinox.is_array)
-    return lambda params, x: jax.vmap(equinox.combine(params, rest))(x), params, ".*weight"
+def with_nnx(points):
+    """The logits of the deployed perceptron of flax nnx."""
+
+    def make():
+        rngs = nnx.Rngs(0)
+        first, second, last = (
+            nnx.Linear(*sizes, rngs=rngs) for sizes in ((2, WIDTH), (WIDTH, WIDTH), (WIDTH, 1))
+        )
+        return nnx.Sequential(first, nnx.tanh, second, nnx.tanh, last)
+
+    @nnx.jit
+    def step(model, optimizer, batch):
+        optimizer.update(model, nnx.grad(loss)(model, *batch))
+
+    model = gossamer.quantize(make()).init(points)
+    optimizer = nnx.Optimizer(model, OPTIMIZER, wrt=nnx.Param)
+    for seed in range(STEPS):
+        step(model, optimizer, draw(seed))
+
+    gossamer.pack_model(model).save("nnx.safetensors")
+    return gossamer.load_pretrained("nnx.safetensors", make()).module(points)
 
 
-def nnx_module():
-    """The function, parameters and weight pattern of a perceptron of flax nnx."""
-    rngs = nnx.Rngs(0)
-    network = nnx.Sequential(
-        nnx.Linear(2, 64, rngs=rngs),
-        nnx.tanh,
-        nnx.Linear(64, 64, rngs=rngs),
-        nnx.tanh,
-        nnx.Linear(64, 1, rngs=rngs),
-    )
-    graph, params = nnx.split(network)
-    return lambda params, x: nnx.merge(graph, params)(x), params, ".*kernel.*"
+def with_equinox(points):
+    """The logits of the deployed perceptron of equinox, which takes one point at a time."""
+    module = equinox.nn.MLP(2, 1, WIDTH, 2, jax.nn.tanh, key=jax.random.key(0))
+    model = gossamer.quantize(module).init(points[0])
 
+    @equinox.filter_jit
+    def step(model, state, batch):
+        gradients = equinox.filter_grad(lambda model: loss(jax.vmap(model), *batch))(model)
+        updates, state = OPTIMIZER.update(gradients, state)
+        return equinox.apply_updates(model, updates), state
 
-def train(apply, variables, steps, rate):
-    """Variables trained to classify the spirals."""
-    optimizer = optax.adam(optax.cosine_decay_schedule(rate, steps))
+    state = OPTIMIZER.init(equinox.filter(model, equinox.is_inexact_array))
+    for seed in range(STEPS):
+        model, state = step(model, state, draw(seed))
 
-    def advance(carry, key):
-        def loss(variables):
-            points, labels = draw(key)
-            logits = apply(*variables, points)[:, 0]
-            return optax.sigmoid_binary_cross_entropy(logits, labels).mean()
-
-        variables, state = carry
-        updates, state = optimizer.update(jax.grad(loss)(variables), state)
-        return (optax.apply_updates(variables, updates), state), None
-
-    keys = jax.random.split(jax.random.key(1), steps)
-    run = jax.jit(lambda carry: jax.lax.scan(advance, carry, keys)[0][0])
-    return run((variables, optimizer.init(variables)))
+    gossamer.pack_model(model).save("equinox.safetensors")
+    return jax.vmap(gossamer.load_pretrained("equinox.safetensors", module).module)(points)
 
 
 def main():
     """Prints the accuracy of each network."""
-    points, labels = draw(jax.random.key(2), 10_000)
-    for make in (linen, equinox_module, nnx_module):
-        function, params, weights = make()
-
-        def accuracy(apply, *variables):
-            predicted = jax.jit(apply)(*variables, points)[:, 0] > 0
-            return f"{100 * jnp.mean(predicted == labels):.1f}%"
-
-        (params,) = train(function, (params,), steps=300, rate=1e-2)
-        network = gossamer.quantize(function, gossamer.Policy(((weights, BITS),), ACTIVATIONS))
-        clips = network.init(params, points[:512])
-        rounded = accuracy(network.apply, params, clips)
-        learned = train(network.apply, (params, clips), steps=150, rate=2e-3)
-        packed = network.deploy(*learned, points[:1])
-        print(
-            f"{make.__name__:15} float {accuracy(function, params)}, rounded to 4 bits {rounded}, "
-            f"trained in 4 bits {accuracy(network.apply, packed, learned[1])}"
-        )
+    points, labels = draw(STEPS, number=10_000)  # a seed that training does not use
+    for train in (with_linen, with_nnx, with_equinox):
+        answers = train(points)[:, 0] > 0
+        print(f"{train.__name__:13} {100 * jnp.mean(answers == labels):.1f}% right in 4 bits")
 
 
 if __name__ == "__main__":

@@ -77,6 +77,10 @@ class Policy:
         return _first(self.activations, site)
 
 
+class _Required(str):
+    """A pattern that must match some parameter, although its rule leaves it in float."""
+
+
 def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None = None) -> Policy:
     """The policy for any model, in the format of `quantize_pretrained`; the default of `quantize`.
 
@@ -86,14 +90,15 @@ def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None
     Args:
         weight_bits: 2 to 4.
         activation_bits: 2 to 4, 8, or 32 for floats.
-        keep: a regular expression for the whole paths of parameters that stay in float.
+        keep: a regular expression for the whole paths of parameters that stay in float. It is an
+            error, when the policy is used, if it matches none.
 
     Example:
         >>> policy = low_bits(3, 8, keep=".*/head/kernel")
     """
     if weight_bits not in (2, 3, 4):
         raise ValueError(f"`weight_bits` must be 2 to 4, got {weight_bits}; a `Policy` has others.")
-    kept = () if keep is None else ((keep, None),)
+    kept = () if keep is None else ((_Required(keep), None),)
     weights = (*kept, (".*", Stepped(weight_bits, CHANNEL)))
     return Policy(weights, ((".*", quantize_rows(activation_bits)),))
 
@@ -264,7 +269,8 @@ def decode_quantizer(fields: dict[str, Any] | None) -> Quantizer | None:
 def _matches(policy: Policy, params: Any) -> Iterator[tuple[str, jax.Array, Quantizer]]:
     leaves = named_leaves(params)
     for pattern, quantizer in policy.weights:
-        if quantizer is not None and not any(matches_path(pattern, path) for path, _ in leaves):
+        must_match = quantizer is not None or isinstance(pattern, _Required)
+        if must_match and not any(matches_path(pattern, path) for path, _ in leaves):
             raise ValueError(
                 f"`policy` has a rule for weights {pattern!r} that matches no parameter; paths are "
                 f"{', '.join(path for path, _ in leaves[:20])}."

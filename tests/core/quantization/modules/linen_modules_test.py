@@ -131,3 +131,9 @@ def test_what_would_stay_in_float_is_refused():
         gossamer.pack_model(Net(), {"params": {"kernel": jnp.ones((2, 2))}})
     with pytest.raises(ValueError, match="`weight_bits` must be 2 to 4, got 8"):
         gossamer.low_bits(8)
+
+
+def test_a_misspelled_keep_is_refused():
+    model = gossamer.quantize(nn.Dense(32), gossamer.low_bits(keep=".*/kernal"))
+    with pytest.raises(ValueError, match=r"kernal.*matches no parameter.*params/kernel"):
+        model.init(jax.random.key(0), np.ones((2, 64), np.float32))
