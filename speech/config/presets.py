@@ -50,8 +50,10 @@ _ENGLISH = SpeechConfig(
     validate_every=900,
 )
 
-# Values are not verified against the papers, and these are our own: the probability of length
-# perturbation, all of label noise, and the CTC-only epoch. The papers also use i-vectors; n-best
+_CLEAN_STEP = 72_000  # the last two epochs of `_SWB300` have no noise in lengths or labels
+
+# Values are not verified against the papers, and these are our own: all of length
+# perturbation and of label noise, and the CTC-only epoch. The papers also use i-vectors; n-best
 # lists, fusion and ensembles are later steps (`gossamer alternatives`,
 # `gossamer evaluate --language-model` and `--combine`). The list comes from
 # `gossamer corpus switchboard swb ...`; an epoch is about 4,000 steps.
@@ -72,7 +74,14 @@ _SWB300 = SpeechConfig(
         max_time_fraction=0.2,
         num_frequency_masks=2,
         max_frequency_width=8,  # of 40 filters, as 15 of 80
-        length_perturb=LengthPerturbationConfig(probability=0.7),
+        # It deletes 11% of a perturbed recording, and inserts about as much.
+        length_perturb=LengthPerturbationConfig(
+            probability=0.7,
+            drop_fraction=0.03,
+            insert_fraction=0.05,
+            drawn_runs=True,
+            stop_step=_CLEAN_STEP,
+        ),
         sequence_noise=SequenceNoiseConfig(probability=0.8, weight=0.4),
     ),
     label_noise=LabelNoiseConfig(
@@ -80,6 +89,7 @@ _SWB300 = SpeechConfig(
         scheduled_sampling=0.2,
         language_model=LanguageModelConfig(size=256, embedding_size=64),
         language_model_steps=5000,
+        stop_step=_CLEAN_STEP,
     ),
     optimizer=OptimizerConfig(steps=80_000, peak_learning_rate=5e-4, warmup=0.3, ctc_steps=4000),
     learners=LearnersConfig(number=1),

@@ -63,7 +63,7 @@ class DataConfig:
 class LengthPerturbationConfig:
     """Stacked frames (of 20 ms) dropped and inserted, see `length_perturbation`.
 
-    The defaults are ours, not those of arXiv:2203.15176.
+    The defaults are ours, not those of arXiv:2203.15176, and delete 52% of a perturbed recording.
     """
 
     probability: float = 0.0
@@ -76,6 +76,10 @@ class LengthPerturbationConfig:
     """Frames followed by an insertion, per frame left."""
     insert_run: int = 3
     """Frames of an insertion, all zero."""
+    drawn_runs: bool = False
+    """Draw the length of each deletion and insertion, from 1 to `drop_run` or `insert_run`."""
+    stop_step: int | None = None
+    """Step from which on no length is perturbed, so that the last epochs see whole recordings."""
 
 
 @dataclass(frozen=True)
@@ -119,6 +123,7 @@ class AugmentationConfig:
             at_least_0=(
                 "length_perturb.drop_run",
                 "length_perturb.insert_run",
+                "length_perturb.stop_step",
                 "sequence_noise.weight",
             ),
         )
@@ -147,6 +152,8 @@ class LabelNoiseConfig:
     0 turns it off."""
     alternatives: str | None = None
     """JSON Lines file of n-best lists, see `gossamer alternatives`."""
+    stop_step: int | None = None
+    """Step from which on labels get no noise of any kind, so that the last epochs are clean."""
 
     def check(self) -> None:
         """Raises `ValueError` for values out of range or missing alternatives."""
@@ -154,7 +161,7 @@ class LabelNoiseConfig:
             self,
             "label_noise.",
             fractions=("scheduled_sampling", "nbest"),
-            at_least_0=("switchout",),
+            at_least_0=("switchout", "stop_step"),
             at_least_1=("language_model_steps",),
         )
         if self.nbest and self.alternatives is None:

@@ -7,7 +7,8 @@ With starts drawn without replacement, a frame that n possible starts would dele
 
     P(kept) = C(T - n, m) / C(T, m),    m = round(drop_fraction T),    n = drop_run,
 
-close to ``(1 - drop_fraction)^n`` and not to ``1 - n drop_fraction``.
+close to ``(1 - drop_fraction)^n`` and not to ``1 - n drop_fraction``.  With ``drawn_runs`` each
+run has a length of its own, uniform from 1 to the given one; `lost_share` covers both cases.
 
 Each frame is repeated ``r_t`` times, 0 if dropped, 1 if kept, ``1 + insert_run`` if frames follow;
 the cumulative sum of ``r`` gives every place of the output its source, in static shapes.
@@ -31,7 +32,8 @@ from .random_subsets import draw_subset, draw_uniform
 @partial(
     jax.jit,
     static_argnames=(
-        "drop_fraction", "drop_run", "insert_fraction", "insert_run", "with_replacement"
+        "drop_fraction", "drop_run", "insert_fraction", "insert_run", "with_replacement",
+        "drawn_runs",
     ),
 )  # fmt: skip
 def length_perturb(
@@ -46,8 +48,12 @@ def length_perturb(
     probability: float | jax.Array = 1.0,
     min_frames: jax.Array | None = None,
     with_replacement: bool = False,
+    drawn_runs: bool = False,
 ) -> tuple[jax.Array, jax.Array]:
     """Drops and then inserts frames, independently for every recording.
+
+    The defaults delete 52% of a recording, see `lost_share`. To keep most of the speech, take for
+    instance ``drop_fraction=0.03, insert_fraction=0.05, drawn_runs=True``, which deletes 11%.
 
     Args:
         key: random key.
@@ -61,6 +67,7 @@ def length_perturb(
         min_frames: ``[batch]``, at least 1 (the default); a recording that would be left shorter
             gets no deletions.
         with_replacement: allow repeated draws of a frame; deletions then coincide, insertions add.
+        drawn_runs: draw the length of each run uniformly from 1 to `drop_run` or `insert_run`.
 
     Returns:
         ``[batch, longer, size]`` and paddings ``[batch, longer]``, with
@@ -81,14 +88,36 @@ def length_perturb(
 
     valid = paddings == 0
     drops = _draw(drop_key, valid, apply, drop_fraction, with_replacement)
-    dropped = _cover(drops, drop_run)
+    dropped = _cover(drops, _run_lengths(drop_key, drop_run, valid.shape, drawn_runs))
     kept = valid & ~dropped
     kept = jnp.where((jnp.sum(kept, axis=1) >= least)[:, None], kept, valid)
 
     inserts = _draw(insert_key, kept, apply, insert_fraction, with_replacement)
-    repeats = jnp.where(kept, 1 + insert_run * inserts, 0)
+    inserted = inserts * _run_lengths(insert_key, insert_run, valid.shape, drawn_runs)
+    repeats = jnp.where(kept, 1 + inserted, 0)
     size = num_frames + int(_counts(insert_fraction, num_frames)[-1]) * insert_run
     return _gather(features, repeats, size)
+
+
+def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False) -> float:
+    """The share of a long recording's frames that `length_perturb` deletes, on average.
+
+    Example:
+        >>> round(lost_share(0.1, 7), 2), round(lost_share(0.03, 7, drawn_runs=True), 2)
+        (0.52, 0.11)
+    """
+    # A frame is kept unless a run that starts d frames before it is longer than d.
+    distances = np.arange(drop_run)
+    reaches = 1 - distances / drop_run if drawn_runs else np.ones(drop_run)
+    return float(1 - np.prod(1 - drop_fraction * reaches))
+
+
+def _run_lengths(key: jax.Array, run: int, shape: tuple[int, ...], is_drawn: bool) -> jax.Array:
+    """The length of the run that each frame would start, ``[batch, frames]``."""
+    if not is_drawn or not run:
+        return jnp.full(shape, run, jnp.int32)
+    uniforms = draw_uniform(jax.random.fold_in(key, 1), (shape[0], shape[1]))
+    return 1 + jnp.floor(run * uniforms).astype(jnp.int32)
 
 
 def _draw(
@@ -124,11 +153,11 @@ def _counts(fraction: float, num_frames: int) -> np.ndarray:
     return np.floor(fraction * np.arange(num_frames + 1) + 0.5).astype(np.int32)
 
 
-def _cover(starts: jax.Array, run: int) -> jax.Array:
-    """Marks the frames in the runs of ``run`` frames that begin at `starts` ``[batch, frames]``."""
-    passed = jnp.cumsum(starts, axis=1)
-    before = jnp.pad(passed, ((0, 0), (run, 0)))[:, : starts.shape[1]]
-    return passed > before
+def _cover(starts: jax.Array, runs: jax.Array) -> jax.Array:
+    """Marks the frames in the runs that begin at `starts`; all three are ``[batch, frames]``."""
+    frames = jnp.arange(starts.shape[1])[None]
+    ends = jnp.where(starts > 0, frames + runs, 0)
+    return frames < jax.lax.cummax(ends, axis=1)
 
 
 def _gather(features: jax.Array, repeats: jax.Array, size: int) -> tuple[jax.Array, jax.Array]:

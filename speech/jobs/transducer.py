@@ -28,7 +28,7 @@ from ...core.training.engines import MAX_RESTARTS as MAX_RESTARTS
 from ...core.training.engines import PATIENCE as PATIENCE
 from ...core.training.engines import Engine as Engine
 from ...core.training.runner import Model, Task
-from ..config.run import SpeechConfig
+from ..config.run import AugmentationConfig, SpeechConfig
 from ..corpora.corpus import Corpus
 from ..decoding import recognizer
 from ..decoding.fusion import FusedModels
@@ -43,7 +43,7 @@ from ..networks.transducer import Transducer
 from ..reports import summary
 from ..runtime import trunk
 from ..training import language_model, recipe, training_data, warm_start
-from ..training.perturbation import TokenLogits
+from ..training.perturbation import TokenLogits, describe_loss
 from . import evaluation, run_report
 
 LANGUAGE_MODEL = "language_model"
@@ -85,6 +85,8 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
         params = starting_parameters(config, model, params, data, source)
     folder = runner.open_run(config, folder, training_data.digest(data, config.model.trunk))
 
+    tell_of_deletions(config.augmentation)
+
     def recognizer_of(snapshot: Model) -> Recognizer:
         return Recognizer(config, data.vocabulary, deploy_variables(model.policy, snapshot.params))
 
@@ -106,6 +108,12 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
     best = recognizer_of(trained.model)
     runner.write_once(lambda: recognizer.save(folder / PACKED, best))
     return score(folder, recognizer.load(folder / PACKED), data, command, trained.seconds)
+
+
+def tell_of_deletions(config: AugmentationConfig) -> None:
+    """Prints how much speech length perturbation deletes, which its options hardly show."""
+    if config.length_perturb.probability:
+        runner.console().out(describe_loss(config.length_perturb), highlight=False)
 
 
 def make_task(

@@ -11,10 +11,11 @@ from collections.abc import Callable
 import jax
 import jax.numpy as jnp
 
-from ..config.run import SpeechConfig
-from ..features.augmentation import length_perturb, sequence_noise, spec_augment
+from ..config.run import LengthPerturbationConfig, SpeechConfig
+from ..features.augmentation import sequence_noise, spec_augment
 from ..features.filter_bank import STACK
 from ..features.front_end import KALDI, FrontEnd, batch_inputs
+from ..features.length_perturbation import length_perturb, lost_share
 from .label_noise import nbest_smooth, sampling_rate, scheduled_sampling, switchout
 
 Batch = dict[str, jax.Array]
@@ -55,7 +56,40 @@ def augmented_features(
     if not length["probability"]:
         return inputs, paddings
     needed = frames_needed(batch["labels"], batch["label_paddings"], config.model.reduction)
-    return length_perturb(length_key, inputs, paddings, min_frames=needed, **length)
+    options = config.augmentation.length_perturb
+    return perturb_length(options, length_key, inputs, paddings, step_of(batch), needed)
+
+
+def perturb_length(
+    config: LengthPerturbationConfig,
+    key: jax.Array,
+    features: jax.Array,
+    paddings: jax.Array,
+    step: jax.Array | int,
+    min_frames: jax.Array | None = None,
+) -> tuple[jax.Array, jax.Array]:
+    """`length_perturb` as a run configures it, at one of its steps."""
+    options = dataclasses.asdict(config)  # the other fields are named like the arguments
+    options["probability"] *= _is_before(options.pop("stop_step"), step)
+    return length_perturb(key, features, paddings, min_frames=min_frames, **options)
+
+
+def describe_loss(config: LengthPerturbationConfig) -> str:
+    """A sentence that tells how much speech a run's length perturbation deletes."""
+    share = lost_share(config.drop_fraction, config.drop_run, drawn_runs=config.drawn_runs)
+    return (
+        f"Length perturbation deletes {share:.0%} of the frames of {config.probability:.0%} of "
+        "the recordings."
+    )
+
+
+def step_of(batch: Batch) -> jax.Array | int:
+    """The number of a batch, which it has if the run's noise depends on that; else 0."""
+    return batch["step"][0] if "step" in batch else 0
+
+
+def _is_before(stop_step: int | None, step: jax.Array | int) -> jax.Array | bool:
+    return stop_step is None or step < stop_step
 
 
 def frames_needed(labels: jax.Array, label_paddings: jax.Array, reduction: int) -> jax.Array:
@@ -73,13 +107,14 @@ def smoothed_targets(config: SpeechConfig, batch: Batch, key: jax.Array) -> Batc
     """The batch with alternatives as labels of some rows, if the run asks for that."""
     if not config.label_noise.nbest:
         return batch
+    is_on = _is_before(config.label_noise.stop_step, step_of(batch))
     labels, paddings = nbest_smooth(
         key,
         batch["labels"],
         batch["label_paddings"],
         batch["alternatives"],
         batch["alternative_paddings"],
-        probability=config.label_noise.nbest,
+        probability=config.label_noise.nbest * is_on,
     )
     return batch | {"labels": labels, "label_paddings": paddings}
 
@@ -122,4 +157,4 @@ def noisy_prefixes(
             temperature=noise.switchout,
             exact=noise.switchout_exact,
         )
-    return prefixes
+    return jnp.where(_is_before(noise.stop_step, step_of(batch)), prefixes, labels)

@@ -267,9 +267,10 @@ def trunk_encoder(config: SpeechConfig) -> Encode | None:
 def _options(config: SpeechConfig) -> dict[str, Any]:
     """The keyword arguments of `loader.batches` and `loader.shards` for a run."""
     noise = config.label_noise
+    stops = noise.stop_step, config.augmentation.length_perturb.stop_step
     return {
         "alternatives": alternatives.read(noise.alternatives or "") if noise.nbest else None,
-        "with_step": noise.scheduled_sampling > 0,
+        "with_step": noise.scheduled_sampling > 0 or any(step is not None for step in stops),
         "encode": trunk_encoder(config),
         "sample_rate": config.data.sample_rate,
         "buckets": config.data.buckets,

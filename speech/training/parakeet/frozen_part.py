@@ -24,13 +24,14 @@ from ....core.quantization import model_cache
 from ...audio.waveform_batches import pad_rows
 from ...config.run import AugmentationConfig
 from ...features import parakeet_mel
-from ...features.augmentation import length_perturb, sequence_noise, spec_augment
+from ...features.augmentation import sequence_noise, spec_augment
 from ...features.mel import STACK
 from ...hub.parakeet_files import Checkpoint, open_checkpoint
 from ...parakeet import quantized_weights
 from ...parakeet.programs import FRAME_SAMPLES, Programs, find_window
 from ...transcriber.greedy import GreedySearch
 from ...transcriber.networks import StepNetwork
+from ..perturbation import perturb_length
 
 # Raise it when the same weights give other frames of a sound; a test holds a miniature to it.
 FRAMES_VERSION = 1
@@ -98,8 +99,9 @@ class FrozenPart:
         waveforms, paddings = pad_rows(sounds, shape, np.float32)
         lengths = (paddings == 0).sum(axis=1)
         key = jax.random.fold_in(jax.random.key(self.seed), step)
+        settings = self.augmentation, self._files.num_filters
         padded, lengths = jax.device_get(
-            _extract_augmented(self.augmentation, self._files.num_filters, waveforms, lengths, key)
+            _extract_augmented(*settings, waveforms, lengths, key, step)
         )
         return [x[:length] for x, length in zip(padded, lengths, strict=True)]
 
@@ -158,6 +160,7 @@ def _extract_augmented(
     waveforms: jax.Array,
     lengths: jax.Array,
     key: jax.Array,
+    step: jax.Array | int,
 ) -> tuple[jax.Array, jax.Array]:
     """Features with noise, masks, and frames dropped and inserted; and their lengths."""
     mask_key, noise_key, length_key = jax.random.split(key, 3)
@@ -175,7 +178,9 @@ def _extract_augmented(
 
     # A recording that would outgrow its window stays as it is.
     stacked = features.reshape(len(features), -1, STACK * num_filters)
-    perturbed, paddings = length_perturb(length_key, stacked, paddings[:, ::STACK], **length)
+    perturbed, paddings = perturb_length(
+        config.length_perturb, length_key, stacked, paddings[:, ::STACK], step
+    )
     new_frames = STACK * jnp.sum(paddings == 0, axis=1)
     fits = new_frames <= features.shape[1]
     perturbed = perturbed[:, : stacked.shape[1]].reshape(features.shape)

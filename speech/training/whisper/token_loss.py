@@ -18,10 +18,17 @@ import optax
 
 from ....core.training.step import Loss
 from ...config.run import AugmentationConfig, SpeechConfig
-from ...features.augmentation import length_perturb, sequence_noise, spec_augment
+from ...features.augmentation import sequence_noise, spec_augment
 from ...features.mel import STACK
 from ...features.whisper_mel import RATE, window
-from ..perturbation import Batch, TokenLogits, noisy_prefixes, smoothed_targets
+from ..perturbation import (
+    Batch,
+    TokenLogits,
+    noisy_prefixes,
+    perturb_length,
+    smoothed_targets,
+    step_of,
+)
 
 Apply = Callable[[Any, jax.Array, jax.Array], jax.Array]  # (params, features, tokens) -> logits
 _FRAMES = 50  # of the encoder in a second, each of two frames of features
@@ -95,7 +102,9 @@ def _augment(config: AugmentationConfig, batch: Batch, key: jax.Array) -> jax.Ar
     if not length["probability"]:
         return features
     stacked = features.reshape(len(features), -1, STACK * features.shape[2])
-    longer, paddings = length_perturb(length_key, stacked, paddings[:, ::STACK], **length)
+    longer, paddings = perturb_length(
+        config.length_perturb, length_key, stacked, paddings[:, ::STACK], step_of(batch)
+    )
     frames = stacked.shape[1]
     fits = jnp.all(paddings[:, frames:] == 1, axis=1)[:, None, None]
     perturbed = jnp.where(paddings[..., None] == 1, silence, longer)[:, :frames]

@@ -7,7 +7,9 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
+from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.features.augmentation import length_perturb
+from gossamer.speech.features.length_perturbation import lost_share
 from gossamer.speech.features.random_subsets import draw_subset
 
 LENGTHS = np.array([60, 41, 7, 1, 0])
@@ -170,3 +172,20 @@ def test_compiles_once(key):
 def test_options_are_checked(key, options, message):
     with pytest.raises(ValueError, match=message):
         length_perturb(key, FEATURES, PADDINGS, **options)
+
+
+@pytest.mark.parametrize("drawn_runs", [False, True])
+def test_the_lost_share_is_what_is_lost(drawn_runs):
+    options = {"drop_fraction": 0.05, "drop_run": 7, "drawn_runs": drawn_runs}
+    ones, paddings = jnp.ones((40, 2000, 1)), jnp.zeros((40, 2000))
+    frames, paddings = length_perturb(jax.random.key(0), ones, paddings, **options)
+    kept = float(frames.sum())
+    # 4,000 runs: the share has a standard error below 0.002.
+    assert 1 - kept / ones.size == pytest.approx(lost_share(**options), abs=0.006)
+    mean_insertion = (float(jnp.sum(1 - paddings)) - kept) / (0.1 * kept)
+    assert mean_insertion == pytest.approx(2 if drawn_runs else 3, abs=0.05)
+
+
+def test_the_preset_of_the_paper_keeps_most_of_the_speech():
+    options = CONFIGS["paper_swb300"].config.augmentation.length_perturb
+    assert lost_share(options.drop_fraction, options.drop_run, drawn_runs=options.drawn_runs) < 0.12

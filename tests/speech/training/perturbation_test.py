@@ -154,3 +154,21 @@ def test_alternatives_become_targets(batch, key):
     np.testing.assert_array_equal(smoothed["labels"], np.full((3, 6), 4))
     np.testing.assert_array_equal(smoothed["label_paddings"], np.zeros((3, 6)))
     np.testing.assert_array_equal(smoothed["waveform"], batch["waveform"])
+
+
+def test_noise_stops_at_its_step(batch, key):
+    length = LengthPerturbationConfig(probability=1.0, drop_run=0, stop_step=5)
+    config = with_noise(switchout=100.0, nbest=1.0, stop_step=5)
+    batch |= {"alternatives": batch["labels"][::-1, None]}
+    batch |= {"alternative_paddings": batch["label_paddings"][::-1, None]}
+    ones, paddings = jnp.ones((3, 20, 1)), jnp.zeros((3, 20))
+
+    def is_noisy(step):
+        numbered = batch | {"step": jnp.full(3, step)}
+        prefixes = perturbation.noisy_prefixes(config, numbered, key, VOCABULARY, None)
+        targets = perturbation.smoothed_targets(config, numbered, key)["labels"]
+        _, longer = perturbation.perturb_length(length, key, ones, paddings, step)
+        changed = [bool(jnp.any(x != batch["labels"])) for x in (prefixes, targets)]
+        return [*changed, bool(jnp.sum(longer == 0) != paddings.size)]
+
+    assert (is_noisy(4), is_noisy(5)) == ([True] * 3, [False] * 3)
