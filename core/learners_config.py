@@ -66,7 +66,8 @@ class LearnersConfig:
     """`vmap` simulates the learners on one device, `shard_map` and `pmap` run each on its own one,
     `auto` chooses by the available devices. `threads` and `ray` train asynchronously by AD-PSGD,
     in threads or in Ray actors; a step is then `number` updates of any learners. On the cluster at
-    RAY_ADDRESS, as many of them train as there is room for at the time."""
+    RAY_ADDRESS, as many of them train as there is room for at the time. Both also run
+    `delay_by_one`, which needs all learners in every step."""
     local_steps: int = 1
     """Steps from one exchange to the next (DiLoCo), which is by gossip for `dpsgd`, and dense or
     compressed for `ssgd`."""
@@ -102,22 +103,15 @@ class LearnersConfig:
             )
         if not self.asynchronous:
             return
-        # Asynchronous engines run AD-PSGD alone, so these options must keep their defaults.
-        needed = {"algorithm": "dpsgd", "order": "awc", "diagnose_every": 0}
-        needed["local_steps"] = 1
-        for name, value in needed.items():
-            if getattr(self, name) != value:
+        # These engines average weights while learners compute, and have no other kind of step.
+        allowed = {"algorithm": ("dpsgd", "delay_by_one"), "order": ("awc",)}
+        for name, values in (allowed | {"diagnose_every": (0,), "local_steps": (1,)}).items():
+            if getattr(self, name) not in values:
                 raise ValueError(
-                    f"`learners.{name}` must be {value!r} with the engine {self.engine}, whose "
-                    f"learners average in pairs while others compute, got {getattr(self, name)!r}; "
-                    "leave it out, or choose the engine vmap."
+                    f"`learners.{name}` must be {' or '.join(map(repr, values))} with the engine "
+                    f"{self.engine}, whose learners average while they compute, got "
+                    f"{getattr(self, name)!r}; leave it out, or choose the engine vmap."
                 )
-        if self.build().period > 1:
-            raise ValueError(
-                f"`learners.topology` must be the same in all rounds with the engine {self.engine},"
-                f" which has none, got {self.topology!r}; choose ring, complete, star, hypercube "
-                "or exponential."
-            )
         if self.engine == "ray":
             from .asynchrony._ray_cluster import require_ray
 

@@ -7,6 +7,7 @@ from ._optimizers import with_statistics as with_statistics
 from .peers.peer import Peer as Peer
 from .peers.peer import join as join
 from .peers.status import Status as Status
+from .rounds import run_delay_by_one as run_delay_by_one
 from .simulation import Scheme as Scheme
 from .simulation import replay as replay
 from .simulation import simulate as simulate

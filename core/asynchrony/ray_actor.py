@@ -12,7 +12,7 @@ import functools
 import os
 import pathlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import jax
@@ -38,6 +38,7 @@ class Task(NamedTuple):
     before_gradient: Callable[[int, int], None] | None
     deadline: tuple[float, float]  # not used: no learner waits for an answer
     seed: int
+    neighbors_by_step: Sequence[Sequence[Sequence[int]]] = ()  # of a topology that changes
 
 
 class Life(NamedTuple):
@@ -161,7 +162,14 @@ class Learner:
         return event_scan.sample(self._task.batches or row, self._key, self._i, self._step)
 
     def _choose(self) -> Any:
-        peers = list(self._peers.values())
+        """The actor of a random neighbor: of this step of the topology, if one of those lives."""
+        living = self._peers  # which another thread may replace
+        peers = list(living.values())
+        if by_step := self._task.neighbors_by_step:
+            step = self._progress // len(by_step[0])
+            peers = [
+                living[j] for j in by_step[step % len(by_step)][self._i] if j in living
+            ] or peers
         return peers[self._generator.integers(len(peers))] if peers else None
 
     def _offer(self, peer: Any, receipt: Any) -> concurrent.futures.Future:

@@ -37,7 +37,7 @@ from .exchange import Deadline, Log
 from .journal import Update
 from .ray_actor import Learner, Life, Task, import_ray
 from .runtime import Run
-from .schemes import neighbors
+from .schemes import neighbors, neighbors_by_step
 
 _SECONDS_BETWEEN_LOOKS = 0.2
 _SECONDS_BETWEEN_PINGS = 5.0
@@ -82,13 +82,9 @@ class Actors:
             before_gradient,
             (deadline_factor, deadline_floor),
             seed,
+            neighbors_by_step(topology) if topology.period > 1 else (),
         )
-        variables = {
-            "JAX_PLATFORMS": "cpu",
-            "JAX_ENABLE_X64": str(jax.config.read("jax_enable_x64")),
-            "NPROC": str(num_threads),
-            **(environment or {}),
-        }
+        variables = runtime.learner_environment(num_threads, environment)
         self._options = {
             "num_cpus": 1,
             "scheduling_strategy": "SPREAD",
@@ -355,7 +351,7 @@ def run_ray(
         optimizer: see `runtime.run_threads`.
         params: pytree [num_learners, ...].
         key: typed random key.
-        topology: whose edges are the pairs that average.
+        topology: whose edges are the pairs that average, see `runtime.run_threads`.
         num_updates: updates of all learners together; each learner may make one more at the end.
         **options: of `Actors`:
             batches, see `asynchrony.replay`; each actor receives its own, or calls the function.

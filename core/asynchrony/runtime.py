@@ -16,7 +16,7 @@ References:
 import contextlib
 import functools
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import jax
@@ -207,7 +207,8 @@ def run_threads(
             learners as a step. For batch normalization see `asynchrony.with_statistics`.
         params: pytree [num_learners, ...].
         key: typed random key.
-        topology: whose edges are the pairs that average.
+        topology: whose edges are the pairs that average. One that changes, such as `random_ring`,
+            moves on with every n updates.
         num_updates: updates of all learners together; faster learners make more of them.
         **options: of `Threads`:
             batches, see `asynchrony.replay`; a function is called in the learner's thread.
@@ -258,6 +259,16 @@ def without_metrics(gradient: Gradient) -> Callable[..., tuple[Any, dict[str, An
         return gradient(*arguments), {}
 
     return report
+
+
+def learner_environment(num_threads: int, given: Mapping[str, str] | None) -> dict[str, str]:
+    """The variables of a learner's own process: a CPU, this process's precision, and the given."""
+    return {
+        "JAX_PLATFORMS": "cpu",
+        "JAX_ENABLE_X64": str(jax.config.read("jax_enable_x64")),
+        "NPROC": str(num_threads),
+        **(given or {}),
+    }
 
 
 def as_floats(metrics: Any) -> dict[str, float]:

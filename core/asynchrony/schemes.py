@@ -234,6 +234,15 @@ def neighbors(graph: Topology) -> list[list[int]]:
     return [[j for j in range(n) if j != i and weights[i, j] > 0.0] for i in range(n)]
 
 
+def neighbors_by_step(graph: Topology) -> list[list[list[int]]]:
+    """`neighbors` at each step of the period, as in a ring that is drawn anew for each."""
+    n = graph.num_learners
+    return [
+        [[j for j in range(n) if j != i and matrix[i, j] > 0.0] for i in range(n)]
+        for matrix in map(graph.matrix, range(graph.period))
+    ]
+
+
 def _check_size(graph: Topology, num_learners: int) -> None:
     if graph.num_learners != num_learners:
         raise ValueError(

@@ -17,7 +17,7 @@ from ..gossip.topology import Topology
 from . import exchange
 from .event_scan import AsyncState
 from .journal import Journal
-from .schemes import HALVES, neighbors
+from .schemes import HALVES, neighbors, neighbors_by_step
 from .traces import NOBODY, Read
 
 Learn = Callable[[int], tuple[Any, dict[str, float]]]
@@ -30,6 +30,7 @@ class Board:
         """Splits the stacked `state` into one for each learner, spread over `devices` in turn."""
         n = topology.num_learners
         self.neighbors = neighbors(topology)
+        self._neighbors_by_step = neighbors_by_step(topology)
         self.devices = [devices[i % len(devices)] for i in range(n)]
         rows = [
             jax.device_put(
@@ -73,8 +74,11 @@ class Board:
             return True
 
     def choose(self, learner: int, generator: np.random.Generator) -> int:
-        """A random living neighbor."""
-        living = [j for j in self.neighbors[learner] if self.alive[j]]
+        """A random living neighbor of this step of the topology, else of any of its steps."""
+        step = self.journal.total // len(self.alive)
+        current = self._neighbors_by_step[step % len(self._neighbors_by_step)]
+        living = [j for j in current[learner] if self.alive[j]]
+        living = living or [j for j in self.neighbors[learner] if self.alive[j]]
         return living[generator.integers(len(living))] if living else NOBODY
 
     def record_failure(self, learner: int, failure: Exception) -> int:

@@ -18,6 +18,7 @@ import optax
 from .. import learners, processes, trees
 from ..asynchrony import simulation, with_statistics
 from ..asynchrony.ray_runtime import Actors
+from ..asynchrony.rounds import Rounds
 from ..asynchrony.runtime import Runtime, Threads
 from ..files import caching
 from ..guards.texts import show
@@ -143,7 +144,6 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
         num_parts=task.num_parts,
         has_statistics=has_statistics,
     )
-    arguments = gradient, optimizer, _key(config), config.learners.build()
     num_learners = config.learners.number
     options: dict[str, Any] = {
         "batches": task.batches if callable(task.batches) else LearnerRows(task.batches.load),
@@ -151,12 +151,17 @@ def _runtime(task: Task, config: RunConfig) -> Runtime:
         "num_updates": num_learners * task.num_steps,
         "has_aux": True,
         "max_restarts": MAX_RESTARTS,
-        "seed": config.seed,
     }
-    if config.learners.engine == "threads":
-        return Threads(*arguments, **options)
+    engine = config.learners.engine
+    if config.learners.algorithm == "delay_by_one":
+        on_ray = {"engine": "ray", "environment": _actor_environment()} if engine == "ray" else {}
+        return Rounds(gradient, optimizer, _key(config), num_learners, **options | on_ray)
+    arguments = gradient, optimizer, _key(config), config.learners.build()
+    if engine == "threads":
+        return Threads(*arguments, seed=config.seed, **options)
     return Actors(
         *arguments,
+        seed=config.seed,
         patience=PATIENCE,
         num_threads=max(1, (os.cpu_count() or 1) // num_learners),
         environment=_actor_environment(),

@@ -38,7 +38,6 @@ def test_learners_mix_over_the_graph_of_that_name(name):
         ({"algorithm": "ssgd"}, "`learners.algorithm` must be 'dpsgd'"),
         ({"order": "atc"}, "`learners.order` must be 'awc'"),
         ({"diagnose_every": 5}, "`learners.diagnose_every` must be 0"),
-        ({"topology": "random_ring"}, "`learners.topology` must be the same in all rounds"),
     ],
 )
 def test_learners_that_do_not_wait_refuse_what_needs_rounds(options, message):
@@ -46,6 +45,8 @@ def test_learners_that_do_not_wait_refuse_what_needs_rounds(options, message):
     with pytest.raises(ValueError, match=message):
         LearnersConfig(engine="threads", **options).check()
     LearnersConfig(engine="threads", topology="exponential", weight_noise=0.1).check()
+    LearnersConfig(engine="threads", topology="random_ring").check()
+    LearnersConfig(engine="threads", algorithm="delay_by_one").check()
 
 
 @pytest.mark.parametrize("engine", ["vmap", "threads"])

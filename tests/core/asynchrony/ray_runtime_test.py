@@ -216,3 +216,15 @@ def test_bad_arguments_are_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "ray", None)
     with pytest.raises(ValueError, match=r"pip install '\.\[ray\]' in a checkout"):
         run(num_updates=1)
+
+
+@pytest.mark.release
+@pytest.mark.usefixtures("cluster")
+def test_actors_follow_a_topology_that_changes():
+    graph, gradient, key = topology.random_matching(N, seed=0), make_gradient(), jax.random.key(0)
+    run = ray_runtime.run_ray(
+        gradient, OPTIMIZER, START, key, graph, num_updates=60, batches=BATCHES
+    )
+    state, _ = simulation.replay(run.trace, gradient, OPTIMIZER, START, key, batches=BATCHES)
+    chex.assert_trees_all_close(run.state.params, state.params, rtol=1e-5, atol=1e-6)
+    assert np.any(run.trace.answers != NOBODY)

@@ -254,3 +254,14 @@ def test_averaging_keeps_dtypes():
     x, y = {"w": jnp.ones(3, jnp.bfloat16)}, {"w": jnp.zeros(3, jnp.bfloat16)}
     for tree in threads.average(x, y):
         np.testing.assert_array_equal(tree["w"], jnp.full(3, 0.5, jnp.bfloat16))
+
+
+def test_partners_in_a_random_ring_are_the_neighbors_of_the_current_step():
+    graph = topology.random_ring(8, seed=0)
+    start = simulation.init_state(jnp.zeros(8), OPTIMIZER)
+    generator = np.random.default_rng(0)
+    for step in (0, 1, 5):
+        state = start._replace(steps=start.steps + step)
+        board = threads.Board(state, graph, 1000, jax.devices()[:1])
+        partners = {board.choose(0, generator) for _ in range(50)}
+        assert partners | {0} == set(np.flatnonzero(graph.matrix(step)[0]))

@@ -128,7 +128,7 @@ def test_rates_of_layers_follow_their_work():
 @pytest.mark.release
 @pytest.mark.usefixtures("optimized_code")
 def test_the_filter_rescues_coarse_compression_at_a_scaled_learning_rate(digits):
-    """Sixteen learners, one element of 128: see benchmarks/learners/compressed_training.py."""
+    """Sixteen learners send one element of 128."""
 
     def losses(compressor, rate, beta):
         link = error_feedback(compressor, rate, beta=beta, warmup_steps=30)

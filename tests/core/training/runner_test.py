@@ -230,3 +230,20 @@ def test_asynchronous_learners_keep_statistics_and_go_on_in_another_number(tmp_p
     # A learner that made no update has still been averaged with one that made all.
     np.testing.assert_allclose(after.model.statistics["mean"], 3, rtol=1e-3)
     assert 0 <= after.model.params["x"] <= 1
+
+
+@pytest.mark.parametrize(
+    "engine",
+    [
+        pytest.param("threads", marks=pytest.mark.slow),
+        pytest.param("ray", marks=pytest.mark.release),
+    ],
+)
+def test_real_learners_of_delay_by_one_take_the_simulated_steps(engine, tmp_path):
+    def train(engine):
+        config = Config(LearnersConfig(algorithm="delay_by_one", engine=engine), steps=8)
+        return runner.train(make_task(config), config, tmp_path / engine, show_progress=False)
+
+    np.testing.assert_allclose(
+        train(engine).state.params["x"], train("vmap").state.params["x"], 1e-6
+    )
