@@ -6,8 +6,7 @@
 TracIn adds up what each example did for a query while the model was trained; its checkpoints are
 correlated, and the early ones explain a model that is no longer there.  TracInF looks at parameters
 theta_m = theta_F + d_m close to the final optimum instead, so that what it explains is the final
-model.  How the d_m are made is our choice, see `variants`: the paper's own construction is not
-known to us beyond its abstract.
+model.  `variants` makes the d_m: as the authors' patent does, or in two ways of our own.
 
 References:
     G. Pruthi et al., "Estimating Training Data Influence by Tracing Gradient Descent", 2020,

@@ -1,0 +1,54 @@
+"""Scores from sketches that lose nothing, against gradients that are formed text by text."""
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import pytest
+from jax.flatten_util import ravel_pytree
+
+from gossamer.core.attribution.variants import noisy_variants
+from gossamer.core.trees import named_leaves
+from gossamer.language.explanation import sketched_scores, spans
+from gossamer.language.hub import bert
+
+from ..hub import checkpoints
+
+TEXTS, LABELS = ["the soup was awful", "red car [SEP] old view", "the music was dull ."], [0, 2, 1]
+
+
+@pytest.mark.slow
+def test_scores_are_products_of_gradients_of_the_dense_layers(tmp_path):
+    model = bert.load(checkpoints.write(tmp_path / "model", layers=1))
+    ids = np.array([np.pad(x, (0, 12 - len(x))) for x in model.tokenizer.encode_ids(TEXTS)])
+    masked = ids.copy()
+    masked[:, 2] = model.tokenizer.mask_id
+    texts = spans.Hidden(ids, masked, np.array(LABELS))
+    drawn = sketched_scores.draw_projections(model)
+    whole = jax.tree.map(lambda x: np.eye(len(x), 80, dtype=np.float32), drawn)  # no side is longer
+    assert max(map(len, jax.tree.leaves(drawn))) <= 80
+
+    @jax.jit(static_argnums=0)
+    def gradient(of_logits, params, ids, segments, label):
+        rows = {"ids": ids, "positions": jnp.arange(12) * (ids > 0), "segments": segments}
+        found = jax.grad(lambda x: of_logits(model.network.apply({"params": x}, rows)[0])[label])
+        leaves = named_leaves(found(params))
+        return ravel_pytree([x for name, x in leaves if name.rpartition("/")[0] in drawn])[0]
+
+    def gradients(of_logits, params, rows):
+        pairs = zip(rows, LABELS, strict=True)
+        return np.array(
+            [gradient(of_logits, params, x, model.tokenizer.segments(x), y) for x, y in pairs]
+        )
+
+    variants = noisy_variants(model.params, jax.random.key(0), number=2, scale=0.1)
+    of_texts, of_masked = (
+        np.array([gradients(jnp.asarray, v, x) for v in variants]) for x in (ids, masked)
+    )
+    found = sketched_scores.score_spans(model, variants, texts, texts, whole)
+    for scores, g in (found.spans, of_texts - of_masked), (found.whole_texts, of_texts):
+        expected = (g @ g.mT).mean(axis=0)
+        np.testing.assert_allclose(scores, expected, atol=1e-4 * np.abs(expected).max())
+
+    g = gradients(jax.nn.log_softmax, model.params, ids)
+    found = sketched_scores.multiply_gradients(model, whole, texts, texts)
+    np.testing.assert_allclose(found, g @ g.T, atol=1e-4 * np.abs(g @ g.T).max())
