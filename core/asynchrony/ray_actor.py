@@ -38,7 +38,6 @@ class Task(NamedTuple):
     before_gradient: Callable[[int, int], None] | None
     deadline: tuple[float, float]  # not used: no learner waits for an answer
     seed: int
-    neighbors_by_step: Sequence[Sequence[Sequence[int]]] = ()  # of a topology that changes
 
 
 class Life(NamedTuple):
@@ -54,8 +53,20 @@ class Life(NamedTuple):
 class Learner:
     """The actor: `live` runs in one thread, everything else is served by another."""
 
-    def __init__(self, task: Task, i: int, life: Life, batches: Any, log: Any):
-        """Sets up learner `i` from the state in `life`; `log` is the actor that orders events."""
+    def __init__(
+        self,
+        task: Task,
+        i: int,
+        life: Life,
+        batches: Any,
+        log: Any,
+        neighbors_by_step: Sequence[Sequence[Sequence[int]]] = (),
+    ):
+        """Sets up learner `i` from the state in `life`; `log` is the actor that orders events.
+
+        `neighbors_by_step` are those of a topology that changes, see `schemes.neighbors_by_step`.
+        """
+        self._neighbors_by_step = neighbors_by_step
         self._task, self._i, self._batches, self._log = task, i, batches, log
         self._apply = jax.jit(functools.partial(threads.apply, task.optimizer))
         self._peers: dict[int, Any] = {}
@@ -165,7 +176,7 @@ class Learner:
         """The actor of a random neighbor: of this step of the topology, if one of those lives."""
         living = self._peers  # which another thread may replace
         peers = list(living.values())
-        if by_step := self._task.neighbors_by_step:
+        if by_step := self._neighbors_by_step:
             step = self._progress // len(by_step[0])
             peers = [
                 living[j] for j in by_step[step % len(by_step)][self._i] if j in living

@@ -82,8 +82,8 @@ class Actors:
             before_gradient,
             (deadline_factor, deadline_floor),
             seed,
-            neighbors_by_step(topology) if topology.period > 1 else (),
         )
+        self._neighbors_by_step = neighbors_by_step(topology) if topology.period > 1 else ()
         variables = runtime.learner_environment(num_threads, environment)
         self._options = {
             "num_cpus": 1,
@@ -190,7 +190,8 @@ class Actors:
         """Asks Ray for an actor of learner `i`, which compiles as soon as it has a place."""
         rows = jax.tree.map(lambda x: x[i], self._batches)
         kind = self._ray.remote(concurrency_groups={"compute": 1}, **self._options)(Learner)
-        actor = kind.remote(self._task, i, self._first_lives[i], rows, self._log)
+        life = self._first_lives[i]
+        actor = kind.remote(self._task, i, life, rows, self._log, self._neighbors_by_step)
         self._called[actor.ping.remote()] = i, actor
 
     def _receive(self, ping: Any) -> tuple[int, Any] | None:
