@@ -1,5 +1,6 @@
 """``gossamer bench``: list or run benchmarks; records machine and versions."""
 
+import argparse
 import datetime
 import json
 import os
@@ -29,6 +30,15 @@ examples:
 ELSEWHERE = "the others are in the repository's benchmarks folder: run this from a checkout"
 WIDTH = 26  # characters of the column of names
 STUDY = "training methods at several batch sizes, on images"
+# Benchmarks that tested a paper's claims; their names run `gossamer paper`.
+PAPERS = {
+    "compressed_training": "2104.11125",
+    "hybrid_learners": "2112.01433",
+    "large_step": "2112.01433",
+    "packed_size": "2206.07882",
+    "prompts_fusion": "2206.07882",
+    "stragglers": "2110.11199",
+}
 
 
 def main(words: list[str]) -> int:
@@ -47,6 +57,8 @@ def main(words: list[str]) -> int:
         show(USAGE.format(names=_list(scripts)))
         return 0
     name, *options = words
+    if name in PAPERS:
+        return _run_paper(name, options)
     if name not in scripts:
         known = ", ".join(["study", *scripts])
         raise ValueError(
@@ -57,6 +69,27 @@ def main(words: list[str]) -> int:
     if "-h" in options or "--help" in options:
         return subprocess.run([sys.executable, scripts[name].path, *options]).returncode
     return _run(scripts[name], options)
+
+
+def _run_paper(name: str, options: list[str]) -> int:
+    """Tests the paper that a benchmark's name stands for; of its options `--figure` is left."""
+    from ..papers import catalog
+    from . import paper
+
+    number = PAPERS[name]
+    description = f"Runs `gossamer paper {number}`."
+    parser = argparse.ArgumentParser(f"gossamer bench {name}", description=description)
+    parser.add_argument("--figure", type=Path, help="where to put a copy of the figure")
+    known, unused = parser.parse_known_args(options)
+    if known.figure:
+        whole_file.check_folder(known.figure)
+    remark = f", which does not take {shlex.join(unused)}" if unused else ""
+    show(f"{name} is `gossamer paper {number}`{remark}.", file=sys.stderr)
+    status = paper.main([number])
+    if known.figure:
+        figure = paper.folder_of(catalog.find(number)) / "figure.png"
+        whole_file.write_bytes(known.figure, figure.read_bytes())
+    return status
 
 
 def _list(scripts: dict[str, Script]) -> str:

@@ -17,6 +17,7 @@ from . import _messages
 
 COMMANDS = {
     "demo": "transcribe, quantize and adapt a recognizer, in five minutes",
+    "paper": "test the claims of one of the ten papers",
     "train": "train a model and write a run folder",
     "head": "start the meeting point of peers that train without a barrier",
     "node": "lend this machine to the learners of `train --engine ray`",

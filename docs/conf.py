@@ -26,6 +26,7 @@ include_patterns = [
     "*.md",
     "docs/*.md",
     "docs/experiments/*.md",
+    "docs/papers/*.md",
     "docs/api/**/*.rst",
     "docs/api/*.rst",
     "notebooks/*.ipynb",

@@ -78,7 +78,8 @@ def test_pages_name_what_there_is(page, api):
 
 def test_every_page_is_in_a_toctree():
     index = ROOT / "docs/index.md"
-    listed = {entry for page in (index, ROOT / "docs/notebooks.md") for entry in entries(page)}
+    parents = index, ROOT / "docs/notebooks.md", ROOT / "docs/papers/index.md"
+    listed = {entry for page in parents for entry in entries(page)}
     notebooks = (ROOT / "notebooks").glob("*.ipynb")
     wanted = {page.with_suffix("") for page in [*PAGES, *notebooks] if page != index}
     assert listed == wanted | {ROOT / "docs/api/index"}

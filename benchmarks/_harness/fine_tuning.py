@@ -30,10 +30,10 @@ class Trainer:
 
     def train(self, subset: np.ndarray) -> bert.PretrainedClassifier:
         """The classifier after training on the texts marked by 1."""
-        return collections.deque(self.steps(subset), 1).pop()
+        return collections.deque(self._steps(subset), 1).pop()
 
-    def steps(self, subset: np.ndarray, more: int = 0) -> Iterator[bert.PretrainedClassifier]:
-        """The classifier after each step, valid until the next; `more` at a small rate."""
+    def _steps(self, subset: np.ndarray) -> Iterator[bert.PretrainedClassifier]:
+        """The classifier after each step, valid until the next."""
         generator = np.random.default_rng(0)
         order = np.concatenate([generator.permutation(len(subset)) for _ in range(self._passes)])
         order = order[subset[order] > 0]
@@ -42,9 +42,9 @@ class Trainer:
         params = jax.tree.map(np.array, self._start.params)
         tokens = jax.device_put(params["encoder"].pop("tokens"))
         state = loop.init_state(params, self._optimizer, jax.random.key(0))
-        for step, rate in enumerate([*rates, *[1 / 50] * more]):
+        for step, rate in enumerate(rates):
             state.opt_state.hyperparams["learning_rate"] = np.float32(rate * self._peak)
-            batch = self._pack(batches[step % len(batches)].tolist())
+            batch = self._pack(batches[step].tolist())
             targets = np.full(batch.rows["ids"].size, -1, np.int32)  # a label at each first token
             targets[batch.firsts] = [self._labels[number] for number in batch.texts]
             state, _ = self._step(state, (tokens, batch.rows, targets))

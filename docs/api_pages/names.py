@@ -11,7 +11,7 @@ from pathlib import Path
 
 from griffe import GriffeError, Module, ModulesCollection, Object, visit
 
-PACKAGES = ("core", "speech", "vision", "language", "physics", "cli")
+PACKAGES = ("core", "speech", "vision", "language", "physics", "papers", "cli")
 KEPT = "# Kept for programs of earlier releases, outside the reference."
 
 

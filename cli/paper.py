@@ -1,0 +1,67 @@
+"""``gossamer paper``: list the ten papers, or test the claims of one."""
+
+import dataclasses
+import shlex
+from pathlib import Path
+
+import tyro
+
+from ..core.guards.texts import show
+from ..papers import catalog
+
+DESCRIPTION = """Test the claims of one of the ten papers, and write a page with the verdicts.
+
+Without a number it lists the papers. A test takes some minutes on two cores, with bundled or
+generated data. The same command resumes an interrupted test.
+
+examples:
+  gossamer paper
+  gossamer paper 2110.11199
+  gossamer paper 2203.15176 --full --data an4.tsv"""
+
+
+@dataclasses.dataclass(frozen=True)
+class _Arguments:
+    number: tyro.conf.Positional[str | None] = None
+    """The paper's number on arXiv."""
+    full: bool = False
+    """Run the long form, with more seeds and longer trainings: up to an hour."""
+    data: str | None = None
+    """Your data in place of the bundled ones; the list of papers says of which kind."""
+    run: Path = Path("runs/papers")
+    """Folder for the pages of all papers, and for the measurements that they share."""
+
+
+def main(words: list[str]) -> int:
+    """Runs ``gossamer paper`` with the words after it; returns the exit status."""
+    arguments = tyro.cli(_Arguments, prog="gossamer paper", description=DESCRIPTION, args=words)
+    if arguments.number is None:
+        if words:
+            raise ValueError("name a paper by its number; `gossamer paper` lists them.")
+        show(_list_papers())
+        return 0
+    paper = catalog.find(arguments.number)
+    from ..papers import report  # after parsing, for quick help
+
+    plan = paper.load().FULL if arguments.full else paper.load().SHORT
+    folder = folder_of(paper, arguments.run, is_full=arguments.full)
+    show(f"arXiv:{paper.number}  {paper.subject}\n")
+    command = shlex.join(["gossamer", "paper", *words])
+    claims = report.run(paper, plan, arguments.data, folder, command)
+    show(f"{report.as_text(claims)}\n\n{report.summarize(claims)}")
+    show(f"Report: {folder / 'report.html'}")
+    return 0
+
+
+def folder_of(paper: catalog.Paper, run: Path = _Arguments.run, *, is_full: bool = False) -> Path:
+    """Where the page of a paper goes."""
+    return run / (f"{paper.number}-full" if is_full else paper.number)
+
+
+def _list_papers() -> str:
+    """The papers in groups that take the same kind of data."""
+    groups = []
+    for kind in dict.fromkeys(paper.data for paper in catalog.PAPERS):
+        lines = [f"{x.number}  {x.subject}" for x in catalog.PAPERS if x.data == kind]
+        groups.append("\n".join(lines + [f"{'':12}--data: {kind}"] * bool(kind)))
+    return "\n\n".join([*groups, "`gossamer paper NUMBER` tests the claims of one."])

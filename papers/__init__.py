@@ -1,0 +1,11 @@
+"""Tests of the claims of the ten papers, which ``gossamer paper`` runs.
+
+`catalog` names the module of each paper. Such a module has
+
+    SHORT, FULL                    two plans: the sizes of a test of minutes, and of the long form
+    measure(plan, data, trials)    runs the test, and returns its results as plain JSON values
+    judge(results)                 the claims, each with a verdict by a rule of `claims`
+    draw(results)                  the figure
+
+The verdicts depend on the results alone, so stored results can be judged again.
+"""

@@ -1,0 +1,57 @@
+"""The ten papers, and the module that tests each. It imports none of them, so listing is quick."""
+
+import importlib
+import re
+from types import ModuleType
+from typing import NamedTuple
+
+
+class Paper(NamedTuple):
+    """A paper, and what its test takes."""
+
+    number: str  # on arXiv
+    subject: str  # in our words
+    module: str  # below `gossamer.papers`
+    data: str  # what `--data` names; empty if the test has no use for any
+
+    def load(self) -> ModuleType:
+        """The module of the test."""
+        return importlib.import_module(f".{self.module}", __package__)
+
+
+_RECORDINGS = "a manifest of short English recordings, with their speakers"
+_IMAGES = "a folder of images, or the name of a data set of `gossamer train vision`"
+_ASPECTS = "a folder with train.xml and test.xml, as MAMS and SemEval-2014 have them"
+
+PAPERS = (
+    Paper("2108.12074", "LSTM recognizers in four bits", "recognizers.four_bits", _RECORDINGS),
+    Paper(
+        "2206.07882",
+        "A transducer and its language models in four bits",
+        "recognizers.four_bit_fusion",
+        _RECORDINGS,
+    ),
+    Paper(
+        "2203.15176",
+        "Length perturbation and n-best label smoothing",
+        "recognizers.length_and_nbest",
+        _RECORDINGS,
+    ),
+    Paper("2108.10803", "Exposure bias in transducers", "recognizers.exposure_bias", _RECORDINGS),
+    Paper("2112.01433", "Decentralized SGD adjusts its learning rate", "learners.dpsgd", _IMAGES),
+    Paper("2110.11199", "Asynchronous decentralized training", "learners.rings", _IMAGES),
+    Paper("2104.11125", "ScaleCom: sparse gradients that scale", "learners.scalecom", _IMAGES),
+    Paper("2106.04753", "Spans of training texts as explanations", "spans.agreement", _ASPECTS),
+    Paper("2302.11373", "Excitons of WSe2 in an electric field", "excitons", ""),
+    Paper("2104.07937", "Ferromagnetism in two-dimensional VSe2", "magnets", ""),
+)
+
+
+def find(name: str) -> Paper:
+    """The paper of an arXiv number, which may stand in an address or have a version."""
+    numbers = re.findall(r"(?<!\d)\d{4}\.\d{5}(?!\d)", name)
+    for paper in PAPERS:
+        if numbers == [paper.number]:
+            return paper
+    known = ", ".join(paper.number for paper in PAPERS)
+    raise ValueError(f"no paper {name!r}; choose from {known}.")

@@ -1,0 +1,139 @@
+"""Claims of a paper, and the rules that turn a measurement with its interval into a verdict.
+
+Each rule compares the 95% interval of one quantity with a bar:
+
+    shown                    the whole interval lies on the side that the paper claims
+    not shown                the whole interval rules out an effect of the claimed size
+    the test is too small    the interval allows both
+    not testable here        no run on this machine could decide it
+
+A claim of a gain has two bars. The gain is shown if it is above zero, and not shown if it is below
+the least gain that would matter. So an effect is never denied only because a test was too small.
+"""
+
+import enum
+import math
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import numpy as np
+import scipy.stats
+from numpy.typing import ArrayLike
+
+CONFIDENCE = 0.95
+POWER = 0.8  # the chance with which a test finds the effect that `Estimate.detectable` names
+
+
+class Verdict(enum.StrEnum):
+    """What a run says about a claim."""
+
+    SHOWN = "shown"
+    NOT_SHOWN = "not shown"
+    TOO_SMALL = "the test is too small"
+    NOT_TESTABLE = "not testable here"
+
+
+class Estimate(NamedTuple):
+    """A measured value, and the ends of its interval."""
+
+    value: float
+    low: float
+    high: float
+    detectable: float = 0.0  # the least true difference from a bar that such a test mostly finds
+
+    def describe(self, unit: str, digits: int) -> str:
+        """The value with its unit, and the interval unless that is a point."""
+        # Adding zero turns a rounded -0.0 into 0.0.
+        value, low, high = (f"{round(x, digits) + 0.0:,.{digits}f}" for x in self[:3])
+        if low == high:
+            return f"{value}{unit}"
+        if math.isinf(self.low) != math.isinf(self.high):  # the test bounds it on one side only
+            bound = f"at most {high}" if math.isinf(self.low) else f"at least {low}"
+            return f"{value}{unit} ({bound})"
+        return f"{value}{unit} ({low} to {high})"
+
+
+def over_seeds(values: ArrayLike) -> Estimate:
+    """The mean of independent repetitions [seeds], with Student's interval.
+
+    For a difference of two methods, give the differences of runs that share a seed.
+    """
+    values = np.asarray(values, float)
+    mean, freedom = float(values.mean()), len(values) - 1
+    if freedom < 1:
+        return Estimate(mean, -math.inf, math.inf, math.inf)
+    error = float(scipy.stats.sem(values)) if np.ptp(values) else 0.0
+    bound, shift = scipy.stats.t.ppf([(1 + CONFIDENCE) / 2, POWER], freedom).tolist()
+    return Estimate(mean, mean - bound * error, mean + bound * error, (bound + shift) * error)
+
+
+def over_range(values: ArrayLike) -> Estimate:
+    """The last of some computations without chance, with the range of all as its interval."""
+    values = np.atleast_1d(np.asarray(values, float))
+    return Estimate(float(values[-1]), float(values.min()), float(values.max()))
+
+
+class Rule(NamedTuple):
+    """A bar for an estimate; made by `gain`, `at_least` and `at_most`."""
+
+    sign: int  # 1 if the claim is that of a high value, -1 if of a low one
+    bar: float  # shown if the whole interval lies beyond it
+    least: float  # not shown if the whole interval falls short of it
+
+    def __call__(self, estimate: Estimate) -> Verdict:
+        """The verdict; an estimate that is not a number decides nothing."""
+        worst, best = sorted((self.sign * estimate.low, self.sign * estimate.high))
+        if worst > self.sign * self.bar:
+            return Verdict.SHOWN
+        if best < self.sign * self.least:
+            return Verdict.NOT_SHOWN
+        return Verdict.TOO_SMALL
+
+    def describe(self) -> str:
+        """The rule in a few words."""
+        beyond, short = ("above", "below") if self.sign > 0 else ("below", "above")
+        if self.bar == self.least:
+            return f"{beyond} {self.bar:g}"
+        return f"{beyond} {self.bar:g}; not shown {short} {self.least:g}"
+
+
+def gain(least: float) -> Rule:
+    """Shown if above zero; not shown if below `least`, the smallest gain that would matter."""
+    return Rule(1, 0.0, least)
+
+
+def at_least(bar: float) -> Rule:
+    """Shown if above the bar, not shown if below it."""
+    return Rule(1, bar, bar)
+
+
+def at_most(bar: float) -> Rule:
+    """Shown if below the bar, not shown if above it."""
+    return Rule(-1, bar, bar)
+
+
+class Claim(NamedTuple):
+    """A claim of an abstract, or a part of one, with its test."""
+
+    letter: str  # of the claim; its parts share it
+    text: str  # in our words
+    function: Callable[..., Any] | None  # what implements it
+    quantity: str  # what was measured; without an estimate, why nothing can be
+    estimate: Estimate | None = None
+    rule: Rule | None = None
+    unit: str = ""  # with its blank, if it takes one
+    digits: int = 1
+
+    @property
+    def verdict(self) -> Verdict:
+        """What the rule says about the estimate."""
+        if self.rule is None or self.estimate is None:
+            return Verdict.NOT_TESTABLE
+        return self.rule(self.estimate)
+
+    @property
+    def result(self) -> str:
+        """The quantity with its measured value, or the reason why there is none."""
+        if self.estimate is None:
+            return self.quantity
+        return f"{self.quantity}: {self.estimate.describe(self.unit, self.digits)}"

@@ -1,0 +1,177 @@
+"""arXiv:2302.11373: a field in the plane mixes the Rydberg excitons of monolayer WSe2.
+
+The Wannier equation has no chance in it, so an interval here is the range over bases of rising
+size. Every bar is a tenth: of a state, or of the strength of a line.
+"""
+
+import dataclasses
+import warnings
+from typing import Any
+
+import jax
+import numpy as np
+
+from ..physics.excitons import Basis, absorption, find, free_step, photocurrent, solve_exciton
+from . import claims, figures
+from .claims import Claim, over_range
+from .trials import Trials
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of the test."""
+
+    fields: tuple[float, ...]  # V/um, from 0
+    bases: tuple[tuple[int, int], ...]  # numbers of radial and of angular functions, rising
+
+
+SHORT = Plan((0.0, 0.1, 0.25, 0.5, 0.75, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0), ((28, 12), (32, 14)))
+FULL = Plan(
+    (0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.75, 1.0, 1.25, 1.5, 1.75, 2.0, 2.5, 3.0, 4.0),
+    ((28, 12), (34, 14), (40, 16)),
+)
+CAPTION = (
+    "Absorption and photocurrent of WSe2 in hBN at rising fields, with the highest lines cut off, "
+    "and how the area of the absorption changes in three ranges of energy."
+)
+
+# meV from the gap. The first border lies halfway between 2s and the lowest state of n = 3.
+WINDOWS = {"n = 2": (-90.0, -28.0), "above n = 2": (-28.0, 0.0), "continuum": (0.0, 30.0)}
+HIGHEST_FIELD = 2.0  # V/um; beyond it no state above n = 2 is a line any more
+BAR = 10.0  # percent
+
+_STEP = 0.1  # meV, a fifth of the broadening
+_SHOWN_EVERY = 5  # of these steps, in the figure
+
+
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """For each basis, the mixing of 2p and the areas of the spectra at each field."""
+    study = trials.of("excitons", plan.fields)
+    bases = study.each("bases", lambda *sizes: _solve(plan.fields, Basis(*sizes)), plan.bases)
+    spectra = [basis.pop("spectra") for basis in bases]
+    return {
+        "data": "WSe2 in hBN, with the potential of Rytova and Keldysh",
+        "fields": plan.fields,
+        "bases": bases,
+        "spectra": spectra[-1],
+    }
+
+
+def _solve(fields: tuple[float, ...], basis: Basis) -> dict[str, Any]:
+    material = find("WSe2/hBN")
+    energies = np.arange(-90.0, 30.0, _STEP) + _STEP / 2
+    with jax.enable_x64(True), warnings.catch_warnings():
+        # The interval over bases tells how well the results are converged.
+        warnings.filterwarnings("ignore", category=UserWarning)
+        spectrum = solve_exciton(material, fields, states=("1s", "2p", "2s"), basis=basis)
+        photons, unit = material.band_gap + energies, float(free_step(material))
+        spectra = {
+            function.__name__: np.asarray(function(spectrum, photons, broadening=0.5)) / unit
+            for function in (absorption, photocurrent)
+        }
+        dark, bright = jax.device_get((spectrum["2p"], spectrum["2s"]))
+    areas = {
+        kind: {
+            name: values[:, (low < energies) & (energies < high)].sum(axis=1) * _STEP
+            for name, (low, high) in WINDOWS.items()
+        }
+        for kind, values in spectra.items()
+    }
+    shown = {name: x[:, ::_SHOWN_EVERY].round(3) for name, x in spectra.items()}
+    return areas | {
+        "share_of_2s": 100 * dark.composition[:, 2],
+        "strength": 100 * dark.oscillator_strength / bright.oscillator_strength[0],
+        "spectra": shown | {"energies": energies[::_SHOWN_EVERY].round(2)},
+    }
+
+
+def _gains(basis: dict[str, Any], kind: str) -> dict[str, np.ndarray]:
+    """The change of each area by the field, in percent of what the states above n = 2 absorb."""
+    unit = basis["absorption"]["above n = 2"][0] / 100
+    return {name: (np.array(areas) - areas[0]) / unit for name, areas in basis[kind].items()}
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """The abstract's claims; the last one in absorption and in photocurrent."""
+    bases, rule = results["bases"], claims.at_least(BAR)
+    is_weak = np.array(results["fields"]) <= HIGHEST_FIELD
+    absorbed, collected = (
+        [_gains(x, kind) for x in bases] for kind in ("absorption", "photocurrent")
+    )
+    # What the states above n = 2 take from those of n = 2 does not come from the continuum.
+    from_continuum = [
+        (x["above n = 2"] + np.minimum(x["n = 2"], 0))[is_weak].max() for x in absorbed
+    ]
+    up_to = f"up to {HIGHEST_FIELD:g} V/\u03bcm"
+    return [
+        Claim(
+            "a",
+            "The field mixes excitons of different angular momentum, above all 2s and 2p.",
+            solve_exciton,
+            "Largest share of the field-free 2s in 2p",
+            over_range([max(x["share_of_2s"]) for x in bases]),
+            rule,
+            "%",
+        ),
+        Claim(
+            "b",
+            "That makes 2p optically active.",
+            solve_exciton,
+            "Largest oscillator strength of 2p, of that of the field-free 2s",
+            over_range([max(x["strength"]) for x in bases]),
+            rule,
+            "%",
+        ),
+        Claim(
+            "c",
+            "Mixing with the continuum raises the oscillator strength of high excited states.",
+            absorption,
+            f"Largest gain of the states above n = 2 {up_to}, less what n = 2 loses",
+            over_range(from_continuum),
+            rule,
+            "%",
+        ),
+        Claim(
+            "c",
+            "These states grow in the photocurrent, by which the paper sees them.",
+            photocurrent,
+            f"Largest gain of their current {up_to}, of their field-free absorption",
+            over_range([x["above n = 2"][is_weak].max() for x in collected]),
+            rule,
+            "%",
+        ),
+    ]
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """How the test was made."""
+    is_weak = np.array(results["fields"]) <= HIGHEST_FIELD
+    gain = _gains(results["bases"][-1], "absorption")["above n = 2"][is_weak].max()
+    return [
+        f"Intervals are the range over {len(results['bases'])} bases. Nothing is fitted to the "
+        "paper.",
+        f"The absorption above n = 2 grows by up to {gain:.0f}%, in part at the cost of n = 2.",
+        "An exciton gives current if the field ionizes it within a lifetime of 1 ps. That model "
+        "is ours. By it the current grows because states ionize, not because they absorb more.",
+    ]
+
+
+def draw(results: dict[str, Any]) -> Any:
+    """Spectra at some fields, and the changes of their areas."""
+    titles = "Absorption", "Photocurrent", "Change of the absorption"
+    figure, (*panels, last) = figures.row_of_panels(*titles)
+    fields, spectra = results["fields"], results["spectra"]
+    chosen = [i for i, field in enumerate(fields) if field in (0.0, 0.5, 1.0, 2.0, 3.0, 4.0)]
+    spacing = 8.0  # free-pair steps between two curves
+    for panel, kind in zip(panels, ("absorption", "photocurrent"), strict=True):
+        for place, i in enumerate(chosen):
+            heights = np.minimum(spectra[kind][i], 0.9 * spacing)  # 2s is far higher in weak fields
+            panel.plot(spectra["energies"], heights + spacing * place, color=figures.COOL, lw=1)
+        panel.set_yticks(spacing * np.arange(len(chosen)), [f"{fields[i]:g}" for i in chosen])
+        panel.set(xlabel="meV from the gap", ylabel="V/\u03bcm", xlim=(-75, 10))
+    gains = _gains(results["bases"][-1], "absorption")
+    for (name, changes), color in zip(gains.items(), figures.COLORS, strict=False):
+        last.plot(fields, changes, ".-", color=color, label=name)
+    last.set(xlabel="V/\u03bcm", ylabel="% of the area above n = 2")
+    last.legend(frameon=False)
+    return figure

@@ -1,0 +1,279 @@
+"""arXiv:2112.01433: decentralized SGD adjusts its own learning rate, and tolerates a larger one.
+
+Six learners with large batches train three networks by plain SGD, at rates that rise until training
+fails: synchronously (SSGD), and with gossip on a random ring (DPSGD). Both get the same grid of
+rates, the same warm-up, initial weights and batches.
+"""
+
+import dataclasses
+import functools
+import itertools
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ...core import gossip, learners
+from ...core.gossip import topology
+from ...core.training import init_state, landscape, train_step
+from .. import claims, figures
+from ..claims import Claim, Estimate, over_seeds
+from ..trials import Trials
+from . import tasks
+from .tasks import Network, Rows, Task
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of the test."""
+
+    seeds: int
+    steps: int  # of which the first fifth warms up
+    rates: int  # for each network
+    factor: float  # from one rate to the next
+
+
+SHORT = Plan(seeds=4, steps=400, rates=7, factor=2 ** (1 / 2))
+FULL = Plan(seeds=8, steps=400, rates=10, factor=2 ** (1 / 3))
+CAPTION = (
+    "Left: the effective learning rate of DPSGD over the nominal one, as median and quartiles; "
+    "that of SSGD is 1. Right: the share of seeds that converge."
+)
+
+LEARNERS = 6
+METHODS = ("SSGD", "DPSGD")
+ROWS = {"perceptron": 200, "CNN": 128, "LSTM": 8}  # of a learner; an LSTM's row has 21 frames
+LOWEST_RATES = {"perceptron": 0.6, "CNN": 0.3, "LSTM": 1.2}  # under half of where SSGD fails
+
+_DIAGNOSED_RATE = 1.0  # the highest at which the perceptron mostly converges without a warm-up
+_EVERY = 5  # steps between measurements of the effective rate
+_POINTS = 20  # of its curve
+
+
+def make_optimizer(method: str, rate: Any, warmup: int) -> optax.GradientTransformation:
+    """The whole difference between the two methods."""
+    sgd = optax.sgd(lambda step: rate * jnp.minimum(1.0, (step + 1) / warmup))
+    if method == "SSGD":
+        return optax.chain(gossip.all_reduce(), sgd)
+    return gossip.dpsgd(sgd, topology.random_ring(LEARNERS, seed=0))
+
+
+@jax.jit(static_argnames=("network", "method", "warmup", "diagnoses"))
+def train(
+    network: Network,
+    method: str,
+    rate: float,
+    rows: Rows,
+    order: np.ndarray,
+    key: jax.Array,
+    *,
+    warmup: int,
+    diagnoses: bool = False,
+) -> tuple[Any, dict[str, jax.Array]]:
+    """All learners' weights and the metrics [steps], after batches [steps, learners, rows]."""
+
+    def loss(params: Any, batch: Rows, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
+        return tasks.loss(network, params, batch), {}
+
+    diagnostics = None
+    if diagnoses:  # against the gradient of all rows, of which each learner has a share
+        shares = rows.take(np.arange(len(rows.y) // LEARNERS * LEARNERS).reshape(LEARNERS, -1))
+        options: dict[str, Any] = {"reference": shares, "every": _EVERY, "curvature": False}
+        diagnostics = landscape.diagnose(loss, learning_rate=1.0, **options)
+    optimizer = make_optimizer(method, rate, warmup)
+    step = train_step(loss, optimizer, axis_name="learner", diagnostics=diagnostics)
+    step = learners.parallelize(step, LEARNERS)
+    state = init_state(network.init(key), optimizer, key, num_learners=LEARNERS)
+    state, metrics = jax.lax.scan(lambda state, x: step(state, rows.take(x)), state, order)
+    return state.params, {name: x[:, 0] for name, x in metrics.items()}
+
+
+@jax.jit(static_argnums=0)
+def smoothing(network: Network, params: Any, rows: Rows, rate: float) -> jax.Array:
+    """How much a step changes the learners' mean gradient, over how much it changes the true one.
+
+    Learners at w + d_j descend the mean of L(w + d_j). If that is smoother than L, this is below 1.
+    """
+    gradient = jax.grad(functools.partial(tasks.loss, network, rows=rows))
+    center = learners.average(params)
+    step = optax.tree.scale(-rate, gradient(center))
+
+    def change(weights: Any) -> Any:
+        return optax.tree.sub(gradient(optax.tree.add(weights, step)), gradient(weights))
+
+    smoothed = learners.average(jax.vmap(change)(params))
+    return optax.tree.norm(smoothed) / optax.tree.norm(change(center))
+
+
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """The diagnosis of each seed, and for each network ``converged[method][rate][seed]``."""
+    images, name = tasks.images(data)
+    networks = {
+        "perceptron": tasks.digits(),
+        "CNN": images._replace(network=tasks.Convolutional(images.classes)),
+        "LSTM": tasks.speech(trials, is_recurrent=True),
+    }
+    results: dict[str, Any] = {"data": f"{name}; scikit-learn's digits; generated speech"}
+    for name, task in networks.items():
+        study = trials.of("dpsgd", (plan.steps, ROWS[name]), task.contents())
+        rates = [LOWEST_RATES[name] * plan.factor**i for i in range(plan.rates)]
+        converges = functools.partial(_converges, task, ROWS[name], plan.steps)
+        cases = itertools.product(METHODS, rates, range(plan.seeds))
+        found = study.each(f"trainings of the {name}", converges, cases)
+        converged = np.reshape(found, (len(METHODS), plan.rates, plan.seeds)).tolist()
+        results[name] = {"rates": rates} | dict(zip(METHODS, converged, strict=True))
+        if name == "perceptron":
+            diagnose = functools.partial(_diagnose, task, plan.steps)
+            results["diagnoses"] = study.each("seeds diagnosed", diagnose, zip(range(plan.seeds)))
+    return results
+
+
+def _draw_order(task: Task, rows: int, steps: int, seed: int) -> np.ndarray:
+    return np.random.default_rng(seed).integers(len(task.train.y), size=(steps, LEARNERS, rows))
+
+
+def _converges(task: Task, rows: int, steps: int, method: str, rate: float, seed: int) -> bool:
+    """Whether the mean weights end below 2/3 of the loss of a uniform guess, on new rows."""
+    order, key = _draw_order(task, rows, steps, seed), jax.random.key(seed)
+    params, _ = train(task.network, method, rate, task.train, order, key, warmup=steps // 5)
+    loss = tasks.loss(task.network, learners.average(params), task.test)
+    return bool(loss < 2 / 3 * np.log(task.classes))
+
+
+def _diagnose(task: Task, steps: int, seed: int) -> dict[str, Any]:
+    order, key = _draw_order(task, ROWS["perceptron"], 2 * steps, seed), jax.random.key(seed)
+    run = functools.partial(train, task.network, "DPSGD", _DIAGNOSED_RATE, task.train, warmup=1)
+    _, metrics = run(order, key, diagnoses=True)
+    early, _ = run(order[: steps // 10], key)
+    rates = np.asarray(metrics["effective_learning_rate"])
+    return {
+        # Steps without a measurement report NaN.
+        "effective_rate": np.nanmean(rates.reshape(-1, _EVERY), axis=1),
+        "smoothing": smoothing(task.network, early, task.train, _DIAGNOSED_RATE),
+        "gaussian": smoothing(task.network, _as_gaussian(early, key), task.train, _DIAGNOSED_RATE),
+    }
+
+
+def _as_gaussian(params: Any, key: jax.Array) -> Any:
+    """Learners that are as far from their mean, but in random directions, as theory takes them."""
+    center = learners.replicate(learners.average(params), LEARNERS)
+    deviation = optax.tree.norm(optax.tree.sub(params, center)) / optax.tree.size(params) ** 0.5
+    return optax.tree.add_scale(center, deviation, optax.tree.random_like(key, params))
+
+
+def _tolerance(scores: dict[str, Any]) -> Estimate:
+    """By how many percent the rates are higher at which DPSGD still converges.
+
+    A seed's tolerance is the number of rates at which it converges, which a single lucky run at a
+    high rate moves by one step only.
+    """
+    rates = scores["rates"]
+    counts = np.sum(scores["DPSGD"], axis=0) - np.sum(scores["SSGD"], axis=0)
+    steps = over_seeds(counts)
+    # Equal counts in all seeds still leave half a step of the grid open.
+    ends = min(steps.low, steps.value - 0.5), max(steps.high, steps.value + 0.5)
+    if not np.any(scores["SSGD"]) or np.all(scores["SSGD"]):  # the grid misses the limit
+        ends = -np.inf, np.inf
+    value, low, high = 100 * ((rates[1] / rates[0]) ** np.array([steps.value, *ends]) - 1)
+    return Estimate(value, low, high)
+
+
+def _leads(results: dict[str, Any]) -> dict[str, np.ndarray]:
+    """For each network, DPSGD's lead [seeds] at the first rate at which SSGD mostly fails."""
+    leads = {}
+    for name in ROWS:
+        ssgd, dpsgd = (np.array(results[name][method], float) for method in METHODS)
+        failing = np.flatnonzero(ssgd.mean(axis=1) < 0.5)
+        if len(failing):
+            leads[name] = 100 * (dpsgd - ssgd)[failing[0]]
+    return leads
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """The abstract's claims."""
+    curves = np.array([x["effective_rate"] for x in results["diagnoses"]])
+    tenth = max(1, curves.shape[1] // 10)
+    rises = curves[:, -tenth:].mean(axis=1) - curves[:, :tenth].mean(axis=1)
+
+    def tolerates(letter: str, text: str, name: str) -> Claim:
+        quantity = f"The {name} converges at higher rates than with SSGD, by"
+        estimate = _tolerance(results[name])
+        return Claim(letter, text, gossip.dpsgd, quantity, estimate, claims.gain(25), "%", 0)
+
+    return [
+        Claim(
+            "a",
+            "DPSGD adds noise that depends on the landscape, and adjusts its learning rate.",
+            landscape.effective_learning_rate,
+            "Rise of the effective over the nominal rate, from the first tenth to the last",
+            over_seeds(rises),
+            claims.gain(0.1),
+            digits=2,
+        ),
+        Claim(
+            "b",
+            "This noise smooths the loss.",
+            smoothing,
+            "Change of the learners' mean gradient by an early step, over that of the true one",
+            over_seeds([x["smoothing"] for x in results["diagnoses"]]),
+            claims.at_most(1.0),
+            digits=2,
+        ),
+        tolerates("b", "That allows a larger learning rate.", "perceptron"),
+        Claim(
+            "c",
+            "DPSGD often converges at rates at which SSGD diverges.",
+            gossip.dpsgd,
+            "More seeds converge at the first rate at which SSGD mostly fails, in three networks",
+            over_seeds(np.mean([*_leads(results).values()] or [[0.0]], axis=0)),
+            claims.gain(25),
+            " points",
+        ),
+        tolerates("d", "That holds for convolutional networks on images.", "CNN"),
+        tolerates("d", "That holds for LSTMs on speech.", "LSTM"),
+        Claim("d", "It holds in 18 models and tasks.", None, "Those take months of a GPU"),
+    ]
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """How the test was made."""
+    gaussian = over_seeds([x["gaussian"] for x in results["diagnoses"]]).describe("", 2)
+    leads = ", ".join(f"{name} {x.mean():+.0f}" for name, x in _leads(results).items())
+    return [
+        f"The {LEARNERS} simulated learners train by plain SGD. DPSGD averages with two neighbors "
+        "on a ring that is drawn anew in each step.",
+        "A run converges if its loss on new rows ends below two thirds of that of a uniform guess.",
+        f"The effective rate and the smoothing are those of the perceptron on digits, at a rate "
+        f"of {_DIAGNOSED_RATE:g} without a warm-up, in {len(results['diagnoses'])} seeds.",
+        "If the learners lie as far apart but in random directions, as the paper's theorem takes "
+        f"them, the ratio of (b) is {gaussian}.",
+        f"The lead of (c) in points, for each network: {leads or 'SSGD never fails'}.",
+    ]
+
+
+def draw(results: dict[str, Any]) -> Any:
+    """The effective rate over the steps, and convergence against the rate."""
+    titles = "Effective rate", "Perceptron, digits", "CNN, images", "LSTM, speech"
+    figure, (first, *others) = figures.row_of_panels(*titles)
+    curves = np.array([diagnosis["effective_rate"] for diagnosis in results["diagnoses"]])
+    # Single steps scatter widely, so each point pools some steps of all seeds.
+    parts = np.array_split(np.arange(curves.shape[1]), min(_POINTS, curves.shape[1]))
+    low, median, high = np.transpose([np.percentile(curves[:, x], (25, 50, 75)) for x in parts])
+    steps = [_EVERY * part.mean() for part in parts]
+    first.fill_between(steps, low, high, color=figures.COOL, alpha=0.2, linewidth=0)
+    first.plot(steps, median, color=figures.COOL)
+    first.axhline(1.0, color=figures.INK, linewidth=1)
+    first.set(xlabel="step", ylim=(0, 1.4))
+    for panel, name in zip(others, ROWS, strict=True):
+        rates = results[name]["rates"]
+        for method, color, style in zip(METHODS, figures.COLORS, ("o-", "s--"), strict=False):
+            shares = 100 * np.mean(results[name][method], axis=1)
+            panel.semilogx(rates, shares, style, color=color, label=method, markersize=4)
+        panel.set_xticks(rates[::2], [f"{rate:.2g}" for rate in rates[::2]])
+        panel.set(xlabel="learning rate", ylim=(-5, 105))
+        panel.minorticks_off()
+    others[0].set_ylabel("converged, %")
+    others[0].legend(frameon=False)
+    return figure

@@ -1,0 +1,252 @@
+"""arXiv:2104.11125: ScaleCom compresses gradients 65 to 400 times, for up to 64 learners.
+
+Learners of 32 rows each train a perceptron from scratch by plain SGD, with dense gradients and at
+both rates. Every array is compressed. Each method chooses its learning rate in each setting.
+"""
+
+import dataclasses
+import functools
+import itertools
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+
+from ...core import learners
+from ...core.gradient_compression import clt_k, local_top_k, scalecom
+from ...core.gradient_compression.error_feedback import traffic
+from ...core.training.gradient_similarity import hamming_distance
+from .. import claims, figures
+from ..claims import Claim, over_range, over_seeds
+from ..trials import Trials
+from . import tasks
+from .tasks import Network, Rows, Task
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of the test."""
+
+    steps: int
+    seeds: int
+    learning_rates: tuple[float, ...] = (0.05, 0.2, 0.8)
+    learners: tuple[int, int, int] = (8, 32, 64)  # the first has the usual batch
+
+
+SHORT = Plan(steps=6_500, seeds=3)  # an element is sent a hundred times at the rate of 65
+FULL = Plan(steps=40_000, seeds=5)  # and here at the rate of 400
+CAPTION = (
+    "Left: the bytes that a learner sends in a step, for a million weights at a rate of 65. "
+    "Others: test accuracy less that of dense training. A gray dot is a seed."
+)
+
+ROWS = 32  # of a learner's batch
+DENSE, RATES = 1, (65, 400)
+LEAST_SENDS = 100  # of an element, on average; in a shorter run a loss may only be a delay
+BAR = 0.5  # points of accuracy: the loss that we call significant
+
+_WEIGHTS = jax.ShapeDtypeStruct((1024, 1024), np.float32)  # of the counts of bytes and operations
+
+
+@jax.jit(static_argnames=("network", "num_learners", "rate", "beta", "steps"))
+def train(
+    network: Network,
+    rows: Rows,
+    learning_rate: float,
+    key: jax.Array,
+    *,
+    num_learners: int,
+    rate: int,
+    beta: float,
+    steps: int,
+) -> tuple[Any, jax.Array]:
+    """The trained weights, and the share of a leader's last choice that the mean would make."""
+    warmup = steps // 20  # in which ScaleCom sends dense gradients, as in the paper
+    schedule = optax.warmup_cosine_decay_schedule(0.0, 1.0, warmup, steps)
+    optimizer = optax.sgd(lambda step: learning_rate * schedule(step))
+    batch_shape = num_learners, ROWS
+    if rate == DENSE:  # one learner with all rows takes the same steps, sooner
+        batch_shape = 1, num_learners * ROWS
+    else:
+        optimizer = optax.chain(scalecom(rate, beta, warmup_steps=warmup, dense=False), optimizer)
+
+    def step(params: Any, state: Any, batch: Rows) -> tuple[Any, Any]:
+        gradients = jax.grad(tasks.loss, argnums=1)(network, params, batch)
+        updates, state = optimizer.update(gradients, state, params)
+        return optax.apply_updates(params, updates), state
+
+    def advance(carry: Any, key: jax.Array) -> tuple[Any, None]:
+        batch = rows.take(jax.random.randint(key, batch_shape, 0, len(rows.y)))
+        # All learners have the same weights, so one copy serves; the residuals are their own.
+        params, states = carry
+        params, states = jax.vmap(step, (None, 0, 0), axis_name="learner")(params, states, batch)
+        return (jax.tree.map(lambda x: x[0], params), states), None
+
+    params = network.init(key)
+    start = params, learners.replicate(optimizer.init(params), batch_shape[0])
+    (params, states), _ = jax.lax.scan(advance, start, jax.random.split(key, steps))
+    if rate == DENSE:
+        return params, jnp.ones(())
+
+    def agreement(residual: Any) -> jax.Array:
+        leaders = jnp.arange(num_learners)
+        return 1 - jax.vmap(lambda step: hamming_distance(residual, rate, step))(leaders).mean()
+
+    return params, learners.parallelize(agreement, num_learners)(states[0].residual)[0]
+
+
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """For each setting and rate, the chosen learning rate and each seed's test accuracy."""
+    images, name = tasks.images(data)
+    usual = plan.learners[0]
+    settings = {f"images, {n}": (images, n) for n in plan.learners}
+    settings["language"] = tasks.characters(), usual
+    settings["speech"] = tasks.speech(trials, is_recurrent=False), usual
+    results: dict[str, Any] = {
+        "data": f"{name}; the telephone prompts' texts; generated speech",
+        "steps": plan.steps,
+        "learners": plan.learners,
+        "bytes": _count_bytes(plan.learners),
+        "overhead": _count_overhead(),
+    }
+    for setting, (task, num_learners) in settings.items():
+        # The paper turns its low-pass filter on where the batch is larger than usual.
+        beta = 1.0 if num_learners == usual else 0.1
+        study = trials.of("scalecom", (plan.steps, num_learners, beta), task.contents())
+        run = functools.partial(_run, task, num_learners, beta, plan.steps)
+        results[setting] = _tune_and_test(plan, study, f"trainings: {setting}", run)
+    return results
+
+
+def _tune_and_test(plan: Plan, study: Trials, doing: str, run: Any) -> dict[str, Any]:
+    rates = (DENSE, *RATES)
+    tried = study.each(doing, run, itertools.product(rates, plan.learning_rates, [0]))
+    best = np.reshape([x["dev"] for x in tried], (len(rates), -1)).argmax(axis=1)
+    chosen = {rate: plan.learning_rates[i] for rate, i in zip(rates, best, strict=True)}
+    cases = [(rate, chosen[rate], seed) for rate in rates for seed in range(plan.seeds)]
+    runs, scores = iter(study.each(doing, run, cases)), {}
+    for rate in rates:
+        of_seeds = list(itertools.islice(runs, plan.seeds))
+        scores[str(rate)] = {key: [x[key] for x in of_seeds] for key in ("test", "agreement")}
+        scores[str(rate)]["learning_rate"] = chosen[rate]
+    return scores
+
+
+def _run(
+    task: Task, num_learners: int, beta: float, steps: int, rate: int, step_size: float, seed: int
+) -> dict[str, Any]:
+    options = {"num_learners": num_learners, "rate": rate, "beta": beta, "steps": steps}
+    params, agreement = train(task.network, task.train, step_size, jax.random.key(seed), **options)
+    dev, test = (tasks.accuracy(task.network, params, rows) for rows in (task.dev, task.test))
+    return {"dev": dev, "test": test, "agreement": agreement}
+
+
+def _count_bytes(numbers: tuple[int, ...]) -> dict[str, list[float]]:
+    methods = {
+        "dense": (clt_k(), DENSE),
+        "ScaleCom": (clt_k(), RATES[0]),
+        "local top-k": (local_top_k(), RATES[0]),
+    }
+    return {name: [traffic(*x, _WEIGHTS, n) for n in numbers] for name, x in methods.items()}
+
+
+def _count_overhead() -> float:
+    """The operations of compressing a layer's gradient, in percent of those of training it."""
+    link = scalecom(RATES[0], beta=0.1)
+    arguments = jax.eval_shape(lambda x: learners.replicate((x, link.init(x)), 2), _WEIGHTS)
+    update = learners.parallelize(lambda gradients, state: link.update(gradients, state), 2)
+    costs: Any = update.lower(*arguments).compile().cost_analysis()
+    # For each weight and row, the forward pass and the two gradients multiply and add once each.
+    return 100 * costs["flops"] / 2 / (6 * ROWS * _WEIGHTS.size)
+
+
+def _losses(results: dict[str, Any], setting: str, rate: int) -> np.ndarray:
+    return np.subtract(results[setting][str(DENSE)]["test"], results[setting][str(rate)]["test"])
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """The abstract's claims; those of accuracy have a part for each rate and setting."""
+    usual, *larger = results["learners"]
+    sent, agreement = results["bytes"]["ScaleCom"], results[f"images, {usual}"]["65"]["agreement"]
+
+    def keeps_accuracy(letter: str, where: str, setting: str, rate: int) -> Claim:
+        loss = over_seeds(_losses(results, setting, rate))
+        quantity = "Less accuracy than dense training"
+        if results["steps"] < LEAST_SENDS * rate:  # a longer run might close the gap
+            loss = loss._replace(low=-np.inf)
+            quantity += f", in a run that sends an element only {results['steps'] // rate} times"
+        text = f"A rate of {rate} costs no significant accuracy {where}."
+        return Claim(letter, text, scalecom, quantity, loss, claims.at_most(BAR), " points")
+
+    places = [("d", f"with {usual} learners", f"images, {usual}")]
+    for n in larger:
+        places.append(("e", f"with {n} learners and {n // usual} times the batch", f"images, {n}"))
+    places += [("f", "on language", "language"), ("f", "on speech", "speech")]
+    return [
+        Claim(
+            "a",
+            "The gradients of the learners are similar.",
+            hamming_distance,
+            "Share of the leader's elements that their mean would choose too",
+            over_seeds(100 * np.array(agreement)),
+            claims.at_least(round(2 * 100 / RATES[0])),  # twice chance
+            "%",
+        ),
+        Claim(
+            "a",
+            "Traffic does not build up with their number, and goes by all-reduce.",
+            clt_k,
+            f"Bytes of a learner among {larger[-1]}, over those among {usual}",
+            over_range(sent[-1] / sent[0]),
+            claims.at_most(1.25),
+            digits=2,
+        ),
+        Claim("b", "Convergence is guaranteed.", None, "That is a theorem"),
+        Claim(
+            "c",
+            "The overhead is small.",
+            scalecom,
+            f"Operations of compressing a layer, of those of training it on {ROWS} rows",
+            over_range(results["overhead"]),
+            claims.at_most(10),
+            "%",
+        ),
+        *(keeps_accuracy(*place, rate) for place in places for rate in RATES),
+    ]
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """How the test was made."""
+    steps, usual = results["steps"], results["learners"][0]
+    dense = {
+        x: np.mean(results[x]["1"]["test"]) for x in (f"images, {usual}", "language", "speech")
+    }
+    return [
+        f"Perceptrons of about 3,000 weights train for {steps:,} steps, of which a twentieth are "
+        f"dense. An element is sent about {steps // 65} times at a rate of 65, and {steps // 400} "
+        "times at 400. Each array sends at least one element in a step.",
+        "They classify images, predict the next character of a text, and find the state of a "
+        "frame of speech. Dense training gets {:.1f}, {:.1f} and {:.1f}% right.".format(
+            *dense.values()
+        ),
+        f"With more than {usual} learners the low-pass filter is on, with `beta` = 0.1.",
+    ]
+
+
+def draw(results: dict[str, Any]) -> Any:
+    """Traffic against the number of learners, and the accuracy of each setting."""
+    figure, (first, *others) = figures.row_of_panels("Traffic", "Rate 65", "Rate 400")
+    numbers = results["learners"]
+    for (name, sent), color in zip(results["bytes"].items(), figures.COLORS, strict=False):
+        first.semilogy(numbers, np.array(sent) / 1e3, "o-", color=color, label=name)
+    first.set(xlabel="learners", ylabel="kB", xticks=numbers)
+    first.legend(frameon=False)
+    labels = {f"images, {n}": f"images\n{n}" for n in numbers}
+    labels |= {"language": f"text\n{numbers[0]}", "speech": f"speech\n{numbers[0]}"}
+    for panel, rate in zip(others, RATES, strict=True):
+        changes = {label: -_losses(results, setting, rate) for setting, label in labels.items()}
+        figures.plot_differences(panel, changes, "points")
+        panel.set_xlabel("learners")
+    return figure

@@ -1,0 +1,131 @@
+"""arXiv:2104.07937: 2H-VSe2 is a ferromagnet at room temperature, and only in two dimensions.
+
+These are measurements, which no spin model can test: its couplings are unknown, and ours are
+chosen to give a computed Curie temperature. The model can test the mechanism, whether an anisotropy
+of the surfaces makes the thinnest film order best.
+"""
+
+import dataclasses
+import itertools
+from typing import Any
+
+import jax
+import numpy as np
+
+from ..physics.spins import Magnet, SpinModel, curie_temperature, find
+from . import claims, figures
+from .claims import Claim, over_seeds
+from .trials import Trials
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of the test."""
+
+    sizes: tuple[int, int]  # of the two lattices whose Binder cumulants cross
+    measurements: int
+    seeds: int
+
+
+SHORT = Plan(sizes=(12, 24), measurements=400, seeds=3)
+FULL = Plan(sizes=(24, 48), measurements=400, seeds=4)
+CAPTION = "The magnetization of the larger lattice, and the Curie temperature of each seed."
+
+# By name: layers, the factor of the anisotropy, the interlayer exchange over J, and a guess in K.
+FILMS = {
+    "one layer": (1, 1.0, 0.0, 480.0),
+    "one layer,\nK x 4": (1, 4.0, 0.0, 560.0),
+    "two layers,\nJ / 10": (2, 1.0, 0.1, 520.0),
+    "two layers,\nJ / 1000": (2, 1.0, 0.001, 470.0),
+}
+LEAST_KELVIN = 5.0  # a percent of the Curie temperature
+
+
+def make_film(name: str, size: int) -> SpinModel:
+    """A film of VSe2 whose anisotropy is that of its surfaces."""
+    layers, factor, interlayer, _ = FILMS[name]
+    magnet = find("VSe2")
+    changes = {"anisotropy": factor * magnet.anisotropy, "interlayer": interlayer * magnet.exchange}
+    return dataclasses.replace(magnet, **changes).model(size, layers=layers, law="surface")
+
+
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """For each film, the Curie temperature of each seed and a curve of the magnetization."""
+
+    def simulate(name: str, seed: int) -> dict[str, Any]:
+        temperatures = FILMS[name][-1] * np.linspace(0.88, 1.12, 7)
+        curie = curie_temperature(
+            make_film(name, plan.sizes[0]),
+            key=jax.random.key(seed),
+            sizes=plan.sizes,
+            temperatures=temperatures,
+            measurements=plan.measurements,
+        )
+        magnetization, _ = curie.scans[-1].values("magnetization")
+        return {"curie": curie.temperature, "kelvin": temperatures, "order": magnetization}
+
+    study = trials.of("magnets", (plan.sizes, plan.measurements, FILMS))
+    runs = iter(study.each("films", simulate, itertools.product(FILMS, range(plan.seeds))))
+    films = {}
+    for name in FILMS:
+        seeds = list(itertools.islice(runs, plan.seeds))
+        films[name] = seeds[0] | {"curie": [seed["curie"] for seed in seeds]}
+    data = "Classical spins on a triangular lattice, with illustrative couplings"
+    return {"data": data, "sizes": plan.sizes, "films": films}
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """The abstract's claims; only the mechanism of the last one can be simulated."""
+    single, anisotropic, coupled, loose = (np.array(results["films"][x]["curie"]) for x in FILMS)
+    rule, lead = claims.gain(LEAST_KELVIN), "Curie temperature of one layer, less that of two"
+    thin = "An anisotropy of the surfaces makes the thinnest film order best, if layers couple by"
+    return [
+        Claim(
+            "a",
+            "2H-VSe2 is a ferromagnetic semiconductor at room temperature.",
+            None,
+            "That is a measurement; our couplings are chosen to order at 472 K",
+        ),
+        Claim(
+            "b",
+            "It is ferromagnetic only in its two-dimensional form.",
+            None,
+            "That is a measurement, which a spin model can illustrate but not test",
+        ),
+        Claim(
+            "c",
+            "Anisotropy strengthens the order of a single layer.",
+            curie_temperature,
+            "Rise of the Curie temperature with four times the anisotropy",
+            over_seeds(anisotropic - single),
+            rule,
+            " K",
+            0,
+        ),
+        Claim("c", f"{thin} J / 10.", Magnet, lead, over_seeds(single - coupled), rule, " K", 0),
+        Claim("c", f"{thin} J / 1000.", Magnet, lead, over_seeds(single - loose), rule, " K", 0),
+    ]
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """How the test was made."""
+    small, large = results["sizes"]
+    return [
+        f"A Curie temperature is where the Binder cumulants of lattices of {small} x {small} and "
+        f"{large} x {large} cells cross. Intervals leave out what larger lattices would change; "
+        "these overestimate the temperature of a film with little anisotropy.",
+        "A single layer has the anisotropy K = J / 10. Two layers share it, and have about half.",
+        "Whether this is the mechanism in VSe2 is not tested: its couplings are unknown.",
+    ]
+
+
+def draw(results: dict[str, Any]) -> Any:
+    """Magnetization against temperature, and the Curie temperatures."""
+    figure, (left, right) = figures.row_of_panels("Magnetization", "Curie temperature")
+    films = results["films"]
+    for (name, film), color in zip(films.items(), figures.COLORS, strict=True):
+        left.plot(film["kelvin"], film["order"], ".-", color=color, label=name.replace("\n", " "))
+    left.set(xlabel="K", ylim=(0, 1))
+    left.legend(frameon=False, ncols=2)
+    figures.plot_estimates(right, {name: film["curie"] for name, film in films.items()}, "K")
+    return figure

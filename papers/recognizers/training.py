@@ -1,0 +1,114 @@
+"""Batches of few shapes, and the short training that all networks of these papers get."""
+
+import functools
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import jax
+import numpy as np
+import optax
+
+from ...core.training import init_state, train_step
+from ...core.training.step import Loss
+
+Batch = dict[str, Any]
+ROWS = 16  # of a batch
+
+_PADDINGS = {"features": "paddings", "labels": "label_paddings"}
+# The rate is set at each step, so that all trainings of a network share one compiled program.
+_OPTIMIZER = optax.chain(
+    optax.clip_by_global_norm(5.0), optax.inject_hyperparams(optax.adamw)(0.0, b2=0.98)
+)
+
+
+class Buckets:
+    """Sequences in groups of similar length, each padded to its longest.
+
+    Args:
+        columns: N arrays ``[length, ...]`` by name; the first column decides the groups.
+        number: of groups. Each more of them saves padding, and costs a compilation.
+    """
+
+    def __init__(self, columns: Mapping[str, Sequence[np.ndarray]], number: int):
+        lengths = [len(x) for x in next(iter(columns.values()))]
+        # Equal shares of all frames, not of the rows: the longest rows waste the most.
+        order = np.argsort(lengths, kind="stable")
+        frames = np.cumsum(np.array(lengths)[order])
+        ends = np.searchsorted(frames, frames[-1] * np.arange(1, number) / number)
+        self._groups = [rows for rows in np.split(order, ends) if len(rows)]
+        self._arrays = [_pad(columns, rows) for rows in self._groups]
+
+    def batches(self, chosen: np.ndarray, order: np.random.Generator | None = None) -> list[Batch]:
+        """One pass over the chosen rows, shuffled if there is a generator.
+
+        A batch has the number of each row under "rows". A group's last one repeats rows.
+        """
+        batches = []
+        for rows, arrays in zip(self._groups, self._arrays, strict=True):
+            places = np.flatnonzero(np.isin(rows, chosen))
+            places = places if order is None else order.permutation(places)
+            for batch in np.resize(places, (-(-len(places) // ROWS), ROWS)):
+                batches.append({name: x[batch] for name, x in arrays.items()})
+        return batches if order is None else [batches[i] for i in order.permutation(len(batches))]
+
+    def epochs(self, chosen: np.ndarray, number: int, seed: int) -> tuple[Iterator[Batch], int]:
+        """Shuffled batches of some passes, and how many they are."""
+        order = np.random.default_rng(seed)
+        batches = (batch for _ in range(number) for batch in self.batches(chosen, order))
+        return batches, number * len(self.batches(chosen))
+
+    def map(self, function: Callable[[Batch], Any], chosen: np.ndarray) -> list[Any]:
+        """The results of a function of batches, a pytree for each chosen row."""
+        results = {}
+        for batch in self.batches(chosen):
+            outputs = jax.device_get(function(batch))
+            for place, row in enumerate(batch["rows"]):
+                results[row] = jax.tree.map(lambda x, place=place: x[place], outputs)
+        return [results[row] for row in chosen]
+
+
+class Trained(NamedTuple):
+    """The end of a training."""
+
+    variables: Any
+    step_seconds: float  # the median, which leaves out compilation
+
+
+def train(
+    loss: Loss, variables: Any, batches: Iterator[Batch], num_steps: int, peak: float, seed: int
+) -> Trained:
+    """Trains by AdamW, whose rate rises to its peak in a tenth of the steps and falls to zero."""
+    rates = peak * np.interp(range(num_steps), [-1, num_steps / 10, num_steps], [0, 1, 0])
+    state = init_state(jax.device_put(variables), _OPTIMIZER, jax.random.key(seed))
+    seconds = []
+    for rate, batch in zip(rates.astype(np.float32), batches, strict=True):
+        state.opt_state[1].hyperparams["learning_rate"] = rate
+        start = time.perf_counter()
+        state, _ = jax.block_until_ready(_compile(loss)(state, batch))
+        seconds.append(time.perf_counter() - start)
+    return Trained(state.params, float(np.median(seconds)))
+
+
+def once_for_each_network(make_loss: Callable[[Any], Loss]) -> Callable[[Any], Loss]:
+    """Gives equal networks the same loss function, whose step is then compiled only once."""
+    return functools.cache(make_loss)
+
+
+@functools.cache
+def _compile(loss: Loss) -> Callable[..., Any]:
+    return jax.jit(train_step(loss, _OPTIMIZER))
+
+
+def _pad(columns: Mapping[str, Sequence[np.ndarray]], rows: np.ndarray) -> Batch:
+    """Some rows of all columns as arrays ``[rows, longest, ...]``, with their paddings."""
+    arrays: Batch = {"rows": rows}
+    for name, column in columns.items():
+        lengths = np.array([len(column[row]) for row in rows])
+        is_padded = np.arange(lengths.max())[None] >= lengths[:, None]
+        values = np.concatenate([column[row] for row in rows])
+        arrays[name] = np.zeros((*is_padded.shape, *values.shape[1:]), values.dtype)
+        arrays[name][~is_padded] = values
+        if name in _PADDINGS:
+            arrays[_PADDINGS[name]] = is_padded.astype(np.float32)
+    return arrays

@@ -1,0 +1,283 @@
+"""arXiv:2106.04753: spans of training texts explain a classifier better than whole texts.
+
+The lower layers of MiniLM learn the sentiment towards an aspect. Each method ranks the training
+texts for each test text. Semantic agreement is the cosine between the test text's span and the
+spans of the first ten, for all methods alike, so that none gains from short texts being similar.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Iterator
+from typing import Any
+
+import jax
+import numpy as np
+import optax
+
+from ...core.attribution import faithfulness, tracin_f
+from ...core.attribution.variants import stepped_variants
+from ...core.training import TrainState, init_state, train_step
+from ...language.explanation import sketched_scores
+from ...language.explanation.spans import Hidden
+from ...language.hub import bert, minilm, text_packing
+from .. import claims, figures
+from ..claims import Claim, Estimate, over_seeds
+from ..trials import Trials
+from . import aspects
+from .aspects import Texts
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """The sizes of the test."""
+
+    texts: int  # to train on
+    queries: int
+    seeds: int
+    layers: int = 3  # of MiniLM's six
+    epochs: int = 3
+    variants: int = 2
+    subsets: int = 12  # of the test of faithfulness
+
+
+SHORT = Plan(texts=320, queries=48, seeds=3, layers=2, epochs=4)
+FULL = Plan(texts=1024, queries=128, seeds=3)
+CAPTION = (
+    "Left: semantic agreement between a query's span and the spans of the ten best training texts. "
+    "Right: how well scores predict the effect of more training. A gray dot is a seed."
+)
+
+TOP = 10
+ROWS = 16  # of a batch
+_PEAK = 3e-4  # of AdamW's rate
+_VARIANT_STEP = 1e-3  # times the gradient of one batch
+_FURTHER_STEPS, _FURTHER_SHARE = 2, 0.1  # of the test of faithfulness: steps, and share of the peak
+_OPTIMIZER = optax.inject_hyperparams(optax.adamw)(_PEAK, b2=0.98)
+
+
+class Training:
+    """Fine-tunes a classifier; the embeddings of its tokens stay as they are."""
+
+    def __init__(self, model: bert.PretrainedClassifier, texts: Hidden):
+        self._model, self._texts = model, texts
+        self._tokens = jax.device_put(model.params["encoder"]["tokens"])
+        self._step = jax.jit(train_step(self._loss, _OPTIMIZER))
+
+    def start(self, params: Any) -> TrainState:
+        """The state from which training begins."""
+        encoder = {name: x for name, x in params["encoder"].items() if name != "tokens"}
+        return init_state(params | {"encoder": encoder}, _OPTIMIZER, jax.random.key(0))
+
+    def advance(self, state: TrainState, rows: np.ndarray, rate: float) -> TrainState:
+        """One step on the texts of some numbers."""
+        state.opt_state.hyperparams["learning_rate"] = np.float32(rate)
+        return self._step(state, self.batch(rows))[0]
+
+    def classifier(self, params: Any) -> bert.PretrainedClassifier:
+        """The classifier of trained parameters."""
+        return self._model._replace(params=_with_tokens(params, self._tokens))
+
+    def batch(self, rows: np.ndarray) -> Any:
+        """The argument of `loss` for the texts of some numbers."""
+        ids = [np.trim_zeros(x, "b") for x in self._texts.ids[rows]]
+        one_each = [[row] for row in range(len(ids))]
+        packed = text_packing.lay_out(self._model.tokenizer, ids, one_each, aspects.LENGTH)
+        return self._tokens, packed.rows, self._texts.label[rows]
+
+    def loss(self, params: Any, batch: Any) -> jax.Array:
+        """The mean cross-entropy."""
+        tokens, rows, labels = batch
+        logits = bert.apply_rows(self._model.network, _with_tokens(params, tokens), rows)[:, 0]
+        return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean()
+
+    def _loss(self, params: Any, batch: Any, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
+        return self.loss(params, batch), {}
+
+
+def _with_tokens(params: Any, tokens: jax.Array) -> Any:
+    return params | {"encoder": params["encoder"] | {"tokens": tokens}}
+
+
+def _load_classifier(layers: int, seed: int) -> bert.PretrainedClassifier:
+    """MiniLM's lowest layers under a new head."""
+    model = bert.with_new_head(minilm.FOLDER, aspects.CLASSES, jax.random.key(seed))
+    config = model.network.config
+    upper = {f"layer_{number}" for number in range(layers, config.layers)}
+    encoder = {name: x for name, x in model.params["encoder"].items() if name not in upper}
+    network = model.network.clone(config=dataclasses.replace(config, layers=layers))
+    return model._replace(network=network, params=model.params | {"encoder": encoder})
+
+
+def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
+    """Each seed's accuracy, and the agreement and faithfulness of the methods."""
+    model = _load_classifier(plan.layers, 0)
+    train = aspects.load(data, "train", plan.texts, model.tokenizer)
+    test = aspects.load(data, "test", plan.queries, model.tokenizer)
+    training = Training(model, train.hidden)
+
+    @functools.cache
+    def compare_spans() -> np.ndarray:
+        asked, trained = (minilm.embed(minilm.load_minilm(), x.spans) for x in (test, train))
+        return asked @ trained.T
+
+    def run(seed: int) -> dict[str, Any]:
+        return _test(plan, training, train, test, compare_spans(), seed)
+
+    study = trials.of("spans", plan, [*train.hidden, *test.hidden])
+    seeds = study.each("classifiers trained and explained", run, zip(range(plan.seeds)))
+    origin = "generated" if data is None else f"of {data}"
+    return {"data": f"{plan.texts:,} training texts and {plan.queries} queries, {origin}"} | {
+        "accuracy": [seed["accuracy"] for seed in seeds],
+        **{
+            measure: {name: [seed[measure][name] for seed in seeds] for name in seeds[0][measure]}
+            for measure in ("agreement", "faithfulness")
+        },
+    }
+
+
+def _fine_tune(
+    plan: Plan, training: Training, generator: np.random.Generator, seed: int
+) -> Iterator[tuple[TrainState, float]]:
+    """The state after each third of the training, and the sum of the rates of that third."""
+    order = np.concatenate([generator.permutation(plan.texts) for _ in range(plan.epochs)])
+    batches = order.reshape(-1, ROWS)
+    steps = np.arange(len(batches))
+    rates = _PEAK * np.interp(steps, [-1, len(steps) / 10, len(steps)], [0, 1, 0])
+    state = training.start(_load_classifier(plan.layers, seed).params)
+    for third in np.array_split(steps, 3):
+        for step in third:
+            state = training.advance(state, batches[step], float(rates[step]))
+        yield state, rates[third].sum()
+
+
+def _test(
+    plan: Plan, training: Training, train: Texts, test: Texts, cosines: np.ndarray, seed: int
+) -> dict[str, Any]:
+    generator = np.random.default_rng(seed)
+    checkpoints = list(_fine_tune(plan, training, generator, seed))
+    state, _ = checkpoints[-1]
+    model = training.classifier(state.params)
+    answers = _logits(model, test.hidden).argmax(axis=1)
+    queries = test.hidden._replace(label=answers)  # what is explained is the model's own answer
+
+    batches = [
+        training.batch(x) for x in generator.integers(plan.texts, size=(plan.variants, ROWS))
+    ]
+    stepped = stepped_variants(training.loss, state.params, batches, step_size=_VARIANT_STEP)
+    variants = [training.classifier(params).params for params in stepped]
+    plain = sketched_scores.draw_projections(model, seed=seed)
+    whitening = sketched_scores.whiten_projections(model, train.hidden)
+
+    def multiply(params: Any, projections: Any = plain) -> np.ndarray:
+        at = model._replace(params=params)
+        return sketched_scores.multiply_gradients(at, projections, train.hidden, queries)
+
+    spans = sketched_scores.score_spans(model, variants, train.hidden, queries, plain)
+    is_in_class = answers[:, None] == train.hidden.label[None]
+    scores = {
+        "chance": generator.random(is_in_class.shape) * is_in_class,
+        "TracIn": sum(
+            rate * multiply(training.classifier(x.params).params) for x, rate in checkpoints
+        ),
+        "TracInF": np.mean([*map(multiply, variants)], axis=0),
+        "influence": multiply(model.params, whitening),
+        "whole logits": spans.whole_texts,
+        "TracIn++": spans.spans,
+    }
+    best = {name: np.argsort(-x, axis=1)[:, :TOP] for name, x in scores.items()}
+    subsets, losses = _train_further(plan, training, state, queries, generator)
+    return {
+        "accuracy": 100 * np.mean(answers == test.hidden.label),
+        "agreement": {name: np.take_along_axis(cosines, x, 1).mean() for name, x in best.items()},
+        "faithfulness": {
+            name: faithfulness.datamodeling_score(scores[name], subsets, losses).mean()
+            for name in ("TracIn", "TracInF", "influence")
+        },
+    }
+
+
+def _train_further(
+    plan: Plan, training: Training, final: TrainState, queries: Hidden, generator: Any
+) -> tuple[np.ndarray, np.ndarray]:
+    """Random subsets [S, N], and the queries' losses [S, Q] after further training on each."""
+    subsets, losses = np.zeros((plan.subsets, plan.texts)), []
+    for subset in subsets:
+        state = final
+        for rows in generator.choice(plan.texts, (_FURTHER_STEPS, ROWS), replace=False):
+            state = training.advance(state, rows, _FURTHER_SHARE * _PEAK)
+            subset[rows] = 1
+        logits = _logits(training.classifier(state.params), queries)
+        losses.append(optax.softmax_cross_entropy_with_integer_labels(logits, queries.label))
+    return subsets, np.array(losses)
+
+
+def _logits(model: bert.PretrainedClassifier, texts: Hidden) -> np.ndarray:
+    return bert.logits_of_ids(model, [np.trim_zeros(ids, "b") for ids in texts.ids])
+
+
+def judge(results: dict[str, Any]) -> list[Claim]:
+    """The abstract's claims, and the control."""
+
+    def lead(measure: str, method: str, over: str) -> Estimate:
+        return over_seeds(np.subtract(results[measure][method], results[measure][over]))
+
+    def agrees_more(letter: str, text: str, rival: str, than: str) -> Claim:
+        quantity, function = f"More agreement than {than}", sketched_scores.score_spans
+        estimate = lead("agreement", "TracIn++", rival)
+        return Claim(letter, text, function, quantity, estimate, claims.gain(0.02), digits=3)
+
+    return [
+        agrees_more(
+            "a",
+            "Any span of a text can be the unit of an explanation.",
+            "chance",
+            "random spans of the same class",
+        ),
+        Claim(
+            "b",
+            "A method without Hessians is faithful to the model.",
+            tracin_f,
+            "Rank correlation of TracInF with the effect of more training",
+            over_seeds(results["faithfulness"]["TracInF"]),
+            claims.at_least(0.5),
+            digits=2,
+        ),
+        Claim(
+            "c",
+            "A semantic measure agrees better with people's judgment than other measures.",
+            None,
+            "That takes a study with people",
+        ),
+        agrees_more("d", "By that measure the method beats TracIn.", "TracIn", "TracIn"),
+        agrees_more("d", "It beats influence functions.", "influence", "influence functions"),
+        agrees_more(
+            "d",
+            "Its lead is due to spans (our control).",
+            "whole logits",
+            "the same score without masks",
+        ),
+        Claim("d", "That holds on several real data sets.", None, "A run has one data set"),
+    ]
+
+
+def describe(results: dict[str, Any]) -> list[str]:
+    """How the test was made."""
+    return [
+        f"The lower layers of MiniLM learn the sentiment towards an aspect, and get "
+        f"{np.mean(results['accuracy']):.0f}% of the queries right. A text's span is the clause "
+        "with its aspect.",
+        "TracIn++ multiplies the gradients of the drop of the logit, when the span is masked in "
+        "the query and in the training text. Each variant is one gradient step from the final "
+        "weights. TracIn has three checkpoints, and influence functions the curvature of K-FAC.",
+        "For faithfulness the final model takes two more steps of AdamW on random texts. The sum "
+        "of their scores should tell how the loss of a query changes.",
+    ]
+
+
+def draw(results: dict[str, Any]) -> Any:
+    """Agreement and faithfulness of the methods."""
+    titles = "Semantic agreement", "Faithfulness"
+    figure, (left, right) = figures.row_of_panels(*titles, width_ratios=(2, 1))
+    figures.plot_estimates(left, results["agreement"], "cosine")
+    figures.plot_differences(right, results["faithfulness"], "rank correlation")
+    return figure

@@ -1,0 +1,46 @@
+"""The list of papers, a test by the command, and the benchmarks that it stands for."""
+
+import pytest
+
+from gossamer.cli import main
+from gossamer.papers import catalog, excitons
+from gossamer.papers.learners import rings
+
+
+def test_the_list_has_the_ten(capsys):
+    assert main.main(["paper"]) == 0
+    shown = capsys.readouterr().out
+    assert len([paper for paper in catalog.PAPERS if paper.number in shown]) == 10
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["1706.03762"], "no paper '1706.03762'; choose from 2108.12074"),
+        (["--full"], "name a paper by its number"),
+        (["2110.11199", "--data", "missing"], "or the path of a folder, got 'missing'"),
+        (["2203.15176", "--data", "missing.tsv"], "missing.tsv"),
+    ],
+)
+def test_bad_input_gets_one_line_and_leaves_nothing(words, message, capsys, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert main.main(["paper", *words]) == 2
+    assert message in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+def test_the_long_form_has_a_page_of_its_own(capsys, tmp_path, monkeypatch):
+    monkeypatch.setattr(excitons, "FULL", excitons.Plan((0.0, 1.0, 2.0), ((14, 5),)))
+    assert main.main(["paper", "2302.11373", "--full", "--run", str(tmp_path)]) == 0
+    assert "(b) That makes 2p optically active." in capsys.readouterr().out
+    assert (tmp_path / "2302.11373-full/report.html").exists()
+
+
+@pytest.mark.slow
+def test_a_replaced_benchmark_runs_its_paper(capsys, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(rings, "SHORT", rings.Plan((4, 4), horizon=12, seeds=2, rates=(0.1,)))
+    assert main.main(["bench", "stragglers", "--figure", "mine.png", "--seeds", "3"]) == 0
+    assert "`gossamer paper 2110.11199`, which does not take --seeds 3" in capsys.readouterr().err
+    assert (tmp_path / "mine.png").read_bytes().startswith(b"\x89PNG")

@@ -1,0 +1,57 @@
+"""Intervals against SciPy's tests and against simulation, and the rules at their borders."""
+
+import math
+
+import numpy as np
+import pytest
+import scipy.stats
+
+from gossamer.papers import claims
+from gossamer.papers.claims import Claim, Estimate, Verdict
+
+
+def test_the_interval_over_seeds_is_that_of_students_test():
+    values = [1.0, 2.5, 1.5, 4.0]
+    estimate = claims.over_seeds(values)
+    interval = scipy.stats.ttest_1samp(values, 0.0).confidence_interval(0.95)
+    assert estimate[:3] == pytest.approx((2.25, *interval))
+
+
+def test_a_detectable_gain_is_found_four_times_out_of_five():
+    noise = np.random.default_rng(0).standard_normal((4000, 8))
+    unit = noise[0] / noise[0].std(ddof=1)  # with exactly the deviation of the others' law
+    found = scipy.stats.ttest_1samp(noise + claims.over_seeds(unit).detectable, 0.0, axis=1)
+    assert np.mean(found.pvalue < 0.05) == pytest.approx(0.8, abs=0.025)  # four standard errors
+
+
+@pytest.mark.parametrize(
+    ("rule", "low", "high", "verdict"),
+    [
+        (claims.gain(5), 0.1, 2, Verdict.SHOWN),
+        (claims.gain(5), -3, 4.9, Verdict.NOT_SHOWN),
+        (claims.gain(5), -0.1, 5.1, Verdict.TOO_SMALL),
+        (claims.at_least(2), 2.1, 9, Verdict.SHOWN),
+        (claims.at_least(2), 0, 1.9, Verdict.NOT_SHOWN),
+        (claims.at_least(2), 1, 3, Verdict.TOO_SMALL),
+        (claims.at_most(2), -9, 1.9, Verdict.SHOWN),
+        (claims.at_most(2), 2.1, 9, Verdict.NOT_SHOWN),
+        (claims.at_most(2), 1, 3, Verdict.TOO_SMALL),
+        (claims.at_most(2), math.nan, math.nan, Verdict.TOO_SMALL),
+    ],
+)
+def test_rules(rule, low, high, verdict):
+    assert rule(Estimate((low + high) / 2, low, high)) == verdict
+
+
+def test_one_seed_decides_nothing():
+    assert claims.gain(1)(claims.over_seeds([100.0])) == Verdict.TOO_SMALL
+
+
+def test_results_in_words():
+    def say(*numbers):
+        return Claim("a", "", None, "Gain", Estimate(*numbers), claims.gain(1), "%").result
+
+    assert say(1.26, -0.01, 2.5) == "Gain: 1.3% (0.0 to 2.5)"
+    assert say(2.0, 2.0, 2.0) == "Gain: 2.0%"
+    assert say(2.0, -math.inf, 3.0) == "Gain: 2.0% (at most 3.0)"
+    assert Claim("a", "", None, "A theorem").verdict == Verdict.NOT_TESTABLE

@@ -1,0 +1,68 @@
+"""Each paper's test runs in miniature, writes its page, and resumes without measuring again."""
+
+import json
+import re
+
+import pytest
+
+from gossamer.core.runs import progress
+from gossamer.papers import catalog, excitons, magnets, report
+from gossamer.papers.claims import Verdict
+from gossamer.papers.learners import dpsgd, rings, scalecom
+from gossamer.papers.recognizers import plan as speech
+from gossamer.papers.spans import agreement
+
+SPEECH = speech.Plan(4, 2, 1, cells=8, first_epochs=1, epochs=1, retraining_epochs=1, text_epochs=1)
+MINIATURES = {
+    "2108.12074": SPEECH,
+    "2206.07882": SPEECH,
+    "2203.15176": SPEECH,
+    "2108.10803": SPEECH,
+    "2112.01433": dpsgd.Plan(seeds=2, steps=10, rates=2, factor=4.0),
+    "2110.11199": rings.Plan(learners=(4, 4), horizon=12, seeds=2, rates=(0.1, 0.4)),
+    "2104.11125": scalecom.Plan(steps=40, seeds=2, learning_rates=(0.2,), learners=(2, 4)),
+    "2106.04753": agreement.Plan(texts=32, queries=4, seeds=2, layers=1, variants=1, subsets=3),
+    "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
+    "2104.07937": magnets.Plan(sizes=(6, 12), measurements=400, seeds=2),
+}
+IN_CI = "2110.11199", "2302.11373"  # the others compile for half a minute or more
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory):
+    """One folder for all, in which papers share trials as they do for a user."""
+    return tmp_path_factory.mktemp("papers")
+
+
+@pytest.mark.parametrize(
+    "paper",
+    [
+        pytest.param(x, marks=pytest.mark.slow if x.number in IN_CI else pytest.mark.release)
+        for x in catalog.PAPERS
+    ],
+    ids=lambda paper: paper.number,
+)
+def test_a_miniature_writes_its_page_and_resumes(paper, root, needs_hub, monkeypatch):
+    def run():
+        return report.run(paper, MINIATURES[paper.number], None, root / paper.number, "a <command>")
+
+    if paper.number == "2106.04753":
+        with needs_hub():
+            agreement.minilm.load_minilm()
+    claims = run()
+    page = (root / paper.number / "report.html").read_text(encoding="utf-8")
+    assert re.findall(r'class="mark \w+">([^<]+)', page) == [claim.verdict for claim in claims]
+    assert "a &lt;command&gt;" in page
+    assert (root / paper.number / "figure.png").read_bytes().startswith(b"\x89PNG")
+    stored = json.loads((root / paper.number / "result.json").read_text(encoding="utf-8"))
+    assert paper.load().judge(stored["results"]) == claims
+    assert all(claim.function for claim in claims if claim.verdict != Verdict.NOT_TESTABLE)
+
+    monkeypatch.setattr(progress.Amount, "__enter__", lambda _: pytest.fail("it measures again"))
+    assert run() == claims
+
+
+def test_a_simulation_refuses_data(tmp_path):
+    with pytest.raises(ValueError, match=r"leave out `--data`"):
+        report.run(catalog.find("2302.11373"), excitons.SHORT, "mine", tmp_path / "page", "")
+    assert not list(tmp_path.iterdir())

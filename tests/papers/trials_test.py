@@ -1,0 +1,42 @@
+"""A trial is measured once: also after an interruption, but not for other plans or data."""
+
+import numpy as np
+import pytest
+
+from gossamer.papers.trials import Trials
+
+
+def test_an_interrupted_study_goes_on_with_what_is_missing_or_damaged(tmp_path):
+    trials, measured = Trials(tmp_path).of("study", "plan"), []
+
+    def square(x):
+        measured.append(x)
+        if measured == [0, 1, 2]:
+            raise KeyboardInterrupt
+        return {"square": np.float32(x * x)}
+
+    cases = [(x,) for x in range(4)]
+    with pytest.raises(KeyboardInterrupt):
+        trials.each("squares", square, cases)
+    assert trials.each("squares", square, cases) == [{"square": x * x} for x in range(4)]
+    assert measured == [0, 1, 2, 2, 3]
+    next(trials.folder.glob("*.json")).write_text("{")
+    assert trials.each("squares", square, cases) == [{"square": x * x} for x in range(4)]
+    assert len(measured) == 6
+
+
+def test_other_plans_data_and_functions_find_no_result(tmp_path):
+    def ask(answer, plan="plan", data=1.0, doing="first"):
+        trials = Trials(tmp_path).of("study", plan, [np.array([data])])
+        return trials.each(doing, lambda: answer, [()])[0]
+
+    assert [ask(0), ask(1), ask(2, plan="other"), ask(3, data=2.0), ask(4, doing="second")] == [
+        *(0, 0, 2, 3, 4)
+    ]
+
+
+def test_arrays_come_back_as_they_were_made(tmp_path):
+    tree = {"layer": {"kernel": np.arange(6.0).reshape(2, 3).T}, "seconds": np.array(0.5)}
+    made = Trials(tmp_path).arrays("weights", lambda: tree)
+    found = Trials(tmp_path).arrays("weights", lambda: pytest.fail("it is made again"))
+    np.testing.assert_equal((made, found), (tree, tree))
