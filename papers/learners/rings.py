@@ -35,7 +35,7 @@ class Plan:
     rates: tuple[float, ...] = (0.1, 0.2, 0.4, 0.8)
 
 
-SHORT = Plan(learners=(8, 64), horizon=100, seeds=3)
+SHORT = Plan(learners=(8, 64), horizon=100, seeds=8)
 FULL = Plan(learners=(16, 128), horizon=200, seeds=5)
 CAPTION = (
     "The test loss of the learners' mean weights over simulated time, as the mean of all seeds."

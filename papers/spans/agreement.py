@@ -40,7 +40,7 @@ class Plan:
     subsets: int = 12  # of the test of faithfulness
 
 
-SHORT = Plan(texts=320, queries=48, seeds=3, layers=2, epochs=4)
+SHORT = Plan(texts=320, queries=48, seeds=4, layers=2, epochs=3)
 FULL = Plan(texts=1024, queries=128, seeds=3)
 CAPTION = (
     "Left: semantic agreement between a query's span and the spans of the ten best training texts. "

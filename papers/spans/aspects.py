@@ -68,16 +68,20 @@ def _encode(aspect: Aspect, tokenizer: Any) -> tuple[Hidden, str] | None:
 
 
 def _generate(number: int, generator: np.random.Generator) -> Iterator[Aspect]:
-    """Two clauses of different sentiment, so that the aspect decides the class."""
-    adjectives = BAD, INDIFFERENT, GOOD
+    """A clause about the aspect, and a neutral one about another thing, in either order.
+
+    Two clauses of opposite sentiment would be more like MAMS, but a small network does not learn
+    from a few hundred texts which of them counts.
+    """
     for _ in range(number):
-        things = generator.choice(THINGS, 2, replace=False)
-        labels = generator.choice(len(CLASSES), 2, replace=False)
-        first, second = (generator.choice(adjectives[label]) for label in labels)
-        join, asked = generator.choice(JOINS), generator.integers(2)
-        sentence = f"The {things[0]} was {first}{join} the {things[1]} was {second}."
-        start = sentence.index(f" {things[asked]} ") + 1
-        yield Aspect(sentence, start, start + len(things[asked]), int(labels[asked]))
+        asked, other = generator.choice(THINGS, 2, replace=False)
+        label = int(generator.integers(len(CLASSES)))
+        adjective = generator.choice((BAD, INDIFFERENT, GOOD)[label])
+        clauses = f"{asked} was {adjective}", f"{other} was {generator.choice(INDIFFERENT)}"
+        first, second = generator.permutation(clauses)
+        sentence = f"The {first}{generator.choice(JOINS)} the {second}."
+        start = sentence.index(f" {asked} ") + 1
+        yield Aspect(sentence, start, start + len(asked), label)
 
 
 def _read(path: Path) -> Iterator[Aspect]:
