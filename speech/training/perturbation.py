@@ -157,4 +157,6 @@ def noisy_prefixes(
             temperature=noise.switchout,
             exact=noise.switchout_exact,
         )
-    return jnp.where(_is_before(noise.stop_step, step_of(batch)), prefixes, labels)
+    if noise.stop_step is None:
+        return prefixes
+    return jnp.where(step_of(batch) < noise.stop_step, prefixes, labels)

@@ -104,7 +104,7 @@ def test_the_scripts_of_the_repository_say_what_they_are_for():
     assert all(script.purpose for script in found.values())
     assert len(found) == len([x for x in benchmark_scripts.OWN.glob("[!_a]*/*.py")]) - 1  # no twins
     assert found["lstm"].peers == ("torch",)
-    assert found["stragglers"].peers == ("ray",)
+    assert found["peer_endurance"].peers == ("ray",)
 
 
 def test_scripts_end_with_the_one_line_of_an_error(monkeypatch):
