@@ -43,7 +43,7 @@ from ..networks.transducer import Transducer
 from ..reports import summary
 from ..runtime import trunk
 from ..training import language_model, recipe, training_data, warm_start
-from ..training.perturbation import TokenLogits, describe_loss
+from ..training.perturbation import TokenLogits, describe_deletions
 from . import evaluation, run_report
 
 LANGUAGE_MODEL = "language_model"
@@ -113,7 +113,7 @@ def train(config: SpeechConfig, folder: str | Path, *, command: str = "") -> eva
 def tell_of_deletions(config: AugmentationConfig) -> None:
     """Prints how much speech length perturbation deletes, which its options hardly show."""
     if config.length_perturb.probability:
-        runner.console().out(describe_loss(config.length_perturb), highlight=False)
+        runner.console().out(describe_deletions(config.length_perturb), highlight=False)
 
 
 def make_task(

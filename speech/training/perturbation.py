@@ -74,7 +74,7 @@ def perturb_length(
     return length_perturb(key, features, paddings, min_frames=min_frames, **options)
 
 
-def describe_loss(config: LengthPerturbationConfig) -> str:
+def describe_deletions(config: LengthPerturbationConfig) -> str:
     """A sentence that tells how much speech a run's length perturbation deletes."""
     share = lost_share(config.drop_fraction, config.drop_run, drawn_runs=config.drawn_runs)
     return (
