@@ -77,7 +77,9 @@ def _compare(bits: int) -> None:
         recognizer.transcribe(path)
     seconds = (time.perf_counter() - start) / len(paths)
     checkpoint = open_checkpoint(_MODEL)
-    arrays = jax.tree.leaves(quantized_weights.load(checkpoint, tokens.Tokens(checkpoint), bits))
+    arrays = jax.tree.leaves(
+        quantized_weights.load(checkpoint, tokens.WhisperTokens(checkpoint), bits)
+    )
     size = sum(x.nbytes for x in arrays) / 1e6
     show(f"{bits} bits: {size:.0f} MB, {1000 * seconds:.0f} ms for a recording")
     show("".join(f"  {text}\n" for text in texts))

@@ -29,7 +29,7 @@ import numpy as np
 from jax.core import Tracer
 
 from . import annotations, processes
-from .models.cluster_programs import keep_programs
+from .programs.cluster_programs import keep_programs
 
 Engine = Literal["auto", "vmap", "shard_map", "pmap"]
 

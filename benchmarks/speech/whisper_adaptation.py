@@ -28,7 +28,7 @@ from gossamer.speech.jobs import fine_tuning_report
 from gossamer.speech.scoring import word_error
 from gossamer.speech.scoring.whisper_normalizer import normalize
 from gossamer.speech.training.fine_tuning import adapters, written_corpus
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 
 def main() -> None:
@@ -62,7 +62,7 @@ def main() -> None:
 
 def read_split(name: str, split: str, minutes: float = 60) -> Utterances:
     """Every so many recordings of a split, as fit into the minutes."""
-    tokens = Tokens(open_checkpoint("openai/whisper-tiny"))
+    tokens = WhisperTokens(open_checkpoint("openai/whisper-tiny"))
     utterances = getattr(written_corpus.load(WhisperData(name, "en"), tokens).corpus, split)
     return utterances[:: 1 + int(utterances.seconds.sum() / 60 / minutes)]
 

@@ -26,7 +26,7 @@ from gossamer.speech.training.fine_tuning import written_corpus
 from gossamer.speech.training.fine_tuning.window_batches import Examples, WindowBatches
 from gossamer.speech.training.whisper import token_loss, trainable_weights
 from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 torch = peers.require("torch")
 transformers = peers.require("transformers")
@@ -41,7 +41,7 @@ def main() -> None:
     options = parser.parse_args()
     keep_freed_memory(1 / 8)
     checkpoint, run = open_checkpoint(options.model), WhisperRun()
-    tokens, data = Tokens(checkpoint), WhisperData(options.list, "en")
+    tokens, data = WhisperTokens(checkpoint), WhisperData(options.list, "en")
     corpus, _ = written_corpus.as_labels(written_corpus.load(data, tokens).corpus, {}, tokens)
     prefixes = [tuple(tokens.prefix("en"))] * len(corpus.train)
     examples = Examples(

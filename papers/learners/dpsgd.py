@@ -22,7 +22,7 @@ from .. import claims, figures
 from ..claims import Claim, Estimate, over_seeds
 from ..trials import Trials
 from . import tasks
-from .tasks import Network, Rows, Task
+from .tasks import Rows, Task, TaskModel
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,7 +62,7 @@ def make_optimizer(method: str, rate: Any, warmup: int) -> optax.GradientTransfo
 
 @jax.jit(static_argnames=("network", "method", "warmup", "diagnoses"))
 def train(
-    network: Network,
+    network: TaskModel,
     method: str,
     rate: float,
     rows: Rows,
@@ -91,7 +91,7 @@ def train(
 
 
 @jax.jit(static_argnums=0)
-def smoothing(network: Network, params: Any, rows: Rows, rate: float) -> jax.Array:
+def smoothing(network: TaskModel, params: Any, rows: Rows, rate: float) -> jax.Array:
     """How much a step changes the learners' mean gradient, over how much it changes the true one.
 
     Learners at w + d_j descend the mean of L(w + d_j). If that is smoother than L, this is below 1.

@@ -22,7 +22,7 @@ from .. import claims, figures
 from ..claims import Claim, Estimate, over_seeds
 from ..trials import Trials
 from . import tasks
-from .tasks import Network, Rows, Task
+from .tasks import Rows, Task, TaskModel
 
 
 @dataclasses.dataclass(frozen=True)
@@ -87,7 +87,7 @@ def train(task: Task, trace: Trace, rate: float, seed: int) -> dict[str, Any]:
 
 
 @functools.cache
-def _gradient_of(network: Network) -> Any:
+def _gradient_of(network: TaskModel) -> Any:
     def gradient(params: Any, batch: tuple[Rows, jax.Array], key: jax.Array) -> Any:
         rows, rate = batch
         return optax.tree.scale(rate, jax.grad(tasks.loss, argnums=1)(network, params, rows))

@@ -22,7 +22,7 @@ from .. import claims, figures
 from ..claims import Claim, over_range, over_seeds
 from ..trials import Trials
 from . import tasks
-from .tasks import Network, Rows, Task
+from .tasks import Rows, Task, TaskModel
 
 
 @dataclasses.dataclass(frozen=True)
@@ -52,7 +52,7 @@ _WEIGHTS = jax.ShapeDtypeStruct((1024, 1024), np.float32)  # of the counts of by
 
 @jax.jit(static_argnames=("network", "num_learners", "rate", "beta", "steps"))
 def train(
-    network: Network,
+    network: TaskModel,
     rows: Rows,
     learning_rate: float,
     key: jax.Array,

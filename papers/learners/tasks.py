@@ -28,7 +28,7 @@ _SPEAKERS = 24  # generated ones; six are held out
 _DECIBELS = (-3.0, 9.0)  # of their speech over noise, so that no network gets all frames right
 
 
-class Network(Protocol):
+class TaskModel(Protocol):
     """A hashable pair of pure functions."""
 
     def init(self, key: jax.Array) -> Any:
@@ -54,7 +54,7 @@ class Rows(NamedTuple):
 class Task(NamedTuple):
     """A network and its rows."""
 
-    network: Network
+    network: TaskModel
     train: Rows
     dev: Rows
     test: Rows
@@ -131,14 +131,14 @@ class Recurrent:
 
 
 @jax.jit(static_argnums=0)
-def loss(network: Network, params: Any, rows: Rows) -> jax.Array:
+def loss(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
     """The mean cross-entropy."""
     logits = network.apply(params, rows.x)
     return optax.softmax_cross_entropy_with_integer_labels(logits, rows.y).mean()
 
 
 @jax.jit(static_argnums=0)
-def accuracy(network: Network, params: Any, rows: Rows) -> jax.Array:
+def accuracy(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
     """In percent."""
     return 100 * jnp.mean(network.apply(params, rows.x).argmax(-1) == rows.y)
 

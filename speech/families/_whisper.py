@@ -34,9 +34,9 @@ def _run_class() -> type:
 
 def _open_tokens(model: Model) -> Any:
     from ..hub.whisper_files import open_checkpoint
-    from ..whisper.tokens import Tokens
+    from ..whisper.tokens import WhisperTokens
 
-    return Tokens(open_checkpoint(model))
+    return WhisperTokens(open_checkpoint(model))
 
 
 def _refuse_labels(model: Model) -> NoReturn:

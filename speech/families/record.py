@@ -11,7 +11,7 @@ from ..pipeline.engine import Engine
 if TYPE_CHECKING:
     from ..decoding.biasing import Bias
     from ..text import Vocabulary
-    from ..training.fine_tuning.written_corpus import Tokens
+    from ..training.fine_tuning.written_corpus import TextTokenizer
 
 Model = str | Path  # a name, a folder or a file
 
@@ -29,7 +29,7 @@ class Pretrained:
 
     save: Callable[[Model, int, Path], None]
     run_class: Callable[[], type]
-    open_tokens: Callable[[Model], "Tokens"]
+    open_tokens: Callable[[Model], "TextTokenizer"]
     open_labels: Callable[[Model], "Vocabulary"]
 
 

@@ -34,11 +34,11 @@ _LEAST_STEPS = 50
 _VALIDATED = 200  # development recordings, at most
 
 
-class Network(NamedTuple):
+class TunableRecognizer(NamedTuple):
     """A pretrained recognizer as it is trained; a *table* has the token of each label."""
 
     params: Params  # those that are trained, as they begin
-    tokens: written_corpus.Tokens
+    tokens: written_corpus.TextTokenizer
     prefix: Callable[[str], tuple[int, ...]]  # the tokens before the text of a named recording
     hear: Hearing
     make_loss: Callable[[np.ndarray, SpeechConfig, TokenLogits | None], Loss]  # given the table
@@ -49,7 +49,9 @@ class Network(NamedTuple):
     saves_memory: bool = False  # see `runner.Task`; the loss and `sum_losses` are then a `Partial`
 
 
-def fine_tune(config: Run, folder: Path, network: Network, written: Written, lists: Lists) -> None:
+def fine_tune(
+    config: Run, folder: Path, network: TunableRecognizer, written: Written, lists: Lists
+) -> None:
     """Trains in an opened run folder from its last checkpoint on, and writes the results."""
     spelled, lists = written_corpus.as_labels(written.corpus, lists, network.tokens)
 
@@ -105,7 +107,7 @@ def describe_data(written: Written, lists: Lists) -> dict[str, Any]:
 
 def _make_task(
     config: Run,
-    network: Network,
+    network: TunableRecognizer,
     spelled: Corpus,
     examples: Callable[[str], Examples],
     folder: Path,
@@ -153,7 +155,7 @@ def _make_task(
 
 
 def _validation(
-    config: Run, network: Network, table: np.ndarray, dev: Examples
+    config: Run, network: TunableRecognizer, table: np.ndarray, dev: Examples
 ) -> Callable[[runner.Model], dict[str, float]]:
     """Measures the loss for each token of the development recordings, without regularizers."""
     # As an argument, a `Partial` keeps its frozen weights out of the program of each window.

@@ -42,7 +42,7 @@ def transcribe(
     return Pipeline(engine).read_whole(utterance.waveform for utterance in utterances)
 
 
-def open_tokens(model: str | Path) -> written_corpus.Tokens:
+def open_tokens(model: str | Path) -> written_corpus.TextTokenizer:
     """The vocabulary of Parakeet or Whisper."""
     return families.find_pretrained(model).open_tokens(model)
 

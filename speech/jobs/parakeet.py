@@ -53,7 +53,9 @@ def train(config: ParakeetRun) -> Path:
     return folder
 
 
-def _open_network(config: ParakeetRun, checkpoint: Checkpoint, folder: Path) -> fine_tuning.Network:
+def _open_network(
+    config: ParakeetRun, checkpoint: Checkpoint, folder: Path
+) -> fine_tuning.TunableRecognizer:
     """Adapters on a 4-bit base, which the run keeps: another processor would round it otherwise."""
     packed, blank = folder / PACKED, checkpoint.tokens.blank
     if runner.is_missing(packed):
@@ -61,7 +63,7 @@ def _open_network(config: ParakeetRun, checkpoint: Checkpoint, folder: Path) -> 
     base, first = model_cache.read_run([packed]), checkpoint.num_blocks - config.blocks
     part = trained_part.split_off(base, first, blank, checkpoint.durations)
     assert ParakeetOptimizer.peak_learning_rate is not None
-    return fine_tuning.Network(
+    return fine_tuning.TunableRecognizer(
         params=trained_part.draw_adapters(base, first, config.rank, config.seed),
         tokens=TextTokens(checkpoint.tokens),
         prefix=lambda _name: (blank,),

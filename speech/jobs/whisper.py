@@ -19,7 +19,7 @@ from ..training.fine_tuning import written_corpus
 from ..training.whisper import token_loss, trainable_weights
 from ..training.whisper.trainable_weights import Trainables
 from ..whisper import quantized_weights
-from ..whisper.tokens import Tokens
+from ..whisper.tokens import WhisperTokens
 from . import fine_tuning, fine_tuning_report
 
 _RATES = {True: 1e-3, False: 3e-5}  # by whether adapters are trained
@@ -43,7 +43,7 @@ def train(config: WhisperRun) -> Path:
         raise ValueError(
             f"{checkpoint.name}: has no float weights to train; start from its original."
         )
-    tokens = Tokens(checkpoint)
+    tokens = WhisperTokens(checkpoint)
     written = written_corpus.load(written_corpus.as_begun(config.data, folder), tokens)
     lists = fine_tuning.read_alternatives(config, written)
     languages = _settle_languages(config, written, tokens)
@@ -66,7 +66,7 @@ def train(config: WhisperRun) -> Path:
         merged = trainables.merge(trained)
         checkpoint.save(folder / MODEL, merged, language, translate=tokens.translates)
 
-    network = fine_tuning.Network(
+    network = fine_tuning.TunableRecognizer(
         params=trainables.params,
         tokens=tokens,
         prefix=lambda name: tuple(tokens.prefix(languages[name], translate=tokens.translates)),
@@ -83,7 +83,7 @@ def train(config: WhisperRun) -> Path:
 
 
 def _open_trainables(
-    config: WhisperRun, checkpoint: Checkpoint, tokens: Tokens, folder: Path
+    config: WhisperRun, checkpoint: Checkpoint, tokens: WhisperTokens, folder: Path
 ) -> Trainables:
     """All weights in float, or the codes or adapters of a 4-bit base that the run stores."""
     if not (config.rank or config.quantize):
@@ -105,7 +105,7 @@ def _open_trainables(
 
 
 def _settle_languages(
-    config: WhisperRun, written: written_corpus.Written, tokens: Tokens
+    config: WhisperRun, written: written_corpus.Written, tokens: WhisperTokens
 ) -> dict[str, str]:
     """The language of each row: its own, else the model's, else the one that is detected."""
     default = ""

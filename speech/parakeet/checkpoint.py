@@ -40,7 +40,7 @@ _FIXED_FEATURES = {
 _SPECIAL_PIECE = re.compile("<.+>")  # such as <unk> and <|nospeech|>, which spell nothing
 
 
-class Tokens:
+class ParakeetTokens:
     """The pieces of words that a model emits, numbered as the searches need them.
 
     A *label* is a token's id, counted from the blank's on and around the end of the vocabulary. So
@@ -79,7 +79,7 @@ class Checkpoint:
     """One Parakeet model."""
 
     files: ModelFiles
-    tokens: Tokens
+    tokens: ParakeetTokens
     durations: tuple[int, ...] | None  # frames that a step may take; None for a plain transducer
     max_symbols: int  # labels of one frame
     num_filters: int  # of the features
@@ -171,7 +171,7 @@ def _read_settings(
     size, wide = encoder["hidden_size"], encoder["intermediate_size"]
     return Checkpoint(
         files,
-        Tokens(tokenizer, config["vocab_size"], config["blank_token_id"]),
+        ParakeetTokens(tokenizer, config["vocab_size"], config["blank_token_id"]),
         durations=tuple(config["durations"]) if config["model_type"] == "parakeet_tdt" else None,
         max_symbols=config["max_symbols_per_step"],
         num_filters=encoder["num_mel_bins"],

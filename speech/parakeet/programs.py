@@ -15,7 +15,7 @@ import numpy as np
 
 from ...core import blas
 from ...core.kernels import calls
-from ...core.models import compiled
+from ...core.programs import compiled
 from ...core.quantization import deployed
 from ..decoding.beam import split_logits
 from ..runtime.array_layers import ArrayNetwork
@@ -32,7 +32,7 @@ _CHUNK = 32  # frames that are subsampled at once; their largest activation take
 _SOURCES = "core", "speech/parakeet", "speech/decoding/beam.py"
 
 
-class Programs:
+class ParakeetPrograms:
     """Parakeet's network, compiled for each shape of its inputs when that first comes up.
 
     Args:
@@ -44,13 +44,13 @@ class Programs:
     Attributes:
         num_filters: of its features.
         predictor: one step of it, as the searches of `transcriber` take it.
-        joiner: likewise. Both number tokens as `Tokens` does.
+        joiner: likewise. Both number tokens as `ParakeetTokens` does.
     """
 
     def __init__(self, checkpoint: Checkpoint, params: Any, bits: int, folder: Path):
         self._checkpoint, self.num_filters = checkpoint, checkpoint.num_filters
         transform = deployed if bits < 32 else None
-        self._programs = compiled.Programs(folder, _SOURCES, transform, f"{calls.register()}")
+        self._programs = compiled.ProgramCache(folder, _SOURCES, transform, f"{calls.register()}")
 
         def part(prefix: str) -> compiled.Weights:
             return compiled.Weights({x: params[x] for x in params if x.startswith(prefix)})

@@ -35,7 +35,7 @@ from ..transcript import Transcript, Word, of_words
 from . import _language_models, _words, cached, quantized_weights
 from .checkpoint import open_checkpoint
 from .mel import RATE
-from .programs import FRAME_SAMPLES, Programs, find_window
+from .programs import FRAME_SAMPLES, ParakeetPrograms, find_window
 
 MAX_SECONDS = 30.0  # of a piece
 _FRAME_SECONDS = FRAME_SAMPLES / RATE
@@ -77,7 +77,7 @@ class Parakeet:
         if options.activation_bits == 4:
             params = model_cache.with_four_bit_activations(params)
         folder = cached.cache_folder() / "programs"
-        self._programs = Programs(checkpoint, params, bits, folder)
+        self._programs = ParakeetPrograms(checkpoint, params, bits, folder)
         self._predictor = StepNetwork(self._programs.predictor)
         self._ratio = None
         if external is not None:

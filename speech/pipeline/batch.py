@@ -26,7 +26,7 @@ from ..transcript import Transcript, Word
 from . import formats, inputs, terminal, transducer
 from .engine import Engine, Piece, Result, one_by_one
 from .formats import Part, Recording
-from .journal import Journal
+from .journal import BatchJournal
 from .options import Options
 from .pipeline import Pipeline, Source, mark_stalls
 
@@ -80,7 +80,7 @@ def run(
     nbest = options.nbest if engine is reader else 1  # a `Reader` has its own
     journal = None
     if options.output is not None and model_identity is not None and not options.stream:
-        journal = Journal(options.output, (paths, options.suffix), (model_identity, options))
+        journal = BatchJournal(options.output, (paths, options.suffix), (model_identity, options))
         recorded = functools.partial(journal.transcribe, engine.transcribe)
         engine = dataclasses.replace(engine, transcribe=recorded)
     pipeline = Pipeline(engine, vad=vad, nbest=nbest, prompt=options.prompt, progress=progress.show)
@@ -109,7 +109,7 @@ def run(
 
 
 def _find_remaining(
-    files: list[inputs.Input], journal: Journal, options: Options, prefix: str
+    files: list[inputs.Input], journal: BatchJournal, options: Options, prefix: str
 ) -> list[inputs.Input]:
     """The recordings that an interrupted run has not finished; tells if there was such a run."""
     remaining = [
@@ -122,7 +122,7 @@ def _find_remaining(
 
 
 @contextlib.contextmanager
-def _keeping(journal: Journal | None, prefix: str) -> Iterator[None]:
+def _keeping(journal: BatchJournal | None, prefix: str) -> Iterator[None]:
     """Keeps the journal of a run, if it has one, and tells of it at Ctrl-C and SIGTERM."""
     if journal is None:
         yield

@@ -40,7 +40,7 @@ def describe_files(paths: Iterable[Path]) -> str:
     return _digest(states)
 
 
-class Journal:
+class BatchJournal:
     """What an interrupted run has finished, and what this run finishes.
 
     Use it as a context: entering reads the file or begins a new one, and leaving without an error
@@ -61,7 +61,7 @@ class Journal:
         head = {"format": FORMAT, "settings": _digest([__version__, settings])}
         self._head_line = f"{json.dumps(head)}\n".encode()
 
-    def __enter__(self) -> "Journal":
+    def __enter__(self) -> "BatchJournal":
         if not self._read():
             whole_file.write_bytes(self._path, self._head_line)
         self._file = self._path.open("a+b")

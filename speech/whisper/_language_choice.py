@@ -9,7 +9,7 @@ from ..features.whisper_mel import RATE
 from ..pipeline.engine import Context, Piece
 from ._search import Decoder
 from .programs import FRAME_SECONDS
-from .tokens import Tokens
+from .tokens import WhisperTokens
 
 # The probability of another language above which a recording changes to it: for a few words, which
 # are often mistaken, and for speech of so many seconds. Rules of thumb, which no benchmark varies.
@@ -27,7 +27,7 @@ class LanguageChoice:
         requested: the code of the language of all recordings that name none of their own.
     """
 
-    def __init__(self, tokens: Tokens, requested: str | None):
+    def __init__(self, tokens: WhisperTokens, requested: str | None):
         self._tokens, self._requested = tokens, requested
 
     def choose(self, piece: Piece, log_probs: np.ndarray) -> str:

@@ -13,8 +13,8 @@ import numpy as np
 
 from ..decoding.biasing import Bias
 from ..hub.whisper import KeysValues
-from .programs import FULL_WINDOW, LENGTH, Feed, Programs
-from .tokens import Tokens
+from .programs import FULL_WINDOW, LENGTH, Feed, WhisperPrograms
+from .tokens import WhisperTokens
 
 # Rules of thumb, which no benchmark varies.
 _TOKEN_MARGIN = 12.0  # nats below the likeliest next token, within which others are tried
@@ -46,13 +46,17 @@ class Decoder:
 
     Args:
         programs: the compiled network.
-        memories: keys and values of cross-attention for each window, from `Programs.encode`.
+        memories: keys and values of cross-attention for each window, from `WhisperPrograms.encode`.
         frames: encoder frames of each window; 0 for a row that only fills the batch.
         beam: hypotheses per window.
     """
 
     def __init__(
-        self, programs: Programs, memories: Sequence[KeysValues], frames: Sequence[int], beam: int
+        self,
+        programs: WhisperPrograms,
+        memories: Sequence[KeysValues],
+        frames: Sequence[int],
+        beam: int,
     ):
         self._programs, self.beam = programs, beam
         self._memory, self._cache = programs.start(memories, beam)
@@ -134,7 +138,7 @@ class Decoder:
 
 def search(
     decoder: Decoder,
-    tokens: Tokens,
+    tokens: WhisperTokens,
     prefixes: Sequence[Sequence[int]],
     limits: Sequence[int],
     bias: Bias | None,
@@ -188,7 +192,11 @@ def find_loop(tokens: Sequence[int]) -> int:
 
 
 def _extend(
-    hypothesis: Hypothesis, log_probs: np.ndarray, beam: int, tokens: Tokens, bias: Bias | None
+    hypothesis: Hypothesis,
+    log_probs: np.ndarray,
+    beam: int,
+    tokens: WhisperTokens,
+    bias: Bias | None,
 ) -> list[Hypothesis]:
     """Continues a hypothesis with each of its best next tokens, given ``[vocabulary]`` log_probs.
 

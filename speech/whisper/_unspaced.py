@@ -13,7 +13,7 @@ _PARSERS = {"ja": "japanese", "zh": "simplified_chinese", "yue": "simplified_chi
 
 
 def join_to_words(spans: list[TokenSpan], language: str) -> list[TokenSpan]:
-    """Joins what `Tokens.split_words` has left apart within a word; other languages stay."""
+    """Joins what `WhisperTokens.split_words` has left apart within a word; other languages stay."""
     if language not in _PARSERS or not spans:
         return spans
     phrases = _load_parser(language).parse("".join(text for text, *_ in spans))

@@ -9,7 +9,7 @@ import jax.numpy as jnp
 import numpy as np
 
 from ...core.kernels import calls
-from ...core.models import compiled
+from ...core.programs import compiled
 from ...core.quantization import deployed
 from ..hub import whisper
 from ..hub.whisper import KeysValues
@@ -30,7 +30,7 @@ class Feed(NamedTuple):
     audible: Any  # [batch, 1, frames] bool, masks cross-attention
 
 
-class Programs:
+class WhisperPrograms:
     """Whisper's network, compiled for each shape of its inputs when that first comes up.
 
     Args:
@@ -45,7 +45,7 @@ class Programs:
         self._weights = compiled.Weights(params)
         self._dtype = jnp.float32 if bits == 32 else jnp.bfloat16  # of keys and values
         transform = deployed if bits < 32 else None
-        self._programs = compiled.Programs(folder, _SOURCES, transform, f"{calls.register()}")
+        self._programs = compiled.ProgramCache(folder, _SOURCES, transform, f"{calls.register()}")
 
     def encode(self, features: np.ndarray) -> KeysValues:
         """Encodes one window ``[2 frames, filters]`` into its memory.

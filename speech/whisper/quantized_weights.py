@@ -17,7 +17,7 @@ from ..corpora import calibration_speech
 from ..features import whisper_mel
 from ..hub import quantized_checkpoints, whisper
 from ..hub.whisper_files import SETTINGS, Checkpoint
-from .tokens import Tokens
+from .tokens import WhisperTokens
 
 # The calibration data.
 _BATCHES = 40
@@ -44,7 +44,7 @@ def cache_folder() -> Path:
     return cache_dir() / "whisper"
 
 
-def load(checkpoint: Checkpoint, tokens: Tokens, bits: int, *, lean: bool = False) -> Any:
+def load(checkpoint: Checkpoint, tokens: WhisperTokens, bits: int, *, lean: bool = False) -> Any:
     """Loads a checkpoint's parameters, and quantizes them unless the cache has that.
 
     Args:
@@ -79,11 +79,11 @@ def save(checkpoint: Checkpoint, bits: int, path: Path) -> None:
     """Atomically writes a quantized model into one file, which needs no other to be opened."""
     whole_file.check_folder(path)  # before minutes of work
     notes = quantized_files.describe(checkpoint, SETTINGS, checkpoint.load_tokenizer(), bits)
-    model_cache.write(path, load(checkpoint, Tokens(checkpoint), bits), notes)
+    model_cache.write(path, load(checkpoint, WhisperTokens(checkpoint), bits), notes)
 
 
 def _quantize(
-    checkpoint: Checkpoint, tokens: Tokens, bits: int, blocks: Path, *, lean: bool
+    checkpoint: Checkpoint, tokens: WhisperTokens, bits: int, blocks: Path, *, lean: bool
 ) -> PretrainedNetwork:
     """Quantizes a checkpoint after training, calibrated on the bundled recordings."""
     from ...core.quantization import quantize_pretrained
@@ -108,7 +108,7 @@ def _quantize(
     )
 
 
-def _calibration_batches(tokens: Tokens, filters: int) -> Iterator[tuple[np.ndarray, ...]]:
+def _calibration_batches(tokens: WhisperTokens, filters: int) -> Iterator[tuple[np.ndarray, ...]]:
     """Yields features, tokens and positions for `whisper.apply_packed`, from the bundled prompts.
 
     So that the quantized model also suits other languages, all texts of a batch but the first have

@@ -38,8 +38,8 @@ from ..transcript import Transcript, Word, of_words
 from . import _search, _timing, _unspaced, quantized_weights
 from ._language_choice import LanguageChoice, find_cuts
 from ._repeats import drop_repeats, has_refrain
-from .programs import FRAME_SECONDS, FULL_WINDOW, LENGTH, Programs
-from .tokens import Tokens
+from .programs import FRAME_SECONDS, FULL_WINDOW, LENGTH, WhisperPrograms
+from .tokens import WhisperTokens
 
 # The windows were chosen on development recordings, see docs/experiments/whisper.md.
 _WINDOWS = (300, 400, 500, 640, 800, 1000, 1250, FULL_WINDOW)  # frames; each is compiled once
@@ -112,7 +112,7 @@ class Whisper:
         if options.bits not in (4, 8, 32):
             raise ValueError(f"`bits` must be 4, 8 or 32, got {options.bits}.")
         checkpoint = open_checkpoint(name)
-        self._tokens = tokens = Tokens(checkpoint)
+        self._tokens = tokens = WhisperTokens(checkpoint)
         if options.translate and not tokens.languages:
             raise ValueError(
                 f"{name} knows English only; to translate, take a model without `.en`."
@@ -130,7 +130,9 @@ class Whisper:
             jax.default_backend() == "cpu",
         )
         params = quantized_weights.load(checkpoint, tokens, bits)
-        self._programs = Programs(params, bits, quantized_weights.cache_folder() / "programs")
+        self._programs = WhisperPrograms(
+            params, bits, quantized_weights.cache_folder() / "programs"
+        )
         self._greedy_batch = _CPU_BATCH if is_cpu else _ACCELERATOR_BATCH
 
     def engine(self) -> Engine:

@@ -16,10 +16,10 @@ _ENGLISH_VOCABULARY = 51_864  # tokens of the `.en` models; multilingual ones ha
 _MAX_CHARACTER_TOKENS = 8  # bytes that are no character after this many tokens are dropped
 _MAX_PROMPT_TOKENS = 223  # half of Whisper's positions, as in its training
 
-TokenSpan = tuple[str, int, int, int]  # see `Tokens.split_words`
+TokenSpan = tuple[str, int, int, int]  # see `WhisperTokens.split_words`
 
 
-class Tokens:
+class WhisperTokens:
     """The vocabulary of one checkpoint, and its settings that name tokens.
 
     The ids run: text, end, start, languages, tasks and other special tokens, timestamps.

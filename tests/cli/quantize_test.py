@@ -11,7 +11,7 @@ from gossamer.cli.main import main
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 from ..speech.whisper import miniatures
 
@@ -45,7 +45,7 @@ def test_the_file_alone_is_the_model(shared, tmp_path, monkeypatch, capsys):
     shutil.copy(path, tmp_path / "quantized.safetensors")
     for name in (path, tmp_path):
         checkpoint = open_checkpoint(name)
-        assert Tokens(checkpoint).language == "de"
+        assert WhisperTokens(checkpoint).language == "de"
         loaded = quantized_weights.load(checkpoint, None, 4)
         chex.assert_trees_all_equal(loaded, params)
     exact = floats["decoder.layers.0.fc1.weight"]
@@ -59,7 +59,7 @@ def test_the_file_alone_is_the_model(shared, tmp_path, monkeypatch, capsys):
 @pytest.mark.slow
 def test_the_hub_needs_only_that_file(shared, mock_hub):
     mock_hub.publish("lab/small", "a" * 40, {"quantized.safetensors": shared[0].read_bytes()})
-    assert Tokens(open_checkpoint("lab/small")).language == "de"
+    assert WhisperTokens(open_checkpoint("lab/small")).language == "de"
     mock_hub.requests.clear()
     assert open_checkpoint("lab/small").packed[0].read_bytes() == shared[0].read_bytes()
     assert not mock_hub.requests

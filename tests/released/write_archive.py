@@ -39,7 +39,7 @@ from gossamer.speech.hub import whisper, whisper_files
 from gossamer.speech.jobs import language_model
 from gossamer.speech.networks import acoustic
 from gossamer.speech.pipeline.engine import Piece, Result
-from gossamer.speech.pipeline.journal import Journal
+from gossamer.speech.pipeline.journal import BatchJournal
 from gossamer.speech.transcript import Word, of_words
 
 from .. import onnx_models
@@ -182,7 +182,10 @@ def interrupt_transcription(word: str) -> tuple[bool, str]:
     """Decodes a piece as `word` unless a journal has it; whether it resumed, and the text."""
     words = [Word(word, 0.25, 0.5, 1.0)]
     Path("transcripts").mkdir(exist_ok=True)
-    with contextlib.suppress(KeyboardInterrupt), Journal(Path("transcripts"), "a", "b") as journal:
+    with (
+        contextlib.suppress(KeyboardInterrupt),
+        BatchJournal(Path("transcripts"), "a", "b") as journal,
+    ):
         is_resumed, pieces = journal.is_resumed, [Piece(np.ones(8, np.float32))]
         (result,) = journal.transcribe(
             lambda *_: [Result([of_words(words, -1.0)], words)], pieces, 1

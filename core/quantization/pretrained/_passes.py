@@ -71,7 +71,7 @@ class Progress:
         return on_block
 
 
-class Journal:
+class RoundedBlocks:
     """The rounded weights of each block in a folder; without a folder, nothing is kept.
 
     A block's file is named by a digest of the batches, the options, and all weights up to that
@@ -129,7 +129,7 @@ class Rounder:
         bits: int,
         streams: Sequence[Stream],
         tapes: Sequence[Tape],
-        journal: Journal,
+        journal: RoundedBlocks,
         progress: Progress,
     ) -> dict[Part, Stored]:
         """Passes the calibration batches through the float blocks, and rounds all weights.

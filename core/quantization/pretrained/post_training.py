@@ -135,7 +135,7 @@ def quantize_pretrained(
         probed = streams[:: max(1, len(streams) // _PROBED_BATCHES)][:_PROBED_BATCHES]
         tapes = [_sensitivity.Tape(stream, file) for stream in probed if is_mixed]
         options = weight_bits, activation_bits, damping, QUANTIZER_VERSION
-        journal = _passes.Journal(folder, calibration, options)
+        journal = _passes.RoundedBlocks(folder, calibration, options)
         rounder = _passes.Rounder(cut, activation_bits, damping)
         rounded = rounder.round_all(weight_bits, streams, tapes, journal, progress)
         if is_mixed:

@@ -20,9 +20,9 @@ import numpy as np
 from ...files import caching
 from ...guards import limits
 from ...kernels import calls
-from ...models import compiled
 from ...onnx_graphs import storage
 from ...onnx_graphs.function import GraphFunction
+from ...programs import compiled
 from ..files import packed_file, weight_file
 from ..pretrained import network
 from ..pretrained.network import PretrainedNetwork
@@ -159,10 +159,10 @@ class StandaloneModel(PretrainedNetwork):
         return compiled.Weights(self.params)
 
     @functools.cached_property
-    def _programs(self) -> compiled.Programs:
+    def _programs(self) -> compiled.ProgramCache:
         variant = f"{hashlib.sha256(self._description).hexdigest()} {calls.register()}"
         folder = caching.cache_dir() / "standalone" / "programs"
-        return compiled.Programs(folder, _SOURCES, network.deployed, variant)
+        return compiled.ProgramCache(folder, _SOURCES, network.deployed, variant)
 
     @functools.cached_property
     def _description(self) -> bytes:

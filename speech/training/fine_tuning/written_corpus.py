@@ -29,7 +29,7 @@ _ATTRIBUTIONS = {"prompts": corpus.ATTRIBUTION} | dict.fromkeys(
 )
 
 
-class Tokens(Protocol):
+class TextTokenizer(Protocol):
     """The vocabulary of a model."""
 
     @property
@@ -73,7 +73,7 @@ def as_begun(data: FineTuningData, folder: Path) -> FineTuningData:
     return dataclasses.replace(data, table_rules=rules)
 
 
-def load(data: FineTuningData, tokens: Tokens, *, trains: bool = True) -> Written:
+def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) -> Written:
     """Reads and checks a list, and prepares its recordings; if it `trains`, it needs rows for that.
 
     Raises:
@@ -99,12 +99,12 @@ def load(data: FineTuningData, tokens: Tokens, *, trains: bool = True) -> Writte
     return Written(recordings, splits, languages)
 
 
-def spell(text: str, tokens: Tokens) -> str:
+def spell(text: str, tokens: TextTokenizer) -> str:
     """The tokens of a text, each as a character; like a transcript, it begins with a space."""
     return "".join(chr(_FIRST + token) for token in tokens.encode(f" {text.strip()}"))
 
 
-def token_table(vocabulary: Vocabulary, tokens: Tokens) -> np.ndarray:
+def token_table(vocabulary: Vocabulary, tokens: TextTokenizer) -> np.ndarray:
     """The token of each label; padding, the label 0, is the end of the text."""
     return np.array(
         [tokens.end, *(ord(character) - _FIRST for character in vocabulary.characters)], np.int32
@@ -112,7 +112,7 @@ def token_table(vocabulary: Vocabulary, tokens: Tokens) -> np.ndarray:
 
 
 def as_labels(
-    recordings: Corpus, alternatives: Mapping[str, Iterable[str]], tokens: Tokens
+    recordings: Corpus, alternatives: Mapping[str, Iterable[str]], tokens: TextTokenizer
 ) -> tuple[Corpus, dict[str, list[str]]]:
     """The corpus and n-best lists with spelled tokens in place of their texts."""
     others = {
@@ -128,7 +128,7 @@ def as_labels(
 
 
 def _read_list(
-    data: FineTuningData, tokens: Tokens, skipped: list[str]
+    data: FineTuningData, tokens: TextTokenizer, skipped: list[str]
 ) -> tuple[list[records.Row], dict[str, str | None]]:
     """Reads the manifest of a run; returns its rows, and their languages by row name.
 
@@ -168,7 +168,7 @@ def _read_list(
     return rows, languages
 
 
-def _find_language(written: object, tokens: Tokens, source: str) -> str | None:
+def _find_language(written: object, tokens: TextTokenizer, source: str) -> str | None:
     """The code of a language that a list or an option names; None if it is open."""
     if written in (None, ""):
         return None if tokens.languages else "en"

@@ -27,7 +27,7 @@ from ...features.augmentation import sequence_noise, spec_augment
 from ...features.mel import STACK
 from ...parakeet import cached, mel
 from ...parakeet.checkpoint import Checkpoint, open_checkpoint
-from ...parakeet.programs import FRAME_SAMPLES, Programs, find_window
+from ...parakeet.programs import FRAME_SAMPLES, ParakeetPrograms, find_window
 from ...transcriber.greedy import GreedySearch
 from ...transcriber.networks import StepNetwork
 from ..perturbation import perturb_length
@@ -127,9 +127,9 @@ class FrozenPart:
         return cached.cache_folder() / "frames" / name[:32]
 
     @functools.cached_property
-    def _programs(self) -> Programs:
+    def _programs(self) -> ParakeetPrograms:
         params, folder = model_cache.read_run([self.packed]), cached.cache_folder()
-        return Programs(self._files, params, 4, folder / "programs")
+        return ParakeetPrograms(self._files, params, 4, folder / "programs")
 
 
 def _changes_features(config: AugmentationConfig) -> bool:

@@ -1,13 +1,13 @@
 """Parakeet's vocabulary as `written_corpus` takes it."""
 
 from ...languages import find_code
-from ...parakeet.checkpoint import Tokens
+from ...parakeet.checkpoint import ParakeetTokens
 
 
 class TextTokens:
     """The ids of a checkpoint. Parakeet is never told the language, which only serves scoring."""
 
-    def __init__(self, tokens: Tokens):
+    def __init__(self, tokens: ParakeetTokens):
         self._tokens = tokens
         self.end, self.language = tokens.blank, "en"
         self.languages: dict[str, int] = {}

@@ -22,7 +22,7 @@ from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.parakeet import mel, quantized_weights
 from gossamer.speech.parakeet import network as parakeet
 from gossamer.speech.parakeet.checkpoint import open_checkpoint
-from gossamer.speech.parakeet.programs import Programs
+from gossamer.speech.parakeet.programs import ParakeetPrograms
 from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
 from gossamer.speech.training.parakeet.frozen_part import FRAMES_VERSION, FrozenPart
 
@@ -154,9 +154,11 @@ def test_frozen_frames_are_computed_once_unless_damaged_or_augmented(
     model, sound = str(parakeets["tdt"]), miniatures.waveform()[:21_000]
     quantized_weights.save(open_checkpoint(model), 4, tmp_path / "packed")
     monkeypatch.setattr(quantized_weights, "cache_folder", lambda: tmp_path / "cache")
-    encoded, run_lower_blocks = [], Programs.run_lower_blocks
+    encoded, run_lower_blocks = [], ParakeetPrograms.run_lower_blocks
     monkeypatch.setattr(
-        Programs, "run_lower_blocks", lambda *x: encoded.append(x[-1]) or run_lower_blocks(*x)
+        ParakeetPrograms,
+        "run_lower_blocks",
+        lambda *x: encoded.append(x[-1]) or run_lower_blocks(*x),
     )
     part = FrozenPart(model, tmp_path / "packed", 1, ParakeetRun().augmentation, 0)
     part.transcribe(sound)

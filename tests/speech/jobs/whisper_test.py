@@ -19,7 +19,7 @@ from gossamer.speech.hub import whisper
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.training.fine_tuning.window_batches import WindowBatches
 from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 TEXTS = {"auth-thankyou": "Grüße, 42 <|en|>!", "vm-goodbye": "Ade."}
 WRITTEN = {"auth-thankyou": "Grüße, 42 !", "vm-goodbye": "Ade."}  # without marks
@@ -77,7 +77,7 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
     monkeypatch.setattr("gossamer.speech.jobs.fine_tuning.Examples", stop_at_examples)
     train(f"--from {tuned} --rank 0 --run run")
     assert "The model names the language de" in capsys.readouterr().err
-    assert set(prefixes) == {tuple(Tokens(open_checkpoint(miniature)).prefix("de"))}
+    assert set(prefixes) == {tuple(WhisperTokens(open_checkpoint(miniature)).prefix("de"))}
 
 
 @pytest.mark.release
@@ -88,7 +88,7 @@ def test_adapters_or_codes_train_on_four_bits_and_merge_for_transformers(train, 
     losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
     assert losses[-1] < 0.7 * losses[0]
     run = open_checkpoint("run")
-    packed = quantized_weights.load(run, Tokens(run), 4)
+    packed = quantized_weights.load(run, WhisperTokens(run), 4)
     assert packed["decoder.layers.0.fc1.weight"].activation.bits == (4 if words else 8)
     inputs = np.ones((1, 100, 80), np.float32), np.array([[257, 259, 261, 263, 220, 32]])
     deployed = jax.jit(gossamer.deployed(whisper.apply))(packed, *inputs)

@@ -16,7 +16,7 @@ from gossamer.core.guards import resources
 from gossamer.core.quantization.any_network import Stored
 from gossamer.speech.parakeet import _calibration, quantized_weights
 from gossamer.speech.parakeet.checkpoint import open_checkpoint
-from gossamer.speech.parakeet.programs import Programs
+from gossamer.speech.parakeet.programs import ParakeetPrograms
 from gossamer.speech.pipeline.engine import Piece
 
 from . import miniatures
@@ -48,7 +48,7 @@ def test_the_text_is_that_of_transformers(parakeets, by_transformers, kind):
 @pytest.mark.slow
 def test_chunks_and_batches_change_no_frame(parakeets, by_transformers, tmp_path):
     checkpoint, waveform = open_checkpoint(parakeets["tdt"]), miniatures.waveform()
-    programs = Programs(checkpoint, checkpoint.load_params(), 32, tmp_path / "programs")
+    programs = ParakeetPrograms(checkpoint, checkpoint.load_params(), 32, tmp_path / "programs")
     whole, short, none = programs.encode([waveform, waveform[:3000], waveform[:100]], 64)
     np.testing.assert_allclose(whole, by_transformers["tdt/encoded"], atol=1e-3)
     np.testing.assert_allclose(short, programs.encode([waveform[:3000]], 32)[0], atol=1e-4)
@@ -188,7 +188,7 @@ def test_all_of_it_goes_into_four_bits_and_one_file(parakeets, tmp_path, monkeyp
     assert codes == {name: 4 for name, x in floats.items() if x.ndim > 1 and x.size >= 1024}
 
     def encode(params, bits):
-        return Programs(checkpoint, params, bits, tmp_path / "programs").encode(
+        return ParakeetPrograms(checkpoint, params, bits, tmp_path / "programs").encode(
             [miniatures.waveform()], 64
         )[0]
 

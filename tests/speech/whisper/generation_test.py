@@ -12,7 +12,7 @@ import gossamer
 from gossamer.speech.corpora.corpus import PROMPTS
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.whisper import _search
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 ENGLISH, GERMAN, SPANISH, ITALIAN = 50259, 50261, 50262, 50274
 TRANSLATE, TRANSCRIBE = 50358, 50359
@@ -69,7 +69,7 @@ UNFORCED = {"forced_decoder_ids": None}
 )
 def test_language_and_task(change, generation, config, language, task):
     with warnings.catch_warnings(action="error"):
-        tokens = Tokens(open_checkpoint(change(generation, config)))
+        tokens = WhisperTokens(open_checkpoint(change(generation, config)))
     assert tokens.languages.get(tokens.language) == language
     assert tokens.prefix("it", translate=tokens.translates) == [50258, ITALIAN, task, 50363]
 
@@ -77,21 +77,21 @@ def test_language_and_task(change, generation, config, language, task):
 @pytest.mark.slow
 def test_english_that_only_openais_config_forces_gets_a_warning(change):
     with pytest.warns(UserWarning, match="make English its language"):
-        assert Tokens(open_checkpoint(change(UNFORCED, {}))).language == "en"
+        assert WhisperTokens(open_checkpoint(change(UNFORCED, {}))).language == "en"
 
 
 @pytest.mark.slow
 def test_unknown_settings_are_refused(change):
     with pytest.raises(ValueError, match="must be transcribe or translate"):
-        Tokens(open_checkpoint(change({"task": "summarize"}, {})))
+        WhisperTokens(open_checkpoint(change({"task": "summarize"}, {})))
     with pytest.raises(ValueError, match="is 'klingon', which this model does not know"):
-        _ = Tokens(open_checkpoint(change({"language": "klingon"}, {}))).language
+        _ = WhisperTokens(open_checkpoint(change({"language": "klingon"}, {}))).language
 
 
 @pytest.mark.slow
 def test_suppressed_tokens_are_those_of_the_generation_config(change):
     generation = {"suppress_tokens": [5], "begin_suppress_tokens": [7]}
-    tokens = Tokens(open_checkpoint(change(generation, {"suppress_tokens": [9]})))
+    tokens = WhisperTokens(open_checkpoint(change(generation, {"suppress_tokens": [9]})))
     assert tokens.penalties()[: tokens.end].nonzero()[0].tolist() == [5]
     assert tokens.penalties(is_first=True)[: tokens.end].nonzero()[0].tolist() == [5, 7]
 

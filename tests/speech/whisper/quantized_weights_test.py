@@ -16,7 +16,7 @@ from gossamer.core.quantization.pretrained.network import PretrainedNetwork, Rep
 from gossamer.core.quantization.pretrained.version import QUANTIZER_VERSION
 from gossamer.speech.hub.whisper_files import open_checkpoint
 from gossamer.speech.whisper import quantized_weights
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 from ...held_results import holding
 from . import miniatures
@@ -63,7 +63,7 @@ def test_a_miniature_gets_the_codes_of_the_numbers_in_its_key(miniature, tmp_pat
     monkeypatch.setattr(quantized_weights, "cache_dir", lambda: tmp_path)
     checkpoint = open_checkpoint(miniature)
     # Its spare bytes would give all matrices of a miniature 8 bits.
-    params = quantized_weights.load(checkpoint, Tokens(checkpoint), 4, lean=True)
+    params = quantized_weights.load(checkpoint, WhisperTokens(checkpoint), 4, lean=True)
     holding.check_weights(f"whisper-{QUANTIZER_VERSION}-{quantized_weights.RECIPE_VERSION}", params)
     (entry,) = tmp_path.glob("whisper/*")
     assert {path.name for path in entry.glob("[!.]*")} == {"4-bits-lean.safetensors", "origin.txt"}

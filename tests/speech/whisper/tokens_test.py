@@ -2,12 +2,12 @@ import pytest
 
 from gossamer.speech.hub import whisper_files
 from gossamer.speech.transcript import join_texts
-from gossamer.speech.whisper.tokens import Tokens
+from gossamer.speech.whisper.tokens import WhisperTokens
 
 
 @pytest.fixture(scope="module")
 def tokens(whisper_tiny):
-    return Tokens(whisper_files.open_checkpoint(whisper_tiny))
+    return WhisperTokens(whisper_files.open_checkpoint(whisper_tiny))
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 from jax.experimental.compilation_cache import compilation_cache
 
-from gossamer.core.models import compiled
+from gossamer.core.programs import compiled
 
 
 @pytest.fixture

@@ -39,7 +39,7 @@ class Weights:
         self.digest = hashlib.sha256(f"{self.tree} {types}".encode()).hexdigest()
 
 
-class Programs:
+class ProgramCache:
     """The functions of a model, each compiled for a shape of its inputs when that first comes up.
 
     Args:
