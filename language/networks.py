@@ -176,6 +176,8 @@ class Classifier(nn.Module):
     """Logits of classes, from the mean hidden state of a text.
 
     Example:
+        >>> from gossamer.language.config import EncoderConfig
+        >>> from gossamer.language.networks import Classifier
         >>> model = Classifier(EncoderConfig(layers=1, size=8, heads=2), 100, 2)
         >>> params = model.init(jax.random.key(0), jnp.ones((3, 5), jnp.int32))["params"]
         >>> model.apply({"params": params}, jnp.ones((3, 5), jnp.int32)).shape

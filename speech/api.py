@@ -50,6 +50,7 @@ class Transcription:
             missed. Each stretch has its channel, and its start and end in seconds.
 
     Example:
+        >>> from gossamer.speech import Segment, Transcription, Word
         >>> words = [Word("Good", 0.5, 0.8), Word("morning.", 0.8, 1.4)]
         >>> transcription = Transcription([Segment(channel=1, start=0.5, words=words)])
         >>> print(transcription.format("srt").strip())
@@ -151,6 +152,7 @@ class SpeechRecognizer:
 
     Example:
         >>> from importlib.resources import files
+        >>> from gossamer.speech import load
         >>> recording = files("gossamer.speech") / "prompts/auth-thankyou.flac"
         >>> recognizer = load("prompts")
         >>> [word.text for word in recognizer.transcribe(recording).words]
@@ -399,6 +401,7 @@ def load(
 
     Example:
         >>> from importlib.resources import files
+        >>> from gossamer.speech import load
         >>> recording = files("gossamer.speech") / "prompts/agent-pass.flac"
         >>> load().transcribe(recording).text
         'please enter your password followed by the pound key'

@@ -27,6 +27,7 @@ def spell_digits(text: str) -> str:
     """Spells every digit 0-9 as a separate English word.
 
     Example:
+        >>> from gossamer.speech.text import spell_digits
         >>> spell_digits("dial 42")
         'dial four two'
     """
@@ -38,6 +39,7 @@ def remove_marks(text: str) -> str:
     """Removes non-speech annotations: ``[noise]``, ``<unk>``, ``{laugh}``, ``(beep)``.
 
     Example:
+        >>> from gossamer.speech.text import remove_marks
         >>> remove_marks("[noise] hello <unk>").strip()
         'hello'
     """
@@ -57,6 +59,7 @@ def normalize(text: str, *, language: str = "en") -> str:
         Lower-case words separated by single spaces; empty if nothing is spoken.
 
     Example:
+        >>> from gossamer.speech.text import normalize
         >>> normalize("Press 5, please -- it\u2019s Zoe\u0308!")
         "press five please it's zoe"
     """

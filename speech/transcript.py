@@ -49,6 +49,7 @@ def join_pieces(pieces: list[list[Transcript]], nbest: int) -> list[Transcript]:
         nbest: maximum number of transcripts returned.
 
     Example:
+        >>> from gossamer.speech.transcript import Transcript, join_pieces
         >>> pieces = [[Transcript("a", [], -1.0)], [Transcript("b", [], -2.0)]]
         >>> join_pieces(pieces, nbest=1)
         [Transcript(text='a b', labels=[], score=-3.0)]
@@ -77,6 +78,7 @@ def join_characters(labels: Iterable[tuple[str, float]]) -> list[EmittedWord]:
     """Groups (character, emission time in seconds) pairs into words, splitting at white space.
 
     Example:
+        >>> from gossamer.speech.transcript import join_characters
         >>> join_characters([("h", 0.1), ("i", 0.2), (" ", 0.3), ("a", 0.4)])
         [EmittedWord(text='hi', start=0.1, end=0.2), EmittedWord(text='a', start=0.4, end=0.4)]
     """

@@ -108,6 +108,7 @@ def open_data(
         ValueError: if there is none of that name, or it cannot be prepared.
 
     Example:
+        >>> from gossamer.vision import open_data
         >>> data = open_data("fashion")
         >>> data.train.read(0).shape, len(data.train), data.class_names[data.train.labels[0]]
         ((28, 28, 1), 6000, 'ankle boot')

@@ -70,6 +70,8 @@ def batches(
         num_threads: background readers; 0 reads in the calling thread.
 
     Example:
+        >>> from gossamer.vision import open_data
+        >>> from gossamer.vision.loader import batches
         >>> stream = batches(open_data("fashion"), batch_size=128, num_learners=4)
         >>> next(stream)["images"].shape
         (4, 32, 32, 32, 1)

@@ -88,6 +88,7 @@ class Explainer:
         ValueError: if model or table cannot be read, or do not fit each other.
 
     Example:
+        >>> from gossamer.language import Explainer
         >>> model = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
         >>> explainer = Explainer(model, "reviews.csv")  # with the columns text and label
         >>> explainer.model.classes

@@ -55,7 +55,10 @@ def judge_labels(
         report: called with the numbers of fitted and of all models.
 
     Example:
-        >>> suspicions = judge_labels(corpus.train, encoder=load_minilm())
+        >>> from gossamer.language import load_corpus
+        >>> from gossamer.language.explanation.suspects import judge_labels
+        >>> corpus = load_corpus("phrases")
+        >>> suspicions = judge_labels(corpus.train, encoder=None)
         >>> [corpus.train[row].text for row in suspicions.first(20)]
     """
     labels = np.array([text.label for text in train])

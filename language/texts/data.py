@@ -97,6 +97,7 @@ def load_corpus(
         ValueError: if there is no such corpus or file, or the table is unusable.
 
     Example:
+        >>> from gossamer.language import load_corpus
         >>> corpus = load_corpus("phrases")
         >>> corpus.classes
         ('negative', 'positive')

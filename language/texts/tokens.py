@@ -58,6 +58,7 @@ class Tokenizer:
         all_scripts: False splits by `WORDS`, as classifiers of releases up to 0.2.0 expect.
 
     Example:
+        >>> from gossamer.language.texts.tokens import SPECIAL, Tokenizer
         >>> Tokenizer([*SPECIAL, "good"]).encode("Good film").ids.tolist()
         [2, 5, 1, 3]
     """

@@ -28,6 +28,7 @@ def bleu(references: Sequence[str], translations: Sequence[str]) -> float:
     """BLEU of a corpus, from 0 to 100, with one reference for each translation.
 
     Example:
+        >>> from gossamer.language.translation.bleu import bleu
         >>> round(bleu(["The cat sat on the mat."], ["The cat sat on the mat."]))
         100
     """

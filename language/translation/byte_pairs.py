@@ -32,6 +32,7 @@ class BytePairs:
         merges: pairs of pieces in the order in which they were joined.
 
     Example:
+        >>> from gossamer.language.translation.byte_pairs import BytePairs
         >>> BytePairs("abc", [("a", "b")]).encode("cab")
         [6, 7, 2]
     """

@@ -109,6 +109,7 @@ def load_parallel(
         ValueError: if there is none, or it is unusable.
 
     Example:
+        >>> from gossamer.language.translation.parallel import load_parallel
         >>> load_parallel("sentences").train[0].source
         'Because an uncle forgets thirty beautiful letters in a kitchen, ...'
     """

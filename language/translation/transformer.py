@@ -100,6 +100,8 @@ class Transformer(nn.Module):
     """Logits of each token of a translation, from the source and the tokens before it.
 
     Example:
+        >>> from gossamer.language.translation.config import TransformerConfig
+        >>> from gossamer.language.translation.transformer import Transformer
         >>> model = Transformer(TransformerConfig(layers=1, size=8, heads=2), 100)
         >>> source, target = jnp.ones((3, 5), jnp.int32), jnp.ones((3, 7), jnp.int32)
         >>> params = model.init(jax.random.key(0), source, target)

@@ -91,7 +91,8 @@ def fit_photocurrent(
             no effect of the field; then errors are infinite.
 
     Example:
-        >>> from gossamer.physics.excitons import Basis, find, photocurrent, solve_exciton
+        >>> from gossamer.physics import solve_exciton
+        >>> from gossamer.physics.excitons import Basis, find, fit_photocurrent, photocurrent
         >>> material, basis = find("WSe2/hBN"), Basis(radial=20, angular=7)
         >>> energy, bias = np.arange(1820.0, 1875.0), np.array([0.0, 0.5, 1.0, 1.5, 2.0])
         >>> with jax.enable_x64(True):  # a simulated map with 1.2 V/um per V

@@ -43,7 +43,7 @@ def keldysh_potential(r: ArrayLike, material: Material) -> jax.Array:
         Energy in meV, of the shape of `r`; negative, logarithmic at short distances.
 
     Example:
-        >>> from gossamer.physics.excitons.materials import find
+        >>> from gossamer.physics.excitons import find, keldysh_potential
         >>> float(keldysh_potential(1.0, find("WSe2/hBN")))  # meV
     """
     dielectric = jnp.asarray(material.dielectric)

@@ -47,6 +47,7 @@ class Material:
     ``r0 mass / kappa^2`` alone; lengths, and with them the effect of a field, on all three values.
 
     Example:
+        >>> from gossamer.physics.excitons import Material
         >>> Material(reduced_mass=0.2, screening_length=4.5, dielectric=4.5, band_gap=1890.0)
     """
 

@@ -165,7 +165,7 @@ def solve_exciton(
             that its name means little.
 
     Example:
-        >>> from gossamer.physics.excitons.materials import find
+        >>> from gossamer.physics.excitons import find, solve_exciton
         >>> with jax.enable_x64(True):
         ...     spectrum = solve_exciton(find("WSe2/hBN"), field=[0.0, 2.0, 4.0])
         ...     spectrum["2p"].energy, spectrum["2p"].width

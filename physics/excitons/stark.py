@@ -50,6 +50,8 @@ def polarizability(material: Material, state: str = "1s", basis: Basis | None = 
         meV / (V/um)^2, scalar; 1e-15 of it are eV / (V/m)^2.
 
     Example:
+        >>> from gossamer.physics.excitons import find
+        >>> from gossamer.physics.excitons.stark import EV_PER_SQUARE_VOLT_PER_METER, polarizability
         >>> float(polarizability(find("WSe2/hBN"))) * EV_PER_SQUARE_VOLT_PER_METER
         2.25...e-17
     """

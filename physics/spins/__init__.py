@@ -8,6 +8,7 @@ average comes with an error that knows of the autocorrelation.  Energies are in 
 K, fields in T, lengths in nm, times in ps.
 
 Example:
+    >>> from gossamer.physics.spins import Lattice, SpinModel, mean_field
     >>> lattice = Lattice("triangular", (24, 24))
     >>> model = SpinModel(lattice, exchange=36.1, anisotropy=3.61)
     >>> mean_field(model)  # K, an upper estimate; `curie_temperature` simulates the true one

@@ -52,6 +52,7 @@ def read(
         ValueError: if ``sample_rate`` is not positive.
 
     Example:
+        >>> from gossamer.speech.audio import read
         >>> waveform = read("greeting.flac", 8000, end=2.0)
     """
     if sample_rate <= 0:

@@ -157,6 +157,7 @@ def telephone_prompts(data_dir: str | os.PathLike[str] | None = None) -> Corpus:
         The corpus at 8 kHz.
 
     Example:
+        >>> from gossamer.speech.corpora.corpus import telephone_prompts
         >>> corpus = telephone_prompts()
         >>> corpus.dev[0].text
         'all circuits are busy now'
@@ -264,6 +265,8 @@ def switchboard(
         ValueError: if a corpus is incomplete or malformed.
 
     Example:
+        >>> from gossamer.speech.corpora import ldc
+        >>> from gossamer.speech.corpora.corpus import switchboard
         >>> sources = ldc.Sources(["LDC97S62"], ["swb_ms98_transcriptions"])
         >>> corpus = switchboard("swb", sources)
     """

@@ -38,6 +38,7 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
         ValueError: if there is no transcript, or a line is malformed.
 
     Example:
+        >>> from gossamer.speech.corpora.fisher import read_transcripts
         >>> segments = read_transcripts("LDC2004T19")
         >>> next(segments).recording
         'fe_03_00001'
@@ -78,6 +79,7 @@ def clean(text: str) -> str:
     """Reduces a transcript to the spoken words; see the module docstring.
 
     Example:
+        >>> from gossamer.speech.corpora.fisher import clean
         >>> clean("((i think)) it's a- [laughter] t._v. %um uh-huh")
         "i think it's a- t v um uhhuh"
     """

@@ -67,6 +67,7 @@ def respell(words: Sequence[str]) -> list[str]:
         as letters only after another letter; "i" and "o" also before one.
 
     Example:
+        >>> from gossamer.speech.corpora.hub5 import respell
         >>> respell("uhhuh i saw a t v in the u s".split())
         ['uh-huh', 'i', 'saw', 'a', 't.', 'v.', 'in', 'the', 'u.', 's.']
     """
@@ -86,6 +87,7 @@ def plain_text(text: str) -> str:
     """One realization of a reference: the first alternatives, with all optional words.
 
     Example:
+        >>> from gossamer.speech.corpora.hub5 import plain_text
         >>> plain_text("{ I'D / I WOULD } (%HESITATION) SEE { @ / THE } TH-")
         "I'D uh SEE TH-"
     """

@@ -66,6 +66,7 @@ def read_transcripts(folder: str | os.PathLike[str]) -> Iterator[Segment]:
         ValueError: if there is no transcript, or a line is malformed.
 
     Example:
+        >>> from gossamer.speech.corpora.switchboard import read_transcripts
         >>> segments = read_transcripts("swb_ms98_transcriptions")
         >>> next(segments).recording
         'sw02001'
@@ -118,6 +119,7 @@ def clean(text: str, acronyms: Mapping[str, str] = types.MappingProxyType({})) -
         Words, with the hyphens of word fragments; `text.normalize` does the rest.
 
     Example:
+        >>> from gossamer.speech.corpora.switchboard import clean
         >>> clean("[laughter-yes] th[ey]- they_1 [noise] saw an IBM uh-huh", {"IBM": "i b m"})
         'yes th- they saw an i b m uhhuh'
     """
@@ -134,6 +136,7 @@ def find_acronyms(lines: Iterable[str]) -> dict[str, str]:
     """Spelled-out forms of the acronyms of two or more letters, from lines ``word phones``.
 
     Example:
+        >>> from gossamer.speech.corpora.switchboard import find_acronyms
         >>> find_acronyms(["IBM ay b iy eh m", "NASA n ae s ax", "TVs t iy v iy z"])
         {'AT&T': 'a t and t', 'IBM': 'i b m', 'TVs': "t v's"}
     """

@@ -136,6 +136,7 @@ def beam_search(
         An utterance without frames has the empty sequence, with score 0.
 
     Example:
+        >>> from gossamer.speech import beam_search
         >>> def predictor_step(tokens, state):
         ...     return jax.nn.one_hot(tokens, 3), state
         >>> encoded = jnp.array([[[0.0, 9.0, 0.0], [9.0, 0.0, 0.0], [0.0, 0.0, 9.0]]])

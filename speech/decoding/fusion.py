@@ -72,6 +72,7 @@ def shallow_fusion(lm: LabelModel, *, weight: Weight, length_reward: Weight = 0.
         length_reward: added for each label, to offset the bias toward short sequences.
 
     Example:
+        >>> from gossamer.speech.decoding import shallow_fusion
         >>> class Unigram:
         ...     def step(self, tokens, state):
         ...         return jnp.log(jnp.array([[0.5, 0.25, 0.25]])).repeat(len(tokens), 0), state
@@ -107,6 +108,7 @@ def density_ratio(
         length_reward: added for each label.
 
     Example:
+        >>> from gossamer.speech.decoding import density_ratio
         >>> class Unigram:  # over the blank and two labels
         ...     def __init__(self, *probabilities):
         ...         self.logits = np.log([probabilities])
@@ -166,6 +168,7 @@ def tune(error: Callable[..., float], **grid: Sequence[float]) -> Tuned:
         The best weights; ties go to the first.
 
     Example:
+        >>> from gossamer.speech.decoding.fusion import tune
         >>> tune(lambda weight: (weight - 0.3) ** 2, weight=(0.0, 0.25, 0.5)).weights
         {'weight': 0.25}
     """

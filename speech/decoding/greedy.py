@@ -85,6 +85,7 @@ def greedy_decode(
             last logits are then those of moving on by so many frames.
 
     Example:
+        >>> from gossamer.speech import greedy_decode
         >>> def predictor_step(tokens, state):
         ...     return jax.nn.one_hot(tokens, 3), state
         >>> encoded = jnp.array([[[0.0, 9.0, 0.0], [9.0, 0.0, 0.0], [0.0, 0.0, 9.0]]])

@@ -48,10 +48,6 @@ def quantize_parts(transducer: Transducer, waveform: np.ndarray, policy: Policy)
         transducer: as loaded.
         waveform: speech on which activations are calibrated, ``[samples]``, ten seconds or more.
         policy: rules for each "kernel" and for its input activations.
-
-    Example:
-        >>> policy = Policy(((".*/kernel", sawb(4, CHANNEL)),), ((".*", max_abs(8)),))
-        >>> small = quantize_parts(transducer, waveform, policy)
     """
     params = dict(transducer.params)
     features, encoded, decoded = _search(transducer, waveform)

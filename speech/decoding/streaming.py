@@ -24,18 +24,14 @@ from .recognizer import Recognizer, check_alone
 class Stream(transcriber.Stream):
     """Transcribes a live recording by greedy search.
 
+    Give `feed` the samples as they arrive, and call `finish` after the last.
+
     Args:
         recognizer: one with a unidirectional encoder and running normalization.
         part_seconds: audio per step; shorter steps lower latency and cost more compute.
 
     Raises:
         ValueError: if the recognizer cannot stream, or a step is shorter than an encoder frame.
-
-    Example:
-        >>> stream = Stream(recognizer)
-        >>> for samples in microphone:
-        ...     print(stream.feed(samples).text)
-        >>> print(stream.finish().text)
     """
 
     def __init__(self, recognizer: Recognizer, *, part_seconds: float = 0.32):

@@ -55,6 +55,7 @@ def tempo_perturb(waveform: np.ndarray, sample_rate: int, *, tempo: float) -> np
         ``[samples / tempo]`` float32, rounded down; the same array if the tempo is 1.
 
     Example:
+        >>> from gossamer.speech.features.augmentation import tempo_perturb
         >>> len(tempo_perturb(np.zeros(8000, np.float32), 8000, tempo=1.25))
         6400
     """
@@ -92,6 +93,7 @@ def speed_perturb(waveform: np.ndarray, sample_rate: int, *, speed: float) -> np
         ``[about samples / speed]``; the same array if the speed is 1.
 
     Example:
+        >>> from gossamer.speech.features.augmentation import speed_perturb
         >>> len(speed_perturb(np.zeros(8000, np.float32), 8000, speed=1.25))
         6400
     """
@@ -128,6 +130,7 @@ def sequence_noise(
         ``[batch, frames, filters]``; padded frames, and a batch of one, are unchanged.
 
     Example:
+        >>> from gossamer.speech.features import sequence_noise
         >>> log_mel, paddings = jnp.zeros((2, 5, 40)), jnp.zeros((2, 5))
         >>> noisy = sequence_noise(
         ...     jax.random.key(0), log_mel, paddings, probability=1.0, weight=1.0)
@@ -174,6 +177,7 @@ def spec_augment(
         ``[batch, frames, filters]`` with masked entries zero and padded frames as they were.
 
     Example:
+        >>> from gossamer.speech.features import spec_augment
         >>> features, paddings = jnp.ones((2, 100, 40)), jnp.zeros((2, 100))
         >>> masked = spec_augment(jax.random.key(0), features, paddings, num_frequency_masks=0)
         >>> bool(jnp.sum(masked == 0) <= 2 * 4 * 10 * 40)

@@ -74,6 +74,7 @@ def length_perturb(
         ``longer = frames + round(insert_fraction * frames) * insert_run``.
 
     Example:
+        >>> from gossamer.speech.features import length_perturb
         >>> features, paddings = jnp.ones((2, 100, 240)), jnp.zeros((2, 100))
         >>> longer, _ = length_perturb(jax.random.key(0), features, paddings, drop_run=0)
         >>> longer.shape
@@ -103,6 +104,7 @@ def lost_share(drop_fraction: float, drop_run: int, *, drawn_runs: bool = False)
     """The share of a long recording's frames that `length_perturb` deletes, on average.
 
     Example:
+        >>> from gossamer.speech.features.length_perturbation import lost_share
         >>> round(lost_share(0.1, 7), 2), round(lost_share(0.03, 7, drawn_runs=True), 2)
         (0.52, 0.11)
     """

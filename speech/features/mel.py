@@ -66,6 +66,7 @@ def extract(
         Features ``[..., ceil(frames / skip), 3 * num_filters * stack]`` and their paddings.
 
     Example:
+        >>> from gossamer.speech.features import extract
         >>> inputs, paddings = extract(jnp.zeros((2, 8000)))
         >>> inputs.shape, paddings.shape
         ((2, 49, 240), (2, 49))
@@ -94,6 +95,7 @@ def assemble(
         Features ``[..., ceil(frames / skip), 3 * num_filters * stack]`` and their paddings.
 
     Example:
+        >>> from gossamer.speech.features import assemble
         >>> inputs, paddings = jax.jit(assemble)(np.zeros((98, 40)), np.zeros(98))
         >>> inputs.shape  # half the frames, each with 40 filters and two deltas of two frames
         (49, 240)
@@ -143,6 +145,7 @@ def log_mel(
             the sample rate.
 
     Example:
+        >>> from gossamer.speech.features import log_mel
         >>> tone = 0.5 * np.sin(2 * np.pi * 1000 * np.arange(8000) / 8000)  # 1 kHz for a second
         >>> energies, paddings = jax.jit(log_mel)(tone)
         >>> energies.shape  # a frame every 10 ms
@@ -208,6 +211,7 @@ def normalize(
         ``[..., frames, size]``; a feature that never changes tends to zero.
 
     Example:
+        >>> from gossamer.speech.features import normalize
         >>> features, paddings = np.array([[1.0], [3.0], [99.0]]), np.array([0, 0, 1])
         >>> normalized = jax.jit(normalize)(features, paddings)
         >>> np.asarray(normalized).round(3).tolist()  # the padded frame does not count

@@ -24,6 +24,7 @@ def draw_subset(key: jax.Array, candidates: jax.Array, counts: jax.Array) -> jax
         ``[batch, size]`` boolean.
 
     Example:
+        >>> from gossamer.speech.features.random_subsets import draw_subset
         >>> chosen = draw_subset(jax.random.key(0), jnp.ones((2, 9), bool), jnp.array([3, 0]))
         >>> chosen.sum(axis=1).tolist()
         [3, 0]

@@ -110,6 +110,7 @@ def cmu() -> Lexicon:
         ValueError: if pocketsphinx is not installed.
 
     Example:
+        >>> from gossamer.speech.graphs.lexicon import cmu
         >>> cmu()["tomato"]
         (('T', 'AH', 'M', 'EY', 'T', 'OW'), ('T', 'AH', 'M', 'AA', 'T', 'OW'))
     """
@@ -227,6 +228,7 @@ def graphemic(words: Iterable[str]) -> Lexicon:
         words: normalized, of at least one letter each.
 
     Example:
+        >>> from gossamer.speech.graphs.lexicon import graphemic
         >>> graphemic(["it's"]).pronunciations
         {"it's": (('i', 't', 's'),)}
     """

@@ -50,6 +50,8 @@ def mix(models: Sequence[NGram], weights: Sequence[float] | np.ndarray) -> NGram
         weights: ``[models]``, positive, whose sum is one.
 
     Example:
+        >>> from gossamer.speech.graphs.mixing import mix
+        >>> from gossamer.speech.graphs.ngram import SPECIAL, train
         >>> model = mix([train(["press one"]), train(["call home"])], [0.9, 0.1])
         >>> len(model.words) - len(SPECIAL)
         4

@@ -175,6 +175,7 @@ def train(
         The model, where p(. | h) sums to one over all words but ``<s>``, for every history.
 
     Example:
+        >>> from gossamer.speech.graphs.ngram import train
         >>> model = train(["press one", "press two"], order=2)
         >>> model.perplexity(["press one"]).tokens
         3

@@ -40,6 +40,8 @@ def prune(model: NGram, threshold: float) -> NGram:
         ValueError: if the threshold is negative.
 
     Example:
+        >>> from gossamer.speech.graphs import ngram
+        >>> from gossamer.speech.graphs.pruning import prune
         >>> model = ngram.train(["press one", "press two", "press one or two"])
         >>> len(prune(model, 1e-2).parents) < len(model.parents)
         True

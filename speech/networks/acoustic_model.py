@@ -41,6 +41,8 @@ class AcousticModel(nn.Module):
         policy: activation quantizers, see `layers`; weights are used as given.
 
     Example:
+        >>> from gossamer.speech.config.hybrid import AcousticModelConfig
+        >>> from gossamer.speech.networks.acoustic_model import AcousticModel
         >>> model = AcousticModel(AcousticModelConfig(layers=1, size=8), num_pdfs=100)
         >>> features, paddings = jnp.zeros((1, 20, 240)), jnp.zeros((1, 20))
         >>> params = model.init(jax.random.key(0), features, paddings)

@@ -36,6 +36,8 @@ class LanguageModel(nn.Module):
         policy: activation quantizers, see `layers`; weights are used as given.
 
     Example:
+        >>> from gossamer.speech.config.language_model import LanguageModelConfig
+        >>> from gossamer.speech.networks.language_model import LanguageModel
         >>> model = LanguageModel(LanguageModelConfig(size=16, embedding_size=8), 29)
         >>> labels = jnp.zeros((2, 5), jnp.int32)
         >>> params = model.init(jax.random.key(0), labels)

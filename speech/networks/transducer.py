@@ -47,6 +47,8 @@ class Transducer(nn.Module):
         policy: activation quantizers, see `layers`; weights are used as given.
 
     Example:
+        >>> from gossamer.speech.config.transducer import TransducerConfig
+        >>> from gossamer.speech.networks.transducer import Transducer
         >>> model = Transducer(TransducerConfig(encoder_layers=1), vocabulary_size=29)
         >>> features, paddings = jnp.zeros((1, 20, 240)), jnp.zeros((1, 20))
         >>> params = model.init(jax.random.key(0), features, paddings, jnp.zeros((1, 5), jnp.int32))

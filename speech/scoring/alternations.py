@@ -67,6 +67,7 @@ def count_errors(reference: str, hypothesis: str) -> Counts:
         ValueError: if braces or parentheses are unbalanced.
 
     Example:
+        >>> from gossamer.speech.scoring.alternations import count_errors
         >>> count_errors("{ GOING TO / GONNA } (UH) GO TH- HOME", "gonna go then house")
         Counts(words=5, substitutions=1, deletions=0, insertions=0)
     """

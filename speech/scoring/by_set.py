@@ -60,6 +60,7 @@ def score(
 
     Example:
         >>> from gossamer.speech.corpora.sclite import Reference, Segment, TimedWord
+        >>> from gossamer.speech.scoring import score
         >>> said = Segment("call", "A", "anna", 0.0, 2.0, (), "{ OK / OKAY } (UH) THANKS")
         >>> heard = [TimedWord("call", "A", 0, 1, "okay"), TimedWord("call", "A", 1, 1, "tanks")]
         >>> (overall,) = score(Reference([said], titles={}), heard)

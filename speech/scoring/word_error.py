@@ -61,6 +61,7 @@ def word_error_rate(
             range.
 
     Example:
+        >>> from gossamer.speech import word_error_rate
         >>> errors = word_error_rate(["thank you", "goodbye"], ["thank", "good bye"])
         >>> errors.rate, errors.deletions, errors.words
         (1.0, 1, 3)
@@ -109,6 +110,7 @@ def paired_difference(
     Utterances are resampled in pairs, so the spread between them does not widen the interval.
 
     Example:
+        >>> from gossamer.speech.scoring import paired_difference
         >>> paired_difference(["a b", "c d"], ["a x", "c x"], ["a b", "c d"])
         Difference(change=-0.5, low=-0.5, high=-0.5)
     """
@@ -130,6 +132,7 @@ def align(reference: str, hypothesis: str) -> list[Column]:
         substitution, ``(word, None)`` is a deletion and ``(None, word)`` an insertion.
 
     Example:
+        >>> from gossamer.speech.scoring.word_error import align
         >>> align("thank you very much", "thank her very")
         [('thank', 'thank'), ('you', 'her'), ('very', 'very'), ('much', None)]
     """

@@ -78,6 +78,7 @@ def compile_rules(rules: Sequence[Rule]) -> Callable[[str], str]:
     applied, and the scan goes on after it; a replacement is never rewritten.
 
     Example:
+        >>> from gossamer.speech.scoring.word_mapping import Rule, compile_rules
         >>> rewrite = compile_rules([Rule("UH-HUH", "%BCACK", " ", " "), Rule("GONNA", "GOING TO")])
         >>> rewrite("uh-huh i'm gonna go")
         "%BCACK I'M GOING TO GO"

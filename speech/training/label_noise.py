@@ -72,6 +72,7 @@ def switchout(
         ``[batch, U]`` input labels of the predictor.
 
     Example:
+        >>> from gossamer.speech.training.label_noise import switchout
         >>> labels = jnp.ones((2, 10), jnp.int32)
         >>> noisy = switchout(
         ...     jax.random.key(0), labels, jnp.zeros((2, 10)), vocabulary_size=29, temperature=0.5)
@@ -145,6 +146,7 @@ def scheduled_sampling(
         ``[batch, U]`` input labels of the predictor.
 
     Example:
+        >>> from gossamer.speech.training.label_noise import scheduled_sampling
         >>> labels, logits = jnp.ones((2, 10), jnp.int32), jnp.zeros((2, 11, 29))
         >>> scheduled_sampling(
         ...     jax.random.key(0), labels, jnp.zeros((2, 10)), logits, rate=0.2).shape
@@ -178,6 +180,7 @@ def sampling_rate(progress: jax.Array | float, *, final: float, ramp: Ramp) -> j
         ramp: the schedule's shape.
 
     Example:
+        >>> from gossamer.speech.training.label_noise import sampling_rate
         >>> float(sampling_rate(0.5, final=0.2, ramp="inverse_sigmoid"))
         0.10...
     """
@@ -222,6 +225,7 @@ def nbest_smooth(
         Labels and paddings ``[batch, max(U, U')]``, the true ones where there are no alternatives.
 
     Example:
+        >>> from gossamer.speech.training.label_noise import nbest_smooth
         >>> labels, others = jnp.ones((2, 3), jnp.int32), jnp.full((2, 5, 4), 2)
         >>> target, _ = nbest_smooth(
         ...     jax.random.key(0), labels, jnp.zeros((2, 3)), others, jnp.zeros((2, 5, 4)),

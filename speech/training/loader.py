@@ -91,6 +91,9 @@ def batches(
         num_threads: background loaders; 0 loads in the calling thread.
 
     Example:
+        >>> from gossamer.speech.corpora.corpus import telephone_prompts
+        >>> from gossamer.speech.training.loader import batches
+        >>> corpus = telephone_prompts()
         >>> stream = batches(corpus.train, corpus.vocabulary, sample_rate=8000)
         >>> batch = next(stream)
     """
@@ -133,9 +136,10 @@ def shards(
         ``batches(..., num_learners=num_learners)``. It loads only that, in the calling thread.
 
     Example:
-        >>> shard = shards(
-        ...     corpus.train, corpus.vocabulary, num_learners=4, sample_rate=8000
-        ... )
+        >>> from gossamer.speech.corpora.corpus import telephone_prompts
+        >>> from gossamer.speech.training.loader import shards
+        >>> corpus = telephone_prompts()
+        >>> shard = shards(corpus.train, corpus.vocabulary, num_learners=4, sample_rate=8000)
         >>> batch = shard(3, 0)
     """
     plan, load = _prepare(utterances, vocabulary, num_learners=num_learners, **options)

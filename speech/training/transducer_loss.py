@@ -69,6 +69,7 @@ def transducer_loss(
         ValueError: if shapes disagree or `blank_id` is outside the vocabulary.
 
     Example:
+        >>> from gossamer.speech.training.transducer_loss import transducer_loss
         >>> logits = jnp.zeros((1, 2, 2, 3))  # 2 alignments of 3 symbols, each symbol 1/3
         >>> transducer_loss(logits, jnp.zeros((1, 2)), jnp.array([[1]]), jnp.zeros((1, 1)))
         Array([2.6026897], dtype=float32)
@@ -114,9 +115,14 @@ def joint_transducer_loss(
         ValueError: if shapes disagree, or `blank_id` or `frames_per_tile` is out of range.
 
     Example:
+        >>> from gossamer.speech import joint_transducer_loss
+        >>> encoded, predicted = jnp.ones((1, 2, 4)), jnp.ones((1, 2, 4))  # 2 frames, 1 label
+        >>> weights = jnp.zeros((4, 3))  # 3 symbols, all equally likely
         >>> loss = joint_transducer_loss(
         ...     lambda h, g: jnp.tanh(h * g) @ weights, encoded, predicted,
-        ...     encoded_paddings, labels, label_paddings)
+        ...     jnp.zeros((1, 2)), labels=jnp.array([[1]]), label_paddings=jnp.zeros((1, 1)))
+        >>> round(float(loss[0]), 2)  # 2 alignments of 3 symbols each: -log(2 / 27)
+        2.6
     """
     nodes = (*encoded.shape[:2], predicted.shape[1])
     _check_shapes(nodes, encoded_paddings, labels, label_paddings)

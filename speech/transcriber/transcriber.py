@@ -69,7 +69,10 @@ class Transcriber:
         folder.ExportError: if the folder holds no intact recognizer.
 
     Example:
+        >>> from gossamer.speech.audio import read
+        >>> from gossamer.speech.transcriber.transcriber import Transcriber
         >>> transcriber = Transcriber("exported")
+        >>> waveform = read("greeting.flac", 8000)  # at the recognizer's sample rate
         >>> print(transcriber.transcribe(waveform)[0].text)
     """
 

@@ -122,6 +122,7 @@ def create(
         batch; networks with dropout need the random key "dropout".
 
     Example:
+        >>> from gossamer.vision import create
         >>> network = create("resnet6", 10, width=0.25)
         >>> images = jnp.zeros((1, 32, 32, 3))
         >>> variables = jax.jit(network.init)(jax.random.key(0), images)

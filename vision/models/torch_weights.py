@@ -40,8 +40,11 @@ def from_torch(state: Mapping[str, Any], variables: Any) -> Any:
         ValueError: if names or shapes differ between the two networks.
 
     Example:
-        >>> state = {name: x.numpy() for name, x in torchvision_model.state_dict().items()}
-        >>> variables = from_torch(state, network.init(key, images))
+        >>> from gossamer.vision import from_torch
+        >>> variables = {"params": {"fc": {"kernel": jnp.zeros((3, 2))}}}  # as from `network.init`
+        >>> state = {"fc.weight": np.ones((2, 3))}  # as from `model.state_dict()`
+        >>> from_torch(state, variables)["params"]["fc"]["kernel"].shape
+        (3, 2)
     """
     left = {name for name in state if not name.endswith("num_batches_tracked")}
     wanted = {path: _torch_name(path) for path, _ in named_leaves(variables)}

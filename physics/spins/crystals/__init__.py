@@ -5,6 +5,7 @@
 `Crystal` from the file of such a program, and `transition_temperature` finds where it orders.
 
 Example:
+    >>> from gossamer.physics.spins.crystals import Shell, mean_field, with_shells
     >>> layer = with_shells("honeycomb", [Shell(4.5), Shell(0.36)], axis=0.5)  # meV
     >>> mean_field(layer)  # K, an upper estimate of the ordering temperature
 """

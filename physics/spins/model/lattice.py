@@ -68,6 +68,7 @@ class Lattice:
         spacing: of layers, nm.
 
     Example:
+        >>> from gossamer.physics.spins import Lattice
         >>> Lattice("triangular", (48, 48), layers=3).num_sites
         6912
     """

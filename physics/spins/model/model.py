@@ -66,6 +66,7 @@ class SpinModel:
         dipolar: whether moments of one layer interact as dipoles; see `dipolar`.
 
     Example:
+        >>> from gossamer.physics.spins import Lattice, SpinModel
         >>> SpinModel(Lattice("triangular", (48, 48)), exchange=36.1, anisotropy=3.61)
     """
 
@@ -235,6 +236,7 @@ def to_model_energies(
     """J and K of `SpinModel` from J and A (of each site) in another convention.
 
     Example:
+        >>> from gossamer.physics.spins import Convention, to_model_energies
         >>> to_model_energies(3.1, -0.38, convention=Convention("half", 1.5, -1, 1))
         ModelEnergies(exchange=6.975..., anisotropy=0.855)
     """

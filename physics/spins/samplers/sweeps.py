@@ -106,9 +106,10 @@ def over_relaxation(model: SpinModel, *, axis_name: str | None = None) -> Sample
         axis_name: mesh axis over which rows are divided; `spread` sets it.
 
     Example:
-        >>> from gossamer.physics.spins import Lattice, SpinModel, chain, heat_bath, repeat
-        >>> model = SpinModel(Lattice("square", (4, 4)), anisotropy=0.1)
-        >>> sampler = chain(heat_bath(model), repeat(over_relaxation(model), 4))
+        >>> from gossamer.physics import spins
+        >>> model = spins.SpinModel(spins.Lattice("square", (4, 4)), anisotropy=0.1)
+        >>> relaxation = spins.repeat(spins.over_relaxation(model), 4)
+        >>> sampler = spins.chain(spins.heat_bath(model), relaxation)
     """
     if model.spin == "ising":
         raise ValueError("`over_relaxation` needs vector spins; take `heat_bath` or `wolff`.")

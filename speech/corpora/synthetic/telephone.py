@@ -66,6 +66,7 @@ def transmit(waveform: np.ndarray, line: Line, generator: np.random.Generator) -
     `generator` draws the noise.
 
     Example:
+        >>> from gossamer.speech.corpora.synthetic.telephone import draw_line, transmit
         >>> generator = np.random.default_rng(0)
         >>> tone = np.sin(np.arange(8000) / 2)
         >>> transmit(tone, draw_line(generator), generator).shape

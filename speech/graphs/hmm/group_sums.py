@@ -15,6 +15,7 @@ def sum_groups(rows: np.ndarray, groups: np.ndarray, number: int) -> np.ndarray:
         ``[number, size]``, zeros for a group without rows.
 
     Example:
+        >>> from gossamer.speech.graphs.hmm.group_sums import sum_groups
         >>> sum_groups(np.array([[1.0], [2.0], [4.0]]), np.array([0, 2, 0]), 3).ravel().tolist()
         [5.0, 0.0, 2.0]
     """

@@ -70,6 +70,8 @@ def build(words: Sequence[str], pronunciations: Pronunciations, tying: Tying) ->
         ValueError: if words have no pronunciation, or phones that `tying` lacks.
 
     Example:
+        >>> from gossamer.speech.graphs.hmm.state_graph import build
+        >>> from gossamer.speech.graphs.hmm.tying import monophones
         >>> graph = build(["a"], {"a": [("AH",)]}, monophones(["AH"], states=2))
         >>> [graph.phones[slot].phone for slot in graph.slots]
         ['SIL', 'AH', 'AH', 'SIL']

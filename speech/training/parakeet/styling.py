@@ -25,6 +25,7 @@ def restyle(text: str, transcript: str) -> str:
     """A plain text with the capitals and punctuation of a transcript of the same recording.
 
     Example:
+        >>> from gossamer.speech.training.parakeet.styling import restyle
         >>> restyle("CALL ANN NOT ME", "Call and, not me.")
         'Call ann, not me.'
     """
