@@ -1,8 +1,9 @@
-"""gossamer: light models and light training in JAX.
+"""Four-bit quantization, gossip averaging and sparse gradients for JAX, with the systems of ten
+papers.
 
-`core` has four-bit networks, gossip averaging and compressed gradients; `speech`, `vision`,
-`language` and `physics` are the fields that use them. Each name is imported at its first use.
-"""
+`core` has the three methods; `speech`, `vision`, `language` and `physics` are the fields, and
+`papers` has the papers' experiments. Each name is imported at its first use.
+"""  # noqa: D205, since the first sentence is longer than a line
 
 import sys as _sys
 

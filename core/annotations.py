@@ -15,19 +15,19 @@ Names = tuple[str | tuple[str, ...] | None, ...]
 
 
 def is_variable(node: Any) -> bool:
-    """Whether a node is an ``nnx.Variable``, which a program may change in place."""
-    nnx = sys.modules.get("flax.nnx")
+    """Returns whether a node is an ``nnx.Variable``, which a program may change in place."""
+    nnx = sys.modules.get("flax.nnx")  # a program that has not imported it has no variables
     return nnx is not None and isinstance(node, nnx.Variable)
 
 
 def is_box(node: Any) -> bool:
-    """Whether a node is a box of linen or nnx."""
+    """Returns whether a node is a box of linen or nnx."""
     meta = sys.modules.get("flax.core.meta")
     return is_variable(node) or (meta is not None and isinstance(node, meta.Partitioned))
 
 
 def names_of(node: Any) -> Names:
-    """The annotation of a box; empty if it has none, or is no box."""
+    """Returns the annotation of a box; empty if it has none, or is no box."""
     if not is_box(node):
         return ()
     names = node.get_metadata().get("out_sharding") if is_variable(node) else node.names
@@ -35,10 +35,10 @@ def names_of(node: Any) -> Names:
 
 
 def with_names(box: Any, names: Names) -> Any:
-    """A copy of a box with another annotation. Its array stays where it is."""
+    """Returns a copy of a box with another annotation. Its array stays where it is."""
     if not is_variable(box):
         return box.replace(names=names)
-    variable = jax.tree.map(lambda array: array, box)
+    variable = jax.tree.map(lambda array: array, box)  # a new box around the same array
     variable.set_metadata(out_sharding=names)
     return variable
 
@@ -57,7 +57,7 @@ def unshard_single_elements(tree: Any) -> Any:
 
 
 def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
-    """How an array or a box is sharded over some mesh axes, as far as a traced program can know.
+    """Tells how an array or a box is sharded over some axes, as far as a traced program knows.
 
     That is its type on explicit axes, and else its annotation, without logical names.
     """
@@ -67,13 +67,13 @@ def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
 
 
 def restrict(names: Names | jax.P, axis_names: tuple[str, ...]) -> jax.P:
-    """A sharding without all axes but some."""
+    """Returns a sharding without all axes but some."""
     kept = (tuple(axis for axis in as_axes(name) if axis in axis_names) for name in names)
     return jax.P(*(axes or None for axes in kept))
 
 
 def as_axes(name: str | tuple[str, ...] | None) -> tuple[str, ...]:
-    """The axes that one entry of an annotation or of a ``jax.P`` names."""
+    """Returns the axes that one entry of an annotation or of a ``jax.P`` names."""
     if name is None:
         return ()
     return (name,) if isinstance(name, str) else tuple(name)

@@ -60,7 +60,7 @@ def _run_specialized(function: Callable[..., jax.Array], *arrays: jax.Array) -> 
 
 
 def _suits(x: Any, kernel: Any, options: Any) -> bool:
-    """Whether a convolution of arrays of these abstract types can be a sum over its taps."""
+    """Tells whether a convolution of arrays of these abstract types can be a sum over its taps."""
     _, inputs_axis, *tap_axes = options["dimension_numbers"].rhs_spec
     sizes = *x.shape[1:], *kernel.shape
     return (
@@ -82,22 +82,24 @@ def _with_channels_last(
     x = x.transpose(image_axes[0], *image_axes[2:], image_axes[1])
     kernel = kernel.transpose(*tap_axes, inputs_axis, outputs_axis).squeeze(-2)
     y = form(x, kernel, options)
+    # [batch, ..., out] -> [batch, out, ...] -> the order that was asked for.
     return jnp.moveaxis(y, -1, 1).transpose(np.argsort(result_axes))
 
 
 def _count_patches(x: jax.Array, kernel: jax.Array, options: Any) -> np.ndarray:
-    """The spatial shape of the result, for operands with channels last."""
+    """Returns the spatial shape of the result, for operands with channels last."""
     spread = np.maximum((np.array(x.shape[1:-1]) - 1) * options["lhs_dilation"] + 1, 0)
     padded = spread + np.sum(options["padding"], axis=1)
-    reach = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1
+    reach = (np.array(kernel.shape[:-1]) - 1) * options["rhs_dilation"] + 1  # of the dilated kernel
     return np.maximum((padded - reach) // options["window_strides"] + 1, 0)
 
 
 def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """The convolution as a sum over its taps."""
+    """Returns the convolution as a sum over its taps."""
     sizes = _count_patches(x, kernel, options)
     strides, dilations = np.array(options["window_strides"]), np.array(options["rhs_dilation"])
     edges = zip(options["padding"], options["lhs_dilation"], strict=True)
+    # (before, after, between) for each axis; zeros between the elements dilate the input.
     padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
     padded = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
 
@@ -105,6 +107,7 @@ def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
         starts = np.array(tap) * dilations
         window = map(slice, starts.tolist(), (starts + sizes * strides).tolist(), strides.tolist())
         shifted = padded[:, *window, :, None]  # [batch, ..., in, 1]
+        # Times [1, ..., in, out / in]: each channel has its own outputs.
         return shifted * kernel[tap].reshape(*[1] * (x.ndim - 1), x.shape[-1], -1)
 
     y = functools.reduce(operator.add, map(multiply, np.ndindex(kernel.shape[:-1])))
@@ -112,10 +115,11 @@ def _add_shifted(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 
 
 def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
-    """The convolution by the native kernel, for one or two spatial axes."""
+    """Returns the convolution by the native kernel, for one or two spatial axes."""
     sizes, channels = _count_patches(x, kernel, options).tolist(), kernel.shape[-1]
     x = jnp.repeat(x, channels // x.shape[-1], axis=-1)  # one input for each output
     fronts = [front for front, _ in options["padding"]]
+    # The kernel takes (stride, front padding, dilation, input's dilation) for each spatial axis.
     columns = options["window_strides"], fronts, options["rhs_dilation"], options["lhs_dilation"]
     axes = [*zip(*columns, strict=True)]
     is_sequence = len(sizes) == 1
@@ -174,7 +178,7 @@ def _batch(operands: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
 
 
 def _transpose(cotangent: Any, x: Any, kernel: Any, **options: Any) -> tuple[Any, Any]:
-    """The cotangent of whichever operand the convolution is linear in."""
+    """Returns the cotangent of whichever operand the convolution is linear in."""
     cotangent = ad.instantiate_zeros(cotangent)
     in_xla = functools.partial(_in_xla, **options)
     as_sum = functools.partial(_with_channels_last, _add_shifted, **options)

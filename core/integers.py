@@ -66,6 +66,7 @@ def pack(codes: ArrayLike, bits: int, axis: int = -2) -> jax.Array:
         uint8 array: n codes along `axis` become n * bits / 8 bytes, rounded up to whole groups.
 
     Example:
+        >>> from gossamer.core.integers import pack
         >>> pack(np.array([1, -1, 7]), bits=4, axis=-1).tolist()
         [241, 7]
     """
@@ -86,6 +87,7 @@ def unpack(packed: ArrayLike, bits: int, shape: tuple[int, ...], axis: int = -2)
         axis: the axis of `shape` that was packed.
 
     Example:
+        >>> from gossamer.core.integers import unpack
         >>> unpack(np.array([241, 7], np.uint8), bits=4, shape=(3,), axis=-1).tolist()
         [1, -1, 7]
     """
@@ -119,6 +121,7 @@ def max_contraction(max_abs_x: int, max_abs_w: int, dtype: DTypeLike) -> int:
         The number of terms K; 0 if a single product may exceed L.
 
     Example:
+        >>> from gossamer.core.integers import max_contraction
         >>> max_contraction(7, 7, jnp.float32)
         342392
     """
@@ -164,6 +167,7 @@ def integer_matmul(
         [..., N] float32.
 
     Example:
+        >>> from gossamer.core.integers import integer_matmul
         >>> x, w = np.full((1, 640), 7, np.int8), np.full((640, 1), -7, np.int8)
         >>> integer_matmul(x, w, max_abs_x=7, max_abs_w=7, dtype=jnp.bfloat16).tolist()
         [[-31360.0]]
@@ -225,6 +229,7 @@ def capabilities() -> dict[str, bool]:
         True for each of "float32", "bfloat16", "int8" and "int4" whose product is exact.
 
     Example:
+        >>> from gossamer.core.integers import capabilities
         >>> capabilities()["int8"]
         True
     """

@@ -68,7 +68,7 @@ def parallelize(
 
     Example:
         >>> shift = lambda x: jax.lax.ppermute(x, "learner", [(0, 1), (1, 2), (2, 0)])
-        >>> parallelize(shift, 3)(jnp.arange(3)).tolist()
+        >>> gossamer.parallelize(shift, 3)(jnp.arange(3)).tolist()
         [2, 0, 1]
     """
     engine = _choose_engine(num_learners, engine, devices, mesh)
@@ -133,8 +133,10 @@ def place(
     sharded over other axes of the mesh stays so.
 
     Example:
-        >>> state = place(training.init_state(params, optimizer, key, num_learners=8), 8,
-        ...               engine="auto")
+        >>> from gossamer.core.learners import place
+        >>> key = jax.random.key(0)
+        >>> state = gossamer.init_state(jnp.zeros(3), optax.sgd(0.1), key, num_learners=8)
+        >>> state = place(state, 8, engine="auto")
     """
     if _choose_engine(num_learners, engine, devices, mesh) != "shard_map":
         return tree
@@ -169,6 +171,7 @@ def learner_sharding(
         mesh: see `parallelize`.
 
     Example:
+        >>> from gossamer.core.learners import learner_sharding
         >>> number = jax.device_count()
         >>> batch = jax.device_put(np.zeros((number, 32, 3)), learner_sharding(number))
         >>> batch.addressable_shards[0].data.shape  # what one device holds
@@ -200,7 +203,7 @@ def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> An
         The pytree with a leading axis [num_learners, ...] on every leaf.
 
     Example:
-        >>> replicate({"bias": jnp.zeros(3)}, 8)["bias"].shape
+        >>> gossamer.replicate({"bias": jnp.zeros(3)}, 8)["bias"].shape
         (8, 3)
     """
 
@@ -237,7 +240,7 @@ def average(params: Any) -> Any:
         several processes all of them must call this, and each receives all of it.
 
     Example:
-        >>> average({"bias": jnp.array([[1.0, 2.0], [3.0, 6.0]])})["bias"].tolist()
+        >>> gossamer.average({"bias": jnp.array([[1.0, 2.0], [3.0, 6.0]])})["bias"].tolist()
         [2.0, 4.0]
     """
 

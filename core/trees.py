@@ -43,6 +43,7 @@ def normal_like(key: jax.Array, tree: Any) -> Any:
     recompute the values at each use, those of a batch norm once for each pixel.
 
     Example:
+        >>> from gossamer.core.trees import normal_like
         >>> noise = normal_like(jax.random.key(0), {"kernel": jnp.ones((3, 3, 8, 8))})
     """
     leaves, structure = jax.tree.flatten(tree)

@@ -26,6 +26,7 @@ def with_statistics(
             as flax and equinox make them.
 
     Example:
+        >>> from gossamer.core.asynchrony import with_statistics
         >>> optimizer = with_statistics(optax.sgd(0.5))
         >>> params = jnp.ones(()), jnp.zeros(())
         >>> gradients = jnp.ones(()), jnp.ones(())

@@ -279,6 +279,7 @@ class Deadline:
         window: number of exchanges remembered.
 
     Example:
+        >>> from gossamer.core.asynchrony.exchange import Deadline
         >>> deadline = Deadline(factor=5.0, floor=0.1)
         >>> for seconds in (1.0, 1.2, 1.4):
         ...     deadline.observe(seconds)

@@ -377,8 +377,12 @@ def run_ray(
         RuntimeError: if all learners failed; the first failure is its cause.
 
     Example:
-        >>> run = run_ray(gradient, optax.sgd(0.1), start, key, ring(4), num_updates=1000)
-        >>> model = learners.average(run.state.params)
+        >>> from gossamer.core.asynchrony.ray_runtime import run_ray
+        >>> gradient = lambda weights, batch, key: weights - 1  # zero at weights of 1
+        >>> start, key = gossamer.replicate(jnp.zeros(3), 4), jax.random.key(0)
+        >>> ring = gossamer.topology.ring(4)
+        >>> run = run_ray(gradient, optax.sgd(0.1), start, key, ring, num_updates=400)
+        >>> model = gossamer.average(run.state.params)
     """
     runtime.check_arguments(params, topology.num_learners, num_updates)
     with Actors(gradient, optimizer, key, topology, num_updates=num_updates, **options) as run:

@@ -53,7 +53,7 @@ class _Learner:
         self._key = jax.random.wrap_key_data(jnp.asarray(work.key_data), impl=work.key_impl)
 
     def compute(self, i: int, step: int, params: Any) -> tuple[Any, dict[str, float]]:
-        """The gradients and metrics of learner `i` on its batch of a step."""
+        """Returns the gradients and metrics of learner `i` on its batch of a step."""
         if self._work.before_gradient is not None:
             self._work.before_gradient(i, step)
         sample = event_scan.sample(self._work.batches, self._key, i, step)
@@ -83,6 +83,7 @@ class Rounds:
             raise ValueError(f'`engine` must be "threads" or "ray", got {engine!r}.')
         self._work = _Work(
             gradient if has_aux else runtime.without_metrics(gradient),
+            # The key travels as plain data, and `_Learner` wraps it again.
             np.asarray(jax.random.key_data(key)),
             str(jax.random.key_impl(key)),
             batches if callable(batches) else jax.device_get(batches),
@@ -134,7 +135,7 @@ class Rounds:
 
     def _run_round(self) -> list[Update]:
         n, state = self._num_learners, self._state
-        weights, steps = jax.device_get((state.params, state.steps))
+        weights, steps = jax.device_get((state.params, state.steps))  # [learners, ...], [learners]
         rows = [jax.tree.map(lambda x, i=i: x[i], weights) for i in range(n)]
         pending = [self._submit(i, int(steps[i]), rows[i]) for i in range(n)]
         mean = _mean(state.params)  # while the learners compute
@@ -142,11 +143,13 @@ class Rounds:
 
         gradients, metrics = zip(*results, strict=True)
         stacked = jax.tree.map(lambda *x: np.stack(x), *gradients)
+        # Each gradient was taken at a learner's own weights, and is applied to the mean.
         params, opt_state = self._apply(stacked, state.opt_state, mean, np.int32(steps.sum()))
         exchange.check_finite(params)
         self._state = AsyncState(params, params, opt_state, state.steps + 1)
 
         now = time.perf_counter() - self._start
+        # For a replay, the round is one event in which all learners average and update.
         mixing: dict[str, Any] = {"members": tuple(range(n)), "matrix": np.full((n, n), 1 / n)}
         self._record.add(now, ALL, **mixing, applies=True, reads=Read.AFTER)
         return [Update(now, i, 0, metrics[i]) for i in range(n)]
@@ -163,7 +166,7 @@ class Rounds:
         return self._actors[i].compute.remote(i, step, params).future()
 
     def _wait(self, pending: concurrent.futures.Future, i: int, step: int, params: Any) -> Any:
-        """The result of a learner, which computes it anew after a failure."""
+        """Returns the result of a learner, which computes it anew after a failure."""
         while True:
             try:
                 return pending.result()
@@ -220,6 +223,7 @@ def run_delay_by_one(
         RuntimeError: if a learner has used up its restarts.
 
     Example:
+        >>> from gossamer.core.asynchrony import run_delay_by_one
         >>> start, key = jnp.array([0.0, 2.0]), jax.random.key(0)
         >>> gradient = lambda x, batch, key: x
         >>> run_delay_by_one(gradient, optax.sgd(0.5), start, key, num_updates=2).state.params
@@ -235,7 +239,7 @@ def run_delay_by_one(
 
 @jax.jit
 def _mean(params: Any) -> Any:
-    """The mean weights, once for each learner."""
+    """Returns the mean weights, once for each learner."""
     means = jax.tree.map(lambda x: x.mean(axis=0, keepdims=True), exchange.widen(params))
     return jax.tree.map(
         lambda x, mean: jnp.broadcast_to(mean, x.shape).astype(x.dtype), params, means

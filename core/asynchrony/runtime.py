@@ -228,8 +228,12 @@ def run_threads(
         RuntimeError: if all learners failed; the first failure is its cause.
 
     Example:
-        >>> run = run_threads(gradient, optax.sgd(0.1), start, key, ring(4), num_updates=1000)
-        >>> model = learners.average(run.state.params)
+        >>> from gossamer.core.asynchrony.runtime import run_threads
+        >>> gradient = lambda weights, batch, key: weights - 1  # zero at weights of 1
+        >>> start, key = gossamer.replicate(jnp.zeros(3), 4), jax.random.key(0)
+        >>> ring = gossamer.topology.ring(4)
+        >>> run = run_threads(gradient, optax.sgd(0.1), start, key, ring, num_updates=400)
+        >>> model = gossamer.average(run.state.params)
     """
     check_arguments(params, topology.num_learners, num_updates)
     with Threads(gradient, optimizer, key, topology, num_updates=num_updates, **options) as run:

@@ -53,8 +53,9 @@ class Pairwise:
 
     Example:
         >>> from gossamer.core.asynchrony import simulate, stragglers, traces
+        >>> from gossamer.core.asynchrony.schemes import Pairwise
         >>> paces = stragglers.straggler(4, 10.0)  # one of four learners is ten times slower
-        >>> trace = simulate(Pairwise(topology.ring(4)), paces, horizon=20.0)
+        >>> trace = simulate(Pairwise(gossamer.topology.ring(4)), paces, horizon=20.0)
         >>> traces.summarize(trace).updates.tolist()
         [2, 20, 20, 20]
     """
@@ -92,6 +93,7 @@ class Ring:
 
     Example:
         >>> from gossamer.core.asynchrony import simulate, stragglers, traces
+        >>> from gossamer.core.asynchrony.schemes import Ring
         >>> paces = stragglers.straggler(4, 10.0)  # one of four learners is ten times slower
         >>> trace = simulate(Ring(), paces, horizon=20.0, link=stragglers.Link(latency=0.5))
         >>> traces.summarize(trace).updates.tolist()
@@ -156,8 +158,9 @@ class Synchronous:
 
     Example:
         >>> from gossamer.core.asynchrony import simulate, stragglers, traces
+        >>> from gossamer.core.asynchrony.schemes import Synchronous
         >>> paces = stragglers.straggler(4, 10.0)  # one of four learners is ten times slower
-        >>> trace = simulate(Synchronous(topology.ring(4)), paces, horizon=20.0)
+        >>> trace = simulate(Synchronous(gossamer.topology.ring(4)), paces, horizon=20.0)
         >>> traces.summarize(trace).updates.tolist()
         [2, 2, 2, 2]
     """

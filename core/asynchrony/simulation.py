@@ -58,9 +58,9 @@ def simulate(
         A trace, the same for the same arguments.
 
     Example:
-        >>> from gossamer.core.asynchrony import schemes, stragglers, traces
+        >>> from gossamer.core.asynchrony import schemes, simulate, stragglers, traces
         >>> paces = stragglers.straggler(16, 10.0, variation=0.1)  # one learner is ten times slower
-        >>> trace = simulate(schemes.Pairwise(topology.ring(16)), paces, horizon=100.0)
+        >>> trace = simulate(schemes.Pairwise(gossamer.topology.ring(16)), paces, horizon=100.0)
         >>> round(traces.summarize(trace).throughput)  # about 15 + 1 / 10
         15
     """
@@ -119,9 +119,14 @@ def replay(
         `observe`).
 
     Example:
-        >>> start = learners.replicate(params, trace.num_learners)
+        >>> from gossamer.core.asynchrony import replay, schemes, simulate, stragglers
+        >>> scheme = schemes.Pairwise(gossamer.topology.ring(4))
+        >>> trace = simulate(scheme, stragglers.equal(4), horizon=100.0)
+        >>> gradient = lambda weights, batch, key: weights - 1  # zero at weights of 1
+        >>> start = gossamer.replicate(jnp.zeros(3), trace.num_learners)
         >>> state, _ = replay(trace, gradient, optax.sgd(0.1), start, jax.random.key(0))
-        >>> model = learners.average(state.params)
+        >>> gossamer.average(state.params).round(2).tolist()
+        [1.0, 1.0, 1.0]
     """
     rows = params, None if callable(batches) else batches
     for path, leaf in jax.tree_util.tree_leaves_with_path(rows):

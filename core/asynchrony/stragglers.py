@@ -26,6 +26,7 @@ class Pace:
     """How fast one learner computes, and when it does not.
 
     Example:
+        >>> from gossamer.core.asynchrony.stragglers import Pace
         >>> Pace(mean=2.0, pauses=[(1.0, 4.0)]).finish(0.0, work=2.0)
         5.0
     """
@@ -79,6 +80,7 @@ class Link:
     """What a message between two learners costs; all links are alike and carry both directions.
 
     Example:
+        >>> from gossamer.core.asynchrony.stragglers import Link
         >>> Link(latency=0.5, bandwidth=1e6).duration(2e6)  # seconds for 2 MB at 1 MB/s
         2.5
     """
@@ -101,6 +103,7 @@ def equal(num_learners: int, *, mean: float = 1.0, variation: float = 0.0) -> tu
     """One `Pace` for each learner, all of equal speed with independent jitter.
 
     Example:
+        >>> from gossamer.core.asynchrony.stragglers import equal
         >>> paces = equal(8, mean=0.2, variation=0.1)  # 0.2 s for a gradient, give or take a tenth
     """
     return (Pace(mean, variation),) * num_learners
@@ -117,6 +120,7 @@ def straggler(
     """Learners of equal speed but one, which takes `factor` times as long for each gradient.
 
     Example:
+        >>> from gossamer.core.asynchrony.stragglers import straggler
         >>> [pace.mean for pace in straggler(3, 10.0)]
         [10.0, 1.0, 1.0]
     """

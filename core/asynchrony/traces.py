@@ -177,6 +177,7 @@ def progress(trace: Trace, start: int = 0) -> np.ndarray:
     Example:
         >>> from gossamer import topology
         >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> from gossamer.core.asynchrony.traces import progress
         >>> trace = simulate(schemes.Pairwise(topology.ring(2)), stragglers.equal(2), horizon=2.0)
         >>> progress(trace).tolist()
         [0, 0, 1, 2]
@@ -201,7 +202,9 @@ def summarize(trace: Trace) -> Summary:
 
     Example:
         >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
-        >>> trace = simulate(schemes.Pairwise(topology.ring(4)), stragglers.equal(4), horizon=100.0)
+        >>> from gossamer.core.asynchrony.traces import summarize
+        >>> scheme = schemes.Pairwise(gossamer.topology.ring(4))
+        >>> trace = simulate(scheme, stragglers.equal(4), horizon=100.0)
         >>> summarize(trace).throughput
         4.0
     """
@@ -227,6 +230,7 @@ def save(path: str | Path, trace: Trace) -> None:
     Example:
         >>> from gossamer import topology
         >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> from gossamer.core.asynchrony.traces import save
         >>> trace = simulate(schemes.Pairwise(topology.ring(2)), stragglers.equal(2), horizon=2.0)
         >>> save("trace.npz", trace)
     """
@@ -242,6 +246,7 @@ def load(path: str | Path) -> Trace:
     Example:
         >>> from gossamer import topology
         >>> from gossamer.core.asynchrony import schemes, simulate, stragglers
+        >>> from gossamer.core.asynchrony.traces import load, save
         >>> trace = simulate(schemes.Pairwise(topology.ring(2)), stragglers.equal(2), horizon=2.0)
         >>> save("trace.npz", trace)
         >>> load("trace.npz").time.tolist()

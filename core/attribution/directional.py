@@ -62,6 +62,7 @@ def directional_scores(
         FloatingPointError: if a score is not finite.
 
     Example:
+        >>> from gossamer.core.attribution.directional import directional_scores
         >>> loss = lambda w, example: (w @ example["x"] - example["y"]) ** 2 / 2
         >>> train = {"x": jnp.eye(2), "y": jnp.array([1.0, 2.0])}
         >>> directional_scores(loss, jnp.zeros(2), jnp.ones((1, 2)), train)

@@ -79,6 +79,7 @@ def datamodeling_score(scores: np.ndarray, subsets: np.ndarray, losses: np.ndarr
         [Q] rank correlations, from -1 to 1; 0 for scores that are all equal.
 
     Example:
+        >>> from gossamer.core.attribution.faithfulness import datamodeling_score
         >>> scores = np.array([[3.0, 2.0, 1.0]])  # the first example supports the query most
         >>> losses = np.array([[0.2], [0.5], [0.9]])  # after training on each example alone
         >>> datamodeling_score(scores, np.eye(3), losses).round(2).tolist()
@@ -110,6 +111,7 @@ def mislabel_auc(suspicion: np.ndarray, mislabeled: np.ndarray) -> float:
         mislabeled: [N] bool.
 
     Example:
+        >>> from gossamer.core.attribution.faithfulness import mislabel_auc
         >>> mislabel_auc(np.array([0.1, 0.9, 0.3]), np.array([False, True, False]))
         1.0
     """

@@ -28,6 +28,7 @@ def stepped_variants(
         step_size: the factor of the gradient, > 0.
 
     Example:
+        >>> from gossamer.core.attribution.variants import stepped_variants
         >>> loss = lambda w, target: (w - target) ** 2 / 2
         >>> [float(w) for w in stepped_variants(loss, 0.0, [1.0, -2.0], step_size=0.5)]
         [0.5, -1.0]

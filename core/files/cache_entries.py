@@ -47,12 +47,12 @@ def claim(folder: Path, kind: Kind) -> None:
 
 
 def is_entry(folder: Path, kind: Kind) -> bool:
-    """Whether gossamer made a folder as an entry of this kind."""
+    """Returns whether gossamer made a folder as an entry of this kind."""
     return not os.path.islink(folder) and (_is_marked(folder, kind) or _is_proven(folder, kind))
 
 
 def list_entries(root: Path, kinds: Iterable[Kind] = cache_kinds.KINDS) -> list[Entry]:
-    """The entries of a cache, the most recent first."""
+    """Returns the entries of a cache, the most recent first."""
     entries = []
     for kind in kinds:
         for folder in (folder for place in kind.places for folder in root.glob(place)):
@@ -93,13 +93,13 @@ def abandon(folder: Path, kind: Kind) -> None:
 
 
 def read_bound() -> float:
-    """The bytes that quantized models may take together, by ``$GOSSAMER_CACHE_GB``."""
+    """Returns the bytes that quantized models may take together, by ``$GOSSAMER_CACHE_GB``."""
     written = os.environ.get("GOSSAMER_CACHE_GB") or str(_DEFAULT_GIGABYTES)
     try:
         gigabytes = float(written)
     except ValueError:
         gigabytes = math.nan
-    if not gigabytes >= 0:
+    if not gigabytes >= 0:  # true of NaN too
         raise ValueError(f"GOSSAMER_CACHE_GB must be a number such as 20, got {written!r:.40}.")
     return gigabytes * 1e9
 
@@ -119,7 +119,7 @@ def keep_within(root: Path, bound: float, newest: Path) -> None:
 
 
 def _describe_mark(folder: Path, kind: Kind) -> str:
-    """The text of a mark. It names its folder, so that a user's renamed copy is no entry."""
+    """Returns the text of a mark. It names its folder, so that a renamed copy is no entry."""
     return f"{folder.name!a} is an entry of gossamer's cache: {kind.description}\n"
 
 
@@ -131,7 +131,7 @@ def _is_marked(folder: Path, kind: Kind) -> bool:
 
 
 def _is_proven(folder: Path, kind: Kind) -> bool:
-    """Whether a folder has only files of its kind, and their contents show that we wrote them."""
+    """Tells whether a folder has only files of its kind, whose contents show that they are ours."""
     try:
         has_only_ours = all(_is_own(path, folder, kind) for path in _list_files(folder))
         return has_only_ours and kind.has_proof(folder)
@@ -140,18 +140,18 @@ def _is_proven(folder: Path, kind: Kind) -> bool:
 
 
 def _is_unused(folder: Path) -> bool:
-    """Whether a folder has no files but marks, locks and drafts."""
+    """Returns whether a folder has no files but marks, locks and drafts."""
     return all(re.fullmatch(_BOOKKEEPING, path.name) for path in _list_files(folder))
 
 
 def _is_cleared(folder: Path, kind: Kind) -> bool:
-    """Whether an entry was removed, and its folder stayed for a user's files."""
+    """Returns whether an entry was removed, and its folder stayed for a user's files."""
     own = [path.name for path in _list_files(folder) if _is_own(path, folder, kind)]
     return own == [MARK] and not _is_unused(folder)
 
 
 def _is_own(path: Path, folder: Path, kind: Kind) -> bool:
-    """Whether gossamer writes such a file into an entry; it never writes a link."""
+    """Returns whether gossamer writes such a file into an entry; it never writes a link."""
     is_of_kind = re.fullmatch(kind.files, path.relative_to(folder).as_posix())
     return bool(is_of_kind or re.fullmatch(_BOOKKEEPING, path.name)) and not path.is_symlink()
 

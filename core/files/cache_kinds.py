@@ -23,7 +23,7 @@ class Kind(NamedTuple):
 
 
 def _has_packed_file(folder: Path) -> bool:
-    """Whether a file in a folder names one of gossamer's formats."""
+    """Returns whether a file in a folder names one of gossamer's formats."""
     import safetensors
 
     for path in folder.rglob("*.safetensors"):
@@ -37,7 +37,7 @@ def _has_packed_file(folder: Path) -> bool:
 
 
 def _has_programs(folder: Path) -> bool:
-    """Whether a folder has signed programs, or the lock by which Ray's learners take turns."""
+    """Tells whether a folder has signed programs, or the lock of Ray's learners."""
     for path in folder.glob("*.program"):
         with path.open("rb") as file:
             return bool(re.fullmatch(rb"[0-9a-f]{64}\n", file.read(65)))
@@ -45,7 +45,7 @@ def _has_programs(folder: Path) -> bool:
 
 
 def _has_checksums(folder: Path) -> bool:
-    """Whether all files of a folder hold a SHA-256 and nothing else, not even a line break."""
+    """Tells whether all files of a folder hold a SHA-256 alone, without even a line break."""
     paths = [*folder.glob(_GLOB_32)]
     if not paths or any(path.stat().st_size != 64 for path in paths):
         return False
@@ -53,21 +53,22 @@ def _has_checksums(folder: Path) -> bool:
 
 
 def _has_export(folder: Path) -> bool:
-    """Whether a folder has a model's origin and graph, and labels as the exporter writes them."""
+    """Tells whether a folder has a model's origin and graph, and the exporter's labels."""
     has_files = (folder / ORIGIN).is_file() and (folder / "model.onnx").is_file()
     return has_files and (folder / "labels.json").read_bytes().startswith(b'{"id2label": ')
 
 
 def _has_frames(folder: Path) -> bool:
-    """Whether the first array in a folder is a matrix of float16, as encoded recordings are."""
+    """Tells whether a folder's first array is a matrix of float16, as encoded recordings are."""
     for path in folder.glob("*.npy"):
         with path.open("rb") as file:
+            # The header of a .npy file is text that names the dtype and the shape.
             return bool(re.search(rb"'<f2'.*'shape': \(\d+, \d+\)", file.read(128)))
     return False
 
 
 def _has_own_data_set(folder: Path) -> bool:
-    """Whether tensorflow-datasets has noted that a module of gossamer prepared this folder."""
+    """Tells whether tensorflow-datasets has noted that gossamer prepared this folder."""
     for path in folder.glob("*/dataset_info.json"):
         match json.loads(path.read_bytes()):
             case {"name": folder.name, "moduleName": str(module)} if module.startswith("gossamer."):

@@ -35,6 +35,7 @@ def decode(content: bytes) -> tuple[str, str] | None:
     """Decodes non-UTF-8 bytes to (text, codec name); None if the code page is uncertain.
 
     Example:
+        >>> from gossamer.core.files.code_pages import decode
         >>> decode("Grüße aus Köln".encode("cp1252"))
         ('Grüße aus Köln', 'cp1252')
     """

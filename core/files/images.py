@@ -69,7 +69,7 @@ def _from_pixels(pixels: np.ndarray) -> Image.Image:
 
 def _as_shown(original: Image.Image) -> Image.Image:
     """Turns an image upright, and into RGB on white."""
-    image = ImageOps.exif_transpose(original)
+    image = ImageOps.exif_transpose(original)  # by the orientation that a camera notes
     assert image is not None  # as it is only in place
     # Pillow stretches the deep pixels of a PGM file to 16 bits, and holds them in 32.
     if image.mode.startswith("I;16") or (image.mode, original.format) == ("I", "PPM"):
@@ -78,7 +78,7 @@ def _as_shown(original: Image.Image) -> Image.Image:
         raise ValueError("its pixels are signed or have 32 bits, so that white is not defined")
     elif image.mode == "CMYK":
         image = _from_inks(image)
-    if image.has_transparency_data:
+    if image.has_transparency_data:  # or the colors under transparent pixels would show
         paper = Image.new("RGBA", image.size, "white")
         image = Image.alpha_composite(paper, image.convert("RGBA"))
     return image.convert("RGB")

@@ -55,7 +55,7 @@ def one_at_a_time(folder: Path, work: str | None = None) -> Iterator[None]:
 
 
 def is_busy(folder: Path) -> bool:
-    """Whether a process is in `one_at_a_time` for a folder."""
+    """Returns whether a process is in `one_at_a_time` for a folder."""
     import filelock
 
     if not os.path.isfile(folder / LOCK):
@@ -81,6 +81,7 @@ def sole_writer(folder: str | os.PathLike[str] | None) -> Iterator[None]:
         yield
         return
     resolved = Path(os.path.realpath(folder))
+    # Innermost first, which is the order in which they can be removed.
     missing = [path for path in (resolved, *resolved.parents) if not os.path.lexists(path)]
     try:
         with _holding(resolved / WRITER_LOCK, describe_use(folder), makes_folder=True):
@@ -105,7 +106,7 @@ def sole_writer_of_file(path: str | os.PathLike[str]) -> Iterator[None]:
 def holding(
     argument: str, hold: Callable[[Any], contextlib.AbstractContextManager[None]] = sole_writer
 ) -> Callable[[Function], Function]:
-    """A decorator that makes each call of a function the sole writer of a folder.
+    """Returns a decorator that makes each call of a function the sole writer of a folder.
 
     Args:
         argument: the function's argument that is the folder, or a configuration with a `folder`.
@@ -125,7 +126,7 @@ def holding(
 
 
 def describe_use(folder: str | os.PathLike[str]) -> str:
-    """The message for a folder that another writer has."""
+    """Returns the message for a folder that another writer has."""
     return f"{folder}: is in use by another process; wait for its end, or choose another folder."
 
 
@@ -133,7 +134,7 @@ def describe_use(folder: str | os.PathLike[str]) -> str:
 def _holding(lock: Path, refusal: str, *, makes_folder: bool) -> Iterator[None]:
     """Holds the lock of a file that exists only meanwhile; InUseError if another one holds it."""
     thread = threading.get_ident()
-    if _holders.get(lock) == thread:
+    if _holders.get(lock) == thread:  # a nested call; `flock` would refuse a second descriptor
         yield
         return
     try:

@@ -86,6 +86,7 @@ def read(
         ValueError: if the file is no such table; the message names the cause, and the lines.
 
     Example:
+        >>> from gossamer.core.files.table_file import read
         >>> read("reviews.csv", ["text", "label"])[0].cells["label"]
         'positive'
     """

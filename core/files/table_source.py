@@ -82,6 +82,7 @@ def split_line(line: str, separator: str) -> list[str]:
     """The cells of one line, in which quotes may enclose separators; stray quotes are literal.
 
     Example:
+        >>> from gossamer.core.files.table_source import split_line
         >>> split_line('"A, left", 1s', ",")
         ['A, left', '1s']
     """

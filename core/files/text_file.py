@@ -78,6 +78,7 @@ def name_lines(numbers: Sequence[int]) -> str:
     """Line numbers for a message; of many, the first ones.
 
     Example:
+        >>> from gossamer.core.files.text_file import name_lines
         >>> name_lines([2, 5])
         'lines 2, 5'
     """

@@ -25,6 +25,7 @@ def draft(path: str | os.PathLike[str]) -> Iterator[Path]:
     name ends in ``.part``, so writers that infer the format from the suffix need it explicitly.
 
     Example:
+        >>> from gossamer.core.files.whole_file import draft
         >>> with draft("table.csv") as part:
         ...     part.write_text("1,2")
         3

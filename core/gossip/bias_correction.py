@@ -97,7 +97,8 @@ def gradient_tracking(
         ``optax.chain(track(topology), inner, gossip.mix(topology, order=order))``.
 
     Example:
-        >>> optimizer = gradient_tracking(optax.sgd(0.1), topology.ring(8))
+        >>> from gossamer.core.gossip.bias_correction import gradient_tracking
+        >>> optimizer = gradient_tracking(optax.sgd(0.1), gossamer.topology.ring(8))
     """
     return optax.chain(
         track(topology, axis_name), inner, gossip.mix(topology, axis_name, order=order)
@@ -127,7 +128,9 @@ def d2(
         A transform whose ``update`` needs `params`; the exchanged arrays have their dtype.
 
     Example:
-        >>> optimizer = d2(optax.sgd(0.1), lazy(topology.ring(8)))
+        >>> from gossamer.core.gossip.bias_correction import d2
+        >>> from gossamer.core.gossip.topology_algebra import lazy
+        >>> optimizer = d2(optax.sgd(0.1), lazy(gossamer.topology.ring(8)))
     """
     _check_matrix_of_d2(topology)
 

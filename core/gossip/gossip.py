@@ -83,7 +83,9 @@ def mix(
         A transform whose ``update`` needs `params` and keeps the dtype of the updates.
 
     Example:
-        >>> optimizer = optax.chain(optax.sgd(0.1, momentum=0.9), mix(topology.ring(8)))
+        >>> from gossamer.core.gossip import mix
+        >>> ring = gossamer.topology.ring(8)
+        >>> optimizer = optax.chain(optax.sgd(0.1, momentum=0.9), mix(ring))
     """
 
     def pull(weights, step):
@@ -160,7 +162,13 @@ def dpsgd(
         finite counts as zero, so that it does not stay in a momentum.
 
     Example:
-        >>> optimizer = dpsgd(optax.adam(1e-3), topology.ring(8), order="atc")
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8), order="atc")
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
+        >>> state = gossamer.init_state(jnp.zeros(3), optimizer, jax.random.key(0), num_learners=8)
+        >>> batch = jnp.ones((8, 32, 3))  # [learners, rows, features]
+        >>> state, metrics = gossamer.parallelize(step, 8)(state, batch)
+        >>> model = gossamer.average(state.params)
     """
     return of_good_gradients(optax.chain(inner, mix(topology, axis_name, order)))
 
@@ -191,6 +199,7 @@ def all_reduce(
             default that of the gradients.
 
     Example:
+        >>> from gossamer.core.gossip import all_reduce
         >>> optimizer = optax.chain(all_reduce(), optax.sgd(0.1))
     """
     if axis_name is None:
@@ -234,12 +243,13 @@ def delay_by_one(
         A transform whose ``update`` needs `params`.
 
     Example:
-        >>> optimizer = delay_by_one(optax.sgd(0.1), 8, form="B")
+        >>> from gossamer.core.gossip import gradient_params
+        >>> optimizer = gossamer.delay_by_one(optax.sgd(0.1), 8, form="B")
         >>> def step(params, state):
         ...     gradient = jax.grad(lambda w: w @ w)(gradient_params(state, params))
         ...     return optimizer.update(gradient, state, params)
-        >>> first = learners.replicate((jnp.ones(3), optimizer.init(jnp.ones(3))), 8)
-        >>> updates, states = learners.parallelize(step, 8)(*first)
+        >>> first = gossamer.replicate((jnp.ones(3), optimizer.init(jnp.ones(3))), 8)
+        >>> updates, states = gossamer.parallelize(step, 8)(*first)
     """
     if form not in get_args(Form):
         raise ValueError(f'`form` must be "A" or "B", got {form!r}.')
@@ -256,7 +266,8 @@ def gradient_params(opt_state: optax.OptState, params: optax.Params) -> optax.Pa
     step in `opt_state`.
 
     Example:
-        >>> optimizer = delay_by_one(optax.sgd(0.1), 8, form="B")
+        >>> from gossamer.core.gossip import gradient_params
+        >>> optimizer = gossamer.delay_by_one(optax.sgd(0.1), 8, form="B")
         >>> state = optimizer.init(jnp.zeros(2))
         >>> gradient_params(state, jnp.ones(2)).tolist()  # the weights of the step before
         [0.0, 0.0]
@@ -291,6 +302,7 @@ def consensus_distance(params: optax.Params, axis_name: str = "learner") -> jax.
         [] float32 (float64 for float64 parameters), the same on every learner.
 
     Example:
+        >>> from gossamer.core.gossip import consensus_distance
         >>> weights = jnp.array([[1.0], [3.0]])  # of two learners, each at 1 from their mean
         >>> jax.vmap(consensus_distance, axis_name="learner")(weights).tolist()
         [1.0, 1.0]

@@ -58,7 +58,8 @@ def node_dpsgd(
         ``optax.chain(all_reduce_inside(m), inner, mix_across(across, m))``.
 
     Example:
-        >>> optimizer = node_dpsgd(optax.sgd(0.1), topology.ring(4), learners_per_node=2)
+        >>> from gossamer.core.gossip.hierarchical import node_dpsgd
+        >>> optimizer = node_dpsgd(optax.sgd(0.1), gossamer.topology.ring(4), learners_per_node=2)
     """
     return optax.chain(
         all_reduce_inside(learners_per_node, axis_name),

@@ -64,7 +64,7 @@ def local_steps(
         axis_name: the axis of learners; None for a single learner.
 
     Example:
-        >>> optimizer = local_steps(optax.adamw(1e-3), 100, topology.ring(8))
+        >>> optimizer = gossamer.local_steps(optax.adamw(1e-3), 100, gossamer.topology.ring(8))
     """
     descent = optax.sgd(learning_rate, momentum or None, nesterov=True)
     if isinstance(exchange, Topology):
@@ -87,7 +87,10 @@ def every(
         axis_name: the axis of learners; None for a single learner.
 
     Example:
-        >>> optimizer = optax.chain(optax.sgd(0.1), every(mix(topology.ring(8), order="atc"), 10))
+        >>> from gossamer.core.gossip import mix
+        >>> from gossamer.core.gossip.local_sgd import every
+        >>> average = mix(gossamer.topology.ring(8), order="atc")
+        >>> optimizer = optax.chain(optax.sgd(0.1), every(average, 10))
     """
     check_positive(num_steps, "num_steps")
 
@@ -123,8 +126,9 @@ def outer_step(
         to half precision, they would not lead all learners to the same weights.
 
     Example:
+        >>> from gossamer.core.gossip.local_sgd import outer_step
         >>> nesterov = optax.sgd(0.7, momentum=0.9, nesterov=True)
-        >>> outer = gossip.dpsgd(nesterov, topology.complete(8), order="atc")
+        >>> outer = gossamer.dpsgd(nesterov, gossamer.topology.complete(8), order="atc")
         >>> optimizer = outer_step(optax.adamw(1e-3), outer, num_steps=100)
     """
     check_positive(num_steps, "num_steps")

@@ -82,7 +82,8 @@ def averaging_steps(topology: Topology, start: int = 0) -> int | None:
         The fewest such steps, at most one period; None if a period does not average exactly.
 
     Example:
-        >>> [averaging_steps(topology.one_peer_exponential(n)) for n in (8, 6)]
+        >>> from gossamer.core.gossip.mixing_analysis import averaging_steps
+        >>> [averaging_steps(gossamer.topology.one_peer_exponential(n)) for n in (8, 6)]
         [3, None]
     """
     counts = range(1, topology.period + 1)
@@ -120,7 +121,8 @@ def step_size_limit(topology: Topology, order: Order = "awc", curvature: float =
         of it may go unnoticed.
 
     Example:
-        >>> round(step_size_limit(topology.ring(8)), 6)
+        >>> from gossamer.core.gossip.mixing_analysis import step_size_limit
+        >>> round(step_size_limit(gossamer.topology.ring(8)), 6)
         0.666667
     """
     check_order(order)

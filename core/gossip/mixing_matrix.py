@@ -40,6 +40,7 @@ def decompose(matrix: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
         matrix has its one in column ``sources[i]``.
 
     Example:
+        >>> from gossamer.core.gossip.mixing_matrix import decompose
         >>> decompose(np.array([[0.75, 0.25], [0.25, 0.75]]))
         [((0, 1), 0.75), ((1, 0), 0.25)]
     """
@@ -104,6 +105,7 @@ class Topology:
     with equal fields compare and hash equal, so one may be a static argument of ``jax.jit``.
 
     Example:
+        >>> from gossamer.core.gossip import Topology
         >>> Topology(3, ((((0, 1, 2), 0.75), ((1, 2, 0), 0.25)),)).matrix()[0].tolist()
         [0.75, 0.25, 0.0]
     """

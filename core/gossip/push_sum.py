@@ -62,6 +62,7 @@ def push_sum(
         A transform whose ``update`` needs `params` and keeps the dtype of the updates.
 
     Example:
+        >>> from gossamer.core.gossip.push_sum import push_sum
         >>> shares = np.array([[0.5, 0.0, 0.5], [0.25, 0.5, 0.0], [0.25, 0.5, 0.5]])
         >>> optimizer = optax.chain(optax.sgd(0.1), push_sum(shares))
     """

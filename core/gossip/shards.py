@@ -14,7 +14,7 @@ from ..annotations import as_axes
 
 
 def inner_axes(axis_name: str) -> dict[str, int]:
-    """The sizes of the automatic mesh axes inside a learner.
+    """Returns the sizes of the automatic mesh axes inside a learner.
 
     Simulated learners and single devices have none. On explicit axes arrays stay as they are typed.
     """
@@ -29,9 +29,11 @@ def complete(spec: jax.P, shape: tuple[int, ...], axes: dict[str, int]) -> jax.P
     """Extends a sharding by the axes that it leaves out, each on a dimension that it divides.
 
     Example:
+        >>> from gossamer.core.gossip.shards import complete
         >>> complete(jax.P(None, "fsdp"), (3, 64), {"fsdp": 4, "tensor": 2})
         P(None, ('fsdp', 'tensor'))
     """
+    # The mesh axes of each dimension, and the shape of one device's part under them.
     entries = [*map(as_axes, spec), *[()] * (len(shape) - len(spec))]
     shard = list(shape)
     for dimension, entry in enumerate(entries):
@@ -75,8 +77,10 @@ def map_divided(exchange: Callable[[jax.Array], Any], rows: jax.Array, axis_name
     def exchange_own_part(whole: jax.Array) -> Any:
         num_devices = jax.lax.axis_size(axes)
         padding = [(0, -len(whole) % num_devices)] + [(0, 0)] * (whole.ndim - 1)
+        # [devices, rows / devices, ...], after padding to a multiple of the devices.
         parts = jnp.pad(whole, padding).reshape(num_devices, -1, *whole.shape[1:])
         results = exchange(parts[jax.lax.axis_index(axes)])
+        # The devices join their results over their fast links, and drop the padding.
         return jax.tree.map(
             lambda x: jax.lax.all_gather(x, axes, tiled=True)[: len(whole)], results
         )

@@ -51,7 +51,8 @@ def from_matrix(matrix: np.ndarray) -> Topology:
         A topology whose matrices equal `matrix` to about 1e-13.
 
     Example:
-        >>> from_matrix(np.array([[0.9, 0.1], [0.1, 0.9]])).mixings[0][1]
+        >>> from gossamer import topology
+        >>> topology.from_matrix(np.array([[0.9, 0.1], [0.1, 0.9]])).mixings[0][1]
         Exchange(sources=(1, 0), weight=0.1)
     """
     matrix = np.asarray(matrix, np.float64)
@@ -71,7 +72,8 @@ def ring(num_learners: int) -> Topology:
         A topology of period 1; up to n = 3 it averages exactly.
 
     Example:
-        >>> round(ring(8).spectral_gap(), 5)
+        >>> from gossamer import topology
+        >>> round(topology.ring(8).spectral_gap(), 5)
         0.19526
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
@@ -90,7 +92,8 @@ def torus(rows: int, columns: int) -> Topology:
         columns: length of the other side, at least 1; as square as possible mixes fastest.
 
     Example:
-        >>> round(torus(2, 4).spectral_gap(), 3)
+        >>> from gossamer import topology
+        >>> round(topology.torus(2, 4).spectral_gap(), 3)
         0.5
     """
     num_learners = check_positive(rows, "rows") * check_positive(columns, "columns")
@@ -105,7 +108,8 @@ def hypercube(num_learners: int) -> Topology:
     The eigenvalues are 1 - 2 d / (m + 1), each of them (m choose d) times, d = 0 ... m.
 
     Example:
-        >>> hypercube(8).matrix()[0].nonzero()[0].tolist()  # learner 0 and its neighbors
+        >>> from gossamer import topology
+        >>> topology.hypercube(8).matrix()[0].nonzero()[0].tolist()  # learner 0 and its neighbors
         [0, 1, 2, 4]
     """
     num_learners = check_positive(num_learners, "num_learners")
@@ -122,7 +126,8 @@ def complete(num_learners: int) -> Topology:
     """The complete graph: each step replaces all weights by their exact mean, W = 11^T/n.
 
     Example:
-        >>> complete(2).matrix().tolist()
+        >>> from gossamer import topology
+        >>> topology.complete(2).matrix().tolist()
         [[0.5, 0.5], [0.5, 0.5]]
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
@@ -136,7 +141,8 @@ def star(num_learners: int) -> Topology:
     0.  The center exchanges with one learner after the other, so a step takes n - 1 messages.
 
     Example:
-        >>> star(4).matrix()[1].tolist()  # the weights of learner 1
+        >>> from gossamer import topology
+        >>> topology.star(4).matrix()[1].tolist()  # the weights of learner 1
         [0.25, 0.75, 0.0, 0.0]
     """
     swaps = np.tile(np.arange(check_positive(num_learners, "num_learners")), (num_learners, 1))
@@ -151,7 +157,8 @@ def exponential(num_learners: int) -> Topology:
     In general its matrix is not symmetric.  The spectral gap is 2/(m + 1) for n = 2^m.
 
     Example:
-        >>> exponential(8).matrix()[1].nonzero()[0].tolist()  # learner 1 and its sources
+        >>> from gossamer import topology
+        >>> topology.exponential(8).matrix()[1].nonzero()[0].tolist()  # learner 1 and its sources
         [1, 2, 3, 5]
     """
     learners = np.arange(check_positive(num_learners, "num_learners"))
@@ -168,7 +175,8 @@ def one_peer_exponential(num_learners: int) -> Topology:
         A topology of period max(1, ceil(log2 n)).
 
     Example:
-        >>> graph = one_peer_exponential(8)
+        >>> from gossamer import topology
+        >>> graph = topology.one_peer_exponential(8)
         >>> graph.period, graph.spectral_gap()  # the exact mean after three steps
         (3, 1.0)
     """
@@ -189,7 +197,8 @@ def base_graph(num_learners: int, num_peers: int = 1) -> Topology:
         2 log(n) / log(k + 1) + 2.
 
     Example:
-        >>> [base_graph(n).period for n in (4, 5, 6, 7, 8)]
+        >>> from gossamer import topology
+        >>> [topology.base_graph(n).period for n in (4, 5, 6, 7, 8)]
         [2, 5, 4, 5, 3]
     """
     num_learners = check_positive(num_learners, "num_learners")
@@ -210,7 +219,9 @@ def random_ring(num_learners: int, seed: int, period: int = 16) -> Topology:
         period: number of rings in the bank; compile time grows with it.
 
     Example:
-        >>> random_ring(32, seed=0).spectral_gap() > 10 * ring(32).spectral_gap()
+        >>> from gossamer import topology
+        >>> shuffled, fixed = topology.random_ring(32, seed=0), topology.ring(32)
+        >>> shuffled.spectral_gap() > 10 * fixed.spectral_gap()
         True
     """
     generator = np.random.default_rng(seed)
@@ -235,7 +246,8 @@ def random_matching(num_learners: int, seed: int, period: int = 16) -> Topology:
         period: number of matchings in the bank; compile time grows with it.
 
     Example:
-        >>> sorted(random_matching(4, seed=0).matrix()[0].tolist())  # itself and one peer
+        >>> from gossamer import topology
+        >>> sorted(topology.random_matching(4, seed=0).matrix()[0].tolist())  # itself and one peer
         [0.0, 0.0, 0.5, 0.5]
     """
     generator = np.random.default_rng(seed)
@@ -262,7 +274,8 @@ def hierarchical(across: Topology, learners_per_node: int) -> Topology:
         learners_per_node: number of learners m >= 1 in each node.
 
     Example:
-        >>> hierarchical(ring(4), learners_per_node=2).num_learners
+        >>> from gossamer import topology
+        >>> topology.hierarchical(topology.ring(4), learners_per_node=2).num_learners
         8
     """
     size = check_positive(learners_per_node, "learners_per_node")

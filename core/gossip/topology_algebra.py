@@ -17,6 +17,8 @@ def lazy(topology: Topology) -> Topology:
     becomes one of 1/3, fit for `bias_correction.d2`.  A learner sends as much as before.
 
     Example:
+        >>> from gossamer.core.gossip import Topology
+        >>> from gossamer.core.gossip.topology_algebra import lazy
         >>> lazy(Topology(2, ((((1, 0), 1.0),),))).matrix().tolist()
         [[0.5, 0.5], [0.5, 0.5]]
     """
@@ -48,7 +50,9 @@ def reshuffle(topology: Topology, seed: int, num_rounds: int = 16) -> Topology:
         as nothing but rounding is left of the disagreement.
 
     Example:
-        >>> reshuffle(topology.random_ring(8, seed=0, period=4), seed=1, num_rounds=16).period
+        >>> from gossamer.core.gossip.topology_algebra import reshuffle
+        >>> rings = gossamer.topology.random_ring(8, seed=0, period=4)
+        >>> reshuffle(rings, seed=1, num_rounds=16).period
         64
     """
     generator = np.random.default_rng(seed)
@@ -75,7 +79,9 @@ def node_stages(across: Topology, learners_per_node: int) -> tuple[Topology, Top
         (inside, between): I kron 11^T/m, and T kron I of the period of `across`.
 
     Example:
-        >>> inside, between = node_stages(topology.ring(4), learners_per_node=2)
+        >>> from gossamer.core.gossip import mix
+        >>> from gossamer.core.gossip.topology_algebra import node_stages
+        >>> inside, between = node_stages(gossamer.topology.ring(4), learners_per_node=2)
         >>> optimizer = optax.chain(
         ...     optax.sgd(0.1), mix(inside, order="atc"), mix(between, order="atc"))
     """

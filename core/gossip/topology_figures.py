@@ -27,6 +27,7 @@ def draw(topology: Topology, max_steps: int = 4) -> "Figure":
 
     Example:
         >>> from gossamer import topology
+        >>> from gossamer.core.gossip.topology_figures import draw
         >>> figure = draw(topology.ring(4))  # of matplotlib; `figure.savefig` writes it
     """
     from matplotlib.figure import Figure

@@ -33,10 +33,14 @@ def unroll(
         axis_name: the axis of learners.
 
     Example:
+        >>> from gossamer.core.gossip.unroll import unroll
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
         >>> def build(graph):
-        ...     return training.train_step(loss, gossip.dpsgd(inner, graph), axis_name="learner")
-        >>> step = unroll(build, topology.one_peer_exponential(8))
-        >>> step = learners.parallelize(step, 8, engine="shard_map")
+        ...     optimizer = gossamer.dpsgd(optax.sgd(0.1), graph)
+        ...     return gossamer.train_step(loss, optimizer, axis_name="learner")
+        >>> number = jax.device_count()
+        >>> step = unroll(build, gossamer.topology.one_peer_exponential(number))
+        >>> step = gossamer.parallelize(step, number, engine="shard_map")
     """
 
     def build_static(static):

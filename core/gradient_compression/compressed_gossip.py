@@ -72,6 +72,7 @@ def few_bits(bits: int = 8) -> Code:
     """A code for `compressed_mix`: integers of 2, 3, 4 or 8 bits, with one scale for each array.
 
     Example:
+        >>> from gossamer.core.gradient_compression.compressed_gossip import few_bits
         >>> packed, unit = few_bits(4).encode(jnp.arange(8.0))
         >>> packed.nbytes, float(unit)
         (4, 1.0)
@@ -97,6 +98,7 @@ def largest(rate: float, selection: Selection = CHUNKWISE) -> Code:
     """A code for `compressed_mix`: the largest of every `rate` elements, with their positions.
 
     Example:
+        >>> from gossamer.core.gradient_compression.compressed_gossip import largest
         >>> code, change = largest(4), jnp.array([1.0, -5.0, 3.0, 2.0])
         >>> code.decode(code.encode(change), change).tolist()
         [0.0, -5.0, 0.0, 0.0]
@@ -134,7 +136,10 @@ def compressed_mix(
         axis_name: the axis of learners; None for a single learner, where this is the identity.
 
     Example:
-        >>> optimizer = optax.chain(optax.adam(1e-3), compressed_mix(topology.ring(8), few_bits(4)))
+        >>> from gossamer.core.gradient_compression import compressed_gossip
+        >>> code = compressed_gossip.few_bits(4)
+        >>> average = compressed_gossip.compressed_mix(gossamer.topology.ring(8), code)
+        >>> optimizer = optax.chain(optax.adam(1e-3), average)
     """
     if not 0.0 < rate <= 1.0:
         raise ValueError(f"`rate` must be above 0 and at most 1, got {rate}.")

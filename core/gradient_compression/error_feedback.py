@@ -106,7 +106,8 @@ def error_feedback(
         ``compress=False`` for a dense step; then `warmup_steps` does not matter.
 
     Example:
-        >>> optimizer = optax.chain(error_feedback(power_sgd(), 64), optax.sgd(0.1))
+        >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
+        >>> optimizer = optax.chain(error_feedback(gossamer.power_sgd(), 64), optax.sgd(0.1))
     """
     # What is no number changes by step: schedules, and what `optax.inject_hyperparams` gives.
     has_dense_steps = not isinstance(warmup_steps, int) or warmup_steps != 0
@@ -193,8 +194,9 @@ def as_stored(template: Any, stored: Any) -> Any:
             ``checkpointer.metadata(path).item_metadata.tree``.
 
     Example:
+        >>> from gossamer.core.gradient_compression.error_feedback import as_stored
         >>> params = {"kernel": jnp.zeros((64, 32)), "bias": jnp.zeros(32)}
-        >>> old, new = (scalecom(8, dense=dense).init(params) for dense in (False, None))
+        >>> old, new = (gossamer.scalecom(8, dense=dense).init(params) for dense in (False, None))
         >>> as_stored(new, old).residual["bias"].shape
         (32,)
     """
@@ -264,6 +266,7 @@ def traffic(
 
     Example:
         >>> from gossamer import power_sgd
+        >>> from gossamer.core.gradient_compression.error_feedback import traffic
         >>> params = {"kernel": jnp.zeros((1000, 1000))}  # 4 MB
         >>> traffic(power_sgd(), 100, params, num_learners=2)
         40000.0

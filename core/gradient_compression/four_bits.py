@@ -47,21 +47,24 @@ def mean(arrays: list[jax.Array], axis_name: str) -> tuple[list[jax.Array], list
 
 
 def num_bytes(size: int) -> int:
-    """What the codes and scales of an array of `size` elements take."""
+    """Counts the bytes of the codes and scales of an array of `size` elements."""
     return -(-size // BLOCK) * BLOCK_BYTES
 
 
 def _exchange(blocks: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
-    """The mean of [blocks, BLOCK], and this learner's contribution to it."""
+    """Returns the mean of [blocks, BLOCK], and this learner's contribution to it."""
     num_learners = jax.lax.axis_size(axis_name)
     decode = functools.partial(_decode, dtype=blocks.dtype)
+    # Two learners swap their codes: as many bytes as the two halves, in one round.
     if num_learners <= 2:
         message = _encode(blocks)
         return decode(collectives.all_gather(message, axis_name)).mean(axis=0), decode(message)
 
     padded = jnp.pad(blocks, [(0, -len(blocks) % num_learners), (0, 0)])
     messages = _encode(padded.reshape(num_learners, -1, BLOCK))  # one for each learner
+    # First half: [learners, blocks / learners, BLOCK], all learners' codes of this one's part.
     own_mean = decode(jax.lax.all_to_all(messages, axis_name, 0, 0)).mean(axis=0)
+    # Second half: each learner rounds the mean of its part, and sends it to all.
     answer = _encode(own_mean)
     means = decode(collectives.all_gather(answer, axis_name))
 
@@ -73,12 +76,13 @@ def _exchange(blocks: jax.Array, axis_name: str) -> tuple[jax.Array, jax.Array]:
 
 
 def _encode(blocks: jax.Array) -> jax.Array:
-    """[..., BLOCK] as [..., BLOCK_BYTES] of uint8: two codes in a byte, then the scale."""
+    """Encodes [..., BLOCK] as [..., BLOCK_BYTES] of uint8: two codes in a byte, then the scale."""
     scale = (jnp.max(jnp.abs(blocks), axis=-1) / _LARGEST).astype(jnp.bfloat16)
+    # Divide by the scale as it is sent, rounded to bfloat16. A block of zeros has none.
     unit = jnp.where(scale > 0, scale, 1).astype(blocks.dtype)[..., None]
     codes = (jnp.clip(jnp.round(blocks / unit), -_LARGEST, _LARGEST) + _LARGEST).astype(jnp.uint8)
-    low, high = jnp.split(codes, 2, axis=-1)
-    scale_bytes = jax.lax.bitcast_convert_type(scale, jnp.uint8)
+    low, high = jnp.split(codes, 2, axis=-1)  # [..., BLOCK / 2] each, from 0 to 14
+    scale_bytes = jax.lax.bitcast_convert_type(scale, jnp.uint8)  # [..., 2]
     return jnp.concatenate([low | high << 4, scale_bytes], axis=-1)
 
 

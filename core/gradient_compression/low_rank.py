@@ -53,7 +53,7 @@ def low_rank(
         A transform of local gradients; its output is the same on all learners.
 
     Example:
-        >>> optimizer = optax.chain(low_rank(100), optax.rmsprop(1e-3))
+        >>> optimizer = optax.chain(gossamer.low_rank(100), optax.rmsprop(1e-3))
     """
     return error_feedback(
         power_sgd(seed), rate, axis_name=axis_name, dense=dense, warmup_steps=warmup_steps
@@ -74,7 +74,7 @@ def power_sgd(seed: int = 0) -> Compressor:
         A compressor. Its memory is the list of the factors Q, with None for arrays sent whole.
 
     Example:
-        >>> optimizer = sparse_adamw(1e-3, rate=100, compressor=power_sgd())
+        >>> optimizer = gossamer.sparse_adamw(1e-3, rate=100, compressor=gossamer.power_sgd())
     """
 
     def init(arrays, rates=None):

@@ -4,14 +4,12 @@ Error feedback holds each element of a gradient back for about `rate` steps and 
 sum. That is a momentum already; a second one behind it makes training unstable. So compressed
 arrays get none, while small arrays are averaged whole and get the optimizer of optax as it is.
 
-For SGD, what arrives is multiplied by 1 / (1 - momentum), the sum of all that a momentum would have
-made of it. For AdamW, a matrix A of compressed mean gradients moves its weights in the direction
+For SGD, what arrives is multiplied by 1 / (1 - momentum). For AdamW, a matrix A of compressed mean
+gradients moves its weights in the direction
 
     D = clip(1.5 A / sqrt(V), -sqrt(rate), sqrt(rate)),    scaled down if its RMS is above 1.
 
-V is the product of the second moments of A's rows and of its columns. Those of single elements
-would be poor, since few arrive twice within Adam's memory. If one element of `rate` moves by
-sqrt(rate), the step has the length of Adam's, an RMS of 1.
+V is the product of the second moments of A's rows and of its columns.
 
 References:
     N. Shazeer, M. Stern, "Adafactor: Adaptive Learning Rates with Sublinear Memory Cost", 2018,
@@ -68,7 +66,7 @@ def sparse_adamw(
     axis_name: str | None = "learner",
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """``optax.adamw`` for learners that send only a small part of their gradients.
+    """Builds ``optax.adamw`` for learners that send only a small part of their gradients.
 
     It takes each learner's own gradient and averages it, so leave out your ``pmean``. Keep the
     learning rate that dense training had. Clipping goes in front of it in a chain.
@@ -95,8 +93,17 @@ def sparse_adamw(
         An optimizer whose updates are the same on all learners. Its state is each learner's own.
 
     Example:
-        >>> optimizer = sparse_adamw(1e-3, rate=100)
-        >>> optimizer = sparse_adamw(1e-3, rate=100, compressor=power_sgd())
+        >>> optimizer = gossamer.sparse_adamw(1e-3, rate=100)
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
+        >>> weights, key = jnp.zeros((64, 32)), jax.random.key(0)
+        >>> state = gossamer.init_state(weights, optimizer, key, num_learners=4)
+        >>> batch = jnp.ones((4, 8, 64))  # [learners, rows, features]
+        >>> state, metrics = gossamer.parallelize(step, 4)(state, batch)
+
+        With another compressor:
+
+        >>> optimizer = gossamer.sparse_adamw(1e-3, rate=100, compressor=gossamer.power_sgd())
     """
     is_dense = _find_dense(rate, dense, axis_name)
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
@@ -123,7 +130,7 @@ def low_rank_adamw(
     rate: float = 100,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """In place of ``optax.adamw``, to train from scratch with a hundredth of its bytes.
+    """Replaces ``optax.adamw``, to train from scratch with a hundredth of its bytes.
 
     Each weight matrix sends two thin factors of its gradient, in four bits, and moves along the
     orthonormal directions of their mean, see `subspaces`. Vectors and small arrays are sent in four
@@ -147,7 +154,7 @@ def low_rank_adamw(
         An optimizer whose updates are the same on all learners. Its state is each learner's own.
 
     Example:
-        >>> optimizer = low_rank_adamw(1e-3, rate=100)
+        >>> optimizer = gossamer.low_rank_adamw(1e-3, rate=100)
     """
     is_dense = _find_dense(rate, False, axis_name)
 
@@ -160,6 +167,7 @@ def low_rank_adamw(
     adam = optax.scale_by_adam(b1, b2, eps, eps_root, mu_dtype, nesterov=nesterov)
     without_momentum = _scale_by_factored_rms(b2, eps, eps_root, largest=math.sqrt(rate))
     return optax.chain(
+        # Matrices leave this link as orthonormal directions, and all other arrays as their means.
         _compressed_mean(subspaces.orthonormal_directions(), rate, is_dense, axis_name, None),
         _partition(gets_adam, adam, without_momentum),
         optax.add_decayed_weights(weight_decay, mask),
@@ -179,7 +187,7 @@ def sparse_sgd(
     axis_name: str | None = "learner",
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """``optax.sgd`` for learners that send only a small part of their gradients.
+    """Builds ``optax.sgd`` for learners that send only a small part of their gradients.
 
     It takes each learner's own gradient and averages it, so leave out your ``pmean``. Keep the
     learning rate and the momentum that dense training had. Weight decay goes in front of it.
@@ -199,7 +207,7 @@ def sparse_sgd(
         An optimizer whose updates are the same on all learners. Its state is each learner's own.
 
     Example:
-        >>> optimizer = sparse_sgd(0.1, momentum=0.9, rate=100)
+        >>> optimizer = gossamer.sparse_sgd(0.1, momentum=0.9, rate=100)
     """
     if isinstance(momentum, int | float) and not 0 <= momentum < 1:
         raise ValueError(f"`momentum` must be at least 0 and below 1, got {momentum}.")
@@ -207,12 +215,14 @@ def sparse_sgd(
     links = [_compressed_mean(compressor, rate, is_dense, axis_name, specs)]
     if momentum is not None:
         trace = optax.trace(momentum, nesterov, accumulator_dtype)
+        # Error feedback is a momentum already. 1 / (1 - momentum) is the sum of all that a second
+        # one would have made of a gradient.
         links.append(_partition(is_dense, trace, optax.scale(1 / (1 - momentum))))
     return optax.chain(*links, optax.scale_by_learning_rate(learning_rate))
 
 
 def _find_dense(rate: float, dense: Any, axis_name: str | None) -> Callable[[Any], Any]:
-    """A function that tells for each array of the parameters whether it is sent whole."""
+    """Returns a function that tells for each array of the parameters whether it is sent whole."""
     if callable(rate) or not jax.tree_util.all_leaves([rate]):
         raise TypeError(
             f"`rate` must be one number, got {type(rate).__name__}; choose the arrays that are not "
@@ -250,7 +260,7 @@ def _partition(
     for_dense: optax.GradientTransformation,
     for_compressed: optax.GradientTransformation,
 ) -> optax.GradientTransformationExtraArgs:
-    """One transform for the arrays that are sent whole, and another for the others."""
+    """Applies one transform to the arrays that are sent whole, and another to the others."""
 
     def label(params: Any) -> Any:
         return jax.tree.map(lambda whole: "dense" if whole else "compressed", is_dense(params))
@@ -276,12 +286,18 @@ def _scale_by_factored_rms(
     def scale(gradient: jax.Array, rows: jax.Array, columns: jax.Array, step: jax.Array) -> _Scaled:
         wide = gradient.astype(rows.dtype)
         axes = tuple(range(wide.ndim))
+        # [..., 1] and [1, ..., last axis]. Moments of single elements would be poor, since few
+        # arrive twice within Adam's memory.
         rows = b2 * rows + (1 - b2) * jnp.mean(wide**2, axes[-1:], keepdims=True)
         columns = b2 * columns + (1 - b2) * jnp.mean(wide**2, axes[:-1], keepdims=True)
+        # V = rows * columns / mean(rows), as in Adafactor. The bias of the start at zero cancels in
+        # the quotient, so only `rows` are corrected.
         overall = jnp.mean(rows)
         column_factors = columns / jnp.where(overall > 0, overall, 1)
         second_moments = optax.tree.bias_correction(rows, b2, step) * column_factors
         direction = _GAIN * wide / (jnp.sqrt(second_moments + eps_root) + eps)
+        # If one element of `rate` moves by sqrt(rate), the step has the length of Adam's, an RMS of
+        # 1.
         direction = jnp.clip(direction, -largest, largest)
         rms = jnp.sqrt(jnp.mean(direction**2))
         return _Scaled((direction / jnp.maximum(rms, 1)).astype(gradient.dtype), rows, columns)

@@ -64,6 +64,7 @@ def largest_in_chunks(x: jax.Array, chunk: int) -> jax.Array:
         Offsets [ceil(p / C)] of `offset_dtype`; `positions` tells where they are.
 
     Example:
+        >>> from gossamer.core.gradient_compression.selection import largest_in_chunks, positions
         >>> offsets = largest_in_chunks(jnp.array([1.0, -5.0, 3.0, 2.0]), 2)
         >>> positions(offsets, 4, 2).tolist()  # Chunks are (1, 3) and (-5, 2).
         [2, 1]

@@ -26,6 +26,7 @@ def sign_compressor() -> Compressor:
     An element takes one bit at any rate above 1.
 
     Example:
+        >>> from gossamer.core.gradient_compression import sign_compressor
         >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
         >>> optimizer = optax.chain(error_feedback(sign_compressor(), 32), optax.sgd(0.1))
     """

@@ -73,7 +73,7 @@ def scalecom(
         A transform of local gradients; its output is the same on all learners.
 
     Example:
-        >>> optimizer = optax.chain(scalecom(100), optax.sgd(1.0))
+        >>> optimizer = optax.chain(gossamer.scalecom(100), optax.sgd(1.0))
     """
     return error_feedback(
         clt_k(selection),
@@ -97,6 +97,7 @@ def layer_rates(operations: Any) -> Any:
             layer, for each element of its gradient.
 
     Example:
+        >>> from gossamer.core.gradient_compression.sparsification import layer_rates
         >>> layer_rates({"convolution": 1024, "dense": 32})
         {'convolution': 25.0, 'dense': 400.0}
     """
@@ -118,6 +119,7 @@ def clt_k(selection: Selection = CHUNKWISE) -> Compressor:
             the largest elements of the whole array.
 
     Example:
+        >>> from gossamer.core.gradient_compression import clt_k
         >>> from gossamer.core.gradient_compression.error_feedback import traffic
         >>> params = {"kernel": jnp.zeros((100, 100))}
         >>> [traffic(clt_k(), 100, params, learners) for learners in (2, 16)]  # bytes a step
@@ -145,6 +147,7 @@ def local_top_k(selection: Selection = SORTED) -> Compressor:
     What is sent grows with the number of learners. Give it to `error_feedback.error_feedback`.
 
     Example:
+        >>> from gossamer.core.gradient_compression import local_top_k
         >>> from gossamer.core.gradient_compression.error_feedback import traffic
         >>> params = {"kernel": jnp.zeros((100, 100))}
         >>> [traffic(local_top_k(), 100, params, learners) for learners in (2, 16)]  # bytes a step
@@ -182,6 +185,8 @@ def global_top_k(selection: Selection = SORTED) -> Compressor:
     choices of elements are measured.
 
     Example:
+        >>> from gossamer.core.gradient_compression import global_top_k
+        >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
         >>> optimizer = optax.chain(error_feedback(global_top_k(), 100), optax.sgd(0.1))
     """
 
@@ -210,6 +215,7 @@ def gtop_k() -> Compressor:
         A compressor, for a power of two of learners.
 
     Example:
+        >>> from gossamer.core.gradient_compression import gtop_k
         >>> from gossamer.core.gradient_compression.error_feedback import traffic
         >>> params = {"kernel": jnp.zeros((100, 100))}
         >>> [traffic(gtop_k(), 100, params, learners) for learners in (2, 16)]  # bytes a step
@@ -261,6 +267,8 @@ def random_k(seed: int = 0) -> Compressor:
     All learners draw from the same `seed`, so that no indices are sent.
 
     Example:
+        >>> from gossamer.core.gradient_compression import random_k
+        >>> from gossamer.core.gradient_compression.error_feedback import error_feedback
         >>> optimizer = optax.chain(error_feedback(random_k(seed=1), 100), optax.sgd(0.1))
     """
 

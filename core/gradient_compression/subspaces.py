@@ -42,14 +42,15 @@ class Factors(NamedTuple):
 
 
 def is_matrix(shape: tuple[int, ...]) -> bool:
-    """Whether an array is sent as factors; vectors and small ones go whole, in four bits."""
+    """Tells whether an array is sent as factors; vectors and small ones go whole, in four bits."""
     return math.prod(shape) >= SMALL and min(as_matrix(shape)) > 1
 
 
 def as_matrix(shape: tuple[int, ...]) -> tuple[int, int]:
-    """Rows and columns of an array, parted between the axes where the factors are smallest.
+    """Returns the rows and columns of an array, parted where the factors are smallest.
 
     Example:
+        >>> from gossamer.core.gradient_compression.subspaces import as_matrix
         >>> as_matrix((512, 8, 64)), as_matrix((8, 64, 512))  # attention's heads stay together
         ((512, 512), (512, 512))
     """
@@ -58,15 +59,15 @@ def as_matrix(shape: tuple[int, ...]) -> tuple[int, int]:
 
 
 def choose_rank(shape: tuple[int, ...], rate: float) -> int:
-    """The largest rank whose factors take 1 / `rate` of the bytes of float32; at least 1."""
+    """Chooses the largest rank whose factors take 1 / `rate` of float32's bytes; at least 1."""
     rows, columns = as_matrix(shape)
     bytes_of_one_rank = (rows + columns) * four_bits.BLOCK_BYTES / four_bits.BLOCK
-    rank = int(4 * rows * columns / rate / bytes_of_one_rank)
+    rank = int(4 * rows * columns / rate / bytes_of_one_rank)  # float32 has 4 bytes
     return min(max(rank, 1), rows, columns)
 
 
 def orthonormal_directions() -> Compressor:
-    """The compressor above. For a matrix it gives a direction, and for other arrays their mean."""
+    """Builds the compressor that gives a matrix its direction, and other arrays their mean."""
 
     def init(arrays: list[Any], rates: list[float]) -> list[Factors | None]:
         def draw(number: int, array: Any, rate: float) -> Factors | None:
@@ -117,16 +118,17 @@ def orthonormal_directions() -> Compressor:
 
 @functools.partial(jax.jit, static_argnames=("sides", "rank", "dtype"))
 def _draw_bases(seed: int, sides: tuple[int, int], rank: int, dtype: Any) -> Factors:
-    """Random orthonormal bases, the same on all learners."""
+    """Draws random orthonormal bases, the same on all learners."""
     drawn = jax.random.normal(jax.random.key(seed), (sum(sides), rank), dtype)
     return Factors(*(jnp.linalg.qr(part)[0] for part in jnp.split(drawn, [sides[0]])))
 
 
 @jax.jit  # traced once for a shape
 def _project(array: jax.Array, bases: Factors) -> Factors:
-    """X and Y of one learner."""
+    """Computes the factors X and Y of one learner."""
     matrix = array.reshape(len(bases.left), len(bases.right))
-    right = matrix.T @ bases.left
+    right = matrix.T @ bases.left  # Y = M^T P, [columns, rank]
+    # X = (M - P Y^T) Q, [rows, rank], without forming the difference, which is as large as M.
     left = matrix @ bases.right - bases.left @ (right.T @ bases.right)
     return Factors(left, right)
 
@@ -135,17 +137,17 @@ def _project(array: jax.Array, bases: Factors) -> Factors:
 def _advance(
     array: jax.Array, bases: Factors, mean: Factors, own: Factors
 ) -> tuple[jax.Array, jax.Array, Factors]:
-    """The direction and the residual of a matrix, and its next bases."""
+    """Returns the direction and the residual of a matrix, and its next bases."""
 
     def expand(factors: Factors) -> jax.Array:
-        """P Y^T + X Q^T, as one product."""
-        left = jnp.concatenate([bases.left, factors.left], axis=1)
-        right = jnp.concatenate([factors.right, bases.right], axis=1)
+        """Computes P Y^T + X Q^T as one product."""
+        left = jnp.concatenate([bases.left, factors.left], axis=1)  # [rows, 2 rank]
+        right = jnp.concatenate([factors.right, bases.right], axis=1)  # [columns, 2 rank]
         return (left @ right.T).reshape(array.shape)
 
     new_bases, directions = [], []
     for factor in mean:
-        basis, triangle = jnp.linalg.qr(factor)
+        basis, triangle = jnp.linalg.qr(factor)  # one step of power iteration
         new_bases.append(basis)
         # The signs of a basis are arbitrary. A zero, as of a frozen weight, leaves no direction.
         directions.append(basis * jnp.sign(jnp.diagonal(triangle))[None])

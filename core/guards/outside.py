@@ -39,7 +39,7 @@ def switch_off_reports() -> None:
 
 
 def ray_switches() -> dict[str, str]:
-    """The environment in which the processes of a Ray node contact their own cluster only.
+    """Returns the environment in which the processes of a Ray node contact their own cluster only.
 
     Left alone, Ray reaches out in four ways, whether or not its dashboard is on.
     """

@@ -17,6 +17,7 @@ def visible(text: object) -> str:
     r"""Escapes control characters other than tab and newline, and non-UTF-8 bytes of file names.
 
     Example:
+        >>> from gossamer.core.guards.texts import visible
         >>> print(visible("red\x1b[31m"))
         red\x1b[31m
     """
@@ -48,6 +49,7 @@ def format_row(cells: Iterable[Any], separator: str) -> str:
     """A CSV row without line ending; cells that look like formulas get a leading apostrophe.
 
     Example:
+        >>> from gossamer.core.guards.texts import format_row
         >>> print(format_row(["=1+1", -2, "a, b"], ","))
         '=1+1,-2,"a, b"
     """

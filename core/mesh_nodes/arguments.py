@@ -34,6 +34,7 @@ class Call:
         copies = _all_variables(copied)
         copy_of = {id(variable): copies[path] for path, variable in self._variables.items()}
 
+        # Copying gave a tied variable one copy for each path; all paths get the first again.
         def tie(original: Any, copy: Any) -> Any:
             return copy_of.get(id(original), copy)
 
@@ -42,6 +43,7 @@ class Call:
         bound = inspect.BoundArguments(self._signature, copied)
         result = self._step(*bound.args, **bound.kwargs)
         after = {path: _value(copies[path]) for path in self._variables}
+        # Arrays are immutable, so a variable that the step has set holds another object.
         return result, {path: new for path, new in after.items() if new is not before[path]}
 
     def change_in_place(self, changes: Mapping[Path, jax.Array]) -> None:
@@ -51,7 +53,7 @@ class Call:
 
 
 def name_arguments(step: Callable[..., Any], chosen: int | str | Sequence[int | str]) -> list[Path]:
-    """The paths of some arguments of a step, by their names or positions."""
+    """Returns the paths of some arguments of a step, by their names or positions."""
     parameters = inspect.signature(step).parameters
     names = list(parameters)
 
@@ -61,7 +63,7 @@ def name_arguments(step: Callable[..., Any], chosen: int | str | Sequence[int | 
         for position, (name, parameter) in enumerate(parameters.items()):
             if not isinstance(argument, int) or argument < position:
                 break
-            if parameter.kind is parameter.VAR_POSITIONAL:
+            if parameter.kind is parameter.VAR_POSITIONAL:  # an element of `*args`
                 return name, str(argument - position)
             if argument == position:
                 return (name,)
@@ -74,7 +76,7 @@ def name_arguments(step: Callable[..., Any], chosen: int | str | Sequence[int | 
 
 
 def _all_variables(tree: Any) -> dict[Path, Any]:
-    """The variables of nnx in a tree that hold one array."""
+    """Returns the variables of nnx in a tree that hold one array."""
     nodes = jax.tree.leaves_with_path(tree, is_leaf=annotations.is_variable)
     return {
         paths.as_path(keys): node
@@ -84,7 +86,7 @@ def _all_variables(tree: Any) -> dict[Path, Any]:
 
 
 def _find_variables(tree: Any) -> dict[Path, Any]:
-    """Each variable once, by its first path."""
+    """Finds each variable once, by its first path."""
     first = {}
     for path, variable in _all_variables(tree).items():
         first.setdefault(id(variable), (path, variable))

@@ -45,6 +45,7 @@ def from_dense(dense_state: optax.OptState, new_state: optax.OptState) -> optax.
         >>> int(state[-1].count)  # the step of the schedule
         1
     """
+    # Paths differ between the two optimizers, so arrays are matched by transform and field.
     dense = {place: array for _, place, array in _walk(dense_state, (), None)}
     carried = {
         path: _like(dense[place], array, path)
@@ -60,7 +61,7 @@ def from_dense(dense_state: optax.OptState, new_state: optax.OptState) -> optax.
 
 
 def _walk(node: Any, path: Path, place: _Place | None) -> Iterator[tuple[Path, _Place, Any]]:
-    """The arrays inside the states of optax's transforms, and their paths."""
+    """Yields the arrays inside the states of optax's transforms, and their paths."""
     if annotations.is_box(node) or jax.tree_util.all_leaves([node]):
         if place is not None:
             yield from ((path, place, array) for array in jax.tree.leaves(node))
@@ -70,16 +71,16 @@ def _walk(node: Any, path: Path, place: _Place | None) -> Iterator[tuple[Path, _
     for keys, child in children:
         key = paths.as_path(keys)
         if is_state:
-            inner = _Place(type(node), key)
+            inner = _Place(type(node), key)  # the innermost state counts
         elif place is None or is_per_node((*path, *key)):
-            inner = place
+            inner = place  # the keys around a node's own array are no part of its field
         else:
             inner = place._replace(field=(*place.field, *key))
         yield from _walk(child, (*path, *key), inner)
 
 
 def _like(dense: Any, new: jax.Array, path: Path) -> jax.Array:
-    """An array of the dense state with the shape, type and sharding of the one that it replaces."""
+    """Gives an array of the dense state the shape, type and sharding of `new`."""
     shape = new.shape[1:] if is_per_node(path) else new.shape
     if jnp.shape(dense) != shape:
         raise ValueError(

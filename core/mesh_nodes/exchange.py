@@ -53,6 +53,7 @@ class Exchange:
         self._structure = jax.tree.structure(jax.eval_shape(optimizer.init, params))
         layouts = _find_layouts(params, state, nodes)
         self._weight_layouts = [layouts.get(name, _Layout()) for name in weights]
+        # An array of the state is laid out as the weight whose name and shape it has, if any.
         names = (
             paths.find_counterpart(without_mark(path), x, weights)
             for path, x in state_arrays.items()
@@ -75,9 +76,11 @@ class Exchange:
         differs = tuple(is_batched[1:])
         self._check(*differs[:2])
         gradients, arrays, *_ = operands
+        # Which results are [nodes, ...]: updates if the weights differ, and the nodes' own state.
         is_own = jax.tree.map(lambda _: self._weights_differ, gradients), self._is_own
 
         def on_node(*operands: Any) -> Any:
+            # Under `shard_map` a node sees its part of [nodes, ...] as [1, ...].
             own = jax.tree.map(lambda is_stacked, x: x[0] if is_stacked else x, differs, operands)
             results = self._update(*own)
             return jax.tree.map(lambda is_stacked, x: x[None] if is_stacked else x, is_own, results)
@@ -95,7 +98,7 @@ class Exchange:
         return jax.P(self._nodes.axis_name, *inside) if is_stacked else jax.P(*inside)
 
     def _update(self, gradients: Any, arrays: list[jax.Array], params: Any, extra_args: Any) -> Any:
-        """The update of one node."""
+        """Returns the update of one node."""
         gradients, params = (_divide(tree, self._weight_layouts) for tree in (gradients, params))
         state = self._structure.unflatten(_divide(arrays, self._state_layouts))
         layouts = zip(trees.named_leaves(gradients), self._weight_layouts, strict=True)
@@ -105,6 +108,8 @@ class Exchange:
             updates, new_state = self._optimizer.update(
                 gradients, state, params, known_specs=known_specs, **extra_args
             )
+            # The rule must give the types that `across_nodes` has traced, which are those of its
+            # operands.
             new_arrays = optax.tree.cast_like(jax.tree.leaves(new_state), arrays)
             return optax.tree.cast_like(updates, gradients), self._structure.unflatten(new_arrays)
 
@@ -114,7 +119,7 @@ class Exchange:
         return _put_back(updates, self._weight_layouts), _put_back(new_arrays, self._state_layouts)
 
     def _check(self, gradients: Any, arrays: list[bool]) -> None:
-        """Takes which arrays differ between the nodes."""
+        """Refuses equal gradients, and shared state that differs; it takes what is batched."""
         if not any(jax.tree.leaves(gradients)):
             raise ValueError(
                 "the gradients must be each node's own, but all nodes have the same: they were "
@@ -145,15 +150,16 @@ def _shard(tree: Any, specs: list[jax.P | None]) -> Any:
 
 
 def _automatic(mesh: jax.sharding.Mesh) -> jax.sharding.Mesh:
-    """The same mesh with automatic axes, on which no operation needs to be told its sharding."""
+    """Copies a mesh with automatic axes, on which no operation needs to be told its sharding."""
     kinds = (jax.sharding.AxisType.Auto,) * len(mesh.axis_names)
     return jax.sharding.Mesh(mesh.devices, mesh.axis_names, axis_types=kinds)
 
 
 def _only_when_due(update: Callable[[], Any], state: optax.MultiStepsState) -> tuple[Any, Any]:
-    """``optax.MultiSteps`` runs its optimizer for each microbatch, and discards most results.
+    """Runs the optimizer inside ``optax.MultiSteps`` only for the last microbatch of an update.
 
-    Here it runs in a branch. Outside that only the accumulation is used, and JAX drops the rest.
+    optax runs it for each microbatch, and discards most results. Here it runs in a branch. Outside
+    that only the accumulation is used, and JAX drops the rest.
     """
     update = jax.jit(update)  # traced once
     updates, accumulated = update()
@@ -165,13 +171,14 @@ def _only_when_due(update: Callable[[], Any], state: optax.MultiStepsState) -> t
         updates, new_state = update()
         return updates, new_state.inner_opt_state
 
+    # `gradient_step` advances only with the last microbatch of an update.
     is_due = accumulated.gradient_step != state.gradient_step
     updates, inner_state = jax.lax.cond(is_due, exchange, wait)
     return updates, accumulated._replace(inner_opt_state=inner_state)
 
 
 def _find_layouts(params: Any, state: NodesState, nodes: Nodes) -> dict[Path, _Layout]:
-    """The layouts of the weights for which each node keeps something, such as a residual."""
+    """Finds the layouts of the weights for which each node keeps something, such as a residual."""
     axes = {axis: nodes.mesh.shape[axis] for axis in nodes.inner_axes if nodes.mesh.shape[axis] > 1}
     weights, layouts = paths.flatten(params), {}
     for keys, node in jax.tree.leaves_with_path(state, is_leaf=lambda x: isinstance(x, Stacked)):

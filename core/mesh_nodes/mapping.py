@@ -37,7 +37,7 @@ class Outputs(NamedTuple):
         return shapes | {path: array.shape[1:] for path, array in self.differing.items()}
 
     def assemble(self, arrays: dict[Path, jax.Array]) -> tuple[Any, dict[Path, jax.Array]]:
-        """The step's result and its changes in place, made of these arrays."""
+        """Returns the step's result and its changes in place, made of these arrays."""
         parts: dict[str, dict[Path, jax.Array]] = {_RESULT: {}, _CHANGED: {}}
         for path, known_as in self.known_as.items():
             parts[path[0]][path[1:]] = arrays[known_as]
@@ -68,7 +68,7 @@ class Nodes:
         self.inner_axes = tuple(axis for axis in mesh.axis_names if axis != axis_name)
 
     def sharding(self, inside: Any) -> jax.NamedSharding:
-        """Of an array [nodes, ...] whose other dimensions are sharded so."""
+        """Returns the sharding of an array [nodes, ...] whose other dimensions have `inside`."""
         return jax.NamedSharding(self.mesh, jax.P(self.axis_name, *inside))
 
     def spread(self, array: jax.Array) -> jax.Array:
@@ -79,14 +79,14 @@ class Nodes:
         return jax.lax.with_sharding_constraint(array, self.sharding(unconstrained))
 
     def repeat(self, array: jax.Array) -> jax.Array:
-        """An array as [nodes, ...], the same on each."""
+        """Repeats an array as [nodes, ...]."""
         if self.mesh.explicit_axes:
             inside = annotations.known_spec(array, self.inner_axes)
             array = jax.reshard(array, jax.NamedSharding(self.mesh, inside))
         return self.spread(jnp.broadcast_to(array, (self.number, *array.shape)))
 
     def divide(self, examples: jax.Array, path: Path) -> jax.Array:
-        """An array of the batch as [nodes, examples of a node, ...]."""
+        """Reshapes an array of the batch to [nodes, examples of a node, ...]."""
         if len(examples) % self.number:
             raise ValueError(
                 f"the first dimension of `batch` must be a multiple of the {self.number} nodes, "
@@ -118,6 +118,8 @@ class Nodes:
             if array.ndim > 1 and path not in own and not is_in_state(path)
         }
         outputs = self._map(call, own | jax.tree.map(self.repeat, shared))
+        # What depends on mapped weights alone is [nodes, ...] too, but the same on all: each node
+        # takes its own copy, and nothing is sent.
         copies = {path: x for path, x in outputs.differing.items() if path not in differing}
         equal = on_each_node(_first_rows, self.mesh, self.axis_name, (True,), False)(copies)
         return outputs._replace(
@@ -126,7 +128,7 @@ class Nodes:
         )
 
     def find_differing(self, call: Call, own: dict[Path, jax.Array]) -> dict[Path, tuple[int, ...]]:
-        """The outputs that depend on `own`, with their shapes on a node; nothing is computed."""
+        """Finds the outputs that depend on `own`, and their shapes on a node, by tracing alone."""
         of_nodes = jax.eval_shape(lambda: self._map(call, own).differing)
         return {path: array.shape[1:] for path, array in of_nodes.items()}
 
@@ -143,6 +145,7 @@ class Nodes:
                 known_as[_RESULT, *path] = changed_at.get(id(array), (_RESULT, *path))
                 arrays[known_as[_RESULT, *path]] = array
             traced.update(known_as=known_as, result=result)
+            # The two parts leave `jax.vmap` with the axes None and 0.
             differs = differ(arrays)
             shared = {path: array for path, array in arrays.items() if not differs[path]}
             return shared, {path: array for path, array in arrays.items() if differs[path]}
@@ -171,7 +174,7 @@ def on_each_node(
     takes_stacked: Any,
     gives_stacked: Any,
 ) -> Callable[..., Any]:
-    """``jax.shard_map`` over the nodes alone; inside a node the compiler still shards the arrays.
+    """Maps a function over the nodes alone; inside a node the compiler still shards the arrays.
 
     The last two arguments are prefixes of the function's arguments and results. They tell which
     arrays are [nodes, ...] outside, and [1, ...] inside. The others must be the same on all nodes.

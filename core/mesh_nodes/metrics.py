@@ -4,8 +4,7 @@
     totals                      summed
     other floats                averaged
 
-A running total enters the step on the first node, and as zero on the others. So its sum over the
-nodes is right whether or not the step adds to what it receives.
+A running total enters the step on the first node, and as zero on the others.
 """
 
 import warnings
@@ -27,7 +26,7 @@ _NEGLIGIBLE_BYTES = 2**12  # a few packets, whatever the state
 
 
 def find_totals(candidates: Collection[Path], summed: Collection[str]) -> set[Path]:
-    """The sums over examples: what the user has named, and the parts of metrics.
+    """Returns the sums over examples: what the user has named, and the parts of metrics.
 
     The metrics of nnx and of clu keep a mean as a `total` and a `count`.
     """
@@ -41,9 +40,10 @@ def find_totals(candidates: Collection[Path], summed: Collection[str]) -> set[Pa
 
 
 def on_first_node(total: jax.Array, nodes: Nodes) -> jax.Array:
-    """A running total as [nodes, ...], with zeros on all nodes but the first."""
+    """Returns a running total as [nodes, ...], with zeros on all nodes but the first."""
     copies = nodes.repeat(total)
     is_first = (jnp.arange(nodes.number) == 0).reshape(-1, *[1] * total.ndim)
+    # The sum over the nodes then has it once, whether or not the step adds to it.
     return copies * is_first
 
 
@@ -58,10 +58,11 @@ def join_rows(of_nodes: jax.Array, whole_shape: tuple[int, ...], path: Path) -> 
             "the whole batch. Compute it outside the step."
         )
     (dimension,) = grown
-    side_by_side = jnp.moveaxis(of_nodes, 0, dimension)
+    side_by_side = jnp.moveaxis(of_nodes, 0, dimension)  # [..., nodes, rows of a node, ...]
     sharding = jax.typeof(of_nodes).sharding
     if not sharding.mesh.explicit_axes:
         return side_by_side.reshape(whole_shape)
+    # The joined dimension is sharded over the nodes first, so that all rows stay where they are.
     axis_name, *spec = sharding.spec
     spec[dimension] = (axis_name, *annotations.as_axes(spec[dimension]))
     joined = sharding.update(spec=jax.P(*spec))
@@ -69,7 +70,7 @@ def join_rows(of_nodes: jax.Array, whole_shape: tuple[int, ...], path: Path) -> 
 
 
 def reduce(of_nodes: dict[Path, jax.Array], totals: set[Path]) -> dict[Path, jax.Array]:
-    """The sum of each total [nodes, ...], and the mean of each other array.
+    """Returns the sum of each total [nodes, ...], and the mean of each other array.
 
     Raises:
         ValueError: for an array that has no mean, and is no total.
@@ -93,7 +94,7 @@ def reduce(of_nodes: dict[Path, jax.Array], totals: set[Path]) -> dict[Path, jax
     scalars = {path: x for path, x in terms.items() if x.ndim == 1}
     for dtype in dict.fromkeys(x.dtype for x in scalars.values()):
         alike = {path: x for path, x in scalars.items() if x.dtype == dtype}
-        packed = jnp.sum(jnp.stack(list(alike.values()), axis=1), axis=0, dtype=dtype)
+        packed = jnp.sum(jnp.stack(list(alike.values()), axis=1), axis=0, dtype=dtype)  # [scalars]
         sums |= zip(alike, packed, strict=True)
     return {
         path: total if of_nodes[path].dtype == bool else total.astype(of_nodes[path].dtype)

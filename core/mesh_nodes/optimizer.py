@@ -52,6 +52,7 @@ def across_nodes(
                 return None  # a box around what a mask has left out, on which programs trip
             return stack(node, mesh, axis_name) if any(jax.tree.leaves(is_own)) else node
 
+        # The flags get the structure of `tree`, with its boxes, so that the two can be mapped.
         is_own = jax.tree.structure(tree).unflatten(jax.tree.leaves(is_own))
         return jax.tree.map(stack_if, is_own, tree, is_leaf=annotations.is_box)
 
@@ -59,6 +60,7 @@ def across_nodes(
         _check_weights(params, axis_name)
         own = find_ownership(inner, params, axis_name, nodes.number)
         _check_accumulation(own.state)
+        # With local steps or gossip, each node's weights are kept as offsets from the program's.
         offsets = None
         if own.weights:
             zeros = jax.tree.map(_wide_zeros_like, params)
@@ -93,7 +95,7 @@ def across_nodes(
 def _own_node(axis_name: str) -> jax.Array:
     try:
         return jax.lax.axis_index(MAPPED)
-    except NameError:
+    except NameError:  # JAX's error for an axis that nothing maps
         raise ValueError(
             "this step computes the gradient of the whole batch, which sends every byte of dense "
             f'training; wrap it: jax.jit(gossamer.per_node(step, mesh, "{axis_name}", batch=...)).'

@@ -28,7 +28,7 @@ class Weight(NamedTuple):
 
 
 def find_weights(shapes: dict[Path, tuple[int, ...]], root: Path) -> list[Weight]:
-    """The weights that the offsets of a state belong to; none if it has no offsets.
+    """Returns the weights that the offsets of a state belong to; none if it has no offsets.
 
     They are the only tree outside the state that has their names and shapes.
 
@@ -50,6 +50,7 @@ def find_weights(shapes: dict[Path, tuple[int, ...]], root: Path) -> list[Weight
         are_alike = (shapes.get((*prefix, *name)) == shapes[x] for name, x in offsets.items())
         return not is_in_state(prefix) and all(are_alike)
 
+    # Candidates are the places that have the first weight's name; they must have all others too.
     first = next(iter(offsets))
     prefixes = [path[: len(path) - len(first)] for path in shapes if paths.ends_with(path, first)]
     prefixes = list(filter(holds_all, prefixes))
@@ -64,7 +65,7 @@ def find_weights(shapes: dict[Path, tuple[int, ...]], root: Path) -> list[Weight
 
 
 def of_each_node(weight: jax.Array, offsets: jax.Array) -> jax.Array:
-    """The weights [nodes, ...] of all nodes."""
+    """Returns the weights [nodes, ...] of all nodes."""
     return (weight[None] + offsets).astype(weight.dtype)
 
 
@@ -89,6 +90,7 @@ def settle(
         with notes.once_in(mean_every):
             return {weight.name: _mean(of_nodes) for weight, of_nodes in own.items()}
 
+    # Local steps leave a common model in their state. Without one, as in gossip, it is a mean.
     common = _find_anchors(state, root)
     if common.keys() != before.keys():
         common = jax.lax.cond(state[*root, STEPS] % mean_every == 0, take_mean, lambda: before)
@@ -96,12 +98,13 @@ def settle(
     for weight, of_nodes in own.items():
         wide = state[weight.offset].dtype
         settled[weight.path] = common[weight.name].astype(of_nodes.dtype)
+        # [nodes, ...]. From the common weights as they are stored, so their rounding loses nothing.
         settled[weight.offset] = of_nodes.astype(wide) - settled[weight.path][None].astype(wide)
     return settled
 
 
 def mean_model(params: Any, opt_state: Any) -> Any:
-    """The mean of the nodes' weights at this moment: the model to evaluate and to publish.
+    """Returns the mean of the nodes' weights at this moment: the model to evaluate and to publish.
 
     With local steps or gossip under `across_nodes`, the program's weights are some steps old. This
     sends as much as a step of dense training. With compressed gradients it changes nothing.
@@ -145,7 +148,7 @@ def _mean(weights: jax.Array) -> jax.Array:
 
 
 def _find_anchors(state: dict[Path, jax.Array], root: Path) -> dict[Path, jax.Array]:
-    """The weights after the last outer step of `local_steps`, as far as all nodes have the same."""
+    """Finds the weights after the last outer step of `local_steps` that all nodes share."""
     return {
         path[path.index("anchor", len(root)) + 1 :]: array
         for path, array in state.items()

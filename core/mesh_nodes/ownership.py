@@ -19,7 +19,7 @@ class Ownership(NamedTuple):
 
 
 def differ(tree: Any) -> Any:
-    """For each array of a tree, inside ``jax.vmap``: whether it is batched."""
+    """Tells for each array of a tree, inside ``jax.vmap``, whether it is batched."""
     answer = [jax.tree.map(lambda _: False, tree)]
 
     @jax.custom_batching.custom_vmap
@@ -43,6 +43,7 @@ def find_ownership(
     Raises:
         ValueError: if the optimizer exchanges nothing between the nodes.
     """
+    # Only shapes matter here, so the program's mesh and shardings are set aside.
     with jax.sharding.use_abstract_mesh(jax.sharding.AbstractMesh((), ())):
         params = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params)
         state = jax.eval_shape(optimizer.init, params)
@@ -65,11 +66,12 @@ def _after_update(
     axis_name: str,
     num_nodes: int,
 ) -> Ownership:
-    """What differs before or after one update."""
+    """Finds what differs before or after one update."""
     answer = []
 
     def update(node: jax.Array, params: Any, state: Any) -> None:
         def vary(is_own: bool, x: jax.Array) -> jax.Array:
+            # The same value, but batched as `node` is.
             return jnp.where(node > 0, x, x) if is_own else x
 
         gradients = jax.tree.map(lambda x: vary(True, x), params)
@@ -92,7 +94,7 @@ def _check_exchanges(
     """Refuses an optimizer that can be traced without an axis of nodes."""
     try:
         jax.eval_shape(lambda *arguments: optimizer.update(*arguments), params, state, params)
-    except NameError:
+    except NameError:  # A collective has asked for an axis, and none is mapped here.
         return
     raise ValueError(
         "`optimizer` must exchange something between the nodes, or each would train a model of its "

@@ -16,48 +16,48 @@ Path = tuple[str, ...]
 
 
 def flatten(tree: Any) -> dict[Path, Any]:
-    """The leaves of a tree by their paths, in the order of JAX. A box of flax adds no key."""
+    """Lists the leaves of a tree by their paths, in JAX's order. A box of flax adds no key."""
     nodes = jax.tree.leaves_with_path(tree, is_leaf=annotations.is_box)
     leaves = {}
     for outer, node in nodes:
         for inner, leaf in jax.tree.leaves_with_path(node):
-            leaves[as_path((*outer, *inner[1:]))] = leaf
+            leaves[as_path((*outer, *inner[1:]))] = leaf  # without the box's own key
     return leaves
 
 
 def as_path(keys: Iterable[Any]) -> Path:
-    """A key path of JAX as strings, whatever holds each key."""
+    """Returns a key path of JAX as strings, whatever holds each key."""
     return tuple(jax.tree_util.keystr((key,), simple=True) for key in keys)
 
 
 def arrays(tree: Any) -> dict[Path, Any]:
-    """`flatten` without options, functions and other leaves that are no arrays."""
+    """Lists the arrays of a tree by their paths, without options, functions and other leaves."""
     kinds = jax.Array, np.ndarray
     return {path: leaf for path, leaf in flatten(tree).items() if isinstance(leaf, kinds)}
 
 
 def replace(tree: Any, changes: Mapping[Path, Any]) -> Any:
-    """A copy of a tree with other leaves at some paths."""
+    """Returns a copy of a tree with other leaves at some paths."""
     leaves = [changes.get(path, leaf) for path, leaf in flatten(tree).items()]
     return jax.tree.structure(tree).unflatten(leaves)
 
 
 def starts_with(path: Path, start: Path) -> bool:
-    """Whether a path lies at or below another."""
+    """Returns whether a path lies at or below another."""
     return path[: len(start)] == start
 
 
 def ends_with(path: Path, end: Path) -> bool:
-    """Whether the last keys of a path are these."""
+    """Returns whether the last keys of a path are these."""
     return path[len(path) - len(end) :] == end
 
 
 def find_counterpart(path: Path, array: Any, candidates: Mapping[Path, Any]) -> Path | None:
-    """The candidate of an array's shape whose path is the longest end of its own, if any."""
-    ends = (path[start:] for start in range(len(path) + 1))
+    """Finds the candidate of an array's shape whose path is the longest end of its own, if any."""
+    ends = (path[start:] for start in range(len(path) + 1))  # the longest first
     return next((x for x in ends if x in candidates and candidates[x].shape == array.shape), None)
 
 
 def show(path: Path) -> str:
-    """A path as messages print it."""
+    """Returns a path as messages print it."""
     return "/".join(path)

@@ -95,6 +95,7 @@ def measure_traffic(
             f"`step` must run on the {mesh.size} devices of `mesh`, got a program for "
             f"{program.num_devices}; place its arguments as in training."
         )
+    # [devices]: each one's position on the slow axis, in the order of the mesh.
     node_of = np.indices(mesh.axis_sizes)[mesh.axis_names.index(axis_name)].ravel()
     messages = volume.list_messages(program, node_of)
 
@@ -113,10 +114,11 @@ def measure_traffic(
 
 
 def _find_gathered(results: Any, shardings: Any, num_nodes: int) -> Iterator[notes.Miss]:
-    """State of single nodes that the step's `out_shardings` hand to all of them."""
+    """Yields the state of single nodes that the step's `out_shardings` hand to all of them."""
     results, shardings = paths.flatten(results), paths.flatten(shardings)
     for path, sharding in shardings.items():
         array = results[path]
+        # A device that holds more than one row of [nodes, ...] has got the others by messages.
         if is_per_node(path) and sharding.shard_shape(array.shape)[0] > 1:
             sent = array.size * array.dtype.itemsize * (num_nodes - 1) / num_nodes
             reason = "gathered from all nodes; shard its first dimension over them"

@@ -48,15 +48,15 @@ class Stacked:
     linen_box: Any = None  # the structure of its weight's box, if any
 
     def get_partition_spec(self) -> jax.P:
-        """For ``nn.get_partition_spec``."""
+        """Answers ``nn.get_partition_spec``."""
         return self.spec
 
     def get_sharding(self, mesh: jax.sharding.Mesh) -> jax.NamedSharding:
-        """For ``nn.get_sharding``."""
+        """Answers ``nn.get_sharding``."""
         return jax.NamedSharding(mesh, self.spec)
 
     def unbox(self) -> Any:
-        """For ``nn.unbox``."""
+        """Answers ``nn.unbox``."""
         return self.value
 
 
@@ -75,27 +75,27 @@ class NodesState(NamedTuple):
 
 
 def is_per_node(path: Path) -> bool:
-    """Whether an array of the state has a leading axis of nodes."""
+    """Returns whether an array of the state has a leading axis of nodes."""
     return PER_NODE in path
 
 
 def without_mark(path: Path) -> Path:
-    """The path that an array would have in the optimizer's own state."""
+    """Returns the path that an array would have in the optimizer's own state."""
     return path[: path.index(PER_NODE)] if is_per_node(path) else path
 
 
 def is_in_state(path: Path) -> bool:
-    """Whether an array belongs to a `NodesState`."""
+    """Returns whether an array belongs to a `NodesState`."""
     return any(field in path for field in NodesState._fields)
 
 
 def find_roots(arrays: Iterable[Path]) -> list[Path]:
-    """The paths of the `NodesState`s in a flattened tree."""
+    """Returns the paths of the `NodesState`s in a flattened tree."""
     return [path[:-1] for path in arrays if path[-1:] == (STEPS,)]
 
 
 def went_apart(what: str) -> str:
-    """The message for a step in which the nodes treat what they share differently."""
+    """Returns the message for a step in which the nodes treat what they share differently."""
     return (
         f"{what} must stay the same on all nodes, but the step changes it by a value of one node, "
         "as when it skips an update whose loss is not finite; always take the update. The "
@@ -104,7 +104,7 @@ def went_apart(what: str) -> str:
 
 
 def actual_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
-    """How an array or a box is sharded over some axes; in a traced program, as far as is known."""
+    """Tells how an array or a box is sharded over some axes; when traced, as far as is known."""
     (array,) = jax.tree.leaves(node)
     sharding = None if isinstance(array, Tracer) else getattr(array, "sharding", None)
     if isinstance(sharding, jax.NamedSharding):
@@ -123,7 +123,7 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
 
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.
     inside = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
-    names = (axis_name, *inside)
+    names = (axis_name, *inside)  # of [nodes, ...]
     spec = jax.P(*names)
     if annotations.is_variable(node):
         variable = annotations.with_names(jax.tree.map(lambda _: copies, node), names)
@@ -135,7 +135,7 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
 
 
 def _unmark(tree: Any) -> Any:
-    """A part of the state with the structure that the optimizer gave it."""
+    """Returns a part of the state with the structure that the optimizer gave it."""
 
     def is_marked(node: Any) -> bool:
         return isinstance(node, dict) and PER_NODE in node

@@ -84,7 +84,7 @@ def per_node(
 
 
 def _find_examples(arrays: dict[Path, jax.Array], roots: list[Path]) -> dict[Path, jax.Array]:
-    """The arrays of the batch, without its scalars."""
+    """Returns the arrays of the batch, without its scalars."""
     examples = {
         path: array
         for path, array in arrays.items()
@@ -101,7 +101,7 @@ def _find_examples(arrays: dict[Path, jax.Array], roots: list[Path]) -> dict[Pat
 def _give_to_nodes(
     arrays: dict[Path, jax.Array], nodes: Nodes, summed: Collection[str]
 ) -> tuple[dict[Path, jax.Array], dict[Path, jax.Array]]:
-    """Those arguments that differ, as [nodes, ...]; and the common weights, by their names."""
+    """Returns the arguments that differ, as [nodes, ...], and the common weights by name."""
     roots = state.find_roots(arrays)
     if not roots:
         raise ValueError(
@@ -133,7 +133,7 @@ def _give_to_nodes(
 def _keep_states(
     outputs: Outputs, nodes: Nodes, common_weights: dict[Path, jax.Array], mean_every: int
 ) -> dict[Path, jax.Array]:
-    """The new state of the optimizer, and the new weights where they differ between nodes."""
+    """Returns the optimizer's new state, and the new weights where they differ between nodes."""
 
     def of_nodes(path: Path) -> jax.Array:
         if path in outputs.differing:
@@ -159,11 +159,12 @@ def _join_metrics(
     summed: Collection[str],
     whole_shapes: dict[Path, tuple[int, ...]],
 ) -> dict[Path, jax.Array]:
-    """All outputs that are not `kept`, as one step on the whole batch would have them."""
+    """Joins all outputs that are not `kept`, as one step on the whole batch would have them."""
     shapes = {path: shape for path, shape in outputs.shapes.items() if path not in kept}
     if unknown := set(summed) - {key for path in shapes for key in path}:
         raise ValueError(f"`summed` must name results of the step, got {sorted(unknown)}.")
     totals = metrics.find_totals(shapes, summed)
+    # A total that is the same on all nodes is summed without a message.
     joined = {
         path: array * nodes.number if path in totals else array
         for path, array in outputs.shared.items()
@@ -171,6 +172,7 @@ def _join_metrics(
     }
     differing = {path: array for path, array in outputs.differing.items() if path not in kept}
 
+    # What grows with the batch has a row for each example; the rest is summed or averaged.
     for path in [path for path in differing if whole_shapes[path] != shapes[path]]:
         joined[path] = metrics.join_rows(differing.pop(path), whole_shapes[path], path)
     state_bytes = sum(

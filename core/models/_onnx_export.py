@@ -37,7 +37,7 @@ def export(name: str, revision: str, auto_class: str, folder: str, *image_size: 
     _fold_parametrizations(torch, model)
 
     varies = torch.export.Dim.DYNAMIC
-    axes = {0: varies, 1: varies}
+    axes = {0: varies, 1: varies}  # the batch, and the tokens or samples
     if image_size:
         inputs, axes = {"pixel_values": torch.zeros(2, 3, *map(int, image_size))}, {0: varies}
     elif auto_class == CTC:
@@ -98,6 +98,7 @@ def _classify_by_bart(torch: Any, model: Any, input_ids: Any, attention_mask: An
     shifted = torch.cat([start, input_ids], dim=1)[:, :-1]
     states = model.model(input_ids, attention_mask, decoder_input_ids=shifted, use_cache=False)[0]
     positions = torch.arange(input_ids.shape[1])
+    # [texts, 1]
     closing = (positions * (input_ids == model.config.eos_token_id)).amax(1, keepdim=True)
     is_closing = (positions == closing).unsqueeze(-1)  # [texts, tokens, 1]
     return model.classification_head((states * is_closing).sum(1))

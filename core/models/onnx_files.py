@@ -46,7 +46,7 @@ def find_own(files: ModelFiles) -> Path | None:
 
 
 def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = ()) -> Path:
-    """A folder with model.onnx, labels.json, and for a model of texts tokenizer.json.
+    """Returns a folder with model.onnx, labels.json, and for a model of texts tokenizer.json.
 
     Args:
         files: the model.
@@ -61,6 +61,7 @@ def export_once(files: ModelFiles, auto_class: str, image_size: Sequence[int] = 
     settings = [files.read_json(x) for x in ("config.json", "tokenizer_config.json")]
     if auto_class == _onnx_export.CTC:  # whose extractor decides whether the graph takes a mask
         settings.append(files.read_json("preprocessor_config.json"))
+    # All that the export depends on: a commit of the hub stands for its weights.
     identity = f"{revision or files.digest_weights()} {settings} {[*image_size]} {auto_class}"
     folder = caching.cache_dir() / "onnx" / hashlib.sha256(identity.encode()).hexdigest()[:32]
     with locks.one_at_a_time(folder.parent, "exports a model"):
@@ -93,10 +94,9 @@ def _find_missing(packages: Sequence[str]) -> list[str]:
 def _has_weights_of(path: Path, files: ModelFiles) -> bool:
     """Tells whether the weights of a graph are those of the checkpoint.
 
-    Exports rename and transpose tensors, and leave out those that they do not need. So tensors are
-    matched by their contents. A vector of the graph without a match may be a constant, such as the
-    frequencies of positions: it counts only if one of its size in the checkpoint lacks a match too.
+    The checkpoint may have more, since exports leave out the tensors that they do not need.
     """
+    # Exports rename and transpose tensors, so they are matched by their contents.
     unmatched = {_digest(x): (x.ndim, x.size) for x in _read_graph_weights(path)}
     in_graph, unmatched_sizes = set(unmatched), set()
     for tensor in filter(_is_trained, files.read_tensors(mapped=True).values()):
@@ -104,6 +104,8 @@ def _has_weights_of(path: Path, files: ModelFiles) -> bool:
         if digests.isdisjoint(in_graph):
             unmatched_sizes.add(tensor.size)
         unmatched = {key: x for key, x in unmatched.items() if key not in digests}
+    # A vector without a match may be a constant, such as the frequencies of positions: it counts
+    # only if one of its size in the checkpoint lacks a match too.
     return not any(rank > 1 or size in unmatched_sizes for rank, size in unmatched.values())
 
 

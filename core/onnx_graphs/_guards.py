@@ -64,7 +64,7 @@ def skipped() -> Iterator[None]:
 
 
 def _check_now(holds: Any, *, message: str) -> Any:
-    """False in the shape of `holds`, unless it raises."""
+    """Returns False in the shape of `holds`, or raises if any of it is false."""
     if not np.all(holds):
         raise ValueError(message)
     return np.zeros_like(holds)
@@ -76,6 +76,7 @@ def _lower_check(context: Any, holds: Any, *, message: str) -> Any:
             return jnp.zeros_like(holds)
         on_host = functools.partial(_check_now, message=message)
         like = jax.ShapeDtypeStruct(holds.shape, holds.dtype)
+        # Both branches give False, which `require` adds as 0. Only a failure calls the host.
         return jax.lax.cond(
             holds.all(), jnp.logical_not, lambda x: x & jax.pure_callback(on_host, like, x), holds
         )

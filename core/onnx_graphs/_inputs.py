@@ -39,6 +39,7 @@ def check_values(graph: Graph, params: Mapping[str, Any], inputs: Mapping[str, A
         if x.dtype.kind not in "iu":
             continue
         size = table_sizes.get(wanted.name)
+        # Gather counts negative indices from the end.
         if size is not None and (beyond := x[(x < -size) | (x >= size)]).size:
             raise ValueError(
                 f"`{wanted.name}` must index a table of {size} rows, got {beyond[0]}; take the "
@@ -73,12 +74,12 @@ def convert(value: Any, wanted: Input) -> Any:
 
 
 def _find_table_sizes(graph: Graph, params: Mapping[str, Any]) -> dict[str, int]:
-    """For each input that is looked up as it stands, the rows of the smallest such table."""
+    """Finds the rows of the smallest table in which each input is looked up as it stands."""
     sources = {given.name: given.name for given in graph.inputs}  # the input that a value holds
     tables, sizes = {**graph.arrays, **params}, {}
     for node in graph.nodes:
         if node.operator in _KEEP_VALUES and node.inputs[0] in sources:
-            if node.attributes.get("to") != _BOOL:
+            if node.attributes.get("to") != _BOOL:  # a cast to booleans loses the values
                 sources[node.outputs[0]] = sources[node.inputs[0]]
         elif node.operator == "Gather" and node.inputs[0] in tables and node.inputs[1] in sources:
             shape, axis = tables[node.inputs[0]].shape, node.attributes.get("axis", 0)

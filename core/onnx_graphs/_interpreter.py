@@ -55,8 +55,9 @@ def check(graph: Graph, parameters: Collection[str] = ()) -> None:
 
 
 def find_static_names(graph: Graph) -> set[str]:
-    """The names whose values decide a shape, directly or by way of other nodes."""
+    """Returns the names whose values decide a shape, directly or by way of other nodes."""
     static = set()
+    # Backwards: whatever makes a value that decides a shape must itself be known.
     for node in reversed(list(graph.all_nodes())):
         if node.operator in OPERATORS:
             positions = signature.static_positions(OPERATORS[node.operator])
@@ -67,8 +68,8 @@ def find_static_names(graph: Graph) -> set[str]:
 
 
 def run(graph: Graph, given: Mapping[str, Any], tap: Tap | None = None) -> list[Any]:
-    """The outputs of a graph, from its inputs and from the arrays that it does not hold itself."""
-    values = {"": None, **given, **graph.arrays}
+    """Computes a graph's outputs from its inputs, and the arrays that it does not hold itself."""
+    values = {"": None, **given, **graph.arrays}  # ONNX names an omitted input ""
     for node in graph.nodes:
         if node.operator == "If":
             results = _choose(node, values)
@@ -100,7 +101,7 @@ def _apply(node: Node, inputs: list[Any], opset: int) -> tuple[Any, ...]:
 
 
 def _compute(node: Node, inputs: list[Any], static: Collection[int], opset: int) -> tuple[Any, ...]:
-    """The results of a node: by NumPy if all its operands are known, and else by JAX."""
+    """Returns the results of a node: by NumPy if all its operands are known, and else by JAX."""
     operator = OPERATORS[node.operator]
     operands = [x for i, x in enumerate(inputs) if i not in static]
 
@@ -123,7 +124,7 @@ def _compute(node: Node, inputs: list[Any], static: Collection[int], opset: int)
 
 
 def _choose(node: Node, values: Mapping[str, Any]) -> list[Any]:
-    """The operator If. Its branches see the names around them."""
+    """Runs the operator If. Its branches see the names around them."""
     condition = values[node.inputs[0]].reshape(())
     branches = [node.attributes[name] for name in _BRANCHES]
     if not isinstance(condition, Tracer):
@@ -144,6 +145,7 @@ def _choose(node: Node, values: Mapping[str, Any]) -> list[Any]:
         raise failures[True]
     if failures:
         ((fails_if, error),) = failures.items()
+        # The branch that works runs, and the other's error is raised if the condition asks for it.
         zero = _guards.require(condition != fails_if, np.int32(0), str(error).rstrip("."))
         return [x + jnp.asarray(zero, x.dtype) for x in traced[not fails_if]()]
     try:
@@ -156,7 +158,7 @@ def _choose(node: Node, values: Mapping[str, Any]) -> list[Any]:
 
 
 def _advise(unsupported: Collection[str]) -> str:
-    """The remedy for some operators."""
+    """Returns the remedy for some operators."""
     if any(mark in name for name in unsupported for mark in _MARKS_OF_OPTIMIZERS):
         return "Take the plain export in float, not an optimized or quantized one."
     return "Export the network without them, or only its part that has none."

@@ -37,7 +37,7 @@ def check_expansion(model: Any) -> None:
         branches = [x.g.node for x in node.attribute if x.HasField("g")]
         if key in bodies and branches:  # The body could repeat them any number of times.
             raise ValueError(f"it gives a graph to its function {node.op_type!r}; {_REMEDY}.")
-        if key in bodies and key not in sizes:
+        if key in bodies and key not in sizes:  # once, or measuring would take as long as inlining
             sizes[key] = measure(bodies[key], depth + 1)
         inner = [sizes[key]] if key in bodies else [measure(x, depth + 1) for x in branches]
         return _Size(

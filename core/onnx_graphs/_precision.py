@@ -85,7 +85,7 @@ def check_overflow(
 
 
 def _stated_types(node: Node, operands: Sequence[Any]) -> set[np.dtype]:
-    """The types that the file is known to give a node: of its cast, else of its constants."""
+    """Returns the types that the file states for a node: of its cast, else of its constants."""
     if node.operator == "Cast":
         return {DTYPES[node.attributes["to"]]}
     return {x.dtype for x in operands if isinstance(x, np.ndarray)}

@@ -67,6 +67,7 @@ def fold_recurrent_weights(graph: Graph) -> Graph:
         known, nodes = dict(outer), []
         for node in scope.nodes:
             if node.operator in _REARRANGING and all(x in known for x in node.inputs if x):
+                # All its inputs are known, so the node runs now, in NumPy.
                 alone = Graph((), node.outputs, (node,), {}, graph.opset)
                 given = {name: known[name] for name in node.inputs if name}
                 known |= zip(node.outputs, _interpreter.run(alone, given), strict=True)
@@ -86,7 +87,7 @@ def fold_recurrent_weights(graph: Graph) -> Graph:
 
 
 def _drop_unused(graph: Graph) -> Graph:
-    """The graph without the nodes on which no output depends."""
+    """Returns the graph without the nodes on which no output depends."""
     used, kept = set(graph.outputs), []
     for node in reversed(graph.nodes):
         if used.intersection(node.outputs):
@@ -96,7 +97,7 @@ def _drop_unused(graph: Graph) -> Graph:
 
 
 def _defined_names(graph: Graph) -> Iterator[str]:
-    """Each name as often as the graph and its branches define it."""
+    """Yields each name as often as the graph and its branches define it."""
     yield from (given.name for given in graph.inputs)
     yield from graph.arrays
     for node in graph.nodes:

@@ -75,7 +75,7 @@ def from_onnx(path: str | os.PathLike[str]) -> OnnxNetwork:
         ValueError: if the file is damaged, or has operators that are not supported; all are named.
 
     Example:
-        >>> apply, params = from_onnx("model.onnx")
+        >>> apply, params = gossamer.from_onnx("model.onnx")
         >>> jax.jit(apply)(params, np.ones((3, 64), np.float32)).shape
         (3, 10)
     """

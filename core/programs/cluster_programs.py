@@ -20,7 +20,7 @@ from . import compiled
 def keep_programs(
     jitted: jax.stages.Wrapped, mesh: Any, static_argnums: Collection[int]
 ) -> jax.stages.Wrapped:
-    """A jitted function that loads its programs from the cache, if `mesh` is a cluster of CPUs."""
+    """Makes a jitted function load its programs from the cache, if `mesh` is a cluster of CPUs."""
     devices = list(mesh.devices.flat)
     if not processes.are_several() or devices[0].platform != "cpu":
         return jitted
@@ -38,6 +38,7 @@ def keep_programs(
             programs[key] = compiled.load_lowered(_find_root(), jitted.lower(*arguments), devices)
         return programs[key](*arrays)
 
+    # Callers may still use it as a jitted function.
     kept: Any = call
     for name in ("lower", "trace", "eval_shape", "clear_cache"):
         setattr(kept, name, getattr(jitted, name))
@@ -45,13 +46,13 @@ def keep_programs(
 
 
 def _describe(leaf: Any) -> tuple[Any, ...]:
-    """All of an argument that a compiled program depends on."""
+    """Returns all of an argument that a compiled program depends on."""
     kind = jax.typeof(leaf)
     return kind.shape, kind.dtype, kind.weak_type, getattr(leaf, "sharding", None)
 
 
 def _find_root() -> Path:
-    """The folder of the programs; JAX's cache may also be a bucket, which has no such folder."""
+    """Finds the folder of the programs; JAX's cache may be a bucket, which has no such folder."""
     of_jax = jax.config.values["jax_compilation_cache_dir"]
     is_local = of_jax and "://" not in of_jax
     return (Path(of_jax) if is_local else caching.cache_dir()) / "cluster-programs"

@@ -119,7 +119,7 @@ def load(
 
     if (folder := caching.open_program_folder(root, _digest_code(sources))) is None:
         return compile_anew()
-    leaves, tree = jax.tree.flatten((tuple(inputs), {}))
+    leaves, tree = jax.tree.flatten((tuple(inputs), {}))  # JAX's pair of arguments and keywords
     key = f"{name} {[(x.shape, str(x.dtype)) for x in leaves]} {_describe_machine()}".encode()
     path = folder / f"{hashlib.sha256(key).hexdigest()[:32]}.program"
     if program := _read(path, key, tree):
@@ -149,6 +149,7 @@ def load_lowered(
     if folder is None or "callback" in text:  # a function of Python is known to one process only
         return lowered.compile()
     types = jax.tree.leaves(lowered.in_avals)
+    # All processes lower the same text, but each compiles it for its own devices.
     places = jax.process_index(), [(device.id, device.process_index) for device in devices]
     key = hashlib.sha256(f"{text} {types} {places} {_describe_machine()}".encode())
     path = folder / f"{key.hexdigest()[:32]}.program"
@@ -162,12 +163,13 @@ def load_lowered(
 def _read(
     path: Path, key: bytes, inputs: Any, outputs: Any = None, devices: Sequence[Any] = ()
 ) -> jax.stages.Compiled | None:
-    """The program of a file; None unless it can be trusted.
+    """Returns the program of a file; None unless it can be trusted.
 
     `inputs` and `outputs` are their structures; by default the latter is taken from the file, and
     the program is for the first device.
     """
     with contextlib.suppress(*_FAILURES), path.open("rb") as file:
+        # Loading runs code. The open file is checked, since its path could change meanwhile.
         if not caching.is_private(os.fstat(file.fileno())):
             return None
         digest, _, content = file.read().partition(b"\n")
@@ -186,6 +188,7 @@ def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool
     # Some back ends cannot serialize, and some disks are full: then the next process compiles too.
     with contextlib.suppress(*_FAILURES):
         program, _, outputs = serialize_executable.serialize(compiled)
+        # The structure as nested lists, with 0 for each array.
         outline = json.dumps(outputs.unflatten([0] * outputs.num_leaves) if outlines else None)
         content = outline.encode() + b"\n" + program
         path.unlink(missing_ok=True)  # a link would be followed
@@ -194,21 +197,22 @@ def _write(path: Path, key: bytes, compiled: jax.stages.Compiled, outlines: bool
 
 
 def _sign(key: bytes, content: bytes) -> bytes:
-    """The checksum by which a damaged file, or one of another program, is told."""
+    """Returns the checksum by which a damaged file, or one of another program, is told."""
     return hashlib.sha256(key + content).hexdigest().encode()
 
 
 @functools.cache
 def _digest_code(sources: tuple[str, ...]) -> str:
-    """The version of all code in a program, and of its compiler."""
+    """Returns the version of all code in a program, and of its compiler."""
     versions = __version__, jax.__version__, jaxlib.version.__version__
     return hashlib.sha256(f"{versions} {caching.digest_sources(sources)}".encode()).hexdigest()
 
 
 @functools.cache
 def _describe_machine() -> str:
-    """The processor, the device and the settings for which a program is compiled."""
+    """Returns the processor, the device and the settings for which a program is compiled."""
     processor, device = Path("/proc/cpuinfo"), jax.local_devices()[0]
+    # The instruction sets, as Linux lists them for x86 and Arm; elsewhere the host's name.
     flags = re.search(
         "(?m)^(flags|Features).*", processor.read_text() if processor.exists() else ""
     )

@@ -31,7 +31,7 @@ class QuantizedNetwork(NamedTuple):
     """What `quantize` makes of a function: pure functions, which pass on all further arguments.
 
     Example:
-        >>> network = quantize(lambda params, x: x @ params["kernel"])
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
         >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
         >>> network.apply(params, network.init(params, x), x).shape
         (2, 32)
@@ -49,6 +49,9 @@ def quantize(
     function: Any, policy: Policy | None = None, *, sites: Callable[[str], str] = site_of
 ) -> Any:
     """Makes a model or a function train and run in few bits.
+
+    This is for quantization-aware training. It is not the command ``gossamer quantize``, which
+    rounds a trained network as `quantize_pretrained` does.
 
     Args:
         function: a module of flax linen, flax nnx or equinox; or a function ``(params, *inputs)``.
@@ -70,7 +73,7 @@ def quantize(
 
     Example:
         >>> import flax.linen as nn
-        >>> model, x = quantize(nn.Dense(32)), jnp.ones((2, 64))
+        >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
         >>> variables = model.init(jax.random.key(0), x)
         >>> model.apply(variables, x).shape
         (2, 32)

@@ -65,6 +65,7 @@ def site_of(name: str) -> str:
     """The activation site of a weight, as the layers of this package name it.
 
     Example:
+        >>> from gossamer.core.quantization.audit import site_of
         >>> site_of("encoder_1/kernel"), site_of("encoder_1/recurrent")
         ('encoder_1/input', 'encoder_1/hidden')
     """
@@ -99,8 +100,13 @@ def audit(
 
 
     Example:
-        >>> codes = fake_quantize(policy).codes(params, clips)
-        >>> report = audit(model.apply, {"params": codes}, x, policy=policy, params=params)
+        >>> from gossamer.core.quantization import fake_quantize, matmul, max_abs
+        >>> from gossamer.core.quantization.audit import audit, table
+        >>> policy = gossamer.Policy(weights=(("kernel", max_abs(4)),))
+        >>> params = {"kernel": jnp.ones((16, 4))}
+        >>> apply = lambda params, x: matmul(x, params["kernel"], name="kernel")
+        >>> codes = fake_quantize(policy).codes(params, {})
+        >>> report = audit(apply, codes, jnp.ones((2, 16)), policy=policy, params=params)
         >>> print(table(report))
     """
     params = jax.tree.map(lambda x: x.codes if is_quantized(x) else x, params, is_leaf=is_quantized)
@@ -132,6 +138,7 @@ def table(audit: Audit) -> str:
     The columns w and x are the bits of weight and activation; MACs are multiply-accumulates.
 
     Example:
+        >>> from gossamer.core.quantization.audit import Audit, Product, table
         >>> layer = Product("dense/kernel", "product", ((1, 8), (8, 2)), 4, 8, 1, 16, False)
         >>> print(table(Audit((layer,))))
         name          operands         runs  MACs  w  x  quantizer

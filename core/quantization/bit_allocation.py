@@ -70,8 +70,13 @@ def sensitivity(
         One record for each tensor, in the order of `quantizers`.
 
     Example:
-        >>> effects = sensitivity(loss, params, weight_paths(policy, params))
-        >>> worst = max(effects, key=lambda tensor: tensor.loss_change).path
+        >>> from gossamer.core.quantization import max_abs
+        >>> from gossamer.core.quantization.bit_allocation import sensitivity
+        >>> params = {"coarse": jnp.array([7.0, 1.0]), "fine": jnp.array([7.0, 0.4])}
+        >>> loss = lambda params: jnp.sum((params["coarse"] - 1) ** 2 + (params["fine"] - 1) ** 2)
+        >>> effects = sensitivity(loss, params, dict.fromkeys(params, max_abs(4)))
+        >>> max(effects, key=lambda tensor: tensor.loss_change).path  # 0.4 is rounded to 0
+        'fine'
     """
     if mode not in get_args(Mode):
         raise ValueError(f"`mode` must be one of {get_args(Mode)}, got {mode!r}.")
@@ -140,6 +145,7 @@ def allocate(
         budget_bits: the limit on the total size of all codes, excluding scales.
 
     Example:
+        >>> from gossamer.core.quantization.bit_allocation import allocate
         >>> costs = {"a": {2: 1.0, 4: 0.1}, "b": {2: 0.3, 4: 0.2}}
         >>> allocate(costs, {"a": 10, "b": 10}, budget_bits=60)
         {'a': 4, 'b': 2}

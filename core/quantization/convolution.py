@@ -51,6 +51,7 @@ def convolve(
         ``[batch, height', width', out]`` in float32, or the dtype of two plain arrays.
 
     Example:
+        >>> from gossamer.core.quantization.convolution import convolve
         >>> images, kernel = jnp.ones((1, 4, 4, 2)), jnp.ones((3, 3, 2, 5))
         >>> convolve(images, kernel, padding=1).shape
         (1, 4, 4, 5)

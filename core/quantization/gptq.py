@@ -34,8 +34,13 @@ def round_matrix(quantizer: Quantizer, weight: jax.Array, inputs: jax.Array) -> 
         inputs: ``[rows, in]``, best several times as many rows as columns.
 
     Example:
+        >>> from gossamer.core.quantization import CHANNEL, matmul, sawb_plus
+        >>> from gossamer.core.quantization.gptq import round_matrix
+        >>> kernel = jax.random.normal(jax.random.key(0), (16, 4))
+        >>> inputs = jax.random.normal(jax.random.key(1), (128, 16))
         >>> codes = round_matrix(sawb_plus(4, CHANNEL), kernel, inputs)
-        >>> outputs = matmul(inputs, codes)
+        >>> matmul(inputs, codes).shape
+        (128, 4)
     """
     if quantizer.max_abs_code > quantizer.levels + 1:
         raise ValueError(f"`quantizer` must be symmetric, such as sawb_plus, got {quantizer}.")

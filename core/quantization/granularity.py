@@ -108,7 +108,7 @@ def gates(number: int = 4) -> Granularity:
     """One scale for each gate of a recurrent cell's stacked weights.
 
     Example:
-        >>> from gossamer.core.quantization import sawb_plus
+        >>> from gossamer.core.quantization import gates, sawb_plus
         >>> quantizer = sawb_plus(4, gates(4))  # for the kernel [in, 4 * hidden] of an LSTM
     """
     return Granularity("gate", number)
@@ -118,7 +118,7 @@ def groups(size: int) -> Granularity:
     """One scale for each run of `size` inputs of each output.
 
     Example:
-        >>> from gossamer.core.quantization import max_abs
+        >>> from gossamer.core.quantization import groups, max_abs
         >>> max_abs(4, groups(32)).codes({}, jnp.ones((64, 10))).scale.shape
         (2, 10)
     """

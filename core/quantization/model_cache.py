@@ -26,7 +26,7 @@ Params = dict[str, Any]
 
 
 def choose_bits(model_name: str, bits: int) -> int:
-    """The width in which a model runs: `bits`, or with a warning 32 on a CPU without kernels."""
+    """Returns the width in which a model runs: `bits`, or 32 on a CPU without kernels."""
     # XLA alone would unpack all weights for each token.
     if bits == 32 or jax.default_backend() != "cpu" or calls.register():
         return bits
@@ -61,6 +61,7 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
         params = {name: _widen(weight) for name, weight in network.params.items()}
         dataclasses.replace(network, params=params).save(path)
         cache_entries.remove(folder, cache_kinds.MODELS, blocks.name)
+    # The folder is CACHE/FAMILY/MODEL, and the bound holds for the models of all families.
     cache_entries.keep_within(folder.parents[1], bound, folder)
     return params
 
@@ -75,18 +76,18 @@ def announce(model_name: str, bits: int) -> None:
 
 
 def write(path: Path, params: Params, notes: dict[str, Any] | None = None) -> None:
-    """Atomically writes parameters; with the notes of `quantized_files.describe`, a whole model."""
+    """Writes parameters atomically; with the notes of `quantized_files.describe`, a whole model."""
     weight_file.write(path, weight_file.Contents(params, {}, notes or {}))
 
 
 def read_run(paths: Sequence[Path]) -> Params:
-    """The parameters in some files of a run that fine-tunes: its base, its adapters, or both."""
+    """Reads the parameters of a run that fine-tunes: its base, its adapters, or both."""
     contents = (weight_file.read(path, "train anew in another folder") for path in paths)
     return {name: x for each in contents for name, x in each.leaves.items()}
 
 
 def read_shared(files: QuantizedFiles, bits: int) -> Params:
-    """The parameters of a model in one file, with their own width; for 32 bits, dequantized."""
+    """Reads the parameters of a model in one file; for 32 bits, they are dequantized."""
     if bits == 8 and files.notes["bits"] == 4:
         raise ValueError(f"{files.name}: has weights of 4 bits; leave out `--bits 8`.")
     params = weight_file.read(files.path, "write it by `gossamer quantize`").leaves
@@ -97,7 +98,7 @@ def read_shared(files: QuantizedFiles, bits: int) -> Params:
 
 
 def with_four_bit_activations(params: Params) -> Params:
-    """The parameters that `quantize_pretrained` would give with ``activation_bits=4``.
+    """Returns the parameters that `quantize_pretrained` would give with ``activation_bits=4``.
 
     Their codes are the same, since weights are rounded for float inputs.
     """
@@ -110,7 +111,7 @@ def with_four_bit_activations(params: Params) -> Params:
 
 
 def _read_cached(path: Path) -> Params | None:
-    """The parameters in a file of the cache; None if it is missing or damaged."""
+    """Returns the parameters in a file of the cache; None if it is missing or damaged."""
     try:
         params = weight_file.read(path, "").leaves
     except ValueError:
@@ -121,6 +122,6 @@ def _read_cached(path: Path) -> Params | None:
 
 
 def _widen(weight: Any) -> Any:
-    """Whatever the checkpoint's type, what is dequantized shall not be rounded to it once more."""
+    """Makes a weight dequantize to float32, so that it is not rounded to the checkpoint's type."""
     is_stored = isinstance(weight, Stored)
     return dataclasses.replace(weight, dtype=np.dtype(np.float32)) if is_stored else weight

@@ -58,7 +58,8 @@ class Policy:
     predicate over paths. Paths join the keys of a tree with slashes.
 
     Example:
-        >>> policy = Policy(
+        >>> from gossamer.core.quantization import fixed, gates, sawb_plus
+        >>> policy = gossamer.Policy(
         ...     weights=(("output/.*", None), (".*kernel", sawb_plus(4, gates(4)))),
         ...     activations=((".*/hidden", fixed(4)),))
     """
@@ -94,7 +95,7 @@ def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None
             error, when the policy is used, if it matches none.
 
     Example:
-        >>> policy = low_bits(3, 8, keep=".*/head/kernel")
+        >>> policy = gossamer.low_bits(3, 8, keep=".*/head/kernel")
     """
     if weight_bits not in (2, 3, 4):
         raise ValueError(f"`weight_bits` must be 2 to 4, got {weight_bits}; a `Policy` has others.")
@@ -131,9 +132,13 @@ def fake_quantize(policy: Policy) -> FakeQuantization:
         quantizer matches no parameter: a misspelled pattern would leave the model in float.
 
     Example:
-        >>> transform = fake_quantize(Policy(weights=((".*kernel", sawb_plus(4)),)))
+        >>> from gossamer.core.quantization import fake_quantize, max_abs
+        >>> transform = fake_quantize(gossamer.Policy(weights=(("kernel", max_abs(4)),)))
+        >>> params = {"kernel": jnp.array([[7.0, 2.3]])}
         >>> clips = transform.init(params)
-        >>> outputs = model.apply(transform.apply(params, clips), inputs)
+        >>> rounded = transform.apply(params, clips)  # floats, on the levels -7 ... 7
+        >>> round(float(rounded["kernel"][0, 1]), 3)
+        2.0
     """
 
     def init(params):
@@ -171,8 +176,8 @@ def deploy(tree: Any) -> Any:
     may differ in their last bits.
 
     Example:
-        >>> from gossamer.core.quantization import max_abs
-        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
+        >>> from gossamer.core.quantization import deploy, fake_quantize, max_abs
+        >>> policy = gossamer.Policy(weights=(("kernel", max_abs(4)),))
         >>> params = {"kernel": jnp.ones((4, 2)), "bias": jnp.zeros(2)}
         >>> deploy(jax.jit(fake_quantize(policy).codes)(params, {}))["kernel"].codes.dtype
         dtype('int8')
@@ -200,6 +205,7 @@ def clip_labels(tree: Any, key: str = "clips") -> Any:
     """Labels for ``optax.partition``: "clips" below the top-level `key`, "weights" elsewhere.
 
     Example:
+        >>> from gossamer.core.quantization import clip_labels
         >>> optimizer = optax.partition(
         ...     {"weights": optax.adamw(1e-5), "clips": optax.adam(1e-3)}, clip_labels)
     """
@@ -243,8 +249,8 @@ def weight_paths(policy: Policy, params: Any) -> dict[str, Quantizer]:
         ValueError: if a rule that names a quantizer matches no parameter.
 
     Example:
-        >>> from gossamer.core.quantization import max_abs
-        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
+        >>> from gossamer.core.quantization import max_abs, weight_paths
+        >>> policy = gossamer.Policy(weights=(("kernel", max_abs(4)),))
         >>> params = {"kernel": jnp.ones((4, 2)), "bias": jnp.zeros(2)}
         >>> list(weight_paths(policy, params))
         ['kernel']

@@ -236,6 +236,7 @@ def sawb(bits: int = 4, blocks: Granularity = TENSOR) -> Sawb:
     beyond the clip get no gradient.
 
     Example:
+        >>> from gossamer.core.quantization import sawb
         >>> weights = jnp.array([-1.0, 0.1, 0.2, 0.9])
         >>> sawb(2).codes({}, weights).codes.tolist()
         [-1.0, 0.0, 0.0, 1.0]
@@ -247,7 +248,7 @@ def sawb_plus(bits: int = 4, blocks: Granularity = TENSOR) -> Sawb:
     """`sawb` with gradients for clipped weights too: the choice for training weights in 4 bits.
 
     Example:
-        >>> from gossamer.core.quantization import CHANNEL, Policy
+        >>> from gossamer.core.quantization import CHANNEL, Policy, sawb_plus
         >>> policy = Policy(weights=((".*/kernel", sawb_plus(4, CHANNEL)),))
     """
     return Sawb(bits, blocks, straight_through=True)
@@ -259,6 +260,7 @@ def max_abs(bits: int = 8, blocks: Granularity = TENSOR) -> MaxAbs:
     Nothing saturates. That is safe at 8 bits; at 4 bits it needs small blocks, such as `groups`.
 
     Example:
+        >>> from gossamer.core.quantization import max_abs
         >>> max_abs(4).codes({}, jnp.array([-0.7, 0.1, 0.3])).codes.tolist()
         [-7.0, 1.0, 3.0]
     """
@@ -269,6 +271,7 @@ def fixed(bits: int = 4, clip: float = 1.0) -> Fixed:
     """A quantizer of the constant range [-clip, clip], for bounded activations such as tanh's.
 
     Example:
+        >>> from gossamer.core.quantization import fixed
         >>> fixed(4, clip=1.0).codes({}, jnp.array([0.3, 1.0, 5.0])).codes.tolist()
         [2.0, 7.0, 7.0]
     """
@@ -290,6 +293,7 @@ def calibrated(
             squared error.
 
     Example:
+        >>> from gossamer.core.quantization import calibrated
         >>> calibrated(8, method="max").init(jnp.array([-3.0, 0.5, 2.0]))["clip"].item()
         3.0
     """
@@ -302,6 +306,7 @@ def pact(bits: int = 4, blocks: Granularity = TENSOR, *, clip: float | None = No
     The clip's gradient comes from saturated values alone. It starts at `clip`, or else from data.
 
     Example:
+        >>> from gossamer.core.quantization import pact
         >>> quantizer, activations = pact(4, clip=7.0), jnp.array([1.2, 20.0])
         >>> clips = quantizer.init(activations)  # train them like any other parameters
         >>> quantizer.codes(clips, activations).codes.tolist()
@@ -329,6 +334,7 @@ def pact_plus(
 
     Example:
         >>> from gossamer import Policy
+        >>> from gossamer.core.quantization import pact_plus
         >>> policy = Policy(activations=((".*", pact_plus(4)),))
     """
     if symmetric:
@@ -342,6 +348,7 @@ def lsq(bits: int = 4, blocks: Granularity = TENSOR) -> LearnedStepSize:
     """Learned step size quantization (LSQ): the scale is trained; 4-bit codes run from -8 to 7.
 
     Example:
+        >>> from gossamer.core.quantization import lsq
         >>> list(lsq(4).init(jnp.array([-1.0, 0.5])))  # its trainable parameters
         ['step_size']
     """

@@ -105,7 +105,7 @@ def deploy_variables(policy: Policy | None, variables: dict[str, Any]) -> dict[s
         variables: "params" and "clips". Of the clips, only those of activations are returned.
 
     Example:
-        >>> from gossamer.core.quantization import Policy, max_abs
+        >>> from gossamer.core.quantization import Policy, deploy_variables, max_abs
         >>> policy = Policy(weights=(("kernel", max_abs(4)),))
         >>> variables = {"params": {"kernel": jnp.ones((4, 2))}, "clips": {"weights": {}}}
         >>> deploy_variables(policy, variables)["params"]["kernel"].codes.dtype

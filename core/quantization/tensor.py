@@ -134,7 +134,7 @@ def matmul(x: Tensor, weight: Tensor, *, name: str = "") -> jax.Array:
         weight are cast to bfloat16, and accumulated in float32.
 
     Example:
-        >>> from gossamer.core.quantization import fixed
+        >>> from gossamer.core.quantization import fixed, matmul
         >>> quantizer = fixed(4, clip=7.0)  # whose levels are the integers from -7 to 7
         >>> x, weight = jnp.array([[1.2, 1.9]]), jnp.array([[3.0], [-1.0]])
         >>> matmul(quantizer.codes({}, x), quantizer.codes({}, weight)).round(3).tolist()
@@ -309,7 +309,10 @@ def pack(tree: Any) -> Any:
     Tensors of one axis stay as they are.
 
     Example:
-        >>> weights = pack(deploy(fake_quantize(policy).codes(params, clips)))
+        >>> from gossamer.core.quantization import deploy, fake_quantize, max_abs, pack
+        >>> policy = gossamer.Policy(weights=(("kernel", max_abs(4)),))
+        >>> params = {"kernel": jnp.ones((16, 4))}
+        >>> weights = pack(deploy(fake_quantize(policy).codes(params, {})))
     """
     warn_without_native_kernels()
     return jax.tree.map(pack_leaf, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))

@@ -106,6 +106,7 @@ def restore(folder: str | Path, template: Any) -> tuple[int, Any, Any] | None:
         ValueError: if all checkpoints are damaged, or the stored tree is not the template's.
 
     Example:
+        >>> from gossamer.core.runs.checkpoint import restore, save
         >>> save("checkpoints", 3, {"weight": jnp.ones(2)}, {"note": "three steps"})
         >>> restore("checkpoints", {"weight": jnp.zeros(2)})
         (3, {'weight': Array([1., 1.], dtype=float32)}, {'note': 'three steps'})

@@ -25,6 +25,7 @@ def digest(parts: Mapping[str, Iterable[Any]]) -> Digests:
     """The item count and SHA-256 of each named part: strings, numbers, arrays, or tuples of those.
 
     Example:
+        >>> from gossamer.core.runs.data_digest import digest
         >>> digest({"classes": ["negative", "positive"]})["classes"]["number"]
         2
     """

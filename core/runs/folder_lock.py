@@ -23,7 +23,7 @@ def hold(folder: str | os.PathLike[str]) -> Iterator[None]:
                 stack.enter_context(locks.sole_writer(folder))
             except locks.InUseError:
                 is_in_use = True
-        if processes.largest(is_in_use):
+        if processes.largest(is_in_use):  # all learn of it, or the others would wait for the first
             raise locks.InUseError(locks.describe_use(folder))
         yield
 

@@ -35,6 +35,7 @@ class Log:
         enabled: False writes nothing, as all processes but the first do.
 
     Example:
+        >>> from gossamer.core.runs.metrics import Log
         >>> with Log("runs/one") as log:
         ...     log.write(10, {"loss": 2.5})
     """

@@ -29,6 +29,7 @@ class Display:
         console: a `rich.console.Console` to write to; the default is standard error.
 
     Example:
+        >>> from gossamer.core.runs.progress import Display
         >>> with Display(100) as display:
         ...     display.advance(1)
         ...     display.report(1, {"loss": 2.5})
@@ -138,6 +139,7 @@ class Amount:
         time_left: whether these lines estimate it, as the bar does.
 
     Example:
+        >>> from gossamer.core.runs.progress import Amount
         >>> with Amount(2.5, "hours") as amount:
         ...     amount.report(0.5, "620 utterances")
     """

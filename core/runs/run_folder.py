@@ -55,7 +55,8 @@ def open_run(
             files but no run.  Fields that a configuration has gained since have their defaults.
 
     Example:
-        >>> folder = open_run("runs/one", config, seed=0)
+        >>> from gossamer.core.runs.run_folder import open_run
+        >>> folder = open_run("runs/one", {"steps": 1000}, seed=0)
     """
     folder = Path(folder)
     content = as_json(config)

@@ -60,6 +60,8 @@ def scale_by_progress(
         `progress`, see `traces.progress`.
 
     Example:
+        >>> from gossamer.core.training.asynchronous import scale_by_progress
+        >>> schedule = optax.cosine_decay_schedule(1e-3, 1000)
         >>> optimizer = optax.chain(optax.adam(1.0), scale_by_progress(schedule, 8))
     """
 

@@ -73,6 +73,8 @@ def learner_optimizer(
         axis_name: the axis of learners; None for a single learner.
 
     Example:
+        >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> from gossamer.core.training.distribute import learner_optimizer
         >>> optimizer = learner_optimizer(
         ...     lambda rate: optax.adam(rate()), lambda factor=1.0: optax.constant_schedule(1e-3),
         ...     LearnersConfig(), CompressionConfig(), num_steps=100)

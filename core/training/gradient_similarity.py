@@ -101,9 +101,11 @@ def diagnose(
         "residual_ratio", of the arrays that are compressed.
 
     Example:
-        >>> optimizer = optax.chain(scalecom(100), optax.sgd(0.1))
-        >>> step = training.train_step(loss, optimizer, axis_name="learner",
-        ...     diagnostics=diagnose(100, every=20))
+        >>> from gossamer.core.training.gradient_similarity import diagnose
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> optimizer = optax.chain(gossamer.scalecom(100), optax.sgd(0.1))
+        >>> measure = diagnose(100, every=20)
+        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner", diagnostics=measure)
     """
 
     def measure(state, batch, key, gradients):

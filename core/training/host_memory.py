@@ -28,6 +28,7 @@ def keep_freed_memory(share: float = 1 / 64) -> bool:
     times its need. It does nothing if ``MALLOC_*`` or ``GLIBC_TUNABLES`` is set.
 
     Example:
+        >>> from gossamer.core.training.host_memory import keep_freed_memory
         >>> keep_freed_memory()
         True
     """

@@ -67,7 +67,8 @@ def effective_learning_rate(
         [] float32 or better, the same on every learner; NaN where g is zero.
 
     Example:
-        >>> rate = learners.parallelize(effective_learning_rate, 2)
+        >>> from gossamer.core.training.landscape import effective_learning_rate
+        >>> rate = gossamer.parallelize(effective_learning_rate, 2)
         >>> rate(jnp.ones((2, 3)), jnp.full((2, 3), 2.0))
         Array([0.5, 0.5], dtype=float32)
     """
@@ -140,7 +141,8 @@ def smoothed_gradient(
         A pytree like `params`, in float32 or better, the same on every learner.
 
     Example:
-        >>> gradient = jax.grad(lambda x: jnp.sum(jnp.cos(x)))
+        >>> from gossamer.core.training.landscape import smoothed_gradient
+        >>> gradient, key = jax.grad(lambda x: jnp.sum(jnp.cos(x))), jax.random.key(0)
         >>> x = smoothed_gradient(gradient, jnp.ones(3), key, scale=0.5, axis_name=None)
         >>> # near -exp(-0.5**2 / 2) * sin(1)
     """
@@ -184,6 +186,7 @@ def sharpness(gradient: Gradient, params: Any, *, axis_name: str = "learner") ->
         [] float32 or better, the same on every learner; NaN where a learner sits at the mean.
 
     Example:
+        >>> from gossamer.core.training.landscape import sharpness
         >>> gradient = jax.grad(lambda w: 1.5 * w @ w)  # a quadratic of curvature 3
         >>> weights = jnp.array([[1.0], [3.0]])  # of two learners
         >>> jax.vmap(lambda w: sharpness(gradient, w), axis_name="learner")(weights).tolist()
@@ -231,8 +234,11 @@ def diagnose(
         the a_e of the smoothed gradient.
 
     Example:
-        >>> step = training.train_step(loss, gossip.dpsgd(optax.sgd(0.1), topology.ring(8)),
-        ...     axis_name="learner", diagnostics=diagnose(loss, learning_rate=0.1, every=10))
+        >>> from gossamer.core.training.landscape import diagnose
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8))
+        >>> measure = diagnose(loss, learning_rate=0.1, every=10)
+        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner", diagnostics=measure)
     """
     if num_pairs < 0:
         raise ValueError(f"`num_pairs` must be at least 0, got {num_pairs}.")

@@ -99,8 +99,14 @@ def fit(
         SystemExit: after SIGTERM or Ctrl-C, with the code 128 + signal number.
 
     Example:
-        >>> state = fit(step, state, iter(data), run_folder="runs/one", num_steps=1000,
-        ...             checkpoint_every=100, log_every=10)
+        >>> from gossamer.core.training import fit
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> optimizer = optax.sgd(0.1)
+        >>> step = jax.jit(gossamer.train_step(loss, optimizer))
+        >>> state = gossamer.init_state(jnp.zeros(3), optimizer, jax.random.key(0))
+        >>> batches = iter(np.ones((100, 8, 3), np.float32))  # [steps, rows, features]
+        >>> state = fit(step, state, batches, run_folder="runs/one", num_steps=100,
+        ...             checkpoint_every=50, log_every=10)
     """
     _check_positive(num_steps=num_steps, checkpoint_every=checkpoint_every, log_every=log_every)
     _check_positive(max_skipped=max_skipped, keep=keep)

@@ -36,7 +36,8 @@ def moving_average(decay: float) -> optax.GradientTransformation:
         A transform whose ``update`` needs `params`.
 
     Example:
-        >>> optimizer = optax.chain(optax.sgd(0.1), moving_average(0.99))
+        >>> from gossamer.core.training.moving_average import averaged_params, moving_average
+        >>> optimizer, params = optax.chain(optax.sgd(0.1), moving_average(0.99)), jnp.ones(3)
         >>> averaged = averaged_params(optimizer.init(params), params)
     """
     if not 0 <= decay < 1:

@@ -19,6 +19,7 @@ class NumberedBatches(Iterator[Any]):
     """An endless, resumable iterator over batches; subclasses implement `load`.
 
     Example:
+        >>> from gossamer.core.training.numbered_batches import NumberedBatches
         >>> class Noise(NumberedBatches):
         ...     def load(self, number):
         ...         return np.random.default_rng(number).normal(size=(4, 32))

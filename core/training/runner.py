@@ -60,7 +60,9 @@ def check_run(config: RunConfig, folder: str | Path) -> None:
     It writes nothing, so that a command can call it before long work.
 
     Example:
+        >>> import dataclasses
         >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> from gossamer.core.training.runner import check_run
         >>> @dataclasses.dataclass(frozen=True)
         ... class Config:
         ...     learners: LearnersConfig = LearnersConfig(number=2)
@@ -90,7 +92,10 @@ def open_run(config: RunConfig, folder: str | Path, data: Digests) -> Path:
         ValueError: if the folder belongs to another run, or the data changed since it began.
 
     Example:
+        >>> import dataclasses
         >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> from gossamer.core.runs import data_digest
+        >>> from gossamer.core.training.runner import open_run
         >>> @dataclasses.dataclass(frozen=True)
         ... class Config:
         ...     learners: LearnersConfig = LearnersConfig(number=2)
@@ -138,7 +143,9 @@ def train(
         FloatingPointError: if training diverged.
 
     Example:
+        >>> import dataclasses
         >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
+        >>> from gossamer.core.training.runner import Task, train
         >>> @dataclasses.dataclass(frozen=True)
         ... class Config:
         ...     learners: LearnersConfig = LearnersConfig(number=2)

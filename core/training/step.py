@@ -43,6 +43,7 @@ def gradient_in_parts(loss: Loss, num_parts: int) -> Callable[..., Any]:
         ``jax.value_and_grad(loss, has_aux=True)``, which it is for one part.
 
     Example:
+        >>> from gossamer.core.training.step import gradient_in_parts
         >>> loss = lambda params, batch, key: (jnp.mean(params * batch), {})
         >>> gradient = gradient_in_parts(loss, 2)
         >>> float(gradient(jnp.ones(()), jnp.arange(4.0), jax.random.key(0))[1])
@@ -105,7 +106,8 @@ def init_state(
         statistics: pytree of initial statistics, without a leading axis, see `train_step`.
 
     Example:
-        >>> state = init_state(jnp.zeros(3), optax.sgd(0.1), jax.random.key(0), num_learners=8)
+        >>> key = jax.random.key(0)
+        >>> state = gossamer.init_state(jnp.zeros(3), optax.sgd(0.1), key, num_learners=8)
         >>> state.params.shape
         (8, 3)
     """
@@ -170,12 +172,20 @@ def train_step(
         it.  A skipped step advances ``state.step`` and ``state.skipped`` and nothing else.
 
     Example:
-        >>> optimizer = optax.adam(1e-3)
-        >>> step = jax.jit(train_step(loss, optimizer), donate_argnums=0)
-        >>> state, metrics = step(init_state(params, optimizer, key), batch)
-        >>> optimizer = gossip.dpsgd(optax.sgd(0.1), topology.ring(8))
-        >>> step = learners.parallelize(
-        ...     train_step(loss, optimizer, axis_name="learner"), 8, donate_argnums=0)
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> optimizer, key = optax.adam(1e-3), jax.random.key(0)
+        >>> step = jax.jit(gossamer.train_step(loss, optimizer))
+        >>> state = gossamer.init_state(jnp.zeros(3), optimizer, key)
+        >>> state, metrics = step(state, jnp.ones((32, 3)))
+        >>> float(metrics["loss"])
+        1.0
+
+        With eight learners that gossip:
+
+        >>> optimizer = gossamer.dpsgd(optax.sgd(0.1), gossamer.topology.ring(8))
+        >>> step = gossamer.train_step(loss, optimizer, axis_name="learner")
+        >>> state = gossamer.init_state(jnp.zeros(3), optimizer, key, num_learners=8)
+        >>> state, metrics = gossamer.parallelize(step, 8)(state, jnp.ones((8, 32, 3)))
     """
     if consensus_every is not None and consensus_every < 1:
         raise ValueError(f"`consensus_every` must be at least 1, got {consensus_every}.")
@@ -252,10 +262,12 @@ def staged(
         then: the jitted step of all others.
 
     Example:
-        >>> optimizer = optax.chain(scalecom(100), optax.sgd(0.1))
-        >>> dense = learners.parallelize(train_step(loss, optimizer, compress=False), 8)
-        >>> sparse = learners.parallelize(train_step(loss, optimizer), 8)
-        >>> step = staged(dense, 500, sparse)
+        >>> from gossamer.core.training import staged
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> optimizer = optax.chain(gossamer.scalecom(100), optax.sgd(0.1))
+        >>> dense = gossamer.train_step(loss, optimizer, axis_name="learner", compress=False)
+        >>> sparse = gossamer.train_step(loss, optimizer, axis_name="learner")
+        >>> step = staged(gossamer.parallelize(dense, 8), 500, gossamer.parallelize(sparse, 8))
     """
     past = False
 

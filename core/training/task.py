@@ -22,6 +22,7 @@ class Task:
     """The loss, parameters, optimizer and data of a training run, for `runner.train`.
 
     Example:
+        >>> from gossamer.core.training.runner import Task
         >>> task = Task(
         ...     loss=lambda weight, batch, key: (jnp.mean((batch - weight) ** 2), {}),
         ...     params=jnp.zeros(()),

@@ -42,7 +42,9 @@ def perturb(loss: Loss, scale: float) -> Loss:
         `training.train_step` draw independently; at s = 0 only the key of `loss` changes.
 
     Example:
-        >>> step = training.train_step(perturb(loss, 0.01), optimizer, axis_name="learner")
+        >>> from gossamer.core.training.weight_noise import perturb
+        >>> loss = lambda weights, batch, key: (jnp.mean((batch @ weights - 1) ** 2), {})
+        >>> step = gossamer.train_step(perturb(loss, 0.01), optax.sgd(0.1), axis_name="learner")
     """
     if scale < 0.0:
         raise ValueError(f"`scale` must be at least 0, got {scale}.")
@@ -78,6 +80,7 @@ def slice_loss(
     """The loss at w + t d for each position t, ``[positions]`` float64.
 
     Example:
+        >>> from gossamer.core.training.weight_noise import slice_loss
         >>> slice_loss(lambda w: float(w @ w), jnp.ones(2), jnp.ones(2), [-1.0, 0.0])
         array([0., 2.])
     """

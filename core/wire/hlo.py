@@ -60,7 +60,7 @@ class Computation(NamedTuple):
         return {instruction.name: instruction.shape for instruction in self.instructions}
 
     def chains(self, part: str = "") -> set[str]:
-        """Which asynchronous collectives a fusion on TPU has a part of.
+        """Finds the asynchronous collectives of which a fusion on TPU has a part.
 
         Args:
             part: "Start" or "Done" for fusions that start or end one; by default any.
@@ -120,39 +120,42 @@ def read(compiled: Any) -> Program:
 
 
 def num_bytes(shape: str) -> int:
-    """The size of an array, or of all in a tuple, by its printed shape."""
+    """Returns the size of an array, or of all in a tuple, by its printed shape."""
     total = 0
     for dtype, dimensions in _ARRAY.findall(shape):
+        # A type names its width, as "bf16" and "s4" do; a token has none.
         bits = 8 if dtype == "pred" else int(find(r"[a-z]+(\d+)", dtype) or 0)
         total += -(-bits * math.prod(_sizes(dimensions)) // 8)
     return total
 
 
 def dimensions(shape: str) -> list[int]:
-    """The dimensions of an array, the first in a tuple, by its printed shape."""
+    """Returns the dimensions of an array, the first in a tuple, by its printed shape."""
     array = _ARRAY.search(shape)
     return _sizes(array[2]) if array else []
 
 
 def device_groups(collective: Instruction, num_devices: int) -> list[list[int]]:
-    """The groups of devices of a collective, or the pairs of a permute.
+    """Returns the groups of devices of a collective, or the pairs of a permute.
 
     XLA lists them, or names them by an array of all devices that it reshapes and transposes, or by
     the axes of a mesh.
     """
+    # Listed, as in {{0,1},{2,3}}.
     if listed := find(r"(?:replica_groups|source_target_pairs)=\{(\{.*?\})\}", collective.rest):
         return [_sizes(group) for group in re.findall(r"\{([\d,]*)\}", listed)]
+    # [groups, size]<=[shape]T(order): the devices' numbers, reshaped, transposed, and cut up.
     if iota := re.search(rf"replica_groups=\[([\d,]+)\]<={_IOTA}", collective.rest):
         return _arrange(iota[2], iota[3]).reshape(_sizes(iota[1])).tolist()
     if mesh := re.search(r"replica_groups=mesh\[(.*?)\](.*?)\{(.*?)\}", collective.rest):
         return _groups_of_mesh(*mesh.groups())
     if re.search(r"replica_groups=(?!\{\})", collective.rest):
         raise ValueError(f"the groups of {collective.name} have a notation that gossamer lacks.")
-    return [list(range(num_devices))]
+    return [list(range(num_devices))]  # no groups stand for one of all devices
 
 
 def _arrange(shape: str, order: str | None) -> np.ndarray:
-    """The numbers of all devices in an array of this shape, with its axes in this order."""
+    """Returns the numbers of all devices in an array of this shape, with its axes in this order."""
     numbers = np.arange(math.prod(_sizes(shape))).reshape(_sizes(shape))
     return numbers.transpose(_sizes(order)) if order else numbers
 
@@ -177,7 +180,7 @@ def _groups_of_mesh(axes: str, devices: str, used: str) -> list[list[int]]:
 
 
 def find(pattern: str, text: str) -> Any:
-    """The first group of the first match, or None."""
+    """Returns the first group of the first match, or None."""
     match = re.search(pattern, text)
     return match[1] if match else None
 

@@ -37,7 +37,7 @@ def note(*facts: Gradients | Miss) -> None:
 
 
 def read(jaxpr: Any) -> list[Gradients | Miss]:
-    """The facts of a traced program, each once."""
+    """Returns the facts of a traced program, each once."""
 
     def walk(jaxpr: Any) -> Iterator[Any]:
         for equation in jaxpr.eqns:
@@ -50,7 +50,7 @@ def read(jaxpr: Any) -> list[Gradients | Miss]:
 
 
 def once_in(num_steps: int) -> Any:
-    """Marks the operations of a branch that is taken once in so many steps; a decorator too."""
+    """Marks the operations of a branch that is taken once in `num_steps`; a decorator too."""
     return jax.named_scope(f"once_in_{num_steps}_steps")
 
 
@@ -60,6 +60,6 @@ def at_the_start() -> Any:
 
 
 def find_shares(text: str) -> set[float]:
-    """The shares of a long training's steps with which compiled operations are marked."""
+    """Returns the shares of a long training's steps with which compiled operations are marked."""
     shares = {1 / int(period) for period in re.findall(r"once_in_(\d+)_steps", text)}
     return shares | {0.0} if _AT_THE_START in text else shares

@@ -43,7 +43,7 @@ class Message(NamedTuple):
 
 
 def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
-    """The collectives that leave a node. Of several branches, the one that sends most counts.
+    """Lists the collectives that leave a node; of several branches, the one that sends most.
 
     Args:
         program: a compiled step.
@@ -51,7 +51,7 @@ def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
     """
 
     def inside(name: str, counted: set[float]) -> list[Message]:
-        """Of a computation whose callers have applied the shares `counted` already."""
+        """Lists the messages of a computation whose callers have applied the shares `counted`."""
         messages, computation = [], program.computations[name]
         shapes = computation.shapes
         for instruction in computation.instructions:
@@ -77,22 +77,22 @@ def list_messages(program: hlo.Program, node_of: np.ndarray) -> list[Message]:
 
 
 def total_bytes(messages: list[Message]) -> float:
-    """What a node sends in a step, on average."""
+    """Counts the bytes that a node sends in a step, on average."""
     return sum(message.sent * message.times for message in messages)
 
 
 def all_reduce_bytes(num_bytes: float, num_learners: int) -> float:
-    """What a device sends in a ring all-reduce of `num_bytes`: 2 (n - 1) / n of them."""
+    """Counts what a device sends in a ring all-reduce of `num_bytes`: 2 (n - 1) / n of them."""
     return 2.0 * (num_learners - 1) / num_learners * num_bytes
 
 
 def is_collective(instruction: hlo.Instruction) -> bool:
-    """Whether an instruction is a collective, or starts an asynchronous one."""
+    """Returns whether an instruction is a collective, or starts an asynchronous one."""
     return instruction.kind.removesuffix("-start") in KINDS
 
 
 def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
-    """Whether the collectives that an instruction calls count for it.
+    """Returns whether the collectives that an instruction calls count for it.
 
     Of the fusions that one collective is spread over on a TPU, the one that starts it counts.
     """
@@ -103,7 +103,7 @@ def is_call(program: hlo.Program, instruction: hlo.Instruction) -> bool:
 
 
 def count_trips(loop: hlo.Instruction) -> int:
-    """How often a loop with collectives runs; refuses one of unknown length."""
+    """Returns how often a loop with collectives runs; refuses one of unknown length."""
     if loop.trip_count is None:
         raise ValueError(
             "`compiled` must have loops of known length around collectives, but "
@@ -118,13 +118,15 @@ def measure(collective: hlo.Instruction, shapes: dict[str, str], node_of: np.nda
     payload = sum(hlo.num_bytes(shapes[name]) for name in collective.operands)
     groups = hlo.device_groups(collective, len(node_of))
     if kind == "all-gather":
-        payload *= len(groups[0])
+        payload *= len(groups[0])  # M is the result of a gather
 
     def payloads_sent(group: list[int]) -> float:
-        """By all nodes of a group together."""
-        _, devices_in_node = np.unique(node_of[group], return_counts=True)
+        """Counts the payloads that all nodes of a group send together."""
+        _, devices_in_node = np.unique(node_of[group], return_counts=True)  # k for each of m nodes
         if kind.endswith("all-to-all"):
+            # The sum of k (g - k) / g over the nodes.
             return float(devices_in_node @ (1 - devices_in_node / len(group)))
+        # m times (m - 1) / m, twice for an all-reduce; for a pair, 1 if it joins two nodes.
         return (len(devices_in_node) - 1) * (2 if kind == "all-reduce" else 1)
 
     sent = payload * sum(map(payloads_sent, groups)) / len(np.unique(node_of))

@@ -33,7 +33,7 @@ class Arrival:
         self._rivals: dict[str, int] = {}  # the progress of those who want to start, in this round
 
     def hear_greeting(self, sender: str, greeting: Greeting) -> tuple[bool, bool]:
-        """Whether this peer wants to start, and whether it has begun with its own weights."""
+        """Notes a rival, and returns whether this peer wants to start and whether it was first."""
         with self._lock:
             self._rivals[sender] = greeting.progress
             return self._wants_to_start, self._is_first
@@ -41,7 +41,7 @@ class Arrival:
     def fetch(
         self, calls: Calls, description: Description, request: Fetch, seconds: float
     ) -> Weights | None:
-        """The weights of a living peer; None for a peer that keeps its own.
+        """Returns the weights of a living peer; None for a peer that keeps its own.
 
         Args:
             calls: of this peer.
@@ -69,10 +69,12 @@ class Arrival:
             for peer, presence in present.items():
                 _check(description, presence.description or description, peer)
             if donors := [peer for peer, presence in present.items() if self._is_donor(presence)]:
+                # `_greet` ends at the donor that it prefers, so of equals the last one is taken.
                 donor = min(reversed(donors), key=failed.__getitem__)
                 if weights := _try_to_fetch(calls, donor, request, seconds, len(others) > 1):
                     return weights
                 failed[donor] += 1
+            # A peer that is silent might have better weights, so all must have replied.
             elif len(present) == len(others) and self._begins(calls.name, present):
                 return None
             if time.monotonic() > end:
@@ -85,7 +87,7 @@ class Arrival:
     def _greet(
         self, calls: Calls, others: list[str], failed: Container[str]
     ) -> dict[str, Presence]:
-        """The replies of the others, up to the nearest donor that trains and has not `failed`."""
+        """Collects the others' replies, up to the nearest donor that trains and has not failed."""
         present = {}
         for peer, presence in calls.ask_all(others, Greeting(self._progress), _GREETING_SECONDS):
             present[peer] = presence
@@ -99,6 +101,7 @@ class Arrival:
     def _begins(self, name: str, present: dict[str, Presence]) -> bool:
         with self._lock:
             self._rivals |= {peer: x.progress for peer, x in present.items() if x.wants_to_start}
+            # The least rank begins: most updates first, then the lesser name.
             ranks = [(-progress, rival) for rival, progress in self._rivals.items()]
             self._is_first = all((-self._progress, name) < rank for rank in ranks)
             return self._is_first
@@ -115,7 +118,7 @@ def _check(mine: Description, theirs: Description, peer: str) -> None:
 def _try_to_fetch(
     calls: Calls, donor: str, request: Fetch, seconds: float, has_choice: bool
 ) -> Weights | None:
-    """A donor's weights, unless they are not finite, or have strayed and others may be better."""
+    """Fetches a donor's weights, unless they are not finite, or have strayed and `has_choice`."""
     weights = transfers.fetch(calls, donor, request, seconds)
     if weights is None or not weights.standing.is_finite:
         return None

@@ -134,17 +134,17 @@ class Calls:
         return self.post.send(peer, self._seal(request))
 
     def receive(self, sent: concurrent.futures.Future, seconds: float | None = None) -> Any:
-        """The reply of a peer; raises an OSError if it is lost, or later than `seconds`."""
+        """Returns the reply of a peer; raises an OSError if it is lost, or later than `seconds`."""
         return self._open(sent.result(seconds))[1]
 
     def ask(self, peer: str, request: Any, seconds: float | None = None) -> Any:
-        """`send` and `receive`."""
+        """Sends a request, and waits for its reply as `receive` does."""
         return self.receive(self.send(peer, request), seconds)
 
     def ask_all(
         self, peers: Sequence[str], request: Any, seconds: float
     ) -> Iterator[tuple[str, Any]]:
-        """Peers and their replies as they come, without those that are lost or too late."""
+        """Yields peers and their replies as they come, without those that are lost or too late."""
         replies = concurrent.futures.as_completed([self.send(x, request) for x in peers], seconds)
         try:
             for reply in replies:
@@ -166,12 +166,12 @@ class Calls:
         return message
 
     def _open(self, message: bytes) -> tuple[str, Any]:
-        """Sender and content. Peers trust each other: Ray would run their code in any case."""
+        """Unpickles sender and content. Peers trust each other: Ray would run their code anyway."""
         with self._counting:
             self.bytes_received += len(message)
         return pickle.loads(message)
 
 
 def patience(num_bytes: float) -> float:
-    """Seconds after which a transfer counts as hung."""
+    """Returns the seconds after which a transfer counts as hung."""
     return _PATIENCE_SECONDS + num_bytes / _LEAST_BYTES_PER_SECOND

@@ -48,11 +48,12 @@ class Channel:
         self._is_closed = False
 
     def call(self, *arguments: Any) -> concurrent.futures.Future:
-        """The result of `serve` at the other end; every failure is a ConnectionError."""
+        """Returns the result of `serve` at the other end; every failure is a ConnectionError."""
         number, result = next(self._numbers), concurrent.futures.Future()
+        # Noted before it is sent, since the reply may come at once.
         self._calls[number] = result
         self._send("call", number, arguments)
-        if self._is_closed:
+        if self._is_closed:  # `listen` has ended, and would leave this call waiting
             self._fail_all()
         return result
 
@@ -122,7 +123,7 @@ class Mailbox:
         self._report(None)
 
     def deliver(self, message: bytes) -> bytes:
-        """The program's reply to the message of another peer."""
+        """Returns the program's reply to the message of another peer."""
         return self._channel.call(message).result()
 
     def _serve(self, task: str, *arguments: Any) -> Any:
@@ -153,8 +154,9 @@ def main() -> None:
             _ray_nodes.open_node(head, folder, num_cpus=0) as node,
             _ray_nodes.drive(node, namespace=f"gossamer/{run}"),
         ):
+            # The mailbox must be on this machine, to reach the program's socket.
             here = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(
-                node.node_id, False
+                node.node_id, soft=False
             )
             mailbox = ray.remote(Mailbox).options(
                 name=peer,

@@ -1,9 +1,7 @@
 """When a peer makes its offers, and how each counts once though messages are lost or doubled.
 
 How often a peer exchanges follows from the link: it makes its next offer when the last one has been
-answered. An offer that is overdue allows a second one to another peer, but no third, since the
-halves of three would together overshoot. Of two offers that cross only one is answered, since both
-would swap the weights. An answer that is lost is asked for again, as long as its peer may return,
+answered, or is overdue. An answer that is lost is asked for again, as long as its peer may return,
 so that the sum of all weights is restored.
 """
 
@@ -66,8 +64,8 @@ class Exchanges:
             raise self._failure
 
     def offer_if_due(self, peers: list[str]) -> None:
-        """May begin an exchange with one of `peers`; it waits for nothing."""
-        coded_bytes = self._member.num_bytes / 7
+        """Begins an exchange with one of `peers`, if one is due; it waits for nothing."""
+        coded_bytes = self._member.num_bytes / 7  # 4.5 of 32 bits: the codes and the probes
         self._member.watchdog.look(bool(peers), self._interval + patience(2 * coded_bytes))
         if partner := self._choose(peers):
             threading.Thread(target=self._exchange, args=(partner,), daemon=True).start()
@@ -83,6 +81,7 @@ class Exchanges:
             if request.offer is None:  # is noted too, so that the offer is void if it still comes
                 reply = _LOST
             elif sender in self._open and self._calls.name < sender:
+                # Answers to both of two offers that cross would swap the weights.
                 reply = _CROSSED
             else:
                 reply = self._code(self._member.answer, request.offer)[0]
@@ -103,13 +102,16 @@ class Exchanges:
             self._lock.wait_for(lambda: not self._open, self._deadline.seconds)
 
     def _choose(self, peers: list[str]) -> str | None:
-        """A random peer for an offer, if one is due."""
+        """Returns a random peer for an offer, if one is due."""
         now = time.monotonic()
         if not peers or now - self._last_offer < self._interval:
             return None
         with self._lock:
             ages = [now - since for since in self._open.values()]
+            # An offer that has hung does not hold back the next ones.
             ages = [age for age in ages if age < patience(self._member.num_bytes)]
+            # An overdue offer allows a second one, but no third: the halves of three would together
+            # overshoot.
             if len(ages) >= _MOST_OPEN or (ages and min(ages) < self._deadline.seconds):
                 return None
             free = [peer for peer in peers if peer not in self._open and peer not in self._lost]
@@ -136,6 +138,7 @@ class Exchanges:
         made, offering_seconds = self._code(self._member.offer)
         if made is None:
             return
+        # The inquiry is the exchange without its offer, by which a lost reply is asked for.
         inquiry, settle = Exchange(self._member.digest, next(self._numbers), None), made[1]
         sent = self._calls.send(partner, inquiry._replace(offer=made[0]))
         del made  # The offer is not kept while it travels.
@@ -156,7 +159,7 @@ class Exchanges:
         self._interval = 2 * (offering_seconds + settling_seconds) / _CODING_SHARE
 
     def _code(self, function: Callable[..., Any], *arguments: Any) -> tuple[Any, float]:
-        """The result of a function in the coder's thread, and its seconds of processor time."""
+        """Runs a function in the coder's thread; returns its result and its processor seconds."""
 
         def run() -> tuple[Any, float]:
             begin = time.thread_time()
@@ -165,7 +168,7 @@ class Exchanges:
         return self._coder.submit(run).result()
 
     def _ask_again(self, partner: str, inquiry: Exchange) -> Reply:
-        """The half that a peer may have taken from its weights without getting it through."""
+        """Asks for the half that a peer may have applied without getting its answer through."""
         with self._lock:
             del self._open[partner]
             self._lost.add(partner)

@@ -62,12 +62,12 @@ class CodedHalf(NamedTuple):
 
 
 def draw_signs(generator: np.random.Generator) -> np.ndarray:
-    """[BLOCK] of 1 and -1, for the rotations of one exchange."""
+    """Draws [BLOCK] of 1 and -1, for the rotations of one exchange."""
     return generator.choice(np.array([1, -1], np.int8), BLOCK)
 
 
 def bears_noise(blocks: np.ndarray) -> np.ndarray:
-    """[blocks] bool: which may be coded, since the code's noise reaches all weights of a block.
+    """Tells which [blocks] may be coded, since the code's noise reaches all weights of a block.
 
     It would make a variance negative, fill in a pruned weight, and drown weights beside a mask.
     """
@@ -81,38 +81,46 @@ def bears_noise(blocks: np.ndarray) -> np.ndarray:
 
 
 def next_spreads(expected: np.ndarray, half: CodedHalf) -> np.ndarray:
-    """The spreads to expect after an answer: they rise at once, and fall by half at most."""
+    """Returns the spreads to expect next: they rise at once, and fall by half at most."""
     return np.maximum(half.spreads, expected / 2)
 
 
 def encode(blocks: np.ndarray, spreads: np.ndarray, signs: np.ndarray) -> CodedOffer:
-    """The offer of [blocks, BLOCK] that are expected to differ from the receiver's by `spreads`."""
+    """Codes [blocks, BLOCK] as an offer; `spreads` [blocks] are the expected differences."""
     rotated = _rotate(blocks, signs)
+    # The rotation has made the differences Gaussian, so that one step suits a whole block.
     peaks = np.maximum(-rotated.min(axis=1), rotated.max(axis=1))
-    steps = np.maximum(spreads / _USUAL_SPREAD, _FINEST_STEP * peaks)
-    places = np.rint(rotated / steps[:, None])
+    steps = np.maximum(spreads / _USUAL_SPREAD, _FINEST_STEP * peaks)  # [blocks]
+    places = np.rint(rotated / steps[:, None])  # on the grid; only their last four bits travel
     return CodedOffer(steps, rotated[:, :_NUM_PROBES].copy(), _pack(places))
 
 
 def answer(blocks: np.ndarray, offer: CodedOffer, signs: np.ndarray) -> CodedHalf:
-    """Half of what the receiver's [blocks, BLOCK] exceed the offer by."""
+    """Codes half the difference of the receiver's weights [blocks, BLOCK] and the offered ones."""
     with np.errstate(over="ignore", invalid="ignore"):  # where only the receiver has a mask
         rotated = _rotate(blocks, signs)
         spreads = _root_mean_square(rotated[:, :_NUM_PROBES] - offer.probes)
     spreads = np.nan_to_num(spreads, posinf=0)
+    # [blocks]: a grid that is too coarse adds noise, and one too fine is decoded wrong.
     suits = (spreads > _LEAST_SPREAD * offer.steps) & (spreads <= _MOST_SPREAD * offer.steps)
 
     grid = offer.steps[suits]
     differences = rotated[suits] / grid[:, None] - _unpack(offer.codes[suits])  # in steps
     differences -= _LEVELS * np.rint(differences / _LEVELS)  # from the nearest point of that code
+    # The differences are rounded to 16 levels of their own, [suiting blocks, BLOCK] in -8 ... 7.
     steps = _GAUSSIAN_STEP * _root_mean_square(differences)
     levels = np.clip(np.floor(differences / steps[:, None]), -_LEVELS // 2, _LEVELS // 2 - 1)
+    # `grid` turns steps into units of the weights, and the 2 makes the difference a half.
     return CodedHalf(spreads, suits, steps * grid / 2, _pack(levels + _LEVELS // 2))
 
 
 def decode(half: CodedHalf, signs: np.ndarray) -> np.ndarray:
-    """[suiting blocks, BLOCK] float32: dequantizes an answer, and undoes the offer's rotation."""
-    middles = _unpack(half.codes) - np.float32((_LEVELS - 1) / 2)
+    """Decodes an answer into half the difference of two peers' weights.
+
+    Dequantizes the codes to float32 [suiting blocks, BLOCK], and undoes the rotation by `signs`,
+    which are the offer's.
+    """
+    middles = _unpack(half.codes) - np.float32((_LEVELS - 1) / 2)  # -7.5 ... 7.5
     return _hadamard(middles * half.steps[:, None]) * signs[None]
 
 
@@ -121,7 +129,8 @@ def _rotate(blocks: np.ndarray, signs: np.ndarray) -> np.ndarray:
 
 
 def _hadamard(blocks: np.ndarray) -> np.ndarray:
-    """The orthonormal Walsh-Hadamard transform of each block, which is its own inverse."""
+    """Returns the orthonormal Walsh-Hadamard transform of each block, which is its own inverse."""
+    # H_1024 is the Kronecker product of H_32 with itself: two small products replace a large one.
     squares = blocks.reshape(-1, _SIDE, _SIDE)
     return (_HADAMARD @ squares @ (_HADAMARD / _SIDE)).reshape(-1, BLOCK)
 
@@ -131,7 +140,7 @@ def _root_mean_square(blocks: np.ndarray) -> np.ndarray:
 
 
 def _pack(places: np.ndarray) -> np.ndarray:
-    """Whole numbers modulo 16; a byte holds one of each half of a block."""
+    """Packs whole numbers modulo 16; a byte holds one of each half of a block."""
     codes = places.astype(np.int32).astype(np.uint8) & (_LEVELS - 1)
     return codes[:, : BLOCK // 2] + _LEVELS * codes[:, BLOCK // 2 :]
 

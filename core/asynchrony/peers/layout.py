@@ -37,26 +37,26 @@ class Rest(NamedTuple):
     slots: dict[int, _Slot]  # by position among the leaves
 
     def fill(self, arrays: Sequence[jax.Array]) -> Any:
-        """The tree with these arrays. Its modules of nnx are the user's own, which change."""
+        """Puts arrays into the tree. Its modules of nnx are the user's own, which change."""
         return self._fill(arrays, self.modules)
 
     def fill_copy(self, arrays: Sequence[jax.Array]) -> Any:
-        """`fill`, with new modules."""
+        """Puts arrays into the tree, with new modules of nnx in place of the user's."""
         return self._fill(arrays, _nnx().clone(self.modules) if self.modules else {})
 
     def place(self, arrays: Sequence[Any]) -> list[jax.Array]:
-        """Arrays from the host, with the dtypes and devices of those that they replace."""
+        """Gives arrays from the host the dtypes and devices of the arrays that they replace."""
         return [
             jax.device_put(np.asarray(array, slot.dtype), slot.sharding)
             for array, slot in zip(arrays, self.slots.values(), strict=True)
         ]
 
     def types(self) -> list[tuple[tuple[int, ...], Any]]:
-        """Shapes and dtypes of the shared arrays."""
+        """Lists the shapes and dtypes of the shared arrays."""
         return [(slot.shape, slot.dtype) for slot in self.slots.values()]
 
     def describe(self, name: str) -> Description:
-        """Dtype and shape of each shared array by its path, in a tree that is called `name`."""
+        """Gives dtype and shape of each shared array by its path, in a tree called `name`."""
         return {
             name + _spell(slot.path): f"{slot.dtype}{list(slot.shape)}"
             for slot in self.slots.values()
@@ -67,6 +67,7 @@ class Rest(NamedTuple):
         for position, array in zip(self.slots, arrays, strict=True):
             leaves[position] = array
         if modules:
+            # The modules are leaves too: put their clones, if any, in their places.
             new_module = {id(self.modules[path]): module for path, module in modules.items()}
             leaves = [new_module.get(id(leaf), leaf) for leaf in leaves]
         tree, state = jax.tree.unflatten(self.structure, leaves)
@@ -76,7 +77,7 @@ class Rest(NamedTuple):
 
 
 def split_weights(tree: Any) -> tuple[list[Any], Rest]:
-    """The arrays that are averaged, and the rest.
+    """Returns the arrays that are averaged, and the rest.
 
     Counters, random keys, functions and Python's numbers have no mean. Nor has an optimizer's
     state: noise in Adam's first moment, divided by a second moment near zero, is a huge step.
@@ -90,7 +91,7 @@ def split_weights(tree: Any) -> tuple[list[Any], Rest]:
 
 
 def split_opt_state(tree: Any) -> tuple[list[Any], Rest]:
-    """The arrays of an optimizer's state that a newcomer takes; it keeps its own random keys."""
+    """Splits off the arrays of an optimizer's state that a newcomer takes: all but random keys."""
     return _split(tree, lambda _, x: not jnp.issubdtype(x.dtype, jax.dtypes.prng_key), _is_module)
 
 
@@ -136,16 +137,16 @@ def _slot_of(path: Path, array: Any) -> _Slot:
 
 
 def _spell(path: Path) -> str:
-    """The path of an array in the user's tree, from that in the pair of tree and state."""
+    """Turns a path in the pair of tree and state into the path in the user's tree."""
     part, *keys = path
-    if part.idx == 0:
+    if part.idx == 0:  # the tree; else the state of its modules, by their paths
         return jax.tree_util.keystr(tuple(keys))
     module, *inside = keys
     return f"{module.key}.{jax.tree_util.keystr(tuple(inside), simple=True, separator='.')}"
 
 
 def _nnx() -> Any:
-    """The package flax.nnx, if the program has imported it."""
+    """Returns the package flax.nnx, if the program has imported it."""
     return sys.modules.get("flax.nnx")
 
 
@@ -155,5 +156,5 @@ def _is_module(node: Any) -> bool:
 
 
 def _is_of_optax(node: Any) -> bool:
-    """Whether a node is the state of a transform, all of which are named tuples."""
+    """Returns whether a node is the state of a transform, all of which are named tuples."""
     return isinstance(node, tuple) and type(node).__module__.startswith("optax.")

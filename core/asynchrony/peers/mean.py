@@ -9,7 +9,7 @@ from .standing import Standing
 
 
 def fetch_mean(calls: Calls, member: Member) -> tuple[list[np.ndarray], int]:
-    """The mean, and the number of peers in it. A peer that loses to another takes its side."""
+    """Fetches the mean, and the number of peers in it. A loser takes the winner's side."""
     others = _visit_all(calls, member)
     own = member.last_word()
     if isinstance(own, Declined):
@@ -30,18 +30,19 @@ def fetch_mean(calls: Calls, member: Member) -> tuple[list[np.ndarray], int]:
             theirs = transfers.complete(calls, name, begun, seconds)
             if theirs is not None and belongs(theirs.standing):
                 number += 1
+                # After which it is the mean of `number` peers.
                 _move_toward(mean, theirs.params, 1 / number)
     return mean, number
 
 
 def _move_toward(mean: list[np.ndarray], arrays: list[np.ndarray], share: float) -> None:
-    """A running mean leaves constants as they are, where a sum would overflow. Empties `arrays`."""
+    """Moves a running mean, and empties `arrays`. Unlike a sum, it keeps constants as they are."""
     for index in reversed(range(len(mean))):
         mean[index] = mean[index] + halves.difference(arrays.pop(), mean[index], share)
 
 
 def _visit_all(calls: Calls, member: Member) -> list[Standing]:
-    """The standings of the others, each of which has been judged against this peer's."""
+    """Returns the standings of the others, each of which has been judged against this peer's."""
     if not calls.post.peers or isinstance(own := member.weights(), Declined):
         return []
     visit = Visit(member.digest, own.standing)

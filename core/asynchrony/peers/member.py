@@ -76,13 +76,14 @@ class Member:
             return self._shared.update(arrays)
         with self._meeting:
             arrays = place(fetched.params)
+            # The step's own weights are dropped, with the changes that waited for them.
             self._shared = SharedWeights(arrays, loop_donates=self._shared.loop_donates)
             self._adopt(fetched.standing)
             self._fetched = None
         return arrays
 
     def weights(self) -> Weights | Declined:
-        """The weights as of now."""
+        """Returns the weights as of now."""
         with self._meeting:
             lineage, updates = self._counter.lineage, self._counter.updates
             if self._is_restarting() or (arrays := self._shared.read()) is None:
@@ -91,7 +92,7 @@ class Member:
             return Weights(own, arrays)
 
     def last_word(self) -> Weights | Declined:
-        """`weights`; a peer that is starting again waits for the new ones, which then count."""
+        """Returns the weights; a peer that is starting again first waits for its new ones."""
         if (fetching := self._fetching) is not None:
             fetching.join()
         if self._fetched is None:
@@ -100,7 +101,7 @@ class Member:
         return self._fetched
 
     def offer(self) -> tuple[Offer, Callable[[Reply], None]] | None:
-        """An offer, and what takes the reply to it; None if there are no weights to offer.
+        """Returns an offer, and what takes the reply to it; None if there are no weights to offer.
 
         Raises:
             FloatingPointError: if the weights are not finite.
@@ -111,6 +112,7 @@ class Member:
             standing.check_finite(own.standing)
             signs, parts = lattice.draw_signs(self._generator), {}
             for index, array in enumerate(own.params):
+                # A large array is offered only once an answer has said how far it differs.
                 if array.size <= halves.SMALL or index in self._spreads:
                     spreads = self._spreads.get(index) if self._bits == 4 else None
                     parts[index] = halves.offer(array, spreads, signs)
@@ -132,13 +134,14 @@ class Member:
             if refusal := standing.judge(own, theirs):
                 self._take_refusal(refusal)
                 return refusal
-            found = distances(own.summary, theirs.summary)
+            found = distances(own.summary, theirs.summary)  # [arrays]; 0 for equal ones
             parts = {
                 index: halves.answer(weights.params[index], part, offer.signs)
                 for index, part in offer.parts.items()
                 if found[index] > 0
             }
             del weights  # a copy less, while the halves are decoded
+            # An array that has one sign on both peers, as a variance does, must keep it.
             signs = np.where(own.summary.signs == theirs.summary.signs, own.summary.signs, 0)
             answer = Answer(own.lineage, found, signs, parts)
             self._complete(own, answer._replace(lineage=theirs.lineage), offer.signs, subtract=True)
@@ -153,7 +156,7 @@ class Member:
             return own.standing
 
     def compare(self, own: Standing, theirs: Standing) -> None:
-        """`visit`, with a standing of this peer that is known."""
+        """Counts another peer's updates if the two may average, and else takes the refusal."""
         with self._meeting:
             if refusal := standing.judge(own, theirs):
                 self._take_refusal(refusal)
@@ -177,6 +180,7 @@ class Member:
             change = halves.decode(part, signs).reshape(self._shapes[index])
             if change.any():
                 has_moved = True
+                # One peer adds what the other subtracts, so the sum of their weights stays.
                 change *= -1 if subtract else 1
                 self._shared.add(index, change, int(answer.signs[index]))
         self._counter.hear(answer.lineage)
@@ -213,7 +217,7 @@ class Member:
             self._fetching.start()
 
     def _fetch(self, refusal: Refusal) -> None:
-        """If this fails, the peer goes on, and its next meeting is refused again."""
+        """Fetches a winner's weights. If that fails, the next meeting is refused again."""
         try:
             seconds = patience(self.num_bytes)
             theirs = transfers.fetch(self._calls, refusal.winner, Fetch(self.digest), seconds)

@@ -175,6 +175,7 @@ class Peer:
             )
         self._description = self._describe(self._rest)
         self._shares_opt_state = opt_state is not None
+        # Later requests carry this digest in place of the whole description.
         digest = hashlib.sha256(repr(self._description).encode()).hexdigest()
         num_bytes = sum(getattr(x, "nbytes", 0) for x in jax.tree.leaves((arrays, opt_state)))
         request = calls.Fetch(digest, with_opt_state=opt_state is not None)
@@ -197,7 +198,7 @@ class Peer:
             arrays = _own_arrays(arrays)
         member = Member(self._calls, self._counter, arrays, donor, digest=digest, bits=self._bits)
         self._exchanges = Exchanges(self._calls, member)
-        self._member = member
+        self._member = member  # last, since `_reply` takes it as the sign that all is ready
         return params, opt_state
 
     def mix(self, params: Any, opt_state: Any = None) -> Any:
@@ -228,6 +229,7 @@ class Peer:
             raise ValueError(f"`params` must keep its arrays, but {found}.")
         self._rest, self._linger_seconds = rest, 0.0
         self._shares_opt_state = opt_state is not None
+        # Newcomers wait for the optimizer's state. It is copied here, before a step can donate it.
         while not self._wishes.empty():
             self._wishes.get().set_result(_copy_opt_state(opt_state))
         with jax.set_mesh(None):  # The user's mesh need not be that of every array.
@@ -237,7 +239,7 @@ class Peer:
         return rest.fill(arrays)
 
     def average(self) -> Any:
-        """The mean of the weights of all living peers, which is the model to evaluate and to save.
+        """Returns the mean weights of all living peers: the model to evaluate and to save.
 
         It waits for one transfer from each peer, while those go on training. Peers that would not
         average with the most trained ones are left out. The leaves that are not averaged are those
@@ -304,7 +306,7 @@ class Peer:
         list(self._calls.ask_all(others, calls.Farewell(visit), _FAREWELL_SECONDS))
 
     def _reply(self, sender: str, request: Any) -> Any:
-        """The reply to another peer, see `calls`."""
+        """Returns the reply to another peer, see `calls`."""
         self._is_open.wait()
         member = self._member
         match request:
@@ -315,7 +317,7 @@ class Peer:
                 return calls.Presence(wants_to_start, description, self.progress, updates)
             case calls.Farewell():
                 return self._hear_farewell(sender, request)
-            case _ if member is None:
+            case _ if member is None:  # all further requests need weights
                 return Declined("the others have not started")
             case calls.Receipt():
                 return self._exchanges.take_receipt(sender, request)
@@ -341,7 +343,7 @@ class Peer:
             self._farewells.notify_all()
 
     def _wait_for_opt_state(self) -> tuple[list[Any], Description] | None:
-        """The optimizer's state of the next `mix`; between two calls a step may donate it."""
+        """Waits for the optimizer's state of the next `mix`; until then a step may donate it."""
         if not (self._shares_opt_state and self.progress):
             return None
         wish = concurrent.futures.Future()
@@ -353,7 +355,7 @@ class Peer:
 
 
 def _own_arrays(arrays: list[Any]) -> list[jax.Array]:
-    """Arrays of NumPy are copied, since the user may change them in place."""
+    """Copies the arrays of NumPy, since the user may change them in place."""
     return [x if isinstance(x, jax.Array) else jnp.array(x) for x in arrays]
 
 
@@ -365,7 +367,7 @@ def _copy_opt_state(opt_state: Any) -> tuple[list[Any], Description] | None:
 
 
 def _take_opt_state(own: Any, weights: Weights) -> Any:
-    """The donor's state of the optimizer in a newcomer's tree, if it has sent a finite one."""
+    """Puts the donor's state of the optimizer into a newcomer's tree, if it sent a finite one."""
     donor = weights.standing.name
     if weights.opt_state is None or any(np.isnan(x).any() for x in weights.opt_state[0]):
         say(f"{donor} passed no `opt_state` to `mix` in time; the optimizer starts afresh.")

@@ -37,11 +37,11 @@ class Post(Protocol):
     """The names of the others, a few seconds old; some may be dead."""
 
     def find_peers(self) -> list[str]:
-        """The names of the others, as of now."""
+        """Returns the names of the others, as of now."""
         ...
 
     def send(self, peer: str, message: bytes) -> concurrent.futures.Future:
-        """The reply of a peer, or a ConnectionError."""
+        """Returns the reply of a peer, or a ConnectionError."""
         ...
 
     def close(self) -> None:
@@ -110,7 +110,7 @@ class RayPost:
         return False
 
     def _start_courier(self) -> courier.Channel:
-        """The channel to a new courier, which ends with the context `_courier`."""
+        """Returns the channel to a new courier, which ends with the context `_courier`."""
         find_own_address(self._head)  # fails sooner than a process
         with contextlib.ExitStack() as stack:
             folder = Path(stack.enter_context(_ray_nodes.make_folder()))
@@ -127,6 +127,7 @@ class RayPost:
             )
             stack.callback(_kill, process)
             channel = courier.Channel(self._accept(door, process, folder), self._serve)
+            # These run in reverse: close the channel, let the courier leave, and only then kill it.
             stack.callback(_wait, process)
             stack.callback(channel.close)
             threading.Thread(target=channel.listen, name="gossamer channel", daemon=True).start()
@@ -136,8 +137,8 @@ class RayPost:
     def _accept(
         self, door: socket.socket, process: subprocess.Popen, folder: Path
     ) -> socket.socket:
-        """The connection from a courier's mailbox; raises the courier's error if it has one."""
-        door.settimeout(0.2)
+        """Accepts the connection of a courier's mailbox, or raises the courier's error."""
+        door.settimeout(0.2)  # so that the loop notices a courier that has died
         end = time.monotonic() + _START_SECONDS
         while process.poll() is None and time.monotonic() < end and not self._closing.is_set():
             with contextlib.suppress(TimeoutError):

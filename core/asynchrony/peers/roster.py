@@ -23,7 +23,7 @@ def write(store: Any, run: str, peer: str, status: str | None) -> None:
 
 
 def watch(store: Any, seconds: float) -> Iterator[str]:
-    """A table of the living peers whenever one comes or goes, and else once in `seconds`."""
+    """Yields a table of the living peers whenever one comes or goes, and else once in `seconds`."""
     heard: dict[bytes, tuple[bytes, float]] = {}  # the last entry of each peer, and since when
     shown: set[bytes] = set()
     last_table = time.monotonic()
@@ -33,6 +33,7 @@ def watch(store: Any, seconds: float) -> Iterator[str]:
         for key in store.internal_kv_keys(b"", _NAMESPACE):
             if (entry := store.internal_kv_get(key, _NAMESPACE)) is None:
                 continue
+            # An entry that has not changed keeps the time when it was first seen.
             since = earlier[key][1] if key in earlier and earlier[key][0] == entry else now
             if now - since > _SILENT_SECONDS:
                 store.internal_kv_del(key, False, _NAMESPACE)

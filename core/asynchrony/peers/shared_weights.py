@@ -33,9 +33,10 @@ class SharedWeights:
         self._entries = [_Entry(self._keep(x)) for x in arrays]
 
     def update(self, arrays: Sequence[jax.Array]) -> list[jax.Array]:
-        """The arrays of a step with the changes that have come; it does not wait for a device."""
+        """Adds the changes that have come to a step's arrays; it does not wait for a device."""
         results = []
         with self._lock:
+            # A deleted array shows that the step donates; from then on exchanges get copies.
             self.loop_donates |= any(entry.latest.is_deleted() for entry in self._entries)
             # One at a time, so that the memory of each change is free for the next result.
             for index, array in enumerate(arrays):
@@ -51,8 +52,9 @@ class SharedWeights:
         return results
 
     def read(self) -> list[np.ndarray] | None:
-        """The weights as of now, in float32 or better; None during the first step that donates."""
+        """Reads the weights in float32 or better; None during the first step that donates."""
         with self._lock:
+            # A snapshot, so that the loop does not wait for the transfers to the host.
             entries = self._entries[::-1]
         values = []
         while entries:
@@ -81,12 +83,12 @@ class SharedWeights:
 
 
 def wide(dtype: Any) -> np.dtype:
-    """The dtype in which differences are taken."""
+    """Returns the dtype in which differences are taken."""
     return jnp.promote_types(dtype, jnp.float32)
 
 
 def _add(weights: Any, change: Any, sign: Any, xp: Any) -> Any:
-    """The changed weights, by `xp`, which is NumPy or ``jax.numpy``."""
+    """Returns the changed weights, by `xp`, which is NumPy or ``jax.numpy``."""
     changed = weights + change
     if not xp.iscomplexobj(changed):
         # A change is some steps old. A variance that has fallen since would turn negative, where
@@ -100,7 +102,7 @@ def _add(weights: Any, change: Any, sign: Any, xp: Any) -> Any:
 def _apply(
     array: jax.Array, remainder: jax.Array | None, change: jax.Array, sign: Any
 ) -> tuple[jax.Array, jax.Array | None]:
-    """The changed array, and the new remainder if its dtype is narrow."""
+    """Returns the changed array, and the new remainder if its dtype is narrow."""
     total = change if remainder is None else change + remainder
     changed = _add(array.astype(change.dtype), total, sign, jnp)
     if array.dtype == change.dtype:

@@ -53,6 +53,7 @@ class Standing(NamedTuple):
     @property
     def excess(self) -> float:
         """How many times as far as usual the weights have moved since the last exchange."""
+        # More updates than usual since the last exchange may move the weights farther.
         periods = max(1.0, (self.updates - self.habit.updates) / self.habit.period)
         return _in_spreads(distances(self.summary, self.habit.summary), self.habit) / periods
 
@@ -68,12 +69,12 @@ class Refusal(NamedTuple):
 
 
 def first_habit(summary: Summary) -> Habit:
-    """Before any exchange, peers may differ by as much as their weights are large."""
+    """Makes the habit before any exchange: peers may differ by as much as the weights are large."""
     return Habit(summary, updates=0, spreads=summary.magnitudes)
 
 
 def after_exchange(habit: Habit, own: Standing, found: np.ndarray) -> Habit:
-    """The habit of a peer that, with the standing `own`, has met another at these distances."""
+    """Updates the habit of a peer with the standing `own`, which met another at these distances."""
     spreads = np.maximum(found, _MEMORY * habit.spreads)
     habit = habit._replace(spreads=spreads, num_exchanges=habit.num_exchanges + 1)
     if own.updates < habit.updates:  # A late answer: another exchange has come between.
@@ -83,12 +84,13 @@ def after_exchange(habit: Habit, own: Standing, found: np.ndarray) -> Habit:
 
 
 def widen(habit: Habit) -> Habit:
-    """The habit after honest peers were far apart, which a new schedule may make usual."""
+    """Returns the habit after honest peers were far apart, which a new schedule may make usual."""
     return habit._replace(spreads=2 * _usual_spreads(habit))
 
 
 def inherit(donor: Standing, updates: int) -> Habit:
-    """The habit of a peer that takes a donor's weights, after so many updates of its own."""
+    """Returns the habit of a peer that takes a donor's weights after `updates` of its own."""
+    # The donor's updates since its last exchange, counted back from this peer's own number.
     return donor.habit._replace(updates=updates - (donor.updates - donor.habit.updates))
 
 
@@ -102,7 +104,8 @@ def check_finite(own: Standing) -> None:
 
 
 def judge(one: Standing, other: Standing) -> Refusal | None:
-    """None if the two may average. Their order does not matter."""
+    """Returns why two peers may not average, or None if they may. Their order does not matter."""
+    # Origin and name break ties, so that both peers come to the same judgment.
     less, more = sorted((one, other), key=lambda x: (x.lineage.progress, x.lineage.origin, x.name))
     for loser, winner in (less, more), (more, less):
         if not loser.is_finite:
@@ -116,6 +119,7 @@ def judge(one: Standing, other: Standing) -> Refusal | None:
     distance = min(_in_spreads(found, one.habit), _in_spreads(found, other.habit))
     if distance <= FAR:
         return None
+    # They are far apart. One that has strayed by its own steps loses; else the less trained one.
     calm, wild = sorted((less, more), key=lambda x: x.excess)
     if wild.excess > _STRAY * max(1.0, calm.excess):
         reason = f"have moved {wild.excess:,.0f} times as far as usual, as by a step far too long"
@@ -125,18 +129,18 @@ def judge(one: Standing, other: Standing) -> Refusal | None:
 
 
 def may_be_taken(winner: Standing, refusal: Refusal) -> bool:
-    """Whether the winner of a refusal has not strayed itself since."""
+    """Returns whether the winner of a refusal has not strayed itself since."""
     return winner.is_finite and winner.excess <= FAR * max(1.0, refusal.excess)
 
 
 def relative_distance(found: np.ndarray, summary: Summary) -> float:
-    """Distances as a share of the weights' magnitude, in the median array that differs."""
+    """Returns the distance as a share of the magnitude, in the median array that differs."""
     differs = (found > 0) & (summary.magnitudes > 0)
     return _lower_median(found[differs] / summary.magnitudes[differs])
 
 
 def _in_spreads(found: np.ndarray, habit: Habit) -> float:
-    """Distances of arrays as one number, which is about 1 if they are usual.
+    """Turns the distances of arrays into one number, which is about 1 if they are usual.
 
     A step that is too long, or a long separation, moves most arrays. A single array may also move
     for a good reason, as an expert does that is seldom chosen: it counts only by its magnitude.

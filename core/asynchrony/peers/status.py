@@ -66,7 +66,7 @@ class Watchdog:
         self._reason = reason
 
     def look(self, has_company: bool, exchange_seconds: float) -> None:
-        """Is called with every update, and with the time that an exchange may take."""
+        """Warns if that is due; call it at every update, with the time that an exchange needs."""
         if not has_company:
             self.note_success()
             return

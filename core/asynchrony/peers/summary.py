@@ -31,13 +31,14 @@ class Summary(NamedTuple):
 
 
 def summarize(arrays: Sequence[np.ndarray]) -> Summary:
-    """The summary of arrays in float32 or better."""
+    """Returns the summary of arrays in float32 or better."""
     return Summary(*map(np.array, zip(*map(_summarize_array, arrays), strict=True)))
 
 
 def distances(one: Summary, other: Summary) -> np.ndarray:
-    """[arrays] root mean squares of the differences; 0 for equal arrays, and only for them."""
+    """Estimates the root mean squares [arrays] of the differences; 0 only for equal arrays."""
     estimates = np.linalg.norm(one.sketches - other.sketches, axis=1)
+    # Unequal arrays may have equal sketches; `tiny` keeps their distance above 0.
     return np.where(one.checksums == other.checksums, 0, estimates + np.finfo(np.float32).tiny)
 
 
@@ -45,6 +46,7 @@ def _summarize_array(array: np.ndarray) -> tuple[np.ndarray, float, int, int, in
     values = np.ravel(array)
     values = values.view(np.real(values).dtype)  # a complex number counts as two
     least, most = values.min(initial=0), values.max(initial=0)  # NaN if any is
+    # Both extremes include 0, so `least` is 0 where no element is negative.
     sign = 0 if np.iscomplexobj(array) else 1 if least == 0 else -1 if most == 0 else 0
 
     sketch, squares, num_infinite = np.zeros(_WIDTH), 0.0, 0
@@ -61,15 +63,16 @@ def _summarize_array(array: np.ndarray) -> tuple[np.ndarray, float, int, int, in
 
 
 def _sketch(piece: np.ndarray, number: int) -> np.ndarray:
-    """[_WIDTH] sums. Each piece of an array has other signs, or equal pieces would add up."""
+    """Returns [_WIDTH] sums. Each piece of an array has other signs, or equal ones would add up."""
     if missing := -piece.size % _WIDTH:
         piece = np.concatenate([piece, np.zeros(missing, piece.dtype)])
     signs = _signs()[number % _PIECE :][: piece.size]
+    # [rows, _WIDTH] -> [_WIDTH]: each element counts in one sum, with its sign.
     return np.einsum("ij,ij->j", piece.reshape(-1, _WIDTH), signs.reshape(-1, _WIDTH))
 
 
 @functools.cache
 def _signs() -> np.ndarray:
-    """[2 _PIECE] of 1 and -1. They come from a hash, since NumPy's generators may change."""
+    """Makes [2 _PIECE] of 1 and -1 from a hash, since NumPy's generators may change."""
     octets = np.frombuffer(hashlib.shake_128(b"gossamer").digest(2 * _PIECE // 8), np.uint8)
     return 1 - 2 * np.unpackbits(octets).astype(np.float32)

@@ -28,7 +28,7 @@ class Sender:
         self._open: dict[str, _Transfer] = {}
 
     def begin(self, receiver: str, weights: Weights) -> Weights:
-        """The weights with their first arrays."""
+        """Returns the weights with their first arrays."""
         with self._lock:
             for other, _ in self._open.values():
                 # At the end of a run all peers ask at once, and one copy will do.
@@ -39,7 +39,7 @@ class Sender:
             return weights._replace(params=self._take(receiver, 0))
 
     def go_on(self, receiver: str, request: FetchMore) -> list[np.ndarray] | Declined:
-        """The next arrays."""
+        """Returns the next arrays."""
         with self._lock:
             if receiver not in self._open:
                 return Declined("transfers take too long")
@@ -54,6 +54,7 @@ class Sender:
     def _take(self, receiver: str, first: int) -> list[np.ndarray]:
         rest = self._open[receiver].weights.params[first:]
         ends = np.cumsum([x.nbytes for x in rest])
+        # As many arrays as fit a message, and at least one.
         number = max(1, int(np.searchsorted(ends, BATCH_BYTES, "right")))
         if number == len(rest):
             del self._open[receiver]
@@ -61,7 +62,7 @@ class Sender:
 
 
 def fetch(calls: Calls, peer: str, request: Fetch, seconds: float) -> Weights | None:
-    """All weights of a peer; None if it declines, or a message is lost or takes `seconds`."""
+    """Fetches all weights of a peer; None if it declines, or a message is lost or too late."""
     try:
         return complete(calls, peer, calls.ask(peer, request, seconds), seconds)
     except OSError:
@@ -69,11 +70,11 @@ def fetch(calls: Calls, peer: str, request: Fetch, seconds: float) -> Weights | 
 
 
 def complete(calls: Calls, peer: str, begun: Weights | Declined, seconds: float) -> Weights | None:
-    """`fetch`, after the reply to its first request."""
+    """Fetches the arrays that the first reply of a peer lacks; None if that fails."""
     if isinstance(begun, Declined):
         return None
     arrays = list(begun.params)
-    while len(arrays) < len(begun.standing.summary.checksums):
+    while len(arrays) < len(begun.standing.summary.checksums):  # which has one for each array
         try:
             more = calls.ask(peer, FetchMore(len(arrays)), seconds)
         except OSError:

@@ -1,8 +1,7 @@
 """The operators LSTM and GRU.
 
 The inputs of all frames are projected by one product, and a scan adds that of the hidden state.
-Each direction has its own scan. ONNX stacks the gates of an LSTM as input, output, forget and
-candidate, and those of a GRU as update, reset and candidate.
+Each direction has its own scan.
 """
 
 import functools
@@ -46,7 +45,7 @@ def _lstm(
     layout: Literal[0, 1] = 0,
 ) -> tuple[Array, Array, Array]:
     def scan(number: int, frames: Array, first: States) -> States:
-        projected = jnp.matmul(frames, weights[number].T)
+        projected = jnp.matmul(frames, weights[number].T)  # [time, batch, 4 size]
         if biases is not None:
             projected += sum(jnp.split(biases[number], 2))  # of the inputs and of the state
         names = activations[3 * number : 3 * number + 3] or _OF_LSTM
@@ -85,6 +84,8 @@ def _scan_lstm(
     def advance(states: States, frame: Array) -> tuple[States, States]:
         hidden, cell = states
         sums = frame + jnp.matmul(hidden, recurrent.T)
+        # [batch, size] each, in ONNX's order: the input, output and forget gates, and the
+        # candidate.
         entering, leaving, staying, candidate = jnp.split(sums, 4, axis=-1)
         if peepholes is not None:
             entering += peepholes.reshape(3, 1, -1)[0] * cell
@@ -120,7 +121,7 @@ def _gru(
     def scan(number: int, frames: Array, first: States) -> States:
         names = activations[2 * number : 2 * number + 2] or _OF_GRU
         input_bias, state_bias = jnp.split(biases[number], 2)
-        projected = jnp.matmul(frames, weights[number].T) + input_bias
+        projected = jnp.matmul(frames, weights[number].T) + input_bias  # [time, batch, 3 size]
         advance = functools.partial(
             _advance_gru, recurrent[number], state_bias, names, bool(linear_before_reset)
         )
@@ -138,8 +139,9 @@ def _advance_gru(
     hidden: Array,
     frame: Array,
 ) -> tuple[Array, Array]:
-    """One frame. PyTorch resets the product of the state; the paper resets the state itself."""
+    """Runs one frame. PyTorch resets the product of the state, and the paper the state itself."""
     gate, squash = (_ACTIVATIONS[name] for name in activations)
+    # ONNX's order along the last axis: the update and reset gates, then the candidate.
     of_gates, of_candidate = slice(2 * hidden.shape[-1]), slice(2 * hidden.shape[-1], None)
     taken = slice(None) if resets_product else of_gates
     from_state = jnp.matmul(hidden, recurrent[taken].T) + bias[taken]
@@ -162,7 +164,7 @@ def _run_layer(
     direction: Direction,
     is_batch_first: int,
 ) -> States:
-    """The outputs [time, directions, batch, size], and the last states [directions, batch, size].
+    """Returns outputs [time, directions, batch, size] and last states [directions, batch, size].
 
     If the batch comes first, it does so in all arrays.
     """
@@ -189,6 +191,7 @@ def _run_layer(
         states = scan(number, frames, tuple(state[number] for state in first))
         outputs = _reverse(states[0], lengths) if is_reversed else states[0]
         results.append([_zero_padding(outputs, lengths), *(_take_last(y, lengths) for y in states)])
+    # The axis of directions goes before [batch, size], in the outputs and in the states.
     outputs, *last = (jnp.stack(of_directions, -3) for of_directions in zip(*results, strict=True))
     if is_batch_first:
         return outputs.transpose(2, 0, 1, 3), *(state.swapaxes(0, 1) for state in last)
@@ -200,7 +203,7 @@ def _reverse(frames: Array, lengths: Array) -> Array:
     if lengths is None:
         return frames[::-1]
     times = np.arange(len(frames))[:, None]
-    sources = jnp.where(times < lengths, lengths - 1 - times, times)
+    sources = jnp.where(times < lengths, lengths - 1 - times, times)  # [time, batch]
     return jnp.take_along_axis(frames, sources[..., None], 0)
 
 
@@ -211,7 +214,7 @@ def _zero_padding(frames: Array, lengths: Array) -> Array:
 
 
 def _take_last(frames: Array, lengths: Array) -> Array:
-    """The last valid frame of each row; zeros for a row without frames, as in ONNX Runtime."""
+    """Takes the last valid frame of each row; zeros for a row without any, as in ONNX Runtime."""
     if lengths is None:
         return frames[-1]
     last = frames[lengths - 1, np.arange(len(lengths))]

@@ -64,9 +64,10 @@ def _resize(
             nearest = np.clip(_ROUNDINGS[nearest_mode](sources), 0, old - 1)
             x = xp.take(x, nearest.astype(np.int32), axis)
             continue
+        # Against aliasing, shrinking widens the kernel by as much.
         stretch = 1 / min(float(scale), 1) if antialias else 1
         taps = _find_taps(sources, _REACHES[mode] * stretch)
-        weights = kernel(np.abs(sources[:, None] - taps) / stretch)
+        weights = kernel(np.abs(sources[:, None] - taps) / stretch)  # [new, taps]
         if exclude_outside:
             weights = np.where((taps >= 0) & (taps < old), weights, 0)
         weights /= weights.sum(1, keepdims=True)
@@ -76,7 +77,7 @@ def _resize(
 
 
 def _find_sources(old: int, new: int, scale: np.float32, mode: str) -> np.ndarray:
-    """[new] the place of each new element among the old ones."""
+    """Finds the place of each new element among the old ones, [new]."""
     places = np.arange(new, dtype=np.float32)
     if mode == "asymmetric":
         return places / scale
@@ -84,17 +85,17 @@ def _find_sources(old: int, new: int, scale: np.float32, mode: str) -> np.ndarra
         return np.zeros(1, np.float32)
     if mode == "align_corners":
         return places * (old - 1) / (new - 1)
-    return (places + 0.5) / scale - 0.5
+    return (places + 0.5) / scale - 0.5  # an element lies at the middle of its cell
 
 
 def _find_taps(sources: np.ndarray, reach: float) -> np.ndarray:
-    """[new, taps] the old elements that lie less than `reach` from each place."""
+    """Finds the old elements [new, taps] that lie less than `reach` from each place."""
     first = np.floor(sources.astype(np.float64) - reach).astype(np.int32) + 1
     return first[:, None] + np.arange(math.ceil(2 * reach), dtype=np.int32)
 
 
 def _sum_taps(x: Array, taps: np.ndarray, weights: np.ndarray, axis: int) -> Array:
-    """The weighted sums of elements along an axis; `taps` and `weights` are [new, taps]."""
+    """Returns the weighted sums of elements along an axis; `taps` and `weights` are [new, taps]."""
     axis %= x.ndim
     neighbors = jnp.take(widen(x), taps.T, axis, mode="clip")  # [..., taps, new, ...]
     weights = weights.T.reshape(*taps.T.shape, *(1,) * (x.ndim - 1 - axis))
@@ -106,7 +107,7 @@ def _linear(distance: np.ndarray) -> np.ndarray:
 
 
 def _cubic(distance: np.ndarray, a: float) -> np.ndarray:
-    """The kernel of R. Keys, "Cubic Convolution Interpolation", 1981."""
+    """Evaluates the kernel of R. Keys, "Cubic Convolution Interpolation", 1981."""
     near = ((a + 2) * distance - (a + 3)) * distance**2 + 1
     far = a * (((distance - 5) * distance + 8) * distance - 4)
     return np.where(distance <= 1, near, np.where(distance < 2, far, 0))

@@ -12,7 +12,7 @@ _ARRAYS = jax.Array, np.ndarray, np.generic, jax.ShapeDtypeStruct
 def split_static(
     tree: Any, is_weight: Callable[[Any], bool] = lambda node: False
 ) -> tuple[Any, Callable[[Any], Any]]:
-    """The tree with None for all but its arrays, and a function that puts the rest back.
+    """Returns the tree with None for all but its arrays, and a function that puts the rest back.
 
     Nodes for which `is_weight` holds count as arrays.
     """
@@ -21,6 +21,7 @@ def split_static(
     if all(are_arrays):
         return tree, lambda arrays: arrays
     pairs = [*zip(leaves, are_arrays, strict=True)]
+    # Without the arrays, so that `combine` does not keep them alive.
     static = [(None if is_array else leaf, is_array) for leaf, is_array in pairs]
 
     def combine(arrays: Any) -> Any:

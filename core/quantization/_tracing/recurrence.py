@@ -22,7 +22,7 @@ _MAX_SIZE, _MIN_FRAMES = 64, 200
 
 
 def suits_kernel(equation: JaxprEqn) -> bool:
-    """Whether an equation calls `plain_lstm_frames` in float32, for few units and many frames.
+    """Tells whether an equation is `plain_lstm_frames` in float32, of few units and many frames.
 
     A call that `vmap` or a derivative has transformed keeps its name, but not its shapes.
     """
@@ -53,8 +53,8 @@ def _run_jvp(primals: Any, tangents: Any) -> Any:
 def _call_kernel(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequence[jax.Array]:
     """Calls the kernel, whose arrays are ``[batch, time, directions, ...]``, for one direction."""
     (frames, batch, _), size = projected.shape, hidden.shape[-1]
-    projected = _reorder_gates(projected).swapaxes(0, 1)[:, :, None]
-    weights = _reorder_gates(recurrent.T)[None]
+    projected = _reorder_gates(projected).swapaxes(0, 1)[:, :, None]  # [batch, time, 1, 4 size]
+    weights = _reorder_gates(recurrent.T)[None]  # [1, size, 4 size]
     lengths, unused = jnp.full(batch, frames, jnp.int32), jnp.zeros(0, jnp.float32)
     of_frames, of_state = (batch, frames, 1, size), (1, batch, size)
     shapes = of_frames, of_frames, of_frames, projected.shape, of_state, of_state
@@ -67,6 +67,6 @@ def _call_kernel(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequ
 
 
 def _reorder_gates(x: jax.Array) -> jax.Array:
-    """From ONNX's order along the last axis to the kernel's."""
+    """Reorders the gates along the last axis, from ONNX's order to the kernel's."""
     input_gate, output_gate, forget_gate, candidate = jnp.split(x, 4, axis=-1)
     return jnp.concatenate([input_gate, forget_gate, candidate, output_gate], axis=-1)

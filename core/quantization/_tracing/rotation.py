@@ -28,17 +28,18 @@ class Blocks(NamedTuple):
 
 
 def cut_inputs(layout: Layout, convolution: str) -> Blocks:
-    """The blocks of a weight that convolutions take by a method, or that has other products."""
+    """Cuts a weight's inputs into blocks; `convolution` is the method of convolutions, if any."""
     inputs = layout.matrices[-2]
     padding = -inputs % GROUP
     # A pixel can be rounded once only if all taps smooth and rotate its channels alike.
     is_by_pixel = convolution == convolutions.PIXELS
     taps = inputs // convolutions.count_channels(layout) if is_by_pixel else 1
+    # The rotation is the largest power of two, up to the limit, that divides the inputs of a tap.
     return Blocks(padding, taps, math.gcd((inputs + padding) // taps, _MAX_ROTATION))
 
 
 def draw_signs(number: int) -> np.ndarray:
-    """Fixed random signs, which keep a Hadamard transform from gathering a mean in one element."""
+    """Draws fixed signs, which keep a Hadamard transform from gathering a mean in one element."""
     return np.random.default_rng(0).choice(np.array([-1, 1], np.float32), number)
 
 
@@ -46,12 +47,13 @@ def draw_signs(number: int) -> np.ndarray:
 def round_rotated(
     parameter: jax.Array, quantizer: Stepped, layout: Layout, convolution: str
 ) -> Stored:
-    """A weight for training: its nearest codes after a rotation, with steps that follow it."""
+    """Rounds a weight for training: to its nearest codes after a rotation, with fitting steps."""
     *stack, inputs, _ = layout.matrices
     padding, taps, rotation = cut_inputs(layout, convolution)
     signs = np.tile(draw_signs((inputs + padding) // taps), taps)
+    # [..., in]. The root makes the Hadamard transform orthonormal.
     smoothing = jnp.broadcast_to(signs / math.sqrt(rotation), (*stack, len(signs)))
-    matrices = layout.arrange(parameter).astype(jnp.float32)
+    matrices = layout.arrange(parameter).astype(jnp.float32)  # [..., in, out]
     matrices = jnp.pad(matrices, [(0, 0)] * len(stack) + [(0, padding), (0, 0)])
 
     rotated = to_code_basis(jax.lax.stop_gradient(matrices), smoothing, rotation)
@@ -73,6 +75,7 @@ def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Arr
     """Packs the codes of a weight with their steps; gradients go straight to `matrices`."""
     codes = stored.codes
     values = codes.codes if steps is None else codes.codes * jnp.repeat(steps, GROUP, axis=-2)
+    # What the codes stand for in the basis of `matrices`: [..., in, out].
     numbers = from_code_basis(dequantize(codes.replace(values)), stored.smoothing, stored.rotation)
     bits = 4 if codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8) else 8
     packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, bits, steps)))

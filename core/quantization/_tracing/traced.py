@@ -24,17 +24,17 @@ Clips = dict[str, Any]
 
 
 def is_weight(node: Any) -> bool:
-    """Whether a node of a tree stands for one quantized parameter, for ``is_leaf``."""
+    """Returns whether a node of a tree stands for one quantized parameter, for ``is_leaf``."""
     return is_stored(node) or is_trainable(node) or is_quantized(node)
 
 
 def has_weights(tree: Any) -> bool:
-    """Whether any parameter of a tree is quantized."""
+    """Returns whether any parameter of a tree is quantized."""
     return any(map(is_weight, jax.tree.leaves(tree, is_weight)))
 
 
 def as_stored(node: Any) -> Any:
-    """A quantized parameter of any kind as a `Stored` weight; an array as it is."""
+    """Returns a quantized parameter of any kind as a `Stored` weight; an array as it is."""
     if is_trainable(node):
         return node.round()
     return weights.of_codes(node) if is_quantized(node) else node
@@ -59,6 +59,7 @@ class Traced:
     ):
         params, self._complete_params = split_static(params, is_weight)
         self._inputs, complete_inputs = split_static((inputs, dict(keywords)))
+        # What is no array cannot leave a trace, so the function that puts it back is kept here.
         completions: list[Callable[[Any], Any]] = []
 
         def of_arrays(params: Any, *arrays: Any) -> Any:
@@ -74,6 +75,7 @@ class Traced:
         (self._complete_outputs,) = completions
         self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
+        # The weights that the policy names, but for those that are quantized already.
         wanted = weight_paths(policy, dict.fromkeys(self._leaves, 0))
         wanted = {name: quantizer for name, quantizer in wanted.items() if name not in stored}
         self._watched = [*stored, *(name for name in wanted if self._may_suit(name, wanted[name]))]
@@ -86,6 +88,7 @@ class Traced:
             if leaf.layout is None:  # files of the first format have none
                 self._leaves[name] = weights.with_layout(leaf, self._uses.get(name, ()))
                 self._layouts[name] = self._leaves[name].layout
+        # How a weight is multiplied tells which of its axes are inputs and outputs.
         self._recipes: dict[str, Recipe] = {}
         for name, quantizer in wanted.items():
             if layout := weights.layout_of(self._leaves[name].shape, self._uses.get(name, ())):
@@ -98,7 +101,7 @@ class Traced:
             )
 
     def calibrate(self) -> Clips:
-        """The clips of weights and of activations."""
+        """Returns the clips of weights and of activations."""
         clips = {}
         for name, recipe in self._recipes.items():
             with _named(name):
@@ -116,11 +119,12 @@ class Traced:
         return clips | activations.calibrate(run, self._sites, self._layouts, self._uses)
 
     def apply(self, clips: Clips, *, native_attention: bool = True) -> Any:
-        """The function's outputs, with integer products."""
+        """Returns the function's outputs, with integer products."""
         leaves = self._rounded(clips)
 
         def rounding(use: Use) -> tuple[Quantizer | None, Params]:
             site, own = self._sites[use.name], input_clips(leaves[use.name])
+            # Clips that a weight carries go before those of the caller.
             known = {site.name: own} if own else clips
             return site.quantizer, activations.clips_of(site, known, self._layouts[use.name], use)
 
@@ -130,12 +134,12 @@ class Traced:
         return self._complete_outputs(outputs)
 
     def deploy(self, clips: Clips) -> Any:
-        """The parameters with weights replaced by codes."""
+        """Returns the parameters with weights replaced by codes."""
         rounded = {name: self._round(name, clips) for name in self._recipes}
         return self._replace({name: weights.for_inference(x, name) for name, x in rounded.items()})
 
     def make_trainable(self) -> Any:
-        """The parameters with weights replaced by `Trainable` ones, which carry their clips."""
+        """Returns the parameters with `Trainable` weights, which carry their clips."""
         register_with_flax()
         clips, replaced = self.calibrate(), {}
         for name, recipe in self._recipes.items():
@@ -153,7 +157,7 @@ class Traced:
     def _leave_out_unsuited(
         self, wanted: Mapping[str, Quantizer], *, has_stored: bool
     ) -> dict[str, Quantizer]:
-        """Codes with steps are only for the matrices that `quantize_pretrained` would take."""
+        """Keeps codes with steps only for the matrices that `quantize_pretrained` would take."""
         suited = {
             name: quantizer
             for name, quantizer in wanted.items()

@@ -40,7 +40,7 @@ class Recipe:
     site: str
 
     def round(self, weight: jax.Array, clips: Params) -> Stored:
-        """The codes, with gradients for the weight and its clips."""
+        """Returns the codes, with gradients for the weight and its clips."""
         if isinstance(self.quantizer, Stepped):
             options = {"layout": self.layout, "convolution": self.convolution}
             rounder = functools.partial(rotation.round_rotated, quantizer=self.quantizer, **options)
@@ -64,6 +64,7 @@ class Grid:
         without_codes = dataclasses.replace(stored, codes=stored.codes.replace(np.zeros(0)))  # pyright: ignore[reportArgumentType]
         self._arrays = jax.device_get((without_codes, steps, padding_rows))
         leaves, structure = jax.tree.flatten(self._arrays)
+        # `jax.jit` hashes and compares what is static at every call; a digest makes that cheap.
         digest = hashlib.sha256(f"{structure} {self._is_packed}".encode())
         for leaf in leaves:
             digest.update(np.ascontiguousarray(leaf).tobytes())
@@ -79,7 +80,7 @@ class Grid:
         return f"Grid({self._digest[:12]})"
 
     def round(self, weight: jax.Array, gains: Params) -> Stored:
-        """The nearest levels, stretched by `gains`, with gradients for both."""
+        """Returns the nearest levels, stretched by `gains`, with gradients for both."""
         # Behind the barrier, XLA does not expand constant steps while it compiles.
         arrays = jax.lax.optimization_barrier(self._arrays)
         rounder = functools.partial(_round_to_grid, packs=self._is_packed)
@@ -105,17 +106,17 @@ class Trainable:
         return self.weight.shape
 
     def round(self) -> Stored:
-        """The deployed codes, through which gradients reach all arrays."""
+        """Returns the deployed codes, through which gradients reach all arrays."""
         return attach_clips(self.rounding.round(self.weight, self.weight_clips), self.input_clips)
 
 
 def is_trainable(node: Any) -> bool:
-    """Whether a node of a tree is a `Trainable`, for ``is_leaf``."""
+    """Returns whether a node of a tree is a `Trainable`, for ``is_leaf``."""
     return isinstance(node, Trainable)
 
 
 def of_stored(stored: Stored, name: str) -> Trainable:
-    """A weight that rounds to exactly these codes, each from the middle of its level."""
+    """Returns a weight that rounds to exactly these codes, each from the middle of its level."""
     codes, layout = stored.codes, stored.layout
     has_steps = isinstance(codes.codes, PackedCodes) and codes.codes.steps is not None
     if layout is None or (codes.max_abs_code > 2 ** (codes.bits - 1) and not has_steps):
@@ -131,7 +132,7 @@ def of_stored(stored: Stored, name: str) -> Trainable:
 
 
 def no_gains(stored: Stored) -> Params:
-    """The gains that leave a weight as it is; see `apply_gains`."""
+    """Returns the gains that leave a weight as it is; see `apply_gains`."""
     arrays = {"scale": stored.codes.scale, "smoothing": stored.smoothing}
     return {name: jnp.zeros(x.shape, jnp.float32) for name, x in arrays.items() if x is not None}
 
@@ -168,13 +169,14 @@ def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
     """Gains ``[..., in]`` that are equal for all taps, where a pixel is rounded once for all."""
     if stored.convolution != convolutions.PIXELS or stored.layout is None:
         return gains
+    # [..., taps, channels]
     by_tap = gains.reshape(*gains.shape[:-1], -1, convolutions.count_channels(stored.layout))
     return jnp.broadcast_to(by_tap.mean(-2, keepdims=True), by_tap.shape).reshape(gains.shape)
 
 
 @jax.jit
 def _dequantize(stored: Stored) -> tuple[jax.Array, jax.Array]:
-    """The parameter in float32, and the rows of its matrices that only fill the last group."""
+    """Returns the parameter in float32, and the rows that only fill the last group."""
     assert stored.layout is not None
     matrices = from_code_basis(dequantize(stored.codes), stored.smoothing, stored.rotation)
     own_rows, padding_rows = jnp.split(matrices, [stored.layout.matrices[-2]], axis=-2)
@@ -192,11 +194,13 @@ def _round_to_grid(
 ) -> Stored:
     assert start.layout is not None
     matrices = jnp.concatenate([start.layout.arrange(weight), padding_rows], axis=-2)
+    # The distance of two levels at each element, [..., in, out]: its group's step times its scale.
     units = jnp.ones_like(matrices) if steps is None else jnp.repeat(steps, GROUP, axis=-2)
     spacings = dequantize(start.codes.replace(units))
     magnitude, half = start.codes.max_abs_code, 2 ** (start.codes.bits - 1)
     low, high = -min(magnitude, half), min(magnitude, half - 1)
 
+    # Packed codes carry no gradient; `pack_for_training` leads it straight to `matrices`.
     source = jax.lax.stop_gradient(matrices) if packs else matrices
     evened = to_code_basis(source, start.smoothing, start.rotation)
     codes = round_clip(evened, spacings, low, high, True, False)

@@ -27,7 +27,7 @@ _FIRST = "gossamer-quantized-network-1"
 
 
 def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
-    """Atomically writes the result of `deploy` and its clips.
+    """Writes the result of `deploy` and its clips, atomically.
 
     Args:
         path: the file.
@@ -36,8 +36,11 @@ def save(path: str | os.PathLike[str], params: Any, clips: Clips) -> None:
             not need them, and they would add a bit per weight.
 
     Example:
-        >>> save("network.safetensors", network.deploy(params, clips, batch), clips)
-        >>> packed, clips = load("network.safetensors", params)
+        >>> from gossamer.core.quantization import save
+        >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
+        >>> clips = network.init(params, x)
+        >>> save("network.safetensors", network.deploy(params, clips, x), clips)
     """
     write(path, params, clips, {})
 
@@ -47,6 +50,7 @@ def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[s
     params = jax.tree.map(as_stored, params, is_leaf=is_weight)
     leaves = dict(named_leaves(params, is_stored))
     stored = {name: leaf for name, leaf in leaves.items() if is_stored(leaf)}
+    # Weights with a scale for each group: their own clips would add a bit per weight.
     grouped = {
         name
         for name, leaf in stored.items()
@@ -63,7 +67,7 @@ def write(path: str | os.PathLike[str], params: Any, clips: Clips, notes: dict[s
 
 
 def read(path: str | os.PathLike[str], like: Any) -> tuple[Any, dict[str, Any]]:
-    """The parameters of a file, whose weights carry their clips, and its notes.
+    """Returns the parameters of a file, whose weights carry their clips, and its notes.
 
     `like` is as for `load`; it may be None if the parameters are plain containers.
     """
@@ -97,13 +101,14 @@ def load(path: str | os.PathLike[str], like: Any) -> tuple[Any, Clips]:
         ValueError: if the file is of another format or network, or damaged.
 
     Example:
-        >>> from gossamer.core.quantization import Policy, max_abs, quantize
-        >>> params, x = {"kernel": jnp.ones((16, 4))}, jnp.ones((2, 16))
-        >>> policy = Policy(weights=(("kernel", max_abs(4)),))
-        >>> network = quantize(lambda params, x: x @ params["kernel"], policy)
+        >>> from gossamer.core.quantization import load, save
+        >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
+        >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
         >>> clips = network.init(params, x)
         >>> save("network.safetensors", network.deploy(params, clips, x), clips)
-        >>> packed, clips = load("network.safetensors", like=params)  # for `network.apply`
+        >>> packed, clips = load("network.safetensors", like=params)
+        >>> network.apply(packed, clips, x).shape
+        (2, 32)
     """
     leaves, clips, _ = _read_any(path)
     return place_leaves(leaves, like, path), clips
@@ -118,7 +123,7 @@ def _read_any(path: str | os.PathLike[str]) -> weight_file.Contents:
 
 
 def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str, Any], Clips]:
-    """The leaves and clips of a file in the first format, which numbers its sites."""
+    """Returns the leaves and clips of a file in the first format, which numbers its sites."""
     numbered_clips = tree.pop(CLIPS, {})
     clips = {
         site: numbered_clips.get(str(n), {}) for n, site in enumerate(json.loads(header["sites"]))
@@ -130,7 +135,7 @@ def _build_first(header: dict[str, str], tree: dict[str, Any]) -> tuple[dict[str
 
 
 def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]) -> Any:
-    """The leaves of a file in the tree of their parameters."""
+    """Returns the leaves of a file in the tree of their parameters."""
     stored_shapes = {name: leaf.shape for name, leaf in leaves.items()}
     wanted = named_leaves(like, is_weight)
     wanted_shapes = {name: tuple(getattr(leaf, "shape", ())) for name, leaf in wanted}
@@ -151,7 +156,7 @@ def place_leaves(leaves: dict[str, Any], like: Any, path: str | os.PathLike[str]
 
 
 def _outline(params: Any) -> Any:
-    """The structure of a tree of plain containers, as JSON with leaf names; else None."""
+    """Returns the structure of a tree of plain containers, as JSON with leaf names; else None."""
     names = iter(name for name, _ in named_leaves(params, is_stored))
 
     def outline(node: Any) -> Any:
@@ -162,6 +167,7 @@ def _outline(params: Any) -> Any:
         if type(node) in (list, tuple):
             return [type(node).__name__, [*map(outline, node)]]
         if type(node) is dict and all(type(key) in (str, int) for key in node):
+            # Pairs, since JSON would turn the keys into strings; sorted, as JAX flattens a dict.
             return ["dict", [[key, outline(node[key])] for key in sorted(node)]]
         raise TypeError(type(node))
 
@@ -172,7 +178,7 @@ def _outline(params: Any) -> Any:
 
 
 def _rebuild(outline: Any, leaves: Mapping[str, Any]) -> Any:
-    """The tree that `_outline` described, with the leaves of those names."""
+    """Returns the tree that `_outline` described, with the leaves of those names."""
     kind, content = outline
     if kind == "dict":
         return {key: _rebuild(branch, leaves) for key, branch in content}

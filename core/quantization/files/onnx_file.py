@@ -45,7 +45,7 @@ Views = Mapping[str, tuple[str, bool]]
 
 
 def write(path: Path, source: Path, params: Mapping[str, Any], *, nbits: bool = False) -> None:
-    """Atomically writes the graph of the file `source`, with quantized `params` as its weights.
+    """Writes the graph of the file `source` with quantized `params` as its weights, atomically.
 
     With `nbits`, all products are MatMulNBits; else only those of float inputs.
     """
@@ -107,7 +107,7 @@ class _Writer:
         self._codes: dict[str, tuple[str, str]] = {}  # names of a weight's codes and steps
 
     def convert(self, graph: Graph) -> tuple[list[Any], list[Any]]:
-        """The nodes and the initializers."""
+        """Returns the nodes and the initializers."""
         self._write_nodes(graph, self._find_matrices())
         used, rest = self._used_names(graph.outputs), self._nodes
         self._nodes = []  # The weights in float come first.
@@ -131,7 +131,7 @@ class _Writer:
         self._drop_unused(graph.outputs)
 
     def _write_branch(self, branch: Graph, views: Views) -> Any:
-        """A branch of If. Its arrays and its weights in float are those of the outermost graph."""
+        """Writes a branch of If, whose arrays and float weights belong to the outermost graph."""
         outer_nodes, self._nodes = self._nodes, []
         self._write_nodes(branch, views)
         # An output of a branch must be made inside it.
@@ -141,7 +141,7 @@ class _Writer:
         return self._onnx.helper.make_graph(nodes, "branch", [], outputs)
 
     def _find_matrices(self) -> Views:
-        """The weights that are plain matrices."""
+        """Returns the weights that are plain matrices."""
         views = {}
         for name, weight in self._weights.items():
             layout = weight.layout
@@ -156,6 +156,7 @@ class _Writer:
             return False
         (name, has_inputs_first), options = views[node.inputs[1]], node.attributes
         is_scaled = options.get("alpha", 1) != 1 or options.get("beta", 1) != 1
+        # Only a plain x W takes codes: after `transB`, the inputs must be the weight's first axis.
         if is_scaled or options.get("transA") or has_inputs_first == bool(options.get("transB")):
             return False
         weight = self._weights[name]
@@ -171,21 +172,23 @@ class _Writer:
         return True
 
     def _multiply_bytes(self, x: str, name: str) -> str:
-        """The product with codes times steps, which ONNX Runtime holds as a byte each."""
+        """Writes the product with codes times steps, which ONNX Runtime holds as a byte each."""
         quantized = self._weights[name].codes
         (inputs, outputs), zero = quantized.shape, self._constant(np.float32(_BYTE_ZERO))
         unsigned = self._cast(self._add("Add", self._unpack(name), zero), np.uint8, np.float32)
+        # [inputs, outputs]. ONNX Runtime computes it once, when it loads the file.
         matrix = self._add("Transpose", self._reshape(unsigned, (outputs, inputs)))
         scale = self._constant(np.ravel(quantized.scale))
         zeros = self._constant(np.full(outputs, _BYTE_ZERO, np.uint8))
         codes, row_scales = self._round_rows(x, inputs)
         one, input_zero = self._constant(np.float32(1)), self._constant(np.uint8(_BYTE_ZERO))
+        # The operator gets the scale 1 for its inputs; those of the rows multiply its result.
         operands = codes, matrix, one, scale, input_zero, zeros
         product = self._add("MatMulIntegerToFloat", *operands, domain=_DOMAIN)
         return self._add("Mul", product, row_scales)
 
     def _round_rows(self, x: str, width: int) -> tuple[str, str]:
-        """The unsigned bytes of inputs [..., width], and the scale of each row, [..., 1]."""
+        """Rounds inputs [..., width] to unsigned bytes, with a scale [..., 1] for each row."""
         # Two reductions only read; absolute values would have to be written first.
         lowest, highest = self._reduce_rows("ReduceMin", x), self._reduce_rows("ReduceMax", x)
         floor = self._constant(np.float32(1e-30))  # for a row of zeros
@@ -195,6 +198,7 @@ class _Writer:
         if self._opset < _OPSET_OF_ROW_SCALES:
             one = self._constant(np.float32(1))
             return self._add("QuantizeLinear", self._add("Div", x, scales), one, zero), scales
+        # QuantizeLinear takes scales along one axis, so all leading axes become one.
         rows, of_rows = self._reshape(x, (-1, width)), self._reshape(scales, (-1,))
         zeros = self._add("Expand", zero, self._add("Shape", of_rows))
         codes = self._add("QuantizeLinear", rows, of_rows, zeros, axis=0)
@@ -206,7 +210,7 @@ class _Writer:
         return self._add(operator, x, self._constant(np.array([-1], np.int64)))
 
     def _multiply_packed(self, x: str, name: str) -> str:
-        """The product with codes that stay packed in memory."""
+        """Writes the product with codes that stay packed in memory."""
         weight = self._weights[name]
         inputs, outputs = weight.codes.shape
         level = _FLOAT_ACTIVATIONS if weight.activation is None else _INT8_ACTIVATIONS
@@ -220,7 +224,7 @@ class _Writer:
         if node.operator != "Gather" or node.attributes.get("axis") or node.inputs[0] not in views:
             return False
         name, has_inputs_first = views[node.inputs[0]]
-        if has_inputs_first:
+        if has_inputs_first:  # a lookup takes rows of [outputs, inputs]
             return False
         weight = self._weights[name]
         codes, scales = self._write_codes(name)[0], self._scales(name)
@@ -247,6 +251,8 @@ class _Writer:
             factors = self._constant(weight.smoothing.reshape(-1, 1, padded))
             numbers = self._add("Mul", self._rotate(numbers, weight.rotation), factors)
 
+        # Start, end and axis of Slice, which drops the padding from [stack, outputs, padded
+        # inputs].
         bounds = (self._constant(np.array([x])) for x in (0, weight.layout.matrices[-2], 2))
         numbers = self._add("Slice", numbers, *bounds)
         axes = weight.layout.axes
@@ -257,10 +263,11 @@ class _Writer:
         self._add("Identity", numbers, name=name)
 
     def _unpack(self, name: str) -> str:
-        """Codes times steps in float, [outputs x groups, inputs of a group]."""
+        """Writes codes times steps in float, [outputs x groups, inputs of a group]."""
         (codes, steps), bits = self._write_codes(name), _count_bits(self._weights[name])
         numbers = self._add("Cast", self._reshape(codes, (-1, 1)), to=_FLOAT)
         if bits == 4:
+            # A byte holds two codes, the earlier one in its low half.
             high = self._add("Floor", self._add("Div", numbers, self._constant(np.float32(16))))
             low = self._add("Sub", numbers, self._add("Mul", high, self._constant(np.float32(16))))
             numbers = self._add("Concat", low, high, axis=1)
@@ -269,16 +276,16 @@ class _Writer:
         return self._add("Mul", signed, self._add("Cast", self._reshape(steps, (-1, 1)), to=_FLOAT))
 
     def _scale(self, name: str) -> str:
-        """The scale of each output, [outputs, 1]."""
+        """Returns the scale of each output, [outputs, 1]."""
         return self._constant(np.asarray(self._weights[name].codes.scale).reshape(-1, 1))
 
     def _scales(self, name: str) -> str:
-        """Steps times scale, [outputs, groups]."""
+        """Writes steps times scale, [outputs, groups]."""
         steps = self._add("Cast", self._write_codes(name)[1], to=_FLOAT)
         return self._add("Mul", steps, self._scale(name))
 
     def _write_codes(self, name: str) -> tuple[str, str]:
-        """Unsigned codes [outputs, groups, bytes of a group], and steps [outputs, groups]."""
+        """Writes unsigned codes [outputs, groups, bytes of a group] and steps [outputs, groups]."""
         if name not in self._codes:
             quantized = self._weights[name].codes
             packed: Any = quantized.codes
@@ -288,6 +295,8 @@ class _Writer:
             steps = np.ones(whole.shape[:2], np.int8)
             if packed.steps is not None:
                 steps = np.asarray(packed.unpack_steps()).swapaxes(-1, -2).reshape(whole.shape[:2])
+            # The operators take unsigned codes around 2^(bits - 1), which is their default zero
+            # point.
             codes = whole // steps[..., None].astype(np.int16) + 2 ** (packed.bits - 1)
             if packed.bits == 4:
                 codes = codes[..., ::2] | codes[..., 1::2] << 4
@@ -295,7 +304,7 @@ class _Writer:
         return self._codes[name]
 
     def _rotate(self, x: str, size: int) -> str:
-        """The Hadamard transform of blocks; a large one as the Kronecker product of two."""
+        """Writes the Hadamard transform of blocks; a large one as the Kronecker product of two."""
         if size == 1:
             return x
         inner = size if size < _MIN_FACTORED_ROTATION else _INNER_ROTATION
@@ -322,7 +331,7 @@ class _Writer:
         )
 
     def _constant(self, value: Any) -> str:
-        """The name of an array; equal ones share it."""
+        """Returns the name of an array; equal ones share it."""
         array = np.asarray(value)
         key = array.dtype, array.shape, array.tobytes()
         name = self._constants.setdefault(key, f"gossamer/{len(self._constants)}")
@@ -379,12 +388,12 @@ def _follow_views(graph: Graph, outer_views: Views) -> Views:
 
 
 def _count_bits(weight: Stored) -> int:
-    """The width in which a weight's codes are stored."""
+    """Returns the width in which a weight's codes are stored."""
     return 4 if weight.codes.bits <= 4 else 8
 
 
 def _read_names(node: Any) -> set[str]:
-    """The names that a node of ONNX reads, in its branches too."""
+    """Returns the names that a node of ONNX reads, in its branches too."""
     inner = (x for attribute in node.attribute for x in attribute.g.node)
     return set(node.input).union(*map(_read_names, inner))
 

@@ -126,6 +126,7 @@ def unpack(packed: np.ndarray, bits: int, shape: tuple[int, ...]) -> np.ndarray:
     """Unpacks int8 codes ``[..., in, out]`` of width `bits`; undoes `integers.pack`.
 
     Example:
+        >>> from gossamer.core.quantization.files.packed_file import unpack
         >>> unpack(np.array([[241], [7]], np.uint8), bits=4, shape=(3, 1)).ravel().tolist()
         [1, -1, 7]
     """

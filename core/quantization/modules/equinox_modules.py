@@ -37,6 +37,7 @@ def _intercept(module: Any) -> Any:
         return is_weight(node) or (isinstance(node, base) and node is not module)
 
     copy = jax.tree.map(_intercept, module, is_leaf=is_part)
+    # A module of equinox is frozen, so plain assignment would be refused.
     object.__setattr__(copy, "__class__", intercept(type(module), base, _run))
     return copy
 

@@ -15,11 +15,11 @@ class Library(Protocol):
     """What is needed of a library whose modules hold their own arrays."""
 
     def take_arrays(self, module: Any, *, only_trained: bool = False) -> dict[str, Any]:
-        """The weights and statistics of a module, by path; or only what optimizers train."""
+        """Returns a module's weights and statistics by path, or only what optimizers train."""
         ...
 
     def put_arrays(self, module: Any, arrays: Mapping[str, Any]) -> Any:
-        """A copy with some arrays replaced, whose methods take quantized weights."""
+        """Returns a copy with some arrays replaced, whose methods take quantized weights."""
         ...
 
 
@@ -31,11 +31,11 @@ class ModuleFunction:
     library: Library = dataclasses.field(repr=False)
 
     def bind(self, arrays: Mapping[str, Any]) -> Any:
-        """A copy of the module with these arrays."""
+        """Returns a copy of the module with these arrays."""
         return self.library.put_arrays(self.module, arrays)
 
     def __call__(self, arrays: Mapping[str, Any], /, *inputs: Any, **keywords: Any) -> Any:
-        """The outputs of such a copy."""
+        """Calls a copy of the module with these arrays."""
         return self.bind(arrays)(*inputs, **keywords)
 
 
@@ -50,7 +50,7 @@ class ModuleQuantizer:
     def init(
         self, *inputs: Any, method: str | Callable[..., Any] = "__call__", **keywords: Any
     ) -> Any:
-        """A copy of the module that trains and runs in few bits.
+        """Returns a copy of the module that trains and runs in few bits.
 
         Args:
             *inputs: of one call, which shows how the weights are used, and gives learned clips
@@ -80,7 +80,7 @@ class ModuleQuantizer:
 
 
 def quantize_module(model: Any, policy: Policy, sites: Callable[[str], str]) -> Any:
-    """What `quantize` returns for a module; None for a plain function."""
+    """Returns the result of `quantize` for a module; None for a plain function."""
     if isinstance(model, QuantizedLinen):
         raise ValueError("the module is quantized already; give `quantize` a float one.")
     if _is_module_of("flax.linen", model):
@@ -91,7 +91,7 @@ def quantize_module(model: Any, policy: Policy, sites: Callable[[str], str]) -> 
 
 
 def as_function(model: Any) -> Callable[..., Any]:
-    """Any model as ``(params, *inputs) -> outputs``, written for float parameters."""
+    """Turns any model into ``(params, *inputs) -> outputs``, for float parameters."""
     if isinstance(model, QuantizedLinen):
         return model.module.apply
     if _is_module_of("flax.linen", model):

@@ -20,7 +20,7 @@ class QuantizedLinen:
     sites: Callable[[str], str]
 
     def init(self, rngs: Any, *inputs: Any, **keywords: Any) -> Any:
-        """As the module's `init`. Learned clips get their first values from these inputs."""
+        """Initializes as the module does; learned clips get their first values from the inputs."""
         variables = self.module.init(rngs, *inputs, **keywords)
         core = sys.modules["flax.core"]
         method = keywords.get("method") or "__call__"
@@ -39,7 +39,7 @@ class QuantizedLinen:
         return self._convert(again, variables, inputs, own | {"rngs": rngs})
 
     def from_float(self, variables: Mapping[str, Any], *inputs: Any, **keywords: Any) -> Any:
-        """The variables of the float module as those of this one; takes what `apply` takes."""
+        """Converts the variables of the float module for this one; takes what `apply` takes."""
         if has_weights(variables):
             raise ValueError("`variables` are quantized already; give them to `apply`.")
 
@@ -50,7 +50,7 @@ class QuantizedLinen:
         return self._convert(apply, variables, inputs, {"mutable": others} | keywords)
 
     def apply(self, variables: Mapping[str, Any], *inputs: Any, **keywords: Any) -> Any:
-        """As the module's `apply`, with integer products."""
+        """Calls the module's `apply`, with integer products."""
         if not has_weights(variables):
             raise ValueError(
                 "`variables` are those of the float module; take them from this model's `init`, or "
@@ -59,7 +59,7 @@ class QuantizedLinen:
         return Traced(self.module.apply, variables, inputs, keywords).apply({})
 
     def clone(self, **changes: Any) -> "QuantizedLinen":
-        """As the module's `clone`."""
+        """Clones the module with changed attributes, and quantizes the clone alike."""
         return dataclasses.replace(self, module=self.module.clone(**changes))
 
     def __getattr__(self, name: str) -> Any:
@@ -71,7 +71,7 @@ class QuantizedLinen:
     def _convert(
         self, function: Callable[..., Any], variables: Any, inputs: Any, keywords: Any
     ) -> Any:
-        """The variables with trainable weights, for how a function uses their "params"."""
+        """Returns the variables with trainable weights, for how a function uses their "params"."""
         trained = {"params": variables["params"]}
         traced = Traced(function, trained, inputs, keywords, self.policy, self.sites)
         return type(variables)({**variables, **traced.make_trainable()})

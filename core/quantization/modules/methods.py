@@ -13,7 +13,7 @@ _MARK = "_runs_quantized"
 
 @functools.cache
 def intercept(kind: type, base: type, run: Runner, **options: Any) -> type:
-    """A subclass of `kind` whose `__call__` and public methods go through `run`.
+    """Returns a subclass of `kind` whose `__call__` and public methods go through `run`.
 
     The methods of `base`, the library's class of all modules, stay as they are. `options` are
     keywords of the class statement.
@@ -27,6 +27,7 @@ def intercept(kind: type, base: type, run: Runner, **options: Any) -> type:
         is_own = name == "__call__" or not (name.startswith("_") or hasattr(base, name))
         if is_own and inspect.isfunction(method):
             namespace[name] = _wrap(method, run)
+    # By the library's metaclass, as a class statement would make it.
     return type(kind)(kind.__name__, (kind,), namespace, **options)
 
 

@@ -77,6 +77,7 @@ def _run(method: Callable[..., Any], module: Any, inputs: Any, keywords: Any) ->
         given = [others.pop(0) if _has_variables(x) else x for x in arguments]
         inputs, keywords = structure.unflatten(given)
         outputs = method(module, *inputs, **keywords)
+        # Variables that are new, or that hold other arrays than before the call.
         changes = {
             name: x
             for name, x in _name_variables(copies).items()
@@ -89,6 +90,7 @@ def _run(method: Callable[..., Any], module: Any, inputs: Any, keywords: Any) ->
     if has_set_attributes and not jax.tree.leaves(outputs):
         return method(module, *inputs, **keywords)  # it only prepares, as `init_cache` does
     variables = _name_variables(nodes)
+    # A changed graph is explained only by new variables, as `sow` adds them.
     is_lost = has_set_attributes and changes.keys() <= variables.keys()
     if is_lost or not weights.keys().isdisjoint(changes):
         raise ValueError(
@@ -106,7 +108,7 @@ def _run(method: Callable[..., Any], module: Any, inputs: Any, keywords: Any) ->
 
 
 def _read(variable: Any, owners: Mapping[int, list[tuple[Any, str]]]) -> Any:
-    """The value of a variable; for a weight in training, the whole `Trainable`."""
+    """Returns the value of a variable; for a weight in training, the whole `Trainable`."""
     spread = variable.get_metadata().get(_METADATA)
     if spread is None:
         return variable.get_raw_value()
@@ -123,6 +125,7 @@ def _write_all(node: Any, values: Mapping[str, Any]) -> None:
     for name, value in values.items():
         variable = variables[name]
         places = owners.get(id(variable), [])
+        # The clips of the earlier value go first, since the new one may have others or none.
         if (old := variable.get_metadata().get(_METADATA)) is not None:
             variable.del_metadata(_METADATA)
             for role, key in _list_clips(old):
@@ -147,7 +150,7 @@ def _list_clips(spread: _Spread) -> Iterator[tuple[str, str]]:
 
 
 def _find_owners(node: Any) -> dict[int, list[tuple[Any, str]]]:
-    """By the id of each variable, the modules that have it, with the name of their attribute."""
+    """Finds the modules that have each variable, with the attribute's name, by its id."""
     owners: dict[int, list[tuple[Any, str]]] = {}
     for _, module in nnx.iter_modules(node):
         for attribute, value in vars(module).items():
@@ -157,7 +160,7 @@ def _find_owners(node: Any) -> dict[int, list[tuple[Any, str]]]:
 
 
 def _name_variables(node: Any) -> dict[str, Any]:
-    """The variables of a graph by their paths; one that is shared appears once."""
+    """Returns the variables of a graph by their paths; one that is shared appears once."""
     flat = nnx.to_flat_state(nnx.state(node))
     return {_join(path): x for path, x in flat if isinstance(x, nnx.Variable)}
 

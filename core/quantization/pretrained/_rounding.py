@@ -39,7 +39,7 @@ from ..tensor import Quantized
 _LOWEST_CODE, _HIGHEST_CODE = -8, 7
 _MAX_STEP = 15  # so that a code times its step fits a byte
 _MAX_VALUE = -_LOWEST_CODE * _MAX_STEP
-# Outputs are rounded together as far as their errors stay in the cache, but at least so many.
+# Outputs are rounded together as far as their errors stay in the cache, but at least 256.
 _PANEL_ERRORS, _MIN_COLUMNS = 2**20, 256
 
 # Chosen by the divergence of SmolLM2-135M on development text.
@@ -103,6 +103,7 @@ def round_weight(
             factors = _choose_smoothing(weight, gram, taps)
             factors = jnp.pad(factors, (0, padding), constant_values=1)
             factors = factors / math.sqrt(rotation)  # which `rotate` does not normalize by
+        # Into the basis of the codes, [in, out]: H diag(1 / s) W / rotation.
         weight = jnp.pad(weight, ((0, padding), (0, 0))) / factors[:, None]
         weight = rotate(weight.T, rotation).T / rotation
         if bits == 8:
@@ -117,7 +118,7 @@ def round_weight(
         hessians = rotate(rotate(hessians, rotation).mT, rotation)
         return [*_round_matrix(weight, _find_feedback(hessians, damping)), factors]
 
-    matrices = layout.arrange(parameter).reshape(-1, inputs, outputs)
+    matrices = layout.arrange(parameter).reshape(-1, inputs, outputs)  # [matrices, in, out]
     if smoothing is not None:
         smoothing = smoothing.reshape(len(matrices), -1)
     with jax.default_matmul_precision("highest"):
@@ -137,7 +138,7 @@ def round_weight(
 
 
 def _choose_smoothing(weight: jax.Array, gram: jax.Array | None, taps: int) -> jax.Array:
-    """Factors ``[in]`` that multiply the inputs and divide the rows; their geometric mean is 1.
+    """Chooses factors ``[in]`` that multiply the inputs and divide the rows, of geometric mean 1.
 
     They repeat for each of `taps` equal parts of the inputs.
     """
@@ -171,7 +172,7 @@ def _allow_for_units(
     standardized -= jnp.log(squared_units) / 2
 
     def log_error(log_factors: jax.Array) -> jax.Array:
-        """After the rotation, the error is in proportion to both mean squares."""
+        """Estimates the error after the rotation, which is in proportion to both mean squares."""
         of_inputs = jax.nn.logsumexp(jnp.log(input_squares) + 2 * log_factors)
         return of_inputs + jax.nn.logsumexp(jnp.log(weight_squares) - 2 * log_factors)
 
@@ -206,19 +207,20 @@ def _find_feedback(hessians: jax.Array, damping: float) -> _Feedback:
 
 
 def _round_matrix(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
-    """Codes ``[in, out]``, steps ``[in / 32, out]`` and scales ``[1, out]``."""
+    """Returns codes ``[in, out]``, steps ``[in / 32, out]`` and scales ``[1, out]``."""
     inputs, outputs = weight.shape
     section = inputs if feedback.from_later is None else feedback.from_later.shape[-1]
     num_panels = math.ceil(outputs / max(_MIN_COLUMNS, _PANEL_ERRORS // section))
     columns = math.ceil(outputs / num_panels)
     round_panel = functools.partial(_round_columns, feedback=feedback)
+    # [in, panels, columns]. Outputs do not affect each other, so each panel is rounded alone.
     panels = jnp.pad(weight, ((0, 0), (0, -outputs % columns))).reshape(inputs, -1, columns)
     of_panels = jax.lax.map(round_panel, panels.swapaxes(0, 1))
     return [x.swapaxes(0, 1).reshape(x.shape[1], -1)[:, :outputs] for x in of_panels]
 
 
 def _round_columns(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
-    """Codes, steps and scales of some outputs; groups are rounded from the last to the first."""
+    """Rounds some outputs to codes, steps and scales, from the last group to the first."""
     inputs, columns = weight.shape
     scale = positive(jnp.abs(weight).max(0, keepdims=True) / _MAX_VALUE)
 
@@ -232,6 +234,7 @@ def _round_columns(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
             section_start = first_row - first_row % section
             optimum += from_later @ jax.lax.dynamic_slice_in_dim(errors, section_start, section)
         codes, steps = _round_group(optimum, within, loss_weights)
+        # [in, columns], in units of the scale; zero for the groups that are still to be rounded.
         errors = jax.lax.dynamic_update_slice_in_dim(errors, rows - codes * steps, first_row, 0)
         return errors, [codes.astype(jnp.int8), steps.astype(jnp.int8)]
 
@@ -258,13 +261,13 @@ def _round_group(
         feedback.astype(rows.dtype),
         loss_weights.astype(rows.dtype),
     )
-    best = losses.reshape(steps.shape).argmin(0, keepdims=True)
+    best = losses.reshape(steps.shape).argmin(0, keepdims=True)  # [1, out]
     codes = jnp.take_along_axis(codes.reshape(GROUP, *steps.shape), best[None], axis=1)
     return codes[:, 0], jnp.take_along_axis(steps, best, axis=0)
 
 
 def _candidate_steps(rows: jax.Array) -> jax.Array:
-    """Steps ``[candidates, out]`` around the one that just covers an output's largest magnitude."""
+    """Lists steps ``[candidates, out]`` around the one that just covers an output's extreme."""
     lowest, highest = rows.min(0, keepdims=True), rows.max(0, keepdims=True)
     covering = jnp.round(jnp.maximum(highest, -lowest) / -_LOWEST_CODE)
     covering = jnp.minimum(covering, _MAX_STEP)

@@ -84,7 +84,12 @@ def distill(
         ValueError: if `params` are of another network, or the folder is of another run.
 
     Example:
-        >>> better = distill(small, variables, batches, "runs/distilled")
+        >>> rng = np.random.default_rng(0)
+        >>> apply = lambda params, x: x @ params["kernel"]
+        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
+        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> small = gossamer.quantize_pretrained(apply, params, batches)
+        >>> better = gossamer.distill(small, params, batches, "runs/distilled")
     """
     training, held_out = split_batches(batches)
     training, held_out = training + held_out[:-_MOST_HELD_OUT], held_out[-_MOST_HELD_OUT:]

@@ -93,9 +93,14 @@ def quantize_pretrained(
             another process uses `checkpoints`.
 
     Example:
-        >>> small = quantize_pretrained(model.apply, variables, batches)
-        >>> outputs = jax.jit(small.apply)(small.params, inputs)
-        >>> small.save("model.safetensors")
+        >>> import flax.linen as nn
+        >>> model = nn.Sequential([nn.Dense(64), nn.relu, nn.Dense(32)])
+        >>> batches = list(jax.random.normal(jax.random.key(0), (10, 32, 64)))  # your inputs
+        >>> variables = model.init(jax.random.key(1), batches[0])  # your trained weights
+        >>> small = gossamer.quantize_pretrained(model.apply, variables, batches)
+        >>> jax.jit(small.apply)(small.params, batches[0]).shape
+        (32, 32)
+        >>> small.save("small.safetensors")
     """
     _check_bits(weight_bits, activation_bits)
     if not 0 < damping < math.inf:

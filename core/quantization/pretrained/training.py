@@ -17,17 +17,22 @@ from .network import PretrainedNetwork, describe
 
 
 def trainable(params: Any) -> Any:
-    """Packed weights as floats that any optimizer trains, codes included.
+    """Turns packed weights into floats that any optimizer trains, codes included.
 
     The network's `apply` and `deployed` functions take the result, and give exactly the outputs of
     the packed weights until it is trained. `pack_model` packs it again.
 
     Args:
-        params: those of a `PretrainedNetwork`, a part of them, or its `module`.
+        params: the parameters of a `PretrainedNetwork`, a part of them, or its `module`.
 
     Example:
-        >>> params = trainable(small.params)
-        >>> gradients = jax.grad(lambda params: small.apply(params, inputs).sum())(params)
+        >>> rng = np.random.default_rng(0)
+        >>> apply = lambda params, x: x @ params["kernel"]
+        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
+        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> small = gossamer.quantize_pretrained(apply, params, batches)
+        >>> loss = lambda params: jnp.mean(small.apply(params, batches[0]) ** 2)
+        >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))
     """
     if isinstance(function := as_function(params), ModuleFunction):
         return function.bind(trainable(function.library.take_arrays(params)))
@@ -52,8 +57,13 @@ def pack_model(model: Any, params: Any = None) -> Any:
         A `PretrainedNetwork`, of the same class if `model` is one, with the trained outputs.
 
     Example:
-        >>> better = pack_model(small, trainable(small.params))
-        >>> better.save("model.safetensors")
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32)), jnp.ones((2, 64))
+        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
+        >>> small = gossamer.pack_model(model, variables)
+        >>> small.apply(small.params, x).shape
+        (2, 32)
+        >>> small.save("small.safetensors")
     """
     is_network = isinstance(model, PretrainedNetwork)
     function = model.function if is_network else as_function(model)

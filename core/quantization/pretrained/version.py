@@ -12,7 +12,7 @@ QUANTIZER_VERSION = 2
 
 
 def find_folder(root: Path, version: str, recipe: int) -> Path:
-    """The folder of one model's quantized weights.
+    """Returns the folder of one model's quantized weights.
 
     Args:
         root: the folder of its family in the cache.

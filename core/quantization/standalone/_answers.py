@@ -30,6 +30,7 @@ def decode_ctc(logits: np.ndarray, labels: Sequence[str]) -> str:
 
 def find_span(passage: str, encoding: tokenizers.Encoding, logits: np.ndarray) -> str:
     """Finds the part of a passage whose start and end, [2, tokens], are likeliest together."""
+    # Sequence 0 is the question, and 1 the passage; special tokens have None.
     tokens = np.flatnonzero([sequence == 1 for sequence in encoding.sequence_ids])
     if not tokens.size:
         return ""

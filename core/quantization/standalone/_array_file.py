@@ -38,11 +38,13 @@ def read_rows(path: Path, name: str, rows: Sequence[int], axis: int) -> np.ndarr
     """Reads ``np.take(array, rows, axis)``, with no more than a piece of the rest in memory."""
     with _open(path) as archive, archive.open(f"{name}.npy") as file:
         shape, is_transposed, dtype = _read_header(file)
-        if is_transposed:
+        if is_transposed:  # the file then holds the transpose in C's order
             shape, axis = shape[::-1], len(shape) - 1 - axis
         taken = np.empty((*shape[:axis], len(rows), *shape[axis + 1 :]), dtype)
         slab_bytes = math.prod(shape[1:]) * dtype.itemsize  # of one index of the first axis
         step, wanted = max(_PIECE_BYTES // max(slab_bytes, 1), 1), np.asarray(rows)
+        # A member may be compressed, so it is read from its start; rows of the first axis only up
+        # to the last that is wanted.
         for start in range(0, shape[0] if axis else wanted.max() + 1, step):
             size = min(step, shape[0] - start)
             piece = np.frombuffer(file.read(size * slab_bytes), dtype).reshape(size, *shape[1:])

@@ -33,6 +33,7 @@ def read(path: Path, inputs: Sequence[Input]) -> Samples:
     if len(headers) == len(inputs) == 1:  # whatever its name
         members = {inputs[0].name: next(iter(headers))}
     shapes = {name: headers[x].shape for name, x in members.items() if x in headers}
+    # An array with one axis more than its input shows that the file holds whole calls.
     stacked = [x for x in inputs if x.shape and len(shapes.get(x.name, ())) == len(x.shape) + 1]
     axes = {}
     if len(shapes) == len(inputs):
@@ -46,7 +47,7 @@ def read(path: Path, inputs: Sequence[Input]) -> Samples:
         )
     (given,) = numbers
 
-    largest = max(math.prod(shapes[name]) // given for name in axes)
+    largest = max(math.prod(shapes[name]) // given for name in axes)  # elements of one sample
     most = _MOST_MASKED_ROWS if MASK in axes and not stacked else _MOST_ROWS
     most = min(most, max(_MOST_ELEMENTS // max(largest, 1), _LEAST_ROWS))
     rows = _batching.choose(range(given), most)
@@ -100,6 +101,7 @@ def _find_batch_axes(inputs: Sequence[Input], shapes: Shapes) -> dict[str, int]:
     for each in arrays:
         shape = shapes[each.name]
         sizes = each.shape or ("any",) * len(shape)
+        # Of the axes as long as the number of samples, an open one of the batch's name is best.
         fitting = [axis for axis, n in enumerate(shape[: len(sizes)]) if n == number]
         is_open = [axis for axis in fitting if isinstance(sizes[axis], str)]
         named = [axis for axis in is_open if sizes[axis] == batch_name]

@@ -83,6 +83,7 @@ def cut_without_padding(
     is_sound = any(x.dtype.kind == "f" for name, x in arrays.items() if name != MASK)
     is_sound &= "input_ids" not in arrays
     unit = FRAME if is_sound else 1
+    # Each length is compiled, so there are few. A sample below the shortest is in no group.
     cuts = np.unique(np.quantile(lengths, _LENGTH_QUANTILES, method="lower"))
     groups = np.searchsorted(cuts, lengths, side="right") - 1
     batches = []
@@ -92,12 +93,13 @@ def cut_without_padding(
         rows = fixed_rows or max(min(most_rows, len(members) // _LEAST_BATCHES), 1)
         for start in range(0, len(members) - rows + 1, rows) if length else ():
             chosen = members[start : start + rows]
-            columns = np.tile(np.arange(length), (rows, 1))
+            columns = np.tile(np.arange(length), (rows, 1))  # [rows, length]
             if not is_sound:
-                columns[:, -1] = lengths[chosen] - 1
+                columns[:, -1] = lengths[chosen] - 1  # the closing token
             batches.append({name: x[chosen[:, None], columns] for name, x in arrays.items()})
     batches = choose(batches, len(batches))
     sizes = np.cumsum([next(iter(batch.values())).size for batch in batches])
+    # At least two, since one is held out.
     return batches[: max(int(np.searchsorted(sizes, tokens * unit)) + 1, 2)]
 
 

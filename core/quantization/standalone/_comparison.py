@@ -39,7 +39,7 @@ class Figures(NamedTuple):
 def find_warnings(figures: Figures, *, weight_bits: int, activation_bits: int) -> list[str]:
     """Says, with a remedy, whether the result is far from float or slower."""
     warnings = []
-    if not figures.divergence <= (_FAR_NATS if figures.in_nats else _FAR_SHARE):
+    if not figures.divergence <= (_FAR_NATS if figures.in_nats else _FAR_SHARE):  # true of NaN too
         remedy = "leave sensitive weights in float by `--keep`, or keep the float model"
         if weight_bits < 8:
             remedy = "try `--bits 8`, or more samples"

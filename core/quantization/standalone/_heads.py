@@ -61,7 +61,7 @@ class Head:
             return x
         if x.ndim == 4:  # feature maps [images, channels, height, width]
             x = x.mean((2, 3))
-        elif x.ndim == 3:
+        elif x.ndim == 3:  # states [rows, tokens, width]
             is_token = batch[MASK][..., None] > 0 if MASK in batch else jnp.ones((1, 1, 1), bool)
             x = jnp.concatenate([_pool(x, is_token, how) for how in self.pooling], -1)
         if not self.normalizes:

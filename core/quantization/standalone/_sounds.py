@@ -58,6 +58,8 @@ class SoundReader:
         for position, sound in enumerate(sounds):
             waveform = self.prepare(sound)
             seconds = max(len(waveform) / self.sample_rate, 1)
+            # Each length is compiled, so seconds are rounded up: to 1, 1.25, 1.5, 1.75, 2, 2.5, 3,
+            # ...
             step = 2 ** np.floor(np.log2(seconds)) / _LENGTHS_PER_OCTAVE
             length = round(np.ceil(seconds / step) * step * self.sample_rate)
             yield [position], self.stack([waveform], length)

@@ -64,6 +64,7 @@ def open_source(name: str) -> Source:
     if auto_class == "AutoModel":
         recipe = _embeddings.read_pooling(files, is_image=bool(image_size))
 
+    # A model's own graph serves only if its inputs can be made; else the checkpoint is exported.
     tokenizer = None if reader else files.find("tokenizer.json")
     own = _open_own_graph(files, config, auto_class) if reader or tokenizer else None
     if own is None:
@@ -175,6 +176,7 @@ def _make_text_reader(
     most = config.get("max_position_embeddings", _USUAL_MAX_LENGTH)
     # RoBERTa and its like have 514 positions, of which the first two are never used.
     most = _USUAL_MAX_LENGTH if most == _USUAL_MAX_LENGTH + 2 else most
+    # The first length that is given, but no more than the model has positions.
     max_length = min(next(filter(None, lengths), most), most)
     # Both move the characters of a text, to which labeled words and answers point.
     prompt, lowercases = "", False
@@ -185,7 +187,7 @@ def _make_text_reader(
         content = _set_case(tokenizer.read_text(encoding="utf-8-sig"), tokenizer_settings)
         pad_id = config.get("pad_token_id") or 0
         reader = TextReader(content, int(max_length), pad_id, names, prompt, lowercases)
-        reader.encode([""])
+        reader.encode([""])  # so that a damaged tokenizer fails here
     except Exception:  # The library has no class of its own.
         raise tensor_files.damaged(tokenizer) from None
     return reader

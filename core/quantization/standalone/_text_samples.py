@@ -47,6 +47,7 @@ def read(path: Path, reader: TextReader, inputs: Sequence[Input], *, has_pairs: 
         if long_texts:
             long_arrays, long_lengths = _tokenize(reader, long_texts, full_length)
             long_batches = _batching.cut_without_padding(long_arrays, long_lengths, fixed_rows)
+            # The short texts are cut again, to the tokens that the long ones leave.
             short_tokens = _batching.TOKENS - sum(x["input_ids"].size for x in long_batches)
             batches = _batching.cut_without_padding(arrays, lengths, fixed_rows, short_tokens)
     used, joined = _batching.count_rows(batches), _batching.count_rows(long_batches)

@@ -80,6 +80,7 @@ def quantize_model(
     if output.suffix.lower() == ".onnx":
         onnx_file.write(output, source.path, small.params, nbits=nbits)
         runtime = float_runtime = ONNX_RUNTIME
+        # The written file is measured, since ONNX Runtime rounds the inputs in its own way.
         runs = [_comparison.in_onnx_runtime(path, source) for path in (source.path, output)]
         divergence = _comparison.measure_divergence(runs, source, held_out, logits=logits)
     else:

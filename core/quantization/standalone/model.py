@@ -193,7 +193,15 @@ def load_pretrained(
         ValueError: if the file is of another format or network, or damaged.
 
     Example:
-        >>> small = load_pretrained("model.safetensors", apply)
+        >>> rng = np.random.default_rng(0)
+        >>> apply = lambda params, x: x @ params["kernel"]
+        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
+        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> small = gossamer.quantize_pretrained(apply, params, batches)
+        >>> small.save("small.safetensors")
+        >>> loaded = gossamer.load_pretrained("small.safetensors", apply)
+        >>> loaded.apply(loaded.params, batches[0]).shape
+        (32, 32)
     """
     if apply is not None:
         return network.load_pretrained(path, apply, like)
