@@ -8,6 +8,7 @@ from typing import Any
 
 from ..core.guards import texts
 
+HELP_FLAGS = ("-h", "--help", "--help-all")
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _LOCKED = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOTDIR)
 # The modules that markers in pyproject.toml leave out, and the systems that have no wheel of them.

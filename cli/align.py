@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import one_word, show
 from ..speech.config import hybrid_folder
+from ._parsing import parse
 
 if TYPE_CHECKING:
     from ..speech.api import Alignment
@@ -17,7 +19,7 @@ DESCRIPTION = """Force-align a transcript to audio: times of words and, with a h
 
 examples:
   gossamer align recording.wav "please enter your password"
-  gossamer align --run runs/mine recording.wav text.txt --format textgrid > recording.TextGrid"""
+  gossamer align --model runs/mine recording.wav text.txt --format textgrid > recording.TextGrid"""
 
 FILE_NAME = re.compile(r"\S+/\S*|\S+\.[A-Za-z]\w{1,7}|.+\.(txt|text|lab|trn)", re.IGNORECASE)
 
@@ -34,8 +36,10 @@ class Arguments:
     """Channel in which the text is spoken, from 1; needed where there are several."""
     audio_stream: int | None = None
     """Audio stream of a video, counted from 1; by default the one that players select."""
-    run: Path = Path(hybrid_folder.ENGLISH.name)
-    """Run folder or bundled model of any family; hybrids give the most precise times."""
+    run: Annotated[Path, spellings.flag("--model", "--run", "--pretrained", metavar="MODEL")] = (
+        Path(hybrid_folder.ENGLISH.name)
+    )
+    """A recognizer of any family, as for `transcribe`; hybrids give the most precise times."""
     lexicon: str | None = None
     """For hybrids: `cmu`, `graphemic` or a file; by default the model's, with letter-to-sound
     conversion for unknown words."""
@@ -51,7 +55,7 @@ class Arguments:
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = tyro.cli(Arguments, prog="gossamer align", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "align", DESCRIPTION)
     from ..speech import api
     from ..speech.pipeline.terminal import Progress
     from ..speech.text import spell_digits

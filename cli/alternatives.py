@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import one_line, show
+from ._parsing import parse
 from .search import SearchOptions
 
 if TYPE_CHECKING:
@@ -20,8 +22,9 @@ smoothing. The same command resumes an interrupted one.
 
 examples:
   gossamer alternatives runs/demo --output nbest.jsonl
-  gossamer alternatives runs/a runs/b --corpus my/manifest.tsv --number 5 --output nbest.jsonl
-  gossamer train speech small --label-noise.nbest 0.1 --label-noise.alternatives nbest.jsonl"""
+  gossamer alternatives runs/a runs/b --data my/manifest.tsv --number 5 --output nbest.jsonl
+  gossamer train transducer small --label-noise.nbest 0.1 --label-noise.alternatives nbest.jsonl"""
+_COMMON = ("--data", "--split", "--number", "--output")
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -32,7 +35,7 @@ class Arguments(SearchOptions):
     """Run folders, packed files, bundled models, Parakeet or Whisper."""
     output: Path
     """JSON Lines file to write; recordings that it already has are skipped."""
-    corpus: str = "prompts"
+    corpus: Annotated[str, spellings.CORPUS] = "prompts"
     """`prompts` or the path of a manifest."""
     split: Literal["train", "dev", "test"] = "train"
     """Split of the corpus."""
@@ -47,9 +50,7 @@ def main(words: list[str]) -> int:
 
     `words` are the command-line arguments. Returns the exit status.
     """
-    arguments = tyro.cli(
-        Arguments, prog="gossamer alternatives", description=DESCRIPTION, args=words
-    )
+    arguments = parse(Arguments, words, "alternatives", DESCRIPTION, common=_COMMON)
     arguments.check()
     if not arguments.models:
         raise ValueError(

@@ -6,8 +6,10 @@ from typing import Annotated
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import show
 from ..speech.config.run import PolicyName
+from ._parsing import parse
 
 DESCRIPTION = """Analyze a quantized recognizer: the bits of every matrix product, model size,
 sensitivity of each tensor and word error rate, with plots. Language models: bits and size only.
@@ -28,7 +30,7 @@ class Arguments:
     """Quantize a float model by a named policy, calibrated on training recordings."""
     batches: int = 4
     """Batches of validation recordings for the sensitivities."""
-    output: Path | None = None
+    output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
     """Output folder; by default `quantization` in the run folder, or `runs/MODEL-POLICY`."""
 
 
@@ -38,7 +40,7 @@ def main(words: list[str]) -> int:
     A recognizer gets a report in a folder; a language model only a printed description. `words` are
     the command-line arguments. Returns the exit status.
     """
-    arguments = tyro.cli(Arguments, prog="gossamer audit", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "audit", DESCRIPTION)
     if arguments.batches < 1:
         raise ValueError(f"`--batches` must be at least 1, got {arguments.batches}.")
     from ..speech.jobs import language_model_audit, quantization_report

@@ -13,6 +13,7 @@ from pathlib import Path
 from ..core.files import whole_file
 from ..core.guards.texts import show
 from . import benchmark_scripts
+from ._messages import HELP_FLAGS
 from .benchmark_scripts import Script
 
 USAGE = """usage: gossamer bench NAME [options of NAME]
@@ -53,7 +54,7 @@ def main(words: list[str]) -> int:
 
         return bench_study.main(words[1:])
     scripts = benchmark_scripts.find()
-    if not words or words[0] in ("-h", "--help"):
+    if not words or words[0] in HELP_FLAGS:
         show(USAGE.format(names=_list(scripts)))
         return 0
     name, *options = words

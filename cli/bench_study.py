@@ -2,11 +2,12 @@
 
 import dataclasses
 from pathlib import Path
+from typing import Annotated
 
-import tyro
-
+from ..core import spellings
 from ..core.guards.texts import show
 from ..vision.study_config import StudyConfig
+from ._parsing import parse
 from .train_vision import offer_devices
 
 DESCRIPTION = """Compare training methods at several batch sizes, with a table and plots at the end.
@@ -19,13 +20,14 @@ examples:
   gossamer bench study --scale small --data my/images
   gossamer bench study --scale cifar --part 1 8        one of eight processes
   gossamer bench study --table-only                    only the table of finished runs"""
+_COMMON = ("--scale", "--data", "--networks", "--methods", "--batches", "--seeds", "--run")
 
 
 @dataclasses.dataclass(frozen=True)
 class Arguments(StudyConfig):
     """The grid and its folder."""
 
-    run: Path = Path("runs/study")
+    run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/study")
     """Folder of runs, table and plots."""
     part: tuple[int, int] = (1, 1)
     """K N: run the K-th of N parts of the grid; the table has all finished runs."""
@@ -38,9 +40,7 @@ def main(words: list[str]) -> int:
 
     It trains a grid of image classifiers, and prints the table that compares them.
     """
-    arguments = tyro.cli(
-        Arguments, prog="gossamer bench study", description=DESCRIPTION, args=words
-    )
+    arguments = parse(Arguments, words, "bench study", DESCRIPTION, common=_COMMON)
     # The study is the arguments without those that only steer this command.
     names = [field.name for field in dataclasses.fields(StudyConfig)]
     study = StudyConfig(**{name: getattr(arguments, name) for name in names})

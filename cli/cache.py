@@ -4,12 +4,11 @@ import dataclasses
 import datetime
 import sys
 
-import tyro
-
 from ..core.files import cache_entries, caching, locks
 from ..core.files.cache_entries import Entry
 from ..core.guards.texts import show
 from ..core.hub_names import SHORT_NAMES
+from ._parsing import parse
 
 DESCRIPTION = """List the cache, or remove entries. What is removed is made again when it is needed.
 Models that were downloaded are in the cache of the Hugging Face hub; see `hf cache --help`.
@@ -35,7 +34,7 @@ def main(words: list[str]) -> int:
     It removes the named entries, or all; without options it lists each with its size, date and
     contents.
     """
-    arguments = tyro.cli(_Arguments, prog="gossamer cache", description=DESCRIPTION, args=words)
+    arguments = parse(_Arguments, words, "cache", DESCRIPTION)
     entries = cache_entries.list_entries(caching.cache_dir())
     if arguments.remove:
         return _remove(_choose(entries, arguments.remove))

@@ -2,10 +2,12 @@
 
 import dataclasses
 from pathlib import Path
+from typing import Annotated
 
 import tyro
 
 from ..core.guards.texts import one_line, show
+from ._parsing import parse
 
 DESCRIPTION = """Label images by a classifier of `gossamer train vision`. Each line has a file, its
 label and the probability, with tabs between them. A file that cannot be read is named on standard
@@ -22,13 +24,13 @@ class Arguments:
 
     files: tyro.conf.Positional[tuple[str, ...]]
     """Images, or folders of them."""
-    model: Path
+    model: Annotated[Path, tyro.conf.arg(metavar="MODEL")]
     """A run folder, its classifier.safetensors, or the file that `gossamer quantize` made of it."""
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = tyro.cli(Arguments, prog="gossamer classify", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "classify", DESCRIPTION)
     if not arguments.files:
         raise ValueError("no images are given; name files or folders after the model.")
     from ..vision import classifier, prediction

@@ -8,6 +8,8 @@ from typing import Annotated
 import tyro
 
 from ..core.guards.texts import show
+from ._messages import HELP_FLAGS
+from ._parsing import parse
 
 USAGE = """usage: gossamer corpus KIND ...
 
@@ -21,7 +23,7 @@ examples:
   gossamer corpus check my/recordings.tsv
   gossamer corpus switchboard --help
   gossamer corpus synthetic spoken --text sentences.txt --hours 10
-  gossamer train speech paper_swb300 --data.corpus swb/switchboard.tsv"""
+  gossamer train transducer paper_swb300 --data swb/switchboard.tsv"""
 
 CHECK = """Check a manifest before training: size of each split, durations, character set, speaking
 rate, and suspect lines (unreadable, silent, clipped, duplicated, too fast or slow, without words).
@@ -38,7 +40,7 @@ examples:
   gossamer corpus switchboard swb --audio LDC97S62 --transcripts swb_ms98_transcriptions
   gossamer corpus switchboard swb --audio LDC97S62 --transcripts swb_ms98_transcriptions \\
       --hub5-audio LDC2002S09 --hub5-transcripts LDC2002T43 --fisher-transcripts LDC200?T19
-  gossamer train speech paper_swb300 --data.corpus swb/switchboard.tsv --run runs/swb300
+  gossamer train transducer paper_swb300 --data swb/switchboard.tsv --run runs/swb300
   gossamer evaluate runs/swb300 --sclite scores"""
 
 
@@ -49,7 +51,8 @@ interrupted build; with more hours it extends the corpus.
 examples:
   gossamer corpus synthetic spoken --hours 2
   gossamer corpus synthetic spoken --text sentences.txt prompts --hours 10 --engines flite espeak-ng
-  gossamer train speech small --data.corpus spoken/synthetic.tsv"""
+  gossamer train transducer small --data spoken/synthetic.tsv"""
+_COMMON_SYNTHETIC = ("--text", "--hours", "--language", "--engines")
 
 VOICES = """List the voices of the speech synthesizers that are installed.
 
@@ -131,7 +134,7 @@ class Voices:
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer corpus`` with the words after it; returns the exit status."""
-    if not words or words[0] in ("-h", "--help"):
+    if not words or words[0] in HELP_FLAGS:
         show(USAGE)
         return 0
     kinds = {
@@ -150,7 +153,7 @@ def _check(words: list[str]) -> int:
 
     `words` are the command-line arguments. The exit status is 0 even if lines look wrong.
     """
-    arguments = tyro.cli(Check, prog="gossamer corpus check", description=CHECK, args=words)
+    arguments = parse(Check, words, "corpus check", CHECK)
     from ..speech.jobs import corpus_check
 
     report = corpus_check.check(arguments.corpus, language=arguments.language)
@@ -167,9 +170,7 @@ def _list_switchboard(words: list[str]) -> int:
     Prints the size of each split, and on standard error what was left out or has no audio. `words`
     are the command-line arguments. Returns the exit status.
     """
-    arguments = tyro.cli(
-        Switchboard, prog="gossamer corpus switchboard", description=SWITCHBOARD, args=words
-    )
+    arguments = parse(Switchboard, words, "corpus switchboard", SWITCHBOARD)
     from ..speech.corpora import ldc
 
     # All options but `output` are folders of the corpora, named as the fields of `Sources`.
@@ -199,9 +200,7 @@ def _synthesize(words: list[str]) -> int:
     Prints the size of the corpus, and why utterances were left out. `words` are the command-line
     arguments. Returns the exit status.
     """
-    arguments = tyro.cli(
-        Synthetic, prog="gossamer corpus synthetic", description=SYNTHETIC, args=words
-    )
+    arguments = parse(Synthetic, words, "corpus synthetic", SYNTHETIC, common=_COMMON_SYNTHETIC)
     from ..core.runs import progress
     from ..speech.corpora import sentences
     from ..speech.corpora.synthetic import synthetic_corpus, voices
@@ -240,7 +239,7 @@ def _list_voices(words: list[str]) -> int:
 
     For a missing synthesizer it names the Debian packages. Returns the exit status.
     """
-    arguments = tyro.cli(Voices, prog="gossamer corpus voices", description=VOICES, args=words)
+    arguments = parse(Voices, words, "corpus voices", VOICES)
     from ..speech.corpora.synthetic import voices
 
     for voice in voices.find_voices(arguments.engines, language=arguments.language):

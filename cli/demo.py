@@ -4,12 +4,13 @@ import dataclasses
 import shlex
 import time
 from pathlib import Path
+from typing import Annotated
 
-import tyro
-
+from ..core import spellings
 from ..core.guards.texts import show
 from ..speech.config.whisper import RUNS
 from . import _fine_tuning, train_hybrid, transcribe
+from ._parsing import parse
 
 DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
 telephone voice with four learners on a ring. It takes under five minutes on two cores."""
@@ -20,7 +21,7 @@ _PROMPTS = "agent-newlocation", "confbridge-conf-end", "demo-echodone"  # of the
 
 @dataclasses.dataclass(frozen=True)
 class _Arguments:
-    run: Path = Path("runs/adaptation")
+    run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/adaptation")
     """Run folder, with the report."""
 
 
@@ -29,7 +30,7 @@ def main(words: list[str]) -> int:
 
     `words` are the command-line arguments. Returns the exit status of the training.
     """
-    run = tyro.cli(_Arguments, prog="gossamer demo", description=DESCRIPTION, args=words).run
+    run = parse(_Arguments, words, "demo", DESCRIPTION).run
     show("1. The bundled recognizer transcribes a recording:\n")
     transcribe.main(["--example"])
     from ..speech.hub.whisper_files import open_checkpoint

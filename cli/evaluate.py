@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import show
 from ..speech.config import fine_tuning_folder, hybrid_folder
 from . import _classifiers
+from ._parsing import parse
 from .search import ModelOptions, load_options, parse_search
 
 if TYPE_CHECKING:
@@ -25,18 +27,19 @@ if TYPE_CHECKING:
 DESCRIPTION = """Evaluate a model on held-out data; for a run folder, also rewrite its report.
 
 examples:
-  gossamer evaluate english --corpus calls.tsv      the bundled recognizer, on your recordings
-  gossamer evaluate english-transducer --corpus calls.tsv
+  gossamer evaluate english --data calls.tsv         the bundled recognizer, on your recordings
+  gossamer evaluate english-transducer --data calls.tsv
   gossamer evaluate runs/demo --beam 16
-  gossamer evaluate parakeet --corpus calls.tsv
-  gossamer evaluate runs/demo --corpus my/manifest.tsv
-  gossamer evaluate runs/a --combine runs/b runs/c  an ensemble
+  gossamer evaluate parakeet --data calls.tsv
+  gossamer evaluate runs/demo --data my/manifest.tsv
+  gossamer evaluate runs/a --combine runs/b runs/c   an ensemble
   gossamer evaluate runs/demo --beam 8 --language-model runs/external --tune
-  gossamer evaluate runs/swb300 --sclite scores     files for NIST's sclite, errors by set
-  gossamer evaluate runs/hybrid --tune              a hybrid, with tuned acoustic scale
-  gossamer evaluate runs/resnet18                   an image classifier
-  gossamer evaluate runs/resnet18 --data my/images    the same, on other images
-  gossamer evaluate runs/translation --beam 4       a translator"""
+  gossamer evaluate runs/swb300 --sclite scores      files for NIST's sclite, errors by set
+  gossamer evaluate runs/hybrid --tune               a hybrid, with tuned acoustic scale
+  gossamer evaluate runs/resnet18                    an image classifier
+  gossamer evaluate runs/resnet18 --data my/images   the same, on other images
+  gossamer evaluate runs/translation --beam 8        a translator, whose default is 4"""
+_COMMON = ("--data", "--beam", "--language", "--words", "--language-model", "--tune")
 
 GRID = {  # what `--tune` tries
     "language_weight": (0.1, 0.2, 0.3, 0.5),
@@ -55,16 +58,15 @@ SCALES = (0.05, 0.1, 0.15, 0.2, 0.3, 0.4, 0.6, 0.8)  # what `--tune` tries for a
 class Arguments(ModelOptions):
     """Model and options."""
 
-    run: Annotated[str, tyro.conf.Positional]
+    run: Annotated[str, tyro.conf.Positional, tyro.conf.arg(metavar="MODEL")]
     """Run folder, packed recognizer or bundled model (`english`, `english-transducer`, `prompts`,
     `hybrid`), or Parakeet or Whisper by name or folder. Runs other than of hybrids get a
     report."""
-    corpus: str | None = None
-    """Evaluate on another corpus (a manifest, or `prompts`), without a report: on its test split,
-    or on all of it if it has no splits."""
-    data: Path | None = None
-    """Evaluate an image classifier on another folder, without a report: on its test split, or on
-    all of it if it has no splits."""
+    corpus: Annotated[str | None, spellings.HIDDEN] = None
+    """The recordings of `data`."""
+    data: Annotated[str | None, tyro.conf.arg(metavar="DATA")] = None
+    """Other data than the model's own, which gets no report: a list of recordings, `prompts`, or a
+    folder of images. Its test split is scored, or all of it if it has no splits."""
     sclite: Path | None = None
     """Folder for references (.stm) and time-marked hypotheses (.ctm) for NIST's sclite; also prints
     the error rate of each set, such as SWB and CH of Hub5'00."""
@@ -84,7 +86,7 @@ class TranslatorArguments:
 
 
 def _parse(words: list[str]) -> Arguments:
-    return tyro.cli(Arguments, prog="gossamer evaluate", description=DESCRIPTION, args=words)
+    return parse(Arguments, words, "evaluate", DESCRIPTION, common=_COMMON)
 
 
 def main(words: list[str]) -> int:
@@ -97,11 +99,7 @@ def main(words: list[str]) -> int:
     has_classifier = (Path(arguments.run) / "classifier.safetensors").exists()  # or one of texts
     if has_classifier or _classifiers.has_image_classifier(arguments.run):
         return _evaluate_classifier(arguments)
-    if arguments.data is not None:
-        raise ValueError(
-            f"`--data` is for image classifiers, and {arguments.run} holds none; a recognizer "
-            "takes `--corpus`."
-        )
+    arguments = dataclasses.replace(arguments, corpus=arguments.data or arguments.corpus, data=None)
     if (Path(arguments.run) / "translator.safetensors").exists():
         return _evaluate_translator(arguments, words)
     from ..speech import families
@@ -190,7 +188,9 @@ def _evaluate_classifier(arguments: Arguments) -> int:
     if arguments.data is None and path.exists():
         experiment.score_run(arguments.run)
     else:
-        experiment.score_model(Path(arguments.run), arguments.data)
+        experiment.score_model(
+            Path(arguments.run), Path(arguments.data) if arguments.data else None
+        )
     return 0
 
 
@@ -251,7 +251,7 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
 def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus":
     """The corpus to score, whose test split is not empty; prints how much that is.
 
-    It is `--corpus`, or else the one in the model's `config`. Raises `ValueError` if it has no test
+    It is `--data`, or else the one in the model's `config`. Raises `ValueError` if it has no test
     recordings, or no dev recordings for `--tune`.
     """
     from ..speech.training import training_data

@@ -10,8 +10,10 @@ from typing import Annotated, Literal
 import numpy as np
 import tyro
 
+from ..core import spellings
 from ..core.guards import limits
 from ..core.guards.texts import show
+from ._parsing import parse
 from .quantities import UNITS, Duration, Energy, Length, Temperature, split_unit
 
 DESCRIPTION = """Solve a monolayer's exciton in in-plane electric or perpendicular magnetic fields.
@@ -27,6 +29,7 @@ examples:
   gossamer exciton --material WSe2/hBN --field 0:6:0.25 --junction-width 100 --spot 500
   gossamer exciton --material WSe2/hBN --magnetic-field 0:65:5
   gossamer exciton --list"""
+_COMMON = ("--material", "--list", "--field", "--magnetic-field", "--temperature", "--output")
 
 ELECTRIC = ("field", "junction-width", "spot", "broadening", "temperature", "disorder", "lifetime")
 MAGNETIC = ("electron-mass", "g-factor", "p-splitting")
@@ -64,7 +67,7 @@ class Arguments:
     """Radial basis functions per angular momentum."""
     angular: int = 12
     """Angular momenta of the basis; more for higher photon energies."""
-    output: Path | None = None
+    output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
     """Output folder; by default `runs/exciton-MATERIAL`, with overridden parameters appended."""
     magnetic_field: str | None = None
     """Magnetic fields in T instead, perpendicular to the layer."""
@@ -90,7 +93,7 @@ def main(words: list[str]) -> int:
     The fields are electric, or magnetic with `--magnetic-field`. `words` are the command-line
     arguments. Returns the exit status.
     """
-    arguments = tyro.cli(Arguments, prog="gossamer exciton", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "exciton", DESCRIPTION, common=_COMMON)
     from ..physics.excitons import materials
 
     if arguments.list_:

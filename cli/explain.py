@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import as_json, show
 from ..language.config import Columns
+from ._parsing import parse
 
 if TYPE_CHECKING:
     from ..language.explanation import Explanation
@@ -23,10 +25,11 @@ makes an index of the training texts, which later calls use.
 
 examples:
   gossamer explain distilbert/distilbert-base-uncased-finetuned-sst-2-english \\
-      --corpus train.csv "A dull film."
-  gossamer explain my/model --corpus train.csv --texts reviews.txt --output reviews.jsonl
+      --data train.csv "A dull film."
+  gossamer explain my/model --data train.csv --texts reviews.txt --output reviews.jsonl
   gossamer explain runs/sentiment "The plot is dull, the music is not." --span "is dull"
   gossamer explain runs/sentiment "A dull film." --label positive --top 10"""
+_COMMON = ("--data", "--label", "--span", "--top", "--texts", "--page")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -35,7 +38,7 @@ class Arguments:
 
     run: Annotated[tyro.conf.Positional[Path], tyro.conf.arg(metavar="MODEL")]
     """A classifier: its name on the Hugging Face hub, its folder of `save_pretrained`, or a run
-    folder or packed file of `gossamer train language`."""
+    folder or packed file of `gossamer train classifier`."""
     text: tyro.conf.Positional[str | None] = None
     """The text whose class is explained; of a pair, "first [SEP] second"."""
     span: str | None = None
@@ -58,7 +61,7 @@ class Arguments:
     sketches, which are cached beside it; 0 scores all."""
     output: Annotated[Path | None, tyro.conf.arg(metavar="FILE")] = None
     """JSON Lines to write for `--texts`; by default explanations.jsonl, where the page would be."""
-    corpus: Annotated[str | None, tyro.conf.arg(metavar="TABLE")] = None
+    corpus: Annotated[str | None, spellings.flag("--data", "--corpus", metavar="TABLE")] = None
     """The texts and labels that the classifier was trained on; a run knows its own."""
     classes: str | None = None
     """The labels of the table in the order of the model's classes, separated by commas; needed
@@ -86,7 +89,7 @@ class _Method(NamedTuple):
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = tyro.cli(Arguments, prog="gossamer explain", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "explain", DESCRIPTION, common=_COMMON)
     if (arguments.text is None) == (arguments.texts is None):
         raise ValueError("give one text, or a file of them by `--texts`.")
     if arguments.texts is not None and (arguments.span or arguments.label or arguments.against):
@@ -106,8 +109,8 @@ def _is_packed(arguments: Arguments) -> bool:
     run = arguments.run
     if not run.exists() and arguments.corpus is None:
         raise ValueError(
-            f"{run}: no such file; train it by `gossamer train language`, or give the training "
-            "texts of a classifier of the hub by `--corpus`."
+            f"{run}: no such file; train it by `gossamer train classifier`, or give the training "
+            "texts of a classifier of the hub by `--data`."
         )
     has_hub_model = any(run.glob("*model*"))  # a run's `model/`, or weights of transformers or PEFT
     if run.is_dir() and not has_hub_model and arguments.corpus is None:
@@ -167,13 +170,13 @@ def _by_variants(arguments: Arguments) -> _Method:
     run = arguments.run
     if arguments.corpus or arguments.classes or arguments.index or arguments.columns != Columns():
         raise ValueError(
-            f"{run}: a packed classifier takes no `--corpus`, `--classes`, `--index` or "
+            f"{run}: a packed classifier takes no `--data`, `--classes`, `--index` or "
             "`--columns`; of a model of transformers give the folder."
         )
     if arguments.against:
         raise ValueError(
             f"{run}: a packed classifier takes no `--against`; explain the other class by "
-            "`--label`, or train with an `--encoder` of the hub."
+            "`--label`, or train with an `--model` of the hub."
         )
     model, columns = classifier.load(run), classifier.load_columns(run)
     train = data.load_corpus(model.corpus, columns=columns).train

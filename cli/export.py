@@ -10,6 +10,7 @@ import tyro
 from ..core.guards.texts import show
 from ..speech.config import hybrid_folder
 from ..speech.config.run import PolicyName
+from ._parsing import parse
 
 if TYPE_CHECKING:
     from ..speech.decoding.recognizer import Recognizer
@@ -25,6 +26,7 @@ examples:
   gossamer export prompts --stablehlo recognizer.stablehlo
   gossamer export runs/hybrid --arpa words.arpa --output small
   gossamer export runs/whisper --quantize int4_weights --output small"""
+_COMMON = ("--output", "--overwrite", "--quantize", "--language-model")
 
 
 _OF_HYBRIDS = ("output", "overwrite", "arpa", "acoustic_scale", "quantize")  # their options
@@ -71,7 +73,7 @@ def main(words: list[str]) -> int:
 
     `words` are the command-line arguments. Returns the exit status.
     """
-    arguments = tyro.cli(Arguments, prog="gossamer export", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "export", DESCRIPTION, common=_COMMON)
     if arguments.source_model is not None and arguments.language_model is None:
         raise ValueError("`--source-model` needs `--language-model`; give both, or neither.")
     hybrid = hybrid_folder.find(arguments.model)
@@ -88,7 +90,7 @@ def main(words: list[str]) -> int:
             overwrite=arguments.overwrite,
         )
         _print_sizes(sizes)
-        show(f"gossamer transcribe --run {arguments.output} recording.wav", file=sys.stderr)
+        show(f"gossamer transcribe --model {arguments.output} recording.wav", file=sys.stderr)
         return 0
     if arguments.arpa is not None or arguments.acoustic_scale is not None:
         raise ValueError(

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.files import whole_file
 from ..core.guards.texts import show
+from ._parsing import parse
 from .quantities import Energy, Length, read_number
 
 if TYPE_CHECKING:
@@ -35,6 +37,7 @@ examples:
   gossamer fit-exciton absorption.txt --material MoS2/hBN --window 1.8eV 2.2eV --lines 2s 2.11eV
   gossamer fit-exciton flake.csv --reference substrate.csv --material WS2/SiO2 --oxide 285
   gossamer fit-exciton 4K.asc 50K.asc 100K.asc 200K.asc --unit nm --material WSe2/SiO2"""
+_COMMON = ("--material", "--kind", "--window", "--lines", "--free", "--unit", "--output")
 
 DEFAULT = "WSe2/hBN"
 FAR = 80.0  # meV: further off, the lines are those of another material
@@ -67,7 +70,7 @@ class Arguments:
     """Fields of the spectra in V/um, as START:STOP:STEP or one number, if not in the header."""
     column: str | None = None
     """Name or number of the column with the spectrum, if there are several."""
-    output: Path | None = None
+    output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
     """Output folder; by default `runs/fit-FILE`."""
     band_gap: Energy | None = None
     """Band gap in meV, instead of that of the material; `--free` without it keeps it."""
@@ -105,9 +108,7 @@ def main(words: list[str]) -> int:
     Prints the parameters with their errors, and writes tables, a figure and a page. `words` are the
     command-line arguments. Returns the exit status.
     """
-    arguments = tyro.cli(
-        Arguments, prog="gossamer fit-exciton", description=DESCRIPTION, args=words
-    )
+    arguments = parse(Arguments, words, "fit-exciton", DESCRIPTION, common=_COMMON)
     # Set before SciPy loads: more threads make eigenproblems of this size slower.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     import jax

@@ -10,9 +10,11 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.files import whole_file
 from ..core.guards import limits
 from ..core.guards.texts import show
+from ._parsing import parse
 from .quantities import Energy, Length
 
 DESCRIPTION = """Fit a map of photocurrent for the field per volt and the splitting of 2s and 2p.
@@ -26,6 +28,7 @@ examples:
   gossamer fit-photocurrent map.csv
   gossamer fit-photocurrent map.txt --material MoSe2/hBN --zero-field-bias 0
   gossamer fit-photocurrent map.txt --bias=-2:2:0.1 --window 1.80eV 1.89eV"""
+_COMMON = ("--material", "--band-gap", "--window", "--bias", "--output")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -60,7 +63,7 @@ class Arguments:
     """Name or number of the column with the current, if there are more than three."""
     vector: Literal["pdf", "svg"] | None = None
     """Write the figure as vector graphics too."""
-    output: Path | None = None
+    output: Annotated[Path | None, spellings.OUTPUT_FOLDER] = None
     """Output folder; by default `runs/photocurrent-MAP`."""
 
 
@@ -71,9 +74,7 @@ def main(words: list[str]) -> int:
     the command-line arguments. Returns the exit status: 1 if the field per volt has no finite
     error, else 0.
     """
-    arguments = tyro.cli(
-        Arguments, prog="gossamer fit-photocurrent", description=DESCRIPTION, args=words
-    )
+    arguments = parse(Arguments, words, "fit-photocurrent", DESCRIPTION, common=_COMMON)
     width, radius = arguments.junction_width, arguments.spot
     if radius is not None and width is None:
         raise ValueError("`--spot` needs the size of the junction, `--junction-width`.")

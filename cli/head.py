@@ -7,12 +7,11 @@ import sys
 import threading
 from typing import Any
 
-import tyro
-
 from ..core.asynchrony import _ray_cluster, _ray_nodes
 from ..core.asynchrony.peers import roster
 from ..core.guards.texts import show
 from ..core.interruption import exit_on_sigterm
+from ._parsing import parse
 
 DESCRIPTION = """Start the head of a Ray cluster, where peers of `gossamer.join` find each other.
 It shows them until Ctrl-C. Whoever has its token can run code on all machines of the cluster.
@@ -37,7 +36,7 @@ class _Arguments:
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer head`` with the words after it; returns the exit status."""
-    arguments = tyro.cli(_Arguments, prog="gossamer head", description=DESCRIPTION, args=words)
+    arguments = parse(_Arguments, words, "head", DESCRIPTION)
     if not arguments.show_every >= 0:
         raise ValueError(f"`--show-every` must be at least 0 seconds, got {arguments.show_every}.")
     with (

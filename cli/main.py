@@ -15,54 +15,71 @@ from ..core.interruption import closed_pipe
 from ..core.training.host_memory import keep_freed_memory
 from . import _messages, train
 
-COMMANDS = {
-    "demo": "transcribe, quantize and adapt a recognizer, in five minutes",
-    "paper": "test the claims of one of the ten papers",
-    "train": "train a model and write a run folder",
-    "head": "start the meeting point of peers that train without a barrier",
-    "node": "lend this machine to the learners of `train --engine ray`",
-    "evaluate": "evaluate a model on held-out data",
-    "classify": "label images by a trained classifier",
-    "explain": "explain a text classifier by its training texts",
-    "suspects": "find the texts of a table whose labels look wrong",
-    "translate": "translate sentences",
-    "audit": "analyze a quantized model",
-    "transcribe": "transcribe audio files",
-    "serve": "transcribe over HTTP, for clients of OpenAI's audio API",
-    "align": "force-align a transcript to audio",
-    "quantize": "write a network of the hub, an ONNX file or a run in four bits",
-    "export": "export a recognizer to run without JAX",
-    "corpus": "prepare speech corpora, licensed or synthetic",
-    "alternatives": "decode n-best lists of a corpus",
-    "cache": "list or remove quantized models, programs and prepared data",
-    "bench": "run benchmarks and the large-batch study",
-    "exciton": "solve the exciton of a monolayer in an electric or magnetic field",
-    "fit-exciton": "fit exciton parameters to measured lines or spectra",
-    "fit-photocurrent": "fit a map of photocurrent for the field per volt and the 2s-2p splitting",
-    "spins": "simulate a layered magnet: Curie temperature, order, hysteresis",
-    "transition": "find the ordering temperature of a magnet from its couplings",
+JOBS = {  # the commands by what their user wants, with the purpose of each
+    "start here": {
+        "demo": "transcribe, quantize Whisper and adapt it by gossip, in a few minutes",
+        "paper": "test the claims of one of the ten papers",
+    },
+    "recordings": {
+        "transcribe": "transcribe audio files",
+        "serve": "transcribe over HTTP, for clients of OpenAI's audio API",
+        "align": "force-align a transcript to audio",
+        "export": "export a recognizer to run without JAX",
+    },
+    "four bits": {
+        "quantize": "write a network of the hub, an ONNX file or a run in four bits",
+        "audit": "analyze a quantized recognizer or language model",
+    },
+    "training": {
+        "train": "train or fine-tune a model in a run folder",
+        "evaluate": "evaluate a model on held-out data",
+        "corpus": "check or prepare speech corpora",
+        "alternatives": "decode n-best lists of a corpus",
+    },
+    "several machines": {
+        "head": "start the meeting point of peers that train without a barrier",
+        "node": "lend this machine to the learners of `train --engine ray`",
+    },
+    "texts and images": {
+        "explain": "explain a text classifier by its training texts",
+        "suspects": "find the texts of a table whose labels look wrong",
+        "translate": "translate sentences",
+        "classify": "label images by a trained classifier",
+    },
+    "physics": {
+        "exciton": "solve the exciton of a monolayer in an electric or magnetic field",
+        "fit-exciton": "fit exciton parameters to measured lines or spectra",
+        "fit-photocurrent": "fit the field per volt and the 2s-2p splitting to a photocurrent map",
+        "spins": "simulate a layered magnet: Curie temperature, order, hysteresis",
+        "transition": "find the ordering temperature of a magnet from its couplings",
+    },
+    "upkeep": {
+        "cache": "list or remove quantized models, programs and prepared data",
+        "bench": "run benchmarks and the large-batch study",
+    },
 }
+COMMANDS = {name: purpose for job in JOBS.values() for name, purpose in job.items()}
 
 TRAINED = tuple(field for field in train.FIELDS if field != "ngram")  # n-grams are only counted
 ON_CLUSTERS = (*(["train", field] for field in TRAINED), ["bench", "study"])
 
 USAGE = """usage: gossamer [--cluster CLUSTER] COMMAND [options]
 
-Low-precision and communication-efficient training in JAX.
+Four-bit quantization, gossip averaging and sparse gradients for JAX, with the systems of ten
+papers.
 
-commands:
 {commands}
 
 examples:
-  gossamer transcribe recording.wav
-  gossamer train speech demo --run runs/demo
-  gossamer evaluate runs/demo
+  gossamer transcribe --model parakeet recording.wav
+  gossamer train parakeet --data calls.tsv --run runs/calls
+  gossamer paper 2110.11199
   srun gossamer --cluster slurm train vision --model resnet18 --learners 16
 
 `--cluster` trains in several processes, with one learner per device. CLUSTER is slurm, ompi,
 mpi4py, k8s, auto, or HOST:PORT,NUMBER,INDEX: address of the first process, number of processes, and
 index of this one.
-`gossamer COMMAND --help` lists the options of a command.
+`gossamer COMMAND --help` lists the common options of a command, and `--help-all` all of them.
 Set GOSSAMER_DEBUG=1 for the traceback of an error."""
 _YOUNG_OBJECTS = 50_000  # between two collections; Python 3.11 has 700
 
@@ -80,7 +97,7 @@ def main(arguments: list[str] | None = None) -> int:
     if arguments is None:  # the process is the command's own
         arguments = sys.argv[1:]
         _collect_garbage_seldom()
-    if not arguments or arguments[0] in ("-h", "--help"):
+    if not arguments or arguments[0] in _messages.HELP_FLAGS:
         show(_usage())
         return 0
     if arguments[0] in ("-V", "--version"):
@@ -125,7 +142,8 @@ def _collect_garbage_seldom() -> None:
 
 def _join(cluster: str, arguments: list[str]) -> None:
     """Joins the processes of a cluster, if the command is one that runs on a cluster."""
-    if arguments[:2] not in ON_CLUSTERS:
+    command = [train.EARLIER_FIELDS.get(word, word) for word in arguments[:2]]
+    if command not in ON_CLUSTERS:
         known = ", ".join(" ".join(words) for words in ON_CLUSTERS)
         raise ValueError(f"`--cluster` is for {known}; leave it out.")
     from ..core import processes
@@ -134,5 +152,8 @@ def _join(cluster: str, arguments: list[str]) -> None:
 
 
 def _usage() -> str:
-    lines = [f"  {name:<18}{purpose}" for name, purpose in COMMANDS.items()]
-    return USAGE.format(commands="\n".join(lines))
+    sections = []
+    for job, commands in JOBS.items():
+        lines = [f"  {name:<18}{purpose}" for name, purpose in commands.items()]
+        sections.append("\n".join([f"{job}:", *lines]))
+    return USAGE.format(commands="\n\n".join(sections))

@@ -8,6 +8,7 @@ import tyro
 from ..core.asynchrony import _ray_nodes
 from ..core.guards.texts import show
 from ..core.interruption import exit_on_sigterm
+from ._parsing import parse
 
 DESCRIPTION = """Add this machine to the cluster of `gossamer head`, until Ctrl-C. A run of
 `gossamer train --engine ray` that has fewer learners than it wants starts more of them here, and
@@ -27,7 +28,7 @@ class _Arguments:
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer node`` with the words after it; returns the exit status."""
-    arguments = tyro.cli(_Arguments, prog="gossamer node", description=DESCRIPTION, args=words)
+    arguments = parse(_Arguments, words, "node", DESCRIPTION)
     with (
         exit_on_sigterm(),
         _ray_nodes.make_folder() as folder,

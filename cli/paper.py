@@ -3,11 +3,14 @@
 import dataclasses
 import shlex
 from pathlib import Path
+from typing import Annotated
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import show
 from ..papers import catalog
+from ._parsing import parse
 
 DESCRIPTION = """Test the claims of one of the ten papers, and write a page with the verdicts.
 
@@ -28,13 +31,13 @@ class _Arguments:
     """Run the long form, with more seeds and longer trainings: up to an hour."""
     data: str | None = None
     """Your data in place of the bundled ones; the list of papers says of which kind."""
-    run: Path = Path("runs/papers")
+    run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/papers")
     """Folder for the pages of all papers, and for the measurements that they share."""
 
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer paper`` with the words after it; returns the exit status."""
-    arguments = tyro.cli(_Arguments, prog="gossamer paper", description=DESCRIPTION, args=words)
+    arguments = parse(_Arguments, words, "paper", DESCRIPTION)
     if arguments.number is None:
         if words:
             raise ValueError("name a paper by its number; `gossamer paper` lists them.")

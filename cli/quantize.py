@@ -9,8 +9,10 @@ import tyro
 
 from ..core.guards.texts import show
 from . import _classifiers
+from ._parsing import parse
 
 DESCRIPTION = """Write a network in four bits into one file, which runs without the original.
+It rounds trained weights; the function `gossamer.quantize` is for quantization-aware training.
 
 An encoder of the hub with its head, or any ONNX file, is calibrated on your samples. Its
 .safetensors file opens by `gossamer.load_pretrained`, and its .onnx file in ONNX Runtime.
@@ -23,6 +25,7 @@ examples:
   gossamer quantize model.onnx --samples inputs.npz --output small.onnx
   gossamer quantize runs/pets --output pets.safetensors
   gossamer quantize parakeet --output parakeet.safetensors"""
+_COMMON = ("--output", "--samples", "--bits", "--max-bytes")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -40,7 +43,7 @@ class _Arguments:
     activation_bits: Literal[4, 8, 32] = 8
     """The width of the inputs of products; 32 leaves them in float."""
     max_bytes: int | None = None
-    """The size of the weights, which is filled with matrices of 8 bits."""
+    """The most bytes of the weights; sensitive matrices get 8 bits as long as they fit."""
     mixed: bool = True
     """Whether sensitive matrices get 8 bits."""
     keep: str | None = None
@@ -48,7 +51,7 @@ class _Arguments:
     logits: bool | None = None
     """Whether outputs are compared as distributions; by default if the model has logits."""
     checkpoints: Path | None = None
-    """A folder that keeps each rounded block, so that the command goes on after an interruption."""
+    """A folder that keeps each rounded block, so that the command resumes after an interruption."""
     nbits: bool = False
     """For an .onnx file: multiply by MatMulNBits, which keeps four bits in memory too. On a
     processor with AVX2 that is slower than the default, which unpacks matrices to bytes."""
@@ -59,7 +62,7 @@ _OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkp
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = tyro.cli(_Arguments, prog="gossamer quantize", description=DESCRIPTION, args=words)
+    arguments = parse(_Arguments, words, "quantize", DESCRIPTION, common=_COMMON)
     from ..core.files import locks
 
     with locks.sole_writer_of_file(arguments.output), locks.sole_writer(arguments.checkpoints):

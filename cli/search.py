@@ -62,7 +62,7 @@ def _tell_defaults(name: str, *, of_parakeet: object = None) -> Any:
 
 
 _BEAMS = tyro.conf.arg(
-    help_behavior_hint=f"(default: 1; with own words {BiasOptions.BEAM}, for Parakeet then "
+    help_behavior_hint=f"(default: 1; with hotwords {BiasOptions.BEAM}, for Parakeet then "
     f"{ParakeetOptions.BIASED_BEAM}; {bundled.ENGLISH} "
     f"{bundled.shipped_search(bundled.ENGLISH)['beam']})"
 )
@@ -70,7 +70,15 @@ _REWARDS = f"{ParakeetOptions.PLAIN_REWARD}, with a language model {ParakeetOpti
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class ModelOptions(SearchOptions, WhisperOptions, BiasOptions):
+class _ParakeetOnly:
+    """Options of Parakeet."""
+
+    activation_bits: Literal[4, 8] = 8
+    """Bits of the inputs of products; 4 is no faster, and rounds more coarsely."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class ModelOptions(SearchOptions, _ParakeetOnly, WhisperOptions, BiasOptions):
     """The decoding options of all families of recognizers."""
 
     beam: Annotated[int, _BEAMS] = SearchOptions.beam
@@ -85,8 +93,6 @@ class ModelOptions(SearchOptions, WhisperOptions, BiasOptions):
         SearchOptions.length_reward
     )
     """Score added per character or token, since language models prefer short texts."""
-    activation_bits: Literal[4, 8] = 8
-    """Bits of the inputs of Parakeet's products; 4 is as fast, and rounds more coarsely."""
     graph: GraphOptions = dataclasses.field(default_factory=GraphOptions)
 
 

@@ -10,8 +10,10 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..speech.config import bundled, default_model, hybrid_folder
 from ..speech.server.settings import Access, Limits, parse_host, parse_origin
+from ._parsing import parse
 from .search import ModelOptions, load_options, parse_search
 
 DESCRIPTION = """Keep a recognizer loaded, and transcribe for clients of OpenAI's audio API.
@@ -19,10 +21,11 @@ It prints its URL when it is ready. SIGTERM and Ctrl-C end it after the requests
 a second signal ends it at once.
 
 examples:
-  gossamer serve --pretrained parakeet
-  gossamer serve --pretrained whisper-base --port 9000 --words names.txt
-  gossamer serve --pretrained parakeet --any-model --allow-origin http://localhost:3000
-  gossamer serve --pretrained parakeet --host 0.0.0.0 --key-file key.txt"""
+  gossamer serve --model parakeet
+  gossamer serve --model whisper-base --port 9000 --words names.txt
+  gossamer serve --model parakeet --any-model --allow-origin http://localhost:3000
+  gossamer serve --model parakeet --host 0.0.0.0 --key-file key.txt"""
+_COMMON = ("--model", "--host", "--port", "--key-file", "--language", "--words")
 _EXTRA_MODULES = ("starlette", "uvicorn", "python_multipart")
 
 
@@ -30,13 +33,15 @@ _EXTRA_MODULES = ("starlette", "uvicorn", "python_multipart")
 class Arguments(ModelOptions, Limits):
     """Model, address and limits."""
 
-    pretrained: str | None = None
-    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub,
-    its folder or its file; by default that of `gossamer transcribe`."""
-    run: Path | None = None
-    """Your own model of any family, instead of `pretrained`: run folder, packed file or export."""
+    pretrained: Annotated[
+        str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
+    ] = None
+    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub;
+    or your own run folder, file or export. By default that of `gossamer transcribe`."""
+    run: Annotated[Path | None, spellings.HIDDEN] = None
+    """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
-    """Inference runtime; `onnx` needs `--run` with a folder of `gossamer export`."""
+    """Inference runtime; `onnx` needs a folder of `gossamer export`."""
     vad: bool = True
     """Skip silence, and keep of sound that a voice activity detector rejects only what is sure."""
     host: str = "127.0.0.1"
@@ -62,7 +67,7 @@ class Arguments(ModelOptions, Limits):
 
 
 def _parse(words: list[str]) -> Arguments:
-    return tyro.cli(Arguments, prog="gossamer serve", description=DESCRIPTION, args=words)
+    return parse(Arguments, words, "serve", DESCRIPTION, common=_COMMON)
 
 
 def main(words: list[str]) -> int:

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.guards import limits
 from ..core.guards.texts import show
+from ._parsing import parse
 from .quantities import Energy, Field, Temperature
 
 if TYPE_CHECKING:
@@ -30,6 +32,7 @@ examples:
   gossamer spins --material VSe2 --bulk-moment 0 --magnetic-layers 3
   gossamer spins --material CrI3 --layers 1:2 --export ovf vtk
   gossamer spins --list"""
+_COMMON = ("--material", "--list", "--layers", "--temperature", "--sizes", "--run")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,7 +72,7 @@ class Arguments:
     """Monte Carlo sweeps at each field of a hysteresis loop."""
     seed: int = 0
     """Random seed."""
-    run: Path | None = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Output folder; `runs/spins-MATERIAL` by default."""
     bulk_moment: float | None = None
     """Bulk moment, which thick films approach; by default that of the monolayer. Couplings scale
@@ -93,7 +96,7 @@ def main(words: list[str]) -> int:
     `words` are the command-line arguments. Returns the exit status: 0, 1 if a part failed, or 128
     plus the number of the signal that stopped it.
     """
-    arguments = tyro.cli(Arguments, prog="gossamer spins", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "spins", DESCRIPTION, common=_COMMON)
     from ..physics.spins.model import materials
     from ..physics.spins.study import study
 

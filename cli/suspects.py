@@ -9,6 +9,7 @@ import tyro
 
 from ..core.guards.texts import one_line, show
 from ..language.config import Columns
+from ._parsing import parse
 
 if TYPE_CHECKING:
     from ..language.explanation.label_review import Review
@@ -24,7 +25,8 @@ correct and train on.
 examples:
   gossamer suspects reviews.xlsx
   gossamer suspects mine.csv --output mended.tsv --relabel 100
-  gossamer train language --corpus mended.tsv --run runs/mended"""
+  gossamer train classifier --data mended.tsv --run runs/mended"""
+_COMMON = ("--number", "--output", "--columns.text", "--columns.label")
 
 WIDTH = 300  # characters of a text that are printed
 
@@ -54,7 +56,7 @@ def main(words: list[str]) -> int:
     Prints the most suspect ones with evidence, then texts that occur with different labels, and
     perhaps writes all as a table. `words` are the command-line arguments. Returns the exit status.
     """
-    arguments = tyro.cli(Arguments, prog="gossamer suspects", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "suspects", DESCRIPTION, common=_COMMON)
     for name in ("number", "relabel"):
         if getattr(arguments, name) < 0:
             raise ValueError(f"`--{name}` must be at least 0, got {getattr(arguments, name)}.")

@@ -3,25 +3,24 @@
 import shlex
 import sys
 
-import tyro
-
 from ..core.guards.texts import show
 from ..speech.config import hybrid as hybrid_config
 from . import train
+from ._parsing import parse
 
 DESCRIPTION = r"""Train a hybrid recognizer from a flat start: alignment, state tying, and an
 acoustic model, a bidirectional LSTM or Whisper's encoder. The same command resumes a run.
 
 examples:
   gossamer train hybrid --run runs/hybrid
-  gossamer train hybrid --run runs/hybrid4 --from runs/hybrid --quantize int4_paper \
-      --optimizer.steps 300 --optimizer.peak-learning-rate 1e-3     at 4 bits
-  gossamer train hybrid --lexicon graphemic --data.corpus my/manifest.tsv --pdfs 800
-  gossamer train hybrid speakers --data.corpus my/speakers.tsv     hours of many speakers
-  gossamer train hybrid whisper --data.corpus my/speakers.tsv      from a pretrained encoder
-  gossamer train hybrid gentle --data.corpus my/voice.tsv          from the bundled recognizer
-  gossamer train hybrid demo                                       the same by four 4-bit learners
-  gossamer train hybrid paper --data.corpus swb300/manifest.tsv    6 layers of 512 cells"""
+  gossamer train hybrid --run runs/hybrid4 --model runs/hybrid --quantize int4_paper \
+      --optimizer.steps 300 --optimizer.learning-rate 1e-3   at 4 bits
+  gossamer train hybrid --lexicon graphemic --data my/manifest.tsv --pdfs 800
+  gossamer train hybrid speakers --data my/speakers.tsv      hours of many speakers
+  gossamer train hybrid whisper --data my/speakers.tsv       from a pretrained encoder
+  gossamer train hybrid gentle --data my/voice.tsv           from the bundled recognizer
+  gossamer train hybrid demo                                 the same by four 4-bit learners
+  gossamer train hybrid paper --data swb300/manifest.tsv     6 layers of 512 cells"""
 
 
 def main(words: list[str]) -> int:
@@ -30,12 +29,9 @@ def main(words: list[str]) -> int:
     default = hybrid_config.RUNS["small"]
     if words and words[0] in hybrid_config.RUNS:
         default, words = hybrid_config.RUNS[words[0]], words[1:]
-    config = tyro.cli(
-        hybrid_config.HybridRun,
-        default=default,
-        prog="gossamer train hybrid",
-        description=DESCRIPTION,
-        args=words,
+    common = train.list_common("hybrid")
+    config = parse(
+        hybrid_config.HybridRun, words, "train hybrid", DESCRIPTION, common=common, defaults=default
     )
     train.offer_devices(config)
     from ..core import processes

@@ -4,11 +4,11 @@ import collections
 import dataclasses
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
-import tyro
-
+from ..core import spellings
 from ..core.guards.texts import show
+from ._parsing import parse
 
 if TYPE_CHECKING:
     from ..speech.corpora.sentences import Sentences
@@ -18,17 +18,18 @@ ARPA format, for `gossamer evaluate` and `transcribe` with a hybrid recognizer o
 
 examples:
   gossamer train ngram --order 4 --words-of runs/hybrid --output four.arpa
-  gossamer train ngram --text prompts my/sentences.txt.gz --output large.arpa.gz
-  gossamer train ngram --text my/sentences.txt.gz --prune 1e-7 --output small.arpa
-  gossamer train ngram --text my/calls.txt --mix novels.arpa --output calls.arpa
-  gossamer train ngram --text my/calls.txt --labels-of parakeet --order 4 --output tokens.arpa"""
+  gossamer train ngram --data prompts my/sentences.txt.gz --output large.arpa.gz
+  gossamer train ngram --data my/sentences.txt.gz --prune 1e-7 --output small.arpa
+  gossamer train ngram --data my/calls.txt --mix novels.arpa --output calls.arpa
+  gossamer train ngram --data my/calls.txt --labels-of parakeet --order 4 --output tokens.arpa"""
+_COMMON = ("--data", "--order", "--output", "--words-of", "--labels-of")
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Arguments:
     """Text, vocabulary and output."""
 
-    text: tuple[str, ...] = ("prompts",)
+    text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
     """Training text: `prompts` (the bundled transcripts), or UTF-8 files with one sentence per
     line, plain or gzipped, of which every 20th is first held out, for weights and perplexity."""
     order: int = 3
@@ -57,9 +58,7 @@ def main(words: list[str]) -> int:
     It estimates word n-grams, mixes and prunes them if asked to, writes an ARPA file, and prints
     the held-out perplexity.
     """
-    arguments = tyro.cli(
-        Arguments, prog="gossamer train ngram", description=DESCRIPTION, args=words
-    )
+    arguments = parse(Arguments, words, "train ngram", DESCRIPTION, common=_COMMON)
     from ..core.files import whole_file
     from ..speech.graphs import arpa, mixing, ngram, pruning
 

@@ -2,23 +2,22 @@
 
 import shlex
 
-import tyro
-
 from ..speech.config.parakeet import ParakeetRun
-from . import _fine_tuning
+from . import _fine_tuning, train
+from ._parsing import parse
 
 DESCRIPTION = """Fine-tune Parakeet on your recordings, and compare word errors before and after.
 The same command resumes an interrupted run.
 
 examples:
-  gossamer train parakeet --data.corpus calls.tsv --run runs/calls     adapters on a 4-bit base
-  gossamer train parakeet --data.corpus calls.tsv --blocks 12          on more of the encoder"""
+  gossamer train parakeet --data calls.tsv --run runs/calls   adapters on a 4-bit base
+  gossamer train parakeet --data calls.tsv --blocks 12        on more of the encoder"""
 
 
 def main(words: list[str]) -> int:
     """Runs ``gossamer train parakeet`` with the words after it; returns the exit status."""
-    config = tyro.cli(
-        ParakeetRun, prog="gossamer train parakeet", description=DESCRIPTION, args=words
+    config = parse(
+        ParakeetRun, words, "train parakeet", DESCRIPTION, common=train.list_common("parakeet")
     )
     _fine_tuning.prepare(config)
     from ..speech.jobs import parakeet  # after parsing, for quick help

@@ -3,12 +3,13 @@
 import dataclasses
 import sys
 from pathlib import Path
+from typing import Annotated
 
-import tyro
-
+from ..core import spellings
 from ..core.guards.texts import show
 from ..language.translation.config import TranslationConfig
 from . import train
+from ._parsing import parse
 
 DESCRIPTION = """Train a Transformer for translation and evaluate it on held-out sentences. The
 same command resumes an interrupted run. Without options, four learners on a ring train on generated
@@ -29,14 +30,14 @@ examples:
 class Arguments(TranslationConfig):
     """A training run and where it goes."""
 
-    run: Path | None = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder; `runs/translation` by default."""
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    chosen = tyro.cli(
-        Arguments, prog="gossamer train translation", description=DESCRIPTION, args=words
+    chosen = parse(
+        Arguments, words, "train translation", DESCRIPTION, common=train.list_common("translation")
     )
     names = [field.name for field in dataclasses.fields(TranslationConfig)]
     config = TranslationConfig(**{name: getattr(chosen, name) for name in names})

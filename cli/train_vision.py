@@ -3,31 +3,41 @@
 import dataclasses
 import sys
 from pathlib import Path
+from typing import Annotated, get_args
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import show
-from ..vision.config import VisionConfig
+from ..vision.config import NetworkConfig, NetworkName, VisionConfig
 from . import train
+from ._parsing import parse
 
 DESCRIPTION = """Train an image classifier and evaluate it on held-out images. The same command
 resumes an interrupted run. By default four learners on a ring train ResNet-18 on bundled images.
 
 examples:
-  gossamer train vision --data my/images --pretrained timm/resnet18.a1_in1k
+  gossamer train vision --data my/images --model timm/resnet18.a1_in1k
   gossamer train vision --model resnet18
   gossamer train vision --model mobilenet_v2 --width 0.25 --optimizer.steps 400
   gossamer train vision --model resnet18 --learners.algorithm ssgd --optimizer.average 0.99
-  gossamer train vision --model resnet18 --network.quantize int4
+  gossamer train vision --model resnet18 --quantize int4
   gossamer train vision --data cifar10 --model vgg19 --optimizer.steps 62500
   gossamer train vision --data my/images --data.on-error skip"""
+
+_NAMES = ", ".join(get_args(NetworkName))
+_NETWORKS = tyro.conf.arg(help_behavior_hint=f"One of {_NAMES}. (default: {NetworkConfig.name})")
 
 
 @dataclasses.dataclass(frozen=True)
 class Arguments(VisionConfig):
     """A training run and where it goes."""
 
-    run: Path | None = None
+    model: Annotated[str | None, tyro.conf.arg(metavar="MODEL"), _NETWORKS] = None
+    """A ResNet of timm to start from, by its name on the hub (timm/resnet18.a1_in1k) or its folder:
+    best for few images, and other options then have defaults for that. Or a network to train from
+    scratch; the ImageNet forms need images of 224 x 224."""
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder; `runs/MODEL` by default."""
 
 
@@ -54,8 +64,21 @@ def main(words: list[str]) -> int:
 
 
 def _parse(words: list[str], defaults: Arguments) -> Arguments:
-    prog = "gossamer train vision"
-    return tyro.cli(Arguments, prog=prog, description=DESCRIPTION, args=words, default=defaults)
+    """Parses the words, and puts what `--model` names into the configuration of the network."""
+    common = train.list_common("vision")
+    chosen = parse(Arguments, words, "train vision", DESCRIPTION, common=common, defaults=defaults)
+    if chosen.model is None:
+        return chosen
+    if chosen.model in get_args(NetworkName):
+        network = dataclasses.replace(chosen.network, name=chosen.model)
+    elif "/" in chosen.model or Path(chosen.model).is_dir():  # the hub's names have an owner
+        network = dataclasses.replace(chosen.network, pretrained=chosen.model)
+    else:
+        raise ValueError(
+            f"no network {chosen.model!r}; name a ResNet of timm, such as timm/resnet18.a1_in1k, "
+            f"or one of {_NAMES}."
+        )
+    return dataclasses.replace(chosen, network=network)
 
 
 def offer_devices(config: VisionConfig) -> None:

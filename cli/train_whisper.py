@@ -2,18 +2,17 @@
 
 import shlex
 
-import tyro
-
 from ..speech.config.whisper import RUNS, WhisperRun
-from . import _fine_tuning
+from . import _fine_tuning, train
+from ._parsing import parse
 
 DESCRIPTION = """Fine-tune Whisper on your recordings, and compare word errors before and after.
 The same command resumes an interrupted run.
 
 examples:
-  gossamer train whisper --data.corpus calls.tsv --run runs/calls      adapters on a 4-bit base
-  gossamer train whisper --from openai/whisper-tiny --rank 0 --data.corpus calls.tsv   all weights
-  gossamer train whisper demo                                          four gossiping learners"""
+  gossamer train whisper --data calls.tsv --run runs/calls                adapters on a 4-bit base
+  gossamer train whisper --data calls.tsv --model whisper-tiny --rank 0   all weights
+  gossamer train whisper demo                                             four gossiping learners"""
 
 
 def main(words: list[str]) -> int:
@@ -21,13 +20,8 @@ def main(words: list[str]) -> int:
     command, default = shlex.join(["gossamer", "train", "whisper", *words]), WhisperRun()
     if words and words[0] in RUNS:
         default, words = RUNS[words[0]], words[1:]
-    config = tyro.cli(
-        WhisperRun,
-        default=default,
-        prog="gossamer train whisper",
-        description=DESCRIPTION,
-        args=words,
-    )
+    common = train.list_common("whisper")
+    config = parse(WhisperRun, words, "train whisper", DESCRIPTION, common=common, defaults=default)
     _fine_tuning.prepare(config)
     from ..speech.jobs import whisper  # after parsing, for quick help
 

@@ -8,50 +8,65 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import show
 from ..speech.config import bundled, default_model, hybrid_folder
 from ..speech.pipeline.options import Options
+from ._parsing import parse
 from .search import GraphOptions, ModelOptions, load_options, parse_search
 
 DESCRIPTION = """Transcribe audio files, or folders of them, as text, subtitles, tables or JSON.
 
 examples:
   gossamer transcribe recording.wav
-  gossamer transcribe --pretrained parakeet --set-default recording.wav
-  gossamer transcribe --pretrained parakeet --format srt --output subtitles videos/
-  gossamer transcribe --pretrained parakeet --domain minutes.txt meeting.wav
-  gossamer transcribe --pretrained whisper-base --words names.txt --language de call.wav
-  gossamer transcribe --run runs/demo --times *.flac
+  gossamer transcribe --model parakeet --set-default recording.wav
+  gossamer transcribe --model parakeet --format srt --output subtitles videos/
+  gossamer transcribe --model parakeet --domain minutes.txt meeting.wav
+  gossamer transcribe --model whisper-base --words names.txt --language de call.wav
+  gossamer transcribe --model runs/demo --times *.flac
   gossamer transcribe --beam 8 --nbest 5 recording.wav
   gossamer transcribe --beam 8 --language-model runs/external recording.wav
   gossamer transcribe --stream recording.wav
-  gossamer transcribe --runtime onnx --run exported recording.wav
-  gossamer transcribe --pretrained english-transducer recording.wav
+  gossamer transcribe --runtime onnx --model exported recording.wav
+  gossamer transcribe --model english-transducer recording.wav
   arecord -r 8000 -f S16_LE -t wav | gossamer transcribe --stream -"""
+_COMMON = (
+    "--model",
+    "--example",
+    "--format",
+    "--output",
+    "--language",
+    "--words",
+    "--domain",
+    "--stream",
+    "--set-default",
+)
 _EXAMPLE = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Arguments(ModelOptions, Options):
-    """Audio, model and output."""
+    """The model, and how it runs."""
 
     audio: Annotated[tuple[Path, ...], tyro.conf.Positional]
     """Audio files (WAV, FLAC, Ogg, MP3; M4A, AMR, WMA and video if ffmpeg is installed), folders to
     search for them, or `-` for standard input."""
     example: bool = False
     """Transcribe a bundled recording, a telephone prompt."""
-    pretrained: str | None = None
-    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub,
-    its folder or its file; by default `$GOSSAMER_MODEL`, or that of `--set-default`. Or a bundled
-    model: `english` (default), `english-transducer` (default with `--beam`, `--stream`), the
-    single-speaker `hybrid` and `prompts` (default if `--combine` names one of its kind)."""
+    pretrained: Annotated[
+        str | None, spellings.flag("--model", "--pretrained", metavar="MODEL")
+    ] = None
+    """`parakeet`, `whisper-base` and its like, or such a model by its name on the Hugging Face hub;
+    your own run folder, file or export; or a bundled model: `english`, `english-transducer`, and
+    the single-speaker `hybrid` and `prompts`. By default `$GOSSAMER_MODEL`, else that of
+    `--set-default`, else `english`, or with `--beam` or `--stream` `english-transducer`."""
     set_default: bool = False
     """Keep the model that is named as your default, for this command and `gossamer serve`."""
-    run: Path | None = None
-    """Your own model of any family, instead of `pretrained`: run folder, packed file or export."""
+    run: Annotated[Path | None, spellings.HIDDEN] = None
+    """A model that must be a path."""
     runtime: Literal["auto", "jax", "onnx"] = "auto"
     """Inference runtime: `auto` uses NumPy, which starts fastest, or JAX for `--combine`; `onnx`
-    needs `--run` with a folder of `gossamer export`."""
+    needs a folder of `gossamer export`."""
     part_seconds: float = 0.32
     """Seconds of audio per streaming step."""
 
@@ -82,11 +97,11 @@ def _has_trunk(name: str) -> bool:
 
 
 def _parse(words: list[str]) -> Arguments:
-    parsed = tyro.cli(Arguments, prog="gossamer transcribe", description=DESCRIPTION, args=words)
+    parsed = parse(Arguments, words, "transcribe", DESCRIPTION, common=_COMMON)
     if parsed.run or parsed.pretrained:
         return parsed
     if parsed.set_default:
-        raise ValueError("`--set-default` needs a model; add `--pretrained parakeet` or its like.")
+        raise ValueError("`--set-default` needs a model; add `--model parakeet` or its like.")
     return dataclasses.replace(parsed, pretrained=default_model.read())
 
 
@@ -147,8 +162,8 @@ def _advise() -> None:
     show(
         "gossamer: this is the small bundled model; on everyday speech it makes several times the "
         f"errors of Parakeet, which knows 25 European languages and {cached.describe_first_call()}."
-        "\n  To take Parakeet from now on, add `--pretrained parakeet --set-default`; to keep this "
-        "one, `--pretrained english --set-default`.",
+        "\n  To take Parakeet from now on, add `--model parakeet --set-default`; to keep this "
+        "one, `--model english --set-default`.",
         file=sys.stderr,
     )
 
@@ -193,8 +208,8 @@ def _check(arguments: Arguments) -> None:
             "`--stream` is greedy in JAX; set `--beam 1`, or leave out what needs JAX: "
             "`--runtime jax`, `--combine`."
         )
-    if arguments.runtime == "onnx" and arguments.run is None:
+    if arguments.runtime == "onnx" and not (arguments.run or os.path.isdir(arguments.model)):
         raise ValueError(
-            "`--runtime onnx` needs `--run FOLDER`, which `gossamer export` writes, as in "
+            "`--runtime onnx` needs `--model FOLDER`, which `gossamer export` writes, as in "
             "`gossamer export prompts --output exported`."
         )

@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import tyro
 
+from ..core import spellings
 from ..core.guards.texts import show
+from ._parsing import parse
 from .quantities import Energy, Field
 
 if TYPE_CHECKING:
@@ -37,6 +39,7 @@ examples:
   gossamer transition TB2J_results/exchange.out --axis 0.3
   gossamer transition vampire.UCF --materials vampire.mat
   gossamer transition exchange.out --dipoles --moment 3 --field 0.5 0 0 --run runs/in-plane"""
+_COMMON = ("--materials", "--axis", "--sites", "--measurements", "--run")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -71,7 +74,7 @@ class Arguments:
     For a field, dipoles and the energies of magnons."""
     ising: bool = False
     """Take Ising spins along z."""
-    run: Path | None = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Output folder; by default one in `runs` that is named after the file and the settings."""
 
 
@@ -118,7 +121,7 @@ def main(words: list[str]) -> int:
     `words` are the command-line arguments. Returns the exit status: 0, or 128 plus the number of
     the signal that stopped it.
     """
-    arguments = tyro.cli(Arguments, prog="gossamer transition", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "transition", DESCRIPTION, common=_COMMON)
     # Set before NumPy loads: its threads gain nothing on matrices of this size, and slow XLA's.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     from ..core.runs import folder_lock

@@ -3,10 +3,12 @@
 import dataclasses
 import sys
 from pathlib import Path
+from typing import Annotated
 
 import tyro
 
 from ..core.guards.texts import show
+from ._parsing import parse
 
 DESCRIPTION = """Translate sentences, or the lines of standard input if none are given.
 
@@ -20,7 +22,7 @@ examples:
 class Arguments:
     """What to translate."""
 
-    run: tyro.conf.Positional[Path]
+    run: Annotated[tyro.conf.Positional[Path], tyro.conf.arg(metavar="MODEL")]
     """Run folder of a trained translator, or its packed file."""
     texts: tyro.conf.Positional[tuple[str, ...]] = ()
     """Sentences."""
@@ -30,7 +32,7 @@ class Arguments:
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    arguments = tyro.cli(Arguments, prog="gossamer translate", description=DESCRIPTION, args=words)
+    arguments = parse(Arguments, words, "translate", DESCRIPTION)
     if arguments.beam < 1:
         raise ValueError(f"`--beam` must be at least 1, got {arguments.beam}.")
     from ..language.translation import translator

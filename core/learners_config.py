@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import tyro
 
+from . import spellings
+
 if TYPE_CHECKING:
     from .gossip.topology import Topology
 
@@ -40,11 +42,12 @@ class LearnersConfig:
     """Data-parallel learners: their number, algorithm and engine.
 
     Example:
+        >>> from gossamer.core.learners_config import LearnersConfig
         >>> LearnersConfig(number=8, topology="exponential").build().num_learners
         8
     """
 
-    number: Annotated[int, tyro.conf.arg(aliases=["--learners"])] = 4
+    number: Annotated[int, spellings.flag("--learners", "--learners.number")] = 4
     """Data-parallel learners; each sees its own part of every batch."""
     algorithm: Literal["dpsgd", "ssgd", "delay_by_one"] = "dpsgd"
     """`dpsgd` averages weights with the neighbors in the topology, `ssgd` averages gradients,
@@ -61,7 +64,7 @@ class LearnersConfig:
     same number."""
     engine: Annotated[
         Literal["auto", "vmap", "shard_map", "pmap", "threads", "ray"],
-        tyro.conf.arg(aliases=["--engine"]),
+        spellings.flag("--engine", "--learners.engine"),
     ] = "vmap"
     """`vmap` simulates the learners on one device, `shard_map` and `pmap` run each on its own one,
     `auto` chooses by the available devices. `threads` and `ray` train asynchronously by AD-PSGD,
@@ -132,6 +135,7 @@ class CompressionConfig:
     """What synchronous learners send of gradients or weights (`core.gradient_compression`).
 
     Example:
+        >>> from gossamer.core.learners_config import CompressionConfig, LearnersConfig
         >>> compression = CompressionConfig(scheme="sparse", rate=100)
         >>> compression.check(LearnersConfig(algorithm="ssgd"))
     """

@@ -108,6 +108,8 @@ KEPT = {
 
 # Modules that have other names.
 RENAMED = {
+    "cli.train_language": "cli.train_classifier",
+    "cli.train_speech": "cli.train_transducer",
     "benchmarks.analysis.image_study": "vision.study",
     "benchmarks.analysis.image_study_config": "vision.study_config",
     "benchmarks.analysis.image_study_results": "vision.study_results",

@@ -78,8 +78,6 @@ def parse_only(monkeypatch):
 
     monkeypatch.setattr(processes, "join", lambda cluster: None)
     monkeypatch.setattr(tyro, "cli", stop_after(tyro.cli))
-    configs = stop_after(tyro.extras.overridable_config_cli)
-    monkeypatch.setattr(tyro.extras, "overridable_config_cli", configs)
     monkeypatch.setattr(bench, "_run", stop_after(lambda script, words: check(script.path, words)))
 
 

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ..core import spellings
 from ..core.learners_config import CompressionConfig, LearnersConfig
 
 PolicyName = Literal["int4", "int4_max", "int8"]  # `policies`
@@ -52,7 +53,7 @@ class Changes:
 class DataConfig:
     """Data set and batches."""
 
-    name: Annotated[str, tyro.conf.arg(aliases=["--data"])] = "fashion"
+    name: Annotated[str, spellings.DATA_SET] = "fashion"
     """`fashion` (bundled), `cifar10`, `cifar100`, `fashion_mnist` or `imagenet2012` through
     tensorflow-datasets, or the path of a folder of images, one folder for each class."""
     size: int = 32
@@ -68,15 +69,19 @@ class DataConfig:
 class NetworkConfig:
     """The network."""
 
-    name: Annotated[NetworkName, tyro.conf.arg(aliases=["--model"])] = "resnet18"
+    name: Annotated[NetworkName, spellings.HIDDEN] = "resnet18"
     """Network architecture; ImageNet forms need images of 224 x 224."""
-    width: Annotated[float, tyro.conf.arg(aliases=["--width"])] = 1.0
+    width: Annotated[float, spellings.flag("--width", "--network.width")] = 1.0
     """Width multiplier of all channels."""
     precision: Literal["float32", "bfloat16"] = "float32"
     """Precision of activations and products; parameters, statistics and logits stay in float32."""
-    quantize: PolicyName | None = None
+    quantize: Annotated[PolicyName | None, spellings.flag("--quantize", "--network.quantize")] = (
+        None
+    )
     """Quantization-aware training by a named policy, after calibration."""
-    pretrained: Annotated[str | None, tyro.conf.arg(aliases=["--pretrained"])] = None
+    pretrained: Annotated[str | None, tyro.conf.arg(aliases=["--pretrained"]), spellings.HIDDEN] = (
+        None
+    )
     """Start from a ResNet of timm, by its name on the hub or its folder, such as
     timm/resnet18.a1_in1k. Other options then have defaults for few images."""
     frozen_stages: int = 0
@@ -179,7 +184,7 @@ class VisionConfig:
             )
         if network.frozen_stages and (network.pretrained is None or network.quantize):
             raise ValueError(
-                "`network.frozen_stages` needs `--pretrained`, and does not go with "
+                "`network.frozen_stages` needs `--model`, and does not go with "
                 "`network.quantize`, to whose rounding all layers must adapt; leave it out."
             )
         if network.pretrained is None:
@@ -193,5 +198,5 @@ class VisionConfig:
         for name, (value, needed) in fixed.items():
             if value != needed:
                 raise ValueError(
-                    f"`{name}` must be {needed} with `--pretrained`, got {value}; leave it out."
+                    f"`{name}` must be {needed} with `--model`, got {value}; leave it out."
                 )

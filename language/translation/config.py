@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ...core import spellings
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from ...core.learners_config import CompressionConfig, LearnersConfig
 
@@ -49,7 +50,7 @@ PRESETS = {
 class DataConfig:
     """Parallel corpus, vocabulary and batches."""
 
-    name: Annotated[str, tyro.conf.arg(aliases=["--data"])] = "sentences"
+    name: Annotated[str, spellings.DATA_SET] = "sentences"
     """`sentences` (generated English and German), `wmt14/en-de` (gigabytes, downloaded by
     tensorflow-datasets), the path of a table with the columns source, target and optionally split,
     or the path of a text whose translations are in `targets`."""
@@ -75,7 +76,9 @@ class DataConfig:
 class NetworkConfig:
     """The network."""
 
-    name: Annotated[Literal["tiny", "small", "base"], tyro.conf.arg(aliases=["--model"])] = "small"
+    name: Annotated[
+        Literal["tiny", "small", "base"], spellings.flag("--model", "--network.name")
+    ] = "small"
     """Layers/size/heads/hidden size: tiny 1/32/2/64, small 2/128/4/256, base 6/512/8/2048."""
     dropout: float = 0.1
     """Dropout of embeddings and of each layer's output."""

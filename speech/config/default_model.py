@@ -34,7 +34,7 @@ def read() -> str | None:
     if os.path.isabs(stored) and not os.path.exists(stored):
         raise ValueError(
             f"your default model {stored} is gone; choose another, as by `gossamer transcribe "
-            "--pretrained english --set-default`."
+            "--model english --set-default`."
         )
     # With `english` the options choose among the bundled models, as if nothing were stored.
     return None if stored in ("", ENGLISH.name) else stored

@@ -1,10 +1,11 @@
 """The options that runs of Whisper and Parakeet share; without JAX, for quick help."""
 
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import tyro
 
+from ...core import spellings
 from ...core.files.table_rules import CURRENT_RULES, TableRules
 from .field_checks import check_ranges
 
@@ -13,7 +14,7 @@ from .field_checks import check_ranges
 class FineTuningData:
     """Recordings and their batches."""
 
-    corpus: str = "prompts"
+    corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
     """A list of recordings of up to 30 s, or bundled telephone prompts: `prompts`, `italian`."""
     language: str | None = None
     """Code of the language of rows without a column `language`; by default Whisper detects it."""
@@ -39,7 +40,7 @@ class FineTuningOptimizer:
     """Passes over the training recordings; a run takes at least 50 steps."""
     steps: int | None = None
     """Training steps, instead of `epochs`."""
-    peak_learning_rate: float | None = None
+    peak_learning_rate: Annotated[float | None, spellings.LEARNING_RATE] = None
     """By default 1e-3 for adapters and 3e-5 for all weights."""
     warmup: float = 0.1
     """Fraction of the steps in which the learning rate rises to its peak."""

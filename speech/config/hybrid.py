@@ -5,8 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Literal
 
-import tyro
-
+from ...core import spellings
 from .field_checks import check_ranges
 from .run import (
     AugmentationConfig,
@@ -88,19 +87,19 @@ class HybridRun:
     """Acoustic scale of lattice-free MMI."""
     order: int = 3
     """Order of the word n-gram model of the training transcripts."""
-    start_from: Annotated[Path | None, tyro.conf.arg(name="from")] = None
+    start_from: Annotated[Path | None, spellings.START_MODEL] = None
     """Initialize from a finished float run: its sizes, lexicon, states and alignment (not its sizes
-    if `model.encoder` names a Whisper encoder that the run lacks). An export, or the bundled
+    if `--model.encoder` names a Whisper encoder that the run lacks). An export, or the bundled
     `english`, may be quantized, and keeps its vocabulary."""
     quantize: PolicyName | None = None
-    """Quantization-aware training by a named policy, after calibration; needs `from`."""
+    """Quantization-aware training by a named policy, after calibration; needs `--model`."""
     seed: int = 0
     """Seed of the parameters, the order of the recordings and every random draw."""
     log_every: int = 20
     """Steps between log lines."""
     checkpoint_every: int = 150
     """Steps between checkpoints."""
-    run: Annotated[Path | None, tyro.conf.arg(name="run")] = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder; `runs/hybrid` by default."""
     frozen_layers: int = 0
     """Freeze this many of the lowest Whisper encoder layers, and the convolutions; a frozen layer
@@ -150,13 +149,13 @@ class HybridRun:
             )
         if not 0 < self.interpolation <= 1 or (self.interpolation < 1 and not self.start_from):
             raise ValueError(
-                f"`interpolation` must lie in (0, 1], and be 1 without `--from`, got "
+                f"`interpolation` must lie in (0, 1], and be 1 without `--model`, got "
                 f"{self.interpolation}."
             )
         if self.mmi and self.start_from is None:
             raise ValueError(
                 "`--mmi` needs a model trained with cross-entropy; train one and name it with "
-                "`--from`."
+                "`--model`."
             )
         if self.mmi and (self.unroll or self.realignments):
             raise ValueError(
@@ -167,7 +166,7 @@ class HybridRun:
             raise ValueError("`lexicon` cmu is English; choose graphemic.")
         if self.quantize is not None and self.start_from is None:
             raise ValueError(
-                "`--quantize` needs a trained float model; name its run with `--from`."
+                "`--quantize` needs a trained float model; name its run with `--model`."
             )
         if self.quantize is not None and self.realignments:
             raise ValueError(

@@ -4,8 +4,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
 
-import tyro
-
+from ...core import spellings
 from ...core.learners_config import CompressionConfig, LearnersConfig
 from .language_model import LanguageModelConfig
 from .run import OptimizerConfig, PolicyName
@@ -15,7 +14,7 @@ from .run import OptimizerConfig, PolicyName
 class LanguageModelRun:
     """A language model and how it is trained."""
 
-    text: tuple[str, ...] = ("prompts",)
+    text: Annotated[tuple[str, ...], spellings.TEXT] = ("prompts",)
     """Training text: `prompts` (bundled) or UTF-8 files, plain or gzipped, one sentence a line."""
     labels_of: str = "prompts"
     """Recognizer whose labels it uses: `parakeet`, a bundled name, a run folder or a file."""
@@ -30,10 +29,10 @@ class LanguageModelRun:
         default_factory=lambda: OptimizerConfig(steps=600, peak_learning_rate=4e-3)
     )
     learners: LearnersConfig = field(default_factory=lambda: LearnersConfig(number=1))
-    start_from: Annotated[str | None, tyro.conf.arg(name="from")] = None
+    start_from: Annotated[str | None, spellings.START_MODEL] = None
     """Initialize from a finished float run (folder or packed file) of the same sizes and labels."""
     quantize: PolicyName | None = None
-    """Quantization-aware training by a named policy, after calibration; best with `from`.
+    """Quantization-aware training by a named policy, after calibration; best with `--model`.
     `--optimizer.steps 0` only calibrates."""
     seed: int = 0
     """Seed of the parameters, the order of the sentences and dropout."""
@@ -43,7 +42,7 @@ class LanguageModelRun:
     """Steps between held-out perplexity evaluations."""
     checkpoint_every: int = 200
     """Steps between checkpoints."""
-    run: Annotated[Path | None, tyro.conf.arg(name="run")] = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder; `runs/language-model` by default."""
     compression: CompressionConfig = field(default_factory=CompressionConfig)
 
@@ -63,5 +62,5 @@ class LanguageModelRun:
         if steps < 0 or (steps == 0 and None in (self.quantize, self.start_from)):
             raise ValueError(
                 f"`--optimizer.steps` must be positive, got {steps}; 0 is to calibrate a trained "
-                "model, and needs `--quantize` and `--from`."
+                "model, and needs `--quantize` and `--model`."
             )

@@ -15,7 +15,7 @@ from .run import SpeechConfig
 FORMAT = "gossamer-recognizer-2"
 TRUNK_FORMAT = "gossamer-recognizer-3"  # stores a frozen encoder's digest, not its weights
 FORMATS = ("gossamer-recognizer-1", TRUNK_FORMAT, FORMAT)  # supported for loading
-REMEDY = "`gossamer train speech` with its run folder packs it"  # for the missing-file error
+REMEDY = "`gossamer train transducer` with its run folder packs it"  # for the missing-file error
 
 
 def run_file(folder: str | Path) -> Path:
@@ -23,7 +23,7 @@ def run_file(folder: str | Path) -> Path:
     path = Path(folder) / PACKED
     if not path.parent.is_dir():
         raise ValueError(
-            f"{folder}: there is no such folder; `gossamer train speech PRESET --run {folder}` "
+            f"{folder}: there is no such folder; `gossamer train transducer PRESET --run {folder}` "
             "makes it."
         )
     if not path.exists():

@@ -4,8 +4,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
 
-import tyro
-
+from ...core import spellings
 from .field_checks import check_ranges
 from .fine_tuning import FineTuningData, FineTuningOptimizer, check_fine_tuning
 from .run import AugmentationConfig, CompressionConfig, LabelNoiseConfig, LearnersConfig
@@ -30,7 +29,7 @@ class ParakeetData(FineTuningData):
 class ParakeetOptimizer(FineTuningOptimizer):
     """AdamW under a one-cycle schedule, gradients clipped by their global norm."""
 
-    peak_learning_rate: float | None = 1e-3
+    peak_learning_rate: Annotated[float | None, spellings.LEARNING_RATE] = 1e-3
     """The largest learning rate."""
 
 
@@ -38,7 +37,7 @@ class ParakeetOptimizer(FineTuningOptimizer):
 class ParakeetRun:
     """How Parakeet is fine-tuned."""
 
-    start_from: Annotated[str, tyro.conf.arg(name="from")] = "parakeet"
+    start_from: Annotated[str, spellings.START_MODEL] = "parakeet"
     """A name on the Hugging Face hub, a folder of transformers, or a finished run."""
     data: ParakeetData = field(default_factory=ParakeetData)
     rank: int = 16
@@ -62,7 +61,7 @@ class ParakeetRun:
     """Steps between measurements of the loss on the development recordings; 0 for none."""
     checkpoint_every: int = 100
     """Steps between checkpoints."""
-    run: Path | None = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder; `runs/parakeet` by default."""
 
     @property

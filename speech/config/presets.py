@@ -1,4 +1,4 @@
-"""Presets of ``gossamer train speech``."""
+"""Presets of ``gossamer train transducer``."""
 
 from dataclasses import replace
 from typing import NamedTuple

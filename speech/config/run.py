@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 import tyro
 
+from ...core import spellings
 from ...core.files.table_rules import TableRules
 from ...core.guards import limits
 from ...core.learners_config import CompressionConfig, LearnersConfig
@@ -23,7 +24,7 @@ Ramp = Literal["constant", "linear", "exponential", "inverse_sigmoid"]  # `label
 class DataConfig:
     """Corpus, audio and batches."""
 
-    corpus: str = "prompts"
+    corpus: Annotated[str, spellings.RECORDINGS] = "prompts"
     """`prompts` (bundled telephone prompts) or the path of a list of recordings."""
     language: str = "en"
     """`en` spells digits and keeps a-z; any other code keeps all letters (manifests only)."""
@@ -177,7 +178,7 @@ class OptimizerConfig:
 
     steps: int = 2600
     """Training steps; each is one update per learner."""
-    peak_learning_rate: float = 5e-3
+    peak_learning_rate: Annotated[float, spellings.LEARNING_RATE] = 5e-3
     """Peak learning rate, reached after the fraction `warmup` of the steps."""
     warmup: float = 0.15
     """Fraction of the steps in which the learning rate rises to its peak."""
@@ -215,7 +216,7 @@ class OptimizerConfig:
             raise ValueError(
                 "`optimizer.ctc_steps` needs a positive `optimizer.ctc_weight` and a synchronous "
                 f"engine, got {self.ctc_weight} and {learners.engine}; for asynchronous training "
-                "train such a run first and name it by `--from`."
+                "train such a run first and name it by `--model`."
             )
         if self.band and (self.band < 2 or self.ctc_weight <= 0):
             raise ValueError(
@@ -242,14 +243,14 @@ class SpeechConfig:
     optimizer: OptimizerConfig = field(default_factory=OptimizerConfig)
     learners: LearnersConfig = field(default_factory=LearnersConfig)
     compression: CompressionConfig = field(default_factory=CompressionConfig)
-    start_from: Annotated[str | None, tyro.conf.arg(name="from")] = None
+    start_from: Annotated[str | None, spellings.START_MODEL] = None
     """Start from a trained recognizer, with its characters and sizes: `prompts` (bundled), a
     finished run's folder or a packed recognizer; by default initialization is random."""
     precision: Literal["float32", "bfloat16"] = "float32"
     """Precision of weight matmuls in training; accumulation, gates, softmax, the loss recursions
     and inference always use float32."""
     quantize: PolicyName | None = None
-    """Train under fake quantization by a named policy, after calibration; best with `from`."""
+    """Train under fake quantization by a named policy, after calibration; best with `--model`."""
     seed: int = 0
     """Seed of the parameters, the data order and every random draw."""
     log_every: int = 20

@@ -4,8 +4,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Literal
 
-import tyro
-
+from ...core import spellings
 from .fine_tuning import FineTuningData, FineTuningOptimizer, check_fine_tuning
 from .run import (
     AugmentationConfig,
@@ -23,7 +22,7 @@ WhisperOptimizer = FineTuningOptimizer
 class WhisperRun:
     """How Whisper is fine-tuned."""
 
-    start_from: Annotated[str, tyro.conf.arg(name="from")] = "openai/whisper-base"
+    start_from: Annotated[str, spellings.START_MODEL] = "openai/whisper-base"
     """A name on the Hugging Face hub, a folder of transformers, or a finished run."""
     data: WhisperData = field(default_factory=WhisperData)
     rank: int = 16
@@ -48,7 +47,7 @@ class WhisperRun:
     """Steps between measurements of the loss on the development recordings; 0 for none."""
     checkpoint_every: int = 100
     """Steps between checkpoints."""
-    run: Path | None = None
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
     """Run folder; `runs/whisper` by default."""
 
     @property

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class SearchOptions:
-    """Decoding options of transducers."""
+    """Decoding options of transducers, Parakeet among them."""
 
     beam: int = 1
     """Beam width; 1 is greedy decoding, 4 to 16 are usual. Wider beams are slower. For
@@ -173,12 +173,12 @@ class BiasOptions:
     domain: Path | None = None
     """Text of your domain, a sentence on each line, or its n-grams (.arpa, .arpa.gz)."""
     boost: float = 1.0
-    """Strength of `words` and `domain`; more finds more of them, and invents more."""
+    """Strength of the hotwords and the domain; more finds more of them, and invents more."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class WhisperOptions:
-    """Options of Whisper models."""
+    """Options of Whisper, and the bits of Parakeet."""
 
     bits: Literal[4, 8, 32] = 4
     """Bits of the weights of Whisper or Parakeet; it is quantized at its first use, and cached."""

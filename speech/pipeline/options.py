@@ -16,7 +16,7 @@ class Options:
     object with segments and words for each recording (`jsonl`), or words for sclite (`ctm`)."""
     output: Path | None = None
     """Folder for a file of results for each recording; by default all go to standard output. After
-    Ctrl-C, the same command goes on with what is left."""
+    Ctrl-C, the same command resumes with what is left."""
     channel: int | None = None
     """Channel to transcribe, counted from 1; by default each one that is no copy of another."""
     audio_stream: int | None = None

@@ -14,7 +14,6 @@ import gzip
 import importlib
 import inspect
 import io
-import os
 import re
 import sys
 from collections.abc import Iterator
@@ -107,15 +106,13 @@ def is_plain(default: Any) -> bool:
 
 @functools.cache
 def list_options(command: str) -> list[str]:
-    """The options in a command's help."""
+    """The options in a command's full help; those of earlier releases stay in their own files."""
     from gossamer.cli.main import main
 
-    os.environ["COLUMNS"] = "80"  # two tables side by side would be in each other's way
     with contextlib.redirect_stdout(io.StringIO()) as shown, contextlib.suppress(SystemExit):
-        main([*command.split(), "--help"])
-    rows = re.findall(r"^[│ ] (?:-h, )?(--.*?)(?:  |│?$)", shown.getvalue(), flags=re.MULTILINE)
-    rows += re.findall(r"\}, (--\S+)", shown.getvalue())  # an alias behind lines of choices
-    return sorted({option for row in rows for option in re.findall(r"--[\w.-]*\w", row)})
+        main([*command.split(), "--help-all"])
+    rows = re.findall(r"^  (--[\w.-]+(?:, --[\w.-]+)*)", shown.getvalue(), flags=re.MULTILINE)
+    return sorted({"--help", *(option for row in rows for option in row.split(", "))})
 
 
 def _own_names(module: Any) -> list[str]:

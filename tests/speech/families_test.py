@@ -28,8 +28,8 @@ def test_only_options_that_were_given_reach_a_family(parakeets):
 def test_the_help_has_the_defaults_that_parakeet_gets(capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "300")
     with pytest.raises(SystemExit):
-        main.main(["transcribe", "--help"])
-    text = " ".join(capsys.readouterr().out.replace("\u2502", " ").split())
+        main.main(["transcribe", "--help-all"])
+    text = " ".join(capsys.readouterr().out.split())
     for default in (ParakeetOptions.language_weight, ParakeetOptions.source_weight):
         assert f"Parakeet {default})" in text
 

@@ -1,27 +1,26 @@
-"""``gossamer train language``: train a classifier of texts."""
+"""``gossamer train classifier``: train a classifier of texts."""
 
 import sys
-
-import tyro
 
 from ..core.guards.texts import show
 from ..language.config import LanguageRun
 from . import train
+from ._parsing import parse
 
 DESCRIPTION = """Train a text classifier, whose predictions `gossamer explain` attributes to
 training texts. The same command resumes an interrupted run.
 
 examples:
-  gossamer train language --run runs/sentiment
-  gossamer train language --corpus my/texts.tsv --run runs/mine
-  gossamer train language --corpus my/texts.tsv --encoder FacebookAI/roberta-base \\
-      --run runs/roberta                              writes a model for transformers"""
+  gossamer train classifier --run runs/sentiment
+  gossamer train classifier --data my/texts.tsv --run runs/mine
+  gossamer train classifier --data my/texts.tsv --model FacebookAI/roberta-base \\
+      --run runs/roberta   writes a model for transformers"""
 
 
 def main(words: list[str]) -> int:
     """Runs the command; see the module."""
-    config = tyro.cli(
-        LanguageRun, prog="gossamer train language", description=DESCRIPTION, args=words
+    config = parse(
+        LanguageRun, words, "train classifier", DESCRIPTION, common=train.list_common("classifier")
     )
     train.offer_devices(config)
     from ..core import processes

@@ -1,0 +1,82 @@
+"""``gossamer train transducer PRESET``: train a transducer in a resumable run folder."""
+
+import dataclasses
+import shlex
+import sys
+import textwrap
+from pathlib import Path
+from typing import Annotated
+
+from ..core import spellings
+from ..core.guards.texts import show
+from ..speech.config.presets import CONFIGS
+from ..speech.config.run import SpeechConfig
+from . import train
+from ._parsing import parse
+
+DESCRIPTION = """Train a transducer, evaluate it on held-out recordings and write a report.
+The same command resumes an interrupted run.
+
+examples:
+  gossamer train transducer demo
+  gossamer train transducer small --run runs/mine --optimizer.learning-rate 1e-3
+  gossamer train transducer small --data my/manifest.tsv --learners 8"""
+
+_SHOWN_PRESET = "small"
+_NO_PRESET = f"The defaults above are those of `{_SHOWN_PRESET}`; each preset has its own help."
+
+
+@dataclasses.dataclass(frozen=True)
+class Arguments(SpeechConfig):
+    """A speech training run and where it goes."""
+
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
+    """Run folder; `runs/PRESET` by default."""
+
+
+def main(words: list[str]) -> int:
+    """Runs ``gossamer train transducer`` with the words after it; returns the exit status."""
+    command = shlex.join(["gossamer", "train", "transducer", *words])
+    preset = _find_preset(words[0]) if words else None
+    chosen = _parse(preset, words[1:] if preset else words)
+    if preset is None:
+        raise ValueError(f"name a preset after `train transducer`: {', '.join(CONFIGS)}.")
+    config = SpeechConfig(**{name: getattr(chosen, name) for name in _fields(SpeechConfig())})
+    folder = chosen.run or Path("runs") / words[0]
+    train.offer_devices(config)
+    from ..core import processes
+    from ..speech.jobs import transducer  # after parsing, for quick help and usage errors
+
+    transducer.train(config, folder, command=command)
+    if processes.is_first():
+        show(f"Packed model: {folder / transducer.PACKED}", file=sys.stderr)
+    return 0
+
+
+def _find_preset(word: str) -> str | None:
+    """Finds the preset that a word names, with hyphens or with underscores."""
+    return {name.replace("_", "-"): name for name in CONFIGS}.get(word.replace("_", "-"))
+
+
+def _parse(preset: str | None, words: list[str]) -> Arguments:
+    """Parses the options of a preset; without one, the help lists all presets."""
+    if preset is None:
+        command = "train transducer PRESET"
+        description = f"{DESCRIPTION}\n\n{_list_presets()}\n\n{_NO_PRESET}"
+    else:
+        command = f"train transducer {preset}"
+        description = f"{CONFIGS[preset].description}\n\n{DESCRIPTION}"
+    defaults = Arguments(**_fields(CONFIGS[preset or _SHOWN_PRESET].config))
+    common = train.list_common("transducer")
+    return parse(Arguments, words, command, description, common=common, defaults=defaults)
+
+
+def _list_presets() -> str:
+    """Lists the presets in two columns, under a heading."""
+    rows = [f"  {name:<19}{preset.description}" for name, preset in CONFIGS.items()]
+    wrapped = (textwrap.fill(row, width=98, subsequent_indent=" " * 21) for row in rows)
+    return "\n".join(["presets:", *wrapped])
+
+
+def _fields(config: SpeechConfig) -> dict:
+    return {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
