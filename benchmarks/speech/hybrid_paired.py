@@ -11,9 +11,8 @@ import dataclasses
 import functools
 from pathlib import Path
 
-from prompts_paired import print_differences
-
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.paired_errors import print_differences
 from gossamer.speech.config import hybrid_folder
 from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import word_search

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import jax
 import numpy as np
-from prompts_paired import print_differences
 
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.paired_errors import print_differences
 from gossamer.core.quantization.policy import dequantize_tree, is_quantized
 from gossamer.core.quantization.sites import deploy_variables
 from gossamer.speech.config import hybrid_folder

@@ -19,11 +19,11 @@ from pathlib import Path
 
 import cattrs
 import numpy as np
-from prompts_paired import wrong_words
-from prompts_recipe import merge
 from whisper_regularizers import name_of, print_differences, switch_on, write_list
 
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.ablation import merge
+from gossamer.benchmarks._harness.paired_errors import wrong_words
 from gossamer.cli import alternatives
 from gossamer.core.files import whole_file
 from gossamer.core.runs import metrics

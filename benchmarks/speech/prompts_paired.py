@@ -10,20 +10,15 @@ form an ensemble.
 """
 
 import argparse
-from collections.abc import Iterable, Sequence
 
 import numpy as np
 
-from gossamer.benchmarks._harness import peers, plain_errors
+from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.paired_errors import difference, wrong_words
 from gossamer.speech.corpora import corpus
 from gossamer.speech.decoding import recognizer
 from gossamer.speech.decoding.recognizer import Recognizer
 from gossamer.speech.jobs import transducer
-from gossamer.speech.jobs.evaluation import Evaluation
-
-kaldialign = peers.require("kaldialign")
-
-RESAMPLES = 10_000
 
 
 def main():
@@ -53,36 +48,10 @@ def print_table(counts: dict[str, list[np.ndarray]]) -> None:
     errors = {name: np.mean(runs, axis=0) for name, runs in counts.items()}
     first, *others = errors
     print(f"{'':40}{'WER, %':>8}{'difference (95%)':>26}")
-    print(f"{first:40}{percent(errors[first].sum() / lengths.sum()):8.1f}")
+    print(f"{first:40}{100 * errors[first].sum() / lengths.sum():8.1f}")
     for name in others:
-        rate = percent(errors[name].sum() / lengths.sum())
+        rate = 100 * errors[name].sum() / lengths.sum()
         print(f"{name:40}{rate:8.1f}{difference(errors[name] - errors[first], lengths):>26}")
-
-
-def print_differences(references: Sequence[str], results: Iterable[tuple[str, Evaluation]]) -> None:
-    """Prints a line for each title and result as it comes, with its difference from the first."""
-    lengths = np.array([len(text.split()) for text in references])
-    wrong = []
-    for title, (errors, heard, _) in results:
-        wrong.append(wrong_words(references, [transcript.text for transcript in heard]))
-        print(
-            f"{title}: {errors.rate:.1%} ({errors.low:.1%} to {errors.high:.1%}) of {errors.words} "
-            f"words wrong, {difference(wrong[-1] - wrong[0], lengths)}",
-            flush=True,
-        )
-
-
-def difference(change: np.ndarray, lengths: np.ndarray) -> str:
-    """Of two word error rates in points, with its interval by a paired bootstrap.
-
-    Args:
-        change: ``[utterances]``, wrong words more than in the other run.
-        lengths: ``[utterances]``, words of the references.
-    """
-    draws = np.random.default_rng(0).integers(len(lengths), size=(RESAMPLES, len(lengths)))
-    low, high = np.percentile(change[draws].sum(1) / lengths[draws].sum(1), [2.5, 97.5])
-    shown = percent(change.sum() / lengths.sum())
-    return f"{shown:+.1f} ({percent(low):+.1f} to {percent(high):+.1f})"
 
 
 def find_model(name: str) -> Recognizer:
@@ -94,16 +63,6 @@ def count_errors(model: Recognizer, utterances: list[corpus.Utterance]) -> np.nd
     """Wrong words of each utterance."""
     read = recognizer.transcribe(model, [utterance.waveform for utterance in utterances])
     return wrong_words([utterance.text for utterance in utterances], [heard.text for heard in read])
-
-
-def wrong_words(references: Sequence[str], texts: Sequence[str]) -> np.ndarray:
-    """Of each text against its reference."""
-    pairs = zip(references, texts, strict=True)
-    return np.array([kaldialign.edit_distance(a.split(), b.split())["total"] for a, b in pairs])
-
-
-def percent(share):
-    return 100 * share
 
 
 if __name__ == "__main__":

@@ -13,8 +13,6 @@ recipe with its 95% interval by a paired bootstrap over utterances.
 """
 
 import argparse
-import fcntl
-import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,7 +21,7 @@ import numpy as np
 import prompts_paired
 
 from gossamer.benchmarks._harness import plain_errors
-from gossamer.core.files import whole_file
+from gossamer.benchmarks._harness.ablation import merge, read_results, store_result
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.corpora import corpus
@@ -66,7 +64,7 @@ def main():
         }
         for change in dict.fromkeys(["plain", *options.changes])
     }
-    known = read_results()
+    known = read_results(RESULTS)
     finished = {change: names for change, names in runs.items() if known.keys() >= names.keys()}
     if "plain" in finished:  # what others are compared to
         print_table(finished)
@@ -78,38 +76,25 @@ def main():
     alternatives.decode(lists, START, start, corpus.telephone_prompts().train)
     for change, names in runs.items():
         for name, seed in names.items():
-            if name in read_results():
+            if name in read_results(RESULTS):
                 continue
             folder = options.folder / name
             print(f"\n{folder}", flush=True)
             config = configure(change, options.steps, options.rate, seed, str(lists))
             transducer.train(config, folder)
             model = prompts_paired.find_model(str(folder))
-            store_result(name, prompts_paired.count_errors(model, prompts_paired.held_out()))
+            errors = prompts_paired.count_errors(model, prompts_paired.held_out())
+            store_result(name, errors, RESULTS)
     print()
     print_table(runs)
 
 
 def print_table(runs: dict[str, dict[str, int]]) -> None:
     """Of finished runs, by change."""
-    known = read_results()
+    known = read_results(RESULTS)
     prompts_paired.print_table(
         {change: [np.array(known[name]) for name in names] for change, names in runs.items()}
     )
-
-
-def read_results(path: Path = RESULTS) -> dict[str, list[int]]:
-    """Wrong words of each utterance by the name of the run."""
-    return json.loads(path.read_text()) if path.exists() else {}
-
-
-def store_result(name: str, errors: np.ndarray, path: Path = RESULTS) -> None:
-    """Adds what a run gave; others may do so at the same time."""
-    with open(path.with_suffix(".lock"), "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        known = read_results(path) | {name: [int(number) for number in errors]}
-        lines = [f"  {json.dumps(key)}: {json.dumps(known[key])}" for key in sorted(known)]
-        whole_file.write_text(path, "{\n" + ",\n".join(lines) + "\n}\n")
 
 
 def configure(change: str, steps: int, rate: float, seed: int, lists: str) -> SpeechConfig:
@@ -122,15 +107,6 @@ def configure(change: str, steps: int, rate: float, seed: int, lists: str) -> Sp
         merge(fields, part)
     fields["validate_every"] = steps
     return cattrs.structure(fields, SpeechConfig)
-
-
-def merge(fields: dict, changes: dict) -> None:
-    """Sets some of nested fields."""
-    for name, value in changes.items():
-        if isinstance(value, dict):
-            merge(fields[name], value)
-        else:
-            fields[name] = value
 
 
 if __name__ == "__main__":

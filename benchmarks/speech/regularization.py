@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 import cattrs
 import numpy as np
-from prompts_paired import difference, wrong_words
-from prompts_recipe import merge, read_results, store_result
 
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.ablation import merge, read_results, store_result
+from gossamer.benchmarks._harness.paired_errors import difference, wrong_words
 from gossamer.speech.config.presets import CONFIGS
 from gossamer.speech.config.run import SpeechConfig
 from gossamer.speech.corpora.corpus import Corpus

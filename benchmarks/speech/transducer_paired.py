@@ -10,9 +10,8 @@ the first has its 95% interval by a paired bootstrap over recordings.
 import argparse
 from pathlib import Path
 
-from prompts_paired import print_differences
-
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.paired_errors import print_differences
 from gossamer.cli.search import SearchOptions
 from gossamer.speech.config import bundled
 from gossamer.speech.corpora import corpus

@@ -17,11 +17,11 @@ from pathlib import Path
 
 import cattrs
 import numpy as np
-from prompts_paired import difference, wrong_words
-from prompts_recipe import merge
 from whisper_adaptation import read_split, transcribe
 
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.ablation import merge
+from gossamer.benchmarks._harness.paired_errors import difference, wrong_words
 from gossamer.cli import alternatives
 from gossamer.core.runs import metrics
 from gossamer.core.training.host_memory import keep_freed_memory
