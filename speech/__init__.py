@@ -1,4 +1,4 @@
-"""Speech recognition with Whisper, transducers and hybrid models; `load` opens any of them."""
+"""Speech recognition with Parakeet, Whisper, LSTM transducers and hybrids; `load` opens any."""
 
 import lazy_loader
 

@@ -113,6 +113,7 @@ def by_transcript(
     def key(word: str) -> str:
         return "".join(fold(word).split()) or "-"  # never empty, which marks a gap
 
+    # Columns of a written and a recognized word, either of which may be a gap.
     pairs = kaldialign.align([*map(key, written)], [key(word.text) for word in recognized], "")
     words: list[Word] = []
     next_written, next_recognized = iter(written), iter(recognized)
@@ -126,6 +127,7 @@ def by_transcript(
         if timed:
             start, end = timed[0].start, timed[-1].end
         else:
+            # Nothing was heard in their place, so these words take no time.
             start = end = words[-1].end if words else recognized[0].start
         bounds = np.linspace(start, end, len(labels) + 1).tolist()
         words += [Word(label, bounds[n], bounds[n + 1], 0.0) for n, label in enumerate(labels)]
@@ -133,7 +135,7 @@ def by_transcript(
 
 
 def _pronounce(readings: list[str], lexicon: Lexicon) -> list[tuple[str, ...]]:
-    """The distinct phone sequences of some readings, each of one or more words."""
+    """Returns the distinct phone sequences of some readings, each of one or more words."""
     variants = []
     for reading in readings:
         combinations = itertools.product(*(lexicon[word] for word in reading.split()))

@@ -18,7 +18,7 @@ Unit = tuple[str, list[str]]
 
 
 def split(text: str, language: str) -> list[Unit]:
-    """The normalized words of a text, and in English its numbers as they are written."""
+    """Returns the normalized words of a text, and in English its numbers as they are written."""
     units, position = [], 0
 
     def add_words(passage: str) -> None:
@@ -33,7 +33,7 @@ def split(text: str, language: str) -> list[Unit]:
 
 
 def _read(number: re.Match[str]) -> Iterator[str]:
-    """The ways to say a number, the likeliest first; `normalize` spells the digits that remain."""
+    """Lists the ways to say a number, the likeliest first; `normalize` spells remaining digits."""
     currency, whole, fraction, suffix = number.group("currency", "whole", "fraction", "suffix")
     value = int(whole.replace(",", ""))
     spelled = num2words(value, to="cardinal" if suffix in (None, "%") else "ordinal")

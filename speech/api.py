@@ -84,7 +84,7 @@ class Transcription:
     def format(
         self, format: Format, *, line_length: int = 42, lines: int = 2, wrap: bool = True
     ) -> str:
-        """The transcript as `gossamer transcribe --format` writes it.
+        """Formats the transcript as `gossamer transcribe --format` writes it.
 
         Args:
             format: `txt`, subtitles (`srt`, `vtt`), a table of segments (`tsv`), a JSON object
@@ -118,7 +118,7 @@ class Transcription:
         whole_file.write_text(path, self.format(format or suffix, **subtitle_options))
 
     def _recording(self) -> Recording:
-        """The transcript as the formats take it."""
+        """Returns the transcript as the formats take it."""
         # The pipeline's own results also know silent channels and where pieces end. They are used
         # unless the segments were made or changed by hand.
         original = vars(self).get("_original")
@@ -297,6 +297,7 @@ class SpeechRecognizer:
         if self.engine.align is not None:
             aligned = self.engine.align(counted_blocks(), text, lexicon)
         else:
+            # Without an aligner of its own, the model transcribes, and the two texts are matched.
             from . import _aligning
 
             aligned = _aligning.by_transcript(self.engine, counted_blocks(), text, lexicon)
@@ -341,7 +342,7 @@ class SpeechRecognizer:
         yield from formats.live_segments(pipeline.follow(samples, provisional=provisional))
 
     def _open(self, audio: Any, sample_rate: int | None, audio_stream: int | None) -> Source:
-        """A recording of any kind, whose samples are read and checked on demand."""
+        """Opens a recording of any kind, whose samples are read and checked on demand."""
         if isinstance(audio, str | os.PathLike):
             path = Path(audio)
             blocks = reading.stream(path, self.sample_rate, audio_stream=audio_stream)

@@ -123,6 +123,6 @@ _CODES = {name: code for code, name in NAMES.items()} | {
 
 
 def find_code(language: str) -> str:
-    """The code of a language that is written as ``it``, ``it-IT``, ``Italian`` or ``<|it|>``."""
+    """Finds the code of a language written as ``it``, ``it-IT``, ``Italian`` or ``<|it|>``."""
     plain = language.strip().strip("<|>").lower()
     return _CODES.get(plain) or re.split("[-_]", plain)[0]

@@ -58,7 +58,7 @@ class Score(NamedTuple):
 
 
 def create_network(config: NetworkConfig, num_classes: int) -> Network:
-    """The network of a configuration."""
+    """Creates the network of a configuration."""
     return models.create(
         config.name,
         num_classes,
@@ -88,15 +88,15 @@ def check_classes(classifier: Classifier, data: ImageData) -> None:
 
 def score(logits: np.ndarray, labels: np.ndarray) -> Score:
     """Scores logits ``[images, classes]`` by their labels ``[images]``."""
-    right = logits[np.arange(len(labels)), labels]
+    right = logits[np.arange(len(labels)), labels]  # [images], the logit of the true class
     # Of equal logits the first wins; with NaN logits the right class ranks last.
     earlier = np.arange(logits.shape[1]) < labels[:, None]
     beaten = np.where(earlier, logits < right[:, None], logits <= right[:, None])
-    rank = np.sum(~beaten, axis=-1)
+    rank = np.sum(~beaten, axis=-1)  # classes that come before the true one
     with np.errstate(invalid="ignore"):  # a model that diverged has a loss of NaN
         losses = np.logaddexp.reduce(logits.astype(np.float64), axis=-1) - right
-    loss, first, five = (float(np.mean(x)) for x in (losses, rank < 1, rank < 5))
-    return Score(loss, first, five, len(labels))
+    loss, top1, top5 = (float(np.mean(x)) for x in (losses, rank < 1, rank < 5))
+    return Score(loss, top1, top5, len(labels))
 
 
 def compute_test_logits(

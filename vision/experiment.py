@@ -123,7 +123,7 @@ def _check_classes(data: ImageData) -> None:
 
 
 def digest(data: ImageData) -> data_digest.Digests:
-    """Digests of a run's data: classes, labels, and some of the pixels."""
+    """Digests a run's data: classes, labels, and some of the pixels."""
     parts: dict[str, Any] = {"classes": data.class_names}
     for name, images in (("training images", data.train), ("images for tests", data.test)):
         sampled = range(0, len(images), max(1, len(images) // DIGESTED))
@@ -132,7 +132,7 @@ def digest(data: ImageData) -> data_digest.Digests:
 
 
 def training_batches(config: VisionConfig, data: ImageData) -> Any:
-    """The endless batches of a run, with a resumable position, or by learner and step."""
+    """Returns the endless batches of a run, with a resumable position, or by learner and step."""
     _refuse_pretrained(config)
     read = loader.learner_batches if config.learners.asynchronous else loader.batches
     return read(
@@ -148,7 +148,7 @@ def training_batches(config: VisionConfig, data: ImageData) -> Any:
 def initial_state(
     config: VisionConfig, data: ImageData, *, calibrates: bool = False
 ) -> loop.TrainState:
-    """The state of a run before its first step, and the template of its checkpoints.
+    """Returns the state of a run before its first step, and the template of its checkpoints.
 
     With `calibrates` the clips of a quantized network are chosen from images.
     """
@@ -178,13 +178,13 @@ def _start_from_scratch(config: VisionConfig, data: ImageData, *, calibrates: bo
 
 
 def _sample(config: VisionConfig, data: ImageData) -> Any:
-    """Batches of all learners, whatever the training engine."""
+    """Returns batches of all learners, whatever the training engine."""
     learners = replace(config.learners, engine="vmap")
     return training_batches(replace(config, learners=learners), data)
 
 
 def averaged(config: VisionConfig, data: ImageData, state: loop.TrainState) -> Classifier:
-    """The classifier of a state: means over the learners, and statistics as configured."""
+    """Returns the classifier of a state: means over the learners, and statistics as configured."""
     _refuse_pretrained(config)
     return _pack(config, data, runner.mean_model(state), functools.partial(_sample, config, data))
 
@@ -196,8 +196,10 @@ def _pack(
     batches: Callable[[], Any],
     frozen: dict[str, Any] | None = None,
 ) -> Classifier:
-    """The classifier of a mean model; its statistics are empty without batch norm. See `Start`."""
+    """Makes the classifier of a mean model; see `Start` for `batches` and `frozen`."""
     variables, statistics = model
+    # `statistics` is empty without batch norm. The learners' own belong to their weights, and not
+    # to the mean, so they are estimated anew.
     if statistics and config.statistics_images:
         statistics = calibration.estimate(
             config,
@@ -208,7 +210,7 @@ def _pack(
         )
     if statistics:
         variables = variables | {STATISTICS: statistics}
-    if frozen is not None:
+    if frozen is not None:  # the layers that a fine-tuning has left alone
         variables = frozen | {"params": frozen["params"] | variables["params"]}
     deployed = deploy_variables(named_policy(config.network.quantize), variables)
     return Classifier(config, data.class_names, data.scale, deployed)
@@ -287,8 +289,8 @@ def _say_score(name: str, score: Score, path: Path) -> None:
 
 
 def _interval(score: Score) -> tuple[float, float]:
-    """The 95% Wilson interval of the accuracy."""
-    n, p, z = score.number, score.accuracy, 1.96
+    """Returns the 95% Wilson interval of the accuracy."""
+    n, p, z = score.number, score.accuracy, 1.96  # z: the 97.5% quantile of a normal law
     center = (p + z * z / (2 * n)) / (1 + z * z / n)
     half = z * math.sqrt(p * (1 - p) / n + z * z / (4 * n * n)) / (1 + z * z / n)
     return center - half, center + half

@@ -62,6 +62,7 @@ def start(
         loss = recipe.loss_function(config, network)
         return Start(loss, {"params": params, CLIPS: clips}, statistics, batches)
 
+    # The frozen stages are no part of the training's state; their outputs are in `maps`.
     trained = {name: x for name, x in params.items() if _find_stage(name) > frozen_stages}
     frozen = {name: x for name, x in params.items() if name not in trained}
     loss = functools.partial(_upper_loss, config, network, jax.device_get(variables[STATISTICS]))
@@ -114,8 +115,10 @@ def _encode_all(
     )
     with tempfile.TemporaryFile() as file:
         for first in starts:
+            # The last image fills up the batch.
             indices = np.minimum(np.arange(first, first + _IMAGES), total - 1)
             pixels = np.stack([augmentation.fill(data.train.read(i), size) for i in indices])
+            # [images, views, size, size, 3]; the second view is the mirror image.
             pixels = np.stack([pixels, pixels[:, :, ::-1]][:num_views], axis=1)
             maps, pooled = encode(augmentation.normalize(pixels, data.scale.mean, data.scale.std))
             features[first : first + _IMAGES] = pooled
@@ -141,13 +144,13 @@ def _encode(
 
 
 class _Batches(NumberedBatches):
-    """Batches as those of `loader`, of kept feature maps; an epoch has each view once."""
+    """Batches of kept feature maps, laid out as by `loader`; an epoch has each view once."""
 
     def __init__(
         self, config: VisionConfig, maps: np.ndarray, labels: np.ndarray, num_classes: int
     ):
         self._config, self._num_classes = config, num_classes
-        self._maps = maps.reshape(-1, *maps.shape[2:])
+        self._maps = maps.reshape(-1, *maps.shape[2:])  # [images * views, height, width, channels]
         self._labels = np.repeat(labels, maps.shape[1])
 
     def load(self, number: int) -> Batch:
@@ -157,6 +160,7 @@ class _Batches(NumberedBatches):
         # A batch runs on into the next epochs, so that it may be larger than the data.
         epoch, offset = divmod(number * batch_size, total)
         epochs = range(epoch, epoch + math.ceil((offset + batch_size) / total))
+        # Seeded by the epoch, so that any batch can be made without those before it.
         orders = [np.random.default_rng([config.seed, 0, x]).permutation(total) for x in epochs]
         chosen = np.concatenate(orders)[offset : offset + batch_size]
 

@@ -43,11 +43,13 @@ def fit(features: np.ndarray, labels: np.ndarray, num_classes: int) -> dict[str,
 def _discriminate(
     features: np.ndarray, labels: np.ndarray, num_classes: int
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Solves for the kernel and the bias of the formula above."""
+    """Solves for the kernel and the bias of linear discriminant analysis with shrinkage."""
     channels = features.shape[-1]
+    # [classes, channels]
     means = np.stack([features[labels == c].mean((0, 1)) for c in range(num_classes)])
     residuals = (features - means[labels, None]).reshape(-1, channels)
     covariance = residuals.T @ residuals / len(residuals)
+    # Few images estimate the covariance badly, so it is shrunk toward their mean variance.
     variance = max(np.trace(covariance) / channels, _MIN_VARIANCE * features.var(), 1e-12)
     shrunk = (1 - _SHRINKAGE) * covariance + _SHRINKAGE * variance * np.eye(channels)
     # Measured from the center, the logits lose a large common part, which rounding would blur.
@@ -61,11 +63,13 @@ def _choose_factor(features: np.ndarray, labels: np.ndarray, num_classes: int) -
     folds = np.full(len(labels), -1)  # The only image of a class is never left out.
     for label in np.flatnonzero(np.bincount(labels) > 1):
         members = np.flatnonzero(labels == label)
+        # Each class is dealt evenly into the folds.
         folds[members] = np.arange(len(members)) % _FOLDS
     logits = np.zeros((len(labels), num_classes))
     for fold in np.unique(folds[folds >= 0]):
         is_out = folds == fold
         kernel, bias = _discriminate(features[~is_out], labels[~is_out], num_classes)
+        # Of the first view, which is not mirrored.
         logits[is_out] = features[is_out, 0] @ kernel + bias
     targets = (1 - _SMOOTHING) * np.eye(num_classes)[labels] + _SMOOTHING / num_classes
     losses = [-np.sum(targets * special.log_softmax(x * logits, axis=-1)) for x in _FACTORS]

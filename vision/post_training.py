@@ -61,7 +61,7 @@ def _read_batches(model: Classifier, samples: Path | None) -> list[np.ndarray]:
     inputs = [classifier.prepare(model, image) for image in pixels]
     if len(inputs) < 2 * _ROWS:
         raise ValueError(f"{len(inputs)} images are too few; give some dozens by `--samples`.")
-    starts = range(0, len(inputs) - _ROWS + 1, _ROWS)
+    starts = range(0, len(inputs) - _ROWS + 1, _ROWS)  # whole batches only
     return [np.stack(inputs[start : start + _ROWS]) for start in starts]
 
 

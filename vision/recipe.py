@@ -42,7 +42,7 @@ class Start(NamedTuple):
 
 
 def schedule(config: OptimizerConfig, rate: float = 1.0) -> optax.Schedule:
-    """The learning rate by step, times `rate`."""
+    """Returns the learning rate by step, times `rate`."""
     peak, steps = rate * config.learning_rate, config.steps
     warmup_steps = round(config.warmup * steps)
     if config.schedule == "cosine":
@@ -62,7 +62,7 @@ def schedule(config: OptimizerConfig, rate: float = 1.0) -> optax.Schedule:
 def optimizer(
     config: VisionConfig, axis_name: str | None = "learner"
 ) -> optax.GradientTransformationExtraArgs:
-    """SGD with momentum or AdamW, and what the learners exchange, as one optax chain."""
+    """Chains SGD with momentum or AdamW, and what the learners exchange, into one optimizer."""
     options = config.optimizer
 
     def rule(

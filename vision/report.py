@@ -81,6 +81,7 @@ def _show_confusions(names: Sequence[str], labels: np.ndarray, guesses: np.ndarr
 
 
 def _draw_matrix(names: Sequence[str], counts: Mapping[tuple[int, int], int]) -> Figure:
+    """Draws the confusion matrix; its colors are shares of each true class."""
     matrix = np.zeros((len(names), len(names)))
     for pair, count in counts.items():
         matrix[pair] = count

@@ -74,7 +74,7 @@ class Index(NamedTuple):
         return sketches - sketches @ self.directions.T @ self.directions
 
     def products(self, queries: np.ndarray) -> np.ndarray:
-        """Inner products [Q, N] of whitened sketches [Q, D] with all stored sketches."""
+        """Computes inner products [Q, N] of whitened sketches [Q, D] with all stored sketches."""
         products = []
         for part in map(_read_part, self.parts):
             if len(queries) == 1:  # einsum converts the codes to float in small pieces
@@ -156,7 +156,7 @@ def sketch(
     texts: Sequence[np.ndarray],
     labels: Labels,
 ) -> tuple[np.ndarray, np.ndarray]:
-    """The sketches [N, D] of texts, before `Index.whiten`, and the log odds [N] of their labels.
+    """Returns texts' sketches [N, D], before `Index.whiten`, and their labels' log odds [N].
 
     Raises:
         FloatingPointError: if a sketch is not finite.
@@ -191,7 +191,7 @@ def _fit_basis(
 
 
 def _principal_directions(sketches: np.ndarray, num_texts: int, recipe: Recipe) -> np.ndarray:
-    """`Index.directions` [r, D], from the sketches X [n, D] of a sample of `num_texts` texts."""
+    """Finds `Index.directions` [r, D] from the sketches X [n, D] of a sample of `num_texts`."""
     # X^T X is too large to decompose.  An eigenvector v of the n x n Gram matrix X X^T, with the
     # eigenvalue e, gives the unit eigenvector X^T v / sqrt(e) of X^T X.
     eigenvalues, eigenvectors = np.linalg.eigh((sketches @ sketches.T).astype(np.float64))
@@ -209,7 +209,7 @@ def _principal_directions(sketches: np.ndarray, num_texts: int, recipe: Recipe) 
 def _make_part(
     model: PretrainedClassifier, index: Index, texts: Sequence[np.ndarray], labels: Labels
 ) -> np.ndarray:
-    """The records of some training texts: their whitened sketches, quantized to int8."""
+    """Makes the records of some training texts: their whitened sketches, quantized to int8."""
     sketches, log_odds = sketch(model, index.projections, texts, labels)
     sketches = index.whiten(sketches)
     fields = [(name, "<f4") for name in ("scale", "norm", "odds")]
@@ -228,7 +228,7 @@ def _read_part(path: Path) -> np.ndarray:
 
 
 def _is_readable(path: Path, read: Callable[[Path], object]) -> bool:
-    """Whether a file exists and is complete enough for `read` to open it."""
+    """Tells whether a file exists and is complete enough for `read` to open it."""
     try:
         read(path)
     except (FileNotFoundError, EOFError, ValueError, safetensors.SafetensorError):

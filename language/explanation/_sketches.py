@@ -50,7 +50,7 @@ class Factors(NamedTuple):
     log_odds: float  # of the text's label
 
     def sketch(self, tokens: slice = _ALL) -> np.ndarray:
-        """The sketches P^T G R of all layers, [layers * k * k]; or the terms of some tokens."""
+        """Returns the sketches P^T G R of all layers, [layers * k * k]; or some tokens' terms."""
         return (self.activations[:, tokens].mT @ self.deltas[:, tokens]).ravel()
 
     def token_scores(self, query: np.ndarray) -> np.ndarray:
@@ -138,7 +138,7 @@ def factorize(
 def _batches_with_signs(
     model: PretrainedClassifier, texts: Sequence[np.ndarray], labels: Labels
 ) -> Iterator[tuple[text_packing.Packed, np.ndarray]]:
-    """Each batch, and the signs of its texts at their first tokens, [tokens, classes]."""
+    """Yields each batch, and the signs of its texts at their first tokens, [tokens, classes]."""
     signs = _odds.as_signs(labels, len(model.classes))
     for batch in bert.make_batches(model, texts):
         by_token = np.zeros((batch.rows["ids"].size, signs.shape[1]), signs.dtype)
@@ -197,7 +197,7 @@ def project_gradients(
     is_exclusive: bool,
     projections: LayerPairs,
 ) -> tuple[jax.Array, jax.Array, jax.Array]:
-    """P^T a_t and R^T d_t, both [layers, tokens, k], and the log odds [tokens] of a batch."""
+    """Returns P^T a_t and R^T d_t, both [layers, tokens, k], and a batch's log odds [tokens]."""
     signals, log_odds = find_signals(network, params, rows, signs, is_exclusive)
     projected = jax.tree.map(precise(jnp.matmul), signals, projections)
     activations, deltas = zip(*projected.values(), strict=True)

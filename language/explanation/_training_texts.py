@@ -29,7 +29,7 @@ def read(corpus: str | os.PathLike[str], classes: Sequence[str], columns: Column
 def read_sets(
     corpus: str | os.PathLike[str], classes: Sequence[str], columns: Columns
 ) -> list[Text]:
-    """As `read`, for independent logits: bit c of a label says whether the text has class c."""
+    """Reads texts for independent logits: bit c of a label says whether a text has class c."""
     rows = _read_rows(os.fspath(corpus), columns)
     cells = [cell for _, _, cell in rows]
     if len(classes) == 1:
@@ -44,7 +44,7 @@ def read_sets(
 
 
 def _read_rows(corpus: str, columns: Columns) -> list[tuple[str, str, str]]:
-    """The name, the text and the label of each training text."""
+    """Reads the name, the text and the label of each training text."""
     if corpus in data.CORPORA:
         loaded = data.load_corpus(corpus)
         rows = [(name, text, loaded.classes[label]) for name, text, label in loaded.train]
@@ -64,7 +64,7 @@ def _read_rows(corpus: str, columns: Columns) -> list[tuple[str, str, str]]:
 
 
 def _find_positive(corpus: str | os.PathLike[str], labels: set[str], name: str) -> str:
-    """The one of two labels for which a single logit is high."""
+    """Finds the one of two labels for which a single logit is high."""
     if len(labels) > 2:
         raise ValueError(
             f"{corpus}: has {len(labels):,} different labels, and the model one logit, so that it "
@@ -81,7 +81,7 @@ def _find_positive(corpus: str | os.PathLike[str], labels: set[str], name: str) 
 
 
 def recall(model: str) -> tuple[str, list[Text]]:
-    """The corpus name and the training texts that `gossamer train language` noted for a model."""
+    """Reads the corpus name and the training texts that `gossamer train language` has noted."""
     if not (path := Path(model) / RECORD).is_file():
         raise ValueError(f"{model}: give the table of its training texts, `--corpus train.csv`.")
     try:

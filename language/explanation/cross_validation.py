@@ -37,7 +37,10 @@ class Words(NamedTuple):
 
 
 def word_features(texts: Sequence[Text]) -> Words:
-    """The texts without case and accents, and their TF-IDF of words and bigrams, of unit norm."""
+    """Returns the texts without case and accents, and their TF-IDF, of unit norm.
+
+    Its features are words and bigrams.
+    """
     from sklearn.feature_extraction.text import TfidfTransformer
 
     # Words are counted by their numbers: bigrams as strings take five times as long.
@@ -67,7 +70,7 @@ def predict(
     seed: int = 0,
     report: Report | None = None,
 ) -> np.ndarray:
-    """Out-of-fold probabilities [N, classes].
+    """Predicts out-of-fold probabilities [N, classes].
 
     `targets` are the class of each text [N], or which labels it has [N, classes]; these are then
     predicted one by one. `suspects.judge_labels` describes the other arguments.
@@ -107,9 +110,10 @@ def predict(
 
 
 def _fit(seen: Any, labels: np.ndarray, held: Any, num_classes: int, seed: int) -> np.ndarray:
-    """[held, classes] of a logistic regression; a rare class may be held out entirely."""
+    """Predicts probabilities [held, classes] by a logistic regression."""
     from sklearn.linear_model import LogisticRegression
 
+    # A rare class may be held out entirely, and then keeps the probability 0.
     probabilities, classes = np.zeros((held.shape[0], num_classes)), np.unique(labels).astype(int)
     probabilities[:, classes] = 1
     if len(probabilities) and len(classes) > 1:

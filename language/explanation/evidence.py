@@ -130,7 +130,7 @@ def make_evidence(
 
 
 def rank(scores: np.ndarray, is_duplicate: np.ndarray) -> np.ndarray:
-    """Indices of the training texts with a positive score, the highest first.
+    """Returns indices of the training texts with a positive score, the highest first.
 
     Duplicates of the explained text come before all others, whatever their positive score.
     """
@@ -139,7 +139,7 @@ def rank(scores: np.ndarray, is_duplicate: np.ndarray) -> np.ndarray:
 
 
 def _margins(model: TrainedClassifier, examples: Examples) -> np.ndarray:
-    """The logit of each example's label minus the mean of its other logits, [S]."""
+    """Returns the logit of each example's label minus the mean of its other logits, [S]."""
     logits = predict_ids(model.model, model.params, examples["ids"])
     of_label = np.take_along_axis(logits, examples["label"][:, None], 1)[:, 0]
     return of_label - (logits.sum(1) - of_label) / (logits.shape[1] - 1)
@@ -148,7 +148,7 @@ def _margins(model: TrainedClassifier, examples: Examples) -> np.ndarray:
 def mean_scores(
     loss: Any, model: TrainedClassifier, vectors: list[Any], examples: Any, blocks: Blocks
 ) -> np.ndarray:
-    """TracInF [Q, N]: the mean over the model's variants of <g_query, g_example>.
+    """Computes TracInF [Q, N]: the mean over the model's variants of <g_query, g_example>.
 
     `vectors` holds the gradients of Q queries at each variant; `loss` gives those of N `examples`.
     """
@@ -160,7 +160,7 @@ def mean_scores(
 
 
 def raise_norms(norms: np.ndarray) -> np.ndarray:
-    """Gradient norms [N] plus a floor, as the denominators of relative influence.
+    """Returns gradient norms [N] plus a floor, as the denominators of relative influence.
 
     A perfectly fitted text has a norm near 0, and without the floor it could dominate a ranking.
     """
@@ -168,7 +168,7 @@ def raise_norms(norms: np.ndarray) -> np.ndarray:
 
 
 def find_decisive(encoded: Encoded, found: Sequence[Span], values: np.ndarray) -> int:
-    """The index of the span, among those `found`, whose value is highest after a length penalty."""
+    """Finds the index of the span in `found` whose value is highest after a length penalty."""
     num_words = [len(set(encoded.words[span.start : span.end])) for span in found]
     penalty = 1 + PRICE * (np.array(num_words) - 1)
     # Dividing a negative value would raise it, and so favor long spans.
@@ -176,14 +176,14 @@ def find_decisive(encoded: Encoded, found: Sequence[Span], values: np.ndarray) -
 
 
 def pad(model: TrainedClassifier, encoded: Encoded) -> np.ndarray:
-    """The token ids of a text, padded with 0 to the model's maximum length."""
+    """Returns the token ids of a text, padded with 0 to the model's maximum length."""
     return np.pad(encoded.ids, (0, model.tokenizer.max_length - len(encoded.ids)))
 
 
 def keep_spans(
     model: TrainedClassifier, encoded: Encoded, text_spans: Sequence[Span], label: int
 ) -> Examples:
-    """One example for each span: the text with all other words masked."""
+    """Makes one example for each span: the text with all other words masked."""
     return spans.keep(pad(model, encoded), text_spans, label, mask_id=model.tokenizer.mask_id)
 
 

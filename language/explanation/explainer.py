@@ -211,7 +211,7 @@ class Explainer:
         )
 
     def influence(self, texts: Sequence[str], labels: Sequence[int] | None = None) -> np.ndarray:
-        """How much each training text raises the log odds of a class of whole texts.
+        """Returns how much each training text raises the log odds of a class of whole texts.
 
         Args:
             texts: the queries.
@@ -273,7 +273,7 @@ class Explainer:
                 )
 
     def _as_targets(self, labels: Sequence[int]) -> np.ndarray:
-        """The classes [N] of training texts; or their signs [N, classes], of the labels' bits."""
+        """Returns training texts' classes [N], or the signs [N, classes] of their labels' bits."""
         if self.model.is_exclusive:
             self._check_labels(labels)
             return np.array(labels)
@@ -310,7 +310,7 @@ class Explainer:
     def _make_query(
         self, encoded: Encoded, span: Span, factors: _sketches.Factors, signs: np.ndarray
     ) -> np.ndarray:
-        """The whitened sketch [D] that the module describes; `factors` are the text's."""
+        """Returns the whitened sketch [D] that the module describes; `factors` are the text's."""
         is_kept = self.model.tokenizer.is_special(encoded.ids)
         is_kept[span.start : span.end] = True
         alone = self._factorize(encoded.ids[is_kept], signs).sketch()
@@ -362,7 +362,7 @@ def _measure_spans(
     logits: np.ndarray,
     weights: np.ndarray,
 ) -> dict[Span, float]:
-    """How far a sum of a text's `logits` drops without each of its most promising spans.
+    """Returns how far a sum of a text's `logits` drops without each of its most promising spans.
 
     Masking every span would take too long in a large model.  Single words are masked first, and
     then those longer spans whose words were the most important.
@@ -398,7 +398,7 @@ def _normalize(x: np.ndarray) -> np.ndarray:
 
 
 def mask(model: bert.PretrainedClassifier, encoded: Encoded, *hidden: Span) -> np.ndarray:
-    """The token ids of a text with some spans masked; [CLS] and [SEP] always stay."""
+    """Returns the token ids of a text with some spans masked; [CLS] and [SEP] always stay."""
     ids = encoded.ids.copy()
     for span in hidden:
         ids[span.start : span.end] = model.tokenizer.mask_id

@@ -35,7 +35,7 @@ class Review(NamedTuple):
     rows: list[int]  # [N] index of each text in `table.rows`, which has unlabeled rows too
 
     def train(self) -> list[Text]:
-        """The texts that a classifier is trained on."""
+        """Returns the texts that a classifier is trained on."""
         splits = self.table.splits("text")
         pairs = zip(self.texts, self.rows, strict=True)
         return [text for text, row in pairs if splits[row] == "train"]
@@ -121,7 +121,7 @@ def judge(
 def _judge_sets(
     review: Review, given: LabelSets, predict: Callable[[np.ndarray], np.ndarray]
 ) -> Verdict:
-    """A text is as suspect as its most suspect label, be that one too many or missing."""
+    """Judges each text by its most suspect label, be that one too many or missing."""
     sets = [labels or frozenset() for labels in given.sets]
     names = np.array(sorted(frozenset().union(*sets)), object)
     review.table.tell(
@@ -134,7 +134,9 @@ def _judge_sets(
 
     has_label = as_rows(sets)
     probabilities = predict(has_label)
+    # [texts, labels]: by how much the opposite of each entry is more probable than the entry.
     doubts = np.where(has_label, 1 - 2 * probabilities, 2 * probabilities - 1)
+    # A suggestion always differs from the given labels, at least in the most doubtful one.
     is_changed = (doubts > 0) | (doubts == doubts.max(1, keepdims=True))
     suggested = [frozenset(names[row]) for row in has_label ^ is_changed]
     is_wrong = [
@@ -142,6 +144,7 @@ def _judge_sets(
         for p, has in zip(probabilities.T, has_label.T, strict=True)
     ]
 
+    # Each set of labels, given or suggested, becomes one class.
     numbers = {labels: number for number, labels in enumerate(dict.fromkeys(sets + suggested))}
     texts = [text._replace(label=numbers[x]) for text, x in zip(review.texts, sets, strict=True)]
     review = review._replace(classes=[*map(given.spell, numbers)], texts=texts)
@@ -150,7 +153,7 @@ def _judge_sets(
 
 
 def find_conflicts(texts: Sequence[Text]) -> list[list[Text]]:
-    """Groups of texts that are equal but for case and blanks, yet differ in their labels."""
+    """Finds groups of texts that are equal but for case and blanks, yet differ in their labels."""
     groups = collections.defaultdict(list)
     for text in texts:
         groups[" ".join(text.text.casefold().split())].append(text)
@@ -158,14 +161,14 @@ def find_conflicts(texts: Sequence[Text]) -> list[list[Text]]:
 
 
 def first_lines(group: Sequence[Text]) -> dict[int, str]:
-    """For each label in a group of conflicting texts, the first line that has it."""
+    """Finds the first line of each label in a group of conflicting texts."""
     return {text.label: text.name for text in reversed(group)}
 
 
 def find_similar(
     texts: Sequence[Text], words: Words, suspicions: Suspicions, rows: np.ndarray
 ) -> list[list[Text]]:
-    """For each of the `rows` of `texts`, the texts of its suggested class most like it in words."""
+    """Finds for each of the `rows` of `texts` the most similar texts of its suggested class."""
     tf_idf, labels = words.tf_idf, np.array([text.label for text in texts])
 
     def most_similar(row: int) -> list[Text]:
@@ -192,6 +195,7 @@ def choose_relabeled(verdict: Verdict, number: int, folds: int) -> set[int]:
     ranking = suspicions.first(len(review.texts))
     relabeled = set()
     for index in ranking[~is_held_out[ranking]][:number]:
+        # [labels] that the text would lose
         is_lost = members[review.texts[index].label] & ~members[suspicions.suggested[index]]
         if suspicions.scores[index] > 0 and np.all(may_lose[is_lost] > 0):
             may_lose[is_lost] -= 1

@@ -41,7 +41,7 @@ def show(
     from rich.text import Text
 
     def line(text: str, span: Scored, read: int | None, style: str) -> Text:
-        """The text with its span in `style`, and struck out from the character `read` on."""
+        """Styles a text's span by `style`, and strikes it out from the character `read` on."""
 
         # Escaping control characters shifts the offsets of all that follows them.
         def place(index: int) -> int:
@@ -107,7 +107,7 @@ def render_page(
     indexed: bool = False,
     against: int | None = None,
 ) -> str:
-    """The page of an explanation as text.
+    """Renders the page of an explanation as text.
 
     Args:
         explanation: what the page shows.
@@ -181,7 +181,7 @@ def render_page(
 
 
 def _name_logit(explanation: Explanation, against: int | None) -> str:
-    """What the importance of a span is the drop of."""
+    """Names what the importance of a span is the drop of."""
     label = explanation.classes[explanation.label]
     if against is None:
         return f"the logit of {label}"
@@ -193,7 +193,7 @@ def _is_weak(explanation: Explanation) -> bool:
 
 
 def _has_unread_words(explanation: Explanation) -> bool:
-    """Whether the explained text, or a training text shown with it, was truncated."""
+    """Tells whether the explained text, or a training text shown with it, was truncated."""
     shown = (explanation, *explanation.supporting, *explanation.opposing)
     return any(item.read is not None for item in shown)
 
@@ -201,7 +201,7 @@ def _has_unread_words(explanation: Explanation) -> bool:
 def _cards(
     evidence: Sequence[Evidence], explanation: Explanation, side: str, indexed: bool
 ) -> page.Content:
-    """A card for each training text; `side`, "for" or "against", is its CSS class."""
+    """Renders a card for each training text; `side`, "for" or "against", is its CSS class."""
     if not evidence:
         return page.lead("None.")
     # The bars of supporting and opposing texts share one scale.
@@ -235,7 +235,7 @@ def _cards(
 
 
 def _further_spans(evidence: Evidence) -> list[Scored]:
-    """Up to `CONTEXT` more spans of a training text that have a score and do not overlap."""
+    """Finds up to `CONTEXT` more spans of a training text that have a score and do not overlap."""
     kept = [evidence.span]
     for span in evidence.spans:
         if span.score and all(span.end <= other.start or span.start >= other.end for other in kept):
@@ -246,7 +246,7 @@ def _further_spans(evidence: Evidence) -> list[Scored]:
 
 
 def _mark(text: str, span: Scored, read: int | None, side: str) -> page.Markup:
-    """A text with its span marked, and its truncated end struck out."""
+    """Renders a text with its span marked, and its truncated end struck out."""
     read = len(text) if read is None else read
     ends = (0, span.start, span.end, read, len(text))
     before, inside, after, rest = (text[start:end] for start, end in itertools.pairwise(ends))
@@ -255,5 +255,5 @@ def _mark(text: str, span: Scored, read: int | None, side: str) -> page.Markup:
 
 
 def _signed(value: float) -> str:
-    """A number to three digits, with a plus or a typographic minus."""
+    """Formats a number to three digits, with a plus or a typographic minus."""
     return f"{value:+.3g}".replace("-", "\N{MINUS SIGN}")

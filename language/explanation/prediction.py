@@ -65,7 +65,7 @@ class Explanation(NamedTuple):
 
 
 def describe(explanation: Explanation) -> dict[str, Any]:
-    """An explanation as a JSON-serializable dict."""
+    """Describes an explanation as a JSON-serializable dict."""
 
     def describe_text(text: str, label: int, span: Scored, **number: float) -> dict[str, Any]:
         words = text[span.start : span.end]
@@ -319,7 +319,7 @@ def _answer(
 def _find_duplicates(
     model: TrainedClassifier, question: Question, train: Sequence[Text], train_ids: np.ndarray
 ) -> np.ndarray:
-    """Which training texts have the same words as the text of a question, [N] bool."""
+    """Tells which training texts have the same words as the text of a question, [N] bool."""
     is_duplicate = np.all(train_ids == evidence.pad(model, question.encoded), axis=1)
     # Equal ids are not enough, since all unknown words have the same id.
     words = split_words(question.text)

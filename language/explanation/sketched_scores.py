@@ -43,7 +43,7 @@ def score_spans(
     queries: Hidden,
     projections: LayerPairs | None = None,
 ) -> SpanScores:
-    """TracIn++ of training spans for the spans of queries, and its control.
+    """Computes TracIn++ of training spans for the spans of queries, and its control.
 
     Args:
         model: the classifier, from `hub.bert.load`.
@@ -69,7 +69,7 @@ def score_spans(
 def multiply_gradients(
     model: PretrainedClassifier, projections: LayerPairs, train: Hidden, queries: Hidden
 ) -> np.ndarray:
-    """Inner products [Q, N] of the gradients of the losses of whole texts.
+    """Computes inner products [Q, N] of the gradients of the losses of whole texts.
 
     With `draw_projections` this is a term of TracIn, with `whiten_projections` the influence
     function under K-FAC's curvature.
@@ -85,7 +85,7 @@ def multiply_gradients(
 
 
 def draw_projections(model: PretrainedClassifier, size: int = SIZE, seed: int = 0) -> LayerPairs:
-    """Random projections under which products of sketches estimate those of gradients."""
+    """Draws random projections under which products of sketches estimate those of gradients."""
     generator = np.random.default_rng(seed)
 
     def draw(rows: int) -> jax.Array:
@@ -99,7 +99,7 @@ def draw_projections(model: PretrainedClassifier, size: int = SIZE, seed: int = 
 
 
 def whiten_projections(model: PretrainedClassifier, train: Hidden, size: int = SIZE) -> LayerPairs:
-    """Projections that apply the inverse curvature, damped as for `gossamer explain`."""
+    """Fits projections that apply the inverse curvature, damped as for `gossamer explain`."""
     damping = _index.Recipe(size).factor_damping
     texts = _without_padding(train.ids)
     fitted = _sketches.fit_projections(model, texts, train.label, size=size, damping=damping)
@@ -109,7 +109,7 @@ def whiten_projections(model: PretrainedClassifier, train: Hidden, size: int = S
 def _sketch_logits(
     model: PretrainedClassifier, projections: LayerPairs, texts: Hidden
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Sketches [N, D] of the gradient of each label's logit, and of its drop by the mask."""
+    """Sketches the gradient [N, D] of each label's logit, and of its drop by the mask."""
     signs = np.eye(len(model.classes), dtype=np.int8)[texts.label]  # the other logits do not count
     whole, masked = (
         _index.sketch(model, projections, _without_padding(ids), signs)[0]
@@ -123,6 +123,6 @@ def _without_padding(ids: np.ndarray) -> list[np.ndarray]:
 
 
 def _parts(number: int) -> list[slice]:
-    """Slices of the training texts, whose sketches need not be in memory all at once."""
+    """Slices the training texts into parts, so that not all sketches are in memory at once."""
     size = _index.TEXTS_PER_PART
     return [slice(start, start + size) for start in range(0, number, size)]

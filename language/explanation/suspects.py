@@ -33,7 +33,7 @@ class Suspicions(NamedTuple):
     scores: np.ndarray  # [N] by how much it is more probable than the label, from -1 to 1
 
     def first(self, number: int) -> np.ndarray:
-        """Indices of the `number` most suspect texts, the most suspect first."""
+        """Returns indices of the `number` most suspect texts, the most suspect first."""
         return np.argsort(-self.scores, kind="stable")[:number]
 
 
@@ -69,19 +69,20 @@ def judge_labels(
 
 
 def compare(probabilities: np.ndarray, labels: np.ndarray) -> Suspicions:
-    """The suspicions of labels [N], from out-of-fold probabilities [N, classes]."""
+    """Returns the suspicions of labels [N], from out-of-fold probabilities [N, classes]."""
     is_label = np.eye(probabilities.shape[1], dtype=bool)[labels]
-    of_others = np.where(is_label, -1, probabilities)
+    of_others = np.where(is_label, -1, probabilities)  # below any probability
     return Suspicions(of_others.argmax(1), of_others.max(1) - probabilities[is_label])
 
 
 def find_confidently_wrong(probabilities: np.ndarray, labels: np.ndarray) -> np.ndarray:
-    """Which labels [N] confident learning counts as wrong.
+    """Tells which labels [N] confident learning counts as wrong.
 
     Those are the texts for which another class is the most probable, and as probable as it is on
     average for its own texts. So it does not matter whether the models are too sure, or too unsure.
     """
     of_label = probabilities[np.arange(len(labels)), labels]
+    # A class's threshold is its mean probability among its own texts.
     sums, sizes = (np.bincount(labels, x, probabilities.shape[1]) for x in (of_label, None))
     means = np.where(sizes > 0, sums / np.maximum(sizes, 1), np.inf)
     best = probabilities.argmax(1)
@@ -89,7 +90,7 @@ def find_confidently_wrong(probabilities: np.ndarray, labels: np.ndarray) -> np.
 
 
 def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Sequence[Any]]:
-    """A corpus as a table to correct and train on, the most suspect texts first.
+    """Makes a table of a corpus, to correct and train on, with the most suspect texts first.
 
     The first `relabel` texts get the suggested class, where it is more probable than their label.
     """
@@ -108,14 +109,14 @@ def as_table(corpus: Corpus, found: Suspicions, *, relabel: int = 0) -> list[Seq
 def find_evidence(
     model: TrainedClassifier, train: Sequence[Text], rows: np.ndarray, *, number: int = 2
 ) -> list[list[Text]]:
-    """For each of the `rows` of `train`, up to `number` texts that oppose its label most."""
+    """Finds for each of the `rows` of `train` up to `number` texts that oppose its label most."""
     return find_opposing(model, train, [train[row] for row in rows], number)
 
 
 def find_opposing(
     model: TrainedClassifier, train: Sequence[Text], suspects: Sequence[Text], number: int = 2
 ) -> list[list[Text]]:
-    """For each suspect, up to `number` training texts from which the model learned the opposite.
+    """Finds for each suspect up to `number` training texts that taught the model the opposite.
 
     These have the most negative relative influence on the suspect's loss, at the final parameters.
     """
@@ -123,6 +124,8 @@ def find_opposing(
     examples = as_arrays(train, model.tokenizer)
     gradients = example_gradients(loss, model.params, as_arrays(suspects, model.tokenizer))
     scores = directional_scores(loss, model.params, gradients, examples, blocks=blocks)
+    # [suspects, texts]. Relative influence: texts with large gradients would otherwise win
+    # everywhere.
     scores /= raise_norms(model.gradient_norms)
     lowest = np.argsort(scores, axis=1, kind="stable")[:, :number]
     return [

@@ -70,14 +70,14 @@ FAMILIES = {
 
 
 def find_difference(config: dict[str, Any]) -> str | None:
-    """The first setting of a config.json that the encoder here does not implement."""
+    """Finds the first setting of a config.json that the encoder here does not implement."""
     if config.get("model_type") not in tuple(FAMILIES):
         return "model_type"
     return next((key for key, value in _USUAL.items() if config.get(key, value) != value), None)
 
 
 def build_network(name: str, config: dict[str, Any], num_classes: int) -> FirstTokenClassifier:
-    """The network of a config.json, without dropout; ValueError for another architecture."""
+    """Builds the network of a config.json, without dropout; ValueError for another architecture."""
     if key := find_difference(config):
         raise ValueError(
             f"{name}: has the `{key}` {config.get(key)!r:.40}, but only the usual BERT, "
@@ -136,7 +136,7 @@ def from_tensors(
 def read_parameter(
     path: str, config: dict[str, Any], tensors: Mapping[str, np.ndarray]
 ) -> np.ndarray:
-    """The parameter of a path such as "encoder/layer_0/query/kernel"; KeyError if it is missing."""
+    """Reads the parameter of a path such as "encoder/layer_0/query/kernel"; KeyError if missing."""
     family = FAMILIES[config["model_type"]]
     x = tensors[plain_name(_tensor_name(path, family), family)]
     if path == "encoder/positions":
@@ -145,7 +145,7 @@ def read_parameter(
 
 
 def to_tensors(config: dict[str, Any], params: Any) -> dict[str, np.ndarray]:
-    """The `state_dict` of a classifier."""
+    """Returns the `state_dict` of a classifier."""
     tensors = {}
     for path, x in named_leaves(jax.device_get(params)):
         x = np.pad(x, ((_first_position(config), 0), (0, 0))) if path == "encoder/positions" else x
@@ -155,13 +155,13 @@ def to_tensors(config: dict[str, Any], params: Any) -> dict[str, np.ndarray]:
 
 
 def _first_position(config: dict[str, Any]) -> int:
-    """The embedding row of a text's first position: 0, but in RoBERTa the padding id plus 1."""
+    """Returns the embedding row of a text's first position: 0, in RoBERTa the padding id + 1."""
     is_roberta = FAMILIES[config["model_type"]].prefix == _ROBERTA.prefix
     return config.get("pad_token_id", 1) + 1 if is_roberta else 0
 
 
 def _tensor_name(path: str, family: Family) -> str:
-    """What transformers calls the parameter of a path, in a classifier of the family."""
+    """Returns what transformers calls the parameter of a path, in a classifier of the family."""
     *owner, leaf = path.split("/")
     kind = "bias" if leaf == "bias" else "weight"
     match owner:
@@ -177,7 +177,7 @@ def _tensor_name(path: str, family: Family) -> str:
 
 
 def plain_name(name: str, family: Family) -> str:
-    """The one name of a tensor that checkpoints name in several ways."""
+    """Returns the one name of a tensor that checkpoints name in several ways."""
     # Encoders without a head have no prefix, and early checkpoints TensorFlow's names of norms.
     name = name.removeprefix(f"{family.prefix}.")
     return name.replace("Norm.gamma", "Norm.weight").replace("Norm.beta", "Norm.bias")

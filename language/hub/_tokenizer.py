@@ -47,7 +47,7 @@ class PretrainedTokenizer:
         self._second_segment = max(pair.type_ids)  # 1 in BERT, 0 in RoBERTa
 
     def cut_to(self, max_length: int) -> Self:
-        """A copy of the tokenizer that truncates texts to `max_length` tokens."""
+        """Returns a copy of the tokenizer that truncates texts to `max_length` tokens."""
         if not 8 <= max_length <= self._num_positions:
             raise ValueError(
                 f"`max_length` must be from 8 to {self._num_positions}, got {max_length}."
@@ -58,7 +58,7 @@ class PretrainedTokenizer:
         return other
 
     def encode(self, text: str) -> Encoded:
-        """The tokens of a text, each with its characters and its word."""
+        """Returns the tokens of a text, each with its characters and its word."""
         (encoding,), separator = self._tokenizer.encode_batch([_split(text)]), _PAIR.search(text)
         word_starts = [match.start() for match in BERT_WORDS.finditer(text)]
         offsets = [(0, 0)] * len(encoding.ids)
@@ -82,7 +82,7 @@ class PretrainedTokenizer:
         return Encoded(np.array(encoding.ids, np.int32), offsets, words)
 
     def encode_ids(self, texts: Sequence[str]) -> list[np.ndarray]:
-        """The ids alone of many texts, without padding."""
+        """Returns the ids alone of many texts, without padding."""
         ids = []
         for start in range(0, len(texts), _TOGETHER):
             encodings = self._tokenizer.encode_batch(
@@ -92,16 +92,16 @@ class PretrainedTokenizer:
         return ids
 
     def segments(self, ids: np.ndarray) -> np.ndarray:
-        """The segment id of each token of one text: 0, but 1 in BERT after the first [SEP]."""
+        """Returns the segment id of each token of a text: 0, but 1 in BERT after a [SEP]."""
         return self._second_segment * (np.arange(len(ids)) > np.argmax(ids == self.end_id))
 
     def is_special(self, ids: np.ndarray) -> np.ndarray:
-        """Which tokens begin, part or end a text."""
+        """Tells which tokens begin, part or end a text."""
         return (ids == self.start_id) | (ids == self.end_id)
 
 
 def _split(text: str) -> str | tuple[str, str]:
-    """A text, or the two of a pair; bytes that were no UTF-8 become replacement characters."""
+    """Splits a pair into its two texts; bytes that were no UTF-8 become replacement characters."""
     first, *second = _PAIR.split(SURROGATE.sub("\ufffd", text), maxsplit=1)
     return (first, second[-1]) if second else first
 

@@ -71,7 +71,7 @@ def load(name: str | os.PathLike[str]) -> PretrainedClassifier:
 
 
 def load_any(name: str | os.PathLike[str]) -> PretrainedClassifier:
-    """As `load`, but a classifier of another architecture is read from its ONNX file or export."""
+    """Loads as `load` does, but reads another architecture from its ONNX file or export."""
     files, config = open_files(name)
     if not _families.find_difference(config):
         return load(name)
@@ -93,7 +93,7 @@ def load_any(name: str | os.PathLike[str]) -> PretrainedClassifier:
 
 
 def _read_classes(files: ModelFiles, config: dict[str, Any]) -> tuple[tuple[str, ...], bool]:
-    """The classes of a classifier of texts, and whether they exclude each other."""
+    """Reads the classes of a classifier of texts, and whether they exclude each other."""
     kind = (config.get("architectures") or ["ForSequenceClassification"])[0]
     if not kind.endswith("ForSequenceClassification"):
         if files.find("model_head.pkl"):
@@ -114,17 +114,18 @@ def _read_classes(files: ModelFiles, config: dict[str, Any]) -> tuple[tuple[str,
 
 
 def logits(model: PretrainedClassifier, texts: Sequence[str]) -> np.ndarray:
-    """Logits [N, classes] of texts; a pair is ``"first [SEP] second"``."""
+    """Returns logits [N, classes] of texts; a pair is ``"first [SEP] second"``."""
     if isinstance(texts, str):
         raise TypeError("`texts` must be a list of texts, got one; write [text].")
     return logits_of_ids(model, model.tokenizer.encode_ids(texts))
 
 
 def logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> np.ndarray:
-    """Logits [N, classes] of texts that are given by their token ids, without padding."""
+    """Returns logits [N, classes] of texts that are given by their token ids, without padding."""
     of_texts = np.zeros((len(texts), len(model.classes)), np.float32)
     for batch in make_batches(model, texts):
         of_tokens = np.asarray(apply_rows(model.network, model.params, batch.rows))
+        # A row holds several texts, each with its logits at its first token.
         of_texts[batch.texts] = of_tokens.reshape(-1, len(model.classes))[batch.firsts]
     return of_texts
 
@@ -132,19 +133,19 @@ def logits_of_ids(model: PretrainedClassifier, texts: Sequence[np.ndarray]) -> n
 def make_batches(
     model: PretrainedClassifier, texts: Sequence[np.ndarray]
 ) -> Iterator[text_packing.Packed]:
-    """Texts, given by their token ids, in the batches that the model's network takes."""
+    """Yields texts, given by their token ids, in the batches that the model's network takes."""
     is_graph = isinstance(model.network, GraphClassifier)
     return (text_packing.pad if is_graph else text_packing.pack)(model.tokenizer, texts)
 
 
 @jax.jit(static_argnums=0)
 def apply_rows(network: Any, params: Any, rows: Mapping[str, Any]) -> jax.Array:
-    """The logits ``[rows, tokens, classes]`` at every token of packed texts."""
+    """Returns the logits ``[rows, tokens, classes]`` at every token of packed texts."""
     return apply_tapped(network, params, rows, {})[0]
 
 
 def count_outputs(network: Any, params: Any) -> Mapping[str, int]:
-    """The size of each dense layer, by its name."""
+    """Returns the size of each dense layer, by its name."""
     if isinstance(network, GraphClassifier):
         return network.layers
     kernels = ((name.rpartition("/"), x) for name, x in named_leaves(params))
@@ -154,7 +155,7 @@ def count_outputs(network: Any, params: Any) -> Mapping[str, int]:
 def apply_tapped(
     network: Any, params: Any, rows: Mapping[str, Any], taps: Mapping[str, jax.Array]
 ) -> tuple[jax.Array, dict[str, jax.Array]]:
-    """The logits, and the inputs of dense layers, to whose outputs `taps` are added by name."""
+    """Returns the logits, and the inputs of dense layers; `taps` are added to their outputs."""
     if isinstance(network, GraphClassifier):
         return network.run(params, rows, taps)
     variables = {"params": params, "taps": nest({f"{name}/y": x for name, x in taps.items()})}
@@ -175,6 +176,7 @@ def with_new_head(name: str, classes: Sequence[str], key: jax.Array) -> Pretrain
         shape = like[layer]["kernel"].shape
         kernel = 0.02 * jax.random.normal(layer_key, shape)  # BERT's `initializer_range`
         like[layer] = {"kernel": kernel, "bias": jnp.zeros(shape[1])}
+    # Without the checkpoint's own head, `from_tensors` takes the random one of `like`.
     tensors = {
         path: tensor
         for path, tensor in _read_tensors(files, config).items()
@@ -211,7 +213,7 @@ def write_folder(folder: Path, model: PretrainedClassifier) -> None:
 
 
 def open_files(name: str | os.PathLike[str]) -> tuple[ModelFiles, dict[str, Any]]:
-    """The files of a model and its config.json; of a run folder, those of its finished model."""
+    """Opens a model's files and its config.json; of a run folder, its finished model's."""
     files = open_model(os.fspath(name))
     if "encoder" in files.read_json("config.json") and Path(name, "seed").exists():  # of a run
         if not Path(name, MODEL_FOLDER).is_dir():
@@ -228,7 +230,7 @@ def _read_tensors(files: ModelFiles, config: dict[str, Any]) -> dict[str, np.nda
 
 
 def _describe_adapted_head(files: ModelFiles, config: dict[str, Any]) -> dict[str, Any]:
-    """The settings of a classifier's head that an adapter brings, and that its base lacks."""
+    """Returns the settings of a classifier's head that an adapter brings and its base lacks."""
     family = _families.FAMILIES.get(str(config.get("model_type")))
     head = files.read_adapter().get(f"{family.head}.weight") if family else None
     if head is None or files.read_json(lora.CONFIG).get("task_type") not in (None, "SEQ_CLS"):
@@ -240,13 +242,13 @@ def _describe_adapted_head(files: ModelFiles, config: dict[str, Any]) -> dict[st
 
 
 def _shapes(network: FirstTokenClassifier) -> Any:
-    """The tree of a network's parameters, with shapes in the place of arrays."""
+    """Returns the tree of a network's parameters, with shapes in the place of arrays."""
     rows = dict.fromkeys(("ids", "positions", "segments"), np.zeros(1, np.int32))
     return jax.eval_shape(network.init, jax.random.key(0), rows)["params"]
 
 
 def _tokenizer(files: ModelFiles, network: FirstTokenClassifier) -> PretrainedTokenizer:
-    """The model's tokenizer; ValueError if it has more tokens than the network can embed."""
+    """Opens the model's tokenizer; ValueError if it has more tokens than the network embeds."""
     tokenizer = PretrainedTokenizer(files, network.config.max_length)
     if tokenizer.size > network.vocabulary_size:
         raise files.lacks(f"embeddings for all {tokenizer.size:,} tokens of its tokenizer", "model")

@@ -28,7 +28,7 @@ class GraphClassifier:
     def run(
         self, params: Any, rows: Mapping[str, Any], taps: Mapping[str, jax.Array]
     ) -> tuple[jax.Array, dict[str, jax.Array]]:
-        """The logits of a row's text at each of its tokens, and the inputs of the tapped layers.
+        """Returns the logits of a row's text at each of its tokens, and the tapped layers' inputs.
 
         All are [rows, width, size], as are `taps`, which are added to the outputs of their layers.
         A layer that runs once for a text, as those of the head do, counts as its first token's.
@@ -38,6 +38,7 @@ class GraphClassifier:
         def tap(name: str, x: jax.Array, y: jax.Array) -> jax.Array:
             if name not in taps:
                 return y
+            # A graph may have merged the axes of rows and tokens.
             tokens = math.prod(x.shape[:-1]) // num_rows
             if tokens not in (1, width) or x.shape[0] not in (num_rows, num_rows * tokens):
                 raise ValueError(
@@ -48,6 +49,7 @@ class GraphClassifier:
             inputs[name] = jnp.pad(x, ((0, 0), (0, width - tokens), (0, 0)))
             return y + taps[name][:, :tokens].reshape(y.shape)
 
+        # Padding has the position 0, and so has a text's first token.
         is_token = (rows["positions"] > 0).at[:, 0].set(True)
         arrays = dict(zip(_INPUTS, (rows["ids"], is_token, rows["segments"]), strict=True))
         given = {each.name: arrays[each.name] for each in self.function.inputs}
@@ -57,7 +59,7 @@ class GraphClassifier:
 
 
 def read(path: Path) -> tuple[GraphClassifier, Any]:
-    """The network of an ONNX file, and its parameters."""
+    """Reads the network of an ONNX file, and its parameters."""
     function, params = from_onnx(path)
     names, outputs = [each.name for each in function.inputs], function.graph.outputs
     has_logits = "logits" in outputs or len(outputs) == 1

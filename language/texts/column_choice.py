@@ -42,7 +42,7 @@ class Table(NamedTuple):
     rules: TableRules = CURRENT_RULES
 
     def column(self, role: str) -> list[str]:
-        """The cell of each row in the column of a role; "" for all if no column has the role."""
+        """Returns each row's cell in the column of a role; all "" if no column has the role."""
         if role not in self.places:
             return [""] * len(self.rows)
         cells = [row[self.places[role]] for row in self.rows]
@@ -50,12 +50,12 @@ class Table(NamedTuple):
         return cells if role == "split" else [self.rules.clean(cell) for cell in cells]
 
     def texts(self) -> list[str]:
-        """The text of each row; those of a pair are joined."""
+        """Returns the text of each row; those of a pair are joined."""
         pairs = zip(self.column("text"), self.column("pair"), strict=True)
         return [SEPARATOR.join(pair) if all(pair) else pair[0] for pair in pairs]
 
     def splits(self, role: str) -> list[str]:
-        """The split of each row; where none is named, a hash of the cell of `role` decides."""
+        """Returns each row's split; where none is named, a hash of the cell of `role` decides."""
         named = [_SPLITS.get(cell.lower(), cell.lower()) for cell in self.column("split")]
         known = ", ".join(records.SPLITS)
         faults = [
@@ -68,12 +68,12 @@ class Table(NamedTuple):
         return [split or corpora.assign_split(text) for split, text in rows]
 
     def held_out(self) -> list[bool]:
-        """Which rows of labeled texts the table itself marks as dev or test."""
+        """Tells which rows of labeled texts the table itself marks as dev or test."""
         rows = zip(self.column("split"), self.splits("text"), strict=True)
         return [bool(cell) and split != "train" for cell, split in rows]
 
     def find_complete(self, *roles: str) -> list[bool]:
-        """Which rows have a cell for each role; refuses a table in which none has."""
+        """Tells which rows have a cell for each role; refuses a table in which none has."""
         lacking = [
             [role for role, cell in zip(roles, cells, strict=True) if not cell]
             for cells in zip(*map(self.column, roles), strict=True)
@@ -171,11 +171,11 @@ def assign_roles(
 
 
 def _possible_names(role: str, names: Mapping[str, str | None]) -> tuple[str, ...]:
-    """The name that a user gave the column of a role, else the usual ones."""
+    """Returns the name that a user gave the column of a role, else the usual ones."""
     given = names.get(role)
     return usual_names(role) if given is None else (fold_name(given),)
 
 
 def usual_names(role: str) -> tuple[str, ...]:
-    """The names that the column of a role usually has, the most usual first."""
+    """Returns the names that the column of a role usually has, the most usual first."""
     return _USUAL.get(role, (role,))

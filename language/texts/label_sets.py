@@ -16,14 +16,14 @@ class LabelSets(NamedTuple):
     separator: str | None  # None for lists
 
     def spell(self, labels: frozenset[str]) -> str:
-        """Labels as a cell of this table."""
+        """Writes labels as a cell of this table."""
         if self.separator is None or not labels:
             return json.dumps(sorted(labels), ensure_ascii=False)
         return self.separator.join(sorted(labels))
 
 
 def find(cells: Sequence[str]) -> LabelSets | None:
-    """The labels of the cells if some have several; None if each names one class.
+    """Finds the labels of the cells if some have several; None if each names one class.
 
     The name of a class may have a comma, too. So cells are only taken apart if a part also stands
     alone, or if there are fewer different parts than different cells.
@@ -39,7 +39,7 @@ def find(cells: Sequence[str]) -> LabelSets | None:
 
 
 def read(cells: Sequence[str], classes: Sequence[str]) -> list[frozenset[str]]:
-    """The labels of cells that are known to be sets, of the classes in some spelling."""
+    """Reads the labels of cells that are known to be sets, of the classes in some spelling."""
     separator = next((x for x in _SEPARATORS if _may_part(set(cells) - set(classes), x)), None)
     return [frozenset([cell]) if cell in classes else _split(cell, separator) for cell in cells]
 

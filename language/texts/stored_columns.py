@@ -9,12 +9,12 @@ from ..config import Columns
 
 
 def restore(stored: Any) -> Columns:
-    """The columns from their JSON object; release 0.3.0 stored them without the rules."""
+    """Restores the columns from their JSON object; release 0.3.0 stored them without the rules."""
     return cattrs.structure({"rules": TableRules.V0_3, **stored}, Columns)
 
 
 def of_early_release(has_digest: bool) -> Columns:
-    """The columns of releases 0.1.0 and 0.2.0, which stored none and took labels as written.
+    """Returns the columns of 0.1.0 and 0.2.0, which stored none and took labels as written.
 
     Args:
         has_digest: whether a digest of the training texts was stored, as 0.2.0 was the first to do.

@@ -53,7 +53,7 @@ def write_figures(
 
 
 def render_page(study: Study, images: dict[str, bytes], command: str) -> str:
-    """The page as text; `images` holds a PNG for each name in `FIGURES`."""
+    """Renders the page as text; `images` holds a PNG for each name in `FIGURES`."""
     name = study.material.name or "Exciton"
     notes = study.notes or ["All followed states are converged to 0.1 meV."]
     return page.render(
@@ -93,7 +93,7 @@ def render_page(study: Study, images: dict[str, bytes], command: str) -> str:
 
 
 def _verdict(study: Study) -> page.Markup:
-    """The page's summary: the binding energy, and what the field does to the 2p and 2s lines."""
+    """Sums up the page: the binding energy, and what the field does to the 2p and 2s lines."""
     states, first, last = study.spectrum, study.fields[0], study.fields[-1]
     verdict = f"1s is bound by <strong>{-float(states.ground_energy[0]):.1f} meV</strong>."
     if last > first:
@@ -111,7 +111,7 @@ def _verdict(study: Study) -> page.Markup:
 
 
 def describe_material(material: Material) -> dict[str, str]:
-    """The parameters of a material and their source, by their titles; values are HTML."""
+    """Returns the parameters of a material and their source, by their titles; values are HTML."""
     rows = {
         "Reduced mass": f"{float(material.reduced_mass):g} electron masses",
         "Screening length r0": f"{float(material.screening_length):g} nm",
@@ -127,7 +127,7 @@ def describe_material(material: Material) -> dict[str, str]:
 
 
 def _describe_study(study: Study) -> dict[str, str]:
-    """The material and the settings of a study, by their titles."""
+    """Returns the material and the settings of a study, by their titles."""
     rows = describe_material(study.material) | {
         "Polarizability of 1s": page.markup(
             "{:.4g} eV (m/V)<sup>2</sup>", float(study.polarizability) * 1e-15
@@ -145,7 +145,7 @@ def _describe_study(study: Study) -> dict[str, str]:
 
 
 def _table(study: Study) -> page.Markup:
-    """An HTML table of each state's energy, width and strength at up to nine of the fields."""
+    """Renders a table of each state's energy, width and strength at up to nine of the fields."""
     states = {name: jax.device_get(study.spectrum[name]) for name in study.spectrum.states}
     rows = []
     for index in np.unique(np.linspace(0, len(study.fields) - 1, 9).round().astype(int)):

@@ -31,7 +31,7 @@ class TooLongError(ValueError):
 
 
 def is_installed() -> bool:
-    """Whether ffmpeg is on the path."""
+    """Tells whether ffmpeg is on the path."""
     return shutil.which("ffmpeg") is not None
 
 
@@ -78,12 +78,12 @@ def decode(
 
 
 def find_seconds(path: pathlib.Path) -> int | None:
-    """The duration that a file claims, in whole seconds; None if ffmpeg finds none."""
+    """Finds the duration that a file claims, in whole seconds; None if ffmpeg finds none."""
     return _claimed_seconds(_run(path, "info", is_upload=False).stderr.decode(errors="replace"))
 
 
 def _claimed_seconds(description: str) -> int | None:
-    """The duration in ffmpeg's description of a file, if it has one."""
+    """Returns the duration in ffmpeg's description of a file, if it has one."""
     if not (duration := _DURATION.search(description)):
         return None
     hours, minutes, seconds = map(int, duration.groups())
@@ -102,7 +102,7 @@ def _check_upload(description: str, max_seconds: float) -> None:
 
 
 def _choose_stream(description: str, asked: int | None) -> int:
-    """The index, from 0, of the audio stream to decode, by ffmpeg's description of the file.
+    """Chooses the audio stream to decode, counted from 0, by ffmpeg's description of the file.
 
     `asked` counts from 1; None takes the stream marked as default, else the first. Raises
     `ValueError` if there is no such stream, or the file claims an excessive duration.

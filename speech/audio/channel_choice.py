@@ -49,7 +49,7 @@ def split(
 def take_one(
     blocks: Iterator[np.ndarray], name: object, channel: int | None
 ) -> Iterator[np.ndarray]:
-    """The blocks ``[samples]`` of one channel, counted from 1; None is accepted for mono only."""
+    """Takes the blocks ``[samples]`` of one channel, counted from 1; None is for mono only."""
     chosen, *others = split(blocks, name, channel).values()
     if others:
         raise ValueError(
@@ -92,7 +92,7 @@ def _column(blocks: Iterable[np.ndarray], index: int) -> Iterator[np.ndarray]:
 
 
 def _least_swing(seconds: Sequence[Comparison]) -> float:
-    """How far the balance of two channels moves over time, in dB, for the steadiest pair.
+    """Measures how far the balance of two channels moves over time, in dB, in the steadiest pair.
 
     It is large if each channel has a talker of its own. Channels without sound are left out.
     """
@@ -107,7 +107,7 @@ def _least_swing(seconds: Sequence[Comparison]) -> float:
 
 
 def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: int) -> bool:
-    """Whether the channels are microphones that hear the same, however reverberant it is."""
+    """Tells whether the channels are microphones that hear the same, however reverberant it is."""
     best = microphones.find_best(seconds)
     others = np.arange(samples.shape[1]) != best
     has_sound = np.array([second.has_sound for second in seconds]) & others  # [seconds, channels]
@@ -127,7 +127,7 @@ def _is_room(samples: np.ndarray, seconds: Sequence[Comparison], sample_rate: in
 
 
 def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
-    """Whether the other channels of ``[samples, channels]`` mostly copy the loudest's waveform."""
+    """Tells whether the other channels of ``[samples, channels]`` mostly copy the loudest one."""
     seconds = [second.samples for second in excerpts.regroup([samples], sample_rate, 0)]
     # [seconds, channels], of the differences of samples, which hum and offsets hardly reach
     energies = np.array([np.square(np.diff(second, axis=0)).sum(0) for second in seconds])
@@ -139,7 +139,7 @@ def _are_copies(samples: np.ndarray, sample_rate: int) -> bool:
 
 
 def _find_copies(samples: np.ndarray, main: int, sample_rate: int) -> np.ndarray:
-    """``[channels]``: whether each is the main one, but for its level, sign and a small delay."""
+    """Tells of each channel whether it is the main one, but for level, sign and a small delay."""
     whitened = np.diff(samples, axis=0, prepend=samples[:1])
     max_lag = round(_MAX_LAG_SECONDS * sample_rate)
     fft_size = 1 << (len(samples) + 2 * max_lag).bit_length()  # padded, so that no lag wraps around

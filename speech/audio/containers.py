@@ -36,7 +36,7 @@ class Sequential(soundfile.SoundFile):
     """A recording read front to back, for sources that cannot seek or have no known length."""
 
     def seekable(self) -> bool:
-        """Always false."""
+        """Returns False."""
         return False
 
 
@@ -99,6 +99,7 @@ def read_blocks(
         ``[frames, channels]`` float32; fewer frames if the recording ends early.
     """
     position = 0
+    # A file that cannot seek is read from its start, and the frames before `first` are dropped.
     if first and file.seekable():
         position = file.seek(first)
     while last is None or position < last:
@@ -117,7 +118,7 @@ def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.So
     if cut := _lengths.describe_cut(path, file):
         warnings.warn(f"{path}: is cut off {cut}.", stacklevel=4)
     start, _, data_bytes = _lengths.find_wave_data(path)
-    if file.frames == 0 and 0 < data_bytes < UNKNOWN:
+    if file.frames == 0 and 0 < data_bytes < UNKNOWN:  # the writer never filled in the length
         return stack.enter_context(soundfile.SoundFile(_with_length(path, start, data_bytes)))
     if file.frames > MOST_FRAMES or not file.seekable():
         return stack.enter_context(Sequential(name))
@@ -125,7 +126,7 @@ def _open_plain(path: pathlib.Path, stack: contextlib.ExitStack) -> soundfile.So
 
 
 def _with_length(path: pathlib.Path, start: int, length: int) -> BinaryIO:
-    """An in-memory copy of a WAV file with its missing data length filled in."""
+    """Makes an in-memory copy of a WAV file with its missing data length filled in."""
     content = path.read_bytes()
     return io.BytesIO(content[: start - 4] + struct.pack("<I", length) + content[start:])
 

@@ -79,7 +79,7 @@ def remove(blocks: Iterable[np.ndarray], sample_rate: int) -> Iterator[np.ndarra
 
 
 def find_echoes(samples: np.ndarray, sample_rate: int) -> list[Echo]:
-    """The echoes among the channels of ``[samples, channels]``, the clearest first (GCC-PHAT)."""
+    """Finds the echoes among the channels of ``[samples, channels]``, clearest first (GCC-PHAT)."""
     max_delay = round(_MAX_DELAY_SECONDS * sample_rate)
     if len(samples) < 2 * max_delay:
         return []
@@ -106,7 +106,7 @@ def find_echoes(samples: np.ndarray, sample_rate: int) -> list[Echo]:
 
 
 def _cancel(target: np.ndarray, source: np.ndarray, sample_rate: int) -> np.ndarray:
-    """`target` without its echo of `source`; both are ``[samples]``, and aligned in time."""
+    """Cancels the echo of `source` in `target`; both are ``[samples]``, and aligned in time."""
     hop = round(_HOP_SECONDS * sample_rate)
     heard, played = _stft(target, hop), _stft(source, hop)
     played = _follow_drift(heard, played)
@@ -127,7 +127,7 @@ def _cancel(target: np.ndarray, source: np.ndarray, sample_rate: int) -> np.ndar
 
 
 def _follow_drift(heard: np.ndarray, played: np.ndarray) -> np.ndarray:
-    """`played` on the clock of `heard`; both are ``[bins, frames]``.
+    """Puts `played` on the clock of `heard`; both are ``[bins, frames]``.
 
     A loudspeaker and a microphone with a clock each let the delay creep, which no fixed filter
     follows. That turns the phase of each frequency steadily. The drift is the one whose removal
@@ -148,7 +148,7 @@ def _follow_drift(heard: np.ndarray, played: np.ndarray) -> np.ndarray:
 
 
 def _predict(heard: np.ndarray, played: np.ndarray, variances: np.ndarray) -> np.ndarray:
-    """The part of `heard` that a filter at each frequency makes of `played`, by least squares.
+    """Predicts `heard` from `played` by a filter at each frequency, fitted by least squares.
 
     Both are ``[bins, frames]``; a frame counts with the inverse of its entry in `variances`.
     """
@@ -169,7 +169,7 @@ def _predict(heard: np.ndarray, played: np.ndarray, variances: np.ndarray) -> np
 
 
 def _find_echo_only(residual: np.ndarray, echo: np.ndarray, noise: float) -> np.ndarray:
-    """``[frames]``: where there was an echo and no sound of the channel's own.
+    """Marks the frames ``[frames]`` with an echo and no sound of the channel's own.
 
     Args:
         residual: ``[frames]``, the power that is left after the echo was subtracted.
@@ -189,30 +189,30 @@ def _find_echo_only(residual: np.ndarray, echo: np.ndarray, noise: float) -> np.
 
 
 def _widen(flags: np.ndarray, reach: int) -> np.ndarray:
-    """``[frames]``: whether any flag is set within `reach` frames."""
+    """Marks the frames ``[frames]`` that have a set flag within `reach` frames."""
     return sliding_window_view(np.pad(flags, reach), 2 * reach + 1).sum(1) > 0
 
 
 def _power(spectra: np.ndarray) -> np.ndarray:
-    """The mean squared magnitude of each column."""
+    """Returns the mean squared magnitude of each column."""
     return np.square(np.abs(spectra)).mean(0)
 
 
 def _window(hop: int) -> np.ndarray:
-    """A Hann window whose overlapping squares add up to 1."""
+    """Returns a Hann window whose overlapping squares add up to 1."""
     window = np.hanning(_HOPS_PER_FRAME * hop + 1)[:-1]
     return (window / np.sqrt(np.square(window).sum() / hop)).astype(np.float32)
 
 
 def _stft(waveform: np.ndarray, hop: int) -> np.ndarray:
-    """The short-time Fourier transform ``[bins, frames]``, padded so that it can be inverted."""
+    """Computes the short-time Fourier transform ``[bins, frames]``, padded to be invertible."""
     size = _HOPS_PER_FRAME * hop
     frames = sliding_window_view(np.pad(waveform, size), size)[::hop]
     return np.ascontiguousarray(np.fft.rfft(frames * _window(hop)).T, np.complex64)
 
 
 def _inverse_stft(spectra: np.ndarray, hop: int) -> np.ndarray:
-    """The waveform of ``[bins, frames]`` by overlap-add, followed by some padding."""
+    """Returns the waveform of ``[bins, frames]`` by overlap-add, followed by some padding."""
     frames = np.fft.irfft(spectra.T) * _window(hop)
     hops = np.zeros((len(frames) + _HOPS_PER_FRAME, hop), np.float32)
     for index, part in enumerate(np.split(frames, _HOPS_PER_FRAME, axis=1)):

@@ -10,7 +10,7 @@ from .containers import MOST_FRAMES
 
 
 def estimate_seconds(path: pathlib.Path) -> float | None:
-    """The duration by the file's header, which may be wrong; None if it tells none."""
+    """Reads the duration by the file's header, which may be wrong; None if it tells none."""
     if not path.is_file():
         return None
     try:

@@ -23,7 +23,7 @@ class Meter:
         self._levels: collections.deque[float] = collections.deque(maxlen=_BACKGROUND_CHUNKS)
 
     def is_loud(self, chunk: np.ndarray) -> bool:
-        """Whether the next chunk, and several just before it, stand out from the background."""
+        """Tells whether the next chunk, and several before it, stand out from the background."""
         if len(chunk) < 2:
             return False
         emphasized = chunk[1:] - _PREEMPHASIS * chunk[:-1]

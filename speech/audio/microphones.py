@@ -53,7 +53,7 @@ def compare_all(
 
 
 def find_best(seconds: Sequence[Comparison]) -> int:
-    """The index of the channel that hears best; of equal ones, the loudest."""
+    """Finds the index of the channel that hears best; of equal ones, the loudest."""
     clarity = np.sum([second.clarity for second in seconds], axis=0)
     power = np.sum([second.power for second in seconds], axis=0)
     # A channel that only crackles has a lively envelope too, but no other hears the same.
@@ -104,7 +104,7 @@ def _compare(samples: np.ndarray, sample_rate: int) -> Comparison:
 
 
 def _correlate(powers: np.ndarray) -> np.ndarray:
-    """The correlations ``[channels, channels]`` of spectrograms ``[channels, frames, bins]``.
+    """Correlates spectrograms ``[channels, frames, bins]``, to ``[channels, channels]``.
 
     Without the mean of each frequency and of each frame, the pattern of harmonics and formants is
     left. Two talkers differ in it even if they start and stop together.
@@ -120,7 +120,7 @@ def _correlate(powers: np.ndarray) -> np.ndarray:
 
 
 def _find_independent(comparison: Comparison, current: int) -> list[int]:
-    """The clearest channel for each sound that the current channel does not hear."""
+    """Finds the clearest channel for each sound that the current channel does not hear."""
     taken = [current]
     for channel in np.argsort(-comparison.clarity):
         is_new = channel != current and not comparison.is_alike[channel, taken].any()

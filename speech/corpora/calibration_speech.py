@@ -69,6 +69,7 @@ def _draw_voice(
 
 @functools.cache
 def _read_rows(table: str = "transcripts.tsv") -> np.ndarray:
+    """Reads the rows of a table's training prompts that have a suitable length."""
     rows = (row for _, row in table_file.read(_PROMPTS / table, ["text"]))
     return np.array(
         [row for row in rows if row["split"] == "train" and len(row["text"]) in _PROMPT_CHARACTERS]

@@ -47,6 +47,7 @@ def read(path: str | Path) -> list[str]:
 
 
 def _has_weight(path: str | Path, entry: str) -> bool:
+    """Tells whether an entry ends in a weight; refuses one that is not positive."""
     weight = _WEIGHT.search(entry)
     if weight and float(weight[1]) <= 0:
         raise ValueError(
@@ -58,6 +59,7 @@ def _has_weight(path: str | Path, entry: str) -> bool:
 
 def _split(line: str) -> list[str]:
     """Splits a line at commas, semicolons and tabs; an entry in double quotes may hold commas."""
+    # The last two are the comma and the enumeration comma of Chinese and Japanese.
     line = re.sub("[;\t\uff0c\u3001]", ",", _THOUSANDS.sub(_KEPT_COMMA, line))
     cells = next(csv.reader([line], skipinitialspace=True), [])
     return [cell.replace(_KEPT_COMMA, ",") for cell in cells]

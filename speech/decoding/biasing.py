@@ -85,7 +85,7 @@ class Bias:
         self.advance = functools.lru_cache(1 << 16)(self._advance)
 
     def _advance(self, state: str, text: str) -> tuple[str, float]:
-        """The state after more text, and what that adds to the score; a line break is the end."""
+        """Returns the state after more text, and the gain in score; a line break is the end."""
         gain = -self._paid_in_advance(state)
         for character in fold(text):
             if character != " ":
@@ -114,11 +114,11 @@ class Bias:
         return words
 
     def _paid_in_advance(self, state: str) -> float:
-        """What the unfinished word or phrase at the end of a state has earned so far."""
+        """Returns what the unfinished word or phrase at the end of a state has earned so far."""
         return max(self._advances.get(tail, 0) for tail in _tails(state.split(" ")))
 
     def _word_bonus(self, words: list[str]) -> float:
-        """What the last word earns: as the end of an entry, and as a word of the domain."""
+        """Returns what the last word earns: as the end of an entry, and as a word of the domain."""
         bonus = max(self._bonuses.get(tail, 0) for tail in _tails(words))
         if self.domain is None:
             return bonus
@@ -128,7 +128,7 @@ class Bias:
         return bonus + self._density_ratio(words[-1], log_prob)
 
     def _density_ratio(self, word: str, log_prob: float) -> float:
-        """The bonus of a word that has `log_prob` in the domain; the module gives the formula."""
+        """Returns the bonus of a word with `log_prob` in the domain, by the module's formula."""
         ratio = math.exp(log_prob - self._general.get(word, _UNKNOWN_LOG_PROB))
         return min(_BONUS, _WEIGHT * math.log(1 - _SHARE + _SHARE * ratio))
 
@@ -141,7 +141,7 @@ def join(first: Bias | None, second: Bias | None) -> Bias | None:
 
 
 def fold(text: str) -> str:
-    """Lower case without accents; all but letters, digits and apostrophes become spaces."""
+    """Folds case and accents; all but letters, digits and apostrophes become spaces."""
     decomposed = unicodedata.normalize("NFKD", text.lower().replace("\u2019", "'"))
     return "".join(
         character if character == "'" or unicodedata.category(character)[0] in "LMN" else " "
@@ -150,18 +150,18 @@ def fold(text: str) -> str:
 
 
 def _key(text: str) -> str:
-    """A folded text with single spaces."""
+    """Returns a folded text with single spaces."""
     return " ".join(fold(text).split())
 
 
 def _is_ordinary(key: str) -> bool:
-    """Whether a folded hotword may be an ordinary word."""
+    """Tells whether a folded hotword may be an ordinary word."""
     is_short = len(key) <= _ORDINARY_LETTERS and key.isalpha()
     return is_short or general_unigrams().get(key, -math.inf) > _ORDINARY_LOG_PROB
 
 
 def _tails(words: list[str]) -> list[str]:
-    """All phrases that end with the last word."""
+    """Returns all phrases that end with the last word."""
     return [" ".join(words[first:]) for first in range(len(words))]
 
 
@@ -171,7 +171,7 @@ def _respell(word: Word, listed: str) -> Word:
 
 
 def read_words(words: str | Path | Sequence[str] | None) -> list[str]:
-    """Hotwords from a file (see `_word_lists`), or from a list; blank ones are dropped."""
+    """Reads hotwords from a file (see `_word_lists`), or from a list; drops blank ones."""
     lines = _word_lists.read(words) if isinstance(words, str | Path) else words
     entries = _lines_with_words(lines or ())
     if words is not None and not entries:
@@ -180,7 +180,7 @@ def read_words(words: str | Path | Sequence[str] | None) -> list[str]:
 
 
 def read_sentences(path: str | Path) -> list[str]:
-    """The sentences of a text with one on each line; blank lines are dropped."""
+    """Reads the sentences of a text with one on each line; blank lines are dropped."""
     sentences = _lines_with_words(table_file.read_text(path).splitlines())
     if not sentences:
         raise ValueError(f"{path}: holds no word; write a sentence of your field on each line.")
@@ -188,12 +188,12 @@ def read_sentences(path: str | Path) -> list[str]:
 
 
 def _lines_with_words(lines: Sequence[str]) -> list[str]:
-    """The lines that have a word, with single spaces between their words."""
+    """Returns the lines that have a word, with single spaces between their words."""
     return [" ".join(line.split()) for line in lines if fold(line).strip()]
 
 
 def read_domain(path: str | Path | None) -> NGram | None:
-    """The n-grams of an ARPA file, or those of a text with a sentence on each line."""
+    """Reads the n-grams of an ARPA file, or those of a text with a sentence on each line."""
     if path is None:
         return None
     if not spelling.is_arpa(path):
@@ -208,12 +208,12 @@ def read_domain(path: str | Path | None) -> NGram | None:
 
 
 def _unigrams(model: NGram) -> dict[str, float]:
-    """The log probability of each word without a history."""
+    """Returns the log probability of each word without a history."""
     log_probs: np.ndarray = model.log_probs[1 + len(SPECIAL) : model.offsets[2]]
     return dict(zip(model.words[len(SPECIAL) :], log_probs.tolist(), strict=True))
 
 
 @functools.cache
 def general_unigrams() -> dict[str, float]:
-    """The log probability of each word in general English, by the bundled n-grams."""
+    """Returns the log probability of each word in general English, by the bundled n-grams."""
     return _unigrams(arpa.read_arpa(bundled.shipped_search(bundled.ENGLISH)["language_model"]))

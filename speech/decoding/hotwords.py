@@ -56,7 +56,7 @@ def mix_ngrams(path: Path, bias: Bias, language: str) -> NGram:
 
 
 def _ngram_models(bias: Bias, language: str) -> list[tuple[NGram, bool]]:
-    """N-grams of the list of hotwords and of the domain, each with whether it is the list."""
+    """Returns n-grams of the hotwords and of the domain, each with whether it is the former."""
     entries = [*filter(None, (normalize(entry, language=language) for entry in bias.entries))]
     if bias.entries and not entries:
         raise ValueError(f"`words` must be in the recognizer's language, {language}, but none is.")

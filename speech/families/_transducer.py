@@ -58,7 +58,7 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
 
 
 def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Engine:
-    """A packed transducer and its language models, in NumPy."""
+    """Opens a packed transducer and its language models, in NumPy."""
     from ..graphs import spelling
     from ..runtime import packed_transducer
 
@@ -81,7 +81,7 @@ def _open_packed(path: Path, options: SearchOptions, bias: "Bias | None") -> Eng
 
 
 def _open_export(path: Path, options: SearchOptions) -> Transcriber:
-    """An exported transducer, in ONNX Runtime."""
+    """Opens an exported transducer, in ONNX Runtime."""
     if options.combine:
         raise ValueError("`--combine` takes packed recognizers, not exported ones.")
     if options.language_model is not None:
@@ -98,7 +98,7 @@ def _open_export(path: Path, options: SearchOptions) -> Transcriber:
 
 
 def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" = None) -> Engine:
-    """The engine of a transducer in NumPy or ONNX Runtime, with hotwords and alignment."""
+    """Makes the engine of a transducer in NumPy or ONNX Runtime, with hotwords and alignment."""
     texts = ("", *transcriber.vocabulary.characters)  # the label 0 is the blank
 
     @functools.lru_cache(_KEPT_BIASES)
@@ -127,12 +127,13 @@ def _host_engine(transcriber: Transcriber, search: Search, bias: "Bias | None" =
 
 
 def _open_jax(path: Path, options: SearchOptions) -> Engine:
-    """A packed transducer, or an ensemble of them, in JAX."""
+    """Opens a packed transducer, or an ensemble of them, in JAX."""
     from ..decoding import recognizer, streaming
     from ..features.mel import HOP_SECONDS, STACK
 
     model = options.join_partners(recognizer.load(path))
     language_models = options.load_models(model.vocabulary)
+    # Of an encoder frame: features are stacked, and the encoder reduces them further.
     frame_seconds = HOP_SECONDS * STACK * model.config.model.reduction
 
     def transcribe(waveform: np.ndarray, nbest: int) -> Result:

@@ -21,7 +21,7 @@ class Pretrained:
     """How the models of a family from the hub are stored and fine-tuned.
 
     Attributes:
-        save: writes a model with weights of so many bits into one file.
+        save: writes a model with weights of the given bits into one file.
         run_class: returns the dataclass that configures a run of fine-tuning.
         open_tokens: returns a model's tokens, in which texts are written for training.
         open_labels: returns the labels that a language model for it must have.

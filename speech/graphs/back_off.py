@@ -18,6 +18,7 @@ def extend(
         last_words: ``[n-grams]`` word ids, ascending within a parent.
         log_probs: ``[n-grams]`` natural logarithms of p(last word | parent).
     """
+    # What the present model gives each new word after the history without its oldest word.
     suffixes, costs = model.locate(model.suffixes[parents], last_words)
     lower = np.exp(model.log_probs[suffixes] + costs)
     longer = append_order(model, parents, last_words, suffixes, log_probs, np.zeros(len(parents)))
@@ -33,7 +34,7 @@ def append_order(
     log_probs: np.ndarray,
     log_backoffs: np.ndarray,
 ) -> NGram:
-    """A new model with n-grams of the next higher order; the shorter ones stay as they are.
+    """Returns a new model with n-grams of the next higher order; the shorter ones stay as they are.
 
     The arrays are ``[n-grams]``, sorted by parent and last word, as the attributes of `NGram`.
     """
@@ -49,7 +50,7 @@ def append_order(
 
 
 def _balance(model: NGram, parents: np.ndarray, probs: np.ndarray, lower: np.ndarray) -> np.ndarray:
-    """Back-off weights [nodes] with which probabilities sum to one after new, longer n-grams.
+    """Returns back-off weights [nodes] with which probabilities sum to one after longer n-grams.
 
     Args:
         model: the model without the new n-grams.
@@ -58,6 +59,8 @@ def _balance(model: NGram, parents: np.ndarray, probs: np.ndarray, lower: np.nda
         lower: [n-grams] probabilities of these words under the lower-order model.
     """
     nodes = model.offsets[-1]
+    # The mass that a history's n-grams leave, and that of the other words in the lower order. Their
+    # ratio is the back-off weight.
     left, free = (1 - np.bincount(parents, x, minlength=nodes) for x in (probs, lower))
     log_backoffs = np.log(np.maximum(left, _LEAST)) - np.log(np.maximum(free, _LEAST))
     return np.where(np.bincount(parents, minlength=nodes) > 0, log_backoffs, model.log_backoffs)

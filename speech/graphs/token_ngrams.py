@@ -26,12 +26,12 @@ def train(sentences: Iterable[np.ndarray], pieces: Sequence[str], order: int) ->
 
 
 def spell(sentences: Iterable[np.ndarray], pieces: Sequence[str]) -> list[str]:
-    """The labels of sentences as n-grams take them: their pieces, with spaces between."""
+    """Returns the labels of sentences as n-grams take them: their pieces, with spaces between."""
     return [" ".join(pieces[label] for label in map(int, labels)) for labels in sentences]
 
 
 def list_words(pieces: Sequence[str]) -> list[str]:
-    """The vocabulary of n-grams: the pieces after the blank that an ARPA file can hold."""
+    """Returns the vocabulary of n-grams: the pieces after the blank that an ARPA file can hold."""
     return [piece for piece in pieces[1:] if piece not in SPECIAL and piece.split() == [piece]]
 
 
@@ -80,24 +80,26 @@ class TokenNGrams:
         ):
             context = self._read(int(high) * _HALF + int(low), label)
             probs = self._predict(context)
+            # A token may go on with this sentence, or begin the next one.
             probs += probs[self.model.ids[END]] * self._first_probs
             np.log(np.maximum(probs[self._words], _MIN_PROBABILITY), out=log_probs[row])
             states[row] = divmod(context, _HALF)
         return log_probs, states
 
     def _read(self, context: int, label: int) -> int:
-        """The context after one more label."""
+        """Returns the context after one more label."""
         if not label:
             return self.model.start
         word = self._words[label]
         going_on, node = self._look_up(context, word)
         ending, _ = self._look_up(context, self.model.ids[END])
+        # The likelier of the two ways decides what the history is afterwards.
         if ending * self._first_probs[word] > going_on:
             _, node = self._look_up(self.model.start, word)
         return int(self.model.contexts[node])
 
     def _look_up(self, context: int, word: int) -> tuple[float, int]:
-        """The probability of a word after a context, and the longest n-gram that ends with it."""
+        """Returns a word's probability after a context, and the longest n-gram ending in it."""
         model, weight = self.model, 1.0
         while context:
             begin, end = self._children[context : context + 2]
@@ -106,13 +108,14 @@ class TokenNGrams:
                 return float(weight * self._probs[node]), int(node)
             weight *= np.exp(model.log_backoffs[context])
             context = model.suffixes[context]
-        return weight * self._probs[1 + word], 1 + word
+        return weight * self._probs[1 + word], 1 + word  # the unigrams follow the root
 
     def _predict(self, context: int) -> np.ndarray:
-        """The probabilities of all the model's words after a context."""
+        """Returns the probabilities of all the model's words after a context."""
         model = self.model
         if not context:
             return self._probs[1 : 1 + len(model.words)].copy()
+        # Back off for all words, and then overwrite those that the context lists.
         probs = self._predict(model.suffixes[context])
         probs *= np.float32(np.exp(model.log_backoffs[context]))
         children = slice(*self._children[context : context + 2])

@@ -34,19 +34,20 @@ class Checkpoint(ModelFiles):
     packed: tuple[Path, ...] = ()  # the files of its quantized weights, if it brings them
 
     def load_params(self, *, mapped: bool = False) -> dict[str, np.ndarray]:
-        """The parameters of the functions of `whisper`; if `mapped`, views of their files."""
+        """Loads the parameters for `whisper`; if `mapped`, as views of their files."""
         output, embedding = "proj_out.weight", "decoder.embed_tokens.weight"
         params = self.read_tensors(
             lambda name: name.removeprefix("model."), {output: embedding}, mapped=mapped
         )
         if embedding not in params or "encoder.conv1.weight" not in params:
             raise self.lacks("encoder and decoder", "model")
+        # An output layer that is tied to the embedding is not kept twice.
         if params[output] is params[embedding] or np.array_equal(params[output], params[embedding]):
             del params[output]
         return params
 
     def load_tokenizer(self) -> tokenizers.Tokenizer:
-        """The tokenizer. If an older checkpoint lacks the merges, it can decode but not encode."""
+        """Loads the tokenizer; that of an older checkpoint without merges can only decode."""
         if (tokenizer := self.read_tokenizer()) is not None:
             return tokenizer
         pieces = self.read_json("vocab.json") | self.read_json("added_tokens.json")
@@ -64,7 +65,7 @@ class Checkpoint(ModelFiles):
         return tokenizer
 
     def find_processor(self) -> list[Path]:
-        """The files of features and tokenizer that transformers needs."""
+        """Finds the files of features and tokenizer that transformers needs."""
         paths = (next(filter(None, map(self.find, names)), None) for names in _PROCESSOR)
         return [path for path in paths if path is not None]
 
@@ -76,7 +77,7 @@ class Checkpoint(ModelFiles):
         *,
         translate: bool = False,
     ) -> None:
-        """Atomically writes a folder for transformers: these settings, with other parameters.
+        """Writes a folder for transformers, atomically: these settings, with other parameters.
 
         Args:
             folder: it is replaced.

@@ -84,7 +84,7 @@ def fine_tune(
 
 
 def read_alternatives(config: Run, written: Written) -> Lists:
-    """The n-best lists of the training recordings by name; none without n-best smoothing."""
+    """Reads the n-best lists of the training recordings by name; none without n-best smoothing."""
     path = config.label_noise.alternatives
     if not config.label_noise.nbest or path is None:
         return {}
@@ -97,7 +97,7 @@ def read_alternatives(config: Run, written: Written) -> Lists:
 
 
 def describe_data(written: Written, lists: Lists) -> dict[str, Any]:
-    """What a resumed run must find unchanged of its data, for `data_digest.digest`."""
+    """Returns what a resumed run must find unchanged of its data, for `data_digest.digest`."""
     parts: dict[str, Any] = {"n-best lists": lists.values()}
     for name in written.rows:
         split = getattr(written.corpus, name)
@@ -112,7 +112,7 @@ def _make_task(
     examples: Callable[[str], Examples],
     folder: Path,
 ) -> runner.Task:
-    """The batches, loss, optimizer and validation of a run; prints how much it will train."""
+    """Makes the batches, loss, optimizer and validation of a run; prints how much it will train."""
     batches = WindowBatches(
         examples("train"), config.data, num_learners=config.learners.number, seed=config.seed
     )

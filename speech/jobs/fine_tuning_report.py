@@ -35,7 +35,7 @@ def transcribe(
     bits: Literal[4, 8, 32] = 4,
     language: str | None = None,
 ) -> list[Result]:
-    """What `gossamer transcribe` makes of each recording; only Whisper is told the language."""
+    """Transcribes recordings as `gossamer transcribe` does; only Whisper is told the language."""
     family = families.find(model)
     options = {"bits": bits} | ({"language": language} if "language" in family.options else {})
     engine = family.open(model, "auto", options)
@@ -43,19 +43,19 @@ def transcribe(
 
 
 def open_tokens(model: str | Path) -> written_corpus.TextTokenizer:
-    """The vocabulary of Parakeet or Whisper."""
+    """Opens the vocabulary of Parakeet or Whisper."""
     return families.find_pretrained(model).open_tokens(model)
 
 
 def is_own_corpus(folder: Path, corpus: str | None) -> bool:
-    """Whether `--corpus` is absent, or names the manifest that the run was trained on."""
+    """Tells whether `--corpus` is absent, or names the manifest that the run was trained on."""
     return corpus is None or is_same_list(run_folder.read_config(folder)["data"]["corpus"], corpus)
 
 
 def read_held_out(
     folder: Path, corpus: str | None = None
 ) -> tuple[written_corpus.Written, str, list[str]]:
-    """A run's corpus or another, the split to score (test, or else dev), and its languages."""
+    """Reads a run's corpus or another, the split to score (test, else dev), and its languages."""
     data = written_corpus.as_begun(_read_config(folder).data, folder)
     data, tokens = dataclasses.replace(data, corpus=corpus or data.corpus), open_tokens(folder)
     written = written_corpus.load(data, tokens, trains=False)

@@ -41,7 +41,7 @@ def train(config: ParakeetRun) -> Path:
     written = written_corpus.load(config.data, TextTokens(checkpoint.tokens))
     lists = fine_tuning.read_alternatives(config, written)
     runner.open_run(config, folder, data_digest.digest(fine_tuning.describe_data(written, lists)))
-    if (folder / MODEL).exists():
+    if (folder / MODEL).exists():  # the run has finished
         return folder
     run_folder.note_revisions(folder, checkpoint.files.describe_revisions())
     checkpoint.find_processor()  # downloads them now, not after hours
@@ -56,8 +56,9 @@ def train(config: ParakeetRun) -> Path:
 def _open_network(
     config: ParakeetRun, checkpoint: Checkpoint, folder: Path
 ) -> fine_tuning.TunableRecognizer:
-    """Adapters on a 4-bit base, which the run keeps: another processor would round it otherwise."""
+    """Sets up adapters on a 4-bit base."""
     packed, blank = folder / PACKED, checkpoint.tokens.blank
+    # The run keeps its base, since another processor would round some weights otherwise.
     if runner.is_missing(packed):
         runner.write_once(lambda: model_cache.write(packed, quantized_weights.load(checkpoint, 4)))
     base, first = model_cache.read_run([packed]), checkpoint.num_blocks - config.blocks
@@ -79,7 +80,7 @@ def _open_network(
 
 
 def _restyle(written: Written, model: FrozenPart, path: Path) -> Written:
-    """The corpus with the model's capitals and punctuation in its train and dev texts."""
+    """Returns the corpus with the model's capitals and punctuation in its train and dev texts."""
     splits = {name: getattr(written.corpus, name) for name in ("train", "dev")}
 
     def write() -> None:

@@ -48,12 +48,13 @@ def train(config: WhisperRun) -> Path:
     lists = fine_tuning.read_alternatives(config, written)
     languages = _settle_languages(config, written, tokens)
     runner.open_run(config, folder, _digest(config, checkpoint, written, languages, lists))
-    if (folder / MODEL).exists():
+    if (folder / MODEL).exists():  # the run has finished
         return folder
     run_folder.note_revisions(folder, checkpoint.describe_revisions())
     checkpoint.find_processor()  # downloads them now, not after hours
     trainables = _open_trainables(config, checkpoint, tokens, folder)
     spoken = {languages[row.name] for row in written.rows["train"]}
+    # The saved model names a language only if all its training rows have the same.
     language = min(spoken) if len(spoken) == 1 and tokens.languages else None
 
     def apply(variables: Any, *inputs: jax.Array) -> jax.Array:
@@ -85,7 +86,7 @@ def train(config: WhisperRun) -> Path:
 def _open_trainables(
     config: WhisperRun, checkpoint: Checkpoint, tokens: WhisperTokens, folder: Path
 ) -> Trainables:
-    """All weights in float, or the codes or adapters of a 4-bit base that the run stores."""
+    """Opens all weights in float, or the codes or adapters of a 4-bit base that the run stores."""
     if not (config.rank or config.quantize):
         return trainable_weights.all_weights(quantized_weights.load(checkpoint, tokens, 32))
 
@@ -107,7 +108,7 @@ def _open_trainables(
 def _settle_languages(
     config: WhisperRun, written: written_corpus.Written, tokens: WhisperTokens
 ) -> dict[str, str]:
-    """The language of each row: its own, else the model's, else the one that is detected."""
+    """Settles each row's language: its own, else the model's, else the one that is detected."""
     default = ""
     if None in written.languages.values():
         default = tokens.language or _detect_language(config, written.corpus)
@@ -117,7 +118,7 @@ def _settle_languages(
 
 
 def _detect_language(config: WhisperRun, corpus: Corpus) -> str:
-    """The language of most recordings of a sample."""
+    """Detects the language of most recordings of a sample."""
     sample = corpus.train[:: -(-len(corpus.train) // _DETECTED)]
     results = fine_tuning_report.transcribe(
         config.start_from, sample, bits=4 if config.rank else 32
@@ -137,7 +138,7 @@ def _digest(
     languages: dict[str, str],
     lists: fine_tuning.Lists,
 ) -> data_digest.Digests:
-    """Digests of the data and weights that a resumed run must find unchanged."""
+    """Digests the data and weights that a resumed run must find unchanged."""
     parts = {"languages": languages.values()} | fine_tuning.describe_data(written, lists)
     if not config.rank:  # else the run keeps its own copy
         parts["pretrained weights"] = (x for _, x in sorted(checkpoint.load_params().items()))

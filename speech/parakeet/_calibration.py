@@ -26,7 +26,7 @@ _KEPT = r".*(depthwise_conv\.weight|subsampling\.layers\.[025]\.weight|bias_[uv]
 
 
 def quantize(checkpoint: Checkpoint, bits: int, blocks: Path) -> PretrainedNetwork:
-    """The network with all matrices and tables in `bits`; `blocks` keeps what is done."""
+    """Quantizes all matrices and tables to `bits`; the folder `blocks` keeps what is done."""
     # Matrices stay in their files, in the type that they have there.
     params = {
         name: tensor.astype(np.float32) if tensor.ndim == 1 else tensor
@@ -54,11 +54,12 @@ def _apply(
     tokens: jax.Array,
     pairs: jax.Array,
 ) -> jax.Array:
-    """The logits of tokens at each frame, after as many of `tokens` as `pairs` says for it."""
+    """Returns the tokens' logits at each frame, after as many of `tokens` as `pairs` says."""
     encoded, _ = network.encode(
         params, features, lengths, scales_input=scales_input, max_frames=_MAX_FRAMES
     )
     predicted, _ = network.predict(params, tokens, network.initial_state(params, len(tokens)))
+    # [batch, frames, size]: one prefix for each frame, in place of the whole lattice.
     paired = jnp.take_along_axis(predicted, pairs[..., None], axis=1)
     return network.join(params, encoded, paired)[..., :num_tokens]
 
@@ -85,7 +86,7 @@ def _make_batches(checkpoint: Checkpoint) -> Iterator[tuple[np.ndarray, ...]]:
 def _make_tokens(
     checkpoint: Checkpoint, text: str, random: np.random.Generator
 ) -> tuple[np.ndarray, np.ndarray]:
-    """What the predictor reads, and for each frame the place in it that the joiner is given.
+    """Makes the predictor's input, and for each frame the place in it that the joiner is given.
 
     The spoken text comes first. Random tokens follow, which stand for the other languages. Half of
     the frames meet the spoken text about where they are in it, and the others meet any token.
@@ -95,4 +96,4 @@ def _make_tokens(
     labels = np.append(spoken, random.integers(1, len(vocabulary), _FRAMES - len(spoken)))
     in_step = np.arange(_FRAMES) * len(spoken) // _FRAMES
     pairs = np.where(random.random(_FRAMES) < 0.5, in_step, random.integers(_FRAMES, size=_FRAMES))
-    return (labels + vocabulary.blank) % len(vocabulary), pairs
+    return (labels + vocabulary.blank) % len(vocabulary), pairs  # from labels to the model's ids

@@ -32,6 +32,7 @@ def count(path: Path, tokens: ParakeetTokens) -> StepNetwork:
 
 
 def _as_network(model: NGram, tokens: ParakeetTokens) -> StepNetwork:
+    """Wraps n-grams as a network that the searches step, token by token."""
     step, state = token_ngrams.TokenNGrams(model, tokens.pieces), ["rows", token_ngrams.STATE]
     outputs = {"log_probs": ["rows", step.width], "next_state": state}
     return StepNetwork(ArrayNetwork({"tokens": ["rows"], "state": state}, outputs, step))

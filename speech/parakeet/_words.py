@@ -24,6 +24,7 @@ def join_labels(
         frame_seconds: length of an encoder frame.
         seconds: length of the recording, beyond which no word reaches.
     """
+    # The number rises at each label that begins a word, so a word's labels share theirs.
     word_numbers = itertools.accumulate(text.startswith(" ") for text in texts)
     labels = zip(word_numbers, texts, emissions, strict=True)
     words = []
@@ -32,7 +33,7 @@ def join_labels(
         if not (written := "".join(text for text, _ in members).strip()):
             continue
         spoken = [emission for text, emission in members if any(map(str.isalnum, text))]
-        spoken = spoken or [emission for _, emission in members]
+        spoken = spoken or [emission for _, emission in members]  # mere punctuation
         start = spoken[0].frame * frame_seconds
         end = min((spoken[-1].frame + max(spoken[-1].duration, 1)) * frame_seconds, seconds)
         confidence = math.exp(statistics.fmean(emission.log_prob for emission in spoken))

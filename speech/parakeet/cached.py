@@ -11,7 +11,7 @@ RECIPE_VERSION = 2
 
 
 def cache_folder() -> Path:
-    """Where quantized weights are kept, by checkpoint, and compiled programs, which are shared."""
+    """Returns the folder of quantized weights, by checkpoint, and of shared compiled programs."""
     return cache_dir() / "parakeet"
 
 

@@ -54,7 +54,7 @@ class ParakeetTokens:
 
     def __init__(self, tokenizer: tokenizers.Tokenizer, size: int, blank: int):
         self.tokenizer, self.blank = tokenizer, blank
-        ids = (np.arange(size) + blank) % size
+        ids = (np.arange(size) + blank) % size  # the token of each label
         self.pieces = tuple(tokenizer.id_to_token(token) or f"<{token}>" for token in ids.tolist())
         spelled = (
             "" if _SPECIAL_PIECE.fullmatch(piece) else piece.replace("\u2581", " ")
@@ -64,11 +64,11 @@ class ParakeetTokens:
         self.vocabulary = Pieces(self.texts[1:], self.encode)
 
     def __len__(self) -> int:
-        """Number of labels, the blank included."""
+        """Returns the number of labels, the blank included."""
         return len(self.pieces)
 
     def encode(self, text: str) -> np.ndarray:
-        """The int32 labels of a text as it is written; what the model cannot spell is left out."""
+        """Returns a text's int32 labels as it is written, less what the model cannot spell."""
         ids = self.tokenizer.encode(text, add_special_tokens=False).ids
         labels = ((token - self.blank) % len(self) for token in ids)
         return np.array([label for label in labels if self.texts[label]], np.int32)
@@ -89,7 +89,7 @@ class Checkpoint:
     packed: tuple[Path, ...] = ()  # of a run, the files of its 4-bit base and its adapters
 
     def load_params(self, *, mapped: bool = False) -> dict[str, np.ndarray]:
-        """The parameters of the functions of `network`; if `mapped`, views of their files."""
+        """Loads the parameters for `network`; if `mapped`, as views of their files."""
         tensors = self.files.read_tensors(mapped=mapped)
         head = tensors.get("joint.head.weight")
         if head is None or "encoder.subsampling.linear.weight" not in tensors:
@@ -101,11 +101,11 @@ class Checkpoint:
         return {name: x for name, x in tensors.items() if not name.endswith("num_batches_tracked")}
 
     def find_processor(self) -> list[Path]:
-        """The files that transformers needs beside the weights and config.json."""
+        """Finds the files that transformers needs beside the weights and config.json."""
         return [path for path in map(self.files.find, _PROCESSOR) if path is not None]
 
     def save(self, folder: Path, params: dict[str, np.ndarray]) -> None:
-        """Atomically writes a folder for transformers: these settings, with other parameters."""
+        """Writes a folder for transformers, atomically: these settings, with other parameters."""
         config = self.files.read_json("config.json") | {"dtype": "float32"}
         counters = {  # which PyTorch's batch normalization expects, and only training reads
             name.replace("running_mean", "num_batches_tracked"): np.zeros((), np.int64)
@@ -176,6 +176,8 @@ def _read_settings(
         max_symbols=config["max_symbols_per_step"],
         num_filters=encoder["num_mel_bins"],
         scales_input=encoder["scale_input"],
+        # A block has four matrices of size x wide in its feed-forward modules, five of size x size
+        # in attention, and as much as three in its convolution module.
         approximate_size=encoder["num_hidden_layers"] * size * (4 * wide + 8 * size),
         num_blocks=encoder["num_hidden_layers"],
     )

@@ -37,18 +37,19 @@ def extract(waveforms: Any, lengths: Any, num_filters: int) -> tuple[Any, Any]:
 
 
 def log_energies(waveforms: Any, lengths: Any, num_filters: int) -> tuple[Any, Any]:
-    """What `extract` gives, before it is standardized."""
+    """Computes the features of `extract` before they are standardized, and their lengths."""
     xp = waveforms.__array_namespace__()  # numpy or jax.numpy
     num_samples = waveforms.shape[1]
     previous = xp.pad(waveforms, ((0, 0), (1, 0)))[:, :-1]
     emphasized = waveforms - _PREEMPHASIS * previous
+    # Pre-emphasis leaks the last sample into the padding.
     emphasized = xp.where(np.arange(num_samples)[None] < lengths[:, None], emphasized, 0)
 
     starts = HOP * np.arange(num_samples // HOP)
     centered = xp.pad(emphasized, ((0, 0), (_WINDOW // 2, _WINDOW // 2)))
-    frames = centered[:, starts[:, None] + np.arange(_WINDOW)]
+    frames = centered[:, starts[:, None] + np.arange(_WINDOW)]  # [batch, frames, window]
     analysis, filters = _constants(num_filters)
-    spectrum = frames @ analysis
+    spectrum = frames @ analysis  # [batch, frames, 2 * bins], real parts first
     power = spectrum[..., : len(filters)] ** 2 + spectrum[..., len(filters) :] ** 2
     return xp.log(power @ filters + _POWER_FLOOR), lengths // HOP
 
@@ -56,17 +57,19 @@ def log_energies(waveforms: Any, lengths: Any, num_filters: int) -> tuple[Any, A
 def standardize(energies: Any, num_frames: Any) -> Any:
     """Gives each filter of each recording the mean 0 and the variance 1, and its padding zeros."""
     xp = energies.__array_namespace__()
+    # [batch, frames, 1]
     valid = (np.arange(energies.shape[1])[None] < num_frames[:, None])[..., None]
     count = num_frames[:, None, None].astype(np.float32)
     mean = xp.where(valid, energies, 0).sum(1, keepdims=True) / xp.maximum(count, 1)
     deviations = xp.where(valid, energies - mean, 0)
+    # The sample variance, with n - 1.
     variance = (deviations**2).sum(1, keepdims=True) / xp.maximum(count - 1, 1)
     return deviations / (xp.sqrt(variance) + _DEVIATION_FLOOR)
 
 
 @lru_cache
 def _constants(num_filters: int) -> tuple[np.ndarray, np.ndarray]:
-    """The matrices from a frame to its spectrum, and from the spectrum's power to mel energies.
+    """Returns the matrices from a frame to its spectrum, and from its power to mel energies.
 
     The first applies a Hann window and the Fourier transform, real parts before imaginary ones.
     """

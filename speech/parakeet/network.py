@@ -68,7 +68,7 @@ def encode(
 def subsample(
     params: Params, features: jax.Array, lengths: jax.Array, *, scales_input: bool = False
 ) -> tuple[jax.Array, jax.Array]:
-    """The first block's input ``[batch, frames, size]``, and which frames are no padding.
+    """Returns the first block's input ``[batch, frames, size]``, and which frames are valid.
 
     The features are an image of time by frequency, which three convolutions halve on both axes.
     """
@@ -77,6 +77,7 @@ def subsample(
     def clear_padding(x: jax.Array, lengths: jax.Array) -> jax.Array:
         return jnp.where(_is_valid(lengths, x.shape[1])[:, :, None, None], x, 0)
 
+    # [batch, time, bins, channels]
     x = _convolve(params, f"{name}.0", features[..., None], stride=2)
     lengths = (lengths + 1) // 2
     x = clear_padding(jax.nn.relu(x), lengths)
@@ -86,13 +87,14 @@ def subsample(
         lengths = (lengths + 1) // 2
         x = clear_padding(jax.nn.relu(x), lengths)
 
+    # [batch, frames, channels * bins], in the order in which PyTorch flattens them.
     by_channel = x.swapaxes(2, 3).reshape(*x.shape[:2], -1)
     x = _dense(params, "encoder.subsampling.linear", by_channel)
     return x * math.sqrt(x.shape[-1]) if scales_input else x, _is_valid(lengths, x.shape[1])
 
 
 def split_blocks(params: Params) -> list[dict[str, Any]]:
-    """The parameters of each conformer block, by their names within the block."""
+    """Returns the parameters of each conformer block, by their names within the block."""
     number = sum(name.endswith("norm_out.bias") for name in params)
     prefixes = [f"encoder.layers.{layer}." for layer in range(number)]
     return [
@@ -102,13 +104,14 @@ def split_blocks(params: Params) -> list[dict[str, Any]]:
 
 
 def encode_distances(block: Params, max_frames: int) -> jax.Array:
-    """A block's keys of distances, ``[2 max_frames - 1, size]``, which no recording changes.
+    """Returns a block's keys of distances, ``[2 max_frames - 1, size]``, for all recordings.
 
     Row r is the key of a frame that lies ``r - (max_frames - 1)`` frames after the query.
     """
     size = block["self_attn.relative_k_proj.weight"].shape[1]
     frequencies = _LONGEST_WAVELENGTH ** (-np.arange(0, size, 2, dtype=np.float32) / size)
     angles = jnp.outer(jnp.arange(max_frames - 1, -max_frames, -1), frequencies)
+    # Sines and cosines alternate along the last axis.
     sinusoids = jnp.stack([jnp.sin(angles), jnp.cos(angles)], axis=-1).reshape(-1, size)
     return _dense(block, "self_attn.relative_k_proj", sinusoids)
 
@@ -116,7 +119,7 @@ def encode_distances(block: Params, max_frames: int) -> jax.Array:
 def apply_block(
     block: Params, x: jax.Array, valid: jax.Array, distance_keys: jax.Array
 ) -> jax.Array:
-    """One conformer block on ``[batch, frames, size]``; padded frames of the result are zero.
+    """Applies a conformer block to ``[batch, frames, size]``, and zeroes the padded frames.
 
     Args:
         block: from `split_blocks`.
@@ -132,6 +135,7 @@ def apply_block(
         wide = _dense(block, f"{name}.linear1", norm(f"norm_{name}", x))
         return _dense(block, f"{name}.linear2", jax.nn.silu(wide))
 
+    # The conformer has half a feed-forward step on each side of attention and convolution.
     x += 0.5 * feed_forward("feed_forward1", x)
     x += _attend(block, norm("norm_self_att", x), valid, distance_keys)
     x += _mix_neighbors(block, norm("norm_conv", x), valid)
@@ -140,18 +144,18 @@ def apply_block(
 
 
 def project(params: Params, x: jax.Array) -> jax.Array:
-    """The last block's output as the joiner takes it, ``[batch, frames, joiner size]``."""
+    """Returns the last block's output as the joiner takes it, ``[batch, frames, joiner size]``."""
     return _dense(params, "encoder_projector", x)
 
 
 def initial_state(params: Params, batch: int) -> State:
-    """The predictor's state before the first token, which is the blank."""
+    """Returns the predictor's state before the first token, which is the blank."""
     zeros = jnp.zeros((batch, params["decoder.embedding.weight"].shape[1]), jnp.float32)
     return [(zeros, zeros) for name in params if name.startswith("decoder.lstm.bias_ih")]
 
 
 def predict(params: Params, tokens: jax.Array, state: State) -> tuple[jax.Array, State]:
-    """The joiner's inputs ``[batch, length, joiner size]`` after each token, and the next state."""
+    """Returns the joiner's inputs ``[batch, length, size]`` after each token, and the state."""
     x = params["decoder.embedding.weight"][tokens.T].astype(jnp.float32)  # time comes first
     states = []
     for layer, before in enumerate(state):
@@ -159,6 +163,7 @@ def predict(params: Params, tokens: jax.Array, state: State) -> tuple[jax.Array,
             params[f"decoder.lstm.{kind}_l{layer}"].astype(x.dtype)
             for kind in ("weight_ih", "bias_ih", "weight_hh", "bias_hh")
         )
+        # [length, batch, 4 * size]: the inputs of all steps are one product, outside the scan.
         projected = _add_adapter(params, f"decoder.lstm.weight_ih_l{layer}", x, x @ weight.T)
         projected += _along_last(bias + recurrent_bias, x)
         x, after = lstm_scan(projected, recurrent.T, before, {})
@@ -167,13 +172,14 @@ def predict(params: Params, tokens: jax.Array, state: State) -> tuple[jax.Array,
 
 
 def join(params: Params, encoded: jax.Array, predicted: jax.Array) -> jax.Array:
-    """Logits ``[..., tokens + durations]`` of two broadcastable arrays ``[..., joiner size]``."""
+    """Returns logits ``[..., tokens + durations]`` of broadcastable arrays ``[..., size]``."""
     return _dense(params, "joint.head", jax.nn.relu(encoded + predicted))
 
 
 def _attend(block: Params, x: jax.Array, valid: jax.Array, distance_keys: jax.Array) -> jax.Array:
-    """Self-attention whose scores have one term for the content, and one for the distance."""
+    """Applies self-attention whose scores have a term for the content, and one for the distance."""
     heads = block["self_attn.bias_u"].shape  # their number and their size
+    # [batch, frames, heads, head size] each.
     query, key, value = (
         _dense(block, f"self_attn.{part}_proj", x).reshape(*x.shape[:2], *heads) for part in "qkv"
     )
@@ -186,9 +192,10 @@ def _attend(block: Params, x: jax.Array, valid: jax.Array, distance_keys: jax.Ar
 
 
 def _mix_neighbors(block: Params, x: jax.Array, valid: jax.Array) -> jax.Array:
-    """The convolution module: a gate, a filter over time for each channel, and a linear layer."""
+    """Applies the convolution module: a gate, a filter in time for each channel, a dense layer."""
     gated = _clear(jax.nn.glu(_dense(block, "conv.pointwise_conv1", x)), valid)
     filtered = _convolve(block, "conv.depthwise_conv", gated, stride=1)
+    # Batch normalization, always with the checkpoint's statistics.
     mean, variance = (
         _along_last(block[f"conv.norm.running_{name}"], x) for name in ("mean", "var")
     )
@@ -197,7 +204,7 @@ def _mix_neighbors(block: Params, x: jax.Array, valid: jax.Array) -> jax.Array:
 
 
 def _convolve(params: Params, name: str, x: jax.Array, stride: int) -> jax.Array:
-    """A convolution of ``[batch, ..., channels]`` in which each output sees a single channel.
+    """Convolves ``[batch, ..., channels]`` so that each output sees a single channel.
 
     The weight has PyTorch's layout, ``[out, 1, ...]``, and an odd number of taps on each axis.
     """
@@ -215,7 +222,7 @@ def _convolve(params: Params, name: str, x: jax.Array, stride: int) -> jax.Array
 
 
 def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
-    """A linear layer, or a convolution of one tap, on the last axis."""
+    """Applies a linear layer, or a convolution of one tap, on the last axis."""
     weight = params[f"{name}.weight"].astype(x.dtype)
     rows = x.reshape(-1, x.shape[-1])
     y = _add_adapter(params, name, rows, rows @ weight.reshape(len(weight), -1).T)
@@ -223,6 +230,7 @@ def _dense(params: Params, name: str, x: jax.Array) -> jax.Array:
 
 
 def _add_adapter(params: Params, name: str, x: jax.Array, product: jax.Array) -> jax.Array:
+    """Adds x A^T B^T to the product of a layer that has a low-rank adapter."""
     if f"{name}.lora_A" not in params:
         return product
     return product + unfused(x @ params[f"{name}.lora_A"].T @ params[f"{name}.lora_B"].T)
@@ -243,7 +251,7 @@ def _add_bias(params: Params, name: str, x: jax.Array) -> jax.Array:
 
 
 def _along_last(vector: jax.Array, x: jax.Array) -> jax.Array:
-    """A vector with as many axes as `x`, along the last one."""
+    """Reshapes a vector to as many axes as `x` has, lying along the last one."""
     return vector.astype(x.dtype).reshape(*[1] * (x.ndim - 1), -1)
 
 

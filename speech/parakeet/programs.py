@@ -65,9 +65,11 @@ class ParakeetPrograms:
         def encode_distances(block: Any) -> jax.Array:
             return network.encode_distances(block, WINDOWS[-1])
 
+        # No recording changes these, and those of the longest window serve all shorter ones.
         self._distance_keys = [self._programs.run(encode_distances, x, ()) for x in self._blocks]
 
         size = params["decoder.embedding.weight"].shape[1]
+        # The state of each layer has two parts.
         self._state_size = 2 * len(network.initial_state(params, 0)) * size
         vectors, state = ["rows", size], ["rows", self._state_size]
         self.predictor = ArrayNetwork(
@@ -81,14 +83,14 @@ class ParakeetPrograms:
         return self.run_upper_blocks(x, valid, len(self._blocks))
 
     def extract(self, waveforms: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """The features of each recording, ``[frames, filters]``."""
+        """Computes the features of each recording, ``[frames, filters]``."""
         with blas.single_threaded():
             return [*map(self._extract, waveforms)]
 
     def run_lower_blocks(
         self, features: Sequence[np.ndarray], window: int, number: int
     ) -> tuple[Any, np.ndarray]:
-        """The first blocks' output, and which frames ``[recordings, window]`` are no padding.
+        """Returns the first blocks' output, and which frames ``[recordings, window]`` are valid.
 
         The output is ``[rows, window, size]``, with the next power of two as its number of rows.
         """
@@ -96,7 +98,7 @@ class ParakeetPrograms:
         return self._run_blocks(x, valid, slice(number)), valid[: len(features)]
 
     def run_upper_blocks(self, x: Any, valid: np.ndarray, first: int) -> list[np.ndarray]:
-        """The rest of `encode`, given what `run_lower_blocks` has made with `first` blocks."""
+        """Finishes `encode`, given what `run_lower_blocks` has made with `first` blocks."""
         all_valid = _pad(valid, len(x))
         x = self._run_blocks(x, all_valid, slice(first, None))
         encoded = np.asarray(self._programs.run(network.project, self._projector, x.shape[:2], x))
@@ -105,7 +107,7 @@ class ParakeetPrograms:
         return [encoded[row, is_valid] for row, is_valid in enumerate(valid)]
 
     def compile_all(self, max_batch: int, max_rows: int) -> None:
-        """Runs every program once: for batches, and for rows of a search, up to so many."""
+        """Runs every program once, for up to `max_batch` recordings and `max_rows` hypotheses."""
         for batch, frames in itertools.product({*map(_round_up, range(1, max_batch + 1))}, WINDOWS):
             self.encode([np.zeros(1, np.float32)] * batch, frames)
         for rows in {*map(_round_up, range(1, max_rows + 1))}:
@@ -125,13 +127,10 @@ class ParakeetPrograms:
     def _subsample(
         self, recordings: Sequence[np.ndarray], shape: tuple[int, int]
     ) -> tuple[np.ndarray, np.ndarray]:
-        """The first block's input ``[*shape, size]``, and which of its frames are no padding.
-
-        The convolutions run on short chunks, whose activations stay in the processor's cache. A
-        frame depends on the features of the one before it, so chunks overlap by one frame.
-        """
+        """Returns the first block's input ``[*shape, size]``, and which frames are valid."""
         (batch, frames), factor = shape, network.SUBSAMPLING
         num_filters, scales_input = self._checkpoint.num_filters, self._checkpoint.scales_input
+        # With room for a whole chunk at the end, so that all chunks have one shape.
         features = np.zeros((batch, (frames + _CHUNK) * factor, num_filters), np.float32)
         lengths = np.zeros(batch, np.int32)
         for row, own in enumerate(recordings):
@@ -140,6 +139,9 @@ class ParakeetPrograms:
         def subsample(params: Any, features: jax.Array, lengths: jax.Array) -> jax.Array:
             return network.subsample(params, features, lengths, scales_input=scales_input)[0]
 
+        # The convolutions run on short chunks, whose activations stay in the processor's cache. A
+        # frame depends on the features of the one before it, so chunks overlap by one frame, which
+        # the later chunk drops.
         chunks = []
         for first in range(0, max(1, int(lengths.max()) - factor), (_CHUNK - 1) * factor):
             inputs = features[:, first : first + _CHUNK * factor], lengths - first
@@ -157,6 +159,7 @@ class ParakeetPrograms:
             parts = jnp.split(state, 2 * layers, axis=1)
             before = [*zip(parts[::2], parts[1::2], strict=True)]
             predicted, after = network.predict(params, tokens[:, None], before)
+            # [rows, size + state size]
             return jnp.concatenate([predicted[:, 0], *jax.tree.leaves(after)], axis=1)
 
         vocabulary = self._checkpoint.tokens
@@ -167,14 +170,14 @@ class ParakeetPrograms:
         return [both[:, : -self._state_size], both[:, -self._state_size :]]
 
     def _join(self, encoded: np.ndarray, predicted: np.ndarray) -> list[np.ndarray]:
-        """Log probabilities of the labels, and of the durations if the model has any."""
+        """Returns log probabilities of the labels, and of the durations if the model has any."""
         blank, durations = self._checkpoint.tokens.blank, self._checkpoint.durations
 
         def join(params: Any, encoded: jax.Array, predicted: jax.Array) -> list[jax.Array]:
             of_tokens, of_durations = split_logits(
                 network.join(params, encoded, predicted), durations
             )
-            of_labels = jnp.roll(of_tokens, -blank, axis=1)
+            of_labels = jnp.roll(of_tokens, -blank, axis=1)  # the blank becomes label 0
             return [of_labels] if durations is None else [of_labels, of_durations]
 
         rows = _round_up(len(encoded))
@@ -184,12 +187,12 @@ class ParakeetPrograms:
 
 
 def find_window(num_samples: int) -> int:
-    """The frames to which a recording is padded."""
+    """Finds the number of frames to which a recording is padded."""
     return next(frames for frames in WINDOWS if frames * FRAME_SAMPLES >= num_samples)
 
 
 def _round_up(rows: int) -> int:
-    """The next power of two: each number of rows is compiled once."""
+    """Rounds up to a power of two, since each number of rows is compiled once."""
     return 1 << (rows - 1).bit_length()
 
 

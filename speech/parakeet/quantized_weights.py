@@ -45,7 +45,7 @@ def load(checkpoint: Checkpoint, bits: int) -> dict[str, Any]:
 
 
 def save(checkpoint: Checkpoint, bits: int, path: Path) -> None:
-    """Atomically writes a quantized model into one file, which needs no other to be opened."""
+    """Writes a quantized model atomically into one file, which needs no other to be opened."""
     whole_file.check_folder(path)  # before minutes of work
     notes = quantized_files.describe(checkpoint.files, SETTINGS, checkpoint.tokens.tokenizer, bits)
     model_cache.write(path, load(checkpoint, bits), notes)

@@ -92,7 +92,7 @@ class Parakeet:
         self._batch_size = 1 if jax.default_backend() == "cpu" else _ACCELERATOR_BATCH
 
     def engine(self) -> Engine:
-        """This recognizer as the pipeline takes it."""
+        """Returns this recognizer as the pipeline takes it."""
         return Engine(
             RATE,
             MAX_SECONDS,
@@ -157,6 +157,7 @@ class Parakeet:
             joiner,
             beam=beam,
             nbest=nbest,
+            # A density ratio brings its own reward.
             length_reward=0.0 if self._ratio else reward,
             prune=_PRUNE,
             context=_CONTEXT,
@@ -168,7 +169,7 @@ class Parakeet:
 
 
 def _warn_if_unsure(words: Sequence[Word]) -> None:
-    """Parakeet has no way to tell a language that it lacks, other than by being unsure."""
+    """Warns of unsure words, the only sign that Parakeet gives of a language that it lacks."""
     if len(words) < _UNSURE_WORDS:
         return
     if statistics.fmean(word.confidence or 0.0 for word in words) < _UNSURE_CONFIDENCE:

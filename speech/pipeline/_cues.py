@@ -20,7 +20,7 @@ _MAX_GAP_SECONDS = 0.3  # a longer silence earns no more
 
 
 def ends(words: Sequence[Word], following: Word, pause: float) -> bool:
-    """Whether `words` end before `following`: by a pause of `pause` seconds, or as a sentence."""
+    """Tells whether `words` end before `following`: by `pause` seconds, or as a sentence."""
     is_readable = following.start - words[0].start >= _MIN_SENTENCE_SECONDS
     is_sentence = is_readable and bool(_SENTENCE.search(words[-1].text))
     return is_sentence or following.start - words[-1].end >= pause
@@ -78,7 +78,7 @@ def _wrap(texts: Sequence[str], columns: int) -> list[str]:
 
 
 def width(text: str) -> int:
-    """The columns that a text takes; wide East Asian characters take two."""
+    """Returns the columns that a text takes; wide East Asian characters take two."""
     if text.isascii():
         return len(text)
     return sum(2 if unicodedata.east_asian_width(letter) in "WF" else 1 for letter in text)

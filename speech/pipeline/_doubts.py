@@ -76,7 +76,7 @@ def _fill_gaps(
 
 
 def _find_gaps(spans: Sequence[Span], words: Sequence[Word]) -> list[Span]:
-    """The long parts of some spans that have no words."""
+    """Finds the long parts of some spans that have no words."""
     gaps = (gap for span in join_spans(spans, _MARGIN) for gap in _without_words(span, words))
     return [(start, end) for start, end in gaps if end - start >= _MIN_SKIPPED_SECONDS]
 
@@ -104,7 +104,7 @@ def _touches(phrase: list[Word], spans: Sequence[Span]) -> bool:
 
 
 def _without_words(span: Span, words: Sequence[Word]) -> Iterator[Span]:
-    """The parts of a span that are not near any word; some may be empty or reversed."""
+    """Yields the parts of a span that are not near any word; some may be empty or reversed."""
     start, end = span
     for word in words:
         yield start, min(end, word.start - _MARGIN)

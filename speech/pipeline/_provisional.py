@@ -56,11 +56,13 @@ class Preview:
         is_due = self._now >= self._due or (at_once and self._busy_seconds < _STEP_SECONDS)
         if not is_due or self._now == self._decoded_until:
             return None
+        # The window covers all new sound, and enough of the old for its words to be joined.
         seconds = max(_WINDOW_SECONDS, self._now - self._decoded_until + _MIN_CONTEXT_SECONDS)
         began = time.monotonic()
         heard = self._decode_last(seconds)
         self._busy_seconds = time.monotonic() - began
         self._decoded_until = self._now
+        # A slow machine takes longer steps.
         self._due = self._now + max(_STEP_SECONDS, self._busy_seconds / _MAX_BUSY_SHARE)
 
         before, self._words = self._words, self._not_final(_seams.join(self._words, heard))
@@ -80,10 +82,12 @@ class Preview:
         return self._result() if self._words else None
 
     def _decode_last(self, seconds: float) -> list[Word]:
+        """Decodes the last seconds; the words get the times of the recording."""
         window = self._recent[-int(seconds * self._rate) :]
         return self._decode(window).after(self._now - len(window) / self._rate).words
 
     def _not_final(self, words: list[Word]) -> list[Word]:
+        """Keeps the words whose middle no final piece has covered."""
         return [word for word in words if (word.start + word.end) / 2 >= self._final_until]
 
     def _result(self) -> Result:

@@ -56,6 +56,7 @@ class Cutter:
         while self._length > self._longest:
             rest = np.concatenate(self._held) if len(self._held) > 1 else self._held[0]
             first = rest[: self._longest + 1]
+            # The next piece begins at a pause, early enough that this one has room for the overlap.
             own = pauses.cut(first, self._rate, max_seconds=self._max_own_seconds)[1]
             cuts.append(Cut(self._offset, rest[: own + self._overlap], own))
             self._offset += own
@@ -82,6 +83,7 @@ class Joiner:
         """
         words, self._ahead = join(self._ahead, result.words), []
         if next_start is not None:
+            # The words beyond the seam wait until the next piece has heard them too.
             own = sum(_middle(word) < next_start for word in words)
             words, ahead = words[:own], words[own:]
             # No word may begin before the result that will hold it.
@@ -96,6 +98,7 @@ def join(earlier: Sequence[Word], later: Sequence[Word]) -> list[Word]:
     """Joins the words of two pieces, of which the later one begins within the earlier one."""
     if not earlier or not later:
         return [*earlier, *later]
+    # The places in both lists of each word that both pieces have heard.
     shared = [
         (left, right)
         for left, word in enumerate(earlier)

@@ -58,6 +58,7 @@ def improve(
 def decode_in_quiet(waveform: np.ndarray, sample_rate: int, decode: Decode) -> Result:
     """Decodes a phrase with faint noise before and after it; times count from its own start."""
     shape = 2, round(_QUIET_SECONDS * sample_rate)
+    # With a fixed seed, so that a recording always gets the same text.
     noise = np.random.default_rng(0).standard_normal(shape, np.float32)
     before, after = noise * np.float32(_QUIET_LEVEL * waveform.std())
     result = decode(np.concatenate([before, waveform, after]))

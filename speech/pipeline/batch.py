@@ -111,7 +111,7 @@ def run(
 def _find_remaining(
     files: list[inputs.Input], journal: BatchJournal, options: Options, prefix: str
 ) -> list[inputs.Input]:
-    """The recordings that an interrupted run has not finished; tells if there was such a run."""
+    """Finds the recordings that an interrupted run has not finished; tells if there was one."""
     remaining = [
         file for file in files if not journal.is_finished(file, _results_path(options, file.name))
     ]
@@ -179,7 +179,7 @@ def _write(
 
 
 def _open(file: inputs.Input, sample_rate: int, options: Options) -> Source:
-    """A recording whose samples are read on demand."""
+    """Opens a recording whose samples are read on demand."""
     blocks = inputs.read(
         file.path,
         sample_rate,
@@ -216,7 +216,7 @@ def _follow(pipeline: Pipeline, source: Source, options: Options, part_seconds: 
 
 @contextlib.contextmanager
 def _open_results(options: Options, name: str) -> Iterator[TextIO]:
-    """Standard output, or a file in `options.output` that gets its name when it is complete.
+    """Opens standard output, or a file in `options.output` that gets its name when complete.
 
     An interruption leaves what was written so far under that name with ``.part`` after it. Such
     a file is replaced or removed only by a text that begins with all of it.
@@ -242,7 +242,7 @@ def _open_results(options: Options, name: str) -> Iterator[TextIO]:
 
 
 def _name_unfinished(path: Path, written: Path) -> Path:
-    """The first of PATH.part, PATH.2.part, ... that is free, or holds the start of `written`."""
+    """Finds the first of PATH.part, PATH.2.part, ... that is free or holds a start of `written`."""
     unfinished, number = path.with_name(f"{path.name}.part"), 1
     while os.path.lexists(unfinished) and not _begins_with(written, unfinished):
         number += 1
@@ -251,13 +251,13 @@ def _name_unfinished(path: Path, written: Path) -> Path:
 
 
 def _begins_with(whole: Path, start: Path) -> bool:
-    """Whether a file begins with the contents of another one, which is not empty."""
+    """Tells whether a file begins with the contents of another one, which is not empty."""
     is_shorter = start.is_file() and 0 < start.stat().st_size <= whole.stat().st_size
     return is_shorter and whole.read_bytes().startswith(start.read_bytes())
 
 
 def _results_path(options: Options, name: str) -> Path:
-    """The file in `options.output` for the recording of this name."""
+    """Returns the file in `options.output` for the recording of this name."""
     assert options.output is not None
     return options.output / f"{name}.{options.suffix}"
 

@@ -58,7 +58,7 @@ class Result:
     is_provisional: bool = False  # of a live channel; the next result replaces this one
 
     def after(self, seconds: float) -> "Result":
-        """The result with all its times shifted by `seconds`."""
+        """Returns the result with all its times shifted by `seconds`."""
         return dataclasses.replace(
             self,
             transcripts=[transcript.after(seconds) for transcript in self.transcripts],

@@ -127,7 +127,7 @@ def complete(recording: Recording) -> Recording:
 
 
 def collect(recording: Recording) -> tuple[list[Segment], str | None]:
-    """All segments in time order, and the language of most words if the recognizer detects it."""
+    """Returns all segments in time order, and the language of most words if that is detected."""
     results = list(heapq.merge(*recording.channels, key=_start))
     # A `Part` has no language.
     votes = Counter(getattr(result, "language", None) for result in results for _ in result.words)
@@ -136,13 +136,13 @@ def collect(recording: Recording) -> tuple[list[Segment], str | None]:
 
 
 def segments(recording: Recording) -> Iterator[Segment]:
-    """The segments of all channels in time order, each as soon as it is known."""
+    """Yields the segments of all channels in time order, each as soon as it is known."""
     merged = heapq.merge(*map(_split, recording.channels), key=_start)
     return (segment for segment in merged if segment.words)
 
 
 def live_segments(results: Iterable[Result]) -> Iterator[Segment]:
-    """The segments of one live channel; a provisional result is a single one."""
+    """Yields the segments of one live channel; a provisional result is a single one."""
     for result in results:
         if not result.is_provisional:
             yield from (segment for segment in _split([result]) if segment.words)
@@ -169,7 +169,7 @@ def in_reading_order(by_time: Sequence[Segment]) -> list[Segment]:
 
 
 def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
-    """A line of text for each channel, after the path and a tab if `is_named`."""
+    """Writes a line of text for each channel, after the path and a tab if `is_named`."""
     head = f"{texts.one_line(recording.path)}\t" if is_named else ""
     has_text = False  # on the current line
     for result in _by_channel(recording):
@@ -182,7 +182,7 @@ def plain(recording: Recording, *, is_named: bool = False) -> Iterator[str]:
 
 
 def _line_per_utterance(recording: Recording, *, is_named: bool) -> Iterator[str]:
-    """Plain text of a stream, for a program that reads it line by line."""
+    """Writes plain text of a stream, for a program that reads it line by line."""
     for result in recording.channels[0]:
         if result.transcripts[0].text:
             yield from plain(recording._replace(channels=[[result]]), is_named=is_named)
@@ -191,7 +191,7 @@ def _line_per_utterance(recording: Recording, *, is_named: bool) -> Iterator[str
 def listed(
     recording: Recording, *, times: bool, nbest: int, is_named: bool = False
 ) -> Iterator[str]:
-    """The n-best list of each channel, with a line of `terminal.format_line` per hypothesis."""
+    """Writes each channel's n-best list, with a line of `terminal.format_line` per hypothesis."""
     nbest_lists: list[list[Transcript]] = []  # of the pieces of the current channel
     channel = None
     for result in _by_channel(recording):
@@ -214,7 +214,7 @@ def srt(
     wrap: bool = True,
     is_live: bool = False,
 ) -> Iterator[str]:
-    """SubRip subtitles, of at most `lines` lines of `line_length` characters.
+    """Writes SubRip subtitles, of at most `lines` lines of `line_length` characters.
 
     Without `wrap`, each subtitle is a whole segment on one line. With `is_live`, none waits for the
     next utterance.
@@ -233,7 +233,7 @@ def vtt(
     wrap: bool = True,
     is_live: bool = False,
 ) -> Iterator[str]:
-    """WebVTT subtitles, with a voice for each of several channels.
+    """Writes WebVTT subtitles, with a voice for each of several channels.
 
     Each has at most `lines` lines of `line_length` characters; without `wrap`, it is a whole
     segment on one line. With `is_live`, none waits for the next utterance.
@@ -245,14 +245,14 @@ def vtt(
 
 
 def tsv(recording: Recording) -> Iterator[str]:
-    """A row for each segment: start and end in milliseconds, text, channel and path."""
+    """Writes a row for each segment: start and end in milliseconds, text, channel and path."""
     for segment in segments(recording):
         times = round(1000 * segment.start), round(1000 * segment.end)
         yield texts.format_tsv([(*times, segment.text, segment.channel, str(recording.path))])
 
 
 def jsonl(recording: Recording) -> Iterator[str]:
-    """A line of JSON for the recording, with its segments and words."""
+    """Writes a line of JSON for the recording, with its segments and words."""
     all_segments, language = collect(recording)
     line = {
         "audio": str(recording.path),
@@ -276,7 +276,7 @@ def jsonl(recording: Recording) -> Iterator[str]:
 
 
 def ctm(recording: Recording) -> Iterator[str]:
-    """Words as sclite reads them: recording, channel, start, duration, text, confidence."""
+    """Writes words as sclite reads them: recording, channel, start, duration, text, confidence."""
     name = texts.one_word(recording.name)
     for result in filter(None, _by_channel(recording)):
         for word in result.words:
@@ -299,7 +299,7 @@ SUBTITLES = ("srt", "vtt")  # formats whose file holds only one recording
 def _subtitles(
     recording: Recording, label: str, line_length: int, lines: int, *, wrap: bool, is_live: bool
 ) -> Iterator[_Cue]:
-    """The cues of all channels in time order.
+    """Returns the cues of all channels in time order.
 
     If there are several channels, a text begins with `label`, whose ``{}`` becomes the number.
     """
@@ -358,7 +358,7 @@ def _prolong(cues: Iterable[_Cue], last_room: float) -> Iterator[_Cue]:
 
 
 def _by_channel(recording: Recording) -> Iterator[Result | None]:
-    """The results of one channel after the other, with None at the end of each channel.
+    """Yields the results of one channel after the other, with None at the end of each channel.
 
     Channels are decoded together: results of the first are yielded at once, the others buffered.
     """
@@ -396,7 +396,7 @@ def _split(results: Iterable[Result], max_characters: float = LONGEST) -> Iterat
 
 
 def _clock(seconds: float, point: str = ".") -> str:
-    """A time as ``HH:MM:SS.mmm``, with `point` before the milliseconds."""
+    """Formats a time as ``HH:MM:SS.mmm``, with `point` before the milliseconds."""
     minutes, milliseconds = divmod(round(1000 * seconds), 60_000)
     hours, minutes = divmod(minutes, 60)
     whole, milliseconds = divmod(milliseconds, 1000)
@@ -408,6 +408,6 @@ def _times(span: Segment | Word) -> dict[str, float]:
 
 
 def _confidence(words: list[Word]) -> dict[str, Any]:
-    """The mean word confidence, if the search reports any."""
+    """Returns the mean word confidence, if the search reports any."""
     known = [word.confidence for word in words if word.confidence is not None]
     return {"confidence": round(sum(known) / len(known), 3)} if known else {}

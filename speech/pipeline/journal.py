@@ -28,7 +28,7 @@ FORMAT = "gossamer-transcription-journal-1"
 
 
 def describe_files(paths: Iterable[Path]) -> str:
-    """A digest that changes whenever one of these files does, or one in these folders."""
+    """Returns a digest that changes whenever one of these files does, or one in these folders."""
     states = []
     for path in paths:
         for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
@@ -78,7 +78,7 @@ class BatchJournal:
         return bool(self._batches or self._finished)
 
     def is_finished(self, file: Input, results: Path) -> bool:
-        """Whether the interrupted run wrote `results`, and neither file has changed since.
+        """Tells whether the interrupted run wrote `results`, and neither file has changed since.
 
         Ask before the recording is read: its state at that time is what `note_finished` records.
         """
@@ -100,7 +100,7 @@ class BatchJournal:
         pieces: Sequence[Piece],
         nbest: int,
     ) -> list[Result]:
-        """An `Engine.transcribe` that calls `decode` for new pieces only, and records them."""
+        """Stands in for `Engine.transcribe`: calls `decode` for new pieces, and records them."""
         keys = [_identify(piece, nbest) for piece in pieces]
         known = [self._recall(key, piece) for key, piece in zip(keys, pieces, strict=True)]
         results = {index: result for index, result in enumerate(known) if result is not None}
@@ -137,18 +137,20 @@ class BatchJournal:
         return True
 
     def _note_recording(self, name: str, state: str) -> None:
+        # A result also depends on the pieces before it, so a changed recording voids all.
         if self._recordings.get(name, state) != state:
             self._batches.clear()
         self._recordings[name] = state
 
     def _recall(self, key: str, piece: Piece) -> Result | None:
-        """The recorded result of a piece, if any; its context becomes what the engine left."""
+        """Returns a piece's recorded result, if any; its context becomes what the engine left."""
         if key not in self._batches:
             return None
         self._file.seek(self._batches[key])
         entry = json.loads(self._file.readline())["pieces"][key]
         vars(piece.context).update(entry["context"])
         result = Result(**entry["result"])
+        # JSON has turned the tuples into lists.
         transcripts = [
             Transcript(text, [(label, seconds) for label, seconds in labels], score)
             for text, labels, score in result.transcripts
@@ -162,7 +164,7 @@ class BatchJournal:
 
 
 def _identify(piece: Piece, nbest: int) -> str:
-    """A digest of what an engine is asked to decode."""
+    """Returns a digest of what an engine is asked to decode."""
     samples = hashlib.sha256(piece.waveform.tobytes()).hexdigest()
     return _digest([samples, piece.has_speech, piece.pauses, nbest])
 

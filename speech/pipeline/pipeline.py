@@ -158,6 +158,7 @@ class Pipeline:
 
         The first result is empty, so that formats also learn of a channel without speech.
         """
+        # Each channel gets its own context, in which the engine notes what it has heard.
         context, activity = dataclasses.replace(self._context), None
         utterances = [(0, blocks)]
         if self._vad:
@@ -274,6 +275,7 @@ class Pipeline:
         start, piece, heard = (first_sample + cut.offset) / rate, Piece(waveform, context), None
         if activity is not None:
             heard = activity.take(start, start + len(waveform) / rate)
+            # s from the piece's start: the middle of each pause between two stretches of speech.
             gaps = [(left[1] + right[0]) / 2 for left, right in itertools.pairwise(heard.speech)]
             piece = Piece(waveform, context, has_speech=bool(heard.speech), pauses=gaps)
         overlaps = cut.own_samples < len(waveform)
@@ -375,6 +377,6 @@ def _prefetch(items: Iterator[Item], number: int) -> Iterator[Item]:
 
 
 def _raise_when_read(error: Exception) -> Iterator[Result]:
-    """An iterator that raises `error` in place of its first result."""
-    yield from ()
+    """Returns an iterator that raises `error` in place of its first result."""
+    yield from ()  # makes this a generator, whose body runs only when it is read
     raise error

@@ -63,7 +63,7 @@ def raw_samples(file: Any, head: bytes = b"") -> Iterator[np.ndarray]:
     rest = head
     while piece := file.read1(2 * PIECE):
         piece = rest + piece
-        whole = len(piece) // 2 * 2
+        whole = len(piece) // 2 * 2  # a read may end within a sample
         yield np.frombuffer(piece[:whole], "<i2").astype(np.float32) / 32768
         rest = piece[whole:]
 
@@ -183,7 +183,7 @@ def format_line(
 
 
 def describe_skipped(path: Path, spans: Sequence[tuple[float, float]]) -> str:
-    """A line on the loud sound of a recording that gave no words; `spans` are in seconds."""
+    """Describes the loud sound of a recording that gave no words; `spans` are in seconds."""
     joined: list[tuple[float, float]] = []  # spans of several channels or pieces may touch
     for start, end in sorted(spans):
         if joined and start <= joined[-1][1] + _TOUCHING_SECONDS:
@@ -201,7 +201,7 @@ def describe_skipped(path: Path, spans: Sequence[tuple[float, float]]) -> str:
 
 
 def _clock(seconds: float) -> str:
-    """A time as players show it: ``M:SS``, or ``H:MM:SS``."""
+    """Formats a time as players show it: ``M:SS``, or ``H:MM:SS``."""
     minutes, whole = divmod(round(seconds), 60)
     hours, minutes = divmod(minutes, 60)
     return f"{hours}:{minutes:02}:{whole:02}" if hours else f"{minutes}:{whole:02}"

@@ -80,7 +80,7 @@ def place_words(
         Triples of a word, the time of its first character in seconds, and its lane, 0 the lowest.
         A word that finds no free lane takes the one that frees first.
     """
-    ends = [-math.inf] * _MAX_LANES
+    ends = [-math.inf] * _MAX_LANES  # the pixel up to which each lane is taken
     placed = []
     for word, time, _ in join_characters(labels):
         extent = (len(word) + 1.5) * _LETTER_PIXELS
@@ -93,7 +93,7 @@ def place_words(
 
 
 def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> page.Markup:
-    """The spectrogram, with the words above it and the characters and a time axis beneath.
+    """Renders the spectrogram, with the words above it and the characters and a time axis beneath.
 
     Returns HTML with the image embedded in a light and a dark version. `seconds` is the recording's
     duration; everything is placed in percent of it, so it stretches with the page.
@@ -145,7 +145,7 @@ def _render_spectrogram(prompt: summary.PromptResult, seconds: float) -> page.Ma
 
 
 def _render_alignment(columns: Sequence[word_error.Column], title: str) -> page.Markup:
-    """Reference over hypothesis, word by word; `title` names the row of the hypothesis."""
+    """Renders reference over hypothesis, word by word; `title` names the row of the hypothesis."""
     items = []
     for reference, hypothesis in columns:
         kind = summary.classify(reference, hypothesis)
@@ -161,7 +161,7 @@ def _render_alignment(columns: Sequence[word_error.Column], title: str) -> page.
 
 
 def _render_word(row: str, word: str | None, kind: str) -> page.Markup:
-    """A word with the mark of its kind of error, if any, or the gap in place of one."""
+    """Renders a word with the mark of its kind of error, if any, or the gap in place of one."""
     if word is None:
         return page.Markup('<span class="gap"><span class="unseen">nothing</span></span>')
     if not kind:
@@ -176,7 +176,7 @@ def _render_word(row: str, word: str | None, kind: str) -> page.Markup:
 
 
 def _encode_wav(prompt: summary.PromptResult) -> bytes:
-    """The prompt's audio as the bytes of a 16-bit WAV file, clipped to full scale."""
+    """Encodes the prompt's audio as the bytes of a 16-bit WAV file, clipped to full scale."""
     buffer = io.BytesIO()
     waveform = np.clip(np.asarray(prompt.waveform, np.float32), -1.0, 1.0)
     soundfile.write(buffer, waveform, prompt.sample_rate, format="WAV", subtype="PCM_16")

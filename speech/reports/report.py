@@ -47,7 +47,7 @@ def write_report(
     log: Sequence[Mapping[str, Any]],
     remarks: summary.Remarks = summary.NO_REMARKS,
 ) -> None:
-    """Atomically writes the report of a run as one self-contained HTML file.
+    """Writes the report of a run as one self-contained HTML file, atomically.
 
     Args:
         path: Where to write; an earlier report there is replaced.
@@ -92,7 +92,7 @@ def render_report(
 
 
 def _render_interval(run: summary.RunSummary) -> page.Markup:
-    """A bar from 0 to 100% (or more) on which the word error rate and its interval are marked."""
+    """Renders a bar from 0 to 100% (or more) that marks the word error rate and its interval."""
     errors = run.errors
     scale = max(1.0, errors.high)
     low, rate, high = (100.0 * value / scale for value in (errors.low, errors.rate, errors.high))
@@ -106,7 +106,7 @@ def _render_interval(run: summary.RunSummary) -> page.Markup:
 
 
 def _render_tiles(run: summary.RunSummary) -> page.Markup:
-    """The HTML tiles at the top of a report: error rates, size and speed in large figures."""
+    """Renders the tiles at the top of a report: error rates, size and speed in large figures."""
     errors = run.errors
     interval = f"{summary.format_percent(errors.low)} to {summary.format_percent(errors.high)}"
     bits = 8.0 * run.num_bytes / max(run.num_parameters, 1)
@@ -136,7 +136,7 @@ def _render_tiles(run: summary.RunSummary) -> page.Markup:
 
 
 def _render_columns(caption: str, facts: Iterable[tuple[str, object]]) -> page.Markup:
-    """Labels and values in columns side by side; only screen readers show the `caption`."""
+    """Renders labels and values in columns side by side; only screen readers show the `caption`."""
     rows = [
         page.markup('<tr><th scope="row">{}</th><td>{}</td></tr>\n', label, str(value))
         for label, value in facts
@@ -150,7 +150,7 @@ def _render_columns(caption: str, facts: Iterable[tuple[str, object]]) -> page.M
 
 
 def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
-    """The section with the curves of `log`, or "" if it has none; `loss` says what the loss is."""
+    """Renders the section with the curves of `log`, or ""; `loss` says what the loss is."""
     # A figure is SVG text, or "" if the log has none of its metrics.
     captioned_figures = (
         (
@@ -185,7 +185,10 @@ def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
 
 
 def _render_prompts(prompts: Sequence[summary.PromptResult], before: Sequence[str]) -> str:
-    """The section that plays the prompts, or ""; `before` are their hypotheses before adapting."""
+    """Renders the section that plays the prompts, or "".
+
+    `before` are their hypotheses before adapting.
+    """
     if not prompts:
         return ""
     order = ", first those whose transcript changed" if before else ""
@@ -207,7 +210,7 @@ def _render_prompts(prompts: Sequence[summary.PromptResult], before: Sequence[st
 
 
 def _render_recipe(run: summary.RunSummary) -> page.Markup:
-    """The section with the command, configuration and versions that repeat the run."""
+    """Renders the section with the command, configuration and versions that repeat the run."""
     return page.section(
         "Run it again",
         page.lead(_RUN_AGAIN),

@@ -103,6 +103,7 @@ class _Service:
         self._check_key(request)
         forms.check_declared_size(request, limits.max_bytes)
         async with contextlib.AsyncExitStack() as stack:
+            # All that a request holds is on this stack, and is freed however the request ends.
             stack.enter_context(self._take_place())
             claim = stack.enter_context(self._space.claim())
             warnings = stack.enter_context(notices.collect())
@@ -211,7 +212,7 @@ def _watch_client(receive: Receive) -> Iterator[Future[None]]:
 
 
 async def _answer_error(request: Request, error: Exception) -> Response:
-    """Any error in OpenAI's shape. Starlette passes an unexpected one on to the log."""
+    """Answers any error in OpenAI's shape. Starlette passes an unexpected one on to the log."""
     if isinstance(error, HTTPException):  # of the router
         error = ApiError(
             error.status_code,

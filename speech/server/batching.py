@@ -114,6 +114,7 @@ class Batcher:
             for suspect in calls:
                 self._decode([(call, piece) for call, piece in batch if call is suspect])
             return
+        # From here on, a failure or a warning belongs to the batch's only call.
         if failure is not None:
             self._withdraw(calls[0])
             calls[0].done.set_exception(failure)

@@ -20,7 +20,7 @@ class ApiError(Exception):
         self.status, self.param, self.code = status, param, code
 
     def body(self) -> dict[str, Any]:
-        """The error as a JSON object."""
+        """Returns the error as a JSON object."""
         kind = "invalid_request_error"
         if self.status == 429:
             kind = "rate_limit_error"
@@ -35,5 +35,5 @@ class ClientGoneError(Exception):
 
 
 def internal_error() -> ApiError:
-    """What a client is told of an unexpected failure, whose details are for the log alone."""
+    """Makes a client's error for an unexpected failure, whose details are for the log alone."""
     return ApiError(500, "the server failed on this request; its log tells why.")

@@ -196,7 +196,7 @@ def _check_temperature(written: str) -> None:
 
 
 def _choose(name: str, value: str, choices: Sequence[str]) -> str:
-    """The value of a field, if it is one of its choices."""
+    """Returns the value of a field, if it is one of its choices."""
     if value not in choices:
         raise _invalid(name, f"must be one of {', '.join(choices)}, got {value!r:.40}")
     return value

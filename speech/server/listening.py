@@ -66,7 +66,7 @@ def is_loopback(listener: socket.socket) -> bool:
 
 
 def base_url(listener: socket.socket) -> str:
-    """The URL that clients of the API are to be given."""
+    """Returns the URL that clients of the API are to be given."""
     host, port = listener.getsockname()[:2]
     return f"http://[{host}]:{port}/v1" if ":" in host else f"http://{host}:{port}/v1"
 

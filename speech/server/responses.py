@@ -108,7 +108,7 @@ def events(recording: Recording, form: Form, warnings: Sequence[str]) -> Iterato
 
 
 def event(content: dict[str, Any]) -> bytes:
-    """One server-sent event, which carries a JSON object."""
+    """Encodes one server-sent event, which carries a JSON object."""
     return f"data: {json.dumps(content)}\n\n".encode()
 
 
@@ -148,7 +148,7 @@ def _log_prob(word: Word) -> float | None:
 
 
 def _describe_details(transcription: Transcription, seconds: float, form: Form) -> dict[str, Any]:
-    """The fields that verbose JSON has beyond the text."""
+    """Returns the fields that verbose JSON has beyond the text."""
     code = "en" if form.task.translate else transcription.language or "unknown"
     details: dict[str, Any] = {
         "task": "translate" if form.task.translate else "transcribe",
@@ -166,7 +166,7 @@ def _describe_details(transcription: Transcription, seconds: float, form: Form) 
 
 
 def _describe_segment(index: int, segment: Segment, text: str) -> dict[str, Any]:
-    """A `TranscriptionSegment`, with its channel."""
+    """Describes a segment as a `TranscriptionSegment`, with its channel."""
     log_probs = [value for value in map(_log_prob, segment.words) if value is not None]
     encoded = text.encode()
     return {
@@ -185,7 +185,7 @@ def _describe_segment(index: int, segment: Segment, text: str) -> dict[str, Any]
 
 
 def _describe_skipped(recording: Recording) -> list[dict[str, float]]:
-    """The loud stretches of a complete recording in which no words were recognized."""
+    """Lists the loud stretches of a complete recording in which no words were recognized."""
     return [
         {"channel": result.channel, "start": round(float(start), 3), "end": round(float(end), 3)}
         for results in recording.channels
@@ -195,7 +195,7 @@ def _describe_skipped(recording: Recording) -> list[dict[str, float]]:
 
 
 def _with_separators(segments: Iterable[Segment]) -> Iterator[tuple[Segment, str]]:
-    """Each segment with its text and any space before it, since clients concatenate the texts."""
+    """Yields each segment with its text and any space before it, since clients join the texts."""
     previous = ""
     for segment in segments:
         yield segment, _continue_text(previous, segment.text)

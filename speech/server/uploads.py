@@ -106,8 +106,8 @@ def decode(
         except containers.AudioError as error:
             message = str(error).replace(str(path), "file")
             raise ApiError(400, message, param="file", code="invalid_audio") from None
-        on_error.pop_all()
-    claim.resize(num_samples * num_channels * _SAMPLE_BYTES)
+        on_error.pop_all()  # the samples stay open for the caller
+    claim.resize(num_samples * num_channels * _SAMPLE_BYTES)  # the copy is gone
     for message in warnings:
         notices.tell(message.replace(str(path), "file"))
     return Sound(samples, num_channels, num_samples / sample_rate)
@@ -117,6 +117,7 @@ def decode(
 def _copy(upload: IO[bytes], claim: Claim) -> Iterator[Path]:
     """Moves an upload to a temporary file with a name, since ffmpeg needs a path."""
     upload_bytes = claim.num_bytes
+    # Until the upload is closed, it and its copy both take room.
     claim.grow(upload_bytes)
     with tempfile.NamedTemporaryFile(prefix=notices.UPLOAD_PREFIX) as copy:
         path = Path(copy.name)

@@ -27,7 +27,9 @@ def duration_loss(
     logit_paddings: jax.Array,
     label_paddings: jax.Array,
 ) -> jax.Array:
-    """Negative log-probability ``[batch]`` of all alignments; 1e5 without gradient if none exists.
+    """Returns the negative log-probability ``[batch]`` of all alignments.
+
+    Where there is no alignment, it is 1e5 and has no gradient.
 
     Args:
         of_tokens: log-probabilities of the blank and the next label, each ``[batch, T, U + 1]``.
@@ -45,6 +47,7 @@ def duration_loss(
     blanks, labels = [dead] * (max(durations) + 1), [dead] * (max(durations) + 1)
     for index, duration in enumerate(durations):
         of_duration = jnp.maximum(of_durations[..., index], FLOOR)
+        # A label must land on a frame, since the last step is a blank; that may land on T.
         has_label = (frame + duration < lengths) & (node < label_lengths)
         labels[duration] = jnp.where(has_label, of_tokens.label + of_duration, DEAD)
         if duration > 0:
@@ -52,16 +55,18 @@ def duration_loss(
             blanks[duration - 1] = jnp.where(has_blank, of_tokens.blank + of_duration, DEAD)
 
     alphas = _scan_diagonals(Arcs(_by_diagonal(blanks), _by_diagonal(labels)))
+    # The end (T, U) lies on the anti-diagonal T + U.
     ends, last_nodes = (lengths + label_lengths).ravel(), label_lengths.ravel()
     log_likelihood = alphas[ends, last_nodes, jnp.arange(batch)]
     return jnp.where(log_likelihood > DEAD / 2, jnp.maximum(-log_likelihood, 0), -FLOOR)
 
 
 def _by_diagonal(arcs: list[jax.Array]) -> jax.Array:
-    """Arcs ``[batch, t, u]`` of each reach as one array ``[t + u, reach, u, batch]``."""
-    by_node = jnp.stack(arcs).transpose(2, 3, 0, 1)
+    """Stacks arcs ``[batch, t, u]`` of each reach to one array ``[t + u, reach, u, batch]``."""
+    by_node = jnp.stack(arcs).transpose(2, 3, 0, 1)  # [t, u, reach, batch]
     num_frames, num_nodes = by_node.shape[:2]
     diagonal, node = jnp.indices((num_frames + num_nodes, num_nodes))
+    # Places of an anti-diagonal that lie outside the lattice have no arcs.
     gathered = by_node.at[diagonal - node, node].get(
         mode="fill", fill_value=DEAD, wrap_negative_indices=False
     )
@@ -69,10 +74,12 @@ def _by_diagonal(arcs: list[jax.Array]) -> jax.Array:
 
 
 def _scan_diagonals(arcs: Arcs) -> jax.Array:
-    """The forward log-probabilities alpha, ``[t + u, u, batch]``."""
+    """Computes the forward log-probabilities alpha, ``[t + u, u, batch]``."""
 
     def leave(arrived: jax.Array, arcs: Arcs) -> tuple[jax.Array, jax.Array]:
+        # `arrived` is [reach, u, batch]. Its first row is complete, and the others move up.
         alpha, further = arrived[:1], jnp.full_like(arrived, DEAD).at[:-1].set(arrived[1:])
+        # A label also moves from u to u + 1.
         by_label = jnp.full_like(arrived, DEAD).at[:, 1:].set((alpha + arcs.label)[:, :-1])
         return jnp.logaddexp(further, jnp.logaddexp(alpha + arcs.blank, by_label)), alpha[0]
 

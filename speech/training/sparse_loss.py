@@ -48,7 +48,7 @@ def sparse_transducer_loss(
     *,
     durations: Sequence[int] | None = None,
 ) -> jax.Array:
-    """The `transducer_loss`, whose gradient leaves out the nodes below `LEAST_POSTERIOR`.
+    """Computes the `transducer_loss`, whose gradient leaves out the nodes below `LEAST_POSTERIOR`.
 
     Args:
         joiner: a pure function of `params`, frames ``[nodes, E]`` and prefixes ``[nodes, P]`` to
@@ -84,6 +84,7 @@ def _forward(
 ) -> tuple[jax.Array, Any]:
     log_probs = _read_lattice(settings, params, encoded, predicted, targets)
     losses, pull_back = jax.vjp(functools.partial(_sum_alignments, settings, targets), log_probs)
+    # The derivative of the log-likelihood by an arc's log-probability is the arc's posterior.
     (posteriors,) = pull_back(-jnp.ones_like(losses))
     return losses, (params, encoded, predicted, targets, posteriors)
 
@@ -96,6 +97,7 @@ def _backward(settings: _Settings, residuals: Any, of_losses: jax.Array) -> tupl
     def add_tile(sums: Any, row: jax.Array, frame: jax.Array, node: jax.Array) -> Any:
         read = functools.partial(_read_nodes, settings, targets.next_labels[row, node])
         _, pull_back = jax.vjp(read, params, encoded[row, frame], predicted[row, node])
+        # The nodes that fill up the last tile lie beyond the batch: they read 0, and are dropped.
         wanted = of_log_probs.at[row, frame, node].get(mode="fill", fill_value=0)
         of_params, of_frames, of_prefixes = pull_back(wanted)
         return (
@@ -114,7 +116,7 @@ _loss.defvjp(_forward, _backward)
 def _read_lattice(
     settings: _Settings, params: Any, encoded: jax.Array, predicted: jax.Array, targets: _Targets
 ) -> jax.Array:
-    """`_read_nodes` of a batch, ``[batch, T, U + 1, 2 + durations]``; 0 at padded nodes."""
+    """Reads all nodes of a batch, ``[batch, T, U + 1, 2 + durations]``; 0 at padded ones."""
     num_frames, num_labels = count_lengths(targets.encoded_paddings, targets.label_paddings)
     has_frame = jnp.arange(encoded.shape[1])[None, :, None] < num_frames
     is_valid = has_frame & (jnp.arange(predicted.shape[1])[None, None] <= num_labels)
@@ -131,7 +133,7 @@ def _read_lattice(
 def _read_nodes(
     settings: _Settings, next_labels: jax.Array, params: Any, frames: jax.Array, prefixes: jax.Array
 ) -> jax.Array:
-    """Log-probabilities ``[nodes, 2 + durations]``: the blank, the next label, each duration."""
+    """Returns log-probabilities ``[nodes, 2 + durations]``: blank, next label, each duration."""
     logits = settings.joiner(params, frames, prefixes).astype(jnp.float32)
     num_tokens = logits.shape[1] - len(settings.durations or ())
     of_tokens, of_durations = jnp.split(logits, [num_tokens], axis=1)
@@ -154,6 +156,7 @@ def _fold_tiles(visit: Callable[..., Any], start: Any, is_listed: jax.Array) -> 
 
     The last tile is filled up with a row beyond the batch.
     """
+    # The list has a static size, with room for all nodes; the loop ends at its last used tile.
     size = is_listed.size + -is_listed.size % _TILE
     places = jnp.nonzero(is_listed, size=size, fill_value=(len(is_listed), 0, 0))
     tiles = jnp.stack(places).reshape(3, -1, _TILE)

@@ -71,11 +71,11 @@ class BeamSearch:
         prune: how far below the best hypothesis others are dropped, in nats.
         max_symbols_per_frame: labels after which a blank is forced.
         durations: if given, the joiner's second output has the log probabilities of moving on by
-            so many frames; see `durations`.
+            each of these numbers of frames; see `durations`.
         all_durations: if False, each step takes only its likeliest duration. That saves most of
             the work: paths that differ only in timing mostly give the same text.
         context: if given, and only one sequence is to be found: of hypotheses that reach a frame
-            with so many equal last labels, only the best goes on; see `prefixes.Recombination`.
+            with this many equal last labels, only the best goes on; see `prefixes.Recombination`.
         ratio: a language model that replaces the transducer's own.
         bias: hotwords.
     """
@@ -117,6 +117,7 @@ class BeamSearch:
             table.start(_rows([root])[0])
         # The beam: its texts, their scores, and the parts of these by the steps left to wait.
         self._texts, self._scores = [_Text(root)], np.zeros(1)
+        # [beam, waits]; column 0 is the part that is due.
         self._waiting = np.where(np.arange(max(self._durations) + 1), -math.inf, 0.0)[None]
         self._complete: list[_Complete] = []
         self._encoded = np.zeros((0, 0), np.float32)  # frames that hypotheses may still need
@@ -141,18 +142,18 @@ class BeamSearch:
             self._advance(length)
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
-        """The best sequences; before the end, those that the beam holds."""
+        """Returns the best sequences; before the end, those that the beam holds."""
         return [
             Hypothesis(text.prefix.labels(), [emission.frame for emission in text.emissions], score)
             for score, text in self._ranked()[:nbest]
         ]
 
     def emissions(self) -> list[Emission]:
-        """Of each label of the best sequence."""
+        """Returns how each label of the best sequence was emitted."""
         return list(self._ranked()[0].text.emissions)
 
     def _ranked(self) -> list[_Complete]:
-        """The complete hypotheses, or without any those of the beam; the best first."""
+        """Returns the complete hypotheses, or without any those of the beam; the best first."""
         held = map(_Complete, self._scores.tolist(), self._texts)
         return sorted(self._complete or held, key=_loss)
 
@@ -222,6 +223,7 @@ class BeamSearch:
         if self._ratio is not None:  # in the same call, which reads the weights once
             encoded = np.concatenate([encoded, np.tile(self._ratio.no_sound, (len(rows), 1))])
             predicted = np.tile(predicted, (2, 1))
+        # With a ratio, the second half of the rows is the joiner's output without sound.
         all_log_probs, *more = self._joiner(encoded=encoded, predicted=predicted)
         log_probs = all_log_probs[: len(rows)]
         of_durations = more[0][: len(rows)] if self._has_durations else np.zeros((len(rows), 1))
@@ -241,7 +243,7 @@ class BeamSearch:
         return _Joined(places, log_probs, of_durations, scores)
 
     def _is_closed(self, text: _Text, frame: int, length: int | None) -> bool:
-        """Whether a hypothesis may take no label: this frame has its quota, or the recording."""
+        """Tells whether a hypothesis may take no label: its frame or the recording is full."""
         recent = text.emissions[-self._max_symbols :]
         if len(recent) == self._max_symbols and recent[0].frame == frame:
             return True
@@ -257,7 +259,7 @@ class BeamSearch:
             self._complete = ranked[: self._nbest]
 
     def _choose(self, staying: np.ndarray, joined: _Joined, parents: dict[int, int]) -> _Choice:
-        """The best extensions, evaluating language models only where they matter.
+        """Returns the best extensions, evaluating language models only where they matter.
 
         Args:
             staying: ``[beam]``, the score of each hypothesis if it takes no label.
@@ -269,6 +271,8 @@ class BeamSearch:
             stays, takes = staying.copy(), joined.scores.copy()
             for table, weight in self._models if len(rows) else ():
                 takes += weight * table.vectors[rows, 1:]
+            # A label that leads to a hypothesis of the beam is added to that, and is no candidate
+            # of its own.
             arrivals = {}
             for child, parent in parents.items():
                 column = self._texts[child].prefix.label - 1
@@ -276,11 +280,12 @@ class BeamSearch:
                 stays[child] = _add(float(stays[child]), arrivals[child])
                 takes[parent, column] = -math.inf
 
-            scores = np.concatenate([stays, takes.reshape(-1)])
+            scores = np.concatenate([stays, takes.reshape(-1)])  # [beam + due * (labels - 1)]
             kept = self._find_best(scores)
             is_label = kept >= len(stays)
             due_rows, columns = np.divmod(kept[is_label] - len(stays), takes.shape[1])
             merged = [parents[place] for place in kept[~is_label].tolist() if place in parents]
+            # If a chosen score was only an upper bound, it is exact now: choose again.
             if not self._ask(rows[[*due_rows.tolist(), *merged]], rows):
                 break
         sources, labels = kept.copy(), np.zeros_like(kept)
@@ -288,8 +293,9 @@ class BeamSearch:
         return _Choice(sources.tolist(), labels.tolist(), scores[kept], arrivals)
 
     def _find_best(self, scores: np.ndarray) -> np.ndarray:
-        """The indices of the scores that the beam keeps, the best first."""
+        """Returns the indices of the scores that the beam keeps, the best first."""
         best = max([float(scores.max()), *(path.score for path in self._complete[:1])])
+        # Finite even without pruning, so that a score of -inf is never kept.
         lowest = max(best - self._prune, np.finfo(scores.dtype).min)
         kept = np.flatnonzero(scores >= lowest)
         if len(kept) > self._beam:
@@ -357,6 +363,7 @@ class BeamSearch:
         prefixes = [text.prefix for text in self._texts]
         if all(prefix.row is not None for prefix in prefixes):
             return
+        # A new row starts from its parent's state, so parents must keep theirs.
         keep = [prefix.parent for prefix in prefixes if prefix.parent is not None]
         new = self._rows.assign(prefixes, keep)
         parents = _rows([prefix.parent for prefix in new if prefix.parent is not None])
@@ -366,22 +373,22 @@ class BeamSearch:
 
 
 def _by_wait(of_durations: np.ndarray, waits: np.ndarray) -> np.ndarray:
-    """Log probabilities of durations ``[rows, durations]`` as those of waits, ``[rows, waits]``."""
+    """Sums log probabilities of durations ``[rows, durations]`` by wait, to ``[rows, waits]``."""
     return np.logaddexp.reduce(of_durations[:, :, None] + waits, axis=1)
 
 
 def _loss(path: _Complete) -> float:
-    """The negated score, a key that sorts the best hypothesis first."""
+    """Returns the negated score, a key that sorts the best hypothesis first."""
     return -path.score
 
 
 def _add(left: float, right: float) -> float:
-    """log(exp left + exp right)."""
+    """Computes log(exp left + exp right)."""
     if right > left:
         left, right = right, left
     return left if right == -math.inf else left + math.log1p(math.exp(right - left))
 
 
 def _rows(prefixes: list[Prefix]) -> np.ndarray:
-    """The row of each prefix in the tables of cached network outputs, ``[prefixes]``."""
+    """Returns the row of each prefix in the tables of cached network outputs, ``[prefixes]``."""
     return np.array([prefix.row for prefix in prefixes], int)

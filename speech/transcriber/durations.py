@@ -35,7 +35,7 @@ class Waits(NamedTuple):
 
 
 def check(durations: Sequence[int] | None) -> tuple[int, ...]:
-    """The durations of a joiner, (0,) if it has none; `ValueError` unless they are frames."""
+    """Returns a joiner's durations, (0,) if it has none; `ValueError` unless they are frames."""
     if durations is None:
         return (0,)
     if not len(durations) or any(frames < 0 or frames != int(frames) for frames in durations):
@@ -46,10 +46,12 @@ def check(durations: Sequence[int] | None) -> tuple[int, ...]:
 
 
 def find_waits(durations: Sequence[int]) -> Waits:
-    """The steps that a path waits; a blank's first frame is its own step."""
+    """Finds how many steps a path waits after a label or a blank of each duration."""
     frames, waits = np.array(durations)[:, None], np.arange(max(durations) + 1)
-    is_after = frames == waits, np.maximum(frames - 1, 0) == waits
-    return Waits(*(np.where(is_wait, 0.0, -np.inf) for is_wait in is_after))
+    # A label's own step passes no frame. A blank's passes one, which leaves one less to wait.
+    after_label = np.where(frames == waits, 0.0, -np.inf)  # [durations, waits]
+    after_blank = np.where(np.maximum(frames - 1, 0) == waits, 0.0, -np.inf)
+    return Waits(after_label, after_blank)
 
 
 def keep_likeliest(log_probs: np.ndarray) -> np.ndarray:

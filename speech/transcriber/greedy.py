@@ -72,13 +72,13 @@ class GreedySearch:
                     break  # the rest of the window was scored with the prediction before it
 
     def best(self, nbest: int = 1) -> list[Hypothesis]:
-        """The hypothesis so far."""
+        """Returns the hypothesis so far."""
         del nbest
         frames = [emission.frame for emission in self._emissions]
         return [Hypothesis(list(self._labels), frames, self._score)]
 
     def emissions(self) -> list[Emission]:
-        """Of each label so far."""
+        """Returns how each label so far was emitted."""
         return list(self._emissions)
 
     def _take_step(self, log_probs: np.ndarray, of_durations: np.ndarray | None = None) -> bool:

@@ -30,7 +30,7 @@ class Prefix:
         )
 
     def extend(self, label: int) -> "Prefix":
-        """The sequence with one more label."""
+        """Returns the sequence with one more label."""
         key = id(self), label
         child = self._known.get(key)
         if child is None:
@@ -38,14 +38,14 @@ class Prefix:
         return child
 
     def starts_with(self, other: "Prefix") -> bool:
-        """Whether this sequence is `other`, or goes on from it."""
+        """Tells whether this sequence is `other`, or goes on from it."""
         prefix = self
         while prefix.parent is not None and prefix.length > other.length:
             prefix = prefix.parent
         return prefix is other
 
     def labels(self) -> list[int]:
-        """The sequence."""
+        """Returns the sequence."""
         labels, prefix = [], self
         while prefix.parent is not None:
             labels.append(prefix.label)
@@ -115,6 +115,7 @@ class Table:
         for state in self._states:
             state[rows] = state[parents]
         self._tokens[rows] = labels
+        # Until then the outputs are 0, which is an upper bound of any log probability.
         self.vectors[rows] = 0
         self.is_behind[rows] = True
 

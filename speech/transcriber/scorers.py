@@ -28,10 +28,7 @@ class InternalRatio(NamedTuple):
         external_weight log P_external - source_weight log P_internal + length_reward.
 
     The internal model is what the joiner makes of the predictor alone, without the blank (Z. Meng
-    et al., 2021, arXiv:2011.01991).
-
-    Where the labels together would lose probability to the blank, all are raised until they do not.
-    Otherwise speech that the external model does not expect would be left out in silence.
+    et al., 2021, arXiv:2011.01991). The labels together never lose probability to the blank.
     """
 
     external: StepNetwork
@@ -40,19 +37,21 @@ class InternalRatio(NamedTuple):
     length_reward: float
     no_sound: np.ndarray  # [E], which the joiner gets in place of the encoder's vector
 
-    def gains(self, heard: np.ndarray, external: np.ndarray, unheard: np.ndarray) -> np.ndarray:
-        """What the labels earn, ``[rows, labels - 1]``, from log probabilities ``[rows, labels]``.
+    def gains(self, joint: np.ndarray, external: np.ndarray, silent: np.ndarray) -> np.ndarray:
+        """Returns what the labels earn, ``[rows, labels - 1]``.
 
         Args:
-            heard: of the joiner.
-            external: of the external model.
-            unheard: of the joiner for `no_sound`.
+            joint: the joiner's log probabilities, ``[rows, labels]``.
+            external: the external model's, of the same shape.
+            silent: the joiner's for `no_sound`, of the same shape.
         """
-        heard, external, unheard = heard[:, 1:], external[:, 1:], unheard[:, 1:]
-        internal = unheard - _log_sum(unheard)
+        joint, external, silent = joint[:, 1:], external[:, 1:], silent[:, 1:]  # without the blank
+        internal = silent - _log_sum(silent)  # normalized over the labels alone
         gains = self.external_weight * external - self.source_weight * internal + self.length_reward
-        change = _log_sum(heard + gains) - _log_sum(heard)
-        return gains - np.minimum(change, 0)
+        # If the labels together lose probability, the blank wins, and speech that the external
+        # model does not expect is left out. So they get the loss back.
+        lost = _log_sum(joint) - _log_sum(joint + gains)
+        return gains + np.maximum(lost, 0)
 
 
 class TextBias(NamedTuple):
@@ -62,8 +61,9 @@ class TextBias(NamedTuple):
     texts: Sequence[str]  # of each label
 
     def gains(self, state: Hashable, log_probs: np.ndarray) -> np.ndarray:
-        """What the labels earn after a state, ``[labels - 1]``; -inf for those not looked up."""
+        """Returns the labels' gains after a state, ``[labels - 1]``; -inf where not looked up."""
         labels = np.arange(1, len(log_probs))
+        # Each lookup is a call in Python, which thousands of labels could not afford.
         if len(labels) > _BIASED_LABELS:
             labels = labels[log_probs[1:] > log_probs.max() - _BIASED_MARGIN]
             labels = labels[np.argsort(-log_probs[labels])[:_BIASED_LABELS]]
@@ -72,12 +72,12 @@ class TextBias(NamedTuple):
         return gains[1:]
 
     def final_gain(self, state: Hashable) -> float:
-        """What the end of the text earns: its last word is complete."""
+        """Returns what the end of the text earns: its last word is complete."""
         return self.advance(state, "\n")[1]
 
 
 def _log_sum(log_probs: np.ndarray) -> np.ndarray:
-    """The logarithm of each row's total probability, ``[rows, 1]``."""
+    """Returns the logarithm of each row's total probability, ``[rows, 1]``."""
     largest = log_probs.max(axis=1, keepdims=True)
     probs = np.exp(np.maximum(log_probs - largest, _MIN_LOG_PROB))
     return largest + np.log(probs.sum(axis=1, keepdims=True))

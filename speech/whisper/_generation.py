@@ -53,7 +53,7 @@ def read(checkpoint: Checkpoint, languages: Mapping[str, int], translate_token: 
 
 
 def _read_language(written: Any) -> str | None:
-    """The code of a setting `language`; a list has one for each recording of a batch."""
+    """Returns the code of a setting `language`; a list has one for each recording of a batch."""
     if isinstance(written, list):
         codes = set(map(_read_language, written))
         return codes.pop() if len(codes) == 1 else None

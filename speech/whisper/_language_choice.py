@@ -31,7 +31,7 @@ class LanguageChoice:
         self._tokens, self._requested = tokens, requested
 
     def choose(self, piece: Piece, log_probs: np.ndarray) -> str:
-        """The language of a piece, given the log probabilities after the start token."""
+        """Chooses the language of a piece, given the log probabilities after the start token."""
         context = piece.context
         candidates = self._find_candidates(context)
         if len(candidates) == 1:
@@ -42,7 +42,7 @@ class LanguageChoice:
         return context.detected_language
 
     def find_changes(self, decoder: Decoder, pieces: Sequence[Piece]) -> list[Changes]:
-        """For each piece the pauses at which its language changes, with the new language.
+        """Finds for each piece the pauses at which its language changes, with the new language.
 
         The decoder listens to each part between pauses by itself, which needs no further encoding.
         """
@@ -53,6 +53,7 @@ class LanguageChoice:
         ]
         changes: list[Changes] = [[] for _ in pieces]
         current: list[str | None] = [None] * len(pieces)
+        # The first parts of all pieces are one batch, then the second ones, and so on.
         for frames in itertools.zip_longest(*parts, fillvalue=range(0)):
             log_probs = decoder.listen(self._tokens.start, frames)
             for row, heard in enumerate(frames):
@@ -80,13 +81,14 @@ class LanguageChoice:
         """Finds the likeliest of some languages, and whether it is sure enough to change to it."""
         tokens = [self._tokens.languages[code] for code in candidates]
         of_languages = log_probs[tokens].astype(float)
+        # Of the likeliest language, by a softmax over the candidates alone.
         probability = 1 / np.exp(of_languages - of_languages.max()).sum()
         threshold = _LONG_SWITCH_PROBABILITY if seconds >= _LONG_SECONDS else _SWITCH_PROBABILITY
         return candidates[int(of_languages.argmax())], bool(probability > threshold)
 
 
 def find_cuts(piece: Piece, min_seconds: float) -> list[float]:
-    """The pauses that divide a piece into parts of at least `min_seconds`."""
+    """Finds the pauses that divide a piece into parts of at least `min_seconds`."""
     starts, seconds = [0.0], len(piece.waveform) / RATE
     for pause in piece.pauses:
         if min(pause - starts[-1], seconds - pause) >= min_seconds:
@@ -95,7 +97,7 @@ def find_cuts(piece: Piece, min_seconds: float) -> list[float]:
 
 
 def _split(piece: Piece) -> list[range]:
-    """The encoder's frames of each part whose language can be told; none if there is one only."""
+    """Returns the encoder's frames of each part whose language can be told; none for one part."""
     cuts = find_cuts(piece, _MIN_PART_SECONDS)
     bounds = [round(x / FRAME_SECONDS) for x in (0, *cuts, len(piece.waveform) / RATE)]
     return [*itertools.starmap(range, itertools.pairwise(bounds))] if cuts else []

@@ -49,7 +49,10 @@ def drop_repeats(words: list[Word], loops: bool) -> tuple[list[Word], bool]:
 
 
 def has_refrain(words: Sequence[Word]) -> bool:
-    """Whether two words come three times in a row at equal distances: Whisper then loses count."""
+    """Tells whether two words come three times in a row at equal distances.
+
+    Whisper then loses count.
+    """
     pairs = [*itertools.pairwise(fold(word.text).strip() for word in words)]
     return any(
         first == second == third

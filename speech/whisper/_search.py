@@ -70,7 +70,9 @@ class Decoder:
         return self._prefix_slots + len(self._queries) * self.beam
 
     def listen(self, start: int, frames: Sequence[range]) -> np.ndarray:
-        """What follows the token `start` if each window has only some frames; before all steps.
+        """Predicts what follows the token `start` if each window has only some frames.
+
+        Call it before all steps.
 
         Returns:
             Log probabilities ``[batch, vocabulary]``, of languages and of silence.
@@ -125,12 +127,12 @@ class Decoder:
         return np.asarray(log_probs)
 
     def queries(self, window: int, slots: Sequence[int]) -> np.ndarray:
-        """Cross-attention queries at the given cache slots, ``[slots, layers, heads, 64]``."""
+        """Returns cross-attention queries at some cache slots, ``[slots, layers, heads, 64]``."""
         places = (divmod(slot - self._prefix_slots, self.beam) for slot in slots)
         return np.stack([self._queries[step][window, rank] for step, rank in places])
 
     def _empty_feed(self, size: int) -> Feed:
-        """For `size` tokens of each window, which see nothing, at the first slot."""
+        """Makes a feed of `size` tokens for each window, which see nothing, at the first slot."""
         tokens, positions = np.zeros((2, len(self._audible), size), np.int32)
         visible = np.zeros((*tokens.shape, self.beam * LENGTH), bool)
         return Feed(tokens, positions, np.int32(0), visible, np.zeros_like(self._audible))
@@ -181,7 +183,7 @@ def search(
 
 
 def find_loop(tokens: Sequence[int]) -> int:
-    """The period of a sequence that repeats itself at the end of a text, or 0 if there is none."""
+    """Finds the period of a sequence that repeats itself at the end of a text; 0 for none."""
     for period in range(1, len(tokens) // _MIN_LOOP_COPIES + 1):
         if tokens[-1] == tokens[-1 - period]:  # a quick test first
             length = max(_MIN_LOOP_TOKENS, _MIN_LOOP_COPIES * period)

@@ -24,7 +24,7 @@ _MAX_GAP_FRAMES = 15  # 0.3 s; a longer silence is no part of a word
 def find_starts(
     queries: np.ndarray, memory: KeysValues, heads: Sequence[Sequence[int]], frames: int
 ) -> np.ndarray:
-    """The frame at which each token begins.
+    """Finds the frame at which each token begins.
 
     Args:
         queries: ``[tokens, layers, heads, 64]``, of the step that predicted each token.
@@ -69,7 +69,7 @@ def warp(scores: np.ndarray) -> np.ndarray:
 
 
 def find_sound(features: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Masks ``[frames]`` of what is above the background, and of what is also near the peak.
+    """Marks the frames ``[frames]`` above the background, and those also near the peak.
 
     Args:
         features: log-mel features ``[2 frames, filters]`` of a piece.

@@ -40,7 +40,7 @@ RECIPE_VERSION = 1
 
 
 def cache_folder() -> Path:
-    """Where quantized weights are kept, by checkpoint, and compiled programs, which are shared."""
+    """Returns the folder of quantized weights, by checkpoint, and of shared compiled programs."""
     return cache_dir() / "whisper"
 
 
@@ -76,7 +76,7 @@ def _count_weights(config: dict[str, Any]) -> int:
 
 
 def save(checkpoint: Checkpoint, bits: int, path: Path) -> None:
-    """Atomically writes a quantized model into one file, which needs no other to be opened."""
+    """Writes a quantized model atomically into one file, which needs no other to be opened."""
     whole_file.check_folder(path)  # before minutes of work
     notes = quantized_files.describe(checkpoint, SETTINGS, checkpoint.load_tokenizer(), bits)
     model_cache.write(path, load(checkpoint, WhisperTokens(checkpoint), bits), notes)

@@ -136,7 +136,7 @@ class Whisper:
         self._greedy_batch = _CPU_BATCH if is_cpu else _ACCELERATOR_BATCH
 
     def engine(self) -> Engine:
-        """This recognizer as the pipeline takes it."""
+        """Returns this recognizer as the pipeline takes it."""
         return Engine(
             RATE,
             MAX_SECONDS,
@@ -194,7 +194,7 @@ class Whisper:
         return results
 
     def _mend(self, window: _Window, attempt: _Attempt, nbest: int) -> Result:
-        """The result of a first attempt, or a better one; the module lists the cases."""
+        """Returns the result of a first attempt, or a better one; the module lists the cases."""
         piece, seconds = window.piece, len(window.piece.waveform) / RATE
         if attempt.changes:
             return self._decode_parts(piece, attempt.changes, nbest)
@@ -228,7 +228,7 @@ class Whisper:
                 self._attempt([self._encode(piece, _WINDOWS[0])] * rows)
 
     def _choose_window(self, piece: Piece) -> int:
-        """The frames of the shortest window that holds a piece and the silence after it."""
+        """Returns the frames of the shortest window that holds a piece and the silence after it."""
         if self._full_windows:
             return FULL_WINDOW
         seconds = len(piece.waveform) / RATE + _MIN_SILENCE_SECONDS
@@ -352,7 +352,10 @@ class Whisper:
     def _place_words(
         self, hypothesis: _search.Hypothesis, starts: np.ndarray, is_loud: np.ndarray, language: str
     ) -> list[Word]:
-        """Words with times; a confidence is the geometric mean over tokens, without punctuation."""
+        """Returns words with times.
+
+        A confidence is the geometric mean over a word's tokens, without punctuation.
+        """
         words = []
         spans = _unspaced.join_to_words(self._tokens.split_words(hypothesis.tokens), language)
         for text, first, spoken_end, end in spans:

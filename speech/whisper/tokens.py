@@ -81,7 +81,7 @@ class WhisperTokens:
         return named
 
     def find_language(self, written: str) -> str:
-        """The code of a language such as ``pt-BR`` or ``Italian``; ValueError if unknown."""
+        """Finds the code of a language such as ``pt-BR`` or ``Italian``; ValueError if unknown."""
         known = [*self.languages] or ["en"]
         if (code := find_code(written)) not in known:
             remedy = "." if self.languages else "; take a model without `.en`."
@@ -97,7 +97,7 @@ class WhisperTokens:
         return self._previous is not None
 
     def prefix(self, language: str, *, translate: bool = False, prompt: str = "") -> list[int]:
-        """The tokens that ask for a text: start, language, task, and "no timestamps".
+        """Returns the tokens that ask for a text: start, language, task, and "no timestamps".
 
         A `prompt` stands before them as the text of the previous window; of a long one, its end.
         """
@@ -109,7 +109,7 @@ class WhisperTokens:
         return [*before, self.start, *language_and_task, self._no_timestamps]
 
     def penalties(self, *, is_first: bool = False) -> np.ndarray:
-        """What is added to the logits, ``[vocabulary]``: minus infinity for forbidden tokens.
+        """Returns what is added to the logits, ``[vocabulary]``: -inf for forbidden tokens.
 
         Args:
             is_first: whether it is for the first token of a text, where more are forbidden.
@@ -123,16 +123,16 @@ class WhisperTokens:
         return penalties
 
     def encode(self, text: str) -> list[int]:
-        """The tokens of a text; what looks like a special token stays text."""
+        """Returns the tokens of a text; what looks like a special token stays text."""
         self.tokenizer.encode_special_tokens = True
         return self.tokenizer.encode(text, add_special_tokens=False).ids
 
     def decode(self, tokens: Sequence[int]) -> str:
-        """The text of some tokens."""
+        """Returns the text of some tokens."""
         return self.tokenizer.decode(list(tokens))
 
     def spell(self, token: int) -> str:
-        """The text of one token; the end token gives a line break, as `Bias` expects."""
+        """Returns the text of one token; the end token gives a line break, as `Bias` expects."""
         if token not in self._spelled:
             self._spelled[token] = self.decode([token])
         return self._spelled[token]

@@ -22,7 +22,7 @@ _UNSPLIT = re.compile(r"(?=.*\d[\s;,]+[+-]?\d)[\d\s.,;e+-]{1,300}", re.IGNORECAS
 
 
 def classify(cell: str, *, states: bool) -> str:
-    """A letter for what a cell holds, so that a row can be compared with others as a string.
+    """Gives a cell a letter for what it holds, so that rows can be compared as strings.
 
     Args:
         cell: its text.
@@ -44,18 +44,18 @@ def classify(cell: str, *, states: bool) -> str:
 
 
 def is_gap(cell: str) -> bool:
-    """Whether a cell is empty, or says that it has no value."""
+    """Tells whether a cell is empty, or says that it has no value."""
     return cell.lower() in MISSING or cell.lower() in FAILED
 
 
 def is_number(cell: str, mark: str) -> bool:
-    """Whether a cell is a number with a decimal mark, "." or ","."""
+    """Tells whether a cell is a number with a decimal mark, "." or ","."""
     has_digits = any(map(str.isdigit, cell.lower().partition("e")[0]))  # "E1" is a name
     return has_digits and bool(NUMBER[mark].fullmatch(cell))
 
 
 def to_number(cell: str, mark: str) -> float:
-    """The number of a cell with a decimal mark, "." or ","; NaN for a gap."""
+    """Reads the number of a cell with a decimal mark, "." or ","; NaN for a gap."""
     if is_gap(cell):
         return math.nan
     if not is_number(cell, mark):

@@ -35,26 +35,26 @@ def split_title(title: str) -> tuple[str, tuple[str, float] | None]:
 
 
 def kind_of(title: str) -> str | None:
-    """Which of `NAMES` a column has."""
+    """Tells which of `NAMES` a column has."""
     name = re.sub(r"[\s_/,-]+", " ", split_title(title)[0]).strip().lower()
     return next((kind for kind, names in NAMES.items() if re.fullmatch(names, name)), None)
 
 
 def is_unit(title: str) -> bool:
-    """Whether a title is nothing but a unit of energy, length or field, such as ``[eV]``."""
+    """Tells whether a title is nothing but a unit of energy, length or field, such as ``[eV]``."""
     name, unit = split_title(title)
     return unit is not None and not name
 
 
 def names_axis(title: str) -> bool:
-    """Whether a title speaks of photon energy, wavelength or bias, by a name or by its unit."""
+    """Tells whether a title speaks of photon energy, wavelength or bias, by name or by unit."""
     if len(title) > _LONGEST_AXIS_TITLE:
         return False
     return kind_of(title) in ("energy", "wavelength") or bool(_AXIS.search(title))
 
 
 def field_of(title: str) -> tuple[str, float]:
-    """The number in a header such as `F = 10 kV/cm`, if there is one, and the factor to V/um."""
+    """Returns the number in a header such as `F = 10 kV/cm`, if any, and the factor to V/um."""
     name, unit = split_title(title)
     number = re.search(r"[+-]?\d[\d.,]*$", name)
     return (number[0], unit[1]) if number and unit and unit[0] == "V/um" else ("", 1.0)

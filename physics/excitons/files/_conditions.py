@@ -76,6 +76,7 @@ class _Mention(NamedTuple):
     @property
     def size(self) -> float:
         """The value without a sign, with a comma or a p as the decimal mark."""
+        # Twelve digits drop the rounding error of the factor, so that 1000 nW equals 1 uW.
         return float(f"{float(re.sub('[,p]', '.', self.number)) * self.factor:.12g}")
 
 
@@ -106,6 +107,7 @@ def find_varied(texts: Sequence[str]) -> Varied | None:
     varied: list[Varied] = []
     for quantity, column in columns:
         reading = _read(quantity, column, any_varies)
+        # A text may repeat a value, which is then no second quantity.
         if len(set(reading.values)) > 1 and reading[:2] not in [x[:2] for x in varied]:
             varied.append(reading)
     if len(varied) > 1:
@@ -173,12 +175,14 @@ def _join_whole_parts(
     ):
         return mentions
     example = next(x for x, y in zip(joined, mentions, strict=True) if x != y)
+    # The same digits in every name label the sample; a 0 cannot be such a label.
     is_everywhere = len(wholes) == len(mentions)
     if is_everywhere and len(set(wholes)) == 1 and wholes[0] != "0":
         notes.append(
             f"the {wholes[0]} that all names have before the {quantity.name} is no part of it"
         )
         return mentions
+    # The digits are a whole part only if the names are alike before them, signs aside.
     stems = {re.sub(r"(?:[-+mnp]|neg|pos|minus|plus)$", "", x.before) for x in joined}
     may_be_thousands = any(_THOUSANDS.fullmatch(x.number.replace(".", ",")) for x in joined)
     if is_everywhere or len(stems) > 1 or may_be_thousands:
@@ -213,6 +217,7 @@ def _check_marks(quantity: Quantity, mentions: Sequence[_Mention]) -> None:
 
 def _read_signs(quantity: Quantity, mentions: Sequence[_Mention], notes: list[str]) -> list[float]:
     """Gives the values their signs; a hyphen or an m that follows a word needs the other texts."""
+    # Two readings: `plain` takes a doubtful hyphen or m for no sign, and `signed` for a minus.
     plain = [*map(_plain_value, mentions)]
     doubtful = [
         x for x in mentions if _JOINED_MINUS.search(x.before) and not _MINUS.search(x.before)
@@ -233,6 +238,7 @@ def _read_signs(quantity: Quantity, mentions: Sequence[_Mention], notes: list[st
         return signed
     if example.before.endswith("m") or (_is_constant(mentions) and not others):
         return plain
+    # Nobody writes -0, so a hyphen before a zero only separates.
     if not others and any(x.size == 0 for x in doubtful):
         notes.append(f"the hyphen in {example.text} is read as no minus; `--at` says otherwise")
         return plain

@@ -117,7 +117,7 @@ def find_table(path: str | os.PathLike[str], *, states: bool, when_empty: str) -
 
 
 def find_marks(table: NumberTable) -> list[str]:
-    """The decimal marks with which all numbers of a table can be read: ".", "," or both."""
+    """Finds the decimal marks with which all numbers of a table can be read: ".", "," or both."""
     fields = (field_of(title)[0] for title in table.header)
     cells = {*itertools.chain(*table.rows), *fields}
     if not any("," in cell for cell in cells):
@@ -176,7 +176,7 @@ def _open_layout(path: str | os.PathLike[str], states: bool) -> _Layout:
 
 
 def _to_ascii(text: str) -> str:
-    """A text with the ASCII forms of digits, signs and brackets."""
+    """Returns a text with the ASCII forms of digits, signs and brackets."""
     return text.translate(_ASCII_FORMS)
 
 
@@ -224,7 +224,7 @@ def _find_layout(separator: str, lines: Sequence[_Line]) -> _Layout:
 
 
 def _fits(kinds: str, pattern: str) -> bool:
-    """Whether a line has numbers or gaps, and not only gaps, where the pattern has numbers."""
+    """Tells whether a line has numbers or gaps, not only gaps, where the pattern has numbers."""
     pairs = list(zip(pattern, kinds.ljust(len(pattern), "-"), strict=False))
     allowed = {"n": "n-", "s": "sa-"}  # other columns may hold anything
     is_alike = all(kind in allowed.get(usual, kind) for usual, kind in pairs)
@@ -232,7 +232,7 @@ def _fits(kinds: str, pattern: str) -> bool:
 
 
 def _join_remark(line: _Line, layout: _Layout) -> list[str]:
-    """The cells of a row; between spaces, the words after the numbers are one cell."""
+    """Returns the cells of a row; between spaces, the words after the numbers are one cell."""
     if layout.separator != "spaces":
         return line.cells
     end = max(len(layout.pattern), len(line.kinds.partition("w")[0]))
@@ -251,7 +251,7 @@ def _refuse_damaged(path: str | os.PathLike[str], layout: _Layout) -> None:
     plain = [line for line in others if not line.is_comment]
 
     def is_akin(line: _Line) -> bool:
-        """Whether a line has a state or a number, if only a rough one, where rows have one."""
+        """Tells whether a line has a state or a number, if only a rough one, where rows do."""
         if "s" in pattern:
             return bool({("s", "s"), ("n", "n")} & set(zip(pattern, line.kinds, strict=False)))
         leading = pattern.index("n")
@@ -279,13 +279,13 @@ def _refuse_damaged(path: str | os.PathLike[str], layout: _Layout) -> None:
 
 
 def _has_values(line: _Line, pattern: str) -> bool:
-    """Whether a line would be a row but for the cell in the first column of numbers."""
+    """Tells whether a line would be a row but for the cell in the first column of numbers."""
     leading = pattern.index("n")
     return _fits(f"{line.kinds[:leading]}-{line.kinds[leading + 1 :]}", pattern)
 
 
 def _find_rows_below_header(above: list[_Line], pattern: str) -> list[_Line]:
-    """First rows that begin with a word, such as ``overflow,0.1``, and would pass for the header.
+    """Finds first rows that begin with a word, as ``overflow,0.1``, and look like the header.
 
     A header can look so too, as ``energy,0,10`` of a matrix. But it names an axis, or no other line
     above it does.
@@ -312,7 +312,7 @@ def _describe_misplaced(cell: str, usual: str) -> str:
 
 
 def _note_left_out(layout: _Layout, states: bool) -> list[str]:
-    """Notes for the user on skipped lines: rows that are commented out, and footers like sums."""
+    """Makes notes on skipped lines: rows that are commented out, and footers such as sums."""
     pattern = layout.pattern
 
     def is_commented_row(line: _Line) -> bool:
@@ -334,7 +334,7 @@ def _note_left_out(layout: _Layout, states: bool) -> list[str]:
 
 
 def _split_title(line: _Line, separator: str, width: int) -> list[str]:
-    """The cells of a line above the rows: one for each column, if any separator gives that."""
+    """Splits a line above the rows into a cell for each column, if any separator gives that."""
     text = line.text.lstrip(COMMENTS + " ")
     if separator:
         cells = _unquote(SEPARATORS[separator](text))
@@ -353,12 +353,12 @@ def _split_title(line: _Line, separator: str, width: int) -> list[str]:
 
 
 def _is_named(cells: Sequence[str]) -> bool:
-    """Whether a title line holds names, as opposed to the values of an axis."""
+    """Tells whether a title line holds names, as opposed to the values of an axis."""
     return not any(_cells.classify(cell, states=False) == "n" for cell in cells)
 
 
 def _find_header(titles: list[list[str]], width: int) -> list[str]:
-    """The last title line that names each column; a line of units is joined to the one above it."""
+    """Finds the last title line that names each column; one of units joins the line above it."""
     full = [
         cells
         for cells in titles[-2:]

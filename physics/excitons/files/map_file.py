@@ -60,7 +60,7 @@ class _Axis(NamedTuple):
     hints: Sequence[str] = ()  # labels that may be of either axis
 
     def unit(self, kind: str) -> str:
-        """Its unit in lower case, if it is the axis of a kind; empty if none is named."""
+        """Returns its unit in lower case, if it is the axis of a kind; empty if none is named."""
         labels = [self.label, *(hint for hint in self.hints if _kind(hint) == kind)]
         known = _TO_MEV if kind == "energy" else ("v", "mv")
         return next((unit for unit in map(_unit, labels) if unit in known), "")
@@ -146,7 +146,7 @@ def _to_numbers(cells: NumberTable, decimal_mark: str, is_matrix: bool) -> _Tabl
 
 
 def _kind(label: str) -> str:
-    """What a label names: energy, bias, current, or nothing known."""
+    """Returns what a label names: energy, bias, current, or nothing known."""
     if _TICK.fullmatch(label):
         return ""
     if _CURRENT.search(label):
@@ -162,7 +162,7 @@ def _unit(label: str) -> str:
 
 
 def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_Axis], np.ndarray]:
-    """The two axes and the current of a table that has one point in each row."""
+    """Reads the two axes and the current of a table that has one point in each row."""
     if len(names) < 3:
         raise ValueError("has one spectrum only; a map has three columns, or one for each bias.")
     kinds = [*map(_kind, names)]
@@ -204,7 +204,7 @@ def _points(table: _Table, names: list[str], column: str | None) -> tuple[list[_
 
 
 def _matrix(table: _Table) -> tuple[list[_Axis], np.ndarray]:
-    """The two axes and the current, point by point, of a matrix with axes in its margins."""
+    """Reads the two axes and the current, point by point, of a matrix with axes in its margins."""
     values, lines, num = table.values, table.lines, table.values.shape[1] - 1
     # The axis across the columns is in a title line, as in "0.5 V", or else is the first row.
     for cells in reversed(table.titles):
@@ -224,7 +224,7 @@ def _matrix(table: _Table) -> tuple[list[_Axis], np.ndarray]:
 
 
 def _spectra(table: _Table, bias: Sequence[float]) -> tuple[list[_Axis], np.ndarray]:
-    """The two axes and the current, point by point, of columns of spectra at the given biases."""
+    """Reads both axes and the current, point by point, of columns of spectra at given biases."""
     first = int(_begins_with_axis(table.values))  # which `bias` replaces
     values = table.values[first:]
     if values.shape[1] - 1 != len(bias):
@@ -237,7 +237,7 @@ def _spectra(table: _Table, bias: Sequence[float]) -> tuple[list[_Axis], np.ndar
 
 
 def _read_ticks(ticks: list[re.Match[str]]) -> _Axis:
-    """The axis that column titles such as "500 mV" or "1.7 eV" spell; voltages become V."""
+    """Reads the axis that column titles such as "500 mV" or "1.7 eV" spell; voltages become V."""
     values = np.array([float(tick["number"].replace(",", ".")) for tick in ticks])
     units = [(tick["unit"] or "").lower() for tick in ticks]
     if {*units} <= {"v", "mv"}:
@@ -248,7 +248,7 @@ def _read_ticks(ticks: list[re.Match[str]]) -> _Axis:
 
 
 def _begins_with_axis(values: np.ndarray) -> bool:
-    """Whether the first row of a matrix holds the axis of its columns, and not a measurement.
+    """Tells whether a matrix's first row holds the axis of its columns, and no measurement.
 
     It does if its corner cell is empty. Otherwise it must look like a sweep, which seldom changes
     direction, and the corner must not continue the steps of the first column.
@@ -326,7 +326,7 @@ def _interpret(
 
 
 def _is_plausible(energy: np.ndarray, near: float | None) -> bool:
-    """Whether values in meV can be the photon energies of a map that shows lines `near` one."""
+    """Tells whether values in meV can be the photon energies of a map with lines `near` one."""
     lowest, highest = energy.min(), energy.max()
     if highest >= _WIDEST_RANGE * lowest:
         return False

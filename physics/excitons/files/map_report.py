@@ -26,7 +26,7 @@ _UNITS = {
 
 
 def tabulate(fit: PhotocurrentFit) -> list[tuple[str, str, str, str]]:
-    """A header, then each parameter with its value, error and unit, to two digits of the error."""
+    """Makes a header, and a row for each parameter: value, error to two digits, and unit."""
     rows = [("parameter", "value", "error", "unit")]
     for name, unit in _UNITS.items():
         value, error = _value(fit, name), fit.errors.get(name)
@@ -52,7 +52,7 @@ def write(fit: PhotocurrentFit, folder: Path, vector: str | None = None) -> Path
 
 
 def draw(fit: PhotocurrentFit) -> "Figure":
-    """The map, the fit and their difference; below, some spectra one above the other."""
+    """Draws the map, the fit and their difference; below, some spectra one above the other."""
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=(10.5, 8.2), layout="constrained")
@@ -90,7 +90,7 @@ def draw(fit: PhotocurrentFit) -> "Figure":
 
 
 def _value(fit: PhotocurrentFit, name: str) -> float:
-    """A parameter of the fit or of its material."""
+    """Returns a parameter of the fit or of its material."""
     return float(getattr(fit if name in fit._fields else fit.material, name))
 
 
@@ -115,12 +115,13 @@ def _draw_map(
 def _draw_spectra(
     panel: Any, fit: PhotocurrentFit, measured: np.ndarray, fitted: np.ndarray
 ) -> None:
-    """Up to six spectra, from the weakest field to the strongest."""
+    """Draws up to six spectra, from the weakest field to the strongest."""
     energy, fields = (
         fit.photon_energy / 1000,
         fit.field_per_volt * abs(fit.bias - fit.zero_field_bias),
     )
     wanted = np.linspace(fields.min(), fields.max(), 6)
+    # The spectrum nearest to each of six even steps of the field, each only once.
     places = dict.fromkeys(np.abs(fields - wanted[:, None]).argmin(axis=1))
     for rank, place in enumerate(places):
         color, base = blend(rank / 5), 0.6 * rank

@@ -81,6 +81,7 @@ def read(
     """
     table = find_table(path, states=True, when_empty=NO_NUMBERS)
     marks = [decimal] if decimal else find_marks(table)
+    # Try each decimal mark that the file allows. Exactly one must give plausible numbers.
     readings, faults = [], []
     for mark in marks:
         try:
@@ -141,13 +142,14 @@ def _interpret(
 
 
 def _find_axes(table: NumberTable, kinds: dict[int, str | None], has_states: bool) -> list[int]:
-    """The columns that are named as energies or wavelengths, else the first one of numbers.
+    """Finds the columns that are named as energies or wavelengths, else the first one of numbers.
 
     There may be several if spectra follow each of them.
     """
     energies = [index for index, kind in kinds.items() if kind in ("energy", "wavelength")]
     of_photons = [index for index in energies if "photon" in table.header[index].lower()]
     axes = of_photons or energies or [min(kinds)]
+    # Several axes are allowed as in "energy, signal, energy, signal".
     lead_spectra = axes[0] == 0 and all(axis + 1 in kinds.keys() - energies for axis in axes)
     if len(axes) > 1 and (has_states or not lead_spectra):
         raise ValueError(f"{table.path}: has several columns of energies; leave one of them.")
@@ -155,7 +157,7 @@ def _find_axes(table: NumberTable, kinds: dict[int, str | None], has_states: boo
 
 
 def _lines(columns: _Columns, states: Sequence[str], notes: list[str]) -> list[Line]:
-    """A line for each row that has a state of the series and an energy; adds to `notes`."""
+    """Makes a line of each row that has a state of the series and an energy; adds to `notes`."""
     table, energy = columns.table, columns.energy
     is_named = np.array([bool(STATE.fullmatch(state)) for state in states])
     is_used = is_named & np.isfinite(energy)
@@ -193,7 +195,7 @@ def _lines(columns: _Columns, states: Sequence[str], notes: list[str]) -> list[L
 def _read_fields(
     columns: _Columns, index: int, is_used: np.ndarray, notes: list[str]
 ) -> np.ndarray:
-    """The fields `[rows]` of a column in V/um; each used row must have one."""
+    """Reads the fields `[rows]` of a column in V/um; each used row must have one."""
     table, values = columns.table, columns.values[index]
     if len(gaps := np.flatnonzero(np.isnan(values) & is_used)):
         line = table.numbers[gaps[0]]
@@ -210,7 +212,7 @@ def _read_fields(
 
 
 def _read_errors(columns: _Columns, index: int, is_used: np.ndarray) -> np.ndarray:
-    """The errors `[rows]` of a column in meV; without a unit, they have that of the energies."""
+    """Reads a column's errors `[rows]` in meV; without a unit, they have the energies' unit."""
     table = columns.table
     title = table.header[index]
     _, unit = split_title(title)
@@ -242,7 +244,7 @@ def _spectra(
     has_fields: bool,
     notes: list[str],
 ) -> list[Spectrum]:
-    """A spectrum for each column but the axes, in ascending order of energy; adds to `notes`."""
+    """Makes a spectrum of each column but the axes, by ascending energy; adds to `notes`."""
     columns, axes = by_axis[0], {each.axis: each for each in by_axis}
     table = columns.table
     titles = table.header or [f"column {index + 1}" for index in range(len(table.rows[0]))]
@@ -279,6 +281,7 @@ def _spectra(
     spectra = []
     for index, field in zip(signals, fields, strict=True):
         values = columns.values[index]
+        # A signal belongs to the nearest axis on its left.
         own_axis = axes[max((axis for axis in axes if axis < index), default=columns.axis)]
         energy = own_axis.energy
         is_valid = np.isfinite(energy) & np.isfinite(values)
@@ -292,7 +295,7 @@ def _spectra(
 def _energy_unit(
     path: str | os.PathLike[str], title: str, unit: str | None, has_states: bool, notes: list[str]
 ) -> tuple[str, float]:
-    """The base unit of the energy column, meV or nm, and the conversion factor."""
+    """Returns the base unit of the energy column, meV or nm, and the conversion factor."""
     _, named = split_title(unit or title)
     if named and named[0] != "V/um":
         return named
@@ -303,7 +306,7 @@ def _energy_unit(
 
 
 def _unknown_unit(path: str | os.PathLike[str], title: str, units: str) -> str:
-    """The error message for a column whose title names none of the `units`."""
+    """Returns the error message for a column whose title names none of the `units`."""
     column = f"column {title!r}" if title else "the first column"
     remedy = "" if units == "V/um" else ", or by `--unit`"
     return f"{path}: {column} has no unit of {units}; name it in the header{remedy}."

@@ -46,7 +46,8 @@ def read_series(
             measured = read_with_reference(read, path, None, column, reference)
         spectra += measured.spectra
         file_notes += [(path.name, note) for note in measured.notes]
-    labels = [x.name if len(spectra) == len(paths) else f"{x.name}, {y}" for x, y in origins]
+    is_one_each = len(spectra) == len(paths)  # then a file's name tells its spectrum
+    labels = [path.name if is_one_each else f"{path.name}, {title}" for path, title in origins]
     if len(spectra) < 2:
         raise ValueError(f"{paths[0]}: a series needs several spectra; give more files or columns.")
     quantity, values, doubts = _read_given(at, len(spectra)) if at else _find_varied(origins)
@@ -87,9 +88,15 @@ def _find_varied(origins: Sequence[tuple[Path, str]]) -> Varied:
         table = find_table(path, states=False, when_empty=measured_file.NO_NUMBERS)
         return "\n".join(" ".join(cells) for cells in table.titles)
 
-    for describe in (lambda _, x: x, lambda x, _: x.stem, lambda x, _: read_preamble(x)):
-        if varied := find_varied([describe(*origin) for origin in origins]):
-            return varied
+    varied = (
+        find_varied([title for _, title in origins])
+        or find_varied([path.stem for path, _ in origins])
+        or find_varied([read_preamble(path) for path, _ in origins])
+    )
+    if varied:
+        return varied
+
+    # Nothing varies. Name a spectrum that has no value at all, if there is one.
     for path, title in origins:
         if not has_condition(f"{path.stem} {title} {read_preamble(path)}"):
             raise ValueError(

@@ -66,7 +66,7 @@ def read_with_reference(
     column: str | None,
     reference: str | os.PathLike[str] | None,
 ) -> Measured:
-    """`read_spectra` by `read`, which is `measured_file.read` with some options."""
+    """Reads as `read_spectra` does, by `read`, which is `measured_file.read` with some options."""
     if reference is None:
         return read(path, fields=fields, column=column)
     reference = os.fspath(reference)
@@ -87,7 +87,7 @@ def read_with_reference(
 def _divide(
     sample: Measured, beside: Measured, path: str | os.PathLike[str], reference: str
 ) -> Measured:
-    """The reflectance contrast (R - R0) / R0 of each spectrum R of `sample`.
+    """Computes the reflectance contrast (R - R0) / R0 of each spectrum R of `sample`.
 
     R0 is the first spectrum of `beside`, the substrate, interpolated. Points where it has no light
     or where either is saturated are dropped. `path` and `reference` name the two files in messages.
@@ -106,6 +106,7 @@ def _divide(
         note = _counts.describe_saturation(reference_energy, reference_values, is_clipped)
         notes.append(f"{reference}: {note}")
     for spectrum in sample.spectra:
+        # R0 at the sample's energies; outside its range it counts as dark.
         divisor = np.interp(
             spectrum.photon_energy, reference_energy, reference_values, left=0.0, right=0.0
         )

@@ -37,7 +37,7 @@ def write_report(
 
 
 def draw_fan(study: Study) -> "Figure":
-    """Levels of both polarizations over the field, and radii.
+    """Draws the levels of both polarizations over the field, and the radii.
 
     On the left are the s states, with the Landau levels of free pairs, and 1s below them. On the
     right are the states with angular momentum, and below them the radii of all.
@@ -45,6 +45,7 @@ def draw_fan(study: Study) -> "Figure":
     figure, grid = make_panels((9.5, 6.8), 2, 2, height_ratios=(2.4, 1), sharex=True)
     fields, axes = study.axes.field(study.fields), study.axes
     marker = "o" if len(fields) == 1 else ""  # a line needs two
+    # hbar e B / mu in meV; the Bohr magneton is hbar e / 2 for the mass of an electron.
     cyclotron_energy = 2 * BOHR_MAGNETON * study.fields / float(study.material.reduced_mass)
     excited = [name for name in study.levels if name.endswith("s") and name != "1s"]
     rotating = [name for name in study.levels if name[-1] in "+-"]
@@ -99,7 +100,7 @@ def _name_line(panel, name: str, x: float, y: float, offset: int = 4) -> None:
 
 
 def render_page(study: Study, image: bytes, command: str) -> str:
-    """The HTML report of a study, with the PNG `image` of its levels and the `command` run."""
+    """Renders the HTML report of a study, with the PNG `image` of its levels and its `command`."""
     mass = study.options["electron_mass"]
     rows = describe_material(study.material) | {
         "Mass of the electron": f"{mass:g} electron masses" if mass else "that of the hole",
@@ -122,7 +123,7 @@ def render_page(study: Study, image: bytes, command: str) -> str:
 
 
 def _verdict(study: Study, strongest: str) -> page.Markup:
-    """The radius, shift and Zeeman splitting of 1s; `strongest` is the last field with its unit."""
+    """States the radius, shift and Zeeman splitting of 1s; `strongest` names the last field."""
     ground, free = study.levels["1s"], study.field_free["1s"]
     return page.markup(
         "1s has a radius of <strong>{:.2f} nm</strong> and shifts by <strong>{:.3g} &mu;eV/T&sup2;"
@@ -138,7 +139,7 @@ def _verdict(study: Study, strongest: str) -> page.Markup:
 
 
 def _table(study: Study, strongest: str) -> page.Markup:
-    """An HTML table of each state without a field, and at the last field, named `strongest`."""
+    """Renders a table of each state without a field, and at the last field, named `strongest`."""
     rows = []
     for name, level in study.levels.items():
         free = study.field_free[name]

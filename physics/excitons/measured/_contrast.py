@@ -42,7 +42,7 @@ class _Model:
         self.beside = np.array([0, 0, 1]) if stack.bare_reference else np.ones(3)
 
     def build(self, optics: np.ndarray) -> tuple[_stack.Mirror, np.ndarray]:
-        """The stack's mirror and the reference R0; `optics` is three thicknesses and the pupil."""
+        """Builds the stack's mirror and the reference R0 for three thicknesses and the pupil."""
         films, pupil = optics[:3], optics[3]
         mirror = beside = _stack.build_mirror(self.energy, films, self.substrate, pupil)
         if not self.beside.all():
@@ -50,7 +50,7 @@ class _Model:
         return mirror, beside.reflect(0.0)
 
     def linearize(self, values: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """The model's contrast ``[num]``, its Jacobian ``[num, num_values]``, and its response.
+        """Returns the contrast ``[num]``, its Jacobian ``[num, num_values]``, and its response.
 
         `values` holds three thicknesses and the squared aperture, the polarizability chi, the share
         of light on the flake, the background's terms, the Gaussian's variance, and then position,
@@ -145,13 +145,13 @@ def fit_contrast(
 
 
 def is_strained(trial: Trial, stack: _stack.Stack) -> bool:
-    """Whether a fit has pushed a thickness to its bound, three spreads from the given value."""
+    """Tells whether a fit has pushed a thickness to its bound, three spreads from the given one."""
     known, spread = _priors(stack)
     return bool(np.any(np.abs(trial.values[:3] - known[:3]) > 2.9 * spread[:3] + 0.01))
 
 
 def _priors(stack: _stack.Stack) -> np.ndarray:
-    """Means and spreads of the parameters that precede the lines, ``[2, _HELD]``."""
+    """Returns means and spreads of the parameters that precede the lines, ``[2, _HELD]``."""
     given = (stack.top_hbn, stack.bottom_hbn, stack.oxide)
     # In nm: an unknown film is nearly free, a given one known to 5% + 1 nm, an absent one stays 0.
     films = [
@@ -168,7 +168,7 @@ def _priors(stack: _stack.Stack) -> np.ndarray:
 def _first_guesses(
     energy: np.ndarray, measured: np.ndarray, stack: _stack.Stack, free: Trial
 ) -> list[np.ndarray]:
-    """Starts for the fit: the sharpest lines, with the four best thicknesses for each pupil."""
+    """Makes starts for the fit: the sharpest lines, with each pupil's four best thicknesses."""
     model, known = _Model(energy, stack), _priors(stack)[0]
     line, *rest = sorted(free.lines, key=lambda line: -line.height / line.breadth)
     # The phases of two lines tell stacks apart that explain a single line equally well.
@@ -178,7 +178,7 @@ def _first_guesses(
     sheets = inert + np.outer(_RADIATIVE, 2j / (energy - line.energy + 1j * width))
 
     def attempt(*optics: float) -> tuple[float, list[float]]:
-        """The misfit of three thicknesses and a pupil, and the parameters that go with them."""
+        """Returns the misfit of three thicknesses and a pupil, and the parameters for them."""
         mirror, reference = model.build(np.array(optics))
         misfits = [float(np.var(mirror.reflect(sheet) / reference - measured)) for sheet in sheets]
         scale = _RADIATIVE[np.argmin(misfits)] / line.strength
@@ -199,7 +199,7 @@ def _first_guesses(
 def _describe(
     model: _Model, values: np.ndarray, measured: np.ndarray, prior_rows: np.ndarray
 ) -> Trial:
-    """The fit for given parameters, with the errors, heights and widths of its lines."""
+    """Returns the fit for given parameters, with the errors, heights and widths of its lines."""
     computed, slopes, response = model.linearize(values)
     residuals = computed - measured
     freedom = max(len(measured) - len(values), 1)

@@ -25,8 +25,10 @@ def find_saturated(values: np.ndarray) -> np.ndarray:
         return np.zeros(len(values), bool)
     if values.max() == _FULL_SCALE:
         return is_top
+    # Some points in a row must have the largest value.
     is_flat = np.convolve(is_top, np.ones(_FLAT_POINTS)).max() == _FLAT_POINTS
-    beside = np.convolve(is_top, np.ones(3), mode="same") > 0
+    beside = np.convolve(is_top, np.ones(3), mode="same") > 0  # the top and its neighbors
+    # The smallest step between the higher values tells to which digit the file is rounded.
     last_digit = np.diff(np.unique(values[values >= np.median(values)])).min()
     has_corner = np.ptp(values[beside]) >= _CORNER * last_digit
     return is_top & is_flat & has_corner

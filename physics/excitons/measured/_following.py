@@ -93,6 +93,7 @@ def _is_seen(shape: Shape, spectrum: Spectrum, trial: Trial) -> bool:
     if not energy[0] + half_width < shape.maximum.value < energy[-1] - half_width:
         return False
     top = np.abs(shape.curve).argmax()
+    # Second derivatives at the line's top. Their ratio is tested without a division.
     own, whole = (np.gradient(np.gradient(curve))[top] for curve in (shape.curve, trial.computed))
     return bool(whole * own > _OWN_CURVATURE * own**2)
 
@@ -102,7 +103,7 @@ def _coarsen(
 ) -> Spectrum:
     """Averages the points that lines of a half width in meV do not need."""
     energy, values = spectrum.photon_energy, spectrum.values
-    spare = half_width / np.median(np.diff(energy)) / _POINTS
+    spare = half_width / np.median(np.diff(energy)) / _POINTS  # points that can become one
     size = int(min(spare, len(energy) / FEWEST_POINTS / 4))
     if size < 2:
         return spectrum

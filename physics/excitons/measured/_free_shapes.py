@@ -129,12 +129,15 @@ def fit_shapes(
 
 
 def _guess(lines: Sequence[tuple[float, float]]) -> np.ndarray:
-    """A table for lines of given positions and half widths, of which either part has about half."""
+    """Makes a table for lines of given positions and half widths; either part has about half."""
     return np.array([((width / 2) ** 2, position, 0.6 * width) for position, width in lines])
 
 
 def _tie(num_lines: int, *, shares_gaussian: bool, width: int = 3) -> np.ndarray:
-    """The matrix that makes a flat table of its free numbers; each row begins with a variance."""
+    """Returns the matrix that makes a flat table of its free numbers.
+
+    Each row of the table begins with a variance.
+    """
     sources = np.arange(num_lines * width)
     if shares_gaussian:
         sources[::width] = 0
@@ -159,7 +162,7 @@ def _find_components(
     smooth: np.ndarray,
     dispersive: bool,
 ) -> Components:
-    """The lines with the covariance of all their parameters; `weights` are one over the noise."""
+    """Returns the lines with the covariance of all their parameters; `weights` are 1 / noise."""
     kernels, amplitudes = _search.voigt(energy, *table.T), np.abs(shapes.amplitudes)
     phases = np.exp(1j * np.angle(shapes.amplitudes)) * (amplitudes > 0)  # Others are left out.
     ties = _tie(len(table), shares_gaussian=dispersive, width=4)

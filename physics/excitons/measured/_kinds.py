@@ -28,7 +28,7 @@ _PROMINENCE = 7.0  # times the noise after that smoothing; noise alone reaches 5
 
 
 def guess_kind(title: str, energy: np.ndarray, values: np.ndarray) -> Kind | None:
-    """The kind of a spectrum, if its title says it or it is evidently luminescence."""
+    """Guesses the kind of a spectrum, if its title says it or it is evidently luminescence."""
     if kind := read_kind(title):
         return kind
     return "luminescence" if _looks_like_luminescence(energy, values) else None
@@ -43,7 +43,7 @@ def read_kind(title: str) -> Kind | None:
 
 
 def _looks_like_luminescence(energy: np.ndarray, values: np.ndarray) -> bool:
-    """Whether a spectrum is a narrow band of counts with darkness at the energies above it.
+    """Tells whether a spectrum is a narrow band of counts, with darkness at higher energies.
 
     Absorption, in contrast, goes on above its lines.
     """
@@ -57,7 +57,7 @@ def _looks_like_luminescence(energy: np.ndarray, values: np.ndarray) -> bool:
 
 
 def weigh_by_shot_noise(values: np.ndarray) -> np.ndarray:
-    """Weights of the points of luminescence: one over their noise, in any unit."""
+    """Weighs the points of luminescence by one over their noise, in any unit."""
     level = median_filter(values, 5) - values.min()
     return 1 / np.sqrt(level + _CAMERA_NOISE * np.ptp(values))
 
@@ -76,7 +76,7 @@ def remove_spikes(energy: np.ndarray, values: np.ndarray, notes: list[str]) -> n
 
 
 def find_faint_maxima(energy: np.ndarray, values: np.ndarray) -> list[float]:
-    """The maxima in the darkness above the band of luminescence that stand out of the noise there.
+    """Finds the maxima in the darkness above the band of luminescence that exceed its noise.
 
     A faint neutral exciton lies there. The search for lines may pass it over, since the misfit of
     the bright band is larger, and then counts as noise.

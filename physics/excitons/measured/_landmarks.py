@@ -33,12 +33,12 @@ _KNOWN = {
 
 
 def find_landmarks(material: Material) -> Landmarks | None:
-    """The landmarks of the formula that begins a material's name, such as WSe2; None if unknown."""
+    """Finds the landmarks of the formula that begins a material's name; None if unknown."""
     return _KNOWN.get(material.name.partition("/")[0])
 
 
 def doubt_material(material: Material, ground: float) -> str | None:
-    """A note if a measured 1s in meV is not that of the material; it names one that fits."""
+    """Returns a note if a measured 1s in meV is not the material's; it names one that fits."""
     landmarks = find_landmarks(material)
     if landmarks is None or _fits(landmarks, ground):
         return None

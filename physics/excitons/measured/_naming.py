@@ -170,7 +170,7 @@ class _Scorer(NamedTuple):
                 yield from self.complete(naming | {name: index}, later_names, log_odds + log_ratio)
 
     def _stray_penalty(self, index: int) -> float:
-        """Log odds against leaving a line unnamed: the more it stands out, the larger."""
+        """Returns log odds against leaving a line unnamed, which grow as it stands out."""
         line = self.lines[index]
         share = _prominence(line) / max(map(_prominence, self.lines))
         if self.emitted:  # Excitons relax before they shine: little comes from above 1s.
@@ -183,7 +183,7 @@ class _Scorer(NamedTuple):
         return _STRAY_PENALTY * share**2
 
     def _log_likelihood_ratio(self, name: str, line: Resonance, naming: dict[str, int]) -> float:
-        """The log of how much likelier a line is as `name` than as a faint stray.
+        """Returns the log of how much likelier a line is as `name` than as a faint stray.
 
         The densities of its position, log strength and log width are multiplied. A trion or B
         exciton is measured against the anchor; an excited state against its neighbor in `naming`,
@@ -257,7 +257,7 @@ class _Scorer(NamedTuple):
 
 
 def _anchor_penalty(anchor: Resonance, lines: Sequence[Resonance]) -> float:
-    """Log odds against an anchor that is far fainter or broader than the most prominent line."""
+    """Returns log odds against an anchor far fainter or broader than the most prominent line."""
     top = max(lines, key=_prominence)
     too_faint = max(0.0, np.log(_FAINT_ANCHOR * _prominence(top) / _prominence(anchor)))
     too_broad = max(0.0, np.log(anchor.breadth / top.breadth / _BROAD_ANCHOR))
@@ -265,15 +265,15 @@ def _anchor_penalty(anchor: Resonance, lines: Sequence[Resonance]) -> float:
 
 
 def _prominence(line: Resonance) -> float:
-    """How much a line stands out: more if it is sharp than if it is a broad band as high."""
+    """Rates how much a line stands out: more if it is sharp than if it is a broad band as high."""
     return line.height / np.sqrt(line.breadth)
 
 
 def _log_normal(value: float, mean: float, spread: float) -> float:
-    """The logarithm of the density of a normal distribution."""
+    """Returns the logarithm of the density of a normal distribution."""
     return -(((value - mean) / spread) ** 2) / 2 - np.log(np.sqrt(2 * np.pi) * spread)
 
 
 def _log_truncated_normal(value: float, mean: float, spread: float) -> float:
-    """The logarithm of a normal density that is zero beyond `_CUTOFF` spreads from its mean."""
+    """Returns the log of a normal density that is zero beyond `_CUTOFF` spreads from its mean."""
     return _log_normal(value, mean, spread) if abs(value - mean) < _CUTOFF * spread else -np.inf

@@ -102,7 +102,7 @@ def read_spectrum(spectrum: Spectrum, start: Material, setup: Setup) -> Reading:
     fitted = [name for name in series.states if name != STILL[-1] or name in given]
 
     def to_lines(naming: dict[str, int], is_fitted: bool = True) -> list[Line]:
-        """The named lines that the material is fitted to, or else those that are set aside."""
+        """Lists the named lines that the material is fitted to, or else those set aside."""
         return [
             Line(name, trial.lines[index].energy, spectrum.field, trial.lines[index].error)
             for name, index in sorted(naming.items(), key=lambda item: item[1])
@@ -125,7 +125,7 @@ def read_spectrum(spectrum: Spectrum, start: Material, setup: Setup) -> Reading:
 
 
 def predict_series(start: Material, field: float) -> tuple[_naming.Series, tuple[float, float]]:
-    """The lines that a material has in a field (V/um), and the window in meV that holds them."""
+    """Predicts a material's lines in a field (V/um), and the window in meV that holds them."""
     names = DRIVEN if field else STILL
     basis = None if field else Basis(angular=2, rotation=0)
     with warnings.catch_warnings():
@@ -237,7 +237,7 @@ def average_neighbors(
 
 
 def guess_kind(spectrum: Spectrum, setup: Setup) -> Kind | None:
-    """The kind of a spectrum, if the setup or its name says it or it is evidently luminescence."""
+    """Guesses a spectrum's kind, if its setup or name says it, or it is evidently luminescence."""
     if setup.stack and setup.kind not in (None, "reflectance"):
         raise ValueError(f"A stack is for reflectance contrast; leave it out for {setup.kind}.")
     if setup.kind or setup.stack:
@@ -291,7 +291,7 @@ def fit_lines(
 def _fit_peaks_alone(
     energy: np.ndarray, values: np.ndarray, free: Trial, hints: list[float]
 ) -> Trial | None:
-    """The fit by symmetric peaks; None unless it is about as good as `free`, of any line shapes."""
+    """Fits symmetric peaks; None unless that is about as good as `free`, of any line shapes."""
     try:
         peaks = fit_shapes(energy, values, dispersive=False, hints=hints)
     except ValueError:
@@ -339,7 +339,7 @@ def _fit_stack(
 
 
 def _index_of_line(lines: list[Resonance], name: str, energy: float) -> int:
-    """The index of the line that the user means by `name` at `energy` in meV."""
+    """Finds the index of the line that the user means by `name` at `energy` in meV."""
     nearest = min(range(len(lines)), key=lambda index: abs(lines[index].energy - energy))
     if not lines[nearest].is_at(energy):
         raise ValueError(
@@ -350,7 +350,7 @@ def _index_of_line(lines: list[Resonance], name: str, energy: float) -> int:
 
 
 def _luminescence_notes(lines: list[Resonance], named: list[Line]) -> Iterator[str]:
-    """Cautions for the user about the names of lines in luminescence."""
+    """Yields cautions for the user about the names of lines in luminescence."""
     yield LUMINESCENCE_NOTE
     brightest, first = max(lines, key=lambda line: line.height), named[0]
     if brightest.energy < first.photon_energy - brightest.breadth:

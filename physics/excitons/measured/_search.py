@@ -28,7 +28,7 @@ class Resonance(NamedTuple):
     strength: float  # proportional to its area
 
     def is_at(self, energy: float) -> bool:
-        """Whether someone who points at `energy` may mean this line."""
+        """Tells whether someone who points at `energy` may mean this line."""
         return abs(self.energy - energy) < max(self.breadth, 3.0)
 
 
@@ -60,7 +60,7 @@ def add_lines(
     add: Callable[[Trial, float, float], Trial],
     hints: Sequence[float] = (),
 ) -> Trial:
-    """The fit with as many lines as stand out of the noise.
+    """Adds as many lines to a fit as stand out of the noise.
 
     Args:
         energy: meV, ``[num]``, ascending.
@@ -94,7 +94,7 @@ def add_lines(
 def _merge_blends(
     lines: Sequence[Resonance], hints: Sequence[float] = ()
 ) -> list[tuple[Resonance, list[int]]]:
-    """Lines as they are seen, in ascending order, each with the indices of its unresolved parts.
+    """Returns lines as they are seen, ascending, each with the indices of its unresolved parts.
 
     Real lines are no Voigt profiles, and take several.  Their center is weighted by height, and its
     error includes the distance from the highest.  Lines nearest to hints stay apart.
@@ -117,7 +117,7 @@ def _merge_blends(
 
 
 def _blends(line: Resonance, higher: Resonance) -> bool:
-    """Whether a line is unresolved from a higher one; a far narrower line stays distinct."""
+    """Tells whether a line is unresolved from a higher one; a far narrower line stays distinct."""
     reach = higher.breadth + 0.8 * min(line.breadth, higher.breadth)
     return abs(line.energy - higher.energy) < reach and line.breadth > higher.breadth / 4
 
@@ -125,7 +125,7 @@ def _blends(line: Resonance, higher: Resonance) -> bool:
 def voigt(
     energy: np.ndarray, variance: float | np.ndarray, positions: np.ndarray, widths: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """The complex Voigt kernel K and two derivatives by energy, each ``[num, num_lines]``.
+    """Returns the complex Voigt kernel K and two derivatives by energy, each ``[num, lines]``.
 
     `variance` is that of the Gaussian in meV^2, `widths` are Lorentzian half widths in meV.
     """
@@ -139,7 +139,7 @@ def voigt(
 def component_slopes(
     kernels: tuple[np.ndarray, np.ndarray, np.ndarray], amplitudes: np.ndarray, phases: np.ndarray
 ) -> np.ndarray:
-    """The slopes ``[num, 4 K]`` of sum Re(phase amplitude K), in the order of `Components`."""
+    """Returns the slopes ``[num, 4 K]`` of sum Re(phase amplitude K), ordered as `Components`."""
     kernel, first, second = (phases * array for array in kernels)
     # The derivative by the variance of a Gaussian is half the second derivative by energy.
     slopes = second * amplitudes / 2, -first * amplitudes, 1j * first * amplitudes, kernel
@@ -147,30 +147,30 @@ def component_slopes(
 
 
 def half_width(widths: np.ndarray, variance: float | np.ndarray) -> np.ndarray:
-    """Half width at half maximum of Voigt lines, by Olivero and Longbothum (1977)."""
+    """Computes the half width at half maximum of Voigt lines, by Olivero and Longbothum (1977)."""
     return 0.5346 * widths + np.sqrt(0.2166 * widths**2 + 2 * np.log(2) * variance)
 
 
 def limits(energy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Lower and upper bounds, each ``[3]``: the Gaussian's variance, a position, a half width."""
+    """Returns lower and upper bounds ``[3]`` of a Gaussian's variance, a position, a half width."""
     span, spacing = np.ptp(energy), np.median(np.diff(energy))
     low = np.array([(spacing / 4) ** 2, energy[0], spacing / 2])
     return low, np.array([(span / 20) ** 2, energy[-1], span / 6])
 
 
 def polynomials(energy: np.ndarray, degree: int = BACKGROUND) -> np.ndarray:
-    """The terms of a smooth background, ``[num, degree + 1]``."""
+    """Returns the terms of a smooth background, ``[num, degree + 1]``."""
     place = 2 * (energy - energy[0]) / (energy[-1] - energy[0]) - 1
     return np.polynomial.chebyshev.chebvander(place, degree)
 
 
 def noise(trial: Trial) -> float:
-    """The root mean square of the residuals."""
+    """Returns the root mean square of the residuals."""
     return float(np.sqrt(np.mean(trial.residuals**2)))
 
 
 def correlation_length(residuals: np.ndarray) -> float:
-    """The number of neighboring points that share their noise, at least 1.
+    """Returns the number of neighboring points that share their noise, at least 1.
 
     It is the integrated autocorrelation (1 + r) / (1 - r) of noise whose neighbors correlate by r.
     """
@@ -179,18 +179,18 @@ def correlation_length(residuals: np.ndarray) -> float:
 
 
 def deviations(slopes: np.ndarray) -> np.ndarray:
-    """Standard deviations of parameters, for slopes ``[num, num_parameters]`` in unit noise."""
+    """Returns parameters' standard deviations, for slopes ``[num, parameters]`` in unit noise."""
     return np.linalg.norm(find_spread(slopes), axis=1)
 
 
 def find_spread(slopes: np.ndarray) -> np.ndarray:
-    """How the parameters follow unit noise: times its transpose, their covariance."""
+    """Finds how the parameters follow unit noise: times its transpose, their covariance."""
     sizes = np.maximum(np.linalg.norm(slopes, axis=0), 1e-100)
     return np.linalg.pinv(np.linalg.qr(slopes / sizes, mode="r")) / sizes[:, None]
 
 
 def _strongest(energy: np.ndarray, trial: Trial, at: float | None = None) -> tuple[float, float]:
-    """Position and half width, in meV, of the new line that explains most of the residuals.
+    """Finds the position and half width in meV of the new line that best explains the residuals.
 
     Lorentzians of several widths are tried all over the spectrum, or only `at` one energy.
     """

@@ -38,12 +38,12 @@ class Shape(NamedTuple):
 
 
 def describe_lines(trial: Trial) -> tuple[Shape, ...]:
-    """The shape of each of `trial.lines`."""
+    """Describes the shape of each of `trial.lines`."""
     return tuple(_describe(trial, parts) for parts in trial.blends)
 
 
 def _describe(trial: Trial, parts: list[int]) -> Shape:
-    """The line that is made of some components."""
+    """Describes the line that is made of some components."""
     table = trial.components.values[parts]
     spread = _restrain_others(trial.components, parts)
     values, (variances, positions, widths, amplitudes) = table.ravel(), table.T
@@ -77,7 +77,7 @@ def _describe(trial: Trial, parts: list[int]) -> Shape:
 
 
 def _restrain_others(components: Components, parts: list[int]) -> np.ndarray:
-    """The spread [4 parts, any] of some components, if the others move only by `_RESTRAINT`.
+    """Returns the spread [4 parts, any] of components, if the others move only by `_RESTRAINT`.
 
     In a linear model, components that overlap make up for each other without limit, by amplitudes
     and widths that would long be negative.
@@ -96,7 +96,7 @@ def _restrain_others(components: Components, parts: list[int]) -> np.ndarray:
 
 
 def _sum_components(energy: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Absorptive Voigt lines [num] and their slopes, for the flat values that `Components` has."""
+    """Returns absorptive Voigt lines [num] and their slopes, for flat values of `Components`."""
     variances, positions, widths, amplitudes = values.reshape(-1, 4).T
     kernels = _search.voigt(energy, variances, positions, widths)
     slopes = _search.component_slopes(kernels, amplitudes, np.full(len(amplitudes), 1j))
@@ -104,7 +104,7 @@ def _sum_components(energy: np.ndarray, values: np.ndarray) -> tuple[np.ndarray,
 
 
 def _fit_voigt(energy: np.ndarray, profile: np.ndarray, center: float, reach: float) -> np.ndarray:
-    """The variance, position, half width and amplitude of the Voigt line nearest to a profile."""
+    """Fits a Voigt line to a profile; returns its variance, position, half width and amplitude."""
     height, least = profile.max(), 1e-3 * reach
     solution = least_squares(
         lambda x: _sum_components(energy, x)[0] - profile / height,
@@ -117,7 +117,7 @@ def _fit_voigt(energy: np.ndarray, profile: np.ndarray, center: float, reach: fl
 
 
 def _find_maximum(energy: np.ndarray, profile: np.ndarray, moves: np.ndarray) -> Estimate:
-    """The top of a parabola through three points; `moves` [num, any] is how noise moves each."""
+    """Finds the top of a parabola through three points, which noise moves by `moves` [num, any]."""
     top = int(np.clip(profile.argmax(), 1, len(energy) - 2))
     curvature = profile[top - 1 : top + 2] @ [1, -2, 1]
     shift = (energy[0] - energy[1]) / (2 * curvature)  # for a unit of difference of the outer two
@@ -128,7 +128,7 @@ def _find_maximum(energy: np.ndarray, profile: np.ndarray, moves: np.ndarray) ->
 
 
 def _measure_width(energy: np.ndarray, profile: np.ndarray) -> float:
-    """The distance of the outermost points at half the maximum."""
+    """Measures the distance of the outermost points at half the maximum."""
     half = profile.max() / 2
     first, last = np.clip(np.flatnonzero(profile >= half)[[0, -1]], 1, len(energy) - 2)
     low, high = (

@@ -32,6 +32,7 @@ def find_given(names: Mapping[str, float], tracks: list[Track], steps: Steps) ->
     medians = np.array([_median_energy(track, steps) for track in tracks])
     given = {}
     for name, energy in names.items():
+        # The least of these tuples wins: a line of the first spectrum, and then the nearest.
         passing = [
             (spectrum > 0, abs(line.energy - energy), index)
             for index, track in enumerate(tracks)
@@ -71,6 +72,7 @@ def name_tracks(
         )
         return [{name: keys[place] for name, place in naming.items()} for naming in namings]
 
+    # The anchor is the lowest state that the user has named, or that the best naming has.
     names, rivals = dict(given), {}
     best, *others = name_lines(_gather_lines(tracks, steps, quantity), given)
     anchor = next((state for state in model.states if state in given or state in best), None)
@@ -78,6 +80,7 @@ def name_tracks(
         if anchor not in given:
             names[anchor] = best[anchor]
             rivals[anchor] = {other.get(anchor, best[anchor]) for other in others}
+        # Each spectrum names its lines by their distances from the anchor, and so casts its votes.
         anchor_track = tracks[names[anchor]]
 
         votes: Counter[tuple[str, int]] = Counter()
@@ -92,6 +95,7 @@ def name_tracks(
                 line = line._replace(height=highest.height, strength=highest.strength)
             lines[names[anchor]] = line._replace(energy=line.energy + shift)
             votes.update(name_lines(lines, names)[0].items())
+        # Most votes first. A track gets one name, and a name one track; a close second is noted.
         for (name, index), number in votes.most_common():
             if index in names.values() or number < _QUORUM * len(tracks[index]):
                 continue
@@ -110,6 +114,7 @@ def name_tracks(
         for name, indices in rivals.items()
         if (other_tracks := indices - {names[name]})
     ]
+    # 1s, then the other named tracks, then the unnamed ones; each by falling energy.
     order = sorted(
         range(len(tracks)),
         key=lambda i: (

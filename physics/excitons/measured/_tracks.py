@@ -81,7 +81,8 @@ def link_lines(
         previous = values[spectrum]
         alive = [track for track in tracks if _may_resume(track, spectrum, len(values))]
 
-        best = np.inf, 0.0, {}, []
+        # Try common shifts within three deviations of the expected one, and keep the cheapest.
+        best = np.inf, 0.0, {}, []  # cost, shift, pairs, points
         for deviation in np.linspace(-3, 3, 61) if drift.spread else [0.0]:
             shift = total_shift + drift.shift + deviation * drift.spread
             points = [
@@ -156,6 +157,7 @@ def _pair(costs: np.ndarray) -> tuple[float, dict[int, int]]:
 def _cost(track: list[_Point], point: _Point, places: np.ndarray, own_drift: float) -> float:
     """Rates how badly a line continues a track: 0 is perfect, and from 1 on it does not."""
     recent, last = track[-_MEMORY:], track[-1]
+    # The recent slope is carried on, but at most twice as far as it was measured.
     span = places[last.spectrum] - places[recent[0].spectrum]
     ahead = min(places[point.spectrum] - places[last.spectrum], 2 * span)
     motion = (last.energy - recent[0].energy) * ahead / span if span else 0.0
@@ -173,5 +175,6 @@ def _mismatch(distance: float, expected_width: float, width: float, drift: float
     """Rates a line by its distance from the expected one and by their full widths, all in meV."""
     narrower = min(expected_width, width)
     reach = _JITTER + min(narrower, max(_WIDEST, _WIDTH_SHARE * narrower)) + drift
+    # Either term alone reaches 1: at the distance `reach`, or at a ratio of widths of `_BROADER`.
     broadening = np.log(width / expected_width) / np.log(_BROADER)
     return float(distance / reach + broadening**2)

@@ -42,7 +42,7 @@ SHAPE_COLUMNS = [
 
 
 def tabulate_lines(study: Study, aside: Sequence[Line]) -> list[list[str]]:
-    """All lines under a header; those that the material was not fitted to have no state."""
+    """Lists all lines under a header; those that the material was not fitted to have no state."""
     peaks = _index_peaks(study)
     remarks = {(line.field, line.photon_energy): line.state for line in aside}
     rows = [["state", "energy (meV)", "error (meV)", "field (V/um)", "computed (meV)"]]
@@ -62,7 +62,7 @@ def tabulate_lines(study: Study, aside: Sequence[Line]) -> list[list[str]]:
 
 
 def tabulate_shape(shape: Shape | None) -> list[str]:
-    """The cells of `SHAPE_COLUMNS`."""
+    """Returns the cells of `SHAPE_COLUMNS`."""
     if shape is None:
         return [""] * len(SHAPE_COLUMNS)
     estimates = shape.width, shape.lorentzian, shape.gaussian, shape.area
@@ -70,25 +70,24 @@ def tabulate_shape(shape: Shape | None) -> list[str]:
 
 
 def with_error(value: float, error: float) -> str:
-    """A number to the second digit of its error."""
+    """Formats a number to the second digit of its error."""
     digits = int(np.clip(1 - np.floor(np.log10(np.clip(error, 1e-9, 1e9))), 0, 9))
     return f"{value:.{digits}f} ± {error:.{digits}f}"
 
 
 def join_errors(header: list[str], rows: list[list[str]]) -> tuple[list[str], list[list[str]]]:
-    """A table for reading, in which each error stands in the cell of its value."""
+    """Makes a table for reading, in which each error stands in the cell of its value."""
     is_error = [" error" in f" {title}" for title in header]
-    joined = [
-        [
-            with_error(float(cell), float(after)) if has_error and cell else cell
-            for cell, after, skip, has_error in zip(
-                row, [*row[1:], ""], is_error, [*is_error[1:], False], strict=True
-            )
-            if not skip
-        ]
-        for row in rows
-    ]
-    return [title for title, skip in zip(header, is_error, strict=True) if not skip], joined
+    has_error = [*is_error[1:], False]  # a column of errors follows that of its values
+    kept = [column for column in range(len(header)) if not is_error[column]]
+
+    def join(row: list[str], column: int) -> str:
+        if has_error[column] and row[column]:
+            return with_error(float(row[column]), float(row[column + 1]))
+        return row[column]
+
+    joined = [[join(row, column) for column in kept] for row in rows]
+    return [header[column] for column in kept], joined
 
 
 def _tabulate_peak(peak: Peak, shape: Shape | None, remark: str) -> list[str]:
@@ -97,12 +96,12 @@ def _tabulate_peak(peak: Peak, shape: Shape | None, remark: str) -> list[str]:
 
 
 def _with_shapes(fit: PeakFit) -> list[tuple[Peak, Shape | None]]:
-    """Only the fits of this package have shapes, not those that a user puts together."""
+    """Pairs each peak with its shape; None in a fit that a user has put together."""
     return list(zip(fit.peaks, getattr(fit, "shapes", [None] * len(fit.peaks)), strict=True))
 
 
 def _index_peaks(study: Study) -> dict[tuple[float, float], tuple[Peak, Shape | None]]:
-    """All peaks by field and energy."""
+    """Lists all peaks by field and energy."""
     return {
         (spectrum.field, peak.energy): (peak, shape)
         for spectrum, fit in study.spectra
@@ -111,7 +110,7 @@ def _index_peaks(study: Study) -> dict[tuple[float, float], tuple[Peak, Shape | 
 
 
 def _summarize(study: Study, gap: str) -> page.Markup:
-    """What was measured, at the lowest field, and then what follows from it."""
+    """Says what was measured, at the lowest field, and then what follows from it."""
     peaks, field, parts = _index_peaks(study), min(abs(x.field) for x in study.lines), []
     for line in (line for line in study.lines if abs(line.field) == field):
         _, shape = peaks.get((line.field, line.photon_energy), (None, None))
@@ -148,10 +147,12 @@ def write_page(
         else:
             values[title] = f"{value}{unit}, {error}"
     # The page has no room for a column that repeats another, or that is zero throughout.
-    hidden = "half width (meV)", "field (V/um)" * (not any(line.field for line in study.lines))
+    hidden = ["half width (meV)"]
+    if not any(line.field for line in study.lines):
+        hidden.append("field (V/um)")
     columns = [x for x in zip(*tabulate_lines(study, aside), strict=True) if x[0] not in hidden]
     header, *rows = map(list, zip(*columns, strict=True))
-    header = [title.replace("n width", "n") for title in header]
+    header = [title.replace("n width", "n") for title in header]  # "Lorentzian" and "Gaussian"
     description = "The measurement with the fit over it, and their difference"
     text = page.render(
         page.section(
@@ -174,11 +175,12 @@ def write_page(
 
 
 def draw_spectra(study: Study, aside: Sequence[Line]) -> "Figure":
-    """Spectra above each other with their lines, and beside them the excited states enlarged."""
+    """Draws spectra above each other with their lines, and the excited states enlarged."""
     excited = [line.photon_energy for line in study.lines if line.state != "1s"]
     ground = [line.photon_energy for line in study.lines if line.state == "1s"]
     windows = [(-np.inf, np.inf)]
     if excited and ground:
+        # The second panel holds the excited states, and stops well short of 1s.
         margin = 0.35 * abs(min(excited) - max(ground))
         windows.append((min(excited) - margin, max(excited) + margin))
     figure, panels = make_panels(
@@ -241,7 +243,7 @@ def _draw_window(
 
 
 def draw_lines(study: Study) -> "Figure":
-    """Measured and fitted energies, residuals below: over the field, or by state if it is one."""
+    """Draws measured and fitted energies and their residuals, over the field or else by state."""
     figure, (top, bottom) = make_panels((9.5, 6.2), 2, 1, height_ratios=(3, 1), sharex=True)
     lines, residuals = study.lines, study.fit.residuals
     fields = {line.field for line in lines}

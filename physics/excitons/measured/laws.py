@@ -37,6 +37,7 @@ def _varshni(parameters: np.ndarray, temperature: np.ndarray) -> np.ndarray:
 
 def _fit_varshni(temperatures: np.ndarray, shapes: Sequence[Shape]) -> list[Estimate] | None:
     """Fits Varshni's law, unless the temperatures leave its slope open."""
+    # Three parameters, and a fourth value to judge them by.
     if len(set(temperatures)) <= _FEWEST_VALUES:
         return None
     energies, errors = np.transpose([shape.maximum for shape in shapes])
@@ -48,6 +49,7 @@ def _fit_varshni(temperatures: np.ndarray, shapes: Sequence[Shape]) -> list[Esti
         x_scale="jac",
     )
     energy, alpha, beta = _estimate(solution.x, solution.jac, solution.fun)
+    # The slope must lie three errors above zero.
     return [energy, alpha, beta] if 3 * alpha.error < alpha.value else None
 
 
@@ -64,6 +66,7 @@ def _fit_power_law(powers: np.ndarray, shapes: Sequence[Shape]) -> list[Estimate
         return None
     areas, errors = np.transpose([shape.area for shape in shapes])[:, is_lit]
     terms = np.c_[np.log(powers), np.ones(len(powers))]
+    # The error of a logarithm is the relative error.
     exponent, log_area = _fit_linear(terms, np.log(areas), errors / areas)
     area = float(np.exp(log_area.value))
     return [exponent, Estimate(area, area * log_area.error)]

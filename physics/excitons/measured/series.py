@@ -77,6 +77,7 @@ def fit_series(
     steps, notes = _fit_spectra(series, setup, window, [], advance)
     tracks, fragments = _link(series, steps, [])
     given = _track_names.find_given(names, tracks, steps)
+    # A name that meets no track may mean a line too faint to be found: fit again with it.
     if hints := [energy for name, energy in names.items() if name not in given]:
         steps, notes = _fit_spectra(series, setup, window, hints, lambda: None)
         tracks, fragments = _link(series, steps, hints)
@@ -109,7 +110,7 @@ def _fit_laws(fit: SeriesFit) -> tuple[dict[str, list[Estimate]], list[str]]:
         shapes = fit.shapes(name)
         widths = np.array([shape.width.value for shape in shapes.values()])
         is_blended = np.abs(np.log(widths / np.median(widths))) > np.log(_BLENDED)
-        is_left_out = is_blended & law.is_of_area
+        is_left_out = is_blended & law.is_of_area  # a law of energies keeps all spectra
         used = np.array([*shapes])[~is_left_out]
         if parameters := law.fit(np.take(series.values, used), [shapes[i] for i in used]):
             laws[name] = parameters
@@ -127,7 +128,8 @@ def merge_notes(labeled: Iterable[tuple[str, str]], num_spectra: int) -> list[st
     """Merges notes, each with the label of its spectrum, that begin with the same words."""
     groups: dict[str, list[tuple[str, str]]] = {}
     for label, note in dict.fromkeys(labeled):
-        groups.setdefault(note.partition(": ")[0].partition(", at ")[0], []).append((label, note))
+        opening = note.partition(": ")[0].partition(", at ")[0]  # the figures follow it
+        groups.setdefault(opening, []).append((label, note))
     merged = []
     for group in groups.values():
         labels, notes = zip(*group, strict=True)
@@ -136,9 +138,9 @@ def merge_notes(labeled: Iterable[tuple[str, str]], num_spectra: int) -> list[st
         elif len(group) <= _MOST_LABELS:
             merged += [f"{label}: {note}" for label, note in group]
         else:
-            others = ", ".join(labels[1 : _MOST_LABELS + 1]) + ", ..." * (
-                len(group) > _MOST_LABELS + 1
-            )
+            others = ", ".join(labels[1 : _MOST_LABELS + 1])
+            if len(group) > _MOST_LABELS + 1:
+                others += ", ..."
             merged.append(f"{labels[0]}: {notes[0]}; likewise {len(group) - 1} more: {others}")
     return merged
 
@@ -175,9 +177,8 @@ def _fit_spectra(
     if not any(steps):
         raise ValueError(fault)
     labeled = [(x, note) for x, own in zip(series.labels, notes, strict=True) for note in own]
-    return steps, [_reading.LUMINESCENCE_NOTE] * (kind == "luminescence") + merge_notes(
-        labeled, len(steps)
-    )
+    general = [_reading.LUMINESCENCE_NOTE] if kind == "luminescence" else []
+    return steps, general + merge_notes(labeled, len(steps))
 
 
 def _choose_kind(spectra: Sequence[Spectrum], setup: Setup) -> Kind | None:

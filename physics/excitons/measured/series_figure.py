@@ -37,6 +37,7 @@ def draw_map(fit: SeriesFit) -> "Figure":
         shade = np.clip((values - low) / (high - low), 0, 1)
         if step.kind == "luminescence":  # The root shows faint lines beside bright ones.
             shade = np.sqrt(shade)
+        # The edges of the cells.
         columns = np.r_[energy[0], (energy[1:] + energy[:-1]) / 2, energy[-1]]
         panel.pcolormesh(columns, edges[value], shade[None], cmap="Greys", vmin=0, vmax=1.3)
     places = itertools.cycle(_LABEL_PLACES)
@@ -136,6 +137,7 @@ def _find_edges(series: Series) -> dict[float, np.ndarray]:
     """Finds the lower and upper edge of each value's row in the map: halfway to its neighbors."""
     values, is_log = np.unique(series.values), _scale(series) == "log"
     places = np.log(values) if is_log else values
+    # The outermost rows reach as far outward as inward.
     padded = np.pad(places, 1, "reflect", reflect_type="odd")
     edges = (padded[1:] + padded[:-1]) / 2
     edges = np.exp(edges) if is_log else edges

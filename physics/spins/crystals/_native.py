@@ -14,16 +14,18 @@ Sweep = Callable[[jax.Array, jax.Array, jax.Array, jax.Array | None], tuple[jax.
 
 
 def make_sweep(tables: Tables, turns: int, *arrays: jax.Array) -> Sweep | None:
-    """The sweep with `turns` after the heat bath; None without kernels, or in float64."""
+    """Makes the sweep with `turns` after the heat bath; None without kernels, or in float64."""
     if not calls.register() or any(x.dtype != jnp.float32 for x in (tables.exchange, *arrays)):
         return None
+    # An empty array tells the kernel that a term is absent.
     absent, (colors, bonds, per_color) = np.zeros(0, np.float32), tables.neighbors.shape
 
     def by_site(places: jax.Array) -> jax.Array:
+        """Rearranges ``[colors, bonds, sites of a color]`` to ``[sites, bonds]``."""
         return places.swapaxes(1, 2).reshape(colors * per_color, places.shape[1]).astype(jnp.int32)
 
     exchange = tables.exchange
-    if tables.crossed is not None:
+    if tables.crossed is not None:  # full 3 x 3 matrices in place of their diagonals
         exchange = (
             tables.crossed + exchange[..., None] * np.eye(3, dtype="f4")[None, None]
         ).reshape(colors, bonds, 9)

@@ -60,7 +60,7 @@ def run(
         spins, change = native_on_cpu(native, plain, *operands) if native else plain(*operands)
         inner += change  # which spares a pass over all bonds
         energies = (inner + _outer_energy(tables, spins)) / len(spins)
-        amplitudes = jnp.einsum("mnc,ncs->ms", tables.modes, spins)
+        amplitudes = jnp.einsum("mnc,ncs->ms", tables.modes, spins)  # [modes, states]
         total = jnp.linalg.norm(jnp.einsum("n,ncs->cs", moments, spins), axis=0)
         return (spins, inner), Measured(energies, jnp.sum(amplitudes**2, 0), total / len(spins))
 
@@ -70,12 +70,12 @@ def run(
 
 
 def energy(tables: Tables, spins: jax.Array) -> jax.Array:
-    """The mean energy of a spin in meV, ``[states]``, of spins ``[sites, components, states]``."""
+    """Returns a spin's mean energy in meV, ``[states]``, of ``[sites, components, states]``."""
     return (_inner_energy(tables, spins) + _outer_energy(tables, spins)) / len(spins)
 
 
 def _inner_energy(tables: Tables, spins: jax.Array) -> jax.Array:
-    """The summed energy of the bonds and the anisotropies."""
+    """Returns the summed energy of the bonds and the anisotropies."""
 
     def add(total, color):
         here = _of_color(tables, spins, color)
@@ -90,7 +90,7 @@ def _inner_energy(tables: Tables, spins: jax.Array) -> jax.Array:
 
 
 def _outer_energy(tables: Tables, spins: jax.Array) -> jax.Array:
-    """The summed energy in the applied field, and of the dipoles."""
+    """Returns the summed energy in the applied field, and of the dipoles."""
     total = jnp.zeros(spins.shape[-1], spins.dtype)
     if tables.zeeman is not None:
         total -= jnp.einsum("nc,ncs->s", tables.zeeman, spins)
@@ -104,7 +104,7 @@ def _outer_energy(tables: Tables, spins: jax.Array) -> jax.Array:
 def sweep(
     tables: Tables, spins: jax.Array, seed: jax.Array, beta: jax.Array, outer: jax.Array | None
 ) -> tuple[jax.Array, jax.Array]:
-    """One Monte Carlo sweep of spins ``[sites, components, states]`` at `beta` ``[states]``.
+    """Sweeps once over spins ``[sites, components, states]`` at `beta` ``[states]``.
 
     All sites get a heat bath, then `MIRRORS` over-relaxations, or `FLIPS` Metropolis steps if they
     are Ising spins. Sites of one color are not coupled, and are updated together.
@@ -118,7 +118,7 @@ def sweep(
     is_linear = all(term is None for term in (tables.anisotropy, tables.cubic, tables.biquadratic))
 
     def draw(color, turn):
-        """Three uniform numbers for each site of a color and state; each turn has its own."""
+        """Draws three uniform numbers for each site of a color and state; each turn has its own."""
         low = site + (color * sites_per_color).astype(jnp.uint32)
         return three_uniforms(*threefry(seed, low, state + turn * np.uint32(states)))
 
@@ -170,6 +170,7 @@ def _heat_bath(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Arra
 
 def _over_relax(old: jax.Array, field: jax.Array, uniforms: Callable) -> jax.Array:
     del uniforms
+    # Mirror each spin at its field, which keeps the energy in that field.
     along = 2 * dot(field, old) / jnp.maximum(dot(field, field), 1e-20)
     new = along[None] * field - old
     return new / jnp.sqrt(dot(new, new))[None]  # rounding would add up
@@ -184,7 +185,7 @@ def _ising_metropolis(old: jax.Array, field: jax.Array, uniforms: Callable) -> j
 
 
 def _of_color(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
-    """The spins of a color, ``[components, sites of the color, states]``."""
+    """Returns the spins of a color, ``[components, sites of the color, states]``."""
     sites_per_color = tables.neighbors.shape[2]
     return jnp.moveaxis(
         jax.lax.dynamic_slice_in_dim(spins, color * sites_per_color, sites_per_color, 0), 1, 0
@@ -192,7 +193,7 @@ def _of_color(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
 
 
 def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
-    """The exchange field on a color, sum of J S over neighbors, meV.
+    """Returns the exchange field on a color, sum of J S over neighbors, meV.
 
     Its shape is ``[components, sites of the color, states]``.
     """
@@ -213,7 +214,7 @@ def _field(tables: Tables, spins: jax.Array, color: jax.Array) -> jax.Array:
 
 
 def _field_of_matrices(spins: jax.Array, neighbors: jax.Array, matrices: jax.Array) -> jax.Array:
-    """The sum over neighbors of J S for full matrices J, ``[3, sites of a color, states]``, meV.
+    """Sums J S over neighbors for full matrices J, to ``[3, sites of a color, states]``, meV.
 
     It goes bond by bond, since one product would first copy all neighbors.
     """
@@ -229,10 +230,11 @@ def _field_of_matrices(spins: jax.Array, neighbors: jax.Array, matrices: jax.Arr
 def _outer_field(
     tables: Tables, spins: jax.Array, key: jax.Array, beta: jax.Array
 ) -> jax.Array | None:
-    """The applied field plus the auxiliary field of the dipoles, meV, in the shape of the spins."""
+    """Returns the applied field plus the dipoles' auxiliary one, meV, shaped like the spins."""
     applied = None if tables.zeeman is None else tables.zeeman[..., None]
     if tables.dipoles is None:
         return applied
+    # The auxiliary x is Gaussian, with the mean R S and the variance kT. The spins feel R x.
     noise = jax.random.normal(key, spins.shape, spins.dtype) / jnp.sqrt(beta)[None, None]
     field = _convolve(tables.dipoles, _convolve(tables.dipoles, spins) + noise)
     return field if applied is None else field + applied
@@ -241,13 +243,14 @@ def _outer_field(
 def _convolve(dipoles: Dipoles, values: jax.Array) -> jax.Array:
     """Applies R, the root of the shifted dipolar couplings, to values shaped like the spins."""
     waves = jnp.fft.rfftn(values[dipoles.places], axes=(0, 1, 2))
+    # ijk: wave vector; a, b: sites of the cell; c, d: components; s: state.
     waves = jnp.einsum("ijkacbd,ijkbds->ijkacs", dipoles.root, waves)
     convolved = jnp.fft.irfftn(waves, s=dipoles.places.shape[:3], axes=(0, 1, 2))
     return jnp.zeros_like(values).at[dipoles.places].set(convolved, unique_indices=True)
 
 
 def _on_site(tables: Tables, here: jax.Array, color: jax.Array) -> jax.Array | float:
-    """Minus the energy of both anisotropies, ``[sites of the color, states]``, meV."""
+    """Returns minus the energy of both anisotropies, ``[sites of the color, states]``, meV."""
     total = 0.0
     if tables.anisotropy is not None:
         total += dot(here, jnp.einsum("ab,bns->ans", tables.anisotropy[color], here))
@@ -260,7 +263,7 @@ def _on_site(tables: Tables, here: jax.Array, color: jax.Array) -> jax.Array | f
 def _biquadratic(
     tables: Tables, spins: jax.Array, color: jax.Array
 ) -> Callable[[jax.Array], jax.Array | float]:
-    """The sum over neighbors of B (S . S')^2 as a function of the spins S of a color."""
+    """Returns the sum over neighbors of B (S . S')^2 as a function of the spins S of a color."""
     if tables.biquadratic is None:
         return lambda here: 0.0
     partners, strengths = tables.biquadratic

@@ -47,7 +47,7 @@ class Order(NamedTuple):
 
 
 def list_cells(size: Sequence[int]) -> np.ndarray:
-    """The cells of a block, ``[cells, 3]``, the last lattice vector running fastest."""
+    """Lists the cells of a block, ``[cells, 3]``, the last lattice vector running fastest."""
     return np.array(list(itertools.product(*map(range, size))))
 
 
@@ -114,7 +114,7 @@ def list_periods(order: Order, size: Sequence[int]) -> np.ndarray:
 
 
 def find_period(crystal: Crystal) -> tuple[int, int, int]:
-    """The cells along each lattice vector after which the order repeats, 12 at most."""
+    """Finds the cells along each lattice vector after which the order repeats, 12 at most."""
     size = _finest_size(crystal)
     periods = list_periods(find_order(crystal, size), size)
     shortest = periods[np.argmin(periods.prod(1))]
@@ -122,7 +122,7 @@ def find_period(crystal: Crystal) -> tuple[int, int, int]:
 
 
 def reduce_cell(crystal: Crystal) -> tuple[Crystal, np.ndarray]:
-    """The same crystal in the cell that is most compact to fluctuations.
+    """Returns the same crystal in the cell that is most compact to fluctuations.
 
     Returns:
         The crystal, and ``[3]`` lengths of its lattice vectors as fluctuations see them.
@@ -151,7 +151,7 @@ def reduce_cell(crystal: Crystal) -> tuple[Crystal, np.ndarray]:
 
 
 def mean_field(crystal: Crystal) -> float:
-    """The ordering temperature of a crystal in the mean-field approximation, K.
+    """Computes the ordering temperature of a crystal in the mean-field approximation, K.
 
     It counts the exchange J and the dipoles, but no anisotropy of single sites.  Fluctuations make
     the true temperature lower, most of all in a layer.
@@ -168,7 +168,7 @@ def mean_field(crystal: Crystal) -> float:
 
 
 def _finest_size(crystal: Crystal) -> list[int]:
-    """A block of `FINEST` cells along each lattice vector along which the couplings go on."""
+    """Returns a size of `FINEST` cells along each lattice vector along which couplings go on."""
     return [FINEST if goes_on else 1 for goes_on in crystal.dimensions]
 
 
@@ -189,7 +189,7 @@ def _find_metric(crystal: Crystal) -> np.ndarray:
 
 
 def _curvature(crystal: Crystal) -> np.ndarray:
-    """The matrix C ``[3, 3]`` in J(Q) - J(Q + k) = k C k / 2, by central differences.
+    """Computes the matrix C ``[3, 3]`` in J(Q) - J(Q + k) = k C k / 2, by central differences.
 
     Q is the wave vector of the order, and k is in reciprocal lattice vectors.
     """

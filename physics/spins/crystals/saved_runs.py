@@ -127,7 +127,7 @@ def adopt_order(crystal: Crystal, cooled: Run, order: Order) -> Supercell:
 
 
 def splice(run: Run) -> np.ndarray:
-    """Starting spins ``[sites, components, replicas]`` that hold both phases side by side.
+    """Makes starting spins ``[sites, components, replicas]`` that hold both phases side by side.
 
     One half of the block comes from the run's coldest state, the other from its hottest.  The
     border between two phases moves into the less stable one, whereas a single phase stays
@@ -137,12 +137,12 @@ def splice(run: Run) -> np.ndarray:
 
 
 def count_steps(measurements: int) -> int:
-    """The steps of a run, with those of its equilibration."""
+    """Counts the steps of a run, with those of its equilibration."""
     return measurements + measurements // 2
 
 
 def has_begun(folder: Path | None, name: str, size: Sequence[int]) -> bool:
-    """Whether a folder holds a run of a block of this size."""
+    """Tells whether a folder holds a run of a block of this size."""
     return folder is not None and (folder / f"{_name_run(name, size)}.npz").exists()
 
 
@@ -258,7 +258,7 @@ def _digest(arrays: object) -> str:
 
 
 def _save(path: Path | None, origin: str, state: _Progress) -> None:
-    """Atomically writes a run's spins and its measurements so far, if there is a `path`."""
+    """Writes a run's spins and its measurements so far, atomically, if there is a `path`."""
     if path is not None:
         path.parent.mkdir(parents=True, exist_ok=True)
         with whole_file.draft(path) as part, part.open("wb") as file:

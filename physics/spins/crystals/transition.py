@@ -373,7 +373,7 @@ def choose_size(
 
 
 def _double(crystal: Crystal, size: Sequence[int]) -> tuple[int, int, int]:
-    """The size of a block that is twice as long in each direction in which the couplings go on."""
+    """Doubles the size of a block in each direction in which the couplings go on."""
     i, j, k = (2 * n if goes_on else n for n, goes_on in zip(size, crystal.dimensions, strict=True))
     return i, j, k
 

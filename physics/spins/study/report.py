@@ -66,7 +66,7 @@ def render_page(
     images: dict[str, bytes],
     command: str,
 ) -> str:
-    """The page as text; `images` holds a PNG for each name in `FIGURES`."""
+    """Renders the page as text; `images` holds a PNG for each name in `FIGURES`."""
     notes = dict.fromkeys(note for part in parts.values() for note in part.get("notes", []))
     name, transition = magnet.name or "Magnet", name_transition(parts)
     return page.render(
@@ -117,13 +117,13 @@ def render_page(
 
 
 def _curie_parts(parts: dict[str, Part]) -> list[Part]:
-    """The parts that hold a transition temperature, by law of the anisotropy and thickness."""
+    """Returns the parts with a transition temperature, by law of the anisotropy and thickness."""
     curie = [part for name, part in parts.items() if name.startswith("curie-")]
     return sorted(curie, key=lambda part: (part["law"], part["layers"]))
 
 
 def _verdict(magnet: Magnet, parts: dict[str, Part]) -> page.Content:
-    """How the transition temperature changes with thickness, a sentence for each law."""
+    """Says how the transition temperature changes with thickness, a sentence for each law."""
     curie, name = _curie_parts(parts), name_transition(parts)
     sentences = []
     for law, text in (("constant", "a constant anisotropy"), ("surface", "an anisotropy K(N)")):
@@ -149,13 +149,13 @@ def _verdict(magnet: Magnet, parts: dict[str, Part]) -> page.Content:
 
 
 def _temperature(part: Part) -> str:
-    """The transition temperature of a part with its error, such as "320 ± 2 K"."""
+    """Formats the transition temperature of a part with its error, such as "320 ± 2 K"."""
     digits = 0 if part["error"] >= 1 else 1
     return f"{part['temperature']:.{digits}f} ± {part['error']:.{digits}f} K"
 
 
 def _describe_study(magnet: Magnet, settings: Settings) -> dict[str, str]:
-    """The parameters of the magnet and of its simulation, by their titles."""
+    """Returns the parameters of the magnet and of its simulation, by their titles."""
     return {
         "Exchange J": f"{magnet.exchange:g} meV",
         "Anisotropy K": f"{magnet.anisotropy:g} meV"
@@ -170,7 +170,7 @@ def _describe_study(magnet: Magnet, settings: Settings) -> dict[str, str]:
 
 
 def _describe_moment(magnet: Magnet) -> page.Markup:
-    """The magnetic moment, and that of the bulk where it depends on thickness."""
+    """Describes the magnetic moment, and that of the bulk where it depends on thickness."""
     unit = "&mu;<sub>B</sub>"
     text = f"{magnet.moment:g} {unit}"
     if magnet.bulk_moment is not None:
@@ -180,7 +180,7 @@ def _describe_moment(magnet: Magnet) -> page.Markup:
 
 
 def _curie_table(parts: dict[str, Part]) -> page.Markup:
-    """The transition temperature of each film, beside two estimates of it."""
+    """Renders the transition temperature of each film, beside two estimates of it."""
     header = ["layers, law", "K(N)", name_transition(parts), "U", "mean field", "random phase"]
     rows = [
         [
@@ -197,7 +197,7 @@ def _curie_table(parts: dict[str, Part]) -> page.Markup:
 
 
 def _loop_table(parts: dict[str, Part]) -> page.Markup:
-    """The coercive field and the remanence of each hysteresis loop."""
+    """Renders the coercive field and the remanence of each hysteresis loop."""
     rows = []
     for name, part in parts.items():
         if not name.startswith("loop-"):

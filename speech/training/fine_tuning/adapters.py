@@ -22,30 +22,32 @@ Params = dict[str, Any]
 
 
 def draw(base: Params, names: Iterable[str], rank: int, seed: int) -> Params:
-    """The first factors for the weights of `base` that are named."""
+    """Draws the first factors for the weights of `base` that are named."""
     random, factors = np.random.default_rng(seed), {}
     for name in sorted(names):
         outputs, inputs = base[name].shape[:2]
         name_a, name_b = _factor_names(name)
+        # B is zero, so that training starts from the base.
         factors[name_a] = random.uniform(-1, 1, (rank, inputs)) / inputs**0.5
         factors[name_b] = np.zeros((outputs, rank))
     return {name: x.astype(np.float32) for name, x in factors.items()}
 
 
 def merge(base: Params, factors: Params) -> dict[str, np.ndarray]:
-    """All weights in float32, each with its adapter added."""
+    """Returns all weights in float32, each with its adapter added."""
     merged = {}
     for name, weight in base.items():
         merged[name] = np.array(_dequantize(weight))
         name_a, name_b = _factor_names(name)
         if name_a in factors:
             change = np.asarray(factors[name_b]) @ np.asarray(factors[name_a])
+            # A convolution of one tap has a third axis.
             merged[name] += change.reshape(weight.shape)
     return merged
 
 
 def interpolate(start: Params, trained: Params, fraction: float) -> Params:
-    """Parameters whose weights keep `fraction` of the change from `start` to `trained`.
+    """Returns parameters whose weights keep `fraction` of the change from `start` to `trained`.
 
     Of an adapter B A only B is scaled. It starts at zero, so this scales the product.
     """

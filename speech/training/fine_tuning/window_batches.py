@@ -44,7 +44,7 @@ class Examples:
     def read(
         self, rows: Sequence[Row], seconds: float, length: int, step: int | None = None
     ) -> dict[str, np.ndarray]:
-        """A batch without the learner axis, padded to `seconds` of audio and `length` labels.
+        """Reads a batch without learner axis, padded to `seconds` of audio and `length` labels.
 
         Each of `rows` lists recordings whose audio and texts are concatenated. The batch has what
         `hear` gives, the `prefix`, and the `labels` and any n-best `alternatives` with paddings.
@@ -111,14 +111,14 @@ class WindowBatches(NumberedBatches):
         return {name: x.reshape(self._learners, -1, *x.shape[1:]) for name, x in batch.items()}
 
     def count_steps(self, epochs: float) -> int:
-        """The number of batches in `epochs` passes over the usable recordings."""
+        """Counts the batches in `epochs` passes over the usable recordings."""
         steps, left = 0, epochs * len(self.usable)
         while left > 0:
             steps, left = steps + 1, left - sum(map(len, self._plan(steps)[1]))
         return steps
 
     def _plan(self, number: int) -> tuple[int, list[Row]]:
-        """The window's index and the rows of batch `number`; plans further epochs as needed."""
+        """Returns the window's index and the rows of batch `number`; plans epochs as needed."""
         while len(self._planned) <= number:
             # A row has one prefix of tokens, so only recordings of one language can be joined.
             by_language: Mapping[tuple[int, ...], list[int]] = collections.defaultdict(list)
@@ -149,7 +149,7 @@ class WindowBatches(NumberedBatches):
         return rows
 
     def _place(self, row: Row) -> int:
-        """The index of the shortest window that holds a row; one past the last if none does."""
+        """Finds the index of the shortest window that holds a row; past the last if none does."""
         seconds, labels = self._seconds[row].sum(), self._labels[row].sum()
         rooms = enumerate(zip(self._windows, self._lengths, strict=True))
         fitting = (n for n, room in rooms if seconds <= room[0] and labels <= room[1])

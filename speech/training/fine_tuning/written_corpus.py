@@ -48,11 +48,11 @@ class TextTokenizer(Protocol):
         ...
 
     def encode(self, text: str) -> list[int]:
-        """The tokens of a text."""
+        """Returns the tokens of a text."""
         ...
 
     def find_language(self, written: str) -> str:
-        """The code of a language; raises `ValueError` if the model lacks it."""
+        """Finds the code of a language; raises `ValueError` if the model lacks it."""
         ...
 
 
@@ -65,7 +65,7 @@ class Written(NamedTuple):
 
 
 def as_begun(data: FineTuningData, folder: Path) -> FineTuningData:
-    """The data options with the rules by which the run in a folder, if any, first read its list."""
+    """Gives data options the rules by which the run in a folder, if any, first read its list."""
     if not (folder / "config.json").exists():
         return data
     stored = run_folder.read_config(folder)["data"]
@@ -100,12 +100,12 @@ def load(data: FineTuningData, tokens: TextTokenizer, *, trains: bool = True) ->
 
 
 def spell(text: str, tokens: TextTokenizer) -> str:
-    """The tokens of a text, each as a character; like a transcript, it begins with a space."""
+    """Spells a text's tokens, each as a character; like a transcript, it begins with a space."""
     return "".join(chr(_FIRST + token) for token in tokens.encode(f" {text.strip()}"))
 
 
 def token_table(vocabulary: Vocabulary, tokens: TextTokenizer) -> np.ndarray:
-    """The token of each label; padding, the label 0, is the end of the text."""
+    """Returns the token of each label; padding, the label 0, is the end of the text."""
     return np.array(
         [tokens.end, *(ord(character) - _FIRST for character in vocabulary.characters)], np.int32
     )
@@ -114,7 +114,7 @@ def token_table(vocabulary: Vocabulary, tokens: TextTokenizer) -> np.ndarray:
 def as_labels(
     recordings: Corpus, alternatives: Mapping[str, Iterable[str]], tokens: TextTokenizer
 ) -> tuple[Corpus, dict[str, list[str]]]:
-    """The corpus and n-best lists with spelled tokens in place of their texts."""
+    """Returns the corpus and n-best lists with spelled tokens in place of their texts."""
     others = {
         name: [spell(hypothesis, tokens) for hypothesis in texts if hypothesis]
         for name, texts in alternatives.items()
@@ -169,7 +169,7 @@ def _read_list(
 
 
 def _find_language(written: object, tokens: TextTokenizer, source: str) -> str | None:
-    """The code of a language that a list or an option names; None if it is open."""
+    """Finds the code of a language that a list or an option names; None if it is open."""
     if written in (None, ""):
         return None if tokens.languages else "en"
     try:

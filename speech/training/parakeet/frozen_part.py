@@ -49,7 +49,7 @@ class FrozenPart:
     def __call__(
         self, sounds: Sequence[np.ndarray], seconds: float, step: int | None
     ) -> dict[str, np.ndarray]:
-        """The last frozen block's ``frames`` ``[rows, frames, size]``, and their ``paddings``."""
+        """Returns the last frozen block's ``frames`` ``[rows, frames, size]``, and ``paddings``."""
         num_frames = math.ceil(seconds * mel.RATE / FRAME_SAMPLES)
         if step is None or not _changes_features(self.augmentation):
             rows = self._read_or_encode(sounds)
@@ -60,7 +60,7 @@ class FrozenPart:
         return {"frames": np.array(frames, np.float32), "paddings": is_padded.astype(np.float32)}
 
     def transcribe(self, sound: np.ndarray) -> str:
-        """The pretrained model's text; training then finds the recording's frames in the cache."""
+        """Returns the pretrained model's text; training then finds the frames in the cache."""
         (frames,), programs, checkpoint = self._read_or_encode([sound]), self._programs, self._files
         window = find_window(len(frames) * FRAME_SAMPLES)
         x = np.pad(frames.astype(np.float32), ((0, window - len(frames)), (0, 0)))
@@ -76,10 +76,11 @@ class FrozenPart:
         return checkpoint.tokens.vocabulary.decode(search.best(1)[0].labels)
 
     def __reduce__(self) -> Any:
+        # Only the fields are pickled, and not the cached weights and programs.
         return FrozenPart, tuple(getattr(self, field.name) for field in dataclasses.fields(self))
 
     def _read_or_encode(self, sounds: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """The frames of each sound, from the cache if it has them."""
+        """Returns the frames of each sound, from the cache if it has them."""
         names = (hashlib.sha256(np.asarray(x, np.float32).tobytes()).hexdigest() for x in sounds)
         paths = [self._folder / f"{name[:32]}.npy" for name in names]
         rows = {row: x for row, x in enumerate(map(_read_cached, paths)) if x is not None}
@@ -93,7 +94,7 @@ class FrozenPart:
     def _augment(
         self, sounds: Sequence[np.ndarray], num_frames: int, step: int
     ) -> list[np.ndarray]:
-        """The augmented features of each sound, which stay within `num_frames` of the encoder."""
+        """Returns each sound's augmented features, within `num_frames` of the encoder."""
         shape = len(sounds), num_frames * FRAME_SAMPLES
         waveforms, paddings = pad_rows(sounds, shape, np.float32)
         lengths = (paddings == 0).sum(axis=1)
@@ -105,7 +106,7 @@ class FrozenPart:
         return [x[:length] for x, length in zip(padded, lengths, strict=True)]
 
     def _encode(self, features: Sequence[np.ndarray]) -> list[np.ndarray]:
-        """The frames of each recording in 16 bits, without padding."""
+        """Returns the frames of each recording in 16 bits, without padding."""
         # A CPU is busy with one recording, and then needs no program for each size of a batch.
         groups = [[x] for x in features] if jax.default_backend() == "cpu" else [features]
         rows = []
@@ -138,7 +139,7 @@ def _changes_features(config: AugmentationConfig) -> bool:
 
 
 def _read_cached(path: Path) -> np.ndarray | None:
-    """The frames in a file of the cache; None if it is missing or damaged."""
+    """Reads the frames in a file of the cache; None if it is missing or damaged."""
     try:
         return np.load(path)
     except (OSError, ValueError, EOFError):
@@ -161,12 +162,13 @@ def _extract_augmented(
     key: jax.Array,
     step: jax.Array | int,
 ) -> tuple[jax.Array, jax.Array]:
-    """Features with noise, masks, and frames dropped and inserted; and their lengths."""
+    """Returns features with noise, masks, and frames dropped and inserted; and their lengths."""
     mask_key, noise_key, length_key = jax.random.split(key, 3)
     masks = dataclasses.asdict(config)  # fields are named like the arguments
     noise, length = masks.pop("sequence_noise"), masks.pop("length_perturb")
     energies, num_frames = mel.log_energies(waveforms, lengths, num_filters)
     paddings = (jnp.arange(energies.shape[1])[None] >= num_frames[:, None]).astype(jnp.float32)
+    # Noise is mixed into the energies, before they are standardized; masks come after that.
     if noise["probability"]:
         energies = sequence_noise(noise_key, energies, paddings, **noise)
     features = mel.standardize(energies, num_frames)

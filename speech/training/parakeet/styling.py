@@ -15,14 +15,14 @@ _STYLED_SHARE = 0.1  # of a plain list's texts, which may have an abbreviation o
 
 
 def are_plain(texts: Sequence[str]) -> bool:
-    """Whether nearly all texts lack punctuation, and nearly all are in one case."""
+    """Tells whether nearly all texts lack punctuation, and nearly all are in one case."""
     punctuated = sum(_PUNCTUATION.search(text) is not None for text in texts)
     mixed = sum(text not in (text.lower(), text.upper()) for text in texts)
     return max(punctuated, mixed) < _STYLED_SHARE * len(texts)
 
 
 def restyle(text: str, transcript: str) -> str:
-    """A plain text with the capitals and punctuation of a transcript of the same recording.
+    """Returns a plain text with the capitals and punctuation of a transcript of the same recording.
 
     Example:
         >>> from gossamer.speech.training.parakeet.styling import restyle
@@ -31,6 +31,7 @@ def restyle(text: str, transcript: str) -> str:
     """
     heard = [*_WRITTEN.finditer(transcript)]
     columns = align(text.lower(), " ".join(match["word"].lower() for match in heard))
+    # Pair each word of the text with the model's word in its column, if there is one.
     remaining = iter(heard)
     pairs = [(spoken, next(remaining) if aligned else None) for spoken, aligned in columns]
     pairs = [(spoken, match) for spoken, match in pairs if spoken]

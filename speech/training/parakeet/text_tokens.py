@@ -13,10 +13,10 @@ class TextTokens:
         self.languages: dict[str, int] = {}
 
     def encode(self, text: str) -> list[int]:
-        """The ids of a text, whose first word the tokenizer gives its space by itself."""
+        """Returns the ids of a text, whose first word the tokenizer gives its space by itself."""
         labels = self._tokens.encode(text.strip())
         return ((labels + self._tokens.blank) % len(self._tokens)).tolist()
 
     def find_language(self, written: str) -> str:
-        """The code of a language such as ``pt-BR`` or ``Italian``."""
+        """Finds the code of a language such as ``pt-BR`` or ``Italian``."""
         return find_code(written)

@@ -72,10 +72,11 @@ class TrainedPart:
     ) -> tuple[jax.Array, jax.Array]:
         # Behind the barrier, XLA does not unpack constant codes while it compiles.
         base = jax.lax.optimization_barrier(base)
+        # Adapters are named as in the whole model; the blocks of `base` count from 0.
         params = base | _renumber(variables["params"], -self.first_block)
         tokens = jnp.asarray(table)
         encoded = deployed(_encode)(params, batch["frames"], batch["paddings"] == 0)
-        prefixes = jnp.concatenate([batch["prefix"], tokens[inputs]], axis=1)
+        prefixes = jnp.concatenate([batch["prefix"], tokens[inputs]], axis=1)  # [batch, U + 1]
         losses = sparse_transducer_loss(
             self._join,
             _select(variables["params"], "joint."),
@@ -97,13 +98,13 @@ class TrainedPart:
 def split_off(
     params: Params, first_block: int, blank: int, durations: tuple[int, ...] | None
 ) -> TrainedPart:
-    """The part of a whole model's parameters that begins with a block."""
+    """Returns the part of a whole model's parameters that begins with a block."""
     base = _renumber(_from_block(params, first_block), -first_block)
     return TrainedPart(jax.device_put(base), first_block, blank, durations)
 
 
 def draw_adapters(params: Params, first_block: int, rank: int, seed: int) -> Params:
-    """The first adapters of that part, named as in the whole model."""
+    """Draws the first adapters of that part, named as in the whole model."""
     names = filter(_ADAPTED.fullmatch, _from_block(params, first_block))
     return adapters.draw(params, names, rank, seed)
 
@@ -111,6 +112,7 @@ def draw_adapters(params: Params, first_block: int, rank: int, seed: int) -> Par
 def _from_block(params: Params, first_block: int) -> Params:
     def is_frozen(name: str) -> bool:
         match = _FROZEN.fullmatch(name)
+        # The subsampling has no number, and counts as block -1.
         return match is not None and int(match["block"] or -1) < first_block
 
     return {name: x for name, x in params.items() if not is_frozen(name)}

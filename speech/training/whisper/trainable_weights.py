@@ -67,7 +67,7 @@ def codes(base: Params) -> Trainables:
 
 
 def with_activations(base: Params, policy: str) -> Params:
-    """Quantized parameters whose linear layers round their inputs to 4 bits."""
+    """Returns quantized parameters whose linear layers round their inputs to 4 bits."""
     changes = {"activation": _ACTIVATIONS[policy]}
     return {
         name: dataclasses.replace(x, **changes) if _LINEAR.fullmatch(name) else x

@@ -55,6 +55,7 @@ def find_selected_order(crystal: Crystal, small: Run, large: Run) -> Order | Non
     in_small, in_large = (_list_amplitudes(run, size) for run in (small, large))
     values, states = np.linalg.eigh(_covariance(in_large))  # [q, modes], [q, components, modes]
     to_modes = states.conj().swapaxes(1, 2)
+    # [q, modes]. The smaller block is measured in the modes of the larger one.
     has_grown = values > _BRAGG * np.mean(np.abs(to_modes @ in_small) ** 2, -1)
     is_peak = has_grown & (values > _PEAK * values.max())
 
@@ -84,6 +85,7 @@ def _list_amplitudes(run: Run, size: Sequence[int]) -> np.ndarray:
     spins = run.spins[:, :, 0]  # [sites, components, copies]
     deviations = spins - spins.mean(-1, keepdims=True)
     amplitudes = transform_spins(run.supercell.sublattices.places, deviations)
+    # A block i times as long has every i-th of its wave vectors in common with `size`.
     i, j, k = np.array(run.supercell.size) // size
     amplitudes = amplitudes[::i, ::j, ::k].reshape(np.prod(size), -1, spins.shape[-1])
     return np.sqrt(np.prod(run.supercell.size)) * amplitudes

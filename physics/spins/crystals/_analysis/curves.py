@@ -45,24 +45,24 @@ class Peak(NamedTuple):
 
 
 def average(run: Run) -> dict[str, np.ndarray]:
-    """Value, error and autocorrelation time, ``[3, num]``, of each of the `QUANTITIES`."""
+    """Returns value, error and autocorrelation time, ``[3, num]``, of each of the `QUANTITIES`."""
     rows = [_average(run, index) for index in range(len(run.temperatures))]
     return dict(zip(QUANTITIES, np.array(rows).transpose(1, 2, 0), strict=True))
 
 
 def _average(run: Run, index: int) -> list:
-    """Value, error and autocorrelation time of the `QUANTITIES` at one temperature of a run."""
+    """Returns value, error and autocorrelation time of the `QUANTITIES` at one temperature."""
     num_spins, components = len(run.spins), len(run.supercell.tables.modes) // 2
     kt, squares, energy = BOLTZMANN * run.temperatures[index], run.order[index], run.energy[index]
     # Centering the energy keeps its variance from being a difference of large numbers.
     order, offset = np.sqrt(squares), energy - energy.mean()
 
     def variance(means):
-        """N (<x^2> - <x>^2), from the means of x^2 and x."""
+        """Computes N (<x^2> - <x>^2) from the means of x^2 and x."""
         return num_spins * (means[0] - means[1] ** 2)
 
     def cumulant(means):
-        """The Binder cumulant, 2/3 in order and 0 in disorder, from the means of m^2 and m^4."""
+        """Computes the Binder cumulant, 2/3 in order and 0 in disorder, from <m^2> and <m^4>."""
         return (components + 2 - components * means[1] / max(means[0] ** 2, 1e-300)) / 3
 
     return [

@@ -17,7 +17,7 @@ Kind = Literal["continuous", "first order", "Kosterlitz-Thouless", "crossover", 
 
 
 def explain_disorder(crystal: Crystal) -> str | None:
-    """Why a crystal orders at no temperature above zero, if that is so."""
+    """Says why a crystal orders at no temperature above zero, if that is so."""
     if sum(crystal.dimensions) < 2:
         shape = "chains" if any(crystal.dimensions) else "clusters"
         return (
@@ -40,7 +40,7 @@ def explain_disorder(crystal: Crystal) -> str | None:
 
 
 def count_directions(crystal: Crystal, size: Sequence[int], within: float) -> int:
-    """The number of directions among which the order of a layer turns at almost no cost.
+    """Counts the directions among which the order of a layer turns at almost no cost.
 
     It is 1 for an easy axis, 2 for an easy plane and 3 for isotropic spins; 1 also where it is not
     known, as in the bulk or in a field.  Chiral and bond-dependent couplings leave no exact
@@ -64,7 +64,7 @@ def count_directions(crystal: Crystal, size: Sequence[int], within: float) -> in
 
 
 def expected_kind(crystal: Crystal, supercell: Supercell) -> Kind:
-    """The kind of transition that symmetry suggests; only a simulation can show first order."""
+    """Returns the kind of transition that symmetry suggests; first order takes a simulation."""
     if supercell.is_polarized:
         return "crossover"
     if sum(crystal.dimensions) == 2 and len(axes := free_axes(crystal)):
@@ -76,7 +76,7 @@ def expected_kind(crystal: Crystal, supercell: Supercell) -> Kind:
 
 
 def upper_bound(crystal: Crystal) -> float:
-    """A temperature above any transition, K.
+    """Returns a temperature above any transition, K.
 
     It is the mean-field temperature of Ising spins, three times that of vectors, plus the energies
     of a spin's biquadratic exchange and of the field.

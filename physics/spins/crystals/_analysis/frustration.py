@@ -41,11 +41,13 @@ def satisfied_share(crystal: Crystal) -> float:
     """Computes the energy of the best mode over that of all bonds satisfied; 1 if none compete."""
     exchange_only = dataclasses.replace(crystal, dipoles=False)
     kept = slice(2 * crystal.ising, 3)  # Ising spins have only z components.
+    # Each bond becomes isotropic and ferromagnetic, as strong as its strongest direction.
     ferromagnetic = tuple(
         bond._replace(exchange=np.linalg.norm(bond.exchange[kept, kept], 2) * np.eye(3))
         for bond in crystal.bonds
     )
     ferromagnet = dataclasses.replace(exchange_only, bonds=ferromagnetic)
+    # Mean-field temperatures stand for the largest eigenvalues of J(q).
     return mean_field(exchange_only) / mean_field(ferromagnet)
 
 

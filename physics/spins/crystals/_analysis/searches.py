@@ -118,7 +118,7 @@ def find_ordering(window: Window, center: float, width: float, attempts: int) ->
 
 
 def _choose_step(cumulants: np.ndarray, lead: np.ndarray) -> float:
-    """By how many widths a window without a crossing moves up in temperature; negative is down.
+    """Chooses by how many widths a window without a crossing moves up; negative is down.
 
     Args:
         cumulants: of the larger block, ``[num]``, from cold to hot.
@@ -136,7 +136,7 @@ def _choose_step(cumulants: np.ndarray, lead: np.ndarray) -> float:
 def cross_in_order(
     temperatures: np.ndarray, cumulants: np.ndarray, errors: np.ndarray
 ) -> Crossing | None:
-    """The crossing of cumulants too near to 2/3 for `fit_crossing`, as in layers of several axes.
+    """Finds a crossing of cumulants too near 2/3 for `fit_crossing`, as in layers of several axes.
 
     A straight line is fitted to their difference, from the last temperature at which the larger
     block is surely more ordered to the first at which it is surely less so.  None without these.
@@ -156,12 +156,12 @@ def cross_in_order(
 
 
 def _lead(cumulants: np.ndarray, errors: np.ndarray) -> np.ndarray:
-    """By how many standard errors the larger block's cumulant exceeds the smaller's, ``[num]``."""
+    """Returns the lead ``[num]`` of the larger block's cumulant, in standard errors."""
     return (cumulants[1] - cumulants[0]) / np.maximum(np.hypot(*errors), 1e-12)
 
 
 def _find_phases(run: Run, peak: Peak, has_dip: bool) -> Finding | None:
-    """A transition of first order, if a run that began with both phases shows one.
+    """Finds a transition of first order, if a run that began with both phases shows one.
 
     Two peaks of the energy prove it; a dip of the cumulant alone only suggests it.
     """
