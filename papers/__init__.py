@@ -5,7 +5,8 @@
     SHORT, FULL                    two plans: the sizes of a test of minutes, and of the long form
     measure(plan, data, trials)    runs the test, and returns its results as plain JSON values
     judge(results)                 the claims, each with a verdict by a rule of `claims`
-    draw(results)                  the figure
+    describe(results)              sentences on how the test was made
+    draw(results), CAPTION         the figure, and the words above it
 
 The verdicts depend on the results alone, so stored results can be judged again.
 """

@@ -15,7 +15,7 @@ class Paper(NamedTuple):
     data: str  # what `--data` names; empty if the test has no use for any
 
     def load(self) -> ModuleType:
-        """The module of the test."""
+        """Imports the module of the test."""
         return importlib.import_module(f".{self.module}", __package__)
 
 
@@ -48,7 +48,7 @@ PAPERS = (
 
 
 def find(name: str) -> Paper:
-    """The paper of an arXiv number, which may stand in an address or have a version."""
+    """Finds a paper by its arXiv number, which may stand in an address or have a version."""
     numbers = re.findall(r"(?<!\d)\d{4}\.\d{5}(?!\d)", name)
     for paper in PAPERS:
         if numbers == [paper.number]:

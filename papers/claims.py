@@ -42,7 +42,7 @@ class Estimate(NamedTuple):
     detectable: float = 0.0  # the least true difference from a bar that such a test mostly finds
 
     def describe(self, unit: str, digits: int) -> str:
-        """The value with its unit, and the interval unless that is a point."""
+        """Formats the value with its unit, and the interval unless that is a point."""
         # Adding zero turns a rounded -0.0 into 0.0.
         value, low, high = (f"{round(x, digits) + 0.0:,.{digits}f}" for x in self[:3])
         if low == high:
@@ -54,21 +54,24 @@ class Estimate(NamedTuple):
 
 
 def over_seeds(values: ArrayLike) -> Estimate:
-    """The mean of independent repetitions [seeds], with Student's interval.
+    """Estimates the mean of independent repetitions [seeds], with Student's interval.
 
     For a difference of two methods, give the differences of runs that share a seed.
     """
     values = np.asarray(values, float)
     mean, freedom = float(values.mean()), len(values) - 1
+    # One seed tells nothing of the scatter.
     if freedom < 1:
         return Estimate(mean, -math.inf, math.inf, math.inf)
     error = float(scipy.stats.sem(values)) if np.ptp(values) else 0.0
+    # In standard errors: half the interval, and how far beyond that a true mean must lie for its
+    # interval to clear a bar with the chance `POWER`.
     bound, shift = scipy.stats.t.ppf([(1 + CONFIDENCE) / 2, POWER], freedom).tolist()
     return Estimate(mean, mean - bound * error, mean + bound * error, (bound + shift) * error)
 
 
 def over_range(values: ArrayLike) -> Estimate:
-    """The last of some computations without chance, with the range of all as its interval."""
+    """Returns the last of some deterministic results, with the range of all as its interval."""
     values = np.atleast_1d(np.asarray(values, float))
     return Estimate(float(values[-1]), float(values.min()), float(values.max()))
 
@@ -81,7 +84,10 @@ class Rule(NamedTuple):
     least: float  # not shown if the whole interval falls short of it
 
     def __call__(self, estimate: Estimate) -> Verdict:
-        """The verdict; an estimate that is not a number decides nothing."""
+        """Gives the verdict; an estimate that is not a number decides nothing."""
+        if math.isnan(estimate.low) or math.isnan(estimate.high):
+            return Verdict.TOO_SMALL
+        # With the sign, higher is better under every rule.
         worst, best = sorted((self.sign * estimate.low, self.sign * estimate.high))
         if worst > self.sign * self.bar:
             return Verdict.SHOWN
@@ -90,7 +96,7 @@ class Rule(NamedTuple):
         return Verdict.TOO_SMALL
 
     def describe(self) -> str:
-        """The rule in a few words."""
+        """Puts the rule into a few words."""
         beyond, short = ("above", "below") if self.sign > 0 else ("below", "above")
         if self.bar == self.least:
             return f"{beyond} {self.bar:g}"
@@ -98,17 +104,20 @@ class Rule(NamedTuple):
 
 
 def gain(least: float) -> Rule:
-    """Shown if above zero; not shown if below `least`, the smallest gain that would matter."""
+    """Returns the rule of a gain: shown above zero, and not shown below `least`.
+
+    `least` is the smallest gain that would matter.
+    """
     return Rule(1, 0.0, least)
 
 
 def at_least(bar: float) -> Rule:
-    """Shown if above the bar, not shown if below it."""
+    """Returns the rule that shows a claim above the bar, and refutes it below."""
     return Rule(1, bar, bar)
 
 
 def at_most(bar: float) -> Rule:
-    """Shown if below the bar, not shown if above it."""
+    """Returns the rule that shows a claim below the bar, and refutes it above."""
     return Rule(-1, bar, bar)
 
 

@@ -45,7 +45,7 @@ _SHOWN_EVERY = 5  # of these steps, in the figure
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """For each basis, the mixing of 2p and the areas of the spectra at each field."""
+    """Computes, for each basis, the mixing of 2p and the areas of the spectra at each field."""
     study = trials.of("excitons", plan.fields)
     bases = study.each("bases", lambda *sizes: _solve(plan.fields, Basis(*sizes)), plan.bases)
     spectra = [basis.pop("spectra") for basis in bases]
@@ -58,18 +58,21 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
 
 
 def _solve(fields: tuple[float, ...], basis: Basis) -> dict[str, Any]:
+    """Solves the exciton at all fields in one basis, and integrates its spectra over `WINDOWS`."""
     material = find("WSe2/hBN")
-    energies = np.arange(-90.0, 30.0, _STEP) + _STEP / 2
+    energies = np.arange(-90.0, 30.0, _STEP) + _STEP / 2  # meV from the gap, at midpoints of steps
     with jax.enable_x64(True), warnings.catch_warnings():
         # The interval over bases tells how well the results are converged.
         warnings.filterwarnings("ignore", category=UserWarning)
         spectrum = solve_exciton(material, fields, states=("1s", "2p", "2s"), basis=basis)
         photons, unit = material.band_gap + energies, float(free_step(material))
+        # [fields, energies], in units of the step with which free pairs begin to absorb.
         spectra = {
             function.__name__: np.asarray(function(spectrum, photons, broadening=0.5)) / unit
             for function in (absorption, photocurrent)
         }
         dark, bright = jax.device_get((spectrum["2p"], spectrum["2s"]))
+    # areas[kind][window] is [fields].
     areas = {
         kind: {
             name: values[:, (low < energies) & (energies < high)].sum(axis=1) * _STEP
@@ -79,25 +82,27 @@ def _solve(fields: tuple[float, ...], basis: Basis) -> dict[str, Any]:
     }
     shown = {name: x[:, ::_SHOWN_EVERY].round(3) for name, x in spectra.items()}
     return areas | {
-        "share_of_2s": 100 * dark.composition[:, 2],
+        "share_of_2s": 100 * dark.composition[:, 2],  # 2s is the third of the solved states
         "strength": 100 * dark.oscillator_strength / bright.oscillator_strength[0],
         "spectra": shown | {"energies": energies[::_SHOWN_EVERY].round(2)},
     }
 
 
 def _gains(basis: dict[str, Any], kind: str) -> dict[str, np.ndarray]:
-    """The change of each area by the field, in percent of what the states above n = 2 absorb."""
+    """Returns each area's change by the field [fields].
+
+    The unit is a percent of what the states above n = 2 absorb without a field.
+    """
     unit = basis["absorption"]["above n = 2"][0] / 100
     return {name: (np.array(areas) - areas[0]) / unit for name, areas in basis[kind].items()}
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims; the last one in absorption and in photocurrent."""
+    """Judges the abstract's claims, the last one both in absorption and in photocurrent."""
     bases, rule = results["bases"], claims.at_least(BAR)
     is_weak = np.array(results["fields"]) <= HIGHEST_FIELD
-    absorbed, collected = (
-        [_gains(x, kind) for x in bases] for kind in ("absorption", "photocurrent")
-    )
+    absorbed = [_gains(basis, "absorption") for basis in bases]
+    collected = [_gains(basis, "photocurrent") for basis in bases]
     # What the states above n = 2 take from those of n = 2 does not come from the continuum.
     from_continuum = [
         (x["above n = 2"] + np.minimum(x["n = 2"], 0))[is_weak].max() for x in absorbed
@@ -144,7 +149,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     is_weak = np.array(results["fields"]) <= HIGHEST_FIELD
     gain = _gains(results["bases"][-1], "absorption")["above n = 2"][is_weak].max()
     return [
@@ -157,7 +162,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Spectra at some fields, and the changes of their areas."""
+    """Draws spectra at some fields, and the changes of their areas."""
     titles = "Absorption", "Photocurrent", "Change of the absorption"
     figure, (*panels, last) = figures.row_of_panels(*titles)
     fields, spectra = results["fields"], results["spectra"]

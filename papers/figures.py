@@ -13,7 +13,7 @@ COLORS = (INK, COOL, WARM, "#7a9a2e")  # the baseline comes first
 
 
 def row_of_panels(*titles: str, **options: Any) -> tuple[Any, list[Any]]:
-    """A figure with a panel for each title, side by side."""
+    """Makes a figure with a panel for each title, side by side."""
     figure, panels = make_panels((10.0, 3.8), 1, len(titles), squeeze=False, **options)
     for panel, title in zip(panels[0], titles, strict=True):
         panel.set_title(title, loc="left", fontsize=11)
@@ -22,7 +22,7 @@ def row_of_panels(*titles: str, **options: Any) -> tuple[Any, list[Any]]:
 
 
 def plot_estimates(panel: Any, values: Mapping[str, ArrayLike], label: str) -> None:
-    """For each name a gray dot for each seed, and their mean with its interval."""
+    """Plots, for each name, a gray dot for each seed, and their mean with its interval."""
     for place, of_seeds in enumerate(values.values()):
         estimate = over_seeds(of_seeds)
         panel.plot(np.full(np.shape(of_seeds), place - 0.15), of_seeds, ".", color=GRAY)
@@ -32,6 +32,6 @@ def plot_estimates(panel: Any, values: Mapping[str, ArrayLike], label: str) -> N
 
 
 def plot_differences(panel: Any, values: Mapping[str, ArrayLike], label: str) -> None:
-    """`plot_estimates` with a line at zero, for differences from a baseline."""
+    """Plots differences from a baseline as `plot_estimates` does, with a line at zero."""
     panel.axhline(0.0, color=INK, linewidth=0.8)
     plot_estimates(panel, values, label)

@@ -42,7 +42,7 @@ LEAST_KELVIN = 5.0  # a percent of the Curie temperature
 
 
 def make_film(name: str, size: int) -> SpinModel:
-    """A film of VSe2 whose anisotropy is that of its surfaces."""
+    """Builds a film of VSe2 whose anisotropy is that of its surfaces."""
     layers, factor, interlayer, _ = FILMS[name]
     magnet = find("VSe2")
     changes = {"anisotropy": factor * magnet.anisotropy, "interlayer": interlayer * magnet.exchange}
@@ -50,9 +50,10 @@ def make_film(name: str, size: int) -> SpinModel:
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """For each film, the Curie temperature of each seed and a curve of the magnetization."""
+    """Simulates each film: the Curie temperature of each seed, and a curve of the magnetization."""
 
     def simulate(name: str, seed: int) -> dict[str, Any]:
+        # The cumulants must cross within this range around the guess.
         temperatures = FILMS[name][-1] * np.linspace(0.88, 1.12, 7)
         curie = curie_temperature(
             make_film(name, plan.sizes[0]),
@@ -61,7 +62,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
             temperatures=temperatures,
             measurements=plan.measurements,
         )
-        magnetization, _ = curie.scans[-1].values("magnetization")
+        magnetization, _ = curie.scans[-1].values("magnetization")  # of the larger lattice
         return {"curie": curie.temperature, "kelvin": temperatures, "order": magnetization}
 
     study = trials.of("magnets", (plan.sizes, plan.measurements, FILMS))
@@ -69,13 +70,15 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     films = {}
     for name in FILMS:
         seeds = list(itertools.islice(runs, plan.seeds))
+        # The figure shows the curve of the first seed alone.
         films[name] = seeds[0] | {"curie": [seed["curie"] for seed in seeds]}
     data = "Classical spins on a triangular lattice, with illustrative couplings"
     return {"data": data, "sizes": plan.sizes, "films": films}
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims; only the mechanism of the last one can be simulated."""
+    """Judges the abstract's claims; only the mechanism of the last one can be simulated."""
+    # K, [seeds] each. The films are compared seed by seed.
     single, anisotropic, coupled, loose = (np.array(results["films"][x]["curie"]) for x in FILMS)
     rule, lead = claims.gain(LEAST_KELVIN), "Curie temperature of one layer, less that of two"
     thin = "An anisotropy of the surfaces makes the thinnest film order best, if layers couple by"
@@ -108,7 +111,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     small, large = results["sizes"]
     return [
         f"A Curie temperature is where the Binder cumulants of lattices of {small} x {small} and "
@@ -120,7 +123,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Magnetization against temperature, and the Curie temperatures."""
+    """Draws the magnetization against temperature, and the Curie temperatures."""
     figure, (left, right) = figures.row_of_panels("Magnetization", "Curie temperature")
     films = results["films"]
     for (name, film), color in zip(films.items(), figures.COLORS, strict=True):

@@ -28,7 +28,10 @@ _INTERVALS = (
 
 
 def run(paper: Paper, plan: Any, data: str | None, folder: Path, command: str) -> list[Claim]:
-    """Measures what `folder`'s neighbor trials/ lacks, and writes the results into `folder`."""
+    """Runs a paper's test, and writes the results into `folder`.
+
+    Only what the neighboring folder trials/ lacks is measured.
+    """
     if data is not None and not paper.data:
         raise ValueError(f"the test of {paper.number} is a simulation; leave out `--data`.")
     results = paper.load().measure(plan, data, Trials(folder.parent / "trials"))
@@ -61,13 +64,13 @@ def write(paper: Paper, results: dict[str, Any], folder: Path, command: str) -> 
 
 
 def summarize(claims: Sequence[Claim]) -> str:
-    """How many parts of the claims got each verdict."""
+    """Says how many parts of the claims got each verdict."""
     counts = collections.Counter(claim.verdict for claim in claims)
     return " ".join(f"{x.capitalize()}: {counts[x]}." for x in Verdict if counts[x])
 
 
 def as_text(claims: Sequence[Claim]) -> str:
-    """The verdicts for a terminal."""
+    """Formats the verdicts for a terminal."""
     paragraphs = []
     for claim in claims:
         parts = f"({claim.letter}) {claim.text}", claim.result, f"-> {claim.verdict}"
@@ -81,7 +84,7 @@ def as_text(claims: Sequence[Claim]) -> str:
 
 
 def as_markdown(claims: Sequence[Claim]) -> str:
-    """The verdicts as a table, for the manual."""
+    """Formats the verdicts as a table, for the manual."""
     lines = ["| Claim | Result | Shown if | Verdict |", "|---|---|---|---|"]
     for claim in claims:
         rule = claim.rule.describe() if claim.rule else ""
@@ -91,7 +94,7 @@ def as_markdown(claims: Sequence[Claim]) -> str:
 
 
 def _name_of(function: Callable[..., Any]) -> str:
-    """The path by which a function is imported."""
+    """Returns the path by which a function is imported."""
     return f"{function.__module__}.{function.__name__}"
 
 

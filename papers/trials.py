@@ -7,7 +7,7 @@ another plan can never find the results of this one.
 
 import hashlib
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -32,14 +32,15 @@ class Trials:
         self.folder = folder
 
     def of(self, study: str, plan: Any, data: Iterable[Any] = ()) -> "Trials":
-        """The trials of a study, for a plan and the strings and arrays of its data."""
+        """Returns the trials of a study, for a plan and the strings and arrays of its data."""
+        # Another release may measure otherwise, so it shares no trials with this one.
         digests = data_digest.digest({"plan": [__version__, repr(plan)], "data": data})
         return Trials(self.folder / f"{study}-{_digest(json.dumps(digests))}")
 
     def each(
         self, doing: str, measure: Callable[..., Any], cases: Iterable[tuple[Any, ...]]
     ) -> list[Any]:
-        """``measure(*case)`` for each case, as plain JSON values; shows the progress.
+        """Returns ``measure(*case)`` for each case, as plain JSON values; shows the progress.
 
         Args:
             doing: what the trials are, for the user; a study's functions need different ones.
@@ -62,16 +63,23 @@ class Trials:
         return results
 
     def arrays(self, name: Any, compute: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        """Nested dicts of arrays, such as trained weights, which `compute` makes only once."""
+        """Returns nested dicts of arrays, such as trained weights; `compute` makes them once."""
         path = self.folder / f"{_digest(repr(name))}.safetensors"
         try:
             named = safetensors.numpy.load_file(path)
         except (FileNotFoundError, safetensors.SafetensorError):
             leaves = trees.named_leaves(jax.device_get(compute()))
+            # safetensors stores an array's memory as it lies, whatever its strides.
             named = {leaf: np.asarray(x, order="C") for leaf, x in leaves}
             self.folder.mkdir(parents=True, exist_ok=True)
             whole_file.write_bytes(path, safetensors.numpy.save(named))
         return trees.nest(named)
+
+
+def by_key(results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Turns the results of repetitions, nested dicts alike, into nested dicts of lists."""
+    columns = {key: [result[key] for result in results] for key in results[0]}
+    return {key: by_key(x) if isinstance(x[0], Mapping) else x for key, x in columns.items()}
 
 
 def _digest(text: str) -> str:
@@ -79,7 +87,7 @@ def _digest(text: str) -> str:
 
 
 def _read(path: Path) -> Any:
-    """The result in a file; None if that is missing or damaged, so that it is measured again."""
+    """Reads a result; None if its file is missing or damaged, so that it is measured again."""
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (FileNotFoundError, ValueError):

@@ -53,7 +53,7 @@ _POINTS = 20  # of its curve
 
 
 def make_optimizer(method: str, rate: Any, warmup: int) -> optax.GradientTransformation:
-    """The whole difference between the two methods."""
+    """Makes a method's optimizer, which is the whole difference between the two methods."""
     sgd = optax.sgd(lambda step: rate * jnp.minimum(1.0, (step + 1) / warmup))
     if method == "SSGD":
         return optax.chain(gossip.all_reduce(), sgd)
@@ -72,7 +72,10 @@ def train(
     warmup: int,
     diagnoses: bool = False,
 ) -> tuple[Any, dict[str, jax.Array]]:
-    """All learners' weights and the metrics [steps], after batches [steps, learners, rows]."""
+    """Trains on the rows of `order`, ``[steps, learners, rows]``.
+
+    Returns all learners' weights, and the first learner's metrics [steps].
+    """
 
     def loss(params: Any, batch: Rows, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         return tasks.loss(network, params, batch), {}
@@ -81,6 +84,7 @@ def train(
     if diagnoses:  # against the gradient of all rows, of which each learner has a share
         shares = rows.take(np.arange(len(rows.y) // LEARNERS * LEARNERS).reshape(LEARNERS, -1))
         options: dict[str, Any] = {"reference": shares, "every": _EVERY, "curvature": False}
+        # With a learning rate of 1 the effective rate is relative to the nominal one.
         diagnostics = landscape.diagnose(loss, learning_rate=1.0, **options)
     optimizer = make_optimizer(method, rate, warmup)
     step = train_step(loss, optimizer, axis_name="learner", diagnostics=diagnostics)
@@ -92,12 +96,13 @@ def train(
 
 @jax.jit(static_argnums=0)
 def smoothing(network: TaskModel, params: Any, rows: Rows, rate: float) -> jax.Array:
-    """How much a step changes the learners' mean gradient, over how much it changes the true one.
+    """Returns a step's change of the learners' mean gradient, over that of the true gradient.
 
     Learners at w + d_j descend the mean of L(w + d_j). If that is smoother than L, this is below 1.
     """
     gradient = jax.grad(functools.partial(tasks.loss, network, rows=rows))
     center = learners.average(params)
+    # Every learner moves by the same step: SGD's at the mean weights.
     step = optax.tree.scale(-rate, gradient(center))
 
     def change(weights: Any) -> Any:
@@ -108,14 +113,14 @@ def smoothing(network: TaskModel, params: Any, rows: Rows, rate: float) -> jax.A
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """The diagnosis of each seed, and for each network ``converged[method][rate][seed]``."""
-    images, name = tasks.images(data)
+    """Measures the diagnosis of each seed, and each network's ``converged[method][rate][seed]``."""
+    images, data_name = tasks.images(data)
     networks = {
         "perceptron": tasks.digits(),
         "CNN": images._replace(network=tasks.Convolutional(images.classes)),
         "LSTM": tasks.speech(trials, is_recurrent=True),
     }
-    results: dict[str, Any] = {"data": f"{name}; scikit-learn's digits; generated speech"}
+    results: dict[str, Any] = {"data": f"{data_name}; scikit-learn's digits; generated speech"}
     for name, task in networks.items():
         study = trials.of("dpsgd", (plan.steps, ROWS[name]), task.contents())
         rates = [LOWEST_RATES[name] * plan.factor**i for i in range(plan.rates)]
@@ -131,18 +136,21 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
 
 
 def _draw_order(task: Task, rows: int, steps: int, seed: int) -> np.ndarray:
+    """Draws the numbers of all batches' rows, ``[steps, learners, rows]``."""
     return np.random.default_rng(seed).integers(len(task.train.y), size=(steps, LEARNERS, rows))
 
 
 def _converges(task: Task, rows: int, steps: int, method: str, rate: float, seed: int) -> bool:
-    """Whether the mean weights end below 2/3 of the loss of a uniform guess, on new rows."""
+    """Tells whether the mean weights end below 2/3 of the loss of a uniform guess, on new rows."""
     order, key = _draw_order(task, rows, steps, seed), jax.random.key(seed)
     params, _ = train(task.network, method, rate, task.train, order, key, warmup=steps // 5)
     loss = tasks.loss(task.network, learners.average(params), task.test)
+    # A loss that is NaN compares as False too.
     return bool(loss < 2 / 3 * np.log(task.classes))
 
 
 def _diagnose(task: Task, steps: int, seed: int) -> dict[str, Any]:
+    """Measures DPSGD's effective rate over twice the steps, and its smoothing early on."""
     order, key = _draw_order(task, ROWS["perceptron"], 2 * steps, seed), jax.random.key(seed)
     run = functools.partial(train, task.network, "DPSGD", _DIAGNOSED_RATE, task.train, warmup=1)
     _, metrics = run(order, key, diagnoses=True)
@@ -157,33 +165,36 @@ def _diagnose(task: Task, steps: int, seed: int) -> dict[str, Any]:
 
 
 def _as_gaussian(params: Any, key: jax.Array) -> Any:
-    """Learners that are as far from their mean, but in random directions, as theory takes them."""
+    """Moves the learners as far from their mean in random directions, as theory takes them."""
     center = learners.replicate(learners.average(params), LEARNERS)
+    # The root mean square over all learners and weights.
     deviation = optax.tree.norm(optax.tree.sub(params, center)) / optax.tree.size(params) ** 0.5
     return optax.tree.add_scale(center, deviation, optax.tree.random_like(key, params))
 
 
 def _tolerance(scores: dict[str, Any]) -> Estimate:
-    """By how many percent the rates are higher at which DPSGD still converges.
+    """Estimates by how many percent the rates are higher at which DPSGD still converges.
 
     A seed's tolerance is the number of rates at which it converges, which a single lucky run at a
     high rate moves by one step only.
     """
     rates = scores["rates"]
-    counts = np.sum(scores["DPSGD"], axis=0) - np.sum(scores["SSGD"], axis=0)
+    counts = np.sum(scores["DPSGD"], axis=0) - np.sum(scores["SSGD"], axis=0)  # [seeds]
     steps = over_seeds(counts)
     # Equal counts in all seeds still leave half a step of the grid open.
     ends = min(steps.low, steps.value - 0.5), max(steps.high, steps.value + 0.5)
     if not np.any(scores["SSGD"]) or np.all(scores["SSGD"]):  # the grid misses the limit
         ends = -np.inf, np.inf
-    value, low, high = 100 * ((rates[1] / rates[0]) ** np.array([steps.value, *ends]) - 1)
+    factor = rates[1] / rates[0]  # of one step of the geometric grid
+    value, low, high = 100 * (factor ** np.array([steps.value, *ends]) - 1)
     return Estimate(value, low, high)
 
 
 def _leads(results: dict[str, Any]) -> dict[str, np.ndarray]:
-    """For each network, DPSGD's lead [seeds] at the first rate at which SSGD mostly fails."""
+    """Returns DPSGD's lead [seeds] in each network, at the first rate where SSGD mostly fails."""
     leads = {}
     for name in ROWS:
+        # [rates, seeds], 1 where a run converged.
         ssgd, dpsgd = (np.array(results[name][method], float) for method in METHODS)
         failing = np.flatnonzero(ssgd.mean(axis=1) < 0.5)
         if len(failing):
@@ -192,10 +203,12 @@ def _leads(results: dict[str, Any]) -> dict[str, np.ndarray]:
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims."""
-    curves = np.array([x["effective_rate"] for x in results["diagnoses"]])
+    """Judges the abstract's claims."""
+    curves = np.array([x["effective_rate"] for x in results["diagnoses"]])  # [seeds, points]
     tenth = max(1, curves.shape[1] // 10)
     rises = curves[:, -tenth:].mean(axis=1) - curves[:, :tenth].mean(axis=1)
+    # If SSGD fails nowhere there is no lead. A single seed stands for that: it decides nothing.
+    leads = list(_leads(results).values()) or [np.zeros(1)]
 
     def tolerates(letter: str, text: str, name: str) -> Claim:
         quantity = f"The {name} converges at higher rates than with SSGD, by"
@@ -227,7 +240,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             "DPSGD often converges at rates at which SSGD diverges.",
             gossip.dpsgd,
             "More seeds converge at the first rate at which SSGD mostly fails, in three networks",
-            over_seeds(np.mean([*_leads(results).values()] or [[0.0]], axis=0)),
+            over_seeds(np.mean(leads, axis=0)),
             claims.gain(25),
             " points",
         ),
@@ -238,7 +251,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     gaussian = over_seeds([x["gaussian"] for x in results["diagnoses"]]).describe("", 2)
     leads = ", ".join(f"{name} {x.mean():+.0f}" for name, x in _leads(results).items())
     return [
@@ -254,7 +267,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """The effective rate over the steps, and convergence against the rate."""
+    """Draws the effective rate over the steps, and convergence against the rate."""
     titles = "Effective rate", "Perceptron, digits", "CNN, images", "LSTM, speech"
     figure, (first, *others) = figures.row_of_panels(*titles)
     curves = np.array([diagnosis["effective_rate"] for diagnosis in results["diagnoses"]])

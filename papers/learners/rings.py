@@ -7,7 +7,6 @@ each its own best learning rate, with equal learners and with one that is ten ti
 
 import dataclasses
 import functools
-import itertools
 from typing import Any
 
 import jax
@@ -21,7 +20,7 @@ from ...core.gossip import topology
 from .. import claims, figures
 from ..claims import Claim, Estimate, over_seeds
 from ..trials import Trials
-from . import tasks
+from . import tasks, tuning
 from .tasks import Rows, Task, TaskModel
 
 
@@ -55,7 +54,7 @@ _SGD = optax.sgd(1.0)  # the rate comes with the batch, so that one program serv
 
 @functools.cache
 def simulate(name: str, num_learners: int, is_slow: bool, horizon: int) -> Trace:
-    """The events of a scheme; they are the same for all seeds."""
+    """Simulates the events of a scheme; they are the same for all seeds."""
     scheme = {
         "synchronous": schemes.Synchronous(topology.complete(num_learners), "atc"),
         "fixed ring": schemes.Ring(),
@@ -67,14 +66,19 @@ def simulate(name: str, num_learners: int, is_slow: bool, horizon: int) -> Trace
 
 
 def train(task: Task, trace: Trace, rate: float, seed: int) -> dict[str, Any]:
-    """The final "dev" loss of the mean weights, and their "test" loss at some "times"."""
+    """Trains in the order of a trace.
+
+    Returns the final "dev" loss of the mean weights, and their "test" loss at some "times".
+    """
     key, generator = jax.random.key(seed), np.random.default_rng(seed)
     updates = asynchrony.traces.summarize(trace).updates
+    # [learners, updates]: every learner gets as many batches as the fastest one needs.
     shape = trace.num_learners, max(1, updates.max())
     rows = task.train.take(generator.integers(len(task.train.y), size=(*shape, ROWS)))
     batches = jax.device_put((rows, np.full(shape, rate, np.float32)))
     params = learners.replicate(task.network.init(key), trace.num_learners)
-    gradient, state, times, losses = _gradient_of(task.network), None, [], []
+    gradient = _gradient_of(task.network)
+    state, times, losses = None, [], []
     for part in _cut(trace):
         state, _ = asynchrony.replay(
             part, gradient, _SGD, params, key, batches=batches, state=state
@@ -88,6 +92,8 @@ def train(task: Task, trace: Trace, rate: float, seed: int) -> dict[str, Any]:
 
 @functools.cache
 def _gradient_of(network: TaskModel) -> Any:
+    """Returns the gradient times the batch's rate; one function a network, compiled once."""
+
     def gradient(params: Any, batch: tuple[Rows, jax.Array], key: jax.Array) -> Any:
         rows, rate = batch
         return optax.tree.scale(rate, jax.grad(tasks.loss, argnums=1)(network, params, rows))
@@ -96,17 +102,17 @@ def _gradient_of(network: TaskModel) -> Any:
 
 
 def _cut(trace: Trace) -> list[Trace]:
-    """A trace in parts; all but the first have one length, which is compiled once."""
+    """Cuts a trace into parts; all but the first have one length, which is compiled once."""
     number = len(trace.time)
     length = -(-number // _POINTS)
-    ends = range(number, 0, -length)[::-1]
+    ends = range(number, 0, -length)[::-1]  # counted from the last event
     columns = [name for name in Trace._fields if name not in ("num_learners", "matrices")]
     parts = (slice(max(end - length, 0), end) for end in ends)
     return [trace._replace(**{x: getattr(trace, x)[part] for x in columns}) for part in parts]
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """For three settings and each scheme, the chosen rate and the curve of each seed."""
+    """Measures, for three settings and each scheme, the chosen rate and each seed's curve."""
     task, name = tasks.images(data)
     study = trials.of("rings", plan.horizon, task.contents())
     few, many = plan.learners
@@ -116,39 +122,42 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     def run(scheme: str, num_learners: int, is_slow: bool, rate: float, seed: int) -> Any:
         return train(task, simulate(scheme, num_learners, is_slow, plan.horizon), rate, seed)
 
-    for setting, fleet in settings.items():
-        doing = f"trainings of {fleet[0]} learners" + ", one of them slow" * fleet[1]
-        cases = [(x, *fleet, rate, 0) for x in SCHEMES for rate in plan.rates]
-        dev = np.reshape([x["dev"] for x in study.each(doing, run, cases)], (len(SCHEMES), -1))
-        best = np.nan_to_num(dev, nan=np.inf).argmin(axis=1)
-        rates = {scheme: plan.rates[i] for scheme, i in zip(SCHEMES, best, strict=True)}
-        cases = [(x, *fleet, rates[x], seed) for x in SCHEMES for seed in range(plan.seeds)]
-        runs = iter(study.each(doing, run, cases))
-        results[setting] = {}
-        for scheme in SCHEMES:
-            of_seeds = list(itertools.islice(runs, plan.seeds))
-            curves = {"times": of_seeds[0]["times"], "losses": [x["test"] for x in of_seeds]}
-            results[setting][scheme] = curves | {"rate": rates[scheme]}
+    for setting, (num_learners, is_slow) in settings.items():
+        tuned = tuning.tune_and_repeat(
+            study,
+            f"trainings of {num_learners} learners" + (", one of them slow" if is_slow else ""),
+            run,
+            {scheme: (scheme, num_learners, is_slow) for scheme in SCHEMES},
+            learning_rates=plan.rates,
+            seeds=plan.seeds,
+            cost=lambda losses: losses["dev"],
+        )
+        # The losses are [seeds, points]. All seeds share a trace, and so its times.
+        results[setting] = {
+            scheme: {"times": seeds["times"][0], "losses": seeds["test"], "rate": rate}
+            for scheme, (rate, seeds) in tuned.items()
+        }
     return results
 
 
 def _final(results: dict[str, Any], setting: str, scheme: str) -> np.ndarray:
-    """The last loss of each seed."""
+    """Returns the last loss of each seed."""
     return np.array(results[setting][scheme]["losses"])[:, -1]
 
 
 def _lead(results: dict[str, Any], setting: str, scheme: str, over: str) -> np.ndarray:
-    """By how many percent a scheme's loss is below another's, for each seed."""
+    """Returns by how many percent a scheme's loss is below another's, for each seed."""
     return 100 * (1 - _final(results, setting, scheme) / _final(results, setting, over))
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims."""
+    """Judges the abstract's claims."""
     few, many = results["learners"]
     leads = {
         setting: {x: _lead(results, setting, x, over="synchronous") for x in VARIANTS}
         for setting in ("few", "many")
     }
+    # [seeds], as the mean of the three variants.
     growth = np.mean([leads["many"][x] - leads["few"][x] for x in VARIANTS], axis=0)
     better_ring = min(RINGS, key=lambda ring: _final(results, "many", ring).mean())
 
@@ -156,11 +165,11 @@ def judge(results: dict[str, Any]) -> list[Claim]:
         rise = _final(results, "slow", scheme) / _final(results, "many", scheme) - 1
         return over_seeds(100 * rise)
 
+    subjects = {ring: f"The {ring}" for ring in RINGS} | {"delay-by-one": "Delay-by-one"}
     beating = [
         Claim(
             "a",
-            f"{'' if scheme == 'delay-by-one' else 'the '}{scheme} beats".capitalize()
-            + " synchronous all-reduce.",
+            f"{subjects[scheme]} beats synchronous all-reduce.",
             schemes.Ring if scheme in RINGS else schemes.delay_by_one,
             f"Lower loss after equal time, with {many} learners",
             over_seeds(leads["many"][scheme]),
@@ -213,7 +222,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     rates = ", ".join(f"{name} {x['rate']:g}" for name, x in results["many"].items())
     return [
         f"Each simulated learner takes {ROWS} rows for a gradient, whose time varies by "
@@ -224,7 +233,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Loss against time in the three settings."""
+    """Draws the loss against time in the three settings."""
     few, many = results["learners"]
     titles = f"{few} equal learners", f"{many} equal learners", f"{many}, one of them slow"
     figure, panels = figures.row_of_panels(*titles, sharey=True)

@@ -6,7 +6,6 @@ both rates. Every array is compressed. Each method chooses its learning rate in 
 
 import dataclasses
 import functools
-import itertools
 from typing import Any
 
 import jax
@@ -21,7 +20,7 @@ from ...core.training.gradient_similarity import hamming_distance
 from .. import claims, figures
 from ..claims import Claim, over_range, over_seeds
 from ..trials import Trials
-from . import tasks
+from . import tasks, tuning
 from .tasks import Rows, Task, TaskModel
 
 
@@ -62,7 +61,7 @@ def train(
     beta: float,
     steps: int,
 ) -> tuple[Any, jax.Array]:
-    """The trained weights, and the share of a leader's last choice that the mean would make."""
+    """Returns trained weights, and the share of a leader's last choice that the mean would make."""
     warmup = steps // 20  # in which ScaleCom sends dense gradients, as in the paper
     schedule = optax.warmup_cosine_decay_schedule(0.0, 1.0, warmup, steps)
     optimizer = optax.sgd(lambda step: learning_rate * schedule(step))
@@ -91,14 +90,15 @@ def train(
         return params, jnp.ones(())
 
     def agreement(residual: Any) -> jax.Array:
-        leaders = jnp.arange(num_learners)
+        leaders = jnp.arange(num_learners)  # at step i learner i leads, so each leads once
         return 1 - jax.vmap(lambda step: hamming_distance(residual, rate, step))(leaders).mean()
 
+    # ScaleCom's is the first state of the chain. All learners find the same agreement.
     return params, learners.parallelize(agreement, num_learners)(states[0].residual)[0]
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """For each setting and rate, the chosen learning rate and each seed's test accuracy."""
+    """Measures, for each setting and rate, the chosen learning rate and each seed's accuracy."""
     images, name = tasks.images(data)
     usual = plan.learners[0]
     settings = {f"images, {n}": (images, n) for n in plan.learners}
@@ -116,22 +116,20 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
         beta = 1.0 if num_learners == usual else 0.1
         study = trials.of("scalecom", (plan.steps, num_learners, beta), task.contents())
         run = functools.partial(_run, task, num_learners, beta, plan.steps)
-        results[setting] = _tune_and_test(plan, study, f"trainings: {setting}", run)
+        tuned = tuning.tune_and_repeat(
+            study,
+            f"trainings: {setting}",
+            run,
+            {str(rate): (rate,) for rate in (DENSE, *RATES)},  # JSON's keys are strings
+            learning_rates=plan.learning_rates,
+            seeds=plan.seeds,
+            cost=lambda accuracies: -accuracies["dev"],
+        )
+        results[setting] = {
+            rate: {"test": seeds["test"], "agreement": seeds["agreement"], "learning_rate": chosen}
+            for rate, (chosen, seeds) in tuned.items()
+        }
     return results
-
-
-def _tune_and_test(plan: Plan, study: Trials, doing: str, run: Any) -> dict[str, Any]:
-    rates = (DENSE, *RATES)
-    tried = study.each(doing, run, itertools.product(rates, plan.learning_rates, [0]))
-    best = np.reshape([x["dev"] for x in tried], (len(rates), -1)).argmax(axis=1)
-    chosen = {rate: plan.learning_rates[i] for rate, i in zip(rates, best, strict=True)}
-    cases = [(rate, chosen[rate], seed) for rate in rates for seed in range(plan.seeds)]
-    runs, scores = iter(study.each(doing, run, cases)), {}
-    for rate in rates:
-        of_seeds = list(itertools.islice(runs, plan.seeds))
-        scores[str(rate)] = {key: [x[key] for x in of_seeds] for key in ("test", "agreement")}
-        scores[str(rate)]["learning_rate"] = chosen[rate]
-    return scores
 
 
 def _run(
@@ -144,6 +142,7 @@ def _run(
 
 
 def _count_bytes(numbers: tuple[int, ...]) -> dict[str, list[float]]:
+    """Counts each method's bytes for a learner and step, for each number of learners."""
     methods = {
         "dense": (clt_k(), DENSE),
         "ScaleCom": (clt_k(), RATES[0]),
@@ -153,21 +152,24 @@ def _count_bytes(numbers: tuple[int, ...]) -> dict[str, list[float]]:
 
 
 def _count_overhead() -> float:
-    """The operations of compressing a layer's gradient, in percent of those of training it."""
+    """Counts the operations of compressing a layer's gradient, in percent of training it."""
     link = scalecom(RATES[0], beta=0.1)
     arguments = jax.eval_shape(lambda x: learners.replicate((x, link.init(x)), 2), _WEIGHTS)
     update = learners.parallelize(lambda gradients, state: link.update(gradients, state), 2)
     costs: Any = update.lower(*arguments).compile().cost_analysis()
+    compressing = costs["flops"] / 2  # of one of the two learners
     # For each weight and row, the forward pass and the two gradients multiply and add once each.
-    return 100 * costs["flops"] / 2 / (6 * ROWS * _WEIGHTS.size)
+    training = 6 * ROWS * _WEIGHTS.size
+    return 100 * compressing / training
 
 
 def _losses(results: dict[str, Any], setting: str, rate: int) -> np.ndarray:
+    """Returns the points of test accuracy [seeds] that a rate loses against dense training."""
     return np.subtract(results[setting][str(DENSE)]["test"], results[setting][str(rate)]["test"])
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims; those of accuracy have a part for each rate and setting."""
+    """Judges the abstract's claims; each one on accuracy has a part for each rate and setting."""
     usual, *larger = results["learners"]
     sent, agreement = results["bytes"]["ScaleCom"], results[f"images, {usual}"]["65"]["agreement"]
 
@@ -218,7 +220,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     steps, usual = results["steps"], results["learners"][0]
     dense = {
         x: np.mean(results[x]["1"]["test"]) for x in (f"images, {usual}", "language", "speech")
@@ -236,7 +238,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Traffic against the number of learners, and the accuracy of each setting."""
+    """Draws the traffic against the number of learners, and the accuracy of each setting."""
     figure, (first, *others) = figures.row_of_panels("Traffic", "Rate 65", "Rate 400")
     numbers = results["learners"]
     for (name, sent), color in zip(results["bytes"].items(), figures.COLORS, strict=False):

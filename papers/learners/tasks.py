@@ -32,11 +32,11 @@ class TaskModel(Protocol):
     """A hashable pair of pure functions."""
 
     def init(self, key: jax.Array) -> Any:
-        """Random parameters."""
+        """Draws random parameters."""
         ...
 
     def apply(self, params: Any, x: jax.Array) -> jax.Array:
-        """Logits ``[rows, ..., classes]``."""
+        """Returns logits ``[rows, ..., classes]``."""
         ...
 
 
@@ -47,7 +47,7 @@ class Rows(NamedTuple):
     y: Any  # [rows, ...] int32
 
     def take(self, chosen: Any) -> "Rows":
-        """The rows of some numbers, in the shape of `chosen`."""
+        """Returns the rows with the numbers `chosen`, in the shape of `chosen`."""
         return Rows(self.x[chosen], self.y[chosen])
 
 
@@ -61,7 +61,7 @@ class Task(NamedTuple):
     classes: int
 
     def contents(self) -> Iterator[object]:
-        """All that results depend on, for `Trials.of`."""
+        """Yields all that results depend on, for `Trials.of`."""
         return itertools.chain([repr(self.network)], self.train, self.dev, self.test)
 
 
@@ -72,13 +72,13 @@ class Perceptron:
     sizes: tuple[int, ...]  # of the input, and of each layer's output
 
     def init(self, key: jax.Array) -> Any:
-        """He-normal kernels and zero biases."""
+        """Draws He-normal kernels and zero biases."""
         keys, draw = jax.random.split(key, len(self.sizes)), jax.nn.initializers.he_normal()
         shapes = itertools.pairwise(self.sizes)
         return [(draw(keys[i], shape), jnp.zeros((1, shape[1]))) for i, shape in enumerate(shapes)]
 
     def apply(self, params: Any, x: jax.Array) -> jax.Array:
-        """``[rows, inputs] -> [rows, classes]``."""
+        """Maps ``[rows, inputs] -> [rows, classes]``."""
         for kernel, bias in params[:-1]:
             x = jax.nn.relu(x @ kernel + bias)
         kernel, bias = params[-1]
@@ -92,18 +92,20 @@ class Convolutional:
     classes: int
 
     def init(self, key: jax.Array) -> Any:
-        """He-normal kernels and zero biases, of the three layers as matrices."""
+        """Draws He-normal kernels and zero biases, of the three layers as matrices."""
+        # A side of 10 pixels shrinks to 4 by the first convolution, and to 2 by the second.
         shapes = (4 * 4, 8), (3 * 3 * 8, 16), (2 * 2 * 16, self.classes)
         keys = jax.random.split(key, len(shapes))
         return [Perceptron(shape).init(keys[i])[0] for i, shape in enumerate(shapes)]
 
     def apply(self, params: Any, x: jax.Array) -> jax.Array:
-        """``[rows, SIDE * SIDE] -> [rows, classes]``."""
+        """Maps ``[rows, SIDE * SIDE] -> [rows, classes]``."""
         x = x.reshape(-1, SIDE, SIDE, 1)
         # Products of patches: under `vmap`, XLA's own convolution is many times slower on a CPU.
         for (kernel, bias), (size, stride) in zip(params, ((4, 2), (3, 1)), strict=False):
             starts = range(0, x.shape[1] - size + 1, stride)
             patches = [x[:, i : i + size, j : j + size] for i in starts for j in starts]
+            # [images * patches, size * size * channels]
             rows = jnp.stack(patches, axis=1).reshape(-1, len(kernel))
             x = jax.nn.relu(rows @ kernel + bias).reshape(len(x), len(starts), len(starts), -1)
         kernel, bias = params[-1]
@@ -121,30 +123,29 @@ class Recurrent:
         return AcousticModel(AcousticModelConfig(1, 16, bottleneck=16, dropout=0.0), self.classes)
 
     def init(self, key: jax.Array) -> Any:
-        """Random variables."""
-        shapes = (1, _SEGMENT, recordings.FEATURES), (1, _SEGMENT)
-        return draw_variables(self._model, key, *(jax.ShapeDtypeStruct(x, "f4") for x in shapes))
+        """Draws random variables."""
+        return draw_variables(self._model, key, *recordings.input_shapes(_SEGMENT))
 
     def apply(self, params: Any, x: jax.Array) -> jax.Array:
-        """``[rows, frames, features] -> [rows, frames, classes]``."""
+        """Maps ``[rows, frames, features] -> [rows, frames, classes]``."""
         return jnp.asarray(self._model.apply(params, x, jnp.zeros(x.shape[:2])))
 
 
 @jax.jit(static_argnums=0)
 def loss(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
-    """The mean cross-entropy."""
+    """Returns the mean cross-entropy."""
     logits = network.apply(params, rows.x)
     return optax.softmax_cross_entropy_with_integer_labels(logits, rows.y).mean()
 
 
 @jax.jit(static_argnums=0)
 def accuracy(network: TaskModel, params: Any, rows: Rows) -> jax.Array:
-    """In percent."""
+    """Returns the share of right classes, in percent."""
     return 100 * jnp.mean(network.apply(params, rows.x).argmax(-1) == rows.y)
 
 
 def images(name: str | None) -> tuple[Task, str]:
-    """A perceptron on shrunk gray images, by default the bundled ones; and their name."""
+    """Returns a perceptron's task on shrunk gray images, bundled by default, and their name."""
     data = image_data.open_data(name or "fashion")
 
     def read(split: image_data.Images) -> Rows:
@@ -156,6 +157,7 @@ def images(name: str | None) -> tuple[Task, str]:
         raise ValueError(f"{name}: must have six training images and one to test; add some.")
     mean, deviation = train.x.mean(), train.x.std() or 1.0
     train, test = (rows._replace(x=(rows.x - mean) / deviation) for rows in (train, test))
+    # A random sixth of the training images becomes the development rows.
     order = np.random.default_rng(0).permutation(len(train.y))
     dev, train = (train.take(part) for part in np.split(order, [len(order) // 6]))
     classes = len(data.class_names)
@@ -164,26 +166,30 @@ def images(name: str | None) -> tuple[Task, str]:
 
 
 def digits() -> Task:
-    """A perceptron of two hidden layers on scikit-learn's 1,797 digits of 8 x 8 pixels."""
+    """Returns the task of a perceptron with two hidden layers on scikit-learn's 1,797 digits."""
     x, y = sklearn.datasets.load_digits(return_X_y=True)
-    rows = Rows(np.asarray(x, np.float32) / 16, np.asarray(y, np.int32))
+    rows = Rows(np.asarray(x, np.float32) / 16, np.asarray(y, np.int32))  # 8 x 8 pixels of 0 to 16
     rows = rows.take(np.random.default_rng(0).permutation(len(rows.y)))
     return Task(Perceptron((64, 50, 50, 10)), *_split(rows), 10)
 
 
 def characters() -> Task:
-    """A perceptron that predicts the next character of the telephone prompts' texts."""
+    """Returns the task of predicting the next character of the telephone prompts' texts."""
     texts = sorted({row.text for row in corpus.prompt_rows()})
     text = " ".join(np.random.default_rng(0).permutation(texts))
     vocabulary = Vocabulary.of([text])
     windows = np.lib.stride_tricks.sliding_window_view(vocabulary.encode(text), _CONTEXT + 1)
+    # [windows, context * vocabulary]: one-hot, without the last character, which is the class.
     x = np.eye(len(vocabulary), dtype=np.float32)[windows[:, :-1]].reshape(len(windows), -1)
     network = Perceptron((x.shape[1], 24, len(vocabulary)))
     return Task(network, *_split(Rows(x, windows[:, -1].copy())), len(vocabulary))
 
 
 def speech(trials: Trials, *, is_recurrent: bool) -> Task:
-    """The tied states of generated speech: by an LSTM on segments, or a perceptron on frames."""
+    """Returns the task of finding the tied state of each frame of generated speech.
+
+    An LSTM reads segments of frames, and a perceptron single frames.
+    """
 
     def align() -> dict[str, np.ndarray]:
         data = recordings.generate(_SPEAKERS, _DECIBELS)
@@ -195,18 +201,19 @@ def speech(trials: Trials, *, is_recurrent: bool) -> Task:
     classes = int(frames.y.max()) + 1
     if not is_recurrent:
         return Task(Perceptron((recordings.FEATURES, 16, classes)), *_split(frames), classes)
+    # [segments, frames]. A segment may run across the end of a recording.
     segments = np.arange(len(frames.y) // _SEGMENT * _SEGMENT).reshape(-1, _SEGMENT)
     return Task(Recurrent(classes), *_split(frames.take(segments)), classes)
 
 
 def _split(rows: Rows) -> tuple[Rows, Rows, Rows]:
-    """The first three quarters of the rows for training, and an eighth each for the others."""
+    """Splits rows in order: three quarters to train on, and an eighth each to tune and test."""
     number = len(rows.y)
     train, dev, test = np.split(np.arange(number), [6 * number // 8, 7 * number // 8])
     return rows.take(train), rows.take(dev), rows.take(test)
 
 
 def _shrink(pixels: np.ndarray) -> np.ndarray:
-    """``[height, width, channels]`` bytes to ``[SIDE * SIDE]`` gray values."""
+    """Shrinks ``[height, width, channels]`` bytes to ``[SIDE * SIDE]`` gray values."""
     gray = PIL.Image.fromarray(pixels.mean(axis=-1, dtype=np.float32))
     return np.asarray(gray.resize((SIDE, SIDE), PIL.Image.Resampling.BOX)).ravel()

@@ -33,7 +33,7 @@ def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims; that of fewer errors has a part for each recipe."""
+    """Judges the abstract's claims; the one on word errors has a part for each recipe."""
     quantities = {"bias": "Less bias than the baseline", "test": "Fewer word errors"}
 
     def claim(letter: str, text: str, function: Any, name: str, measure: str) -> Claim:
@@ -58,7 +58,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     recipe = results["recipe"]
     return [
         *comparison.describe(results),
@@ -70,7 +70,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Exposure bias and word errors."""
+    """Draws exposure bias and word errors."""
     figure, (left, right) = figures.row_of_panels("Exposure bias", "Change in word errors")
     labels = {"baseline": "baseline"} | _NAMES
     biases = {label: results[name]["bias"] for name, label in labels.items()}

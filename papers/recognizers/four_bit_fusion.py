@@ -25,7 +25,7 @@ from ...speech.networks.policies import named_policy
 from ...speech.networks.transducer import Transducer
 from .. import claims, figures
 from ..claims import Claim, over_range, over_seeds
-from ..trials import Trials
+from ..trials import Trials, by_key
 from . import plan, retraining
 from .retraining import POLICIES
 from .transducers import Transducers
@@ -45,7 +45,7 @@ _PAPERS_LABELS = 46
 
 
 def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Scores ``[system][measure][fold]``, and the ratio of sizes at the paper's dimensions."""
+    """Measures ``[system][measure][fold]``, and the ratio of sizes at the paper's dimensions."""
     study = Transducers(sizes, data, trials)
     results: dict[str, Any] = {"data": study.recordings.name, "recipe": study.baseline._asdict()}
 
@@ -56,16 +56,18 @@ def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any
         "weights of fusion", try_weights, itertools.product(POLICIES, WEIGHTS)
     )
     # One choice for all three systems: the chance in three choices would pass for a difference.
-    results["weights"] = weights = WEIGHTS[np.reshape(tried, (len(POLICIES), -1)).mean(0).argmin()]
+    errors = np.reshape(tried, (len(POLICIES), len(WEIGHTS)))
+    results["weights"] = weights = WEIGHTS[errors.mean(axis=0).argmin()]
     results["ratio"] = _ratio_of_sizes()
     for system in POLICIES:
         cases = [(system, weights, fold) for fold in range(sizes.folds)]
         folds = study.trials.each(f"folds, {system}", functools.partial(_test, study), cases)
-        results[system] = {key: [fold[key] for fold in folds] for key in folds[0]}
+        results[system] = by_key(folds)
     return results
 
 
 def _test(study: Transducers, system: str, weights: tuple[float, ...], fold: int) -> dict[str, Any]:
+    """Scores a system on a fold without and with language models, and times the latter."""
     rows = study.folds[fold].test
     alone = _search(study, system, fold, _NO_MODELS, rows)  # which also trains and compiles
     start = time.perf_counter()
@@ -82,13 +84,15 @@ def _test(study: Transducers, system: str, weights: tuple[float, ...], fold: int
 def _search(
     study: Transducers, system: str, fold: int, weights: tuple[float, ...], rows: np.ndarray
 ) -> float:
-    """The word errors of a whole system, with the integer weights that would be deployed."""
+    """Counts the word errors of a whole system, with the integer weights that would be deployed."""
     network = study.network(POLICIES[system])
     retrained = retraining.retrain_transducer(study, system, fold)["retrained"]
     variables = deploy_variables(network.policy, retraining.completed(retrained))
     external, source = (_language_model(study, system, fold, x) for x in (True, False))
     networks, text_variables = zip(external, source, strict=True)
     external_weight, source_weight, reward = weights
+    # Density ratio: the source model stands for what the transducer has learned of the texts, and
+    # is subtracted.
     fused = FusedModels(networks, text_variables, (external_weight, -source_weight), reward)
     return study.count_errors(network, variables, rows, BEAM, fused)
 
@@ -96,6 +100,7 @@ def _search(
 def _language_model(
     study: Transducers, system: str, fold: int, is_external: bool
 ) -> tuple[LanguageModel, Any]:
+    """Returns a fold's language model, retrained for a system and with deployed weights."""
     model, policy = study.text_model(fold, is_external=is_external), POLICIES[system]
 
     def retrain() -> dict[str, Any]:
@@ -107,7 +112,10 @@ def _language_model(
 
 
 def _ratio_of_sizes() -> float:
-    """Bytes in float over bytes in four bits, of three networks as large as we take the paper's."""
+    """Returns bytes in float over bytes in four bits, for three networks of the paper's sizes.
+
+    The sizes are those that we take for the paper's.
+    """
     policy = named_policy("int4_paper")
     labels = jax.ShapeDtypeStruct((1, 2), np.int32)
     frames = [jax.ShapeDtypeStruct(shape, np.float32) for shape in ((1, 8, 240), (1, 8))]
@@ -119,11 +127,12 @@ def _ratio_of_sizes() -> float:
             drawn.append(draw_variables(LanguageModel(config, _PAPERS_LABELS, policy), key, labels))
         return [quantize_variables(policy, variables)["params"] for variables in drawn]
 
+    # Shapes and types suffice, so no weights are drawn.
     return compression_report(jax.eval_shape(quantize_all, jax.random.key(0))).ratio
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims."""
+    """Judges the abstract's claims."""
     floats, naive, tailored = (results[system] for system in POLICIES)
     gain = over_seeds(np.subtract(tailored["alone"], tailored["fused"]))
     # Four bits can keep no more of a gain than the language models bring in float.
@@ -194,7 +203,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     alone, fused = (np.mean(results["float"][name]) for name in ("alone", "fused"))
     external, source, reward = results["weights"]
     return [
@@ -208,7 +217,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Word errors of the three systems."""
+    """Draws the word errors of the three systems."""
     titles = {"alone": "Without language models", "fused": "With density ratio"}
     figure, panels = figures.row_of_panels(*titles.values(), sharey=True)
     for panel, name in zip(panels, titles, strict=True):

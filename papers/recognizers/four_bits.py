@@ -13,7 +13,7 @@ from ...core.quantization import max_abs, pact_plus, sawb_plus
 from ...core.quantization.sites import deploy_variables
 from .. import claims, figures
 from ..claims import Claim, Estimate, over_seeds
-from ..trials import Trials
+from ..trials import Trials, by_key
 from . import hybrids, plan, retraining
 from .retraining import POLICIES
 from .transducers import Transducers
@@ -29,16 +29,13 @@ _STAGES = ("calibrated", "retrained")
 
 
 def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Word errors ``[network][system][stage][fold]``, and the seconds of a step of training."""
+    """Measures word errors ``[network][system][stage][fold]``, and the seconds of a step."""
     study = Transducers(sizes, data, trials)
     results: dict[str, Any] = {"data": study.recordings.name, "recipe": study.baseline._asdict()}
     for name, test in {"transducer": _test_transducer, "hybrid": _test_hybrid}.items():
         cases = zip(range(sizes.folds), strict=True)
         folds = study.trials.each(f"folds of {name}s", functools.partial(test, study), cases)
-        results[name] = {
-            system: {key: [fold[system][key] for fold in folds] for key in folds[0][system]}
-            for system in POLICIES
-        }
+        results[name] = by_key(folds)
     return results
 
 
@@ -54,6 +51,7 @@ def _test_transducer(study: Transducers, fold: int) -> dict[str, Any]:
 def _test_hybrid(study: Transducers, fold: int) -> dict[str, Any]:
     sizes, rows = study.plan, study.folds[fold]
     hybrid = hybrids.Hybrid(hybrids.align(study.recordings, rows.train), sizes.cells, sizes.buckets)
+    # All three systems start from these weights, and see the same batches.
     floats = hybrid.train(rows.train, sizes.first_epochs, fold)
     scores = {}
     for system, policy in POLICIES.items():
@@ -68,7 +66,7 @@ def _test_hybrid(study: Transducers, fold: int) -> dict[str, Any]:
 def _score(
     count_errors: Any, network: Any, retrained: dict[str, Any], rows: np.ndarray
 ) -> dict[str, float]:
-    """The word errors at each stage, with the integer weights that would be deployed."""
+    """Counts the word errors at each stage, with the integer weights that would be deployed."""
     scores = {"step_seconds": float(retrained["step_seconds"])}
     for stage in _STAGES:
         deployed = deploy_variables(network.policy, retraining.completed(retrained[stage]))
@@ -77,11 +75,12 @@ def _score(
 
 
 def _excess(scores: dict[str, Any], system: str, than: str, stage: str = "retrained") -> Estimate:
+    """Estimates by how many points a system's word errors exceed another's, paired by fold."""
     return over_seeds(np.subtract(scores[system][stage], scores[than][stage]))
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims, for each of the two networks."""
+    """Judges the abstract's claims, for each of the two networks."""
     more = "More word errors than in float"
     naive = [
         Claim(
@@ -130,7 +129,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     errors = {name: np.mean(results[name]["float"]["retrained"]) for name in BARS}
     leads = {
         name: _excess(results[name], "naive", "tailored", "calibrated").describe(" points", 1)
@@ -148,7 +147,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """What each policy costs each network."""
+    """Draws what each policy costs each network."""
     figure, panels = figures.row_of_panels("Transducer", "Hybrid")
     for panel, (name, bar) in zip(panels, BARS.items(), strict=True):
         scores = results[name]

@@ -70,25 +70,25 @@ class Hybrid:
         self.buckets = training.Buckets(columns, num_buckets)
 
     def network(self, policy: PolicyName | None = None) -> AcousticModel:
-        """The network, in float or under a policy."""
+        """Returns the network, in float or under a policy."""
         # A fold may tie fewer states. With one size for all, all share a compiled program.
         return AcousticModel(self._config, _STATES, named_policy(policy))
 
     def train(self, rows: np.ndarray, epochs: int, seed: int) -> dict[str, Any]:
-        """Variables in float, trained from scratch."""
-        shapes = (1, 8, recordings.FEATURES), (1, 8)
-        inputs = [jax.ShapeDtypeStruct(shape, np.float32) for shape in shapes]
-        drawn = draw_variables(self.network(), jax.random.key(seed), *inputs)
+        """Trains from scratch, and returns the variables in float."""
+        drawn = draw_variables(self.network(), jax.random.key(seed), *recordings.input_shapes())
         batches = self.buckets.epochs(rows, epochs, seed)
         return training.train(loss_of(self.network()), drawn, *batches, _RATE, seed).variables
 
     def count_errors(self, network: AcousticModel, variables: Any, rows: np.ndarray) -> float:
-        """The word error rate of some recordings, in percent."""
+        """Returns the word error rate of some recordings, in percent."""
         data, targets, graph = self._aligned
         log_priors = count_priors(targets, graph.num_pdfs)
         posteriors = self.buckets.map(functools.partial(_log_posteriors, network, variables), rows)
         heard = []
         for row, padded in zip(rows, posteriors, strict=True):
+            # [frames, states]. Posteriors over priors are scaled likelihoods, as the HMM needs
+            # them.
             scores = padded[: len(targets[row]), : graph.num_pdfs] - log_priors
             found = graph_decoding.decode(graph, scores, acoustic_scale=graph.acoustic_scale)
             heard.append(found.text)
@@ -97,14 +97,14 @@ class Hybrid:
 
 @training.once_for_each_network
 def loss_of(network: AcousticModel) -> Loss:
-    """The mean cross-entropy of the frames that have a target."""
+    """Returns the loss: the mean cross-entropy of the frames that have a target."""
     apply: Callable[..., Any] = network.apply
 
     def loss(variables: Any, batch: Batch, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         codes = quantize_variables(network.policy, variables)
         inputs = batch["features"], batch["paddings"]
         logits = apply(codes, *inputs, deterministic=False, rngs={"dropout": key})
-        targets = batch["targets"]
+        targets = batch["targets"]  # [batch, frames]; `NO_TARGET` is scored as 0, and then left out
         losses = optax.softmax_cross_entropy_with_integer_labels(logits, jnp.maximum(targets, 0))
         counts = (batch["paddings"] == 0) & (targets != NO_TARGET)
         return jnp.sum(losses, where=counts) / jnp.maximum(counts.sum(), 1), {}

@@ -30,20 +30,20 @@ class TextModel(NamedTuple):
     texts: Sequence[str]
 
     def network(self, policy: PolicyName | None = None) -> LanguageModel:
-        """The network, in float or under a policy."""
+        """Returns the network, in float or under a policy."""
         return LanguageModel(self.config, len(self.vocabulary), named_policy(policy))
 
     def train(self, epochs: int, seed: int) -> dict[str, Any]:
-        """Variables in float, trained from scratch."""
+        """Trains from scratch, and returns the variables in float."""
         labels = jax.ShapeDtypeStruct((1, 2), np.int32)
         variables = draw_variables(self.network(), jax.random.key(seed), labels)
         batches = self._epochs(epochs, seed)
         return training.train(_loss_of(self.network()), variables, *batches, _RATE, seed).variables
 
     def retrain(self, floats: dict[str, Any], policy: PolicyName | None, seed: int) -> Any:
-        """The variables after one more epoch, under a policy or in float."""
+        """Returns the variables after one more epoch, under a policy or in float."""
         network, variables = self.network(policy), floats
-        if policy:
+        if policy:  # the clips of activations start from what a pass in float sees
             batches, _ = self._epochs(1, seed)
             labels = ({"labels": batch["labels"]} for batch in batches)
             clips = calibrate(network, floats["params"], labels, lambda x: (x["labels"],))

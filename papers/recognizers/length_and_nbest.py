@@ -29,7 +29,7 @@ def measure(sizes: plan.Plan, data: str | None, trials: Trials) -> dict[str, Any
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's three claims."""
+    """Judges the abstract's three claims."""
     fewer, rule = "Fewer word errors than the baseline", claims.gain(LEAST_GAIN)
     better = comparison.better_alone(results, "length", "nbest")
     return [
@@ -64,7 +64,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     recipe = results["recipe"]
     lost = lost_share(recipe["length"], regularizers.DROP_RUN, drawn_runs=True)
     return [
@@ -76,7 +76,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Word errors of the four recipes."""
+    """Draws the word errors of the four recipes."""
     figure, (left, right) = figures.row_of_panels("Word errors", "Change from the baseline")
     errors = {label: np.array(results[name]["test"]) for name, label in _NAMES.items()}
     figures.plot_estimates(left, errors, "%")

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import jax
 import numpy as np
 import scipy.signal
 import soxr
@@ -30,7 +31,7 @@ DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight"
 _PER_SPEAKER = 12  # generated recordings, about as many as a speaker of AN4 has
 _SPEEDS = (1.0, 1.5)  # the prompts are spoken slowly
 _DECIBELS = (5.0, 20.0)  # of speech over noise: a transducer then gets a quarter of the words wrong
-_DEVELOPMENT_SHARE = 8  # one speaker of so many is set aside
+_DEVELOPMENT_SHARE = 8  # one speaker in eight is set aside
 
 
 @dataclasses.dataclass(frozen=True)
@@ -46,6 +47,8 @@ class Recordings:
     def features(self) -> list[np.ndarray]:
         """``[frames, FEATURES]`` of each recording."""
         features = read_features(DataConfig(), [x.waveform for x in self.utterances])
+        # A frame stacks two of 10 ms, each with deltas and second deltas. Keep the first one's
+        # energies and deltas.
         return [np.ascontiguousarray(x[:, :FEATURES]) for x in features]
 
     @functools.cached_property
@@ -59,7 +62,7 @@ class Recordings:
         return self.utterances.texts
 
     def contents(self) -> Iterator[object]:
-        """All that results depend on, for `Trials.of`."""
+        """Yields all that results depend on, for `Trials.of`."""
         yield from (self.speakers, self.texts, self.more_texts)
         yield from (utterance.waveform for utterance in self.utterances)
 
@@ -70,6 +73,12 @@ class Fold(NamedTuple):
     train: np.ndarray
     dev: np.ndarray  # the same in all folds
     test: np.ndarray  # every speaker outside `dev` is tested in one fold
+
+
+def input_shapes(frames: int = 8) -> tuple[jax.ShapeDtypeStruct, jax.ShapeDtypeStruct]:
+    """Returns the shapes of one recording's features and paddings, to initialize a network."""
+    features = jax.ShapeDtypeStruct((1, frames, FEATURES), np.float32)
+    return features, jax.ShapeDtypeStruct((1, frames), np.float32)
 
 
 def split(recordings: Recordings, num_folds: int) -> list[Fold]:
@@ -83,17 +92,21 @@ def split(recordings: Recordings, num_folds: int) -> list[Fold]:
             f"{num_speakers} in all; give more, or leave out the column `speaker`."
         )
     is_dev = speakers < num_dev
-    tested = [~is_dev & (speakers % num_folds == fold) for fold in range(num_folds)]
-    return [Fold(*map(np.flatnonzero, (~is_dev & ~x, is_dev, x))) for x in tested]
+    folds = []
+    for fold in range(num_folds):
+        is_test = ~is_dev & (speakers % num_folds == fold)
+        is_train = ~is_dev & ~is_test
+        folds.append(Fold(*map(np.flatnonzero, (is_train, is_dev, is_test))))
+    return folds
 
 
 def load(manifest: str | None, num_speakers: int) -> Recordings:
-    """The short recordings of a manifest of any splits, or those of some generated speakers."""
+    """Reads the short recordings of a manifest, whatever their splits, or generates speakers."""
     return generate(num_speakers) if manifest is None else _read(Path(manifest))
 
 
 def generate(num_speakers: int, decibels: tuple[float, float] = _DECIBELS) -> Recordings:
-    """Spelled words and numbers, joined from the bundled recordings of letters and digits.
+    """Generates spelled words and numbers from the bundled recordings of letters and digits.
 
     A speaker's ratio of speech to noise is drawn from the range `decibels`.
     """
@@ -120,10 +133,11 @@ def generate(num_speakers: int, decibels: tuple[float, float] = _DECIBELS) -> Re
         for _ in range(_PER_SPEAKER):
             text = draw_text()
             speech = np.concatenate([sounds[word] for word in text.split()])
+            # Resampling changes tempo and pitch together. Each end gets 0.1 s without speech.
             speech = np.pad(soxr.resample(speech, speed * RATE, RATE), RATE // 10)
             white = generator.standard_normal(len(speech))
             noise = np.asarray(scipy.signal.lfilter([1.0], [1.0, -pole], white))
-            noise *= speech.std() / noise.std() * 10 ** (-ratio / 20)
+            noise *= speech.std() / noise.std() * 10 ** (-ratio / 20)  # `ratio` dB below the speech
             waveform = (0.3 * (speech + noise)).astype(np.float32)  # which stays within [-1, 1]
             utterances.append(Utterance(str(len(utterances)), text, waveform, RATE))
     return Recordings(
@@ -148,6 +162,7 @@ def _read(manifest: Path) -> Recordings:
             f"{manifest}: has no recording of at most {LONGEST_SECONDS:g} s; cut them by the "
             "columns `start` and `end`."
         )
+    # A recording without a speaker counts as a speaker of its own.
     speakers = _number([speaker_of.get(x.name) or x.name for x in utterances])
     name = f"{manifest.name}: {len(utterances):,} recordings of {speakers.max() + 1} speakers"
     if longer := len(rows) - len(utterances):
@@ -156,12 +171,12 @@ def _read(manifest: Path) -> Recordings:
 
 
 def _number(names: Sequence[str]) -> np.ndarray:
-    """Numbers for names in a random order, since sorted names often sort by sex or corpus."""
+    """Numbers names in a random order, since sorted names often sort by sex or corpus."""
     distinct, numbers = np.unique(names, return_inverse=True)
     return np.random.default_rng(0).permutation(len(distinct))[numbers]
 
 
 def _trim(waveform: np.ndarray) -> np.ndarray:
-    """A word without the silence around it, which is 26 dB below its peak."""
+    """Cuts off the silence around a word, which is what lies 26 dB below its peak."""
     loud = np.flatnonzero(np.abs(waveform) > 0.05 * np.abs(waveform).max())
     return waveform[loud[0] : loud[-1]]

@@ -39,7 +39,7 @@ def perturb(
     vocabulary_size: int,
     predict_labels: Callable[[jax.Array], jax.Array],
 ) -> Batch:
-    """A batch for training, with the predictor's input as "prefixes".
+    """Returns a noisy batch for training, with the predictor's input as "prefixes".
 
     Args:
         recipe: the strengths.
@@ -55,6 +55,7 @@ def perturb(
     labels, label_paddings = batch["labels"], batch["label_paddings"]
     if recipe.masks:
         features = _mask(mask_key, features, paddings)
+    # SpecAugment belongs to the baseline, and is applied above; only the papers' noise ends.
     if progress >= 1 - CLEAN_SHARE:
         recipe = Recipe(recipe.learning_rate)
 
@@ -70,6 +71,7 @@ def perturb(
     # arXiv:2108.10803 keeps the targets, and changes the predictor's input alone.
     prefixes = labels
     if recipe.sampling:
+        # The rate reaches its final value where the clean steps begin.
         rate = sampling_rate(progress / (1 - CLEAN_SHARE), final=recipe.sampling, ramp="linear")
         logits = predict_labels(labels)
         prefixes = scheduled_sampling(sampling_key, labels, label_paddings, logits, rate=rate)
@@ -109,6 +111,7 @@ def _perturb_length(
         drawn_runs=True,
         probability=0.7,
     )
+    # The batch keeps its shape, so that the step is not compiled again. `fits` is [batch, 1].
     frames = features.shape[1]
     fits = jnp.all(longer_paddings[:, frames:] == 1, axis=1, keepdims=True)
     return (

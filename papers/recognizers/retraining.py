@@ -25,7 +25,7 @@ RATE = 2e-3  # a fifth of that of the first training, for all three
 
 
 def with_clips(network: Any, floats: dict[str, Any], batches: list[Batch]) -> dict[str, Any]:
-    """The variables of a network under its policy, with clips from a float pass over batches."""
+    """Returns a network's variables under its policy, with clips from a float pass over batches."""
     if network.policy is None:
         return floats
     names = [name for name in ("features", "paddings", "labels") if name in batches[0]]
@@ -47,7 +47,7 @@ def retrain(
     epochs: int,
     seed: int,
 ) -> dict[str, Any]:
-    """The variables when "calibrated" and when "retrained", and the "step_seconds"."""
+    """Returns the variables when "calibrated" and when "retrained", and the "step_seconds"."""
     calibrated = with_clips(network, floats, buckets.batches(rows))
     batches = buckets.epochs(rows, epochs, seed)
     retrained, seconds = training.train(make_loss(network), calibrated, *batches, RATE, seed)
@@ -55,7 +55,7 @@ def retrain(
 
 
 def retrain_transducer(study: Transducers, system: str, fold: int) -> dict[str, Any]:
-    """`retrain` for a fold's baseline, under one of the `POLICIES`."""
+    """Applies `retrain` to a fold's baseline, under one of the `POLICIES`."""
 
     def compute() -> dict[str, Any]:
         floats, rows = study.variables(study.baseline, fold), study.folds[fold].train
@@ -66,7 +66,7 @@ def retrain_transducer(study: Transducers, system: str, fold: int) -> dict[str, 
 
 
 def completed(variables: dict[str, Any]) -> dict[str, Any]:
-    """Stored variables with the clips of weights, of which a file keeps no empty branch."""
+    """Restores the empty branch for the clips of weights, which a stored file does not keep."""
     if "clips" not in variables:
         return variables
     return variables | {"clips": {WEIGHTS: {}} | variables["clips"]}

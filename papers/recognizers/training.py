@@ -40,7 +40,7 @@ class Buckets:
         self._arrays = [_pad(columns, rows) for rows in self._groups]
 
     def batches(self, chosen: np.ndarray, order: np.random.Generator | None = None) -> list[Batch]:
-        """One pass over the chosen rows, shuffled if there is a generator.
+        """Returns one pass over the chosen rows, shuffled if there is a generator.
 
         A batch has the number of each row under "rows". A group's last one repeats rows.
         """
@@ -48,18 +48,19 @@ class Buckets:
         for rows, arrays in zip(self._groups, self._arrays, strict=True):
             places = np.flatnonzero(np.isin(rows, chosen))
             places = places if order is None else order.permutation(places)
+            # [batches, ROWS]; `resize` fills the last batch from the start.
             for batch in np.resize(places, (-(-len(places) // ROWS), ROWS)):
                 batches.append({name: x[batch] for name, x in arrays.items()})
         return batches if order is None else [batches[i] for i in order.permutation(len(batches))]
 
     def epochs(self, chosen: np.ndarray, number: int, seed: int) -> tuple[Iterator[Batch], int]:
-        """Shuffled batches of some passes, and how many they are."""
+        """Returns shuffled batches of some passes, and how many they are."""
         order = np.random.default_rng(seed)
         batches = (batch for _ in range(number) for batch in self.batches(chosen, order))
         return batches, number * len(self.batches(chosen))
 
     def map(self, function: Callable[[Batch], Any], chosen: np.ndarray) -> list[Any]:
-        """The results of a function of batches, a pytree for each chosen row."""
+        """Applies a function to batches, and returns a pytree of results for each chosen row."""
         results = {}
         for batch in self.batches(chosen):
             outputs = jax.device_get(function(batch))
@@ -83,7 +84,7 @@ def train(
     state = init_state(jax.device_put(variables), _OPTIMIZER, jax.random.key(seed))
     seconds = []
     for rate, batch in zip(rates.astype(np.float32), batches, strict=True):
-        state.opt_state[1].hyperparams["learning_rate"] = rate
+        state.opt_state[1].hyperparams["learning_rate"] = rate  # AdamW is second in the chain
         start = time.perf_counter()
         state, _ = jax.block_until_ready(_compile(loss)(state, batch))
         seconds.append(time.perf_counter() - start)
@@ -101,14 +102,14 @@ def _compile(loss: Loss) -> Callable[..., Any]:
 
 
 def _pad(columns: Mapping[str, Sequence[np.ndarray]], rows: np.ndarray) -> Batch:
-    """Some rows of all columns as arrays ``[rows, longest, ...]``, with their paddings."""
+    """Pads some rows of all columns to arrays ``[rows, longest, ...]``, and adds their paddings."""
     arrays: Batch = {"rows": rows}
     for name, column in columns.items():
         lengths = np.array([len(column[row]) for row in rows])
         is_padded = np.arange(lengths.max())[None] >= lengths[:, None]
         values = np.concatenate([column[row] for row in rows])
         arrays[name] = np.zeros((*is_padded.shape, *values.shape[1:]), values.dtype)
-        arrays[name][~is_padded] = values
+        arrays[name][~is_padded] = values  # a mask fills row by row, in the order of `values`
         if name in _PADDINGS:
             arrays[_PADDINGS[name]] = is_padded.astype(np.float32)
     return arrays

@@ -61,7 +61,7 @@ class Transducers:
         return training.Buckets(columns, self.plan.buckets)
 
     def network(self, policy: PolicyName | None = None) -> Transducer:
-        """The network, in float or under a policy."""
+        """Returns the network, in float or under a policy."""
         config = TransducerConfig(
             encoder_layers=2,
             encoder_size=self.plan.cells,
@@ -82,7 +82,7 @@ class Transducers:
         return self.choose(BASELINES)
 
     def choose(self, recipes: Sequence[Recipe]) -> Recipe:
-        """The recipe with the fewest word errors on the development speakers."""
+        """Returns the recipe with the fewest word errors on the development speakers."""
 
         def measure(recipe: Recipe) -> float:
             return self.count_errors(self.network(), self.variables(recipe, 0), self.folds[0].dev)
@@ -91,11 +91,11 @@ class Transducers:
         return recipes[int(np.argmin(errors))]
 
     def variables(self, recipe: Recipe, fold: int) -> dict[str, Any]:
-        """The transducer of a recipe and a fold, in float."""
+        """Returns the transducer of a recipe and a fold, in float."""
         return self.trials.arrays((recipe, fold), lambda: self._train(recipe, fold))
 
     def text_model(self, fold: int, *, is_external: bool = False) -> TextModel:
-        """The language model of a fold's transcripts; the external one is larger and reads more."""
+        """Returns a fold's language model; the external one is larger, and reads more texts."""
         texts = [self.recordings.texts[row] for row in self.folds[fold].train]
         if is_external:
             texts += self.recordings.more_texts
@@ -103,7 +103,7 @@ class Transducers:
         return TextModel(config, self.recordings.vocabulary, texts)
 
     def text_variables(self, model: TextModel, fold: int) -> dict[str, Any]:
-        """The variables of a fold's language model, in float."""
+        """Returns the variables of a fold's language model, in float."""
         train = functools.partial(model.train, self.plan.text_epochs, fold)
         return self.trials.arrays((model.config, fold), train)
 
@@ -115,7 +115,7 @@ class Transducers:
         beam: int = 1,
         fused: FusedModels | None = None,
     ) -> float:
-        """The word error rate of some recordings, in percent."""
+        """Returns the word error rate of some recordings, in percent."""
         search = functools.partial(decode, network, beam, 1, variables, fused)
         labels = self.buckets.map(search, rows)
         heard = [self.recordings.vocabulary.decode(best) for (best,) in labels]
@@ -124,22 +124,24 @@ class Transducers:
 
     def _train(self, recipe: Recipe, fold: int) -> dict[str, Any]:
         start = self.trials.arrays(("first epochs", fold), lambda: self._begin(fold))
+        # Seeds below the number of folds belong to the first epochs.
         return self._fit(recipe, start, fold, self.plan.epochs, seed=self.plan.folds + fold)
 
     def _begin(self, fold: int) -> dict[str, Any]:
-        shapes = (1, 8, recordings.FEATURES), (1, 8)
-        inputs = [jax.ShapeDtypeStruct(shape, np.float32) for shape in shapes]
-        labels = jax.ShapeDtypeStruct((1, 2), np.int32)
+        """Trains the first epochs, which all recipes of a fold share."""
+        inputs, labels = recordings.input_shapes(), jax.ShapeDtypeStruct((1, 2), np.int32)
         drawn = draw_variables(self.network(), jax.random.key(fold), *inputs, labels)
         return self._fit(Recipe(FIRST_RATE), drawn, fold, self.plan.first_epochs, seed=fold)
 
     def _fit(self, recipe: Recipe, start: Any, fold: int, epochs: int, seed: int) -> Any:
         batches, num_steps = self.buckets.epochs(self.folds[fold].train, epochs, seed)
         alternatives = self._list_alternatives(fold) if recipe.nbest else None
+        # The language model is trained only if a recipe samples from it.
         predict_labels = functools.cache(lambda: self._predictor_of_labels(fold))
 
         def perturb(step: int, batch: Batch) -> Batch:
             if alternatives is not None:
+                # Longer hypotheses are cut, so that the batch keeps its shape.
                 width = batch["labels"].shape[1]
                 batch = batch | {"alternatives": alternatives[batch["rows"], :, :width]}
             return regularizers.perturb(
@@ -161,7 +163,7 @@ class Transducers:
         return functools.partial(_apply, model.network(), variables)
 
     def _list_alternatives(self, fold: int) -> np.ndarray:
-        """The baseline's n best hypotheses ``[recordings, n, labels]`` of the training speakers."""
+        """Lists the baseline's n best hypotheses ``[recordings, n, labels]``, of training rows."""
 
         def search() -> dict[str, np.ndarray]:
             texts, rows = self.recordings.texts, self.folds[fold].train
@@ -177,7 +179,7 @@ class Transducers:
 
 @training.once_for_each_network
 def loss_of(network: Transducer) -> Loss:
-    """The transducer loss of a label, with an auxiliary CTC loss that speeds up the start."""
+    """Returns the loss: the transducer's for a label, and a CTC loss that speeds up the start."""
 
     def loss(variables: Any, batch: Batch, key: jax.Array) -> tuple[jax.Array, dict[str, Any]]:
         transducer, connectionist = utterance_losses(
@@ -189,6 +191,7 @@ def loss_of(network: Transducer) -> Loss:
             prefixes=batch.get("prefixes"),
             dropout_keys=[*jax.random.split(key)],
         )
+        # CTC has no alignment where the labels do not fit into the frames; the transducer has.
         connectionist = jnp.where(connectionist < INFEASIBLE, connectionist, 0.0)
         total = jnp.sum(transducer + _CTC_WEIGHT * connectionist)
         return total / jnp.sum(1 - batch["label_paddings"]), {}
@@ -205,7 +208,10 @@ def decode(
     fused: FusedModels | None,
     batch: Batch,
 ) -> jax.Array:
-    """The best hypotheses ``[batch, nbest, labels]``, zero where padded; a beam of 1 is greedy."""
+    """Finds the best hypotheses ``[batch, nbest, labels]``, zero where padded.
+
+    A beam of 1 is the greedy search.
+    """
     apply: Callable[..., Any] = functools.partial(network.apply, variables)
     encoded: Any = apply(batch["features"], batch["paddings"], method="encode")
     options: dict[str, Any] = {

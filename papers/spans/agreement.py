@@ -22,7 +22,7 @@ from ...language.explanation.spans import Hidden
 from ...language.hub import bert, minilm, text_packing
 from .. import claims, figures
 from ..claims import Claim, Estimate, over_seeds
-from ..trials import Trials
+from ..trials import Trials, by_key
 from . import aspects
 from .aspects import Texts
 
@@ -64,29 +64,30 @@ class Training:
         self._step = jax.jit(train_step(self._loss, _OPTIMIZER))
 
     def start(self, params: Any) -> TrainState:
-        """The state from which training begins."""
+        """Returns the state from which training begins."""
         encoder = {name: x for name, x in params["encoder"].items() if name != "tokens"}
         return init_state(params | {"encoder": encoder}, _OPTIMIZER, jax.random.key(0))
 
     def advance(self, state: TrainState, rows: np.ndarray, rate: float) -> TrainState:
-        """One step on the texts of some numbers."""
+        """Takes one step on the texts with the numbers `rows`."""
         state.opt_state.hyperparams["learning_rate"] = np.float32(rate)
         return self._step(state, self.batch(rows))[0]
 
     def classifier(self, params: Any) -> bert.PretrainedClassifier:
-        """The classifier of trained parameters."""
+        """Returns the classifier of trained parameters."""
         return self._model._replace(params=_with_tokens(params, self._tokens))
 
     def batch(self, rows: np.ndarray) -> Any:
-        """The argument of `loss` for the texts of some numbers."""
+        """Returns the argument of `loss` for the texts with the numbers `rows`."""
         ids = [np.trim_zeros(x, "b") for x in self._texts.ids[rows]]
-        one_each = [[row] for row in range(len(ids))]
+        one_each = [[row] for row in range(len(ids))]  # a row of the batch holds a single text
         packed = text_packing.lay_out(self._model.tokenizer, ids, one_each, aspects.LENGTH)
         return self._tokens, packed.rows, self._texts.label[rows]
 
     def loss(self, params: Any, batch: Any) -> jax.Array:
-        """The mean cross-entropy."""
+        """Returns the mean cross-entropy."""
         tokens, rows, labels = batch
+        # [rows, classes], of the only text in each row.
         logits = bert.apply_rows(self._model.network, _with_tokens(params, tokens), rows)[:, 0]
         return optax.softmax_cross_entropy_with_integer_labels(logits, labels).mean()
 
@@ -99,7 +100,7 @@ def _with_tokens(params: Any, tokens: jax.Array) -> Any:
 
 
 def _load_classifier(layers: int, seed: int) -> bert.PretrainedClassifier:
-    """MiniLM's lowest layers under a new head."""
+    """Loads MiniLM's lowest layers under a new head."""
     model = bert.with_new_head(minilm.FOLDER, aspects.CLASSES, jax.random.key(seed))
     config = model.network.config
     upper = {f"layer_{number}" for number in range(layers, config.layers)}
@@ -109,7 +110,7 @@ def _load_classifier(layers: int, seed: int) -> bert.PretrainedClassifier:
 
 
 def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
-    """Each seed's accuracy, and the agreement and faithfulness of the methods."""
+    """Measures each seed's accuracy, and the agreement and faithfulness of the methods."""
     model = _load_classifier(plan.layers, 0)
     train = aspects.load(data, "train", plan.texts, model.tokenizer)
     test = aspects.load(data, "test", plan.queries, model.tokenizer)
@@ -118,7 +119,7 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     @functools.cache
     def compare_spans() -> np.ndarray:
         asked, trained = (minilm.embed(minilm.load_minilm(), x.spans) for x in (test, train))
-        return asked @ trained.T
+        return asked @ trained.T  # cosines [queries, texts]
 
     def run(seed: int) -> dict[str, Any]:
         return _test(plan, training, train, test, compare_spans(), seed)
@@ -126,22 +127,18 @@ def measure(plan: Plan, data: str | None, trials: Trials) -> dict[str, Any]:
     study = trials.of("spans", plan, [*train.hidden, *test.hidden])
     seeds = study.each("classifiers trained and explained", run, zip(range(plan.seeds)))
     origin = "generated" if data is None else f"of {data}"
-    return {"data": f"{plan.texts:,} training texts and {plan.queries} queries, {origin}"} | {
-        "accuracy": [seed["accuracy"] for seed in seeds],
-        **{
-            measure: {name: [seed[measure][name] for seed in seeds] for name in seeds[0][measure]}
-            for measure in ("agreement", "faithfulness")
-        },
-    }
+    name = f"{plan.texts:,} training texts and {plan.queries} queries, {origin}"
+    return {"data": name} | by_key(seeds)
 
 
 def _fine_tune(
     plan: Plan, training: Training, generator: np.random.Generator, seed: int
 ) -> Iterator[tuple[TrainState, float]]:
-    """The state after each third of the training, and the sum of the rates of that third."""
+    """Yields the state after each third of the training, and the sum of the rates of that third."""
     order = np.concatenate([generator.permutation(plan.texts) for _ in range(plan.epochs)])
     batches = order.reshape(-1, ROWS)
     steps = np.arange(len(batches))
+    # The rate rises for a tenth of the steps, and then falls linearly.
     rates = _PEAK * np.interp(steps, [-1, len(steps) / 10, len(steps)], [0, 1, 0])
     state = training.start(_load_classifier(plan.layers, seed).params)
     for third in np.array_split(steps, 3):
@@ -153,6 +150,7 @@ def _fine_tune(
 def _test(
     plan: Plan, training: Training, train: Texts, test: Texts, cosines: np.ndarray, seed: int
 ) -> dict[str, Any]:
+    """Fine-tunes with one seed, and scores how each method ranks the training texts."""
     generator = np.random.default_rng(seed)
     checkpoints = list(_fine_tune(plan, training, generator, seed))
     state, _ = checkpoints[-1]
@@ -160,6 +158,7 @@ def _test(
     answers = _logits(model, test.hidden).argmax(axis=1)
     queries = test.hidden._replace(label=answers)  # what is explained is the model's own answer
 
+    # TracInF averages over variants of the final weights, each a step on one random batch away.
     batches = [
         training.batch(x) for x in generator.integers(plan.texts, size=(plan.variants, ROWS))
     ]
@@ -174,8 +173,10 @@ def _test(
 
     spans = sketched_scores.score_spans(model, variants, train.hidden, queries, plain)
     is_in_class = answers[:, None] == train.hidden.label[None]
+    # Each is [queries, texts].
     scores = {
         "chance": generator.random(is_in_class.shape) * is_in_class,
+        # Each checkpoint counts with the learning rates of the steps that led to it.
         "TracIn": sum(
             rate * multiply(training.classifier(x.params).params) for x, rate in checkpoints
         ),
@@ -184,7 +185,7 @@ def _test(
         "whole logits": spans.whole_texts,
         "TracIn++": spans.spans,
     }
-    best = {name: np.argsort(-x, axis=1)[:, :TOP] for name, x in scores.items()}
+    best = {name: np.argsort(-x, axis=1)[:, :TOP] for name, x in scores.items()}  # [queries, TOP]
     subsets, losses = _train_further(plan, training, state, queries, generator)
     return {
         "accuracy": 100 * np.mean(answers == test.hidden.label),
@@ -199,7 +200,7 @@ def _test(
 def _train_further(
     plan: Plan, training: Training, final: TrainState, queries: Hidden, generator: Any
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Random subsets [S, N], and the queries' losses [S, Q] after further training on each."""
+    """Returns random subsets [S, N], and the queries' losses [S, Q] after training on each."""
     subsets, losses = np.zeros((plan.subsets, plan.texts)), []
     for subset in subsets:
         state = final
@@ -216,7 +217,7 @@ def _logits(model: bert.PretrainedClassifier, texts: Hidden) -> np.ndarray:
 
 
 def judge(results: dict[str, Any]) -> list[Claim]:
-    """The abstract's claims, and the control."""
+    """Judges the abstract's claims, and the control."""
 
     def lead(measure: str, method: str, over: str) -> Estimate:
         return over_seeds(np.subtract(results[measure][method], results[measure][over]))
@@ -261,7 +262,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
 
 
 def describe(results: dict[str, Any]) -> list[str]:
-    """How the test was made."""
+    """Says how the test was made."""
     return [
         f"The lower layers of MiniLM learn the sentiment towards an aspect, and get "
         f"{np.mean(results['accuracy']):.0f}% of the queries right. A text's span is the clause "
@@ -275,7 +276,7 @@ def describe(results: dict[str, Any]) -> list[str]:
 
 
 def draw(results: dict[str, Any]) -> Any:
-    """Agreement and faithfulness of the methods."""
+    """Draws the agreement and the faithfulness of the methods."""
     titles = "Semantic agreement", "Faithfulness"
     figure, (left, right) = figures.row_of_panels(*titles, width_ratios=(2, 1))
     figures.plot_estimates(left, results["agreement"], "cosine")

@@ -32,8 +32,8 @@ class Texts(NamedTuple):
 
 
 def load(folder: str | None, split: str, number: int, tokenizer: Any) -> Texts:
-    """Some texts of a split, from an XML file of MAMS or SemEval-2014, or else generated."""
-    generator = np.random.default_rng(split == "test")
+    """Loads some texts of a split, from an XML file of MAMS or SemEval-2014, or generates them."""
+    generator = np.random.default_rng(1 if split == "test" else 0)
     path = Path(folder or "", f"{split}.xml")
     found = list(_generate(number, generator) if folder is None else _read(path))
     rows = []
@@ -46,11 +46,12 @@ def load(folder: str | None, split: str, number: int, tokenizer: Any) -> Texts:
             f"test needs {number}; give more."
         )
     hidden, words = zip(*rows, strict=True)
+    # Each text is a `Hidden` of one row; join them field by field.
     return Texts(Hidden._make(map(np.concatenate, zip(*hidden, strict=True))), list(words))
 
 
 def _encode(aspect: Aspect, tokenizer: Any) -> tuple[Hidden, str] | None:
-    """A text with its span hidden, and the words of that; None if it is too long, or has none."""
+    """Returns a text with its span hidden, and the span's words; None if too long or spanless."""
     head = f"{aspect.sentence[aspect.start : aspect.end]} [SEP] "
     text = head + aspect.sentence
     encoded = tokenizer.encode(text)
@@ -58,6 +59,7 @@ def _encode(aspect: Aspect, tokenizer: Any) -> tuple[Hidden, str] | None:
         return None
     named = spans.find_span(encoded, len(head) + aspect.start, len(head) + aspect.end)
     clauses = spans.split_clauses(text, encoded)
+    # An aspect with a conjunction or punctuation in it lies in several clauses.
     touched = [x for x in clauses if x.start < named.end and x.end > named.start]
     if not touched:
         return None
@@ -68,7 +70,7 @@ def _encode(aspect: Aspect, tokenizer: Any) -> tuple[Hidden, str] | None:
 
 
 def _generate(number: int, generator: np.random.Generator) -> Iterator[Aspect]:
-    """A clause about the aspect, and a neutral one about another thing, in either order.
+    """Yields sentences with a clause about the aspect and a neutral one, in either order.
 
     Two clauses of opposite sentiment would be more like MAMS, but a small network does not learn
     from a few hundred texts which of them counts.
@@ -92,6 +94,8 @@ def _read(path: Path) -> Iterator[Aspect]:
                 if polarity != "conflict":  # SemEval's fourth class, which studies leave out
                     start, end = int(term.attrib["from"]), int(term.attrib["to"])
                     text = sentence.findtext("text") or ""
+                    if not 0 <= start < end <= len(text):
+                        raise ValueError(f"{text!r} has no characters {start} to {end}")
                     yield Aspect(text, start, end, CLASSES.index(polarity))
     except (ElementTree.ParseError, KeyError, ValueError) as error:
         raise ValueError(

@@ -37,6 +37,7 @@ def test_a_detectable_gain_is_found_four_times_out_of_five():
         (claims.at_most(2), 2.1, 9, Verdict.NOT_SHOWN),
         (claims.at_most(2), 1, 3, Verdict.TOO_SMALL),
         (claims.at_most(2), math.nan, math.nan, Verdict.TOO_SMALL),
+        (claims.at_most(2), -math.inf, math.nan, Verdict.TOO_SMALL),
     ],
 )
 def test_rules(rule, low, high, verdict):

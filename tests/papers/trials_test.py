@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from gossamer.papers.trials import Trials
+from gossamer.papers.trials import Trials, by_key
 
 
 def test_an_interrupted_study_goes_on_with_what_is_missing_or_damaged(tmp_path):
@@ -33,6 +33,11 @@ def test_other_plans_data_and_functions_find_no_result(tmp_path):
     assert [ask(0), ask(1), ask(2, plan="other"), ask(3, data=2.0), ask(4, doing="second")] == [
         *(0, 0, 2, 3, 4)
     ]
+
+
+def test_repetitions_become_lists_at_any_depth():
+    folds = [{"test": 1, "naive": {"curve": [2, 3]}}, {"test": 4, "naive": {"curve": [5, 6]}}]
+    assert by_key(folds) == {"test": [1, 4], "naive": {"curve": [[2, 3], [5, 6]]}}
 
 
 def test_arrays_come_back_as_they_were_made(tmp_path):

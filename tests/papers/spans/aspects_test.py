@@ -28,7 +28,16 @@ def test_the_span_is_the_clause_of_the_aspect(tokenizer, tmp_path):
         aspects.load(str(tmp_path), "train", 2, tokenizer)
 
 
-@pytest.mark.parametrize("text", ["no XML", XML.format("great"), XML.replace("from", "at")])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "no XML",
+        XML.format("great"),
+        XML.replace("from", "at"),
+        XML.format("positive").replace('"34"', '"99"'),
+        XML.format("positive").replace('"29"', '"-5"'),
+    ],
+)
 def test_other_files_are_refused(tokenizer, tmp_path, text):
     (tmp_path / "train.xml").write_text(text)
     with pytest.raises(ValueError, match=r"train\.xml: must hold sentences"):

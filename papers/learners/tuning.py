@@ -1,0 +1,52 @@
+"""A fair comparison of methods: each chooses its own learning rate, and then repeats with it."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from ..trials import Trials, by_key
+
+
+class Tuned(NamedTuple):
+    """A method at its best learning rate."""
+
+    learning_rate: float
+    results: dict[str, Any]  # each result of a run, as a list over seeds
+
+
+def tune_and_repeat(
+    study: Trials,
+    doing: str,
+    run: Callable[..., dict[str, Any]],
+    methods: Mapping[Any, tuple[Any, ...]],
+    *,
+    learning_rates: Sequence[float],
+    seeds: int,
+    cost: Callable[[dict[str, Any]], float],
+) -> dict[Any, Tuned]:
+    """Chooses each method's learning rate with seed 0, and runs all seeds with it.
+
+    Args:
+        study: where the runs are kept.
+        doing: what the runs are, for the user.
+        run: ``run(*arguments, learning_rate, seed)`` trains once, and returns its results by name.
+        methods: the `arguments` of each method, by its name.
+        learning_rates: the candidates, the same for all methods.
+        seeds: the number of runs at the chosen rate.
+        cost: of a run's results, on development rows; the lowest wins.
+    """
+    cases = [(*arguments, rate, 0) for arguments in methods.values() for rate in learning_rates]
+    costs = [cost(results) for results in study.each(doing, run, cases)]
+    costs = np.reshape(costs, (len(methods), len(learning_rates)))
+    # A run that diverged has the cost NaN, which `argmin` would take for the lowest.
+    best = np.nan_to_num(costs, nan=np.inf).argmin(axis=1)
+    chosen = {name: learning_rates[i] for name, i in zip(methods, best, strict=True)}
+
+    # The runs of seed 0 are among those above, and are only looked up.
+    cases = [(*methods[name], chosen[name], seed) for name in methods for seed in range(seeds)]
+    runs = study.each(doing, run, cases)
+    return {
+        name: Tuned(chosen[name], by_key(runs[place * seeds : (place + 1) * seeds]))
+        for place, name in enumerate(methods)
+    }
