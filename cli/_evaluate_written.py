@@ -19,7 +19,7 @@ from ..speech.scoring.word_error import word_error_rate
 def evaluate(model: str, corpus: str | None, options: dict[str, Any]) -> int:
     """Prints the errors on the test rows of a list, or on all if it names no splits."""
     if corpus is None or corpus == "prompts":
-        raise ValueError("name a list of recordings with their texts, as by `--corpus calls.tsv`.")
+        raise ValueError("name a list of recordings with their texts, as by `--data calls.tsv`.")
     return _score(model, corpus, _read_rows(Path(corpus)), options)
 
 

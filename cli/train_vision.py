@@ -33,12 +33,12 @@ _NETWORKS = tyro.conf.arg(help_behavior_hint=f"One of {_NAMES}. (default: {Netwo
 class Arguments(VisionConfig):
     """A training run and where it goes."""
 
+    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
+    """Run folder; `runs/MODEL` by default."""
     model: Annotated[str | None, tyro.conf.arg(metavar="MODEL"), _NETWORKS] = None
     """A ResNet of timm to start from, by its name on the hub (timm/resnet18.a1_in1k) or its folder:
     best for few images, and other options then have defaults for that. Or a network to train from
     scratch; the ImageNet forms need images of 224 x 224."""
-    run: Annotated[Path | None, spellings.RUN_FOLDER] = None
-    """Run folder; `runs/MODEL` by default."""
 
 
 def main(words: list[str]) -> int:

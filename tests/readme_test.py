@@ -79,12 +79,69 @@ def test_counts_of_the_prompts(split):
     assert line in (ROOT / "docs/data.md").read_text(encoding="utf-8").splitlines()
 
 
+PLAIN_PROGRAM = """
+import flax.linen as nn
+import jax
+import optax
+from flax.training.train_state import TrainState
+
+import gossamer
+
+
+class Net(nn.Module):
+    @nn.compact
+    def __call__(self, x):
+        return nn.Dense(64)(nn.relu(nn.Dense(128)(x)))
+
+
+def train_step(state, batch):
+    def loss(params):
+        return ((state.apply_fn({"params": params}, batch) - batch) ** 2).mean()
+
+    value, gradients = jax.value_and_grad(loss)(state.params)
+    return state.apply_gradients(grads=gradients), value
+
+
+mesh = jax.make_mesh((2, 4), ("data", "fsdp"))
+model = Net()
+tx = optax.adamw(1e-2)
+step = jax.jit(train_step)
+with jax.set_mesh(mesh):
+    batch = jax.random.normal(jax.random.key(0), (32, 64))
+    params = jax.jit(model.init)(jax.random.key(1), batch)["params"]
+    state = TrainState.create(apply_fn=model.apply, params=params, tx=tx)
+    batch = jax.device_put(batch, jax.P(mesh.axis_names))
+    losses = []
+    for _ in range(100):
+        state, loss = step(state, batch)
+        losses.append(float(loss))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "chosen", [(0,), (1,), (1, 2), (0, 1)], ids=["four bits", "sparse", "gossip", "both"]
+)
+def test_the_changed_lines_of_the_front_page_fit_a_plain_program(chosen):
+    text = (ROOT / "README.md").read_text(encoding="utf-8")
+    diffs = re.findall(r"^```diff\n(.*?)^```", text, re.M | re.S)
+    program = PLAIN_PROGRAM
+    for index in chosen:
+        for old, new in re.findall(r"^-(.*)\n\+(.*)", diffs[index], re.M):
+            assert program.count(f"\n{old}\n") == 1, old
+            program = program.replace(old, new)
+    assert program != PLAIN_PROGRAM
+    names = {"__name__": __name__}
+    exec(compile(program, "README.md", "exec"), names)
+    assert names["losses"][-1] < names["losses"][0] / 2
+
+
 @pytest.mark.release
 def test_the_front_page_prints_what_it_says(capsys, monkeypatch, tmp_path, ray_head):
     monkeypatch.chdir(tmp_path)
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     pairs = re.findall(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", text, re.M | re.S)
-    assert len(pairs) == 2
+    assert len(pairs) == 1
     for code, said in pairs:
         with ray_head() if "gossamer.join(" in code else contextlib.nullcontext():
             exec(compile(code, "README.md", "exec"), {"__name__": "example"})

@@ -34,19 +34,19 @@ START = "import sys; from gossamer.cli.main import main; sys.exit(main(sys.argv[
 PROCESSES = 4  # of "cluster"
 TRAIN = "--optimizer.steps 12 --checkpoint-every 4 --validate-every 6 --log-every 2 --run {0}"
 LONGER = "--optimizer.steps {0} --checkpoint-every 25 --validate-every {0} --log-every 5"
-LEARNED = "--steps 60 --checkpoint-every 20 --validate-every 20 --log-every 5 --run {0}"
+LEARNED = "--optimizer.steps 60 --checkpoint-every 20 --validate-every 20 --log-every 5 --run {0}"
 COMMANDS = {
-    "speech": "train speech demo --model.encoder-layers 1 --model.encoder-size 16 "
+    "speech": "train transducer demo --model.encoder-layers 1 --model.encoder-size 16 "
     f"--model.predictor-size 16 --model.joiner-size 16 --data.spliced 0 {TRAIN}",
     "language-model": f"train language-model --model.size 16 --model.embedding-size 8 {TRAIN}",
     "hybrid": "train hybrid --rounds 1 --pdfs 60 --model.layers 1 --model.size 16 "
     "--optimizer.steps 12 --checkpoint-every 4 --log-every 2 --run {0}",
     "ngram": "train ngram --output {0}/three.arpa",
     "vision": "train vision --model resnet18 --width 0.0625 --data.batch-size 16 "
-    f"--learners.number 1 {TRAIN}",
+    f"--learners 1 {TRAIN}",
     "cluster": "train vision --model resnet18 --width 0.0625 --data.batch-size 16 "
-    f"--learners.number {PROCESSES} --statistics-images 64 {TRAIN}",
-    "language": f"train language --corpus phrases --model.size 16 --model.layers 1 {LEARNED}",
+    f"--learners {PROCESSES} --statistics-images 64 {TRAIN}",
+    "language": f"train classifier --data phrases --model.size 16 --model.layers 1 {LEARNED}",
     "translation": f"train translation --model tiny --data.batch-tokens 256 {TRAIN}",
     "study": "bench study --networks resnet18 --methods ssgd dpsgd --batches 16 --epochs 0.1 "
     "--width 0.0625 --learners 2 --run {0}",

@@ -2,7 +2,7 @@
 
     pip install wordfreq '.[hybrid]'
     python tools/modern_english.py words.arpa trigram.arpa
-    gossamer train ngram --text novels.txt --mix trigram.arpa --output english.arpa
+    gossamer train ngram --data novels.txt --mix trigram.arpa --output english.arpa
 
 The first has single words, with the frequencies of wordfreq (R. Speer, data under CC BY-SA 4.0),
 which counts subtitles, news, encyclopedias, books and the web.  The second is the general trigram

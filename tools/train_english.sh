@@ -20,15 +20,15 @@ test -f $runs/others.tsv || python tools/merge_lists.py "$1" "$2" --output $runs
 train() { # configuration, folder, options
   configuration=$1 folder=$runs/$2
   shift 2
-  gossamer train hybrid "$configuration" --data.corpus $runs/others.tsv --run "$folder" "$@"
+  gossamer train hybrid "$configuration" --data $runs/others.tsv --run "$folder" "$@"
 }
 # An LSTM finds where the states are; the encoder of Whisper learns them from it.
 train speakers lstm --optimizer.steps 4500 --realignments 1
-train whisper entropy --from $runs/lstm
-train whisper mmi --from $runs/entropy --seed 1 --mmi 0.8 \
-  --optimizer.steps 150 --optimizer.peak-learning-rate 8e-5
-train whisper float --from $runs/mmi --seed 2 --mmi 0.9 --mmi-scale 0.3 \
-  --optimizer.steps 420 --optimizer.peak-learning-rate 1e-4
+train whisper entropy --model $runs/lstm
+train whisper mmi --model $runs/entropy --seed 1 --mmi 0.8 \
+  --optimizer.steps 150 --optimizer.learning-rate 8e-5
+train whisper float --model $runs/mmi --seed 2 --mmi 0.9 --mmi-scale 0.3 \
+  --optimizer.steps 420 --optimizer.learning-rate 1e-4
 
 # Read speech resembles the novels; spontaneous speech gets more weight.
 words() { # which recordings, file
@@ -41,10 +41,10 @@ words '!~' $runs/said.txt
 cat "$3" $runs/read.txt |
   perl -pe 's/\bMr\b/mister/gi; s/\bMrs\b/missus/gi; s/\bDr\b/doctor/gi; s/\bSt\b/saint/g' > $runs/novels.txt
 python tools/modern_english.py $runs/common.arpa $runs/general.arpa
-gossamer train ngram --text $runs/said.txt --output $runs/said.arpa
-gossamer train ngram --text prompts --output $runs/prompts.arpa
+gossamer train ngram --data $runs/said.txt --output $runs/said.arpa
+gossamer train ngram --data prompts --output $runs/prompts.arpa
 mix() { # threshold of pruning, file
-  gossamer train ngram --text $runs/novels.txt --min-count 2 --prune "$1" --output "$2" \
+  gossamer train ngram --data $runs/novels.txt --min-count 2 --prune "$1" --output "$2" \
     --mix $runs/general.arpa $runs/common.arpa $runs/said.arpa $runs/prompts.arpa \
     --mix-weight 0.285 0.02 0.15 0.2
 }

@@ -10,14 +10,14 @@ runs=runs/english-transducer
 shipped=speech/pretrained/english-transducer
 mkdir -p $runs
 
-gossamer train speech english --data.corpus "$1" --run $runs/float
-gossamer train speech english-quantized --data.corpus "$1" --from $runs/float --run $runs/quantized
+gossamer train transducer english --data "$1" --run $runs/float
+gossamer train transducer english-quantized --data "$1" --model $runs/float --run $runs/quantized
 
 # The source model of density ratio fusion.
 awk -F '\t' 'NR > 1 && $3 == "train" { print $2 }' "$1" > $runs/transcripts.txt
-gossamer train language-model --text $runs/transcripts.txt --run $runs/source \
+gossamer train language-model --data $runs/transcripts.txt --run $runs/source \
   --model.size 192 --model.embedding-size 32 --model.dropout 0.1 \
-  --optimizer.steps 700 --optimizer.peak-learning-rate 8e-3 --validate-every 350
+  --optimizer.steps 700 --optimizer.learning-rate 8e-3 --validate-every 350
 
 cp $runs/quantized/recognizer.safetensors $shipped/
 cp $runs/source/language_model.safetensors $shipped/source.safetensors

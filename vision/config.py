@@ -184,7 +184,7 @@ class VisionConfig:
             )
         if network.frozen_stages and (network.pretrained is None or network.quantize):
             raise ValueError(
-                "`network.frozen_stages` needs `--model`, and does not go with "
+                "`network.frozen_stages` needs a pretrained `--model`, and does not go with "
                 "`network.quantize`, to whose rounding all layers must adapt; leave it out."
             )
         if network.pretrained is None:
@@ -198,5 +198,5 @@ class VisionConfig:
         for name, (value, needed) in fixed.items():
             if value != needed:
                 raise ValueError(
-                    f"`{name}` must be {needed} with `--model`, got {value}; leave it out."
+                    f"`{name}` must be {needed} for a pretrained model, got {value}; leave it out."
                 )

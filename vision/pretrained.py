@@ -42,7 +42,7 @@ class Checkpoint(NamedTuple):
 def default_config(name: str, quantize: PolicyName | None = None) -> VisionConfig:
     """Makes the configuration that fine-tunes a model on some hundreds of images.
 
-    The values were chosen on development images of CIFAR-10; see docs/experiments/images.md.
+    The values were chosen on development images of CIFAR-10; see docs/experiments/large_batches.md.
 
     Args:
         name: of a ResNet of timm on the hub, or its folder.
@@ -83,7 +83,7 @@ def open_checkpoint(name: str) -> Checkpoint:
     is_known = architecture in _NETWORKS and not settings.get("model_args")
     if not is_known or not {"mean", "std"} <= inputs.keys():
         raise ValueError(
-            f"`--pretrained` must be timm's plain {', '.join(_NETWORKS)} with its config.json, got "
+            f"`--model` must be timm's plain {', '.join(_NETWORKS)} with its config.json, got "
             f"{name}; take timm/resnet18.a1_in1k, for instance."
         )
     scale = Scale(tuple(inputs["mean"]), tuple(inputs["std"]))
@@ -95,7 +95,7 @@ def read_variables(checkpoint: Checkpoint, network: NetworkName) -> dict[str, An
     name = checkpoint.files.name
     if network != checkpoint.network:
         raise ValueError(
-            f"`--model` must be {checkpoint.network} for {name}, got {network}; leave it out."
+            f"`network.name` must be {checkpoint.network} for {name}, got {network}; leave it out."
         )
     images = jax.ShapeDtypeStruct((1, 32, 32, 3), "float32")
     shapes = jax.eval_shape(models.create(network).init, jax.random.key(0), images)

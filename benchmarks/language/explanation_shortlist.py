@@ -1,6 +1,6 @@
 """Explanations of many texts by a shortlist of training texts, against scores of all of them.
 
-    gossamer train language --corpus trec.tsv --run runs/trec
+    gossamer train classifier --data trec.tsv --run runs/trec
     python benchmarks/language/explanation_shortlist.py runs/trec --texts 100
 
 Prints the time of a text, without that of compiling, and the share of the five supporting and five

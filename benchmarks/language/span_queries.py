@@ -1,6 +1,6 @@
 """Which training texts come first for a span, by what is asked of it: classes and words.
 
-    gossamer train language --steps 600 --run runs/sentiment600
+    gossamer train classifier --optimizer.steps 600 --run runs/sentiment600
     python benchmarks/language/span_queries.py runs/sentiment600 --texts 20
 
 For the most important span of random test texts, every training text is scored by the product of

@@ -3,7 +3,7 @@
     pip install cleanlab==2.9.0
     python benchmarks/language/wrong_labels.py trec.tsv
 
-The corpus is one that ``gossamer train language`` takes.  All methods see the same labels.  For
+The corpus is one that ``gossamer train classifier`` takes.  All methods see the same labels.  For
 each it prints the area under the curve, how many of the first ones are wrong (as many as were
 planted, and 100), and seconds beside those of the training itself:
 

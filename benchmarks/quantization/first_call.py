@@ -35,7 +35,7 @@ def main() -> None:
 
 def transcribe(model: str, cache: str) -> tuple[float, int]:
     """The seconds and the most bytes of memory that one call takes."""
-    command = [sys.executable, "-c", COMMAND, "transcribe", "--example", "--pretrained", model]
+    command = [sys.executable, "-c", COMMAND, "transcribe", "--example", "--model", model]
     start = time.perf_counter()
     with subprocess.Popen(command, env=os.environ | {"GOSSAMER_CACHE": cache}) as process:
         _, status, usage = os.wait4(process.pid, 0)

@@ -28,7 +28,9 @@ def main() -> None:
     folders = [hybrid_folder.find(name) or Path(name) for name in options.models]
     models = [packed_hybrid.read(folder / hybrid_folder.PACKED) for folder in folders]
     if any(model.tying != models[0].tying for model in models):
-        raise ValueError("The hybrids must have the same tied states; train them `--from` one run.")
+        raise ValueError(
+            "The hybrids must have the same tied states; train them `--model` one run."
+        )
     search = word_search.open_run(folders[0], model=models[0])
     spoken = corpus.manifest(options.list, sample_rate=models[0].data.sample_rate).test
     searches = (dataclasses.replace(search, model=model) for model in models)

@@ -38,7 +38,7 @@ def main() -> None:
     command = [
         Path(sys.executable).with_name("gossamer"),
         "transcribe",
-        "--pretrained",
+        "--model",
         options.model,
     ]
     command += ["--stream", "--provisional", "--raw", "--format", "ctm", "-"]

@@ -136,7 +136,7 @@ class Study:
             merge(fields, part)
         parakeet.train(cattrs.structure(fields, ParakeetRun))
         if is_first:
-            words = f"--corpus={self.list}", f"--output={self.nbest}", "--beam=8", "--number=5"
+            words = f"--data={self.list}", f"--output={self.nbest}", "--beam=8", "--number=5"
             alternatives.main([str(run), *words])
 
 

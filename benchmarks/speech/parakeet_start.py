@@ -39,7 +39,7 @@ def main() -> None:
     cores = len(os.sched_getaffinity(0))
     parakeet_peers.open_onnx(options.onnx, cores)  # exports the model
     commands = {
-        "gossamer": [OURS, "transcribe", "--pretrained", "parakeet"],
+        "gossamer": [OURS, "transcribe", "--model", "parakeet"],
         "ONNX Runtime": [THEIRS.format(cores=cores), options.onnx],
     }
     compare(commands, options, 600)

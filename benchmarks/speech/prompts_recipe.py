@@ -3,9 +3,9 @@
     python benchmarks/speech/prompts_recipe.py --folder runs/recipe --seeds 0 1 2
     python benchmarks/speech/prompts_recipe.py --changes "speed" "all" --steps 200
 
-Every run goes on from `gossamer train speech single` and then `refined`, without whatever perturbs
-recordings or labels except for one change. Runs go into folders of their own: what was interrupted
-goes on. What a finished run gave, the wrong words of each utterance, goes into
+Every run starts from `gossamer train transducer single` and then `refined`, without whatever
+perturbs recordings or labels except for one change. Runs go into folders of their own, and an
+interrupted one resumes. What a finished run gave, the wrong words of each utterance, goes into
 `prompts_recipe.json` beside this script, and is not run again: what is there is printed first.
 n-best lists are decoded before the first run, by the model that all start from. The table has word
 error rates over development and test recordings and all seeds, and the difference from the plain

@@ -1,8 +1,8 @@
 """The server beside faster-whisper behind the same routes; and its memory over many requests.
 
     pip install faster-whisper psutil
-    gossamer bench server everyday.tsv --pretrained whisper-base --ct2 base
-    gossamer bench server --pretrained english --endurance 2000
+    gossamer bench server everyday.tsv --model whisper-base --ct2 base
+    gossamer bench server --model english --endurance 2000
 
 Each server is a process on loopback. The requests are English rows of 2 to 15 s, as WAV files of
 16 kHz, and name their language. `--ct2` is what `ct2-transformers-converter --quantization int8`
@@ -94,7 +94,7 @@ class FasterWhisper:
 def main() -> None:
     parser = argparse.ArgumentParser(description="The server's speed and endurance.")
     parser.add_argument("list", type=Path, nargs="?", help="recordings for the table of speed")
-    parser.add_argument("--pretrained", default="whisper-base", help="our model")
+    parser.add_argument("--model", "--pretrained", default="whisper-base", help="our model")
     parser.add_argument("--ct2", help="folder of the model for faster-whisper")
     parser.add_argument("--most", type=int, default=16, help="rows of the list, evenly spaced")
     parser.add_argument("--endurance", type=int, help="number of requests, a tenth of them faulty")
@@ -106,9 +106,9 @@ def main() -> None:
         with listening.bind("127.0.0.1", 0, may_be_public=False) as listener:
             listening.run(app.make_app(peer, "peer", Limits(), None), listener)
     elif options.endurance:
-        endure(options.pretrained, options.endurance)
+        endure(options.model, options.endurance)
     elif options.list:
-        compare(options.pretrained, options.ct2, read_files(options.list, options.most))
+        compare(options.model, options.ct2, read_files(options.list, options.most))
     else:
         raise ValueError("give a list of recordings, or `--endurance 2000`.")
 
@@ -149,7 +149,7 @@ def start(*words: str) -> Iterator[Server]:
 
 def start_ours(model: str) -> contextlib.AbstractContextManager[Server]:
     code = "import sys; from gossamer.cli.main import main; sys.exit(main())"
-    return start("-c", code, "serve", "--pretrained", model, "--port", "0")
+    return start("-c", code, "serve", "--model", model, "--port", "0")
 
 
 def make_request(file: bytes) -> tuple[bytes, dict[str, str]]:

@@ -134,7 +134,7 @@ class Study:
         run_fields |= {"seed": seed, "validate_every": 0 if changes or seed else 15}
         if "n-best" in changes:
             early = self._run("early", {"optimizer": {"steps": 25}})
-            words = f"--corpus={self.list}", f"--output={self.nbest}", "--beam=4", "--number=4"
+            words = f"--data={self.list}", f"--output={self.nbest}", "--beam=4", "--number=4"
             alternatives.main([str(early), *words])
         return self._run(f"{name_of(changes)}-{seed}", run_fields)
 

@@ -36,13 +36,13 @@ for path in sys.argv[2:]:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Whisper from a new process.")
     transcripts.add_options(parser)
-    parser.add_argument("--pretrained", default="whisper-base")
+    parser.add_argument("--model", "--pretrained", default="whisper-base")
     parser.add_argument("--ct2", required=True, help="folder of the model for faster-whisper")
     parser.add_argument("--turns", type=int, default=3)
     options = parser.parse_args()
     peers.require("faster_whisper", "faster-whisper")
     commands = {
-        "gossamer": [OURS, "transcribe", "--pretrained", options.pretrained, "--language=en"],
+        "gossamer": [OURS, "transcribe", "--model", options.model, "--language=en"],
         "faster-whisper": [THEIRS.format(cores=len(os.sched_getaffinity(0))), options.ct2],
     }
     compare(commands, options, 120)

@@ -80,7 +80,7 @@ def describe(corpus: data.Corpus, ids: np.ndarray, tokenizer: tokens.Tokenizer) 
     unknown = np.sum(ids == tokenizer.unknown_id) / max(np.count_nonzero(ids) - 2 * len(ids), 1)
     if unknown > 1 / 3:
         yield (
-            f"{unknown:.0%} of the tokens are unknown, so little can be learned. `--encoder small` "
+            f"{unknown:.0%} of the tokens are unknown, so little can be learned. `--model small` "
             "knows the `--vocabulary` most frequent words that occur twice; MiniLM knows English."
         )
 

@@ -112,7 +112,7 @@ def save(
 
 
 def load(path: str | os.PathLike) -> TrainedClassifier:
-    """Loads a packed text classifier, which `gossamer train language` writes.
+    """Loads a packed text classifier, which `gossamer train classifier` writes.
 
     A fine-tuned encoder of the hub is not packed; `Explainer` and `hub.bert.load` open that.
 
@@ -166,5 +166,5 @@ def load_columns(path: str | os.PathLike[str]) -> Columns:
 def _read(path: str | os.PathLike[str]) -> tuple[Path, Any, Any]:
     """The packed file, its header and its tensors."""
     file = Path(path) / PACKED if Path(path).is_dir() else Path(path)
-    remedy = "train it by `gossamer train language`"
+    remedy = "train it by `gossamer train classifier`"
     return file, *packing.read_tensors(file, (FORMAT,), "classifier", remedy)

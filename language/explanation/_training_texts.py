@@ -81,15 +81,15 @@ def _find_positive(corpus: str | os.PathLike[str], labels: set[str], name: str) 
 
 
 def recall(model: str) -> tuple[str, list[Text]]:
-    """Reads the corpus name and the training texts that `gossamer train language` has noted."""
+    """Reads the corpus name and the training texts that `gossamer train classifier` has noted."""
     if not (path := Path(model) / RECORD).is_file():
-        raise ValueError(f"{model}: give the table of its training texts, `--corpus train.csv`.")
+        raise ValueError(f"{model}: give the table of its training texts, `--data train.csv`.")
     try:
         record = json.loads(path.read_text(encoding="utf-8"))
         corpus, digest = str(record["corpus"]), str(record["texts"])
         columns = stored_columns.restore(record["columns"])
     except (ValueError, KeyError, TypeError, cattrs.BaseValidationError):
-        raise ValueError(f"{path}: is damaged; give the training texts by `--corpus`.") from None
+        raise ValueError(f"{path}: is damaged; give the training texts by `--data`.") from None
     train = data.load_corpus(corpus, columns=columns).train
     data.check_texts(corpus, train, digest)
     return corpus, train

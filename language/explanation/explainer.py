@@ -76,7 +76,7 @@ class Explainer:
         model: a name on the Hugging Face hub, a folder of `save_pretrained`, or a result of
             `hub.bert.load`.
         corpus: the path of a table of the training texts, or the texts themselves.  A model that
-            `gossamer train language` wrote knows its own.  The labels of a table are the model's
+            `gossamer train classifier` wrote knows its own.  The labels of a table are the model's
             classes, by name or by number.  If its logits do not exclude each other, bit c of a
             `Text`'s label says whether the text has class c.
         columns: the table's columns, if they have unusual names or hold pairs of texts.

@@ -170,7 +170,7 @@ def explain(
 
     Example:
         >>> from gossamer import language
-        >>> model = language.load("runs/reviews")  # written by `gossamer train language`
+        >>> model = language.load("runs/reviews")  # written by `gossamer train classifier`
         >>> train = language.load_corpus(model.corpus).train
         >>> explanation = language.explain(model, train, "The plot was dull.")
         >>> explanation.text[explanation.span.start : explanation.span.end]

@@ -104,7 +104,7 @@ def _read_classes(files: ModelFiles, config: dict[str, Any]) -> tuple[tuple[str,
             )
         raise ValueError(
             f"{files.name}: is a {kind:.60}, no classifier of texts; make one of it by `gossamer "
-            f"train language --encoder {files.name}`."
+            f"train classifier --model {files.name}`."
         )
     labels = config.get("id2label") or {"0": "LABEL_0", "1": "LABEL_1"}
     if set(labels) != set(map(str, range(len(labels)))):
@@ -217,7 +217,7 @@ def open_files(name: str | os.PathLike[str]) -> tuple[ModelFiles, dict[str, Any]
     files = open_model(os.fspath(name))
     if "encoder" in files.read_json("config.json") and Path(name, "seed").exists():  # of a run
         if not Path(name, MODEL_FOLDER).is_dir():
-            raise ValueError(f"{name}: the run has no finished model of an `--encoder` of the hub.")
+            raise ValueError(f"{name}: the run has no finished model of an `--model` of the hub.")
         files = open_model(Path(name, MODEL_FOLDER))
     if not (config := files.read_json("config.json")):
         raise files.lacks("config.json", "model")

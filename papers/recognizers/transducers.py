@@ -34,7 +34,7 @@ FIRST_RATE = 1e-2  # of the epochs that a fold's trainings share
 BASELINES = tuple(Recipe(rate, masks) for rate in (1e-2, 2e-2) for masks in (False, True))
 NBEST = 4
 
-_CTC_WEIGHT = 0.3  # as in `gossamer train speech`
+_CTC_WEIGHT = 0.3  # as in `gossamer train transducer`
 _SYMBOLS_PER_FRAME = 10  # a frame lasts 80 ms, and a model may say a whole word in one
 
 

@@ -82,7 +82,7 @@ class HybridRun:
     unroll: int = 0
     """Train on segments of this many frames (21 in arXiv:2110.11199); 0 uses whole recordings."""
     mmi: float = 0.0
-    """Weight of lattice-free MMI in the loss; the rest is cross-entropy. Needs `from`."""
+    """Weight of lattice-free MMI in the loss; the rest is cross-entropy. Needs `--model`."""
     mmi_scale: float = 0.5
     """Acoustic scale of lattice-free MMI."""
     order: int = 3

@@ -33,7 +33,7 @@ def find_recognizer(name: str, *, others: Sequence[str] = ()) -> Recognizer:
         return recognizer.pretrained(name)
     raise ValueError(
         f"{name}: there is no such folder or file, and it is none of the bundled models "
-        f"({', '.join([*recognizer.shipped(), *others])}); `gossamer train speech PRESET --run "
+        f"({', '.join([*recognizer.shipped(), *others])}); `gossamer train transducer PRESET --run "
         f"{name}` makes it."
     )
 

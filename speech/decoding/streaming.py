@@ -93,7 +93,7 @@ def check(recognizer: Recognizer) -> None:
         raise ValueError(
             "`recognizer` needs whole recordings: it must have been trained with "
             "`--model.no-bidirectional --data.normalization running`, as by "
-            "`gossamer train speech streaming`."
+            "`gossamer train transducer streaming`."
         )
     if set(config.reduce_after) - {0}:
         raise ValueError(

@@ -85,7 +85,7 @@ def _round(folder: Path, policy: PolicyName) -> hybrid.Hybrid:
         raise ValueError(f"{folder} is quantized already; leave out `--quantize`.")
     if not isinstance(network := model.model, WhisperModel):
         raise ValueError(
-            f"{folder} has an LSTM, which is quantized in training: gossamer train hybrid --from "
+            f"{folder} has an LSTM, which is quantized in training: gossamer train hybrid --model "
             f"{folder} --quantize {policy}."
         )
     corpus = training_data.load_corpus(SpeechConfig(data=model.data))

@@ -164,6 +164,6 @@ FAMILY = Family(
     lambda _model: True,
     _open,
     options=name_options(SearchOptions),
-    advice="leave it out, or name another model, as by `--pretrained whisper-base`",
+    advice="leave it out, or name another model, as by `--model whisper-base`",
     runs_in_onnx=True,
 )

@@ -48,7 +48,7 @@ def open_tokens(model: str | Path) -> written_corpus.TextTokenizer:
 
 
 def is_own_corpus(folder: Path, corpus: str | None) -> bool:
-    """Tells whether `--corpus` is absent, or names the manifest that the run was trained on."""
+    """Tells whether `--data` is absent, or names the manifest that the run was trained on."""
     return corpus is None or is_same_list(run_folder.read_config(folder)["data"]["corpus"], corpus)
 
 

@@ -52,18 +52,18 @@ def read(config: HybridRun) -> Hybrid:
     assert config.start_from is not None
     source = read_run(config.start_from)
     if source.quantize is not None and not is_export(config.start_from):
-        raise ValueError(f"`--from {config.start_from}` is quantized; start from the float model.")
+        raise ValueError(f"`--model {config.start_from}` is quantized; start from the float model.")
     changes_encoder = config.model.encoder not in ("lstm", source.config.encoder)
     if changes_encoder and (config.mmi or config.quantize):
         raise ValueError(
-            f"`--from {config.start_from}` has another encoder than {config.model.encoder}; train "
+            f"`--model {config.start_from}` has another encoder than {config.model.encoder}; train "
             "that first without `--mmi` and `--quantize`, then go on from it."
         )
     for name in ("sample_rate", "normalization", "language"):
         there, here = getattr(source.data, name), getattr(config.data, name)
         if there != here:
             raise ValueError(
-                f"`data.{name}` must be {there}, that of `--from {config.start_from}`, got {here}."
+                f"`data.{name}` must be {there}, that of `--model {config.start_from}`, got {here}."
             )
     variables = {"params": jax.jit(dequantize_tree)(source.params["params"])}
     if source.quantize == config.quantize and (policy := source.model.policy) is not None:

@@ -29,7 +29,7 @@ def describe(path: str | os.PathLike) -> str:
     if model.policy is None:
         raise ValueError(
             f"{os.fspath(path)}: a language model in float; quantize it by `gossamer train "
-            f"language-model --from {os.fspath(path)} --quantize POLICY`, with `--optimizer.steps "
+            f"language-model --model {os.fspath(path)} --quantize POLICY`, with `--optimizer.steps "
             "0` without training."
         )
 

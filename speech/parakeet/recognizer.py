@@ -175,7 +175,7 @@ def _warn_if_unsure(words: Sequence[Word]) -> None:
     if statistics.fmean(word.confidence or 0.0 for word in words) < _UNSURE_CONFIDENCE:
         warnings.warn(
             "Parakeet is unsure of some of this speech. If that is in a language which it "
-            "lacks, the text is nonsense; Whisper knows 99 languages: `--pretrained "
+            "lacks, the text is nonsense; Whisper knows 99 languages: `--model "
             "whisper-small`.",
             stacklevel=2,
         )

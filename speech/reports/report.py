@@ -165,7 +165,7 @@ def _render_curves(log: Sequence[Mapping[str, Any]], loss: str) -> str:
         ),
         (
             figures.draw_diagnostics(log),
-            "Training diagnostics, explained in docs/landscape.md and docs/compression.md.",
+            "Training diagnostics, explained in docs/gossip.md and docs/compression.md.",
         ),
     )
     cards = [

@@ -96,8 +96,8 @@ def take_over(config: SpeechConfig, source: SpeechConfig, letters: str) -> Speec
         expected = ", ".join(f"`{name}` {there}" for name, (_, there) in different.items())
         given = ", ".join(str(here) for here, _ in different.values())
         raise ValueError(
-            f"`--from {config.start_from}` has {expected}, got {given}; leave these options out, "
-            "or train without `--from`."
+            f"`--model {config.start_from}` has {expected}, got {given}; leave these options out, "
+            "or train without `--model`."
         )
     model = dataclasses.replace(config.model, **_sizes(source.model))
     kept = {name: getattr(source.data, name) for name in FEATURES}
@@ -115,7 +115,7 @@ def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: A
     """The parameters of a trained model, after checking that they fit this run's network.
 
     Args:
-        name: of the model, as `--from` has it.
+        name: of the model, as `--model` has it.
         source: the model.
         vocabulary: labels of the run that starts from it.
         params: the parameters that this run would start from otherwise.
@@ -128,17 +128,17 @@ def fit_parameters(name: str, source: Trained, vocabulary: Vocabulary, params: A
     """
     if source.vocabulary != vocabulary:
         raise ValueError(
-            f"`--from {name}` has another vocabulary than this run: "
+            f"`--model {name}` has another vocabulary than this run: "
             f"{''.join(source.vocabulary.characters)!r} there, "
             f"{''.join(vocabulary.characters)!r} here; omit it, or change the corpus or, for a "
             "language model, `--labels-of`."
         )
     if source.model.policy is not None:
-        raise ValueError(f"`--from {name}` is quantized; start from the float model.")
+        raise ValueError(f"`--model {name}` is quantized; start from the float model.")
     trained = source.params["params"]
     if jax.tree.map(jnp.shape, trained) != jax.tree.map(jnp.shape, params):
         raise ValueError(
-            f"`--from {name}` has parameters of other shapes; give the run its `--model` options: "
-            f"{source.model.config}."
+            f"`--model {name}` has parameters of other shapes; give the run its `--model.*` "
+            f"options: {source.model.config}."
         )
     return trained

@@ -214,7 +214,7 @@ class Transcriber:
         if not self.is_streaming:
             raise ValueError(
                 "this recognizer needs whole recordings; take one that was trained by "
-                "`gossamer train speech streaming`."
+                "`gossamer train transducer streaming`."
             )
         return Stream(self, search, part_seconds)
 

@@ -42,7 +42,7 @@ def test_from_discs_to_scores(ldc, tmp_path, capsys):
     ]
     assert "No recording of 1: sw02999." in shown.err
 
-    run = ["train", "speech", "paper_swb300", "--run", "run", *TINY.split()]
+    run = ["train", "transducer", "paper_swb300", "--run", "run", *TINY.split()]
     assert main(run) == 0
     assert main(["evaluate", "run", "--sclite", "scores"]) == 0
     shown = capsys.readouterr().out

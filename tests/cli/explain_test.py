@@ -80,12 +80,14 @@ def test_a_classifier_of_texts_is_not_scored_as_one_of_images(phrases, capsys):
 
 def test_without_a_run_it_is_told_how_to_make_one(tmp_path, capsys):
     assert main(["explain", str(tmp_path), "A text."]) == 2
-    assert "there is no such file; train it by `gossamer train language`" in capsys.readouterr().err
+    assert (
+        "there is no such file; train it by `gossamer train classifier`" in capsys.readouterr().err
+    )
 
 
 @pytest.mark.slow
 def test_an_unknown_corpus_is_told(tmp_path, capsys):
-    words = ["train", "language", "--corpus", "imdb", "--run", str(tmp_path / "run")]
+    words = ["train", "classifier", "--corpus", "imdb", "--run", str(tmp_path / "run")]
     assert main(words) == 2
     assert "no corpus 'imdb'" in capsys.readouterr().err
     assert not (tmp_path / "run").exists()

@@ -14,12 +14,12 @@ from gossamer.core.training import loop
 from gossamer.physics.spins import crystals
 
 COMMANDS = [
-    "train speech demo --data.corpus missing.tsv --run",
-    "train hybrid --data.corpus missing.tsv --run",
-    "train whisper --from missing/model --run",
-    "train parakeet --from missing/model --run",
+    "train transducer demo --data missing.tsv --run",
+    "train hybrid --data missing.tsv --run",
+    "train whisper --model missing/model --run",
+    "train parakeet --model missing/model --run",
     "train language-model --text missing.txt --run",
-    "train language --corpus missing.tsv --run",
+    "train classifier --data missing.tsv --run",
     "train translation --data missing.tsv --run",
     "train vision --learners 8 --run",
     "transcribe --run missing missing.wav --output",

@@ -47,7 +47,7 @@ main({[*words, "8.wav"]})
     assert main([*words, "--language-model", "lm", "--beam", "2", "8.wav"]) == 2
     assert "exported with their recognizer" in capsys.readouterr().err
     assert main(["transcribe", "--runtime", "onnx", "8.wav"]) == 2
-    assert "needs `--run FOLDER`" in capsys.readouterr().err
+    assert "needs `--model FOLDER`" in capsys.readouterr().err
     assert main([*words, "--stream", "8.wav"]) == 0  # by utterances, without partial results
     assert capsys.readouterr().err == ""
 
@@ -74,7 +74,7 @@ def test_fusion_and_alternatives(manifest, tmp_path, capsys):
     language_model = ["train", "language-model", "--text", "text.txt", "--labels-of"]
     language_model += ["tiny.safetensors", "--optimizer.steps", "2", "--model.size", "4"]
     assert main([*language_model, "--run", "lm"]) == 0
-    four_bits = ["--from", "lm", "--quantize", "int4_paper"]
+    four_bits = ["--model", "lm", "--quantize", "int4_paper"]
     assert main([*language_model, "--run", "lm4", *four_bits]) == 0
     capsys.readouterr()
     assert main(["audit", "lm4"]) == 0

@@ -27,7 +27,7 @@ TINY = {
     "--model.encoder-size": "8",
     "--model.predictor-size": "8",
     "--model.joiner-size": "8",
-    "--learners.number": "2",
+    "--learners": "2",
     "--data.buckets": "2.5 2",
     "--seed": "3",
 }
@@ -39,7 +39,7 @@ def test_help_of_everything(capsys):
     listed = capsys.readouterr().out
     assert all(command in listed for command in COMMANDS)
     for words in (
-        ["train", "speech"],
+        ["train", "transducer"],
         ["evaluate"],
         ["transcribe"],
         ["alternatives"],
@@ -53,7 +53,9 @@ def test_help_of_everything(capsys):
 
 
 @pytest.mark.sampled(0, 2)
-@pytest.mark.parametrize("words", [["--help"], ["train", "speech", "--help"], ["spins", "--list"]])
+@pytest.mark.parametrize(
+    "words", [["--help"], ["train", "transducer", "--help"], ["spins", "--list"]]
+)
 def test_a_closed_pipe_ends_a_command_in_silence(words):
     reader, writer = os.pipe()
     os.close(reader)
@@ -67,7 +69,7 @@ def test_a_closed_pipe_ends_a_command_in_silence(words):
 
 @pytest.mark.slow
 def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
-    words = ["train", "speech", "demo", "--run", "run", "--data.corpus", str(manifest)]
+    words = ["train", "transducer", "demo", "--run", "run", "--data", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
     assert main(words) == 0
     run = tmp_path / "run"
@@ -118,13 +120,13 @@ def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
                 *words[5:],
                 "--optimizer.steps",
                 "1",
-                "--from",
+                "--model",
                 source,
                 *options,
             ]
         )
 
-    still = ["--optimizer.peak-learning-rate", "1e-12", "--quantize", "int4_paper"]
+    still = ["--optimizer.learning-rate", "1e-12", "--quantize", "int4_paper"]
     assert go_on("bits", "run", *still) == 0
     before = recognizer.load(run / "recognizer.safetensors").params["params"]
     after = transducer.best_parameters("bits")["params"]
@@ -154,7 +156,7 @@ def test_train_evaluate_transcribe(manifest, tmp_path, capsys):
 
 @pytest.mark.release
 def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path, capsys):
-    words = ["train", "speech", "streaming", "--run", "run", "--data.corpus", str(manifest)]
+    words = ["train", "transducer", "streaming", "--run", "run", "--data", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
     assert main(words) == 0
     capsys.readouterr()
@@ -179,18 +181,15 @@ def test_a_stream_is_read_from_files_and_from_standard_input(manifest, tmp_path,
         patch.setattr("sys.stdin", io.TextIOWrapper(recording))
         assert main(["transcribe", "--no-vad", "--run", "run", "-"]) == 0
     assert capsys.readouterr().out == whole["text"] + "\n"
-    assert (
-        main(["transcribe", "8.wav", "--stream", "--pretrained", "prompts", "--runtime", "jax"])
-        == 2
-    )
-    assert "gossamer train speech streaming" in capsys.readouterr().err
+    assert main(["transcribe", "8.wav", "--stream", "--model", "prompts", "--runtime", "jax"]) == 2
+    assert "gossamer train transducer streaming" in capsys.readouterr().err
 
 
 @pytest.mark.release
 def test_train_without_a_barrier(manifest, tmp_path, capsys):
-    words = ["train", "speech", "demo", "--run", "try [/old]", "--data.corpus", str(manifest)]
+    words = ["train", "transducer", "demo", "--run", "try [/old]", "--data", str(manifest)]
     words += [word for option in TINY.items() for word in " ".join(option).split()]
-    words[words.index("--learners.number")] = "--learners"
+    words[words.index("--learners")] = "--learners"
     words += ["--engine", "threads"]
     assert main(words) == 0
     shown = capsys.readouterr().out
@@ -219,31 +218,31 @@ def test_bad_input_is_one_line_with_the_name_and_a_remedy(manifest, tmp_path, ca
         "text.wav": ["transcribe", "text.wav"],
         "stereo.wav": ["transcribe", "stereo.wav", "--channel", "3"],
         "empty.wav": ["transcribe", "empty.wav"],
-        "broken.tsv": ["train", "speech", "demo", "--run", "r", "--data.corpus", str(broken)],
-        "absent.tsv": ["train", "speech", "demo", "--run", "r", "--data.corpus", "absent.tsv"],
+        "broken.tsv": ["train", "transducer", "demo", "--run", "r", "--data", str(broken)],
+        "absent.tsv": ["train", "transducer", "demo", "--run", "r", "--data", "absent.tsv"],
         "norun": ["evaluate", "norun"],
         "`--beam`": ["evaluate", "prompts", "--beam", "0"],
-        "`--nbest`": ["transcribe", "0.wav", "--pretrained", "prompts", "--nbest", "2"],
+        "`--nbest`": ["transcribe", "0.wav", "--model", "prompts", "--nbest", "2"],
         "`--language-model` needs a beam": ["evaluate", "prompts", "--language-model", "lm"],
         "lm: ": ["evaluate", "prompts", "--language-model", "lm", "--beam", "2"],
         "`--source-model` needs": ["evaluate", "prompts", "--source-model", "lm", "--beam", "2"],
         "`--graph.*`": ["evaluate", "prompts", "--graph.beam", "9"],
         "leave out `--overwrite`": ["export", "prompts", "--stablehlo", "r", "--overwrite"],
-        "`learners.number`": ["train", "speech", "demo", "--run", "r", "--learners.number", "0"],
+        "`learners.number`": ["train", "transducer", "demo", "--run", "r", "--learners", "0"],
         "`--tune` chooses": ["evaluate", "prompts", "--tune"],
         "`--cluster CLUSTER` stands before": ["--cluster", "slurm"],
         "`--cluster` is for train whisper": ["--cluster", "slurm", "evaluate", "prompts"],
         "such as localhost:12345,2,0": ["--cluster", "pbs", "train", "vision"],
         "`--number`": ["alternatives", "prompts", "--output", "n.jsonl", "--number", "17"],
         "there is no such folder": ["alternatives", "prompts", "--output", "no/n.jsonl"],
-        "with `--data.corpus`": ["evaluate", "prompts", "--corpus", "absent.tsv"],
+        "with `--data`": ["evaluate", "prompts", "--corpus", "absent.tsv"],
         "bundled models (english-transducer, prompts, english, hybrid)": ["evaluate", "norun"],
-        "(english, english-transducer, hybrid": ["transcribe", "--pretrained", "x", "0.wav"],
+        "(english, english-transducer, hybrid": ["transcribe", "--model", "x", "0.wav"],
         "norun: there is no such folder;": ["transcribe", "--run", "norun", "0.wav"],
         "norun: there is no such folder or file": ["audit", "norun"],
         "hybrid: a hybrid, where": ["alternatives", "hybrid", "--output", "n.jsonl"],
         "Transformers train in float": ["train", "translation", "--quantize", "int4"],
-        "nowhere": ["train", "speech", "demo", "--run", "r", "--from", "nowhere", *tiny],
+        "nowhere": ["train", "transducer", "demo", "--run", "r", "--model", "nowhere", *tiny],
     }
     for name, words in calls.items():
         assert main(words) == 2, name

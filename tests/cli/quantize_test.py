@@ -52,7 +52,7 @@ def test_the_file_alone_is_the_model(shared, tmp_path, monkeypatch, capsys):
     dequantized = quantized_weights.load(checkpoint, None, 32)["decoder.layers.0.fc1.weight"]
     assert 0 < np.linalg.norm(dequantized - exact) < 0.3 * np.linalg.norm(exact)
     capsys.readouterr()
-    assert main(["transcribe", "--pretrained", str(path), "--format=jsonl", RECORDING]) == 0
+    assert main(["transcribe", "--model", str(path), "--format=jsonl", RECORDING]) == 0
     assert "quantizing" not in capsys.readouterr().err
 
 
@@ -69,11 +69,11 @@ def test_the_hub_needs_only_that_file(shared, mock_hub):
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ("transcribe --example --pretrained flipped", "its checksum differs"),
-        ("transcribe --example --pretrained small --bits 8", "has weights of 4 bits"),
+        ("transcribe --example --model flipped", "its checksum differs"),
+        ("transcribe --example --model small --bits 8", "has weights of 4 bits"),
         ("quantize small --output again", "is quantized already"),
         ("quantize cut --output again", "is no model that `gossamer quantize` wrote"),
-        ("train whisper --from small --data.corpus prompts", "has no float weights to train"),
+        ("train whisper --model small --data prompts", "has no float weights to train"),
     ],
 )
 def test_what_the_file_cannot_do_gets_one_line(

@@ -81,7 +81,7 @@ def test_the_missing_extra_is_named(bound, monkeypatch, capsys):
 def start():
     """Starts the command with more words; gives its process and a maker of connections to it."""
     code = "import sys; from gossamer.cli.main import main; sys.exit(main())"
-    command = [sys.executable, "-c", code, "serve", "--pretrained", "prompts", "--port", "0"]
+    command = [sys.executable, "-c", code, "serve", "--model", "prompts", "--port", "0"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     with contextlib.ExitStack() as stack:
 

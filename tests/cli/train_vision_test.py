@@ -40,7 +40,7 @@ def test_help_names_networks(capsys):
     with pytest.raises(SystemExit, match="0"):
         main(["train", "vision", "--help"])
     shown = capsys.readouterr().out
-    assert shown.startswith("common options:\n  --data my/images")
+    assert "common options:\n  --data DATA" in shown
     assert "efficientnet_b0" in shown
     assert "gossamer train vision --model resnet18" in shown
 

@@ -53,7 +53,7 @@ print(json.dumps([name for name in sys.modules]))
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("options", [[], ["--pretrained", "hybrid"], ["--beam", "4"]])
+@pytest.mark.parametrize("options", [[], ["--model", "hybrid"], ["--beam", "4"]])
 def test_a_recording_needs_no_jax(options, capsys):
     modules, lines = loaded("transcribe", *options, PATH)
     assert not modules.intersection(HEAVY)
@@ -80,7 +80,7 @@ def test_help_needs_no_numpy():
 @pytest.mark.release
 def test_the_bundled_transducer_follows_a_held_out_sentence(capsys):
     said = "which folder should i save the message to"
-    for options in (["--pretrained", "english-transducer"], ["--stream"]):
+    for options in (["--model", "english-transducer"], ["--stream"]):
         assert main(["transcribe", *options, PATH]) == 0
         assert word_error_rate([said], [capsys.readouterr().out.strip()]).rate < 0.4
 
@@ -101,7 +101,7 @@ def test_bundled_models_multiply_packed_weights_in_machine_code(
     monkeypatch.setattr(library, "_project", note_product)
     monkeypatch.setattr(Coded, "numbers", property(lambda x: unpacked.append(x) or numbers(x)))
     trunk._read.cache_clear()
-    assert main(["transcribe", "--pretrained", name, PATH]) == 0
+    assert main(["transcribe", "--model", name, PATH]) == 0
     assert "which folder" in capsys.readouterr().out
     assert len(multiplied) == matrices
     assert {x.codes.shape for x in unpacked} <= {(29, 32)}  # the embedding of letters
@@ -118,7 +118,7 @@ def test_a_bundled_search_gives_way_to_options():
     wider = parse("--beam", "32", "--length-reward", "2")
     assert (wider.beam, wider.length_reward, wider.source_model) == (32, 2, own.source_model)
     assert parse("--stream", "--beam", "1").language_model is None
-    assert parse("--beam", "4", "--pretrained", "prompts").language_model is None
+    assert parse("--beam", "4", "--model", "prompts").language_model is None
 
 
 @pytest.mark.slow
@@ -140,7 +140,7 @@ def test_another_audio_stream_is_transcribed_and_aligned(tmp_path, capsys):
     video = str(tmp_path / ";;a\tb.mkv")
     streams = ["-i", PATH, "-i", PROMPTS / "auth-thankyou.flac", "-map", "0", "-map", "1"]
     subprocess.run(["ffmpeg", "-nostdin", "-v", "error", *streams, "-c", "copy", video], check=True)
-    assert main(["transcribe", "--pretrained", "hybrid", "--audio-stream", "2", video]) == 0
+    assert main(["transcribe", "--model", "hybrid", "--audio-stream", "2", video]) == 0
     assert capsys.readouterr().out == "thank you\n"
     assert main(["align", "--run", "hybrid", "--audio-stream", "2", video, "thank you"]) == 0
     assert capsys.readouterr().out.startswith("_;a_b 1 0.0")

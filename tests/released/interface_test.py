@@ -1,8 +1,11 @@
 """Programs and command lines that were written against a release still work."""
 
+import contextlib
 import enum
+import functools
 import importlib
 import inspect
+import io
 import math
 import re
 from inspect import Parameter
@@ -106,33 +109,36 @@ def test_the_changelog_tells_of_each_upgrade():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
-def test_options(release, capsys):
+def test_options(release):
     commands = interface.read(f"options-{release}.txt.gz")
     assert len(commands) > 25
     for command, options in commands.items():
         listed = interface.list_options(command)
         for option in sorted(set(options) - set(listed)):  # that help is silent about
-            assert understands(command, option, capsys), f"gossamer {command} {option}"
+            assert understands(command, option), f"gossamer {command} {option}"
 
 
-def understands(command: str, option: str, capsys) -> bool:
+@functools.cache  # releases share most options
+def understands(command: str, option: str) -> bool:
     """Whether an option is known; nothing runs, since the one after it is not."""
-    with pytest.raises(SystemExit, match="2"):
-        main([*command.split(), "x", "x", option, "--no-such-option"])
-    refused = capsys.readouterr().err
-    if f"Missing value for argument '{option}'" in refused:
-        return True
+    required = ["--output", "x"] * (command in ("alternatives", "quantize", "train ngram"))
+    with pytest.raises(SystemExit, match="2"), contextlib.redirect_stderr(io.StringIO()) as shown:
+        main([*command.split(), "x", "x", *required, option, "--no-such-option"])
+    refused = shown.getvalue()
+    # An option is named with all its spellings, and a long message has several lines.
+    if missing := re.search(r"Missing value for argument\W+'([^']+)'", refused):
+        return option in "".join(missing[1].split()).split("/")
     (unknown,) = re.findall("Unrecognized options: (.*--no-such-option)", refused)
     return option not in unknown.split(", ")
 
 
 @pytest.mark.slow
-def test_options_are_understood_or_not(capsys):
-    assert understands("spins", "--seed", capsys)
-    assert understands("spins", "--no-list", capsys)
-    assert not understands("spins", "--sead", capsys)
-    assert understands("evaluate", "--tune", capsys)
-    assert not understands("evaluate", "--tuna", capsys)
+def test_options_are_understood_or_not():
+    assert understands("spins", "--seed")
+    assert understands("spins", "--no-list")
+    assert not understands("spins", "--sead")
+    assert understands("evaluate", "--tune")
+    assert not understands("evaluate", "--tuna")
 
 
 @pytest.mark.slow

@@ -150,9 +150,7 @@ def test_a_folder_of_recordings_does_not_hide_a_bundled_model(name, tmp_path, mo
 @pytest.mark.slow
 def test_the_command_gives_the_same_words(capsys):
     found = gossamer.speech.load("prompts", beam=4).transcribe(PATH)
-    assert (
-        main(["transcribe", "--pretrained=prompts", "--beam=4", "--format=jsonl", str(PATH)]) == 0
-    )
+    assert main(["transcribe", "--model=prompts", "--beam=4", "--format=jsonl", str(PATH)]) == 0
     segments = json.loads(capsys.readouterr().out)["segments"]
     printed = [x["confidence"] for segment in segments for x in segment["words"]]
     assert printed == [round(word.confidence, 3) for word in found.words]
@@ -179,7 +177,7 @@ def call(tmp_path_factory):
 @pytest.mark.release
 @pytest.mark.parametrize("form", ["txt", "srt", "vtt", "tsv", "jsonl", "ctm"])
 def test_python_writes_what_the_command_does(prompts, call, form, tmp_path, capsys):
-    command = ["transcribe", "--pretrained=prompts", "--line-length=20", f"--format={form}"]
+    command = ["transcribe", "--model=prompts", "--line-length=20", f"--format={form}"]
     assert main([*command, str(call)]) == 0
     printed, transcription = capsys.readouterr().out, prompts.transcribe(call)
     assert transcription.format(form, line_length=20) == printed
@@ -210,7 +208,7 @@ def test_bad_formats_write_nothing(prompts, tmp_path):
 @pytest.mark.parametrize(("name", "options"), [("prompts", {"beam": 4}), ("hybrid", {})])
 def test_nbest_lists_are_those_of_the_command(name, options, call, capsys):
     flags = [f"--{option}={value}" for option, value in options.items()]
-    assert main(["transcribe", f"--pretrained={name}", *flags, "--nbest=3", str(call)]) == 0
+    assert main(["transcribe", f"--model={name}", *flags, "--nbest=3", str(call)]) == 0
     transcription = gossamer.speech.load(name, **options).transcribe(call, nbest=3)
     lines = [f"{entry.score:.2f}\t{entry.text}" for entry in transcription.alternatives]
     assert lines == capsys.readouterr().out.splitlines()

@@ -78,7 +78,7 @@ def whisper_first_call(
 
     own = tmp_path_factory.getbasetemp()
     shared = (own.parent if "PYTEST_XDIST_WORKER" in os.environ else own) / "whisper-first-call"
-    command = ["transcribe", "--pretrained", whisper_tiny, str(PROMPTS / "agent-pass.flac")]
+    command = ["transcribe", "--model", whisper_tiny, str(PROMPTS / "agent-pass.flac")]
     with locks.one_at_a_time(shared):
         if (shared / "cache").exists():
             shutil.copytree(shared / "cache", cache_folder(), dirs_exist_ok=True)

@@ -21,7 +21,7 @@ from gossamer.vision import classifier, experiment, fine_tuning, pretrained
 from gossamer.vision.models import catalog, torch_weights
 
 COLORS = {"blue": (30, 30, 220), "green": (30, 220, 30), "red & <b>": (220, 30, 30)}
-TRAIN = "train vision --data pets --pretrained timm --data.size 32 --data.batch-size 8 "
+TRAIN = "train vision --data pets --model timm --data.size 32 --data.batch-size 8 "
 TRAIN += "--optimizer.steps 2 --log-every 1"
 
 pytestmark = pytest.mark.slow
@@ -142,7 +142,7 @@ def test_evaluate_takes_a_folder_with_some_of_the_classes(home, capsys):
 
 def test_a_run_resumes_bit_for_bit_but_not_from_other_weights(home, monkeypatch, capsys):
     shutil.copytree("timm", "copy")
-    command = f"{TRAIN} --pretrained copy --checkpoint-every 1 --run again".split()
+    command = f"{TRAIN} --model copy --checkpoint-every 1 --run again".split()
     load = fine_tuning._Batches.load
     with monkeypatch.context() as patch:
         patch.setattr(fine_tuning._Batches, "load", lambda self, n: 1 / 0 if n else load(self, n))
@@ -162,7 +162,7 @@ def test_a_run_resumes_bit_for_bit_but_not_from_other_weights(home, monkeypatch,
         "--learners 4",
         "--learners 2 --engine threads",
         "--learners 2 --learners.algorithm ssgd --compression.scheme sparse",
-        "--network.quantize int4 --statistics-images 32",
+        "--quantize int4 --statistics-images 32",
     ],
 )
 def test_the_options_of_any_training_apply(options, tmp_path):
@@ -191,12 +191,12 @@ def test_quantize_takes_the_run(home, capsys):
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        (f"{TRAIN} --model resnet50", "`--model` must be resnet18_imagenet"),
+        (f"{TRAIN} --network.name resnet50", "`network.name` must be resnet18_imagenet"),
         (f"{TRAIN} --width 0.5", "`network.width` must be 1"),
         (f"{TRAIN} --network.frozen-stages 5", "must be in [0, 4]"),
-        (f"{TRAIN} --network.frozen-stages 2 --network.quantize int4", "all layers must adapt"),
-        ("train vision --network.frozen-stages 2", "needs `--pretrained`"),
-        ("train vision --pretrained pets", "must be timm's plain resnet18"),
+        (f"{TRAIN} --network.frozen-stages 2 --quantize int4", "all layers must adapt"),
+        ("train vision --network.frozen-stages 2", "needs a pretrained `--model`"),
+        ("train vision --model pets", "must be timm's plain resnet18"),
         ("classify --model run", "no images are given"),
         ("classify --model run timm", "timm: has no images"),
         ("classify --model timm pets", "`gossamer train vision`"),

@@ -22,7 +22,7 @@ library.__file__ = sys.argv[1]
 """
 TRANSCRIBE = """
 from gossamer.cli.main import main
-sys.exit(main(["transcribe", "--pretrained", "hybrid", sys.argv[2]]))
+sys.exit(main(["transcribe", "--model", "hybrid", sys.argv[2]]))
 """
 MULTIPLY = """
 import jax.numpy as jnp

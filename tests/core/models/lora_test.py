@@ -55,7 +55,7 @@ def test_an_adapter_of_whisper_changes_its_layers_and_transcribes(tmp_path, monk
     changes = {name: (adapted[name] - x).reshape(len(x), -1) for name, x in plain.items()}
     ranks = {name: np.linalg.matrix_rank(x, tol=1e-4) for name, x in changes.items() if x.any()}
     assert ranks == {f"{name}.weight": 2 for name in layers}
-    command = ["transcribe", "--pretrained", str(adapter), "--bits=32", "--language=de"]
+    command = ["transcribe", "--model", str(adapter), "--bits=32", "--language=de"]
     assert main([*command, str(PROMPTS / "vm-goodbye.flac")]) == 0
 
 

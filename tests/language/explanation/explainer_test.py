@@ -35,7 +35,7 @@ def run(tmp_path_factory):
     words = f"--corpus {folder}/texts.tsv --encoder {encoder} --run {folder}/run --steps 200"
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("GOSSAMER_CACHE", str(folder / "cache"))
-        assert main(["train", "language", *words.split(), "--peak-learning-rate", "0.01"]) == 0
+        assert main(["train", "classifier", *words.split(), "--peak-learning-rate", "0.01"]) == 0
     return folder / "run"
 
 

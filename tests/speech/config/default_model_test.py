@@ -28,7 +28,7 @@ def test_a_choice_holds_until_the_next_one(tmp_path, monkeypatch):
     shutil.copy(bundled.shipped_file("prompts"), "mine.safetensors")
     assert main(["transcribe", "--run", "mine.safetensors", "--set-default"]) == 0
     assert chosen() == serve._parse([]).model == str(tmp_path / "mine.safetensors")
-    assert chosen("--pretrained", "hybrid") == "hybrid"
+    assert chosen("--model", "hybrid") == "hybrid"
     with monkeypatch.context() as patch:
         patch.setenv("GOSSAMER_MODEL", "hybrid")
         assert chosen() == "hybrid"
@@ -36,11 +36,11 @@ def test_a_choice_holds_until_the_next_one(tmp_path, monkeypatch):
     (tmp_path / "mine.safetensors").unlink()
     with pytest.raises(ValueError, match=r"default model .* is gone; choose another"):
         chosen()
-    assert main(["transcribe", "--pretrained", "english", "--set-default"]) == 0
+    assert main(["transcribe", "--model", "english", "--set-default"]) == 0
     assert (chosen(), chosen("--stream")) == ("english", "english-transducer")
 
 
-@pytest.mark.parametrize("words", [[], ["--pretrained", "parrot"]])
+@pytest.mark.parametrize("words", [[], ["--model", "parrot"]])
 def test_only_a_model_that_opens_is_kept(words):
     assert main(["transcribe", "--set-default", *words]) == 2
     assert not default_model.is_chosen()

@@ -54,7 +54,7 @@ def test_it_dates_words_as_pocketsphinx_does(prompts):
 @pytest.mark.slow
 def test_it_reads(prompts, capsys):
     paths = [str(corpus.PROMPTS / f"{name}.flac") for name in NAMES]
-    assert main(["transcribe", "--pretrained", "hybrid", *paths]) == 0
+    assert main(["transcribe", "--model", "hybrid", *paths]) == 0
     lines = capsys.readouterr().out.splitlines()
     said = {prompt.name: prompt.text for prompt in prompts}
     heard = [line.split(maxsplit=1)[1] for line in lines]

@@ -41,8 +41,8 @@ def test_named_runs_are_sound(name):
         ),
         ({"learners": LearnersConfig(engine="threads", order="atc")}, "`learners.order` must be"),
         ({"compression": CompressionConfig("scalecom")}, "add `--learners.algorithm ssgd`"),
-        ({"quantize": "int4_paper"}, "name its run with `--from`"),
-        ({"mmi": 0.5}, "name it with `--from`"),
+        ({"quantize": "int4_paper"}, "name its run with `--model`"),
+        ({"mmi": 0.5}, "name it with `--model`"),
         ({"mmi": 1.5}, "`mmi` must lie in 0..1"),
         ({"mmi": 0.5, "start_from": "run", "unroll": 21}, "`--mmi` trains on whole recordings"),
         (

@@ -13,9 +13,9 @@ RECORDING = str(corpus.PROMPTS / "agent-pass.flac")
 def test_an_export_hears_the_same_words(tmp_path, capsys):
     small = tmp_path / "small"
     assert main(["export", "hybrid", "--output", str(small)]) == 0
-    assert f"gossamer transcribe --run {small} recording.wav" in capsys.readouterr().err
+    assert f"gossamer transcribe --model {small} recording.wav" in capsys.readouterr().err
     heard = []
-    for options in (["--pretrained", "hybrid"], ["--run", str(small)]):
+    for options in (["--model", "hybrid"], ["--run", str(small)]):
         assert main(["transcribe", *options, RECORDING]) == 0
         heard.append(capsys.readouterr().out)
     assert "password" in heard[0]

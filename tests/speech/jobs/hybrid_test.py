@@ -362,8 +362,8 @@ def test_recordings_over_the_last_bucket_are_not_aligned(config, trained):
 def test_the_demo_goes_on_from_the_codes_of_an_export_and_reports(
     config, rounded, tmp_path, capsys
 ):
-    words = f"train hybrid demo --from {rounded} --run {tmp_path} --frozen-layers 1 "
-    words += f"--data.corpus {config.data.corpus} --data.buckets 1.0 4 --optimizer.steps 8"
+    words = f"train hybrid demo --model {rounded} --run {tmp_path} --frozen-layers 1 "
+    words += f"--data {config.data.corpus} --data.buckets 1.0 4 --optimizer.steps 8"
     assert main(words.split()) == 0
     before, after = (hybrid.read_run(folder).params for folder in (rounded, tmp_path))
     for name in ("convolution_2", "expand_1"):

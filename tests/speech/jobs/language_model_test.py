@@ -98,7 +98,9 @@ def test_what_is_no_language_model_is_refused(tmp_path):
     with pytest.raises(ValueError, match="`batch_size` must be a positive multiple"):
         next(sentences.SentenceBatches([], 0, num_learners=1, seed=0))
     still = dataclasses.replace(run_config(tmp_path, quantize="int8"), optimizer=STILL)
-    with pytest.raises(ValueError, match=r"`--optimizer.steps` must be positive, got 0;.*`--from`"):
+    with pytest.raises(
+        ValueError, match=r"`--optimizer.steps` must be positive, got 0;.*`--model`"
+    ):
         language_model.train(still)
     with pytest.raises(ValueError, match=r"`quantize` must be one of int4_paper.*got 'int5'"):
         language_model.train(run_config(tmp_path, quantize="int5"))

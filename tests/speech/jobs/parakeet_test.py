@@ -44,7 +44,7 @@ def train(parakeets, tmp_path, monkeypatch):
         for name, text in TEXTS.items()
     ]
     (tmp_path / "list.tsv").write_text("audio\ttext\tsplit\n" + "".join(rows))
-    common = f"train parakeet --from {parakeets['tdt']} --data.corpus list.tsv --data.windows 2.5"
+    common = f"train parakeet --model {parakeets['tdt']} --data list.tsv --data.windows 2.5"
     return lambda words, run=main: run(
         f"{common} --data.batch-seconds 5 --blocks 1 {words}".split()
     )
@@ -52,7 +52,7 @@ def train(parakeets, tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_adapters_learn_the_texts_and_every_command_opens_the_run(train, parakeets, capsys):
-    words = "--optimizer.steps 200 --optimizer.peak-learning-rate 1e-2 --interpolation 1 --run run"
+    words = "--optimizer.steps 200 --optimizer.learning-rate 1e-2 --interpolation 1 --run run"
     assert train(words) == 0
     assert "Word error rate 0.0%" in capsys.readouterr().out
     assert metrics.read_log("run")[-1]["validation/loss"] < 0.2
@@ -84,7 +84,7 @@ def test_two_processes_are_one_run(train, free_address, monkeypatch):
 
     monkeypatch.setenv("JAX_NUM_CPU_DEVICES", "1")
     monkeypatch.setenv("GOSSAMER_CACHE", "cache")
-    words = "--optimizer.steps 3 --log-every 1 --learners.number 2 --learners.engine auto"
+    words = "--optimizer.steps 3 --log-every 1 --learners 2 --engine auto"
     assert train(f"{words} --run run", start_both) == [0, 0]
     assert metrics.read_log("run")[1]["consensus_distance"] > 0
     assert Path("run/report.html").exists()
@@ -95,7 +95,7 @@ def test_gossiping_learners_with_all_regularizers_resume_exactly(train, parakeet
     listing = "--corpus list.tsv --beam 2 --number 2 --output lists.jsonl"
     assert main(["alternatives", str(parakeets["tdt"]), *listing.split()]) == 0
     words = (
-        "--optimizer.steps 6 --checkpoint-every 2 --validate-every 0 --learners.number 2 "
+        "--optimizer.steps 6 --checkpoint-every 2 --validate-every 0 --learners 2 "
         "--label-noise.nbest 0.5 --label-noise.alternatives lists.jsonl --label-noise.switchout 1 "
         "--augmentation.length-perturb.probability 1 --augmentation.num-time-masks 1 "
         "--augmentation.sequence-noise.probability 1"
@@ -122,7 +122,7 @@ def test_plain_texts_are_styled_and_a_transducer_without_durations_trains(
     listing = tmp_path / "list.tsv"
     text = listing.read_text().replace("Thank you.", "THANK YOU").replace("Bye, Ed.", "BYE ED")
     listing.write_text(text)
-    assert train(f"--from {parakeets['rnnt']} --blocks 0 --optimizer.steps 30 --run run") == 0
+    assert train(f"--model {parakeets['rnnt']} --blocks 0 --optimizer.steps 30 --run run") == 0
     styled = json.loads((tmp_path / "run/texts.json").read_text())["train"]
     assert "BYE ED" not in styled
     assert {"".join(filter(str.isalpha, x.lower())) for x in styled} == {"thankyou", "byeed"}
@@ -176,7 +176,7 @@ def test_frozen_frames_are_computed_once_unless_damaged_or_augmented(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
-    [("--blocks 3", "at most 2"), ("--rank 0", "rank"), ("--from unfinished", "not finished")],
+    [("--blocks 3", "at most 2"), ("--rank 0", "rank"), ("--model unfinished", "not finished")],
 )
 def test_what_cannot_be_trained_is_refused_before_a_folder_is_made(
     train, words, message, tmp_path, capsys

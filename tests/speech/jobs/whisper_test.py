@@ -37,13 +37,13 @@ def train(miniature, tmp_path, monkeypatch):
         for name, text in TEXTS.items()
     ]
     (tmp_path / "list.tsv").write_text("audio\ttext\tsplit\tlanguage\n" + "".join(rows))
-    common = f"train whisper --from {miniature} --data.corpus list.tsv --data.windows 6"
+    common = f"train whisper --model {miniature} --data list.tsv --data.windows 6"
     return lambda words: main(f"{common} --data.batch-seconds 12 {words}".split())
 
 
 @pytest.mark.slow
 def test_all_weights_learn_texts_as_written_and_every_command_opens_the_run(train, capsys):
-    words = "--rank 0 --optimizer.steps 150 --optimizer.peak-learning-rate 5e-3 --run run"
+    words = "--rank 0 --optimizer.steps 150 --optimizer.learning-rate 5e-3 --run run"
     words += " --interpolation 1"
     assert train(words) == 0
     assert "Word error rate 0.0%" in capsys.readouterr().out
@@ -75,7 +75,7 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
         raise InterruptedError
 
     monkeypatch.setattr("gossamer.speech.jobs.fine_tuning.Examples", stop_at_examples)
-    train(f"--from {tuned} --rank 0 --run run")
+    train(f"--model {tuned} --rank 0 --run run")
     assert "The model names the language de" in capsys.readouterr().err
     assert set(prefixes) == {tuple(WhisperTokens(open_checkpoint(miniature)).prefix("de"))}
 
@@ -83,7 +83,7 @@ def test_rows_without_a_language_get_the_one_that_the_model_names(
 @pytest.mark.release
 @pytest.mark.parametrize("words", ["", "--quantize int4_paper", "--quantize int4 --rank 0"])
 def test_adapters_or_codes_train_on_four_bits_and_merge_for_transformers(train, words):
-    rate = "--optimizer.peak-learning-rate 1e-2"
+    rate = "--optimizer.learning-rate 1e-2"
     assert train(f"--optimizer.steps 40 {rate} --interpolation 0.9 --run run {words}") == 0
     losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
     assert losses[-1] < 0.7 * losses[0]

@@ -99,14 +99,14 @@ def test_language_models_are_trained_in_its_tokens(parakeets, tmp_path, recordin
     text.write_text("".join(f"Zed {'zed ' * number}zed.\n" for number in range(30)))
     output = str(tmp_path / ("tokens.arpa" if kind == "ngram" else "run"))
     lstm = ["--run", output, "--optimizer.steps=40", "--model.size=16", "--model.embedding-size=8"]
-    lstm += ["--optimizer.peak-learning-rate=0.1", "--batch-size=4"]
+    lstm += ["--optimizer.learning-rate=0.1", "--batch-size=4"]
     words = ["--output", output] if kind == "ngram" else lstm
     assert main(["train", kind, "--text", str(text), "--labels-of", model, *words]) == 0
     capsys.readouterr()
     options = ["--bits=32", "--no-vad", "--beam=8", "--language-model", output]
     assert main(["transcribe", "--run", model, *options, "--language-weight=3", recording]) == 0
     assert "zed" in capsys.readouterr().out.lower()
-    assert main(["transcribe", "--pretrained=prompts", *options[2:], recording]) == 2
+    assert main(["transcribe", "--model=prompts", *options[2:], recording]) == 2
 
 
 @pytest.mark.slow

@@ -65,7 +65,7 @@ def make_run(**changes):
         num_parameters=1000,
         num_bytes=500,
         real_time_factor=0.02,
-        command="gossamer train speech --seed 0",
+        command="gossamer train transducer --seed 0",
         config={"model": {"hidden": 320}, "path": Path("runs/demo")},
         versions={"jax": "0.10.2"},
         attribution="Recordings by Allison Smith, CC BY-SA 3.0.",
@@ -83,7 +83,7 @@ def test_page_is_well_formed_and_complete():
         "4.0 bits each",
         "50 times as fast as speech",
         '"hidden": 320',
-        "gossamer train speech --seed 0",
+        "gossamer train transducer --seed 0",
         "Recordings by Allison Smith, CC BY-SA 3.0.",
         *(value for fact in summary.list_facts(make_run()) for value in fact),
     ):

@@ -27,10 +27,10 @@ def test_what_fits_is_taken():
 def test_what_does_not_fit_is_refused():
     with pytest.raises(ValueError, match=r"has another vocabulary.*'ab' there, 'abc' here"):
         fit_parameters("lm", SOURCE, Vocabulary.of(["abc"]), PARAMS)
-    with pytest.raises(ValueError, match="`--from lm` is quantized"):
+    with pytest.raises(ValueError, match="`--model lm` is quantized"):
         fit_parameters("lm", SOURCE._replace(quantize="int8"), VOCABULARY, PARAMS)
     wider = {"output": {"kernel": jnp.zeros((5, 3)), "bias": jnp.zeros(3)}}
-    with pytest.raises(ValueError, match=r"`--from lm` has parameters of other shapes.*size=4"):
+    with pytest.raises(ValueError, match=r"`--model lm` has parameters of other shapes.*size=4"):
         fit_parameters("lm", SOURCE, VOCABULARY, wider)
 
 

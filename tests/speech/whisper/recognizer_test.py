@@ -41,7 +41,7 @@ def test_four_bits_are_made_once_and_mend_themselves(
     first_text, first_messages = whisper_first_call
     assert "quantizing to 4 bits" in first_messages
     assert plain(first_text) == plain(TEXT)
-    command = ["transcribe", "--pretrained", whisper_tiny, PATH]
+    command = ["transcribe", "--model", whisper_tiny, PATH]
     assert main(command) == 0
     printed = capsys.readouterr()
     assert printed.out == first_text
@@ -60,7 +60,7 @@ def test_four_bits_are_made_once_and_mend_themselves(
 
 @pytest.mark.release
 def test_float_weights_give_the_text_too(whisper_tiny, capsys):
-    assert main(["transcribe", "--pretrained", whisper_tiny, "--bits=32", PATH]) == 0
+    assert main(["transcribe", "--model", whisper_tiny, "--bits=32", PATH]) == 0
     assert plain(capsys.readouterr().out) == plain(TEXT)
 
 
@@ -110,7 +110,7 @@ def test_a_folder_goes_in_batches_with_the_same_results(
         return transcribe(self, pieces, nbest)
 
     monkeypatch.setattr(recognizer.Whisper, "transcribe", count)
-    assert main(["transcribe", "--pretrained", whisper_tiny, "--format=jsonl", str(tmp_path)]) == 2
+    assert main(["transcribe", "--model", whisper_tiny, "--format=jsonl", str(tmp_path)]) == 2
     printed = capsys.readouterr()
     assert [json.loads(line)["text"] for line in printed.out.splitlines()] == expected
     assert "broken.wav" in printed.err
@@ -120,7 +120,7 @@ def test_a_folder_goes_in_batches_with_the_same_results(
 @pytest.mark.release
 @pytest.mark.usefixtures("whisper_first_call")
 def test_a_beam_gives_alternatives_and_own_words_win(whisper_tiny, tmp_path, capsys):
-    command = ["transcribe", "--pretrained", whisper_tiny, PATH]
+    command = ["transcribe", "--model", whisper_tiny, PATH]
     assert main([*command, "--beam=4", "--nbest=3"]) == 0
     texts = [line.split("\t")[1] for line in capsys.readouterr().out.splitlines()]
     assert (plain(texts[0]), len({*texts})) == (plain(TEXT), 3)
@@ -203,7 +203,7 @@ def test_word_errors_of_four_bits(tiny, count_word_errors):
 )
 @pytest.mark.usefixtures("whisper_first_call")
 def test_bad_options_get_one_line(whisper_tiny, options, message, capsys):
-    assert main(["transcribe", "--pretrained", whisper_tiny, *options, PATH]) == 2
+    assert main(["transcribe", "--model", whisper_tiny, *options, PATH]) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert message in line
 
