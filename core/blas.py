@@ -8,7 +8,7 @@ import threadpoolctl
 
 
 def single_threaded() -> contextlib.AbstractContextManager[Any]:
-    """A context in which NumPy multiplies on one thread.
+    """Returns a context in which NumPy multiplies on one thread.
 
     After a product, the other threads of OpenBLAS spin for a tenth of a second. An encoder that
     runs next then has hardly more than one core.

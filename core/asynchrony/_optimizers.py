@@ -14,14 +14,14 @@ _SCHEDULE_STATES = optax.ScaleByScheduleState, WrappedScheduleState
 def with_statistics(
     optimizer: optax.GradientTransformation, decay: float = 0.0
 ) -> optax.GradientTransformationExtraArgs:
-    """An optimizer of the pair ``(weights, statistics)``, for networks with batch normalization.
+    """Extends an optimizer to the pair ``(weights, statistics)``, for batch normalization.
 
     Learners then average their statistics as they do their weights. The gradient function takes
     such a pair, and returns ``(gradients, new_statistics)``. Statistics that are not finite are
     left out.
 
     Args:
-        optimizer: of the weights; its state is that of the result.
+        optimizer: of the weights; the result has the same state.
         decay: s <- decay s + (1 - decay) new. With 0 the new ones are running averages already,
             as flax and equinox make them.
 
@@ -43,6 +43,7 @@ def with_statistics(
         return optimizer.init(weights)
 
     def change(new: jax.Array, old: jax.Array) -> jax.Array:
+        # Added to the old statistics, this gives decay * old + (1 - decay) * new.
         return jnp.where(jnp.isfinite(new), (1 - decay) * (new - old), 0).astype(old.dtype)
 
     def update(updates: Any, state: Any, params: Any = None, **extra: Any) -> tuple[Any, Any]:
@@ -71,7 +72,7 @@ def with_common_schedule(
 
 
 def set_schedules(opt_state: Any, step: Any) -> Any:
-    """The state of one or of all learners, with each of its schedules at this step."""
+    """Returns the state of one or of all learners, with each of its schedules at this step."""
 
     def is_schedule(node: Any) -> bool:
         return isinstance(node, _SCHEDULE_STATES)

@@ -40,7 +40,7 @@ def import_ray() -> Any:
 
 
 def find_own_address(head: str) -> str:
-    """The address from which this machine reaches the head of a cluster, HOST:PORT."""
+    """Returns the address from which this machine reaches the head of a cluster, HOST:PORT."""
     host, _, port = head.rpartition(":")
     if not (host and "/" not in host and port.isdecimal() and int(port) < 2**16):
         raise ValueError(
@@ -59,13 +59,13 @@ def find_own_address(head: str) -> str:
 
 
 def token_path() -> Path:
-    """Where Ray looks for the token of a cluster, if no variable names it."""
+    """Returns where Ray looks for the token of a cluster, if no variable names it."""
     return Path.home() / ".ray" / "auth_token"
 
 
 @contextlib.contextmanager
 def cluster(num_cpus: int) -> Iterator[None]:
-    """The cluster that the program has joined, else that of `RAY_ADDRESS`, else a temporary one."""
+    """Uses the cluster that the program has joined, else `RAY_ADDRESS`, else a temporary one."""
     ray = import_ray()
     if ray.is_initialized():
         yield
@@ -89,7 +89,7 @@ def cluster(num_cpus: int) -> Iterator[None]:
 
 
 def _find_running_head() -> str:
-    """HOST:PORT of the cluster that runs on this machine; ConnectionError if there is none."""
+    """Finds HOST:PORT of the cluster on this machine; ConnectionError if there is none."""
     services = importlib.import_module("ray._private.services")
     return services.get_ray_address_from_environment("auto", None)
 
@@ -110,7 +110,7 @@ def _start_temporary(ray: Any, num_cpus: int) -> None:
 
 @contextlib.contextmanager
 def isolated(address: str) -> Iterator[None]:
-    """A node of Ray that starts in this context has `address`, and contacts its own cluster only.
+    """Makes a node of Ray that starts here have `address`, and contact its own cluster only.
 
     Its processes have no home folder, and it offers no TPUs unless `RAY_OVERRIDE_RESOURCES` does.
 
@@ -175,7 +175,7 @@ def _token_variables() -> dict[str, str]:
 
 @functools.cache
 def _random_token() -> str:
-    """One token for all clusters of this process, since Ray keeps the first that it reads."""
+    """Draws one token for all clusters of this process, since Ray keeps the first that it reads."""
     return secrets.token_hex(32)
 
 

@@ -25,14 +25,14 @@ _OBJECT_STORE_BYTES = 2**28  # Ray puts what does not fit on the disk.
 
 
 def make_folder() -> tempfile.TemporaryDirectory[str]:
-    """A private folder for a node, whose path leaves room for Ray's sockets (104 bytes in all)."""
+    """Makes a node's private folder, with a path short enough for Ray's sockets (104 bytes)."""
     parent = os.environ.get("RAY_TMPDIR", "/tmp")
     return tempfile.TemporaryDirectory(prefix="ray-", dir=parent, ignore_cleanup_errors=True)
 
 
 @contextlib.contextmanager
 def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
-    """The head of a cluster, as Ray's ``Node``. It stores a token if there is none."""
+    """Opens the head of a cluster, as Ray's ``Node``. It stores a token if there is none."""
     _import_quietly()
     address = _check_free(host, port)
     if _needs_token(address) and not _has_token():
@@ -52,7 +52,7 @@ def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
 
 @contextlib.contextmanager
 def open_node(head: str, folder: str, num_cpus: int) -> Iterator[Any]:
-    """A node of the cluster at `head`, HOST:PORT, as Ray's ``Node``."""
+    """Opens a node of the cluster at `head`, HOST:PORT, as Ray's ``Node``."""
     ray = _import_quietly()
     address = find_own_address(head)
     if _needs_token(address) and not _has_token():
@@ -97,7 +97,7 @@ def drive(node: Any, namespace: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _open(address: str, folder: str, num_cpus: int, **options: Any) -> Iterator[Any]:
-    """A head, or with the option ``gcs_address`` another node."""
+    """Opens a head, or with the option ``gcs_address`` another node."""
     if num_cpus < 0:
         raise ValueError(f"`cpus` must be at least 0, got {num_cpus}.")
     parameters = importlib.import_module("ray._private.parameter").RayParams(
@@ -121,13 +121,13 @@ def _open(address: str, folder: str, num_cpus: int, **options: Any) -> Iterator[
 
 
 def _import_quietly() -> Any:
-    """Ray, whose gRPC would otherwise report each connection that a stopping node closes."""
+    """Imports Ray, whose gRPC would otherwise report each connection that a node closes."""
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     return import_ray()
 
 
 def _address_in_cluster(head: str, address: str) -> str:
-    """The address by which others reach this machine, given that by which it reaches the head.
+    """Finds the address by which others reach this machine; it reaches the head by `address`.
 
     The two differ on the head's own machine, where its name often stands for a loopback address.
     """
@@ -138,7 +138,7 @@ def _address_in_cluster(head: str, address: str) -> str:
 
 
 def _check_free(host: str, port: int) -> str:
-    """The numeric address of `host`, if this machine can listen there."""
+    """Returns the numeric address of `host`, if this machine can listen there."""
     if not 0 < port < 2**16:
         raise ValueError(f"`port` must be from 1 to 65535, got {port}.")
     try:
@@ -158,7 +158,7 @@ def _check_free(host: str, port: int) -> str:
 
 
 def _needs_token(address: str) -> bool:
-    """Whether Ray asks for a token. Whoever reaches a node without one can run code on it."""
+    """Tells whether Ray asks for a token; without one, whoever reaches a node can run code."""
     if os.environ.setdefault("RAY_AUTH_MODE", "token").lower() != "disabled":
         return True
     if not _is_loopback(address):

@@ -17,7 +17,7 @@ _SETTLED_SECONDS = 2.0  # the coarsest clock of a file system, FAT's
 
 
 def cache_dir() -> Path:
-    """The folder of all that can be fetched or made again.
+    """Returns the folder of all that can be fetched or made again.
 
     It is ``$GOSSAMER_CACHE``, else ``gossamer`` in ``$XDG_CACHE_HOME`` or in ``~/.cache``.
     """
@@ -29,7 +29,7 @@ def cache_dir() -> Path:
 
 
 def digest_file(path: Path) -> str:
-    """The SHA-256 of a file. A large one is read again only after it has changed."""
+    """Returns the SHA-256 of a file. A large one is read again only after it has changed."""
     status = path.stat()
     # No program can set the time of the last change, st_ctime, back.
     identity = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
@@ -49,7 +49,7 @@ def digest_file(path: Path) -> str:
 
 
 def digest_sources(names: Iterable[str]) -> str:
-    """A SHA-256 of the Python files in some folders of gossamer, or of single files."""
+    """Returns a SHA-256 of the Python files in some folders of gossamer, or of single files."""
     digest = hashlib.sha256()
     for name in names:
         path = Path(__file__).parents[2] / name
@@ -68,7 +68,7 @@ def check_writable(folder: Path) -> None:
 
 
 def open_program_folder(root: Path, version: str) -> Path | None:
-    """A folder for this user's compiled programs of one version; None if there can be none.
+    """Returns a folder for this user's compiled programs of one version; None if there can be none.
 
     Loading a program runs its code, so nobody else may be able to write there. The user's programs
     of other versions are removed.
@@ -93,7 +93,7 @@ def open_program_folder(root: Path, version: str) -> Path | None:
 
 
 def is_private(status: os.stat_result) -> bool:
-    """Whether a file or folder is this user's, and neither group nor others may write to it."""
+    """Tells whether a file or folder is this user's, and nobody else may write to it."""
     return status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
 
 

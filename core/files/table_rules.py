@@ -60,7 +60,7 @@ class TableRules(enum.IntEnum):
         return self >= TableRules.V0_4
 
     def clean(self, cell: str) -> str:
-        """A cell that holds a text or a name, with its accents composed; empty for ``#N/A``."""
+        """Composes the accents of a cell that holds a text or a name; ``#N/A`` becomes empty."""
         if self < TableRules.V0_4:
             return cell
         return "" if cell in ERROR_CELLS else unicodedata.normalize("NFC", cell)

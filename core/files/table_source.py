@@ -53,7 +53,7 @@ def open_source(
         rate_sheet: how well the rows of a sheet suit the caller. Of a workbook, the visible sheet
             that rates highest is read; of several such, the active one.
         otherwise: the encoding to assume for text that is not Unicode, if known.
-        rules: those of the release that began a run on the table.
+        rules: the rules of the release that began a run on the table.
 
     Raises:
         ValueError: if the file is damaged, too large or in an unknown encoding.
@@ -74,12 +74,12 @@ def open_source(
 
 
 def is_binary(first_bytes: bytes) -> bool:
-    """Whether the first bytes of a file are those of a workbook or of Parquet."""
+    """Tells whether the first bytes of a file mark a workbook or Parquet."""
     return first_bytes.startswith((_OLD_WORKBOOK, _WORKBOOK, _PARQUET))
 
 
 def split_line(line: str, separator: str) -> list[str]:
-    """The cells of one line, in which quotes may enclose separators; stray quotes are literal.
+    """Splits a line into cells; quotes may enclose separators, and stray quotes are literal.
 
     Example:
         >>> from gossamer.core.files.table_source import split_line
@@ -94,7 +94,7 @@ def split_line(line: str, separator: str) -> list[str]:
 
 
 def split_at_every(line: str, separator: str) -> list[str]:
-    """The cells between all separators of a line, without the quotes around a whole cell."""
+    """Splits a line at all separators, and drops the quotes around a whole cell."""
     cells = [cell.strip() for cell in line.split(separator)]
     return [
         quoted[1].replace('""', '"') if (quoted := QUOTED.fullmatch(cell)) else cell
@@ -108,7 +108,7 @@ def _choose_sheet(
     rate_sheet: Callable[[list[Row]], int],
     rules: TableRules,
 ) -> Cells:
-    """The rows of the sheet that `rate_sheet` rates highest, padded to equal length.
+    """Returns the rows of the sheet that `rate_sheet` rates highest, padded to equal length.
 
     If the rules prefer the shown sheet, hidden ones are left out and the active one wins ties.
     Where there are several sheets, the user is told which one is read.

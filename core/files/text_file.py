@@ -22,7 +22,7 @@ MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM
 
 
 def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> str:
-    """The text of a file; one ending in .gz is decompressed.
+    """Returns the text of a file; one ending in .gz is decompressed.
 
     A detected code page is reported on standard error, with a sample word.
 
@@ -37,7 +37,7 @@ def read_text(path: str | os.PathLike[str], *, otherwise: str | None = None) -> 
 
 
 def read_bytes(path: str | os.PathLike[str]) -> bytes:
-    """The content of a file; one ending in .gz is decompressed, within `limits.UNPACKED`."""
+    """Reads a file; one ending in .gz is decompressed, within `limits.UNPACKED`."""
     path = pathlib.Path(path)
     if path.suffix != ".gz":
         return path.read_bytes()
@@ -54,6 +54,7 @@ def as_text(path: str | os.PathLike[str], content: bytes, otherwise: str | None)
     if re.match(r"[^\r\n]*+\r++(?!\n)", text):  # the first line ends in CR alone
         text = re.sub(r"\r\n?", "\n", text)
     start = 0
+    # Refuses a line that is too long, without splitting the text: each stretch must have a break.
     while len(text) - start > limits.CHARACTERS:
         end = text.rfind("\n", start, start + limits.CHARACTERS + 1)
         if end < 0:
@@ -75,7 +76,7 @@ def refuse(
 
 
 def name_lines(numbers: Sequence[int]) -> str:
-    """Line numbers for a message; of many, the first ones.
+    """Lists line numbers for a message; of many, the first ones.
 
     Example:
         >>> from gossamer.core.files.text_file import name_lines

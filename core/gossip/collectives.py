@@ -24,14 +24,14 @@ ROUND_TRIP_BYTES = 2**19
 
 
 def use_gloo(axis_name: str) -> bool:
-    """Whether the learners of the program being traced are CPUs in a run of several processes."""
+    """Tells whether the learners of the traced program are CPUs in a run of several processes."""
     if not surroundings.have_devices(axis_name) or jax.process_count() == 1:
         return False
     return jax.default_backend() == "cpu"
 
 
 def psum(x: jax.Array, axis_name: str) -> jax.Array:
-    """``jax.lax.psum`` of one array; all learners get the same bits."""
+    """Sums one array as ``jax.lax.psum`` does; all learners get the same bits."""
     n = jax.lax.axis_size(axis_name)
     num_bytes = x.size * x.dtype.itemsize
     if not _may_go_direct(axis_name) or not num_bytes:
@@ -40,15 +40,17 @@ def psum(x: jax.Array, axis_name: str) -> jax.Array:
     if 2 * (n - 1) * num_bytes <= ROUND_TRIP_BYTES:
         return jnp.sum(_send_to_all(x, axis_name), axis=0, dtype=x.dtype)
     round_trips_saved = 2 * (n - 1) - 2
+    # Two rounds pay only while they save more time than their bytes cost.
     if 2 * num_bytes > round_trips_saved * ROUND_TRIP_BYTES:
         return jax.lax.psum(x, axis_name)
+    # [n, size / n]; learner j sums row j
     parts = jnp.pad(x.ravel(), (0, -x.size % n)).reshape(n, -1)
     own_part = jnp.sum(jax.lax.all_to_all(parts, axis_name, 0, 0), axis=0, dtype=x.dtype)
     return _send_to_all(own_part, axis_name).ravel()[: x.size].reshape(x.shape)
 
 
 def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
-    """``jax.lax.all_gather`` of one array: those of all learners, [num_learners, ...]."""
+    """Gathers the arrays of all learners, [num_learners, ...], as ``jax.lax.all_gather`` does."""
     if not use_gloo(axis_name):
         return jax.lax.all_gather(x, axis_name)
     if jax.lax.axis_size(axis_name) == 2:
@@ -61,7 +63,7 @@ def all_gather(x: jax.Array, axis_name: str) -> jax.Array:
 
 
 def receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array:
-    """For learner i, the array of learner ``sources[i]``; `sources` is a permutation."""
+    """Gives learner i the array of learner ``sources[i]``; `sources` is a permutation."""
     are_pairs = all(sources[source] == i for i, source in enumerate(sources))
     if are_pairs and x.size * x.dtype.itemsize > ROUND_TRIP_BYTES and _may_go_direct(axis_name):
         return _swap(x, sources, axis_name)
@@ -69,7 +71,7 @@ def receive(x: jax.Array, sources: tuple[int, ...], axis_name: str) -> jax.Array
 
 
 def _may_go_direct(axis_name: str) -> bool:
-    """Whether gloo is used, and ``jax.shard_map`` does not check types.
+    """Returns whether gloo is used, and ``jax.shard_map`` does not check types.
 
     Its checks know that the result of ``psum`` is the same everywhere, but not that ours is.
     """
@@ -79,14 +81,15 @@ def _may_go_direct(axis_name: str) -> bool:
 
 
 def _send_to_all(x: jax.Array, axis_name: str) -> jax.Array:
-    """An all-gather in one round."""
+    """Gathers the arrays of all learners in one round."""
     copies = jnp.broadcast_to(x, (jax.lax.axis_size(axis_name), *x.shape))
     return jax.lax.all_to_all(copies, axis_name, 0, 0)
 
 
 def _swap(x: jax.Array, partners: tuple[int, ...], axis_name: str) -> jax.Array:
-    """The partner's array: the sum of both as integers, which wrap around, less one's own."""
+    """Gets the partner's array: the sum of both as integers, which wrap around, less one's own."""
     groups = [sorted({i, partner}) for i, partner in enumerate(partners) if i <= partner]
+    # A sum of floats would round; a sum of integers can be undone exactly.
     bits = jax.lax.bitcast_convert_type(x, jnp.dtype(f"uint{8 * x.dtype.itemsize}"))
     total = jax.lax.psum(bits, axis_name, axis_index_groups=groups)
     index = jax.lax.axis_index(axis_name)

@@ -21,6 +21,7 @@ def check_disk(needs: Iterable[tuple[Path, float, str]], purpose: str) -> None:
     """
     disks: dict[int, list[tuple[Path, float, str]]] = {}
     for folder, size, variable in needs:
+        # Folders on one device share its room; one that is missing lies on its nearest parent's.
         existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
         disks.setdefault(existing.stat().st_dev, []).append((existing, size, variable))
     for on_disk in disks.values():
@@ -43,7 +44,7 @@ def check_memory(size: float, purpose: str, remedy: str) -> None:
 
 
 def count_memory() -> float:
-    """The bytes of memory of this machine or its container; infinity where that is not known."""
+    """Counts the bytes of memory of this machine or its container; infinity if that is unknown."""
     limits = [math.inf]
     with contextlib.suppress(AttributeError, ValueError, OSError):  # Windows has no `sysconf`
         limits.append(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))

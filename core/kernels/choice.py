@@ -17,7 +17,7 @@ Branch = Callable[..., Any]
 
 
 def native_on_cpu(native: Branch, plain: Branch, *arrays: Any, **branches: Branch) -> Any:
-    """``native(*arrays)`` on a CPU, and ``plain(*arrays)`` elsewhere and in exported programs.
+    """Calls ``native(*arrays)`` on a CPU, and ``plain`` elsewhere and in exported programs.
 
     Like the kernels it has no derivative. `branches` serve other platforms, by their names.
     """
@@ -30,7 +30,7 @@ def native_on_cpu(native: Branch, plain: Branch, *arrays: Any, **branches: Branc
 
 
 def _bind(native: Branch, plain: Branch) -> Any:
-    """The primitive, whose operands are what the two functions close over."""
+    """Binds the primitive, whose operands are what the two functions close over."""
     first = jax.make_jaxpr(native)()
     second, shapes = jax.make_jaxpr(plain, return_shape=True)()
     results = _choice.bind(*first.consts, *second.consts, native=first.jaxpr, plain=second.jaxpr)
@@ -38,7 +38,7 @@ def _bind(native: Branch, plain: Branch) -> Any:
 
 
 def _run(*operands: Any, native: Any, plain: Any, is_exported: bool = False) -> list[Any]:
-    count = len(operands) - len(plain.constvars)
+    count = len(operands) - len(plain.constvars)  # the native branch's operands come first
     jaxpr, own = (plain, operands[count:]) if is_exported else (native, operands[:count])
     return eval_jaxpr(jaxpr, own)
 

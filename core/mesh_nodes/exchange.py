@@ -32,7 +32,7 @@ class Exchange:
     """One update of an optimizer on all nodes.
 
     Args:
-        optimizer: that of one node.
+        optimizer: the optimizer of one node.
         nodes: the slow axis.
         state: as one node sees it.
         params: as one node sees them.
@@ -108,8 +108,7 @@ class Exchange:
             updates, new_state = self._optimizer.update(
                 gradients, state, params, known_specs=known_specs, **extra_args
             )
-            # The rule must give the types that `across_nodes` has traced, which are those of its
-            # operands.
+            # `across_nodes` has traced the results with the types of the operands.
             new_arrays = optax.tree.cast_like(jax.tree.leaves(new_state), arrays)
             return optax.tree.cast_like(updates, gradients), self._structure.unflatten(new_arrays)
 

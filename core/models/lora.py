@@ -52,7 +52,7 @@ class Adapter(NamedTuple):
 
 
 def find_base(name: str, config: Mapping[str, Any]) -> str:
-    """The folder or NAME@REVISION of an adapter's base; ValueError unless `merge` can apply it."""
+    """Finds the folder or NAME@REVISION of an adapter's base; ValueError if it cannot be merged."""
     if not (base := config.get("base_model_name_or_path")):
         raise ValueError(
             f"{name}: is an adapter that names no base; write the name of that model into "
@@ -72,12 +72,12 @@ def find_base(name: str, config: Mapping[str, Any]) -> str:
 
 
 def name_in_base(name: str) -> str:
-    """The name of a tensor without the modules that PEFT wraps around a model and its layers."""
+    """Strips a tensor's name of the modules that PEFT wraps around a model and its layers."""
     return name.removeprefix("base_model.model.").replace(".base_layer.", ".")
 
 
 def merge(base: Tensors, adapter: Adapter, rename: Callable[[str], str]) -> dict[str, np.ndarray]:
-    """The tensors of a base with an adapter merged in; `rename` maps its names to the base's."""
+    """Merges an adapter into the tensors of a base; `rename` maps its names to the base's."""
     merged = dict(base)
     layers = collections.defaultdict(dict)
     for name, tensor in adapter.tensors.items():
@@ -103,7 +103,7 @@ def merge(base: Tensors, adapter: Adapter, rename: Callable[[str], str]) -> dict
 
 
 def _find_scale(config: Mapping[str, Any], layer: str, parts: Tensors) -> float:
-    """The factor of B A in one layer."""
+    """Returns the factor of B A in one layer."""
     rank = len(parts["A"] if "A" in parts else parts["embedding_A"])
     patterns = config.get("alpha_pattern") or {}
     matching = (alpha for key, alpha in patterns.items() if re.fullmatch(rf"(.*\.)?({key})", layer))
@@ -112,18 +112,18 @@ def _find_scale(config: Mapping[str, Any], layer: str, parts: Tensors) -> float:
 
 
 def _adapt(weight: np.ndarray, scale: float, parts: Tensors) -> np.ndarray:
-    """The weight ``[out, in, ...]`` of a dense layer or convolution, or an embedding table."""
+    """Adapts the weight ``[out, in, ...]`` of a dense layer or convolution, or a table."""
     if "embedding_A" in parts:  # a table is [in, out]
         of_dense = {name.removeprefix("embedding_"): x for name, x in parts.items()}
         return _adapt(weight.T, scale, of_dense).T
     if unknown := parts.keys() - {"A", "B", "magnitude_vector"}:
         raise ValueError(f"unknown tensors {unknown}")
     up = parts["B"].reshape(len(parts["B"]), -1)  # B of a convolution has a kernel of size 1
-    update = np.tensordot(up, parts["A"], 1)
+    update = np.tensordot(up, parts["A"], 1)  # B A, [out, in, ...]
     if update.shape != weight.shape:
         raise ValueError(f"an update of {update.shape} for a weight of {weight.shape}")
     rows = (weight + scale * update).reshape(len(weight), -1)
-    if "magnitude_vector" in parts:
+    if "magnitude_vector" in parts:  # DoRA: each output's weights get a learned length
         lengths = parts["magnitude_vector"].reshape(-1, 1)
         rows = rows * lengths / np.linalg.norm(rows, axis=1, keepdims=True)
     return rows.reshape(weight.shape)

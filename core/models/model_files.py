@@ -46,7 +46,7 @@ class ModelFiles:
         return self._base is not None
 
     def read_json(self, name: str) -> dict[str, Any]:
-        """A file of settings; empty if there is none."""
+        """Reads a file of settings; empty if there is none."""
         if (path := self.find(name)) is None:
             return {}
         try:
@@ -61,7 +61,7 @@ class ModelFiles:
         *,
         mapped: bool = False,
     ) -> dict[str, np.ndarray]:
-        """The `state_dict`, from all its shards; an adapter is merged into that of its base.
+        """Reads the `state_dict` from all its shards; an adapter is merged into its base.
 
         Args:
             rename: gives a tensor the one name that it has in files of any origin.
@@ -82,11 +82,11 @@ class ModelFiles:
         return lora.merge(tensors, adapter, rename)
 
     def has_float_weights(self) -> bool:
-        """Whether there are weights in a format of transformers, which are then downloaded."""
+        """Tells whether there are weights in a format of transformers, and downloads them."""
         return any(map(self.find, _WEIGHT_FILES))
 
     def has_downloaded_weights(self) -> bool:
-        """Whether such weights are on this machine; nothing is asked of the hub."""
+        """Tells whether float weights are on this machine; nothing is asked of the hub."""
         if self._base is not None:
             return self._base.has_downloaded_weights()
         if self._commit is None:
@@ -94,12 +94,12 @@ class ModelFiles:
         return any(_find_cached(self, name) for name in _WEIGHT_FILES)
 
     def read_adapter(self) -> dict[str, np.ndarray]:
-        """The tensors of the adapter, by their names in the base; none if this is a whole model."""
+        """Reads the adapter's tensors, by their names in the base; none for a whole model."""
         tensors = {} if self._base is None else tensor_files.read(self._find_adapter())
         return {lora.name_in_base(name): x for name, x in tensors.items()}
 
     def digest_weights(self) -> str:
-        """A SHA-256 of the weights' contents, whatever their folder, commit or date."""
+        """Returns a SHA-256 of the weights' contents, whatever their folder, commit or date."""
         paths = self._find_weights()
         if self._base is not None:
             paths += [self._find_adapter(), self._require(lora.CONFIG)]
@@ -107,12 +107,12 @@ class ModelFiles:
         return hashlib.sha256(" ".join(digests).encode()).hexdigest()
 
     def describe_revisions(self) -> dict[str, str]:
-        """For the record of a run: the commit of each model, or of a folder its weights' digest."""
+        """Gives each model's commit, or a folder's digest of weights, for the record of a run."""
         of_base = {} if self._base is None else self._base.describe_revisions()
         return of_base | {self.name: self._commit or self.digest_weights()}
 
     def read_tokenizer(self) -> tokenizers.Tokenizer | None:
-        """The tokenizer of tokenizer.json, if there is such a file."""
+        """Returns the tokenizer of tokenizer.json, if there is such a file."""
         if (path := self.find("tokenizer.json")) is None:
             return None
         try:
@@ -121,7 +121,7 @@ class ModelFiles:
             raise tensor_files.damaged(path) from None
 
     def _find_weights(self) -> list[Path]:
-        """The files with the weights of the whole model; of an adapter, those of its base."""
+        """Finds the files with the weights of the whole model, which for an adapter is its base."""
         if self._base is not None:
             return self._base._find_weights()
         name = next(filter(self.find, _WEIGHT_FILES), WEIGHTS)
@@ -138,7 +138,7 @@ class ModelFiles:
         return path
 
     def lacks(self, what: str, owner: str) -> ValueError:
-        """The error for a missing part, which `save_pretrained` of `owner` would write."""
+        """Returns the error for a missing part, which `save_pretrained` of `owner` would write."""
         return ValueError(
             f"{self.name}: has no {what}; write it into a folder by `{owner}.save_pretrained` of "
             "transformers, and give that folder."
@@ -184,7 +184,7 @@ def _open_files(name: str) -> ModelFiles:
 
 
 def _is_adapter(files: ModelFiles) -> bool:
-    """Whether there is an adapter; a whole model in the cache needs no request to tell that."""
+    """Tells whether there is an adapter; for a whole model in the cache, without a request."""
     if files._commit is not None:
         has_weights = files.has_downloaded_weights() or _find_cached(files, QUANTIZED)
         if has_weights and not _find_cached(files, lora.CONFIG):
@@ -193,5 +193,5 @@ def _is_adapter(files: ModelFiles) -> bool:
 
 
 def _find_cached(files: ModelFiles, name: str) -> Path | None:
-    """A file of a model of the hub, if it has been downloaded."""
+    """Returns a file of a model of the hub, if it has been downloaded."""
     return hub.find_cached(files.name.partition("@")[0], name, files._commit)

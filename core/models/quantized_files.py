@@ -21,11 +21,11 @@ class QuantizedFiles(ModelFiles):
     notes: Mapping[str, Any]  # "bits", "settings" by the name of their file, and "tokenizer"
 
     def read_json(self, name: str) -> dict[str, Any]:
-        """The settings that the original had in a file of this name; empty if it had none."""
+        """Returns the settings that the original had in a file of this name; empty if none."""
         return dict(self.notes["settings"].get(name, {}))
 
     def read_tokenizer(self) -> tokenizers.Tokenizer:
-        """The tokenizer of the original."""
+        """Returns the tokenizer of the original."""
         try:
             return tokenizers.Tokenizer.from_str(self.notes["tokenizer"])
         except Exception:  # the library has no class of its own
@@ -35,7 +35,7 @@ class QuantizedFiles(ModelFiles):
 def describe(
     files: ModelFiles, names: Iterable[str], tokenizer: tokenizers.Tokenizer, bits: int
 ) -> dict[str, Any]:
-    """The notes with which quantized weights open as `QuantizedFiles`.
+    """Returns the notes with which quantized weights open as `QuantizedFiles`.
 
     Args:
         files: of the original.

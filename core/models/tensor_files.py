@@ -35,7 +35,7 @@ _SAVE_ANEW = "load the model with transformers, and write it anew by `save_pretr
 
 
 def read(path: Path, *, mapped: bool = False) -> dict[str, np.ndarray]:
-    """The tensors of a file; ValueError if it is damaged or holds more than tensors.
+    """Returns the tensors of a file; ValueError if it is damaged or holds more than tensors.
 
     With `mapped`, safetensors are read-only views of the file, which take memory only when read.
     """
@@ -53,7 +53,7 @@ def read(path: Path, *, mapped: bool = False) -> dict[str, np.ndarray]:
 
 
 def damaged(path: Path) -> ValueError:
-    """The error for a model's file that cannot be read."""
+    """Returns the error for a model's file that cannot be read."""
     path = path.resolve() if path.is_symlink() else path  # as files in the hub's cache are
     return ValueError(
         f"{path}: is damaged or cut off; remove it to download it again, or save it anew."
@@ -61,7 +61,7 @@ def damaged(path: Path) -> ValueError:
 
 
 def _map_safetensors(path: Path) -> dict[str, np.ndarray]:
-    """Views of a file that holds the length of a JSON header, that header, and the tensors."""
+    """Maps a file that holds the length of a JSON header, that header, and the tensors."""
     with safetensors.safe_open(path, "numpy") as checked, path.open("rb") as file:
         mapping = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         start = 8 + int.from_bytes(mapping[:8], "little")
@@ -132,7 +132,7 @@ class _StateDictReader(pickle.Unpickler):
 def _view_storage(
     storage: np.ndarray, offset: int, shape: tuple[int, ...], strides: tuple[int, ...], *_: Any
 ) -> np.ndarray:
-    """A tensor whose offset and strides count elements; NumPy checks that it lies in `storage`."""
+    """Views a tensor whose offset and strides count elements; NumPy checks its bounds."""
     if math.prod(shape) > storage.size:
         raise ValueError("a tensor is larger than its storage")
     size = storage.itemsize

@@ -16,7 +16,7 @@ MASKED_SOFTMAX = "gossamer.MaskedSoftmax"
 
 
 def fuse_masked_softmax(graph: Graph) -> Graph:
-    """The graph with each such chain as one node."""
+    """Replaces each chain of Add, Softmax, IsNaN and Where by one node."""
     makers = {name: node for node in graph.nodes for name in node.outputs}
     num_uses = collections.Counter(x for node in graph.all_nodes() for x in node.inputs)
     num_uses.update(graph.outputs)
@@ -28,6 +28,7 @@ def fuse_masked_softmax(graph: Graph) -> Graph:
     replaced: dict[tuple[str, ...], Node | None] = {}  # by the outputs of a node
     for where in (node for node in graph.nodes if node.operator == "Where"):
         condition, fill, weights = where.inputs
+        # Nothing else may use them: the weights go to IsNaN and to Where, and the test to Where.
         is_nan, softmax = maker(condition, "IsNaN", 1), maker(weights, "Softmax", 2)
         if not (is_nan and softmax and is_nan.inputs == (weights,) and _is_zero(graph, fill)):
             continue

@@ -23,7 +23,7 @@ _CONSTANT_DTYPES = {
 
 
 def read_graph(path: Path) -> Graph:
-    """The graph of a file; raises a ValueError that does not name the file."""
+    """Returns the graph of a file; raises a ValueError that does not name the file."""
     onnx = _import_onnx()
     model = onnx.ModelProto()
     try:
@@ -133,7 +133,7 @@ class _Reader:
         return self._mapped[path][start : start + size].view(dtype).reshape(tuple(tensor.dims))
 
     def _locate(self, location: str) -> Path:
-        """A file of weights. A stranger's model must not make a user's other files its weights."""
+        """Finds a file of weights. A stranger's model must not read a user's other files."""
         path = self._path.parent / location
         # The hub's cache links a model and its weights to two files in another folder.
         folders = self._path.parent.resolve(), self._path.resolve().parent
@@ -146,7 +146,7 @@ class _Reader:
 
 
 def _constant(node: Node) -> np.ndarray | None:
-    """The value of a node that only holds one."""
+    """Returns the value of a node that only holds one."""
     if node.operator != "Constant" or len(node.attributes) != 1 or not node.outputs:
         return None
     ((name, value),) = node.attributes.items()
@@ -156,7 +156,7 @@ def _constant(node: Node) -> np.ndarray | None:
 
 
 def _trim(names: Any) -> tuple[str, ...]:
-    """Without the empty names at the end, which stand for nothing."""
+    """Drops the empty names at the end, which stand for nothing."""
     names = list(names)
     while names and not names[-1]:
         names.pop()

@@ -10,7 +10,7 @@ _OF_SHAPES = "Shape", "Size"
 
 
 def find_dense_layers(graph: Graph, params: Mapping[str, Any], source: str) -> dict[str, int]:
-    """The products of a weight with what depends on the input `source`.
+    """Returns the products of a weight with what depends on the input `source`.
 
     Returns:
         The number of outputs of each, by the name of its result.

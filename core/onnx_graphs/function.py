@@ -80,6 +80,7 @@ def from_onnx(path: str | os.PathLike[str]) -> OnnxNetwork:
         (3, 10)
     """
     graph = fuse_masked_softmax(read_checked(path))
+    # What decides a shape must be known while JAX traces, so it is no parameter.
     static = _interpreter.find_static_names(graph)
     params = {name: x for name, x in graph.arrays.items() if _is_weight(x) and name not in static}
     constants = {name: x for name, x in graph.arrays.items() if name not in params}
@@ -89,7 +90,7 @@ def from_onnx(path: str | os.PathLike[str]) -> OnnxNetwork:
 
 
 def read_checked(path: str | os.PathLike[str]) -> Graph:
-    """The graph of a file with all weights among its own arrays, if it is supported."""
+    """Returns the graph of a file with all weights among its own arrays, if it is supported."""
     try:
         graph = read_graph(Path(path))
         _interpreter.check(graph)
@@ -105,5 +106,5 @@ def _convert_output(x: Any, name: str) -> jax.Array:
 
 
 def _is_weight(x: np.ndarray) -> bool:
-    """Scalars are not: they are exponents, epsilons and the values of masks."""
+    """Tells weights from scalars, which are exponents, epsilons and the values of masks."""
     return x.ndim > 0 and x.size > 0 and bool(jnp.issubdtype(x.dtype, jnp.floating))

@@ -49,17 +49,17 @@ class Node(NamedTuple):
     attributes: Mapping[str, Any]  # numbers, texts, tuples of them, arrays and graphs
 
     def branches(self) -> list["Graph"]:
-        """The graphs among its attributes."""
+        """Returns the graphs among its attributes."""
         return [value for value in self.attributes.values() if isinstance(value, Graph)]
 
     def map_branches(self, change: Callable[["Graph"], "Graph"]) -> "Node":
-        """The node with each of its graphs changed."""
+        """Returns the node with each of its graphs changed."""
         attributes = self.attributes.items()
         changed = {name: change(x) if isinstance(x, Graph) else x for name, x in attributes}
         return self._replace(attributes=changed)
 
     def read_names(self) -> set[str]:
-        """The names that it reads, in its branches too."""
+        """Returns the names that it reads, in its branches too."""
         return set(self.inputs).union(*(branch.read_names() for branch in self.branches()))
 
 
@@ -73,12 +73,12 @@ class Graph(NamedTuple):
     opset: int  # the version of ONNX's operators
 
     def all_nodes(self) -> Iterator[Node]:
-        """Its nodes and those of their branches, in order."""
+        """Yields its nodes in order, each after the nodes of its branches."""
         for node in self.nodes:
             for branch in node.branches():
                 yield from branch.all_nodes()
             yield node
 
     def read_names(self) -> set[str]:
-        """Its outputs, and the names that its nodes read."""
+        """Returns its outputs, and the names that its nodes read."""
         return set(self.outputs).union(*(node.read_names() for node in self.nodes))

@@ -12,7 +12,7 @@ from .graph import DTYPE_NUMBERS, DTYPES, Graph, Input, Node
 
 
 def encode(function: GraphFunction) -> Any:
-    """The function's graph, with its constants but without its parameters."""
+    """Returns the function's graph, with its constants but without its parameters."""
     return _encode(function.graph)
 
 

@@ -42,7 +42,7 @@ def removing_on_failure(path: Path) -> Iterator[None]:
 
 
 def reason(error: Exception) -> str:
-    """The beginning of an error's text, which may go on with a whole specification of the store."""
+    """Cuts an error's text to its beginning; a whole specification of the store may follow."""
     return (str(error).splitlines() or [type(error).__name__])[0][:200]
 
 

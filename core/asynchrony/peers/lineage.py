@@ -52,7 +52,7 @@ class Counter:
                     self._counts[name] = max(self._counts.get(name, 0), count)
 
     def adopt(self, other: Lineage) -> None:
-        """Forgets all updates but those of other weights, which replace this peer's."""
+        """Takes over the lineage of other weights, which replace this peer's."""
         with self._lock:
             # A new name: others may know a higher count under the old one than `other` does.
             self._own = secrets.token_hex(6)

@@ -1,6 +1,6 @@
 """One peer's part in the meetings with others: it offers, answers, settles, or starts again.
 
-The arithmetic is that of `exchange`. Each meeting begins with a judgment of the two standings, and
+`exchange` defines the arithmetic. Each meeting begins with a judgment of the two standings, and
 a peer that loses it fetches the winner's weights, which its next update returns with their count.
 """
 

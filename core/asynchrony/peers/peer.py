@@ -69,11 +69,13 @@ def join(
         ConnectionError: if the head does not answer, or refuses this process's token.
 
     Example:
-        With ``gossamer head`` at work, each machine runs::
+        With ``gossamer head`` at work on the machine "first", each machine runs::
 
+            step = jax.jit(lambda params: params - 0.01 * (params - 1))  # your training step
+            params = jnp.zeros(3)
             with gossamer.join("my-run", "first:6379") as peer:
                 while peer.progress < 10_000:
-                    params, state = step(params, state, next(batches))
+                    params = step(params)
                     params = peer.mix(params)
                 params = peer.average()
     """

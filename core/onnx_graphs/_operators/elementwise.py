@@ -104,7 +104,7 @@ def _clip(xp: Any, x: Array, least: Array = None, most: Array = None) -> Array:
 
 
 def _cast(xp: Any, x: Array, *, to: Dtype, saturate: int = 1, round_mode: str = "up") -> Array:
-    """The other attributes concern types of 8 bits."""
+    """Casts to the type `to`; the other attributes concern types of 8 bits."""
     return x.astype(DTYPES[to] if xp is np else jax.dtypes.canonicalize_dtype(DTYPES[to]))
 
 

@@ -13,7 +13,7 @@ from .signature import Array, Operator
 
 
 def per_channel(values: Array, ndim: int) -> Array:
-    """[channels] as it broadcasts with [batch, channels, ...] of `ndim` axes."""
+    """Reshapes [channels] to broadcast with [batch, channels, ...] of `ndim` axes."""
     return values.reshape(-1, *(1,) * (ndim - 2))
 
 
@@ -34,7 +34,7 @@ def _general_product(
 
 
 def _standardize(x: Array, axes: tuple[int, ...], epsilon: float) -> tuple[Array, Array, Array]:
-    """`x` with zero mean and unit variance; its mean and its inverse deviation."""
+    """Gives `x` zero mean and unit variance; also returns its mean and inverse deviation."""
     mean = jnp.mean(widen(x), axes, keepdims=True)
     centered = x - mean
     inverse = jax.lax.rsqrt(jnp.mean(centered**2, axes, keepdims=True) + epsilon)
@@ -104,7 +104,7 @@ def _unit_norm(xp: Any, x: Array, *, axis: int = -1, p: Literal[1, 2] = 2) -> Ar
 
 
 def _split_heads(x: Array, num_heads: int) -> Array:
-    """[batch, heads, length, size] from that, or from [batch, length, heads * size]."""
+    """Reshapes [batch, length, heads * size] to [batch, heads, length, size], unless it is that."""
     return x if x.ndim == 4 else x.reshape(*x.shape[:2], num_heads, -1).swapaxes(1, 2)
 
 
@@ -113,7 +113,7 @@ def _join_heads(x: Array, like: Array) -> Array:
 
 
 def _masked_softmax(xp: Any, scores: Array, bias: Array = None) -> Array:
-    """The softmax of their sum. A bias of -inf hides a key; a query that sees none gets zeros."""
+    """Takes the softmax of the sum. A bias of -inf hides a key; a query without any gets zeros."""
     if bias is None:
         return jax.nn.softmax(widen(scores)).astype(scores.dtype)
     is_visible = bias != -jnp.inf
@@ -136,9 +136,10 @@ def _attention(
     softmax_precision: int = 1,
     qk_matmul_output_mode: int = 0,
 ) -> Array:
-    """Without a cache, and without its scores as an output."""
+    """Computes the operator Attention, without a cache, and without its scores as an output."""
     queries = _split_heads(query, q_num_heads)
     keys, values = (_split_heads(x, kv_num_heads) for x in (key, value))
+    # [batch, heads, keys, size]; a group of query heads may share one head of keys and values.
     keys, values = (jnp.repeat(x, queries.shape[1] // x.shape[1], 1) for x in (keys, values))
     scores = jnp.einsum("bhqd,bhkd->bhqk", widen(queries), widen(keys))
     scores *= queries.shape[-1] ** -0.5 if scale is None else scale
@@ -172,6 +173,7 @@ def _rotary_embedding(
     if positions is not None:
         positions = check_indices(positions, len(cosines))
         cosines, sines = (jnp.take(table, positions, 0) for table in (cosines, sines))
+    # [batch, 1, length, size / 2]. Each pair of elements is turned as a complex number.
     cosines, sines = (table[:, None, :, : size // 2] for table in (cosines, sines))
     if interleaved:
         real, imaginary = heads[..., 0:size:2], heads[..., 1:size:2]

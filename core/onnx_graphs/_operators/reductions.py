@@ -14,12 +14,12 @@ _OPSET_OF_ONE_AXIS = 13  # Before it, a softmax runs over all axes from the give
 
 
 def widen(x: Array) -> Array:
-    """Floats of 16 bits as float32, in which sums do not overflow."""
+    """Casts floats of 16 bits to float32, in which sums do not overflow."""
     return x.astype(np.float32) if jnp.issubdtype(x.dtype, jnp.floating) and x.itemsize < 4 else x
 
 
 def _reduction(reduce: Callable[..., Array]) -> Operator:
-    """The operator of ``reduce(xp, x, axis=..., keepdims=...)``."""
+    """Returns the operator of ``reduce(xp, x, axis=..., keepdims=...)``."""
 
     def operator(
         xp: Any, x: Array, axes: Static = (), *, keepdims: int = 1, noop_with_empty_axes: int = 0
@@ -33,7 +33,7 @@ def _reduction(reduce: Callable[..., Array]) -> Operator:
 
 
 def _limits(x: Array) -> tuple[Any, Any]:
-    """The least and the greatest value of its type, which are the extremes of an empty array."""
+    """Returns the least and greatest value of a type, which are the extremes of an empty array."""
     if x.dtype == bool:
         return False, True
     if jnp.issubdtype(x.dtype, jnp.integer):

@@ -46,6 +46,7 @@ def _triangle(xp: Any, x: Array, k: Static = 0, *, upper: int = 1) -> Array:
 
 def _reshape(xp: Any, x: Array, shape: Static, *, allowzero: int = 0) -> Array:
     sizes = as_ints(shape)
+    # A size of 0 copies the input's size on that axis, unless `allowzero`.
     return x.reshape([n if n or allowzero else x.shape[axis] for axis, n in enumerate(sizes)])
 
 
@@ -97,6 +98,7 @@ def _pad(
     mode: Literal["constant", "reflect", "edge", "wrap"] = "constant",
 ) -> Array:
     widths = np.zeros((x.ndim, 2), int)
+    # [axes, 2], from ONNX's list of all fronts and then all backs.
     widths[slice(None) if axes is None else list(as_ints(axes))] = pads.reshape(2, -1).T
     options = {}
     if mode == "constant" and value is not None:
@@ -174,7 +176,7 @@ def _gather_elements(xp: Any, x: Array, indices: Array, *, axis: int = 0) -> Arr
 
 
 def _split_coordinates(indices: Array, sizes: tuple[int, ...]) -> tuple[Array, ...]:
-    """The indices for each of the first axes of an array, from [..., axes]."""
+    """Returns the indices for each of the first axes of an array, from [..., axes]."""
     return tuple(check_indices(indices[..., i], sizes[i]) for i in range(indices.shape[-1]))
 
 
@@ -184,7 +186,7 @@ def _gather_nd(xp: Any, x: Array, indices: Array, *, batch_dims: int = 0) -> Arr
 
 
 def _along(x: Array, indices: Array, axis: int) -> tuple[Array, ...]:
-    """For each element of `indices`, its own position but on one axis."""
+    """Indexes each element of `indices` by its own position, and on `axis` by its value."""
     positions = list(np.indices(indices.shape, sparse=True))
     positions[axis] = check_indices(indices, x.shape[axis])
     return tuple(positions)

@@ -27,20 +27,20 @@ _signature = functools.cache(inspect.signature)
 
 
 def static_positions(operator: Operator) -> list[int]:
-    """The positions of the inputs that are `Static`."""
+    """Returns the positions of the inputs that are `Static`."""
     _, *parameters = _signature(operator).parameters.values()
     return [i for i, parameter in enumerate(parameters) if parameter.annotation is Static]
 
 
 def keywords(operator: Operator, node: Node, opset: int) -> dict[str, Any]:
-    """The attributes of a node, and what else its function asks for."""
+    """Returns the attributes of a node, and what else its function asks for."""
     context = {"opset": opset, "num_results": len(node.outputs)}
     wanted = {name: x for name, x in context.items() if name in _signature(operator).parameters}
     return {**node.attributes, **wanted}
 
 
 def find_unsupported(operator: Operator, node: Node, opset: int) -> str | None:
-    """What a node has that its function does not take, if anything."""
+    """Names what a node has that its function does not take, if anything."""
     signature = _signature(operator)
     for name, value in node.attributes.items():
         if name not in signature.parameters:
@@ -59,7 +59,7 @@ def find_unsupported(operator: Operator, node: Node, opset: int) -> str | None:
 
 
 def _is_listed(value: Any, annotation: Any) -> bool:
-    """Whether a `Literal`, or a tuple of them, allows a value; other annotations allow all."""
+    """Tells whether a `Literal`, or a tuple of them, allows a value; other types allow all."""
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is tuple and isinstance(value, tuple):
         return all(_is_listed(element, arguments[0]) for element in value)
@@ -67,5 +67,5 @@ def _is_listed(value: Any, annotation: Any) -> bool:
 
 
 def as_ints(values: Any) -> tuple[int, ...]:
-    """A `Static` input or an attribute as Python's integers."""
+    """Returns a `Static` input or an attribute as Python's integers."""
     return tuple(int(x) for x in (values if isinstance(values, tuple) else values.reshape(-1)))

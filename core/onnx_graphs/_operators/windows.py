@@ -29,13 +29,13 @@ class _Window(NamedTuple):
         return (self.size - 1) * self.dilation + 1
 
     def padded_by(self, total: int, auto_pad: str) -> "_Window":
-        """With the odd element of the padding at the back for SAME_UPPER, else at the front."""
+        """Pads by `total`; an odd element goes to the back for SAME_UPPER, else to the front."""
         front = total // 2 if auto_pad == "SAME_UPPER" else total - total // 2
         return self._replace(front=front, back=total - front)
 
 
 def _describe(sizes: Sizes, strides: Sizes, dilations: Sizes, pads: Sizes) -> list[_Window]:
-    """The windows of a node's attributes, of which all but the first may be empty."""
+    """Returns the windows of a node's attributes, of which all but the first may be empty."""
     ones, pads = (1,) * len(sizes), pads or (0,) * 2 * len(sizes)
     columns = sizes, strides or ones, dilations or ones, pads[: len(sizes)], pads[len(sizes) :]
     return [_Window(*fields) for fields in zip(*columns, strict=True)]
@@ -52,6 +52,7 @@ def _pad_automatically(
         return windows
     padded = []
     for window, n in zip(windows, x.shape[2:], strict=True):
+        # SAME has ceil(n / stride) windows; this is how far the last reaches beyond the input.
         total = (n - 1) // window.stride * window.stride + window.reach - n
         if total < -most_left_over:
             raise ValueError(
@@ -107,6 +108,7 @@ def _convolve_transposed(
     # [in, out / groups, ...] becomes the mirrored [out, in / groups, ...].
     grouped = kernel.reshape(group, -1, *kernel.shape[1:]).swapaxes(1, 2)
     mirrored = jnp.flip(grouped.reshape(-1, *grouped.shape[2:]), range(2, kernel.ndim))
+    # The strides spread the input, and the node's `pads` cut off from a full convolution.
     y = depthwise.convolve(
         x,
         mirrored,
@@ -182,12 +184,13 @@ def _average_pool(
     given = _pad_automatically(_describe(kernel_shape, strides, dilations, pads), x, auto_pad)
     windows = _round_up(given, x) if ceil_mode else given
     sums = _reduce(x, windows, 0, jax.lax.add)
+    # The number of elements in each window is the outer product of those on each axis.
     counts = np.ones(())
     for window, stated, n, number in zip(windows, given, x.shape[2:], sums.shape[2:], strict=True):
-        # Padding may count, but never that of rounding up.
+        # Padding may count, but never what rounding up has added.
         first, end = (-stated.front, n + stated.back) if count_include_pad else (0, n)
         starts = window.stride * np.arange(number) - window.front
-        taps = starts[:, None] + window.dilation * np.arange(window.size)
+        taps = starts[:, None] + window.dilation * np.arange(window.size)  # [windows, size]
         counts = np.multiply.outer(counts, np.sum((taps >= first) & (taps < end), axis=1))
     return sums / counts.astype(x.dtype)
 

@@ -36,7 +36,7 @@ _ARITHMETIC = {
 
 
 def has_kernel() -> bool:
-    """Whether the native kernel is built and registered."""
+    """Returns whether the native kernel is built and registered."""
     return calls.register()
 
 
@@ -47,13 +47,13 @@ class Planner:
         self._plans: dict[Any, Any] = {}
 
     def plan(self, closed: Any) -> Any:
-        """A `FlatProgram` with an `AttentionStep` for each attention; without any, the jaxpr."""
+        """Makes a `FlatProgram` with an `AttentionStep` for each attention, or keeps the jaxpr."""
         if closed not in self._plans:
             self._plans[closed] = self._search(closed)
         return self._plans[closed]
 
     def encloses_attention(self, equation: JaxprEqn) -> bool:
-        """Whether an equation is a call, loop or branch with attention in it."""
+        """Returns whether an equation is a call, loop or branch with attention in it."""
         return any(self.plan(body) is not body for body in _bodies(equation))
 
     def _search(self, closed: Any) -> Any:
@@ -85,12 +85,12 @@ class AttentionStep:
         self.original = FlatProgram([], [], self.invars, equations, list(self.outvars))
 
     def factors(self, operands: Sequence[Any]) -> list[Any]:
-        """The queries, keys and values among the operands."""
+        """Returns the queries, keys and values among the operands."""
         factors = self._attention.query, self._attention.key, self._attention.value
         return [self._value_of(factor, operands) for factor in factors]
 
     def run(self, operands: Sequence[Any], original: Callable[[Any], Sequence[Any]]) -> jax.Array:
-        """The result of attention; `original` computes it from operands by the equations."""
+        """Computes attention; `original` does so from the operands by the equations."""
 
         def plain(*arrays: Any) -> jax.Array:
             return original(arrays)[0]
@@ -129,7 +129,7 @@ class _KernelCall:
     value_of: Callable[[Operand], Any]
 
     def run(self) -> jax.Array:
-        """The result in float32, in the layout that the function gave it."""
+        """Returns the result in float32, in the layout that the function gave it."""
         attention = self.attention
         # The search for broadcasts splits the label of repeated heads, so it comes before all else.
         terms = [term for each in attention.adjustments for term in (each.operand, each.fill)]
@@ -165,7 +165,7 @@ class _KernelCall:
         return labels.rearrange(mixed, layout, finest(*layout), attention.layout)
 
     def _axes_of_queries(self) -> tuple[list[Labels], Labels]:
-        """The axes of the queries but their last, and the one that the kernel takes for rows."""
+        """Orders the queries' axes but the last, and chooses the one that is the kernel's rows."""
         attention = self.attention
         of_values = finest(attention.value_labels)
         wanted = [label for label in finest(*attention.layout) if label not in of_values]
@@ -181,7 +181,7 @@ class _KernelCall:
     def _arrange_sequence(
         self, operand: Operand, head_axes: list[Labels], size_labels: Labels
     ) -> tuple[jax.Array, int]:
-        """Keys or values, and their axis along the sequence, counted from the end."""
+        """Arranges keys or values; also returns their sequence's axis, counted from the end."""
         key_labels, in_memory = finest(self.attention.key_labels), self._memory_order(operand)
         outer = in_memory[: in_memory.index(key_labels[0])]
         position = max((n + 1 for n, axis in enumerate(head_axes) if axis[0] in outer), default=0)
@@ -197,17 +197,20 @@ class _KernelCall:
             along_keys = key_labels if set(key_labels).intersection(varying) else ()
             return self._arrange(operand, layout, (*varying, *along_keys))
 
+        # The scores so far are where(visible, scale * product + bias, fill); each adjustment keeps
+        # that form.
         ones = np.ones([1] * len(layout), np.float32)
         visible, scale, bias, fill = ones > 0, ones, 0 * ones, 0 * ones
         mask = None
         for kind, operand, hidden_scores in self.attention.adjustments:
             term = arrange(operand)
+            # Arithmetic, which also changes the scores of keys that are hidden.
             if hidden_scores is None:
                 apply = _ARITHMETIC[kind]
                 scale = apply(scale, term) if kind in ("mul", "div") else scale
                 bias = apply(bias, term)
                 fill = fill if mask is None else apply(fill, term)
-            elif mask is None:
+            elif mask is None:  # the first mask
                 visible = mask = term if kind == "show" else ~term
                 fill = arrange(hidden_scores)
             else:
@@ -216,7 +219,7 @@ class _KernelCall:
         return _Terms(visible, scale, bias, fill), mask
 
     def _arrange(self, operand: Operand, layout: Layout, varying: Labels) -> jax.Array:
-        """An operand in another layout, as float32 unless it is a mask."""
+        """Returns an operand in another layout, as float32 unless it is a mask."""
         x = labels.rearrange(self.value_of(operand), operand.layout, varying, layout)
         return x if x.dtype == jnp.bool_ else jax.lax.convert_element_type(x, jnp.float32)
 
@@ -240,7 +243,7 @@ def _jvp(function: Callable[..., Any], primals: Sequence[Any], tangents: Sequenc
 
 
 def _bodies(equation: JaxprEqn) -> Sequence[Any]:
-    """The jaxprs of a plain call, a loop, a branch or a checkpoint; none of other equations."""
+    """Lists the jaxprs of a plain call, a loop, a branch or a checkpoint; others have none."""
     name, options = equation.primitive.name, equation.params
     if name in _BODIES:
         return options["branches"] if name == "cond" else [options[_BODIES[name]]]
@@ -248,7 +251,7 @@ def _bodies(equation: JaxprEqn) -> Sequence[Any]:
 
 
 def _has_exponential(closed: Any) -> bool:
-    """Whether a jaxpr or any of its bodies may have a softmax."""
+    """Returns whether a jaxpr or any of its bodies may have a softmax."""
     return any(
         equation.primitive.name == "exp" or any(map(_has_exponential, _bodies(equation)))
         for equation in getattr(closed, "jaxpr", closed).eqns

@@ -90,7 +90,7 @@ class _State(NamedTuple):
 
 
 def find_attention(program: FlatProgram) -> list[Attention]:
-    """All attention of a program that the kernel can compute, outside its loops and branches."""
+    """Finds all attention that the kernel can compute, outside a program's loops and branches."""
     search = _Search(program)
     found: list[Attention] = []
     taken: set[Any] = set()  # results of equations that belong to attention
@@ -116,7 +116,7 @@ class _Search:
                 self._users[variable].append(position)
 
     def follow(self, product: JaxprEqn) -> Attention | None:
-        """The attention whose scores begin with a product; None if there is none."""
+        """Returns the attention whose scores begin with a product; None if there is none."""
         if not all(map(_suits_kernel, (*product.invars, *product.outvars))):
             return None
         left = tuple(map(labels.new_labels, shape_of(product.invars[0])))
@@ -146,6 +146,7 @@ class _Search:
         """Tells queries from keys; None if the softmax ran along neither, or sizes do not suit."""
         query, key = map(Operand, equations[0].invars, layouts)
         key_labels = set(finest(state.key_labels))
+        # The keys are the factor along whose axes the softmax runs.
         if key_labels <= set(finest(*query.layout)):
             query, key = key, query
         if not key_labels or not key_labels.isdisjoint(finest(*query.layout)):
@@ -179,7 +180,7 @@ class _Search:
         )
 
     def _advance(self, equation: JaxprEqn, known: Sequence[_State | None]) -> _State | None:
-        """The state of an equation's result, given those of its operands; None if it has none."""
+        """Derives the state of an equation's result from its operands'; None if it has none."""
         if len(equation.outvars) != 1 or not _suits_kernel(equation.outvars[0]):
             return None
         name, states = equation.primitive.name, [state for state in known if state]
@@ -193,8 +194,10 @@ class _Search:
         if len(states) > 1:
             return _normalize(name, *states) if len(known) == 2 else None
         others = [self._operand(x, state) for n, x in enumerate(equation.invars) if n != place]
+        # select_n(condition, if false, if true): in the last place, scores show where it is true.
         if name == "select_n" and _dtype(equation.invars[0]) == jnp.bool_:
             return _mask(state, Adjustment("show" if place == 2 else "hide", *others))
+        # The `initial=-inf` of a maximum, which changes nothing.
         if name == "max" and state.stage is _Stage.MAXIMUM:
             return state if others[0].source == -math.inf else None
         is_scaled = name == "mul" or (name == "div" and place == 0)
@@ -206,7 +209,7 @@ class _Search:
         return None
 
     def _operand(self, variable: Any, state: _State) -> Operand:
-        """The other operand of an elementwise equation on a stage."""
+        """Returns the other operand of an elementwise equation on a stage."""
         layout = labels.layout_of_operand(variable, state.layout)
         if (constant := labels.find_constant(variable, self._producers)) is not None:
             return Operand(variable, layout, constant)
@@ -215,7 +218,7 @@ class _Search:
 
 
 def _advance_unary(equation: JaxprEqn, state: _State) -> _State | None:
-    """The state after an equation with one operand."""
+    """Returns the state after an equation with one operand."""
     name, options, shape = equation.primitive.name, equation.params, shape_of(equation.outvars[0])
     match name, state.stage:
         case "stop_gradient" | "copy", _:  # derivatives are those of the equations themselves
@@ -248,7 +251,7 @@ def _advance_unary(equation: JaxprEqn, state: _State) -> _State | None:
 
 
 def _reduce(state: _State, axes: Sequence[int], stage: _Stage) -> _State | None:
-    """The state after a reduction, which must run along the keys if those are known."""
+    """Returns the state after a reduction, which must run along the keys if those are known."""
     reduced = finest(*(state.layout[axis] for axis in axes))
     if state.key_labels and set(reduced) != set(finest(state.key_labels)):
         return None
@@ -257,7 +260,7 @@ def _reduce(state: _State, axes: Sequence[int], stage: _Stage) -> _State | None:
 
 
 def _mask(state: _State, mask: Adjustment) -> _State | None:
-    """The state after a `where`: a mask of scores, or the same mask again to zero their weights."""
+    """Follows a `where`: a mask of scores, or the same mask again to zero their weights."""
     if state.stage is _Stage.SCORES:
         return state._replace(adjustments=(*state.adjustments, mask))
     assert mask.fill is not None
@@ -276,7 +279,7 @@ def _mask(state: _State, mask: Adjustment) -> _State | None:
 
 
 def _normalize(name: str, state: _State, reduced: _State) -> _State | None:
-    """The state after subtracting the maximum, or dividing by the total."""
+    """Returns the state after subtracting the maximum, or dividing by the total."""
     stage = {
         ("sub", _Stage.SCORES, _Stage.MAXIMUM): _Stage.SHIFTED,
         ("div", _Stage.EXPONENTIALS, _Stage.TOTAL): _Stage.WEIGHTS,
@@ -298,7 +301,7 @@ def _normalize(name: str, state: _State, reduced: _State) -> _State | None:
 
 
 def _mix(product: JaxprEqn, place: int, state: _State) -> _State | None:
-    """The state after the product with the values; `place` is that of the weights in it."""
+    """Follows the product with the values, of which the weights are the operand `place`."""
     stage = {_Stage.WEIGHTS: _Stage.RESULT, _Stage.EXPONENTIALS: _Stage.MIXED}.get(state.stage)
     value = product.invars[1 - place]
     if stage is None or not _suits_kernel(value):
@@ -315,7 +318,7 @@ def _mix(product: JaxprEqn, place: int, state: _State) -> _State | None:
 
 
 def _label_product(product: JaxprEqn, place: int, layout: Layout) -> tuple[Layout, Layout]:
-    """Given the layout of one operand of a `dot_general`, those of the other and of the result."""
+    """Labels the other operand and the result of a `dot_general`, given one operand's layout."""
     summed, shared = product.params["dimension_numbers"]
     paired = [(*summed[side], *shared[side]) for side in (0, 1)]
     partners = dict(zip(paired[1 - place], paired[place], strict=True))
@@ -324,6 +327,7 @@ def _label_product(product: JaxprEqn, place: int, layout: Layout) -> tuple[Layou
         for axis, size in enumerate(shape_of(product.invars[1 - place]))
     )
     operands = (layout, other) if place == 0 else (other, layout)
+    # As `dot_general` orders them: shared axes, then the free ones of the left and the right.
     result = [operands[0][axis] for axis in shared[0]]
     for operand, axes in zip(operands, paired, strict=True):
         result += [each for axis, each in enumerate(operand) if axis not in axes]
@@ -331,7 +335,7 @@ def _label_product(product: JaxprEqn, place: int, layout: Layout) -> tuple[Layou
 
 
 def _suits_kernel(variable: Any) -> bool:
-    """Whether an array is of float32 or bfloat16, of a fixed size, and not sharded by its type."""
+    """Tells whether an array is float32 or bfloat16, of a fixed size, and not sharded by type."""
     if _dtype(variable) not in (jnp.float32, jnp.bfloat16):
         return False
     mesh = variable.aval.sharding.mesh

@@ -43,13 +43,13 @@ class Candidate:
         return 4 * (math.prod(self.layout.shape) + math.prod(self.gram_shape or (0,)))
 
     def of_layer(self) -> "Candidate":
-        """The candidate for one layer, ``parameter[layer : layer + 1]``."""
+        """Returns the candidate for one layer, ``parameter[layer : layer + 1]``."""
         layout = dataclasses.replace(self.layout, shape=(1, *self.layout.shape[1:]))
         return Candidate(layout, self.is_multiplied, convolution=self.convolution)
 
 
 def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dict[str, Candidate]:
-    """The matrices and tables of a function, by name, in the order of their first use."""
+    """Returns the matrices and tables of a function, by name, in the order of their first use."""
     leaves = dict(named_leaves(params))
     large = [name for name, x in leaves.items() if is_large(x)]
     uses_by_name = Program.of(apply, params, batch).survey([*leaves.values()], batch, large)
@@ -58,12 +58,12 @@ def find_candidates(apply: Callable[..., Any], params: Any, batch: Batch) -> dic
 
 
 def is_large(x: Any) -> bool:
-    """Whether a parameter is a matrix of floats that is worth quantizing."""
+    """Returns whether a parameter is a matrix of floats that is worth quantizing."""
     return jnp.ndim(x) > 1 and x.size >= _MIN_ELEMENTS and jnp.issubdtype(x.dtype, jnp.floating)
 
 
 def judge(shape: Sequence[int], uses: Sequence[Use]) -> Candidate | None:
-    """A large parameter as a candidate; None if its uses keep it in float."""
+    """Returns a large parameter as a candidate; None if its uses keep it in float."""
     if (layout := weights.layout_of(shape, uses)) is None:
         return None
     # A weight has one set of codes, so all its products must take it the same way round.
@@ -78,7 +78,7 @@ def judge(shape: Sequence[int], uses: Sequence[Use]) -> Candidate | None:
 
 
 def _find_method(layout: Layout, uses: Sequence[Use]) -> str:
-    """How convolutions take a weight: in float if they disagree; empty if it has other products."""
+    """Finds how convolutions take a weight: in float if they disagree; empty for other products."""
     if any(use.axes and not use.is_convolved for use in uses):
         return ""
     methods = {convolutions.choose_method(layout, use.view, use.axes) for use in uses if use.axes}

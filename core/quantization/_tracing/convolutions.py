@@ -61,12 +61,12 @@ class Window(NamedTuple):
 
     @classmethod
     def of(cls, options: Any, shape: Sequence[int]) -> "Window":
-        """From the parameters of a `conv_general_dilated`, and its number of taps on each axis."""
+        """Reads the parameters of a `conv_general_dilated` with `shape` taps on each axis."""
         names = "window_strides", "padding", "lhs_dilation", "rhs_dilation"
         return cls(tuple(shape), *(tuple(options[name]) for name in names))
 
     def count_patches(self, sizes: Sequence[int]) -> tuple[int, ...]:
-        """The spatial shape of the result, for an input of the spatial shape `sizes`."""
+        """Returns the spatial shape of the result, for an input of the spatial shape `sizes`."""
         return tuple(
             max(0, ((size - 1) * spacing + sum(ends) - (taps - 1) * dilation) // stride + 1)
             for size, taps, stride, ends, spacing, dilation in zip(sizes, *self, strict=True)
@@ -84,7 +84,7 @@ class _Plan(NamedTuple):
 
 
 def choose_method(layout: Layout, view: View, axes: Axes) -> str:
-    """The fastest method for a kernel ``[..., channels, out]``, a view of a weight in a layout."""
+    """Chooses the fastest method for a kernel ``[..., channels, out]``, a view of a weight."""
     *window, channels, outputs = view.shape
     if not 0 < len(window) <= _MAX_NATIVE_AXES or not (located := layout.find(view, axes)):
         return FLOAT
@@ -96,16 +96,17 @@ def choose_method(layout: Layout, view: View, axes: Axes) -> str:
 
 
 def is_faster(method: str, taps: int, channels: int, outputs: int) -> bool:
-    """Whether a method is expected to take less time than float32, in 8 bits as well as in 4."""
+    """Tells whether a method should take less time than float32, in 8 bits as well as in 4."""
     padded_inputs = math.ceil(taps * channels / GROUP) * GROUP
     padded_outputs = math.ceil(outputs / _STRIP) * _STRIP
     rounded_inputs = channels if method == PIXELS else padded_inputs
+    # For one pixel of the result.
     rounding = _PATCH_COST[method] + _ROUNDING_COST[method] * rounded_inputs
     return rounding + _PRODUCT_COST * padded_inputs * padded_outputs < taps * channels * outputs
 
 
 def fits_kernel(of_weight: Quantizer | Quantized, of_inputs: Quantizer | None) -> bool:
-    """Whether the native kernel can take the codes of a policy's weight and of its inputs."""
+    """Tells whether the native kernel can take the codes of a policy's weight and of its inputs."""
     if of_inputs is None or of_weight.max_abs_code > convolution.MAX_BYTE_CODE:
         return False
     has_byte_codes = of_inputs.blocks == TENSOR and of_inputs.max_abs_code <= _MAX_INPUT_CODE
@@ -113,7 +114,7 @@ def fits_kernel(of_weight: Quantizer | Quantized, of_inputs: Quantizer | None) -
 
 
 def count_channels(layout: Layout) -> int:
-    """The inputs of one tap, in the layout of a kernel whose method is `PIXELS`."""
+    """Returns the inputs of one tap, in the layout of a kernel whose method is `PIXELS`."""
     return layout.shape[layout.axes.inputs[-1]]
 
 
@@ -156,7 +157,7 @@ def convolve(
 
 
 def gather_patches(x: jax.Array, window: Window) -> jax.Array:
-    """The input patch of each output pixel (im2col), ``[batch, ..., taps, in]``."""
+    """Returns the input patch of each output pixel (im2col), ``[batch, ..., taps, in]``."""
     edges = zip(window.padding, window.spacings, strict=True)
     padding = [(0, 0, 0), *((*ends, spacing - 1) for ends, spacing in edges), (0, 0, 0)]
     x = jax.lax.pad(x, jnp.zeros((), x.dtype), padding)
@@ -172,7 +173,7 @@ def gather_patches(x: jax.Array, window: Window) -> jax.Array:
 
 
 def channels_last(rank: int) -> ConvDimensionNumbers:
-    """The axes of images ``[batch, ..., channels]`` and of a kernel ``[..., in, out]``."""
+    """Returns the axes of images ``[batch, ..., channels]`` and of a kernel ``[..., in, out]``."""
     images = (0, rank - 1, *range(1, rank - 1))
     return ConvDimensionNumbers(images, (rank - 1, rank - 2, *range(rank - 2)), images)
 
@@ -180,7 +181,7 @@ def channels_last(rank: int) -> ConvDimensionNumbers:
 def _order_taps(
     layout: Layout, channels: int, rows: np.ndarray, columns: np.ndarray
 ) -> tuple[int, ...] | None:
-    """The place of each tap among a weight's; None unless it is used whole, at most flipped."""
+    """Places each tap among a weight's; None unless the weight is used whole, at most flipped."""
     inputs, outputs = layout.matrices[-2:]
     if len(rows) != inputs or inputs > library.MAX_INPUTS:
         return None
@@ -191,7 +192,7 @@ def _order_taps(
 
 
 def _select_matrix(stored: Stored, index: Any) -> tuple[Quantized, Any, Any]:
-    """The codes, smoothing factors and `numbers` of one matrix of a stack, by its flat index."""
+    """Selects the codes, smoothing and `numbers` of one matrix of a stack, by its flat index."""
     stack, packed = stored.codes.shape[:-2], cast(PackedCodes, stored.codes.codes)
     one = cast(jax.Array, dataclasses.replace(packed, shape=packed.shape[-2:]))
     scale = jnp.broadcast_to(stored.codes.scale, (*stack, 1, packed.shape[-1]))
@@ -214,6 +215,7 @@ def _convolve(
     `numbers` serve only the derivative.
     """
     del numbers
+    # The inputs have a single scale, so it folds into the scales of the outputs.
     x, codes = inputs.codes, codes.replace(codes.codes, inputs.scale * codes.scale)
     in_xla = _round_pixels_in_xla if plan.by_pixel else _round_patches_in_xla
     plain = functools.partial(in_xla, plan, x, codes, smoothing)
@@ -254,7 +256,7 @@ _convolve_once_traced = jax.jit(_convolve, static_argnums=0)  # for all layers o
 
 
 def _find_geometry(plan: _Plan, sizes: Sequence[int]) -> convolution.Geometry:
-    """The patches of an input of the spatial shape `sizes`, as the native kernel takes them."""
+    """Describes the patches of an input of the spatial shape `sizes` for the native kernel."""
     window = plan.window
     positions = np.array([*np.ndindex(window.shape)]) * window.dilations
     return convolution.Geometry(
@@ -267,7 +269,7 @@ def _find_geometry(plan: _Plan, sizes: Sequence[int]) -> convolution.Geometry:
 
 
 def _convolve_floats(plan: _Plan, x: jax.Array, matrix: jax.Array) -> jax.Array:
-    """XLA's convolution with a float matrix whose rows lie as those of the codes."""
+    """Convolves in XLA with a float matrix whose rows are in the order of the codes' rows."""
     window, taps, channels = plan.window, len(plan.tap_order), x.shape[-1]
     by_tap = matrix[: taps * channels].reshape(taps, channels, -1)[np.array(plan.tap_order)]
     kernel = by_tap.reshape(*window.shape, channels, -1).astype(x.dtype)
@@ -283,7 +285,7 @@ def _round_rows(plan: _Plan, rows: jax.Array, smoothing: jax.Array) -> Quantized
 
 
 def _convolve_codes_in_xla(plan: _Plan, x: jax.Array, codes: Quantized) -> jax.Array:
-    """Either method, for inputs that are codes."""
+    """Convolves inputs that are codes already, for which both methods are the same."""
     sums = _convolve_floats(plan, x, codes.codes.astype(x.dtype))
     return sums * jnp.broadcast_to(codes.scale[0], sums.shape)
 
@@ -291,7 +293,7 @@ def _convolve_codes_in_xla(plan: _Plan, x: jax.Array, codes: Quantized) -> jax.A
 def _round_pixels_in_xla(
     plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
 ) -> jax.Array:
-    """The method `PIXELS`. Scales differ within a patch, so the sums are in float."""
+    """Convolves by `PIXELS`. Scales differ within a patch, so the sums are in float."""
     pixels = _round_rows(plan, x.reshape(-1, x.shape[-1]), smoothing)
     return _convolve_floats(plan, dequantize(pixels).reshape(x.shape), dequantize(codes))
 
@@ -299,9 +301,9 @@ def _round_pixels_in_xla(
 def _round_patches_in_xla(
     plan: _Plan, x: jax.Array, codes: Quantized, smoothing: jax.Array
 ) -> jax.Array:
-    """The method `PATCHES`, as a product of integers."""
+    """Convolves by `PATCHES`, as a product of integers."""
     patches = gather_patches(x, plan.window)[..., np.argsort(plan.tap_order), :]
-    rows = patches.reshape(-1, math.prod(patches.shape[-2:]))
+    rows = patches.reshape(-1, math.prod(patches.shape[-2:]))  # [patches, taps x channels]
     rows = jnp.pad(rows, ((0, 0), (0, codes.shape[0] - rows.shape[1])))
     unpacked = codes.replace(codes.codes.astype(jnp.int8))
     y = unmarked_matmul(_round_rows(plan, rows, smoothing[: codes.shape[0]]), unpacked)

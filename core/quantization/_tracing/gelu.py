@@ -18,7 +18,7 @@ _SQRT_HALF = float(np.float32(0.5**0.5))  # in other types the constant differs,
 
 
 def replace_erfc(program: FlatProgram) -> FlatProgram:
-    """The program with ``1 - erf`` in place of the `erfc` of each GELU in float32."""
+    """Returns the program with ``1 - erf`` in place of the `erfc` of each GELU in float32."""
     producers = {result: equation for equation in program.eqns for result in equation.outvars}
     equations = []
     for equation in program.eqns:
@@ -35,7 +35,7 @@ def replace_erfc(program: FlatProgram) -> FlatProgram:
 
 
 def _erfc_of_gelu(product: JaxprEqn, producers: Producers) -> JaxprEqn | None:
-    """The `erfc` of an equation that is the last of ``(0.5 * x) * erfc(-x * sqrt(0.5))``."""
+    """Finds the `erfc` of an equation that is the last of ``(0.5 * x) * erfc(-x * sqrt(0.5))``."""
 
     def operands(variable: Any, name: str) -> list[Any]:
         equation = None if isinstance(variable, Literal) else producers.get(variable)

@@ -22,11 +22,11 @@ class FlatProgram(NamedTuple):
 
 
 def is_plain_call(equation: JaxprEqn) -> bool:
-    """Whether an equation is a call that means no more than its body: it places no array."""
+    """Tells whether an equation is a call that means no more than its body: it places no array."""
     options = equation.params
     if equation.primitive.name == "custom_jvp_call":
         return _is_softmax(options["call_jaxpr"])
-    if recurrence.suits_kernel(equation):
+    if recurrence.suits_kernel(equation):  # it stays a call, by whose name the kernel is chosen
         return False
     shardings = (*options.get("in_shardings", ()), *options.get("out_shardings", ()))
     is_call = equation.primitive.name in ("jit", "pjit", "closed_call")
@@ -34,7 +34,7 @@ def is_plain_call(equation: JaxprEqn) -> bool:
 
 
 def inline_calls(closed: Any) -> FlatProgram:
-    """The equations of a jaxpr and of its plain calls, without those that nothing needs."""
+    """Returns the equations of a jaxpr and of its plain calls, without those that nothing needs."""
     constants: dict[Any, Any] = {}
     equations: list[JaxprEqn] = []
 
@@ -65,19 +65,19 @@ def inline_calls(closed: Any) -> FlatProgram:
 
 
 def variables_among(operands: Sequence[Any]) -> list[Any]:
-    """The operands that are not literals."""
+    """Returns the operands that are not literals."""
     return [operand for operand in operands if not isinstance(operand, Literal)]
 
 
 def _is_softmax(closed: Any) -> bool:
-    """Whether this is the body of `jax.nn.softmax`, whose own derivative only saves memory."""
+    """Tells whether this is the body of `jax.nn.softmax`, whose derivative only saves memory."""
     source = getattr(closed, "jaxpr", closed).debug_info
     is_of_jax = Path(source.func_filename or "").is_relative_to(Path(jax.__file__).parent)
     return is_of_jax and source.func_name == "_softmax"
 
 
 def _drop_unused(equations: list[JaxprEqn], outputs: list[Any]) -> list[JaxprEqn]:
-    """The equations that have effects, or on which those or the outputs depend."""
+    """Returns the equations that have effects, or on which those or the outputs depend."""
     used, kept = set(variables_among(outputs)), []
     for equation in reversed(equations):
         if equation.effects or not used.isdisjoint(equation.outvars):

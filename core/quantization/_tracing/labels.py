@@ -36,17 +36,17 @@ Producers = Mapping[Any, JaxprEqn]  # the equation that computes each variable
 
 
 def shape_of(variable: Any) -> tuple[int, ...]:
-    """The shape of a variable or literal of a jaxpr."""
+    """Returns the shape of a variable or literal of a jaxpr."""
     return variable.aval.shape
 
 
 def new_labels(size: int) -> Labels:
-    """The labels of an axis that no other array has yet."""
+    """Returns the labels of an axis that no other array has yet."""
     return (Label(size),) if size > 1 else ()
 
 
 def finest(*axes: Iterable[Label]) -> Labels:
-    """The labels of some axes in order, with those that were split replaced by their parts."""
+    """Lists the labels of some axes in order, with split ones replaced by their parts."""
     found: list[Label] = []
     for label in itertools.chain(*axes):
         found += finest(label.parts) if label.parts else [label]
@@ -54,12 +54,12 @@ def finest(*axes: Iterable[Label]) -> Labels:
 
 
 def count(labels: Iterable[Label]) -> int:
-    """The size of an axis with these labels."""
+    """Returns the size of an axis with these labels."""
     return math.prod(label.size for label in labels)
 
 
 def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
-    """The layout after a reshape, which may split labels; None if it cuts across them."""
+    """Returns the layout after a reshape, which may split labels; None if it cuts across them."""
     waiting, axes = list(finest(*layout)), []
     if count(waiting) != math.prod(shape):
         return None
@@ -70,6 +70,8 @@ def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
             if missing % label.size == 0:
                 axis.append(label)
             elif label.size % missing == 0:
+                # The label ends beyond this axis. It is split in place, so in all layouts that have
+                # it.
                 label.parts = Label(missing), Label(label.size // missing)
                 waiting[:0] = label.parts
             else:
@@ -79,14 +81,14 @@ def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
 
 
 def layout_of_operand(operand: Any, layout: Layout) -> Layout:
-    """The layout of an operand of an elementwise equation, given that of the result."""
+    """Derives the layout of an elementwise equation's operand from the result's `layout`."""
     return tuple(
         axis if size > 1 else () for axis, size in zip(layout, shape_of(operand), strict=False)
     )
 
 
 def find_source(variable: Any, layout: Layout, producers: Producers) -> tuple[Any, Layout]:
-    """The array that a variable is a broadcast or transpose of, with its layout."""
+    """Returns the array that a variable is a broadcast or transpose of, with its layout."""
     while equation := _producer(variable, producers):
         if equation.primitive.name == "transpose":
             layout = tuple(layout[axis] for axis in np.argsort(equation.params["permutation"]))
@@ -100,7 +102,7 @@ def find_source(variable: Any, layout: Layout, producers: Producers) -> tuple[An
 
 
 def find_constant(variable: Any, producers: Producers) -> float | None:
-    """The number that fills a variable, if the program states it."""
+    """Returns the number that fills a variable, if the program states it."""
     while equation := _producer(variable, producers):
         if equation.primitive.name not in ("broadcast_in_dim", "convert_element_type"):
             return None
@@ -111,7 +113,7 @@ def find_constant(variable: Any, producers: Producers) -> float | None:
 def find_varying(
     variable: Any, layout: Layout, producers: Producers, depth: int = _MAX_DEPTH
 ) -> Labels:
-    """The labels along which a variable may vary; along the others it is broadcast or repeated."""
+    """Finds the labels along which a variable may vary; along the others it is repeated."""
     variable, layout = find_source(variable, layout, producers)
     equation, labels = _producer(variable, producers), finest(*layout)
     if equation is None or not depth or not labels:
@@ -127,6 +129,7 @@ def find_varying(
     if equation.primitive.name == "reshape" and equation.params["dimensions"] is None:
         operand = equation.invars[0]
         before = _producer(operand, producers)
+        # `jnp.repeat` is a broadcast and then a reshape that merges the new axis.
         is_repeat = before is not None and before.primitive.name == "broadcast_in_dim"
         if is_repeat and (unmerged := regroup(layout, shape_of(operand))):
             return find_varying(operand, unmerged, producers, depth - 1)
@@ -134,7 +137,7 @@ def find_varying(
 
 
 def find_memory_order(variable: Any, layout: Layout, producers: Producers) -> Labels:
-    """A variable's labels as they were ordered before transposes; that order needs no copy."""
+    """Finds the order of a variable's labels before transposes, which needs no copy."""
     for _ in range(_MAX_DEPTH):
         equation = _producer(variable, producers)
         if equation is None or equation.primitive.name not in {"transpose", *_ELEMENTWISE}:

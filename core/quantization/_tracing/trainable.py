@@ -166,7 +166,7 @@ def register_with_flax() -> None:
 
 
 def _tie_taps(gains: jax.Array, stored: Stored) -> jax.Array:
-    """Gains ``[..., in]`` that are equal for all taps, where a pixel is rounded once for all."""
+    """Makes gains ``[..., in]`` equal for all taps, where a pixel is rounded once for all."""
     if stored.convolution != convolutions.PIXELS or stored.layout is None:
         return gains
     # [..., taps, channels]

@@ -27,7 +27,7 @@ class Geometry(NamedTuple):
     results: tuple[int, ...]  # the number of patches
 
     def with_height(self) -> "Geometry":
-        """The geometry of a sequence as that of an image of height 1."""
+        """Turns the geometry of a sequence into an image's of height 1."""
         return Geometry(
             tuple((0, *tap) for tap in self.taps),
             (1, *self.strides),
@@ -81,7 +81,7 @@ def convolve(
 
 @functools.lru_cache(maxsize=1024)
 def _call(geometry: Geometry, outputs: int, bits: int, rounding: Rounding) -> Any:
-    """``(images, *arrays of a weight) -> results``; all of them may be mapped over."""
+    """Builds ``(images, *arrays of a weight) -> results``; all of them may be mapped over."""
     options = {
         "taps": np.array(geometry.taps, np.int32).ravel(),
         "axes": np.array(

@@ -29,7 +29,7 @@ class DeviceCheck:
         self._has_failed = False
 
     def passes(self, shapes: Operands, format: Format) -> bool:
-        """Whether the kernel may serve operands of these shapes; warns at its first failure."""
+        """Tells whether the kernel may serve operands of these shapes; its first failure warns."""
         if self._has_failed or (shapes, format) in self._passed:
             return not self._has_failed
         # The caller is compiling. Another thread is free of its traces, meshes and other contexts.
@@ -63,7 +63,7 @@ class DeviceCheck:
 
 
 def make_up_operands(shapes: Operands, format: Format) -> Operands:
-    """Random NumPy operands, whose rows get the same codes in every order of summation."""
+    """Draws NumPy operands whose rows get the same codes in every order of summation."""
     random = np.random.default_rng(0)
 
     def powers_of_two(*shape: int) -> np.ndarray:
@@ -72,6 +72,7 @@ def make_up_operands(shapes: Operands, format: Format) -> Operands:
     # Start from the rotated rows, which keep away from ties, and undo the rest without rounding.
     matrices, rows, _ = shape = shapes.x.shape
     rotated = random.integers(-126, 127, shape) + random.choice([-0.25, 0.25], shape)
+    # One element of each row is 127, which makes the row's scale a power of two.
     np.put_along_axis(rotated, random.integers(shape[-1], size=(matrices, rows, 1)), 127, -1)
     rotated *= powers_of_two(matrices, rows, 1)
     inverse = scipy.linalg.hadamard(format.rotation) / format.rotation

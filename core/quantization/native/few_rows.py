@@ -36,7 +36,7 @@ def branches(
     rounding: Rounding,
     source: Source | None = None,
 ) -> dict[str, Callable[[], jax.Array]]:
-    """The product of `x` ``[rows, in]`` with a packed matrix, for `jax.lax.platform_dependent`.
+    """Builds the branches of `platform_dependent` for `x` ``[rows, in]`` times a packed matrix.
 
     A branch smooths, rotates and rounds the rows first, and has no derivative. There are none if no
     kernel takes these operands. `scale` ``[groups, out]`` is the matrix's, and `source` the stack
@@ -58,7 +58,7 @@ def branches(
 
 
 def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
-    """What the kernels compute, in XLA: the products ``[matrices, rows, out]``."""
+    """Computes in XLA what the kernels do: the products ``[matrices, rows, out]``."""
     operands = operands.picked()
     (matrices, _, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
     packed = PackedCodes(operands.lines, (matrices, inputs, outputs), format.bits, operands.steps)
@@ -68,7 +68,7 @@ def multiply_unpacked(operands: Operands, format: Format) -> jax.Array:
 
 
 def _in_stack(operands: Operands, source: Source) -> Operands:
-    """The operands with the whole stack in place of their matrix, which then is never copied."""
+    """Puts the whole stack in place of the operands' matrix, which then is never copied."""
     lines, steps = jax.tree.map(
         lambda stack: stack.reshape(-1, *stack.shape[-3:]), (source.lines, source.steps)
     )
@@ -77,7 +77,7 @@ def _in_stack(operands: Operands, source: Source) -> Operands:
 
 
 def _has_special_types(operands: Operands) -> bool:
-    """Whether integers have 64 bits by default, or the arrays belong to a mesh of devices."""
+    """Tells whether integers have 64 bits by default, or the arrays belong to a mesh of devices."""
     meshes = (jax.typeof(array).sharding.mesh for array in jax.tree.leaves(operands))
     is_sharded = any(mesh.size > 1 or mesh.manual_axes for mesh in meshes)
     return is_sharded or jax.dtypes.canonicalize_dtype(int) == jnp.int64
@@ -95,7 +95,7 @@ def _by_kernel(platform: str, operands: Operands, format: Format) -> jax.Array:
 
 @functools.cache
 def _check_of(platform: str) -> Callable[[Operands, Format], bool]:
-    """What tells whether the kernel works for some shapes, on this machine's first such device."""
+    """Builds the test of whether the kernel works for some shapes, on the first such device."""
     from .device_check import DeviceCheck
 
     try:
@@ -125,7 +125,7 @@ def _lower(platform: str, context: mlir.LoweringRuleContext, *values: Any, **opt
 
 
 def _suits(platform: str, operands: Operands, format: Format) -> bool:
-    """Whether the kernel takes operands of these shapes, and passes its check."""
+    """Returns whether the kernel takes operands of these shapes, and passes its check."""
     shapes = jax.tree.map(lambda array: jax.ShapeDtypeStruct(array.shape, array.dtype), operands)
     rows = shapes.x.shape[1]
     largest = max(shapes.x.size, shapes.lines.size, rows * shapes.scale.size)
@@ -152,7 +152,7 @@ def _result_type(*arrays: Any, tree: Any, format: Format) -> Any:
 
 
 def _batch(arrays: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
-    """Under `vmap`, one product with more rows if the weight is shared, else with more matrices."""
+    """Maps as one product: with more rows if the weight is shared, else with more matrices."""
     if all(axis is None for axis in axes[1:]):
         x = jnp.moveaxis(arrays[0], axes[0], -3)
         y = _product.bind(jax.lax.collapse(x, x.ndim - 3, x.ndim - 1), *arrays[1:], **options)
@@ -172,6 +172,7 @@ def _batch(arrays: Any, axes: Any, **options: Any) -> tuple[jax.Array, int]:
     ]
     if stacks[0].ndim == 3:
         return _product.bind(*stacks, **options), 0
+    # Under a second `vmap`, the two axes of matrices become one.
     y = _product.bind(*(jax.lax.collapse(stack, 0, 2) for stack in stacks), **options)
     return y.reshape(*stacks[0].shape[:-1], y.shape[-1]), 0
 

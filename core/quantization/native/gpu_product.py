@@ -37,16 +37,18 @@ _MAX_UNROLL = 8
 
 
 def multiply(operands: Operands, format: Format) -> jax.Array:
-    """The products ``[matrices, rows, out]``."""
+    """Returns the products ``[matrices, rows, out]``."""
     (matrices, rows, inputs), outputs = operands.x.shape, operands.scale.shape[-1]
     blocks, lines = operands.lines.shape[1:3]
 
+    # The first kernel has a program for each row.
     round_row = functools.partial(_round_row, rows, inputs, format.rotation)
     rounded = _flat(matrices * lines * rows, jnp.int32), _flat(matrices * rows, jnp.float32)
     round_rows = warps.launch(round_row, matrices * rows, rounded, [_flat(THREADS, jnp.int32)])
     smoothing = [] if operands.smoothing is None else [operands.smoothing.ravel()]
     codes, row_scales = round_rows(operands.x.ravel(), *smoothing)
 
+    # The second has one for each block of outputs, which it computes for all rows.
     sizes = rows, inputs, outputs
     has_picks = operands.picks is not None
     multiply_block = functools.partial(_multiply_block, sizes, format.bits, has_picks)
@@ -69,7 +71,7 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
     turns = -(-lines // THREADS)
 
     def read(turn: jax.Array) -> tuple[jax.Array, list[jax.Array]]:
-        """A thread's line, and its four inputs after smoothing and rotation."""
+        """Returns a thread's line, and its four inputs after smoothing and rotation."""
         line = turn * THREADS + thread
         # Lanes rotate together, so those beyond the end repeat the whole last block.
         together = max(rotation // _WORD, 1)
@@ -107,9 +109,10 @@ def _round_row(rows: int, inputs: int, rotation: int, program: jax.Array, *refs:
 
 
 def _rotate(values: list[jax.Array], thread: jax.Array, size: int) -> list[jax.Array]:
-    """The fast Hadamard transform of blocks of 1, or 4 to 128 inputs; a thread has four of them."""
+    """Runs the fast Hadamard transform on blocks of 1, or 4 to 128 inputs; a thread has four."""
     if size == 1:
         return values
+    # Two stages of butterflies lie within a thread, and the others between lanes.
     a, b, c, d = values
     a, b, c, d = a + b, a - b, c + d, c - d
     values = [a + c, b + d, a - c, b - d]
@@ -120,7 +123,7 @@ def _rotate(values: list[jax.Array], thread: jax.Array, size: int) -> list[jax.A
 
 
 def _max_of_threads(value: jax.Array, thread: jax.Array, shared: Any) -> jax.Array:
-    """The largest value of all threads, in each of them."""
+    """Returns the largest value of all threads, in each of them."""
     for distance in _powers_of_two_below(LANES):
         value = jnp.maximum(value, warps.exchange(value, distance))
     warps.store(shared, thread, value)
@@ -189,8 +192,9 @@ def _multiply_block(
 
 
 def _unpack(word: jax.Array, bits: int, half: int, step: jax.Array | int) -> jax.Array:
-    """Four signed bytes, codes times their step, of the low or high half of each packed byte."""
+    """Unpacks the low or high half of each byte to four signed bytes, codes times their step."""
     if bits == 8:
+        # Flipping the highest bit takes the offset of 128 from each byte.
         return word ^ _SIGN_BITS
     nibbles = (word >> 4 * half) & (0xF * _EACH_BYTE)
     step = step if isinstance(step, int) else step.astype(jnp.int32)
@@ -201,7 +205,7 @@ def _unpack(word: jax.Array, bits: int, half: int, step: jax.Array | int) -> jax
 
 
 def _place_of_sum(row: jax.Array, column: jax.Array, halves: int) -> jax.Array:
-    """Where the first warp has put a sum in shared memory ``[tiles, halves, 4, threads]``."""
+    """Finds where the first warp has put a sum in shared memory [tiles, halves, 4, threads]."""
     tile, row = _divide(row, _TILE)
     half, column = _divide(column, WIDE)
     t, is_odd = _divide(row, 2)
@@ -211,7 +215,7 @@ def _place_of_sum(row: jax.Array, column: jax.Array, halves: int) -> jax.Array:
 
 
 def _loop(turns: int, body: Callable[[jax.Array, Any], Any], state: Any) -> Any:
-    """`jax.lax.fori_loop` from 0, unrolled; Mosaic GPU itself unrolls only by divisors."""
+    """Runs `jax.lax.fori_loop` from 0, unrolled; Mosaic GPU itself unrolls only by divisors."""
     unroll = min(turns, _MAX_UNROLL)
     whole = turns - turns % unroll
     state = jax.lax.fori_loop(0, whole, body, state, unroll=unroll)
@@ -219,7 +223,7 @@ def _loop(turns: int, body: Callable[[jax.Array, Any], Any], state: Any) -> Any:
 
 
 def _divide(index: jax.Array, size: int) -> tuple[jax.Array, jax.Array]:
-    """`divmod` of indices that are not negative, which spares the corrections of the sign."""
+    """Computes `divmod` of indices that are not negative, without the corrections of the sign."""
     return jax.lax.div(index, np.int32(size)), jax.lax.rem(index, np.int32(size))
 
 

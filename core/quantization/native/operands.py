@@ -26,7 +26,7 @@ class Operands(NamedTuple):
     """``[matrices]`` int32. If given, `lines` and `steps` are a stack of any size, indexed so."""
 
     def picked(self) -> "Operands":
-        """The same products without `picks`: their matrices are copied out of the stack."""
+        """Returns the same products without `picks`: their matrices are copied out of the stack."""
         if self.picks is None:
             return self
         lines, steps = jax.tree.map(lambda stack: stack[self.picks], (self.lines, self.steps))

@@ -24,7 +24,7 @@ _TILE_LINES = 1024  # terms of a sum: 1024 * 127 * 128 < 2^24
 
 
 def multiply(operands: Operands, format: Format, *, interpret: bool = False) -> jax.Array:
-    """The products ``[matrices, rows, out]``; with `interpret`, on any device."""
+    """Returns the products ``[matrices, rows, out]``; with `interpret`, on any device."""
     operands = operands.picked()
     (matrices, rows, _), outputs = operands.x.shape, operands.scale.shape[-1]
     blocks, lines = operands.lines.shape[1:3]
@@ -35,6 +35,7 @@ def multiply(operands: Operands, format: Format, *, interpret: bool = False) -> 
     # The last tile may reach beyond the matrix; what it finds there meets zeros.
     codes, row_scales = format.rounding(operands.x, operands.smoothing, format.rotation)
     row_scales += 0 * codes.sum(-1, keepdims=True)  # passes on a NaN, which integer sums lose
+    # [matrices, 4, rows, lines]: one matrix for each byte of a word.
     codes = codes.astype(jnp.bfloat16).reshape(matrices, rows, lines, _WORD).transpose(0, 3, 1, 2)
     codes = jnp.pad(codes, [(0, 0)] * 3 + [(0, missing_lines)])
     # With lines innermost they fill the lanes, and four successive rows of bytes make a word.
@@ -63,6 +64,7 @@ def multiply(operands: Operands, format: Format, *, interpret: bool = False) -> 
         ),
         interpret=interpret,
     )(*arrays)
+    # The outputs of a block are its low halves, and then its high ones.
     sums = sums.reshape(matrices, halves, rows, blocks, WIDE).transpose(0, 2, 3, 1, 4)
     sums = sums.reshape(matrices, rows, -1)[..., :outputs]
     return sums.astype(jnp.float32) * (row_scales * operands.scale)
@@ -94,6 +96,6 @@ def _step_of_each_line(steps: jax.Array) -> jax.Array:
 
 
 def _dot(subscripts: str, a: jax.Array, b: jax.Array) -> jax.Array:
-    """A product of small integers in one pass, whatever precision the user has made the default."""
+    """Multiplies small integers in one pass, whatever precision the user has made the default."""
     a, b = a.astype(jnp.bfloat16), b.astype(jnp.bfloat16)
     return jnp.einsum(subscripts, a, b, precision="default", preferred_element_type=jnp.float32)

@@ -32,9 +32,10 @@ _MMA = (
 def launch(
     kernel: Callable[..., None], programs: int, results: Sequence[Any], shared: Sequence[Any] = ()
 ) -> Callable[..., Any]:
-    """A function of arrays that runs ``kernel(program, *arrays, *results, *shared)`` in parallel.
+    """Builds a function of arrays that runs ``kernel(program, *arrays, *results, *shared)``.
 
-    `results` and `shared` give shapes and dtypes; each program has shared memory of its own.
+    `results` and `shared` give shapes and dtypes. The programs run in parallel, and each has shared
+    memory of its own.
     """
 
     def run(*refs: Any) -> None:
@@ -53,12 +54,12 @@ def launch(
 
 
 def thread_index() -> jax.Array:
-    """The number of each thread, from 0 to 127."""
+    """Returns the number of each thread, from 0 to 127."""
     return _inline(lambda: [mosaic.thread_idx()], [], [], [jnp.int32])[0]
 
 
 def load(ref: Any, index: jax.Array) -> jax.Array:
-    """``ref[index]`` of a flat array; bounds are not checked."""
+    """Loads ``ref[index]`` of a flat array; bounds are not checked."""
     # Pallas assumes that inlined code writes to its refs, and refuses that for inputs. So Pallas
     # itself loads, with a scalar index: a register, which may differ between threads as any other.
     scalar = pallas_gpu.ShapeDtypeStruct((), jnp.dtype(jnp.int32), pallas_gpu.Layout.WG_SPLAT(()))
@@ -71,7 +72,7 @@ def load(ref: Any, index: jax.Array) -> jax.Array:
 
 
 def store(ref: Any, index: jax.Array, value: jax.Array) -> None:
-    """``ref[index] = value`` in a flat array; threads with the same index must have one value."""
+    """Stores at ``ref[index]`` of a flat array; threads with the same index must have one value."""
 
     def emit(memory: ir.Value, place: ir.Value, number: ir.Value) -> Sequence[ir.Value]:
         memref.store(number, memory, [arith.index_cast(ir.IndexType.get(), place)])
@@ -91,7 +92,7 @@ def synchronize() -> None:
 
 
 def exchange(value: jax.Array, distance: int) -> jax.Array:
-    """The value of the thread ``index ^ distance``, which must be in the same warp."""
+    """Returns the value of the thread ``index ^ distance``, which must be in the same warp."""
 
     def emit(number: ir.Value) -> Sequence[ir.Value]:
         return [mosaic.utils.shfl_bfly(number, distance)]
@@ -102,7 +103,7 @@ def exchange(value: jax.Array, distance: int) -> jax.Array:
 def multiply_add(
     a: Sequence[jax.Array], b: Sequence[jax.Array], c: Sequence[jax.Array]
 ) -> list[jax.Array]:
-    """``A [16, 32] @ B [32, 8] + C`` in each warp, on tensor cores: int8 factors and int32 sums.
+    """Computes ``A [16, 32] @ B [32, 8] + C`` in each warp's tensor cores, from int8 to int32.
 
     A register of `a` or `b` holds four bytes, the first in its lowest bits. With
     ``g, t = divmod(lane, 4)``, the registers of a thread are

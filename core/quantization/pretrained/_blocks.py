@@ -2,8 +2,7 @@
 
 Between two uses of weights, the function is cut where the fewest bytes of activations cross, if no
 fewer cross in the gaps before and after. In a Transformer that is the residual stream before each
-attention and each feed-forward network. What does not depend on the batch never crosses a cut: each
-block computes it for itself.
+attention and each feed-forward network.
 """
 
 import dataclasses
@@ -62,7 +61,7 @@ class Stream:
         self.blocks, self._activations = blocks, activations
 
     def inputs(self, block: Block) -> list[jax.Array]:
-        """The inputs of the next block."""
+        """Returns the inputs of the next block."""
         return [self._activations[value] for value in block.inputs]
 
     def advance(self, block: Block, outputs: Sequence[jax.Array]) -> None:
@@ -111,17 +110,17 @@ class CutFunction:
         self._by_program: dict[Any, Callable[..., Any]] = {}
 
     def start(self, batch: Batch) -> Stream:
-        """A batch before the first block."""
+        """Puts a batch before the first block."""
         graph, blocks = self._by_shape[_describe(batch)]
         return Stream(blocks, dict(zip(graph.inputs, jax.tree.leaves(batch), strict=True)))
 
     def read(self, part: Part) -> jax.Array:
-        """A part of the float parameters, on the device."""
+        """Returns a part of the float parameters, on the device."""
         leaf = self._leaves[part.name]
         return to_device(leaf if part.layer is None else leaf[part.layer : part.layer + 1])
 
     def read_block(self, number: int) -> dict[Part, jax.Array]:
-        """The float parameters of a block, once the memory of the block before is given back."""
+        """Reads a block's float parameters, once the memory of the block before is given back."""
         release_freed_memory()
         return {part: self.read(part) for part in self.block_parts[number]}
 
@@ -148,7 +147,7 @@ class CutFunction:
 
 
 def to_device(array: Any) -> jax.Array:
-    """A parameter as a JAX array; of one mapped from a file, the pages that were read are freed."""
+    """Puts a parameter on the device; if it is mapped from a file, the pages read are freed."""
     if isinstance(array, jax.Array):
         return array
     copy = jax.block_until_ready(jnp.array(array))
@@ -164,7 +163,7 @@ def to_device(array: Any) -> jax.Array:
 
 
 def _describe(batch: Batch) -> Any:
-    """What decides the traced program of a batch: its structure, shapes and types."""
+    """Returns what decides the traced program of a batch: its structure, shapes and types."""
     leaves, tree = jax.tree.flatten(batch)
     return tree, *map(jax.typeof, leaves)
 
@@ -172,7 +171,7 @@ def _describe(batch: Batch) -> Any:
 def _flatten_all(
     programs: Sequence[Program], candidates: Mapping[str, Candidate]
 ) -> tuple[list[Graph], set[str]]:
-    """The graphs of programs, and the weights that all of them take only a layer at a time."""
+    """Flattens programs to graphs, and finds the weights that all take only a layer at a time."""
     stacked = {name for name, candidate in candidates.items() if candidate.is_layered}
     while True:
         graphs = [_graph.flatten(program, candidates, stacked) for program in programs]
@@ -185,7 +184,7 @@ def _flatten_all(
 
 
 def _find_operands(steps: Sequence[Step], outputs: Sequence[Value]) -> list[Value]:
-    """The operands of some steps and some further values, each once, in the order of their use."""
+    """Lists the operands of some steps and some further values, each once, in order of use."""
     return [*dict.fromkeys(itertools.chain(*(step.operands for step in steps), outputs))]
 
 
@@ -211,6 +210,8 @@ class _Timeline:
             self._last_use |= dict.fromkeys(step.operands, position)
         self._last_use |= dict.fromkeys(graph.outputs, len(self._steps))
 
+        # An activation crosses all positions from just after its making to just before its last
+        # use.
         changes = np.zeros(len(self._steps) + 2, np.int64)
         for value, made in self._made.items():
             changes[made + 1] += value.bytes
@@ -223,7 +224,7 @@ class _Timeline:
         ]
 
     def choose_gaps(self, candidates: Mapping[Part, Candidate]) -> list[int]:
-        """The gaps to cut in: the local minima of what crosses, and where a block is full."""
+        """Chooses the gaps to cut in: local minima of what crosses, and where a block is full."""
 
         def count_bytes(position: int) -> int:
             return sum(candidates[part].working_bytes for part in self._steps[position].weights)
@@ -244,7 +245,7 @@ class _Timeline:
         return gaps
 
     def cut(self, gaps: Sequence[int]) -> list[Block]:
-        """The blocks between some gaps; a gap that this graph lacks gives an empty one."""
+        """Returns the blocks between some gaps; a gap that this graph lacks gives an empty one."""
         cuts = [self._narrowest[gap] if gap < len(self._narrowest) else None for gap in gaps]
         known = [0, *filter(None, cuts)]
         starts = known + known[-1:] * cuts.count(None)
@@ -260,6 +261,8 @@ class _Timeline:
             outputs = self._outputs if is_last else [x for x in results if x in crossing]
             operands = _find_operands(steps, outputs)
             inputs = [x for x in operands if x.is_activation and self._made[x] < start]
+            # What does not depend on the batch never crosses a cut: each block computes it for
+            # itself.
             steps = _graph.find_steps(operands, with_activations=False) + steps
             kept = frozenset(() if is_last else crossing)
             yield Block(_find_parts(steps, outputs), inputs, outputs, kept, steps, is_last)

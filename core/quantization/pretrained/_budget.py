@@ -12,7 +12,7 @@ _SENSITIVE_RATIO = 3.0
 def count_spare_bytes(
     max_bytes: int | None, leaves: Mapping[str, Any], sizes: Mapping[str, int]
 ) -> int | None:
-    """The bytes that `max_bytes` leaves beyond the smallest possible file."""
+    """Returns the bytes that `max_bytes` leaves beyond the smallest possible file."""
     if max_bytes is None:
         return None
     floats = {name: leaf for name, leaf in leaves.items() if name not in sizes}
@@ -33,7 +33,7 @@ def count_spare_bytes(
 def choose_for_eight_bits(
     costs: Mapping[str, float], extra_bytes: Mapping[str, int], spare_bytes: int | None
 ) -> Iterator[str]:
-    """The weights whose rounding costs most for each byte that 8 bits would add.
+    """Yields the weights whose rounding costs most for each byte that 8 bits would add.
 
     They fill `spare_bytes`, the most sensitive first; without a limit, only outliers are chosen.
     """
@@ -48,5 +48,5 @@ def choose_for_eight_bits(
 
 
 def name_largest(leaves: Mapping[str, Any]) -> str:
-    """The names of the three largest parameters, for a message."""
+    """Returns the names of the three largest parameters, for a message."""
     return ", ".join(sorted(leaves, key=lambda name: -leaves[name].size)[:3])

@@ -45,6 +45,7 @@ def pass_block(
     for block in dict.fromkeys(stream.blocks[number] for stream in streams):  # one for each shape
         alike = [stream for stream in streams if stream.blocks[number] is block]
         arrays = [weights[part] for part in block.parts]
+        # Weights with the same inputs, as those of queries, keys and values, share one Gram matrix.
         groups = _group_by_input(cut, block, arrays, alike[0].inputs(block), wanted)
         leaders = [cut.candidates[group[0]] for group in groups]
         places = [block.parts.index(group[0]) for group in groups]
@@ -119,7 +120,7 @@ def _add_lower(panels: Panels, matrices: Any, x: jax.Array) -> Panels:
 
 @jax.jit
 def _join_panels(panels: Panels) -> jax.Array:
-    """The whole symmetric matrices."""
+    """Returns the whole symmetric matrices."""
     # Written panel by panel: XLA's CPU compiler of jax 0.10.2 crashes on a concatenation of padded
     # panels and its transpose, at 2,048 inputs.
     ends = _find_ends(panels)
@@ -134,7 +135,7 @@ def _join_panels(panels: Panels) -> jax.Array:
 def _group_by_input(
     cut: CutFunction, block: Block, weights: list[Any], inputs: list[Any], wanted: Collection[Part]
 ) -> list[list[Part]]:
-    """The wanted parts that a block multiplies; those with the very same rows form one group."""
+    """Groups the wanted parts that a block multiplies by their input rows."""
     parts = {str(place): part for place, part in enumerate(block.parts) if part in wanted}
     uses_by_name = Program.of(block, weights, [inputs]).survey(weights, [inputs], parts)
     groups: dict[Any, list[Part]] = {}
@@ -149,7 +150,7 @@ def _group_by_input(
 
 
 def _identify_rows(use: Use, layout: Layout) -> Any:
-    """A key that is equal for dot products with the same operand, contracted in the same way."""
+    """Makes a key that is equal for dot products with the same operand, contracted alike."""
     located = use.axes and layout.find(use.view, use.axes)
     if not located or use.axes is None or use.axes.stack or use.contraction is None:
         return None

@@ -68,7 +68,7 @@ class Graph(NamedTuple):
 
 
 def flatten(program: Program, quantized: Collection[str], stacked: Collection[str]) -> Graph:
-    """The graph of a program.
+    """Returns the graph of a program.
 
     Args:
         program: the traced function.
@@ -88,7 +88,7 @@ def flatten(program: Program, quantized: Collection[str], stacked: Collection[st
 
 
 def find_steps(outputs: Sequence[Value], *, with_activations: bool) -> list[Step]:
-    """The steps that some values need, each as late as it can run.
+    """Returns the steps that some values need, each as late as it can run.
 
     Of a step's operands, the one that the function computed last is made first. So what is computed
     early but used late, such as an encoder's keys for every layer of a decoder, waits for its use.
@@ -123,7 +123,7 @@ class _Builder:
         self.has_effects = False
 
     def read(self, part: Part) -> Value:
-        """The one value of a part."""
+        """Returns the one value of a part."""
         weights = frozenset([part] if part.name in self._quantized else [])
         return self._parts.setdefault(part, Value(weights=weights, part=part))
 
@@ -180,7 +180,7 @@ class _Builder:
         return results
 
     def _has_layers(self, value: Value) -> bool:
-        """Whether a value is a parameter, or its cast, whose layers can be read one by one."""
+        """Tells whether a value is a parameter, or its cast, that can be read layer by layer."""
         if value.step is not None:
             is_cast = value.step.name == "convert_element_type"
             return is_cast and self._has_layers(value.step.operands[0])
@@ -189,13 +189,14 @@ class _Builder:
         return value.part.name in self._stacked or not value.weights
 
     def _layer(self, value: Value, layer: int, layers: int) -> Value:
-        """``value[layer : layer + 1]`` of a value with `layers` layers."""
+        """Takes ``value[layer : layer + 1]`` of a value with `layers` layers."""
         size = [value.bytes // layers]
         if not self._has_layers(value):
             return self.add("slice", lambda x: [x[0][layer : layer + 1]], [value], size)[0]
         if value.step is None:
             assert value.part is not None
             return self.read(value.part._replace(layer=layer))
+        # The layer is taken before the cast, so that the whole stack is never read.
         uncast = self._layer(value.step.operands[0], layer, layers)
         return self.add(value.step.name, value.step.function, [uncast], size)[0]
 
@@ -203,7 +204,7 @@ class _Builder:
         return self.add("squeeze", lambda x: [jnp.squeeze(x[0], 0)], [value], [value.bytes])[0]
 
     def _take_layers(self, equation: JaxprEqn, stack: Value) -> list[Value] | None:
-        """The results of a slice or split as parts; None unless each is one whole layer."""
+        """Returns the results of a slice or split as parts; None unless each is one whole layer."""
         shape = getattr(equation.invars[0].aval, "shape")  # noqa: B009, not of every abstract value
         results = []
         for view in views.follow(views.View.whole(shape), equation, []):

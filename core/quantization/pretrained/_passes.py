@@ -61,7 +61,7 @@ class Progress:
         self._amount.__exit__(*exception)
 
     def of_pass(self, name: str) -> Callable[[int], None]:
-        """The function that a pass calls with the number of each block that it has finished."""
+        """Returns the function that a pass calls with the number of each block that it finishes."""
         (start, end), finished = self._spans[name], []
 
         def on_block(number: int) -> None:
@@ -93,7 +93,7 @@ class RoundedBlocks:
                 self._digest.update(numbers.reshape(-1).view(np.uint8).data)
 
     def read(self, parts: Sequence[Part]) -> dict[Part, Stored]:
-        """What `flush` has kept at this point; nothing if its file is missing or damaged."""
+        """Reads what `flush` has kept at this point; nothing if its file is missing or damaged."""
         if self._folder is not None:
             with contextlib.suppress(ValueError):
                 leaves = weight_file.read(self._folder / self._name(), "").leaves
@@ -146,13 +146,14 @@ class Rounder:
             quantized = [part for part in parts if part in cut.candidates]
             due = [part for part in quantized if last_block[part] == number]
             journal.note([*weights.values()], [(part, cut.candidates.get(part)) for part in parts])
+            # What an interrupted call has rounded needs no Gram matrix, but the batches still pass.
             rounded |= (kept := journal.read(due))
             for tape in tapes:
                 tape.record(number)
 
             wanted = [part for part in quantized if part not in kept]
             gathered = _grams.pass_block(cut, number, streams, weights, wanted, self.damping)
-            journal.flush()
+            journal.flush()  # the block before, which was rounded meanwhile
             for part, gram in gathered.items():
                 _check_gram(part, gram)
                 grams[part] = grams[part] + gram if part in grams else gram
@@ -195,8 +196,9 @@ def compare(
     *,
     logits: bool,
 ) -> float:
-    """The mean divergence of the quantized function's outputs from the float function's."""
+    """Returns the mean divergence of the quantized function's outputs from the float function's."""
     on_block, divergences = progress.of_pass("comparing"), []
+    # Each batch goes through the float blocks and through the quantized ones, side by side.
     pairs = [(cut.start(batch), cut.start(batch)) for batch in batches]
     for number in range(len(cut.block_parts)):
         floats = cut.read_block(number)
@@ -214,14 +216,14 @@ def compare(
 
 
 def count_rounded_bytes(layout: Layout, bits: int) -> int:
-    """The size of a quantized parameter with its steps, scales and smoothing factors."""
+    """Returns the size of a quantized parameter with its steps, scales and smoothing factors."""
     round_weight = functools.partial(_rounding.round_weight, layout=layout, bits=bits)
     parameter = jax.ShapeDtypeStruct(layout.shape, jnp.float32)
     return count_bytes(jax.eval_shape(round_weight, parameter, None, None))
 
 
 def is_finite(array: Any) -> bool:
-    """Whether an array has neither NaN nor an infinity; one from a file is read in pieces."""
+    """Tells whether an array has neither NaN nor an infinity; one from a file is read in pieces."""
     if isinstance(array, jax.Array):
         return bool(_all_finite(array))
     rows = max(1, _CHECKED_ELEMENTS * len(array) // array.size)

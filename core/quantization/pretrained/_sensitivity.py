@@ -36,7 +36,7 @@ class Tape:
                 self._readers[value] = self._write(array)
 
     def inputs(self, block: Block) -> list[Any]:
-        """The recorded inputs of a block."""
+        """Returns the recorded inputs of a block."""
         return [self._readers[value]() for value in block.inputs]
 
     def _write(self, array: Any) -> Callable[[], Any]:
@@ -63,7 +63,7 @@ def measure_costs(
     logits: bool,
     on_block: Callable[[int], None],
 ) -> dict[Part, float]:
-    """The divergence that the rounding of each part causes by itself.
+    """Returns the divergence that the rounding of each part causes by itself.
 
     `on_block` is called with the number of each finished block.
 
@@ -98,6 +98,7 @@ def measure_costs(
     for number in reversed(range(len(cut.block_parts))):
         pass_back(number)
         on_block(number)
+    # The errors of columns are independent, so their squares add up; batches are averaged.
     return {
         part: float(np.mean([np.sum(np.square(sums)) for sums in column_sums[part]]))
         for part in rounded
@@ -105,7 +106,7 @@ def measure_costs(
 
 
 def relative_errors(cut: CutFunction, rounded: Mapping[Part, Stored]) -> dict[Part, float]:
-    """The squared rounding error of each part over its own square: costs without gradients."""
+    """Returns each part's squared rounding error over its own square: costs without gradients."""
     costs = {}
     for part, stored in rounded.items():
         weight = cut.read(part)
@@ -140,6 +141,7 @@ class _PullBack:
             return [x if block.is_last or cotangent is not None else None for x, cotangent in pairs]
 
         outputs, pull_back = jax.vjp(run, varied_weights, varied_inputs)
+        # The last block starts from random probes, and the others from what later ones pass back.
         if block.is_last:
             return pull_back(_divergence.probe(outputs, key, logits=self.logits))
         return pull_back(of_outputs)
@@ -161,7 +163,7 @@ def _on_any_mesh(function: Callable[..., jax.Array], weight: jax.Array) -> Any:
 
 @jax.jit
 def _find_errors(stored: Stored, weight: jax.Array) -> jax.Array:
-    """The rounding errors E, with their elements in the order of the weight's."""
+    """Returns the rounding errors E, with their elements in the order of the weight's."""
 
     def subtract(stored: Stored, weight: jax.Array) -> jax.Array:
         assert stored.layout is not None
@@ -173,7 +175,7 @@ def _find_errors(stored: Stored, weight: jax.Array) -> jax.Array:
 
 @functools.partial(jax.jit, static_argnames="layout")
 def _sum_columns(errors: jax.Array, gradient: jax.Array, layout: Layout) -> jax.Array:
-    """G . E of each column of each matrix."""
+    """Computes G . E of each column of each matrix."""
 
     def multiply(errors: jax.Array, gradient: jax.Array) -> jax.Array:
         return jnp.sum(errors * gradient.reshape(layout.shape), axis=layout.axes.inputs)

@@ -84,10 +84,9 @@ def distill(
         ValueError: if `params` are of another network, or the folder is of another run.
 
     Example:
-        >>> rng = np.random.default_rng(0)
         >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
-        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
+        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
         >>> small = gossamer.quantize_pretrained(apply, params, batches)
         >>> better = gossamer.distill(small, params, batches, "runs/distilled")
     """

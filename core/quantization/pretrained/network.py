@@ -105,10 +105,9 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
             forms. False leaves all as they are written.
 
     Example:
-        >>> rng = np.random.default_rng(0)
         >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
-        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
+        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
         >>> small = gossamer.quantize_pretrained(apply, params, batches)
         >>> predict = lambda params, x: apply(params, x).argmax(-1)  # written for float parameters
         >>> jax.jit(gossamer.deployed(predict))(small.params, batches[0]).shape

@@ -26,10 +26,9 @@ def trainable(params: Any) -> Any:
         params: the parameters of a `PretrainedNetwork`, a part of them, or its `module`.
 
     Example:
-        >>> rng = np.random.default_rng(0)
         >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
-        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
+        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
         >>> small = gossamer.quantize_pretrained(apply, params, batches)
         >>> loss = lambda params: jnp.mean(small.apply(params, batches[0]) ** 2)
         >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))

@@ -51,7 +51,7 @@ class Head:
         return answer
 
     def answer(self, outputs: Any, batch: Mapping[str, Any]) -> jax.Array:
-        """Embeddings or logits; those of a span are [rows, 2, tokens]."""
+        """Returns embeddings or logits; a span's logits are [rows, 2, tokens]."""
         if self.kind == "span":
             return jnp.stack([outputs[name] for name in SPAN_OUTPUTS], axis=1)
         x = outputs[self.output] if isinstance(outputs, Mapping) else outputs

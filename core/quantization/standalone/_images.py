@@ -37,7 +37,7 @@ class ImageReader:
     rounds_crop: bool = False  # torchvision rounds the corner of a crop; transformers rounds down
 
     def prepare(self, image: Any) -> np.ndarray:
-        """[3, height, width] of a path, an image of Pillow, or uint8 pixels [height, width, 3]."""
+        """Makes [3, height, width] of a path, an image of Pillow, or uint8 [height, width, 3]."""
         picture = decoder.read(image)
         if len(self.size) == 2:
             height, width = self.size
@@ -50,7 +50,7 @@ class ImageReader:
         return ((pixels - np.array(self.mean)) / self.deviation).astype("f4").transpose(2, 0, 1)
 
     def batches(self, images: Sequence[Any]) -> Iterator[tuple[list[int], Batch]]:
-        """The positions of some images, and their batch; the last ones come one by one."""
+        """Yields the positions of some images, and their batch; the last ones come one by one."""
         start = 0
         while start < len(images):
             end = start + (_ROWS if start + _ROWS <= len(images) else 1)
@@ -59,7 +59,7 @@ class ImageReader:
 
 
 def of_timm(name: str, config: Mapping[str, Any]) -> ImageReader:
-    """The reader of a ``pretrained_cfg``."""
+    """Returns the reader of a ``pretrained_cfg``."""
     channels, height, width = config["input_size"]
     if channels != 3 or height != width or config.get("crop_mode", "center") == "border":
         raise ValueError(f"its images, {config['input_size']}, are not square crops in color")
@@ -71,7 +71,7 @@ def of_timm(name: str, config: Mapping[str, Any]) -> ImageReader:
 
 
 def of_transformers(name: str, config: Mapping[str, Any], model_type: str) -> ImageReader:
-    """The reader of a ``preprocessor_config.json``."""
+    """Returns the reader of a ``preprocessor_config.json``."""
     kind = config.get("image_processor_type") or config.get("feature_extractor_type") or model_type
     family = kind.lower().partition("imageprocessor")[0].partition("featureextractor")[0]
     if family not in _DEFAULTS or not config.get("do_resize", True):
@@ -84,6 +84,7 @@ def of_transformers(name: str, config: Mapping[str, Any], model_type: str) -> Im
         size = crop if size[0] >= _CONVNEXT_WARPS else (int(size[0] / config["crop_pct"]),)
     if len(crop) != 2:
         raise ValueError("its images keep their proportions, so that they have no common size")
+    # Mean and deviation are given for rescaled pixels; the reader wants them for 0 to 255.
     unit = 1 / config.get("rescale_factor", 1 / 255) if config.get("do_rescale", True) else 1
     mean, deviation = config.get("image_mean", _HALVES), config.get("image_std", _HALVES)
     if not config.get("do_normalize", True):

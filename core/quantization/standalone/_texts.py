@@ -34,7 +34,7 @@ class TextReader:
         return dataclasses.replace(self, max_length=length)
 
     def encode(self, texts: Sequence[Any]) -> list[tokenizers.Encoding]:
-        """The tokens of texts, or of pairs of texts."""
+        """Returns the tokens of texts, or of pairs of texts."""
         for text in texts:
             is_pair = isinstance(text, tuple | list) and len(text) == 2
             if not all(isinstance(x, str) for x in (text if is_pair else [text])):
@@ -42,7 +42,7 @@ class TextReader:
         return self._tokenizer.encode_batch([self._prepare(text) for text in texts])
 
     def stack(self, encodings: Sequence[tokenizers.Encoding], rows: int, length: int) -> Batch:
-        """Arrays [rows, length]; spare rows repeat the last text."""
+        """Pads texts to arrays [rows, length]; spare rows repeat the last text."""
         batch = {name: np.zeros((rows, length), np.int32) for name in self.names}
         batch["input_ids"][:] = self.pad_id
         for row in range(rows):
@@ -52,7 +52,7 @@ class TextReader:
         return batch
 
     def batches(self, texts: Sequence[Any]) -> Iterator[tuple[list[int], Batch]]:
-        """The positions of some texts, and their batch; texts of similar lengths share one."""
+        """Yields the positions of some texts, and their batch; similar lengths share one."""
         encodings = self.encode(texts)
         lengths = [self._padded_length(len(encoding)) for encoding in encodings]
         order = sorted(range(len(texts)), key=lambda i: -lengths[i])
@@ -82,7 +82,7 @@ class TextReader:
         return tokenizer
 
     def _padded_length(self, length: int) -> int:
-        """The next of 8, 12, 16, 24, 32, ...; without a mask, padding would change the result."""
+        """Rounds up to 8, 12, 16, 24, 32, ...; without a mask, padding would change the result."""
         if MASK not in self.names:
             return length
         power = max(_SHORTEST, 1 << (length - 1).bit_length())

@@ -1,6 +1,6 @@
 """A quantized network that carries its graph, and how it takes texts, images or sound.
 
-Its file is that of any `PretrainedNetwork`, with one more tensor: the graph, the tokenizer or the
+It is saved as any `PretrainedNetwork` is, with one more tensor: the graph, the tokenizer or the
 preparation of images or sound, and the labels, as compressed JSON. The file's checksum covers that
 too. It holds no code: a graph can name only gossamer's own operators.
 """
@@ -64,7 +64,7 @@ class StandaloneModel(PretrainedNetwork):
     head: Head | None = dataclasses.field(default=None, repr=False)
 
     def __call__(self, *inputs: Any) -> Any:
-        """The model's answers, as arrays of NumPy.
+        """Returns the model's answers, as arrays of NumPy.
 
         Args:
             *inputs: for a model of the hub, one list: of texts, of pairs of texts, of images as
@@ -90,7 +90,7 @@ class StandaloneModel(PretrainedNetwork):
         return answers if self.head.kind in ("tokens", "ctc", "span") else np.stack(answers)
 
     def classify(self, inputs: Sequence[Any]) -> list[Any]:
-        """The label of each text or image.
+        """Returns the label of each text or image.
 
         A model of several labels gives a list of those that apply. A model that labels tokens gives
         a list of pairs: each word of the text, and the label of its first token.
@@ -122,6 +122,7 @@ class StandaloneModel(PretrainedNetwork):
             raise TypeError("this model takes a list of pairs, as in [(question, passage)].")
         assert isinstance(self.reader, TextReader)
         most = self.reader.max_length
+        # One more, to see whether any is cut.
         encodings = self.reader.cut_at(most + 1).encode(pairs)
         if any(len(encoding) > most for encoding in encodings):  # The answer may be in the rest.
             raise ValueError(
@@ -131,7 +132,7 @@ class StandaloneModel(PretrainedNetwork):
         return [_answers.find_span(pair[1], encoding, logits) for pair, encoding, logits in rows]
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Atomically writes the file that `load_pretrained` opens without a function."""
+        """Writes the file that `load_pretrained` opens without a function, atomically."""
         description = np.frombuffer(zlib.compress(self._description), np.uint8)
         params = self.params | {_DESCRIPTION: jax.device_put(description)}
         PretrainedNetwork(self.function, params, self.report).save(path)
@@ -140,6 +141,8 @@ class StandaloneModel(PretrainedNetwork):
         assert isinstance(self.function, GraphFunction)
         names = sorted(given.name for given in self.function.inputs)
         self.function.check_inputs(self.params, {name: batch[name] for name in names})
+        # A program that checks values calls the host, and cannot be stored; they were checked
+        # above.
         storable = dataclasses.replace(self.function, checks_traced=False)
 
         def answer(params: Any, *arrays: Any) -> list[jax.Array]:
@@ -193,10 +196,9 @@ def load_pretrained(
         ValueError: if the file is of another format or network, or damaged.
 
     Example:
-        >>> rng = np.random.default_rng(0)
         >>> apply = lambda params, x: x @ params["kernel"]
-        >>> params = {"kernel": rng.normal(size=(64, 32)).astype(np.float32)}
-        >>> batches = list(rng.normal(size=(10, 32, 64)).astype(np.float32))
+        >>> params = {"kernel": jax.random.normal(jax.random.key(0), (64, 32))}
+        >>> batches = list(jax.random.normal(jax.random.key(1), (10, 32, 64)))
         >>> small = gossamer.quantize_pretrained(apply, params, batches)
         >>> small.save("small.safetensors")
         >>> loaded = gossamer.load_pretrained("small.safetensors", apply)
