@@ -74,7 +74,7 @@ class Arguments(ModelOptions):
     """Tune language model weights, or a hybrid's acoustic scale, on the dev split."""
     normalizer: Literal["auto", "whisper"] = "auto"
     """`whisper` transcribes as `gossamer transcribe` does, and compares by Whisper's rules for
-    numbers, spellings and contractions; so does `auto` for Parakeet, Whisper and own words."""
+    numbers, spellings and contractions; so does `auto` for Parakeet, Whisper and hotwords."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -166,7 +166,7 @@ class GraphOptions:
 class BiasOptions:
     """Hotwords and a domain, for a recognizer of any family; all other words stay possible."""
 
-    BEAM: ClassVar[int] = 4  # the default with own words, for a model that would search greedily
+    BEAM: ClassVar[int] = 4  # the default with hotwords, for a model that would search greedily
 
     words: Path | None = None
     """File of hotwords (names, products and terms to prefer), a word or phrase on each line."""
@@ -194,7 +194,7 @@ class WhisperOptions:
 class ParakeetOptions:
     """Options of Parakeet models; `SearchOptions` explains those of the search."""
 
-    BIASED_BEAM: ClassVar[int] = 16  # the default with own words; pruning makes it cheap
+    BIASED_BEAM: ClassVar[int] = 16  # the default with hotwords; pruning makes it cheap
     # The default `length_reward`. Without one, a beam skips words by blanks of long durations.
     PLAIN_REWARD: ClassVar[float] = 0.3
     FUSED_REWARD: ClassVar[float] = 1.0  # with a language model

@@ -20,7 +20,7 @@ def _open(model: Model, _runtime: str, options: dict[str, Any]) -> Engine:
     text = {"domain": Path(options.pop("domain"))} if domain and not is_arpa(domain) else {}
     bias = pop_bias(options)
     if (bias or text) and options.setdefault("beam", ParakeetOptions.BIASED_BEAM) == 1:
-        raise ValueError("own words need a beam search; leave out `--beam 1`.")
+        raise ValueError("hotwords need a beam search; leave out `--beam 1`.")
     parakeet_options = as_options(ParakeetOptions, options | text, model)
     from ..parakeet.recognizer import Parakeet
 

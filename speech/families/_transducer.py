@@ -46,7 +46,7 @@ def _open(model: Model, runtime: str, options: dict[str, Any]) -> Engine:
     needs_jax = runtime == "jax" or bool(search.combine)
     if bias and (search.beam == 1 or needs_jax):
         raise ValueError(
-            "own words need a beam search in NumPy; leave out `--beam 1`, `--runtime jax` and "
+            "hotwords need a beam search in NumPy; leave out `--beam 1`, `--runtime jax` and "
             "`--combine`."
         )
 

@@ -4,7 +4,7 @@ With a language model of the user's text, the search scores by the density ratio
 
     log P(y | x) + language_weight log P_user(y) - source_weight log P_source(y) + reward |y|.
 
-The text that Parakeet was trained on is not to be had. So the transducer's own language model
+The text that Parakeet was trained on is not available. So the transducer's own language model
 stands in for it as the source: the joiner's output without any sound. See `InternalRatio`.
 
 References:
