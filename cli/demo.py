@@ -8,15 +8,25 @@ from typing import Annotated
 
 from ..core import spellings
 from ..core.guards.texts import show
-from ..speech.config.whisper import RUNS
+from ..speech.config.whisper import RUNS, WhisperOptimizer, WhisperRun
 from . import _fine_tuning, train_hybrid, transcribe
 from ._parsing import parse
 
 DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
-telephone voice with four learners on a ring. It takes under five minutes on two cores."""
+telephone voice with four learners on a ring. It takes about three minutes on two cores
+of an AMD EPYC, once Whisper is downloaded."""
 
 _MODEL = "openai/whisper-tiny"
 _PROMPTS = "agent-newlocation", "confbridge-conf-end", "demo-echodone"  # of the test split
+# On the development prompts of `italian`, this has 97% of the gain of the preset's 80 steps.
+_OPTIMIZER = WhisperOptimizer(steps=50, peak_learning_rate=2e-3)
+_WHAT_NEXT = """
+What to try next:
+  gossamer transcribe --model parakeet FILE   your own recording, by the best recognizer (2.5 GB)
+  gossamer train parakeet --help              adapt that one to your recordings
+  gossamer paper                              test the claims of the ten papers
+  python examples/gossip_with_modules.py      gossip in flax and equinox; in a checkout
+For your own flax program, the README begins with the lines to change."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -28,7 +38,7 @@ class _Arguments:
 def main(words: list[str]) -> int:
     """Runs ``gossamer demo``: transcribes, compares Whisper in 32 and 4 bits, and adapts it.
 
-    `words` are the command-line arguments. Returns the exit status of the training.
+    `words` are the command-line arguments. Returns the exit status.
     """
     run = parse(_Arguments, words, "demo", DESCRIPTION).run
     show("1. The bundled recognizer transcribes a recording:\n")
@@ -44,17 +54,31 @@ def main(words: list[str]) -> int:
     except ValueError:
         show("The hub cannot be reached, so the demo goes on with the bundled recognizer.")
         show("\n3. Four learners adapt it to an English telephone voice:\n")
-        return train_hybrid.main(["demo", "--run", f"{run}-bundled"])
-    for bits in (32, 4):
-        _compare(bits)
-    show("3. Four learners on a ring adapt it to an Italian telephone voice:\n")
-    _adapt(run)
+        train_hybrid.main(["demo", "--run", f"{run}-bundled"])
+    else:
+        for bits in (32, 4):
+            _compare(bits)
+        show("3. Four learners on a ring adapt it to an Italian telephone voice:\n")
+        _adapt(run)
+    show(_WHAT_NEXT)
     return 0
 
 
+def _choose_config(run: Path) -> WhisperRun:
+    """Shortens the preset `demo`, unless the folder holds a run with all of the preset's steps."""
+    from ..core.runs import run_folder
+
+    preset = dataclasses.replace(RUNS["demo"], run=run)
+    if (run / "config.json").is_file():  # the demo of earlier releases is resumed as it began
+        stored = run_folder.read_config(run).get("optimizer", {})
+        if stored.get("steps") == preset.optimizer.steps:
+            return preset
+    return dataclasses.replace(preset, optimizer=_OPTIMIZER)
+
+
 def _adapt(run: Path) -> None:
-    """Trains the preset `demo`, and scores it on prompts on which no setting was chosen."""
-    config = dataclasses.replace(RUNS["demo"], run=run)
+    """Trains adapters, and scores them on prompts on which no setting was chosen."""
+    config = _choose_config(run)
     _fine_tuning.prepare(config)
     from ..speech.jobs import whisper
 

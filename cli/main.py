@@ -17,7 +17,7 @@ from . import _messages, train
 
 JOBS = {  # the commands by what their user wants, with the purpose of each
     "start here": {
-        "demo": "transcribe, quantize Whisper and adapt it by gossip, in a few minutes",
+        "demo": "transcribe, quantize Whisper and adapt it by gossip",
         "paper": "test the claims of one of the ten papers",
     },
     "recordings": {

@@ -69,7 +69,7 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
 def announce(model_name: str, bits: int) -> None:
     """Tells the user why the first call takes long."""
     show(
-        f"{model_name}: quantizing to {bits} bits, once; this takes minutes, and goes on where it "
+        f"{model_name}: quantizing to {bits} bits, once; this takes minutes, and resumes if it "
         "is interrupted.",
         file=sys.stderr,
     )

@@ -51,7 +51,7 @@ def run(
         prefix: stands before each error message.
         part_seconds: audio per step of a recognizer that streams.
         model_identity: a text that changes whenever the recognizer or its search does. If given, a
-            run with `options.output` goes on where the same one was interrupted.
+            run with `options.output` resumes the same one if that was interrupted.
 
     Returns:
         The exit status: 0, or 2 if something could not be read.

@@ -168,8 +168,17 @@ def test_the_demo_compares_widths_and_trains_its_preset(miniature, train, monkey
     assert all(x in printed for x in ("your password", "32 bits: 1 MB", "4 bits: 0 MB"))
     monkeypatch.setattr(demo, "_MODEL", "not a name")
     assert main(["demo", "--run", "a"]) == 0
-    assert "The hub cannot be reached" in capsys.readouterr().out
+    without_hub = capsys.readouterr().out
+    assert "The hub cannot be reached" in without_hub
+    assert all(text.endswith(f"{demo._WHAT_NEXT}\n") for text in (printed, without_hub))
     assert trained == ["a", ["demo", "--run", "a-bundled"]]
+
+
+@pytest.mark.parametrize(("stored", "steps"), [(None, 50), (50, 50), (80, 80)])
+def test_the_demo_resumes_the_longer_run_of_earlier_releases(stored, steps, tmp_path):
+    if stored:
+        (tmp_path / "config.json").write_text(json.dumps({"optimizer": {"steps": stored}}))
+    assert demo._choose_config(tmp_path).optimizer.steps == steps
 
 
 def test_the_demo_is_scored_on_prompts_that_its_own_list_lacks():
