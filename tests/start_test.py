@@ -69,7 +69,7 @@ sys.modules |= dict.fromkeys(["fcntl", "resource"])
 del signal.SIGPIPE
 """
 TRANSCRIBE = """
-import gossamer.speech.whisper.recognizer, huggingface_hub
+import gossamer.speech.whisper.recognizer, gossamer.speech.parakeet.recognizer, huggingface_hub
 from gossamer.core.quantization import quantize_pretrained
 from gossamer.cli.main import main
 assert main(["transcribe", "--example"]) == 0
