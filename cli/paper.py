@@ -44,6 +44,8 @@ def main(words: list[str]) -> int:
         show(_list_papers())
         return 0
     paper = catalog.find(arguments.number)
+    if arguments.run.exists() and not arguments.run.is_dir():
+        raise ValueError(f"{arguments.run} is a file; give `--run` a folder for the pages.")
     from ..papers import report  # after parsing, for quick help
 
     plan = paper.load().FULL if arguments.full else paper.load().SHORT

@@ -37,10 +37,12 @@ class Arguments(SpeechConfig):
 def main(words: list[str]) -> int:
     """Runs ``gossamer train transducer`` with the words after it; returns the exit status."""
     command = shlex.join(["gossamer", "train", "transducer", *words])
-    preset = _find_preset(words[0]) if words else None
-    chosen = _parse(preset, words[1:] if preset else words)
+    has_name = bool(words) and not words[0].startswith("-")
+    preset = _find_preset(words[0]) if has_name else None
+    chosen = _parse(preset, words[1:] if has_name else words)  # first, since it answers `--help`
     if preset is None:
-        raise ValueError(f"name a preset after `train transducer`: {', '.join(CONFIGS)}.")
+        fault = f"no preset {words[0]!r}" if has_name else "no preset is named"
+        raise ValueError(f"{fault}; after `train transducer`, give one of {', '.join(CONFIGS)}.")
     config = SpeechConfig(**{name: getattr(chosen, name) for name in _fields(SpeechConfig())})
     folder = chosen.run or Path("runs") / words[0]
     train.offer_devices(config)

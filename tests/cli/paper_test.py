@@ -44,3 +44,9 @@ def test_a_replaced_benchmark_runs_its_paper(capsys, tmp_path, monkeypatch):
     assert main.main(["bench", "stragglers", "--figure", "mine.png", "--seeds", "3"]) == 0
     assert "`gossamer paper 2110.11199`, which does not take --seeds 3" in capsys.readouterr().err
     assert (tmp_path / "mine.png").read_bytes().startswith(b"\x89PNG")
+
+
+def test_a_file_is_no_folder_for_the_pages(tmp_path, capsys):
+    (file := tmp_path / "notes").write_text("mine")
+    assert main.main(["paper", "2302.11373", "--run", str(file)]) == 2
+    assert "notes is a file; give `--run` a folder" in capsys.readouterr().err

@@ -133,9 +133,12 @@ def test_the_model_of_images_is_a_network_or_a_name_on_the_hub():
         network("--model", "resnet81")
 
 
-def test_a_transducer_needs_a_preset(capsys):
-    assert main.main(["train", "transducer", "--data", "l.tsv"]) == 2
-    assert "name a preset after `train transducer`: demo, small" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("name", "fault"), [([], "no preset is named"), (["dmeo"], "no preset 'dmeo'")]
+)
+def test_a_transducer_needs_a_preset(name, fault, capsys):
+    assert main.main(["train", "transducer", *name, "--data", "l.tsv"]) == 2
+    assert f"{fault}; after `train transducer`, give one of demo, small" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("field", ["speech", "classifier", "parakeet"])
