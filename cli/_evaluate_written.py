@@ -89,7 +89,7 @@ def warn_of_numbers(corpus: str) -> None:
 
 
 def _read_rows(path: Path) -> list[tuple[Any, dict[str, Any]]]:
-    """The test rows of a manifest with their columns; all rows, if it names no splits.
+    """Returns the test rows of a manifest with their columns; all rows, if it names no splits.
 
     Lines without a text are left out with a note; any other unusable line raises `ValueError`.
     """

@@ -21,7 +21,7 @@ _WITHOUT_WHEEL = {
 
 
 def describe(error: Exception) -> str | None:
-    """The message for an error; None for a bug, which keeps its traceback."""
+    """Words an error for its user; None for a bug, which keeps its traceback."""
     if isinstance(error, OSError) and error.strerror:
         return _describe_system(error)
     if isinstance(error, ModuleNotFoundError) and error.name:
@@ -32,12 +32,12 @@ def describe(error: Exception) -> str | None:
 
 
 def format_warning(message: Warning | str, *_: Any, **__: Any) -> str:
-    """A warning as one line without its source location; replaces `warnings.formatwarning`."""
+    """Formats a warning as one line, without its source; replaces `warnings.formatwarning`."""
     return f"gossamer: warning: {texts.visible(message)}\n"
 
 
 def _describe_missing(module: str) -> str | None:
-    """The message for a package that is not installed; None where a package lacks a module."""
+    """Words the error of a missing package; None where a package lacks a module."""
     if "." in module:  # its package was found, so this is a bug or a clash of versions
         return None
     need = f"this command needs {module}"
@@ -52,7 +52,7 @@ def _describe_missing(module: str) -> str | None:
 
 
 def _describe_system(error: OSError) -> str:
-    """The message for an OSError, with a remedy for a full disk or an unwritable cache."""
+    """Returns the message for an OSError, with a remedy for a full disk or an unwritable cache."""
     name = error.filename2 or error.filename  # of a copy, its target
     path = Path(os.fsdecode(name)) if isinstance(name, str | bytes | Path) else None
     line = f"{path}: {error.strerror}" if path else f"{error.strerror}"
@@ -64,7 +64,7 @@ def _describe_system(error: OSError) -> str:
 
 
 def _is_cache(path: Path) -> bool:
-    """Whether a path lies in the cache folder, or is an ancestor of one that does not exist yet."""
+    """Tells whether a path lies in the cache, or is an ancestor of one that is not made yet."""
     from ..core.files.data_folder import cache_dir
 
     path, cache = path.resolve(), cache_dir().resolve()

@@ -54,7 +54,7 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     arguments = parse(Arguments, words, "align", DESCRIPTION)
     from ..speech import api
     from ..speech.pipeline.terminal import Progress
@@ -81,7 +81,7 @@ def main(words: list[str]) -> int:
 
 
 def _format(arguments: Arguments, aligned: "Alignment") -> str:
-    """The text of an alignment, as a Praat TextGrid or as NIST's CTM.
+    """Returns the text of an alignment, as a Praat TextGrid or as NIST's CTM.
 
     A TextGrid has a tier of words and one of phones. CTM has a line for each word, or with
     `--phones` each phone: recording, channel (always 1), start and duration in seconds, text, and
@@ -111,7 +111,7 @@ def _format(arguments: Arguments, aligned: "Alignment") -> str:
 
 
 def _read(text: str) -> str:
-    """The text itself, or the content of the file of that name."""
+    """Returns the text itself, or the content of the file of that name."""
     from ..core.files import table_file
 
     try:

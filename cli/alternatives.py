@@ -98,7 +98,7 @@ def _decode(arguments: Arguments) -> int:
 
 
 def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
-    """A function from utterances to their n-best lists, and the corpus as a new run splits it."""
+    """Returns a decoder of n-best lists, and the corpus as a new run splits it."""
     from ..core.files.table_rules import CURRENT_RULES
     from ..speech.decoding import recognizer
     from ..speech.jobs import transducer
@@ -125,7 +125,7 @@ def _open_transducer(name: str, arguments: Arguments) -> tuple[Callable[..., Any
 
 
 def _open_pretrained(name: str, arguments: Arguments) -> tuple[Callable[..., Any], "Corpus"]:
-    """The same for Whisper or Parakeet; the corpus has its texts as they are written."""
+    """Returns a decoder of n-best lists for Whisper or Parakeet, and the corpus as written."""
     from ..speech import families
     from ..speech.config.fine_tuning import FineTuningData
     from ..speech.jobs import fine_tuning_report

@@ -94,7 +94,7 @@ def _run_paper(name: str, options: list[str]) -> int:
 
 
 def _list(scripts: dict[str, Script]) -> str:
-    """The help text that lists each benchmark, its purpose, and which rival libraries are there."""
+    """Lists each benchmark, its purpose, and which other libraries are installed."""
     lines = [
         "benchmarks (+ installed, - missing libraries for comparison):",
         f"  {'study':<{WIDTH}}{STUDY}",

@@ -84,7 +84,7 @@ def _report(study: StudyConfig, folder: Path) -> str:
 
 
 def _comparisons(rows: list, num_classes: int) -> list[str]:
-    """A line for each method that compares it with synchronous SGD, if the study has that."""
+    """Compares each method with synchronous SGD in a line, if the study has that."""
     from ..vision import study_results
 
     methods = list(dict.fromkeys(row.method for row in rows))

@@ -29,12 +29,12 @@ class Script(NamedTuple):
     path: Path
 
     def versions(self) -> dict[str, str]:
-        """The version of each peer, empty where it is not installed."""
+        """Returns the version of each peer, empty where it is not installed."""
         return {peer: _version(peer) for peer in self.peers}
 
 
 def find(folder: Path | None = None) -> dict[str, Script]:
-    """All scripts below a folder by name, field by field; none if there is no such folder.
+    """Finds all scripts below a folder by name, field by field; none if there is no such folder.
 
     The default folder is that of this checkout or, if installed, of the working directory.
     """
@@ -48,7 +48,7 @@ def find(folder: Path | None = None) -> dict[str, Script]:
 
 
 def describe_host() -> dict[str, str]:
-    """Processor, cores that this process may use, memory and load."""
+    """Describes the processor, the cores that this process may use, memory and load."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
     memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return {
@@ -78,7 +78,7 @@ def _version(package: str) -> str:
 
 
 def _processor() -> str:
-    """Name, family and model of the processor where Linux reports them."""
+    """Returns the name, family and model of the processor where Linux reports them."""
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     except OSError:

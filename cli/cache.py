@@ -50,7 +50,7 @@ def main(words: list[str]) -> int:
 
 
 def _choose(entries: list[Entry], names: tuple[str, ...]) -> list[Entry]:
-    """The entries with some names; nothing is removed if one of them is mistyped."""
+    """Returns the entries with some names; nothing is removed if one of them is mistyped."""
     chosen = []
     for name in names:
         known_as = {name, SHORT_NAMES.get(name, name)} - {""}

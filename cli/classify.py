@@ -29,7 +29,7 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     arguments = parse(Arguments, words, "classify", DESCRIPTION)
     if not arguments.files:
         raise ValueError("no images are given; name files or folders after the model.")

@@ -249,7 +249,7 @@ def _evaluate_hybrid(folder: Path, arguments: Arguments) -> int:
 
 
 def _load(arguments: Arguments, config: "SpeechConfig", folder: Path) -> "Corpus":
-    """The corpus to score, whose test split is not empty; prints how much that is.
+    """Returns the corpus to score, whose test split is not empty; prints how much that is.
 
     It is `--data`, or else the one in the model's `config`. Raises `ValueError` if it has no test
     recordings, or no dev recordings for `--tune`.

@@ -163,7 +163,7 @@ def _solve_electric(arguments: Arguments, material, fields: np.ndarray):
 
 
 def _estimate(material, fields: np.ndarray, axes) -> str:
-    """The levels at the first and the last field, by the two-level model of the study."""
+    """Returns the levels at the first and the last field, by the two-level model of the study."""
     from ..physics.excitons.stark import two_level
 
     lower, upper, _ = map(np.asarray, two_level(material, fields))
@@ -193,7 +193,7 @@ def _solve_magnetic(arguments: Arguments, material, fields: np.ndarray):
 
 
 def _choose_axes(arguments: Arguments, material, text: str, unit: str):
-    """The axes of the figures, with fields in the unit that the option's `text` has."""
+    """Returns the axes of the figures, with fields in the unit that the option's `text` has."""
     from ..physics.panels import Axes
 
     _, given = split_unit(text, unit)
@@ -243,7 +243,7 @@ def parse_fields(text: str, option: str = "--field", unit: str = "V/um") -> np.n
 
 
 def _choose(arguments: Arguments):
-    """The published parameters of `--material`, with those replaced that options give.
+    """Returns the published parameters of `--material`, with those replaced that options give.
 
     A changed material tells the changes in its name and source, and is tagged "user".
     """
@@ -267,7 +267,7 @@ def _choose(arguments: Arguments):
 
 
 def _describe(sets) -> str:
-    """The table of `--list`: a line with parameters and source for each material, by name."""
+    """Lists the parameters and the source of each material, for `--list`."""
     lines = [f"{'set':<14}{'mass':>7}{'r0 nm':>8}{'kappa':>7}{'gap meV':>9}  tag: source"]
     for name, material in sets.items():
         gap = f"{material.band_gap:.0f}" if material.band_gap else "-"

@@ -88,7 +88,7 @@ class _Method(NamedTuple):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     arguments = parse(Arguments, words, "explain", DESCRIPTION, common=_COMMON)
     if (arguments.text is None) == (arguments.texts is None):
         raise ValueError("give one text, or a file of them by `--texts`.")
@@ -103,7 +103,7 @@ def main(words: list[str]) -> int:
 
 
 def _is_packed(arguments: Arguments) -> bool:
-    """Whether MODEL is a packed classifier or its run, and not a model of transformers."""
+    """Tells whether MODEL is a packed classifier or its run, and not a model of transformers."""
     from ..language.classification.classifier import PACKED
 
     run = arguments.run
@@ -238,7 +238,7 @@ def _explain_one(text: str, arguments: Arguments, method: _Method, words: list[s
 
 
 def _find_class(option: str, name: str | None, classes: Sequence[str]) -> int | None:
-    """The class of a name, which is matched exactly if it can be, else without regard to case."""
+    """Finds the class of a name: exactly if it can, else without regard to case."""
     if name is None:
         return None
     for spell in str, str.casefold:

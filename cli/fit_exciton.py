@@ -206,7 +206,7 @@ def _fit_series(arguments: Arguments, start: "Material", setup: "Setup", command
 
 
 def _find_start(arguments: Arguments) -> "Material":
-    """The parameters that the fit starts from: the material's, unless options replace them."""
+    """Returns the fit's first parameters: the material's, unless options replace them."""
     from ..physics.excitons.materials import find
 
     changes = {
@@ -254,7 +254,7 @@ def _set_up(arguments: Arguments, start: "Material") -> "Setup":
 
 
 def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
-    """The films and substrate around the monolayer, for reflectance; None if no option names any.
+    """Builds the films and substrate around the monolayer; None if no option names any.
 
     Thicknesses are in nm. Raises `ValueError` for silicon without the thickness of its oxide.
     """
@@ -277,7 +277,7 @@ def _find_stack(arguments: Arguments, start: "Material") -> "Stack | None":
 
 
 def _read_energy(option: str, text: str) -> float:
-    """A photon energy in meV from text in meV, eV or nm."""
+    """Returns a photon energy in meV from text in meV, eV or nm."""
     from ..physics.excitons.files.measured_file import PLANCK, PLAUSIBLE
 
     try:

@@ -134,7 +134,7 @@ def main(words: list[str]) -> int:
 
 
 def _choose(arguments: Arguments):
-    """The published parameter set with the user's overrides."""
+    """Returns the published parameter set with the user's overrides."""
     from ..physics.excitons.materials import find
 
     changes = {

@@ -61,7 +61,7 @@ def _show_peers(store: Any, seconds: float) -> None:
 
 
 def _advise(address: str) -> str:
-    """What else peers need. The token itself is not shown, since terminals are logged."""
+    """Says what else peers need. The token itself is not shown, since terminals are logged."""
     variables = [name for name in ("RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH") if os.environ.get(name)]
     lines = [f"Peers need the token that {name} gives this command." for name in variables[:1]]
     if address == _ray_cluster.LOOPBACK:

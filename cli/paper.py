@@ -59,12 +59,12 @@ def main(words: list[str]) -> int:
 
 
 def folder_of(paper: catalog.Paper, run: Path = _Arguments.run, *, is_full: bool = False) -> Path:
-    """Where the page of a paper goes."""
+    """Returns where the page of a paper goes."""
     return run / (f"{paper.number}-full" if is_full else paper.number)
 
 
 def _list_papers() -> str:
-    """The papers in groups that take the same kind of data."""
+    """Returns the papers in groups that take the same kind of data."""
     groups = []
     for kind in dict.fromkeys(paper.data for paper in catalog.PAPERS):
         lines = [f"{x.number}  {x.subject}" for x in catalog.PAPERS if x.data == kind]

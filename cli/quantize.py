@@ -61,7 +61,7 @@ _OF_SAMPLES = "activation_bits", "max_bytes", "mixed", "keep", "logits", "checkp
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     arguments = parse(_Arguments, words, "quantize", DESCRIPTION, common=_COMMON)
     from ..core.files import locks
 
@@ -105,7 +105,7 @@ def _quantize_image_classifier(arguments: _Arguments, options: dict[str, Any]) -
 
 
 def _may_be_recognizer(model: str) -> bool:
-    """False for what surely is none; the recognizers' own messages tell all other faults."""
+    """Rules out what is no recognizer; the recognizers' own messages tell all other faults."""
     from ..core.models import model_files
 
     if model.lower().endswith(".onnx"):

@@ -97,7 +97,7 @@ class ModelOptions(SearchOptions, _ParakeetOnly, WhisperOptions, BiasOptions):
 
 
 def load_options(options: ModelOptions, model: str | Path, words: list[str]) -> dict[str, Any]:
-    """The keyword arguments of `speech.load` that a command line gives.
+    """Returns the keyword arguments of `speech.load` that a command line gives.
 
     Args:
         options: the parsed command line.

@@ -71,7 +71,7 @@ def _parse(words: list[str]) -> Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
@@ -109,7 +109,7 @@ def main(words: list[str]) -> int:
 
 
 def _read_key(path: Path | None) -> str | None:
-    """The key of a file or of the environment. It is no option, which all users could see."""
+    """Reads the key of a file or of the environment. It is no option, which all users could see."""
     if path is None:
         origin, key = "GOSSAMER_API_KEY", os.environ.get("GOSSAMER_API_KEY")
     else:

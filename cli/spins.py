@@ -202,14 +202,14 @@ def parse_layers(text: str) -> tuple[int, ...]:
 
 
 def _remark(name: str, part: dict[str, Any] | None) -> str:
-    """The progress note of a part of the study: its name, and its Curie temperature if any."""
+    """Words the progress of a part of the study: its name, and any Curie temperature."""
     if part is None or not name.startswith("curie-"):
         return name
     return f"{name}: {part['temperature']:.1f} +- {part['error']:.1f} K"
 
 
 def _choose(arguments: Arguments):
-    """The parameter set with the user's overrides."""
+    """Returns the parameter set with the user's overrides."""
     from ..physics.spins.model.materials import find
 
     magnet = find(arguments.material)
@@ -222,7 +222,7 @@ def _choose(arguments: Arguments):
 
 
 def _describe(magnets) -> str:
-    """The table of `--list`: lattice, couplings, moment and source of each magnet, by name."""
+    """Lists the lattice, couplings, moment and source of each magnet, for `--list`."""
     from ..core.files.text_table import align
 
     rows = [["set", "lattice", "J meV", "K meV", "K bulk", "J_perp", "moment", "tag: source"]]

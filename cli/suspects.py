@@ -130,7 +130,7 @@ def main(words: list[str]) -> int:
 
 
 def _is_classifier(path: Path) -> bool:
-    """Whether a path is a run folder or a safetensors file, rather than a table."""
+    """Tells whether a path is a run folder or a safetensors file, rather than a table."""
     if not path.is_file():
         return path.is_dir()
     with path.open("rb") as file:

@@ -18,7 +18,7 @@ examples:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     config = parse(
         LanguageRun, words, "train classifier", DESCRIPTION, common=train.list_common("classifier")
     )

@@ -105,7 +105,7 @@ def main(words: list[str]) -> int:
 
 
 def _read_words(arguments: Arguments) -> tuple["Sentences", list[str], Iterable[str]]:
-    """The sentences by split, all that the model is to count, and its vocabulary."""
+    """Returns the sentences by split, all that the model is to count, and its vocabulary."""
     from ..speech.config import hybrid_folder
     from ..speech.corpora import sentences
     from ..speech.graphs import lexicon
@@ -126,7 +126,7 @@ def _read_words(arguments: Arguments) -> tuple["Sentences", list[str], Iterable[
 
 
 def _read_tokens(arguments: Arguments) -> tuple["Sentences", list[str], Iterable[str]]:
-    """As `_read_words`, with a recognizer's tokens for words."""
+    """Reads as `_read_words` does, with a recognizer's tokens for words."""
     from ..speech.corpora import sentences
     from ..speech.graphs import token_ngrams
     from ..speech.parakeet.checkpoint import open_checkpoint

@@ -35,7 +35,7 @@ class Arguments(TranslationConfig):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     chosen = parse(
         Arguments, words, "train translation", DESCRIPTION, common=train.list_common("translation")
     )

@@ -42,7 +42,7 @@ class Arguments(VisionConfig):
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     chosen = _parse(words, Arguments())
     if chosen.network.pretrained is not None:  # which changes the defaults of the other options
         from ..vision import pretrained

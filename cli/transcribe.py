@@ -86,7 +86,7 @@ class Arguments(ModelOptions, Options):
 
 
 def _has_trunk(name: str) -> bool:
-    """Whether a transducer named by `--combine` has a hybrid's network as its frozen encoder."""
+    """Tells whether a transducer of `--combine` has a hybrid's network as its frozen encoder."""
     from ..core.quantization.files.packed_file import read_format
     from ..speech.config.packed_recognizer import TRUNK_FORMAT
 
@@ -106,7 +106,7 @@ def _parse(words: list[str]) -> Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     # Set before NumPy loads: thread synchronization would cost more than it saves.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     arguments = parse_search(_parse, words, lambda parsed: "" if parsed.run else parsed.model)
@@ -169,7 +169,7 @@ def _advise() -> None:
 
 
 def _identify_model(name: str | Path, arguments: Arguments) -> str:
-    """The state of all files that make up the recognizer: weights, n-grams, hotwords and so on."""
+    """Describes the state of the recognizer's files: weights, n-grams, hotwords and so on."""
     from ..speech import families
     from ..speech.pipeline import journal
 

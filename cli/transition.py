@@ -100,7 +100,7 @@ class _Outlook:
         self._recent = [*earlier[max(len(old) - 1, 0) :], (now, share)]
 
     def is_due(self) -> bool:
-        """Whether a log should get a line; if so, the next one is due later."""
+        """Tells whether a log should get a line; if so, the next one is due later."""
         if is_due := time.monotonic() > self._last_line + self._LOG:
             self._last_line = time.monotonic()
         return is_due
@@ -200,7 +200,7 @@ def _scan_and_report(
 
 
 def _change(crystal: "Crystal", arguments: Arguments) -> "Crystal":
-    """The crystal with the moments, field and further energy terms that the options give.
+    """Returns the crystal with the moments, field and further energy terms that the options give.
 
     Moments and field replace those of the file; anisotropies and biquadratic exchange, in meV, are
     added to them.
@@ -254,7 +254,7 @@ def _change(crystal: "Crystal", arguments: Arguments) -> "Crystal":
 
 
 def _name_run(crystal: "Crystal", arguments: Arguments) -> tuple[dict[str, Any], Path]:
-    """The configuration that tells this run from others, and its folder."""
+    """Returns the configuration that tells this run from others, and its folder."""
     from ..physics.spins.crystals.saved_runs import check_counts
 
     def digest(content: object) -> str:
@@ -269,7 +269,7 @@ def _name_run(crystal: "Crystal", arguments: Arguments) -> tuple[dict[str, Any],
 
 
 def _open_folder(folder: Path, config: dict[str, Any], arguments: Arguments) -> Path | None:
-    """The folder of the run; None if the default one cannot be made."""
+    """Returns the folder of the run; None if the default one cannot be made."""
     from ..core.runs import run_folder
 
     try:

@@ -31,7 +31,7 @@ class Arguments:
 
 
 def main(words: list[str]) -> int:
-    """Runs the command; see the module."""
+    """Runs the command with the words after its name; returns the exit status."""
     arguments = parse(Arguments, words, "translate", DESCRIPTION)
     if arguments.beam < 1:
         raise ValueError(f"`--beam` must be at least 1, got {arguments.beam}.")

@@ -225,7 +225,7 @@ def replicate(tree: Any, num_learners: int, *, axis_name: str = "learner") -> An
 
 
 def average(params: Any) -> Any:
-    """The mean over the learners, which is the model to evaluate.
+    """Returns the mean over the learners, which is the model to evaluate.
 
     Statistics of batch normalization are averaged in the same way, just before the evaluation.  The
     mean of the learners' variances leaves out the variance between their means; where learners see

@@ -127,9 +127,9 @@ def test_the_changed_lines_of_the_front_page_fit_a_plain_program(chosen):
     diffs = re.findall(r"^```diff\n(.*?)^```", text, re.M | re.S)
     program = PLAIN_PROGRAM
     for index in chosen:
-        for old, new in re.findall(r"^-(.*)\n\+(.*)", diffs[index], re.M):
+        for old, new in re.findall(r"^-(.*)((?:\n\+.*)+)", diffs[index], re.M):
             assert program.count(f"\n{old}\n") == 1, old
-            program = program.replace(old, new)
+            program = program.replace(old, new.replace("\n+", "\n"))
     assert program != PLAIN_PROGRAM
     names = {"__name__": __name__}
     exec(compile(program, "README.md", "exec"), names)

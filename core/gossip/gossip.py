@@ -146,7 +146,7 @@ def dpsgd(
     axis_name: str | None = "learner",
     order: Order = "awc",
 ) -> optax.GradientTransformationExtraArgs:
-    """Decentralized parallel SGD: any local optimizer, followed by gossip averaging.
+    """Builds decentralized parallel SGD: any local optimizer, followed by gossip averaging.
 
     Start all learners from identical parameters: the initial disagreement otherwise dominates.
     The model to evaluate is the mean over the learners, see `learners.average`.
@@ -293,7 +293,7 @@ def _remember() -> optax.GradientTransformation:
 
 
 def consensus_distance(params: optax.Params, axis_name: str = "learner") -> jax.Array:
-    """How far the learners are apart: sigma_w^2 = (1/n) sum_i ||x_i - mean_j x_j||^2.
+    """Measures how far learners are apart: sigma_w^2 = (1/n) sum_i ||x_i - mean_j x_j||^2.
 
     Call it where `axis_name` is bound, with each learner's own parameters.  A diagnostic: it uses
     the engine's all-reduce, so engines agree up to rounding only.

@@ -50,7 +50,7 @@ def local_steps(
     momentum: float = 0.9,
     axis_name: str | None = "learner",
 ) -> optax.GradientTransformationExtraArgs:
-    """DiLoCo: steps without a message, then one of SGD with Nesterov momentum on what they did.
+    """Builds DiLoCo: steps without a message, then an outer step with Nesterov momentum.
 
     With a learning rate of 1 and no momentum the outer step averages the weights: local SGD.
 

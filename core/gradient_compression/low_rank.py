@@ -35,7 +35,7 @@ def low_rank(
     dense: Any = None,
     seed: int = 0,
 ) -> optax.GradientTransformationExtraArgs:
-    """PowerSGD, the first transform of an optax chain: mean gradients of low rank.
+    """Builds PowerSGD, the first transform of an optax chain: mean gradients of low rank.
 
     Put no momentum after it, since its residual is one. `sparse_adamw` and `sparse_sgd` see to
     that, with ``compressor=power_sgd()``.
@@ -61,7 +61,7 @@ def low_rank(
 
 
 def power_sgd(seed: int = 0) -> Compressor:
-    """PowerSGD as a compressor, for `sparse_adamw`, `sparse_sgd` and `error_feedback`.
+    """Builds PowerSGD as a compressor, for `sparse_adamw`, `sparse_sgd` and `error_feedback`.
 
     Those take the rate; the optax transform is `low_rank`. An array is read as the matrix [all
     other axes, last axis], and sent at the largest rank that reaches the rate, at least 1. Vectors

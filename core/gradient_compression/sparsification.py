@@ -48,7 +48,7 @@ def scalecom(
     selection: Selection = CHUNKWISE,
     specs: Any = None,
 ) -> optax.GradientTransformationExtraArgs:
-    """ScaleCom, the first transform of an optax chain: sparse mean gradients at constant traffic.
+    """Builds ScaleCom, the first transform of a chain: sparse mean gradients at constant traffic.
 
     At step t learner t mod n leads.  All send their u = residual + gradient at the leader's indices
     and go on from the residual (1 - beta) residual + beta (u - sent).  This is the paper's

@@ -83,7 +83,7 @@ class _Required(str):
 
 
 def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None = None) -> Policy:
-    """The policy for any model, in the format of `quantize_pretrained`; the default of `quantize`.
+    """Builds the default policy of `quantize`, in the format of `quantize_pretrained`.
 
     It takes matrices, kernels and embeddings of 1,024 elements or more. They and their inputs are
     rotated, and each 32 numbers get a step of their own, so there is no clip to calibrate.

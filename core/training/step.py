@@ -95,7 +95,7 @@ def init_state(
     num_learners: int | None = None,
     statistics: Any = (),
 ) -> TrainState:
-    """The `TrainState` from which the step of `train_step` starts.
+    """Makes the `TrainState` from which the step of `train_step` starts.
 
     Args:
         params: pytree of arrays, without a leading axis.
