@@ -43,7 +43,7 @@ static XLA_FFI_Error* describe(XLA_FFI_CallFrame* frame) {
 }
 #define HANDLER(name) extern "C" auto name(XLA_FFI_CallFrame* frame) { return describe(frame); }
 HANDLER(run_product) HANDLER(run_lstm_forward) HANDLER(run_lstm_backward)
-HANDLER(run_attention) HANDLER(run_convolution) HANDLER(run_sweep)
+HANDLER(run_attention) HANDLER(run_convolution) HANDLER(run_depthwise) HANDLER(run_sweep)
 extern "C" void use() {}
 """
 
