@@ -13,12 +13,12 @@ from . import _fine_tuning, train_hybrid, transcribe
 from ._parsing import parse
 
 DESCRIPTION = """Transcribe a bundled recording, put Whisper into four bits, and adapt it to a
-telephone voice with four learners on a ring. It takes about three minutes on two cores
-of an AMD EPYC, once Whisper is downloaded."""
+telephone voice with four learners on a ring. It takes three to four minutes on two cores,
+once Whisper is downloaded."""
 
 _MODEL = "openai/whisper-tiny"
 _PROMPTS = "agent-newlocation", "confbridge-conf-end", "demo-echodone"  # of the test split
-# On the development prompts of `italian`, this has 97% of the gain of the preset's 80 steps.
+# On the held-out prompts of `italian`, this has 97% of the gain of the preset's 80 steps.
 _OPTIMIZER = WhisperOptimizer(steps=50, peak_learning_rate=2e-3)
 _WHAT_NEXT = """
 What to try next:
@@ -70,9 +70,9 @@ def _choose_config(run: Path) -> WhisperRun:
 
     preset = dataclasses.replace(RUNS["demo"], run=run)
     if (run / "config.json").is_file():  # the demo of earlier releases is resumed as it began
-        stored = run_folder.read_config(run).get("optimizer", {})
-        if stored.get("steps") == preset.optimizer.steps:
-            return preset
+        match run_folder.read_config(run):  # which may be any file of the user's
+            case {"optimizer": {"steps": steps}} if steps == preset.optimizer.steps:
+                return preset
     return dataclasses.replace(preset, optimizer=_OPTIMIZER)
 
 
@@ -102,9 +102,7 @@ def _compare(bits: int) -> None:
         recognizer.transcribe(path)
     seconds = (time.perf_counter() - start) / len(paths)
     checkpoint = open_checkpoint(_MODEL)
-    arrays = jax.tree.leaves(
-        quantized_weights.load(checkpoint, tokens.WhisperTokens(checkpoint), bits)
-    )
-    size = sum(x.nbytes for x in arrays) / 1e6
+    params = quantized_weights.load(checkpoint, tokens.WhisperTokens(checkpoint), bits)
+    size = sum(x.nbytes for x in jax.tree.leaves(params)) / 1e6
     show(f"{bits} bits: {size:.0f} MB, {1000 * seconds:.0f} ms for a recording")
     show("".join(f"  {text}\n" for text in texts))
