@@ -19,7 +19,7 @@ from gossamer.core.runs import metrics
 from gossamer.speech.config.parakeet import ParakeetRun
 from gossamer.speech.config.run import AugmentationConfig
 from gossamer.speech.corpora.corpus import PROMPTS
-from gossamer.speech.parakeet import mel, quantized_weights
+from gossamer.speech.parakeet import cached, mel, quantized_weights
 from gossamer.speech.parakeet import network as parakeet
 from gossamer.speech.parakeet.checkpoint import open_checkpoint
 from gossamer.speech.parakeet.programs import ParakeetPrograms
@@ -153,7 +153,7 @@ def test_frozen_frames_are_computed_once_unless_damaged_or_augmented(
 ):
     model, sound = str(parakeets["tdt"]), miniatures.waveform()[:21_000]
     quantized_weights.save(open_checkpoint(model), 4, tmp_path / "packed")
-    monkeypatch.setattr(quantized_weights, "cache_folder", lambda: tmp_path / "cache")
+    monkeypatch.setattr(cached, "cache_folder", lambda: tmp_path / "cache")
     encoded, run_lower_blocks = [], ParakeetPrograms.run_lower_blocks
     monkeypatch.setattr(
         ParakeetPrograms,

@@ -17,7 +17,7 @@ MERGES = [("\u2581", letter) for letter in string.ascii_letters] + [("e", x) for
 PIECES += ["".join(pair) for pair in MERGES] + ["<blank>"]
 
 
-def write(folder: Path, kind: str = "tdt") -> Path:
+def write(folder: Path, kind: str = "tdt", blank_logit: float = 3.0) -> Path:
     """Writes a model of two blocks; an "rnnt" has the biases and the scale that "tdt" lacks."""
     folder.mkdir(exist_ok=True)
     vocabulary = {piece: number for number, piece in enumerate(PIECES)}
@@ -51,7 +51,7 @@ def write(folder: Path, kind: str = "tdt") -> Path:
     tensors["decoder.decoder_projector.weight"] *= 8
     tensors["decoder.lstm.weight_ih_l1"] *= 8
     tensors["joint.head.weight"][blank] = 0
-    tensors["joint.head.bias"][blank] = 3
+    tensors["joint.head.bias"][blank] = blank_logit
     tensors["joint.head.weight"][blank + 1 :] *= 0.3
     tensors["joint.head.bias"][blank + 1 : blank + 3] = [-0.3, 0.3][: 2 * (not is_plain)]
     tensors = {name: tensor.astype(np.float32) for name, tensor in tensors.items()}

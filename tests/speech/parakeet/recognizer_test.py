@@ -175,9 +175,10 @@ def test_wrong_options_get_one_line_before_any_work(
 
 
 @pytest.mark.release
-def test_all_of_it_goes_into_four_bits_and_one_file(parakeets, tmp_path, monkeypatch, capsys):
+def test_all_of_it_goes_into_four_bits_and_one_file(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(_calibration, "_BATCHES", 3)
-    original, path = shutil.copytree(parakeets["tdt"], tmp_path / "original"), tmp_path / "small"
+    # The usual miniature only just writes its first label, and any rounding may silence it.
+    original, path = miniatures.write(tmp_path / "original", blank_logit=2.0), tmp_path / "small"
     assert main(["quantize", str(original), "--output", str(path)]) == 0
     floats = open_checkpoint(original).load_params()
     shutil.rmtree(original)
