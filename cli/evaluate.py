@@ -11,7 +11,7 @@ import tyro
 
 from ..core import spellings
 from ..core.guards.texts import show
-from ..speech.config import fine_tuning_folder, hybrid_folder
+from ..speech.config import bundled, fine_tuning_folder, hybrid_folder
 from . import _classifiers
 from ._parsing import parse
 from .search import ModelOptions, load_options, parse_search
@@ -127,7 +127,14 @@ def main(words: list[str]) -> int:
         return _evaluate_written.evaluate(arguments.run, arguments.corpus, options)
     if (hybrid := hybrid_folder.find(arguments.run)) is not None:
         return _evaluate_hybrid(hybrid, arguments)
-    # What remains is a transducer.
+    # What remains is a transducer. With a folder as its data, the user may have meant images.
+    folder = Path(arguments.run)
+    has_no_model = folder.is_dir() and not (folder / bundled.PACKED).exists()
+    if has_no_model and arguments.corpus is not None and Path(arguments.corpus).is_dir():
+        raise ValueError(
+            f"{arguments.run} holds neither an image classifier nor a recognizer; name the folder "
+            "of a finished run of `gossamer train`."
+        )
     if arguments.tune and arguments.language_model is None:
         raise ValueError("`--tune` chooses the weights of language models; name one.")
     from ..speech.jobs import evaluation
@@ -137,7 +144,7 @@ def main(words: list[str]) -> int:
     model = experiment.find_recognizer(arguments.run, others=hybrid_folder.shipped())
     model = arguments.join_partners(model)
     language_models = arguments.load_models(model.vocabulary)
-    config, folder = model.config, Path(arguments.run)
+    config = model.config
     corpus = _load(arguments, config, folder)
     if arguments.corpus is not None:
         config = dataclasses.replace(

@@ -200,7 +200,7 @@ def test_quantize_takes_the_run(home, capsys):
         ("classify --model run", "no images are given"),
         ("classify --model run timm", "timm: has no images"),
         ("classify --model timm pets", "`gossamer train vision`"),
-        ("evaluate timm --data pets", "`--data` is for image classifiers"),
+        ("evaluate timm --data pets", "timm holds neither an image classifier nor a recognizer"),
         ("quantize run --output run/classifier.safetensors", "is a file of the model itself"),
         ("quantize run --output small.onnx", "must end in .safetensors"),
     ],
