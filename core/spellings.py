@@ -26,6 +26,7 @@ def flag(name: str, *earlier: str, metavar: str | None = None) -> Any:
 HIDDEN = "hidden from the help"
 
 START_MODEL = flag("--model", "--from", metavar="MODEL")
+# These four are all `--data`, and differ only in the flag that earlier releases had.
 RECORDINGS = flag("--data", "--data.corpus", metavar="DATA")
 CORPUS = flag("--data", "--corpus", metavar="DATA")
 TEXT = flag("--data", "--text", metavar="DATA")

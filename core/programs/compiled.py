@@ -25,6 +25,7 @@ from ..files import caching, locks, whole_file
 
 Function = Callable[..., Any]
 
+# What reading or writing a program may raise; none is fatal, since it can be compiled anew.
 _FAILURES = OSError, ValueError, NotImplementedError, jax.errors.JaxRuntimeError
 
 
