@@ -80,6 +80,12 @@ def regroup(layout: Layout, shape: Sequence[int]) -> Layout | None:
     return tuple(axes)
 
 
+def is_reshape(equation: JaxprEqn) -> bool:
+    """Tells whether an equation keeps the elements of its operand in their order."""
+    name = equation.primitive.name
+    return name == "squeeze" or (name == "reshape" and equation.params["dimensions"] is None)
+
+
 def layout_of_operand(operand: Any, layout: Layout) -> Layout:
     """Derives the layout of an elementwise equation's operand from the result's `layout`."""
     return tuple(
@@ -140,11 +146,14 @@ def find_memory_order(variable: Any, layout: Layout, producers: Producers) -> La
     """Finds the order of a variable's labels before transposes, which needs no copy."""
     for _ in range(_MAX_DEPTH):
         equation = _producer(variable, producers)
-        if equation is None or equation.primitive.name not in {"transpose", *_ELEMENTWISE}:
+        if equation is None or not equation.invars:
             break
-        if equation.primitive.name == "transpose":
+        name, shape = equation.primitive.name, shape_of(equation.invars[0])
+        if name == "transpose":
             layout = tuple(layout[axis] for axis in np.argsort(equation.params["permutation"]))
-        elif shape_of(equation.invars[0]) != shape_of(variable):
+        elif is_reshape(equation) and _splits_no_label(layout, shape):
+            layout = regroup(layout, shape) or ()
+        elif name not in _ELEMENTWISE or shape != shape_of(variable):
             break
         variable = equation.invars[0]
     return finest(*layout)
@@ -161,6 +170,12 @@ def rearrange(x: jax.Array, layout: Layout, varying: Collection[Label], to: Layo
     axes = [[label for label in finest(axis) if label in kept] for axis in to]
     x = jax.lax.transpose(x, [kept.index(label) for label in itertools.chain(*axes)])
     return jax.lax.reshape(x, [count(axis) for axis in axes])
+
+
+def _splits_no_label(layout: Layout, shape: Sequence[int]) -> bool:
+    """Tells whether each axis of another shape ends where a label does."""
+    ends = np.cumprod([1, *(label.size for label in finest(*layout))])
+    return set(np.cumprod(shape)) <= set(ends)
 
 
 def _producer(variable: Any, producers: Producers) -> JaxprEqn | None:
