@@ -21,6 +21,7 @@ FOLDER = Path("core/kernels")
 KERNEL_SOURCES = [
     "products.cpp",
     "numbers.cpp",
+    "epilogue.cpp",
     "convolution.cpp",
     "depthwise.cpp",
     "lstm.cpp",

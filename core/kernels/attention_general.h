@@ -23,23 +23,6 @@ constexpr float kInfinity = std::numeric_limits<float>::infinity();
 constexpr float kLogOfSmallest = -87.33654f;  // of the smallest normal float; XLA flushes smaller exponentials to zero
 constexpr float kVanishingGap = 89;           // a score that lies so far below the largest has a weight of exactly zero
 
-// Chooses lanes of two vectors; those of `b` count from `kLanes` on.
-template <int... kIndex>
-Floats shuffle(Floats a, Floats b) {
-#if defined(__clang__)
-  return __builtin_shufflevector(a, b, kIndex...);
-#else
-  return __builtin_shuffle(a, b, Ints{kIndex...});
-#endif
-}
-
-// Combines all lanes of a vector, and gives the result in each.
-template <int kHalf = kLanes / 2, typename Combine, int... kLane>
-Floats reduce_lanes(Floats a, Combine combine, std::integer_sequence<int, kLane...> lanes) {
-  if constexpr (kHalf == 0) return a;
-  else return reduce_lanes<kHalf / 2>(combine(a, shuffle<(kLane ^ kHalf)...>(a, a)), combine, lanes);
-}
-
 // Transposes `kLanes` vectors.  Each stage swaps the off-diagonal blocks of `kHalf` rows and lanes.
 template <int kHalf = kLanes / 2, int... kLane>
 __attribute__((always_inline)) inline void transpose(Floats* rows, std::integer_sequence<int, kLane...> lanes) {
@@ -276,7 +259,6 @@ class HeadWorker {
 
   // Turns a row of scores into the numerators of their softmax; returns the denominator in all lanes.
   Floats exponentiate(int row, Floats largest, int length) const {
-    constexpr float kLog2OfE = 1.44269504f;
     Floats* const scores = scores_ + size_t(row) * vectors_;
     Floats total = {};
     for (int i = 0; i * kLanes < length; i += 2) {

@@ -28,12 +28,13 @@ static Attend* attention = nullptr;
 static Convolve* convolution = nullptr;
 static ConvolveDepthwise* depthwise = nullptr;
 static SweepSpins* spin_sweep = nullptr;
+static Normalize* normalization = nullptr;
 
 // Points the handlers at the kernels of the library that suits this processor.
 extern "C" void use(Project* project, LSTMForward* lstm_forward, LSTMBackward* lstm_backward, Attend* attend, Convolve* convolve,
-                    ConvolveDepthwise* convolve_depthwise, SweepSpins* sweep) {
+                    ConvolveDepthwise* convolve_depthwise, SweepSpins* sweep, Normalize* normalize) {
   product = project, forward = lstm_forward, backward = lstm_backward, attention = attend, convolution = convolve;
-  depthwise = convolve_depthwise, spin_sweep = sweep;
+  depthwise = convolve_depthwise, spin_sweep = sweep, normalization = normalize;
 }
 
 static Helpers helpers_of(ffi::ThreadPool& pool) {
@@ -49,10 +50,12 @@ static auto given(const ffi::Buffer<kType>& array) {
   return array.element_count() ? array.typed_data() : nullptr;
 }
 
+#include "epilogue_call.h"
+
 // XLA has checked types and ranks; sizes are checked here, since a program may come from anywhere.
 static ffi::Error RunProduct(ffi::ThreadPool pool, ffi::BufferR2<ffi::F32> x, ffi::Buffer<ffi::U8> lines,
-                             ffi::Buffer<ffi::S8> steps, Numbers scales, Numbers smoothing, ffi::ResultBufferR2<ffi::F32> y,
-                             int32_t bits, int32_t kind, int32_t rotation, int32_t stepped_bits) {
+                             ffi::Buffer<ffi::S8> steps, Numbers scales, Numbers smoothing, ffi::RemainingArgs of_epilogue,
+                             ffi::ResultBufferR2<ffi::F32> y, int32_t bits, int32_t kind, int32_t rotation, int32_t stepped_bits) {
   const int64_t rows = x.dimensions()[0], inputs = x.dimensions()[1], outputs = y->dimensions()[1];
   const auto fits = [](int64_t size) { return 0 < size && size < 1 << 30; };
   if (!fits(rows + 1) || !fits(inputs) || !fits(outputs) || y->dimensions()[0] != rows || (bits != 4 && bits != 8) ||
@@ -60,8 +63,8 @@ static ffi::Error RunProduct(ffi::ThreadPool pool, ffi::BufferR2<ffi::F32> x, ff
       (stepped_bits && (stepped_bits < 2 || stepped_bits > 4 || inputs % kStepped)))
     return ffi::Error::InvalidArgument("a product of codes has wrong sizes or options");
   const int64_t groups = std::max<int64_t>(1, scales.element_count() / outputs);
-  const Weight weight{lines.typed_data(), given(steps), given(scales), nullptr,
-                      bits,               int(inputs),  int(outputs),  int(inputs / groups)};
+  Weight weight{lines.typed_data(), given(steps), given(scales), nullptr,
+                bits,               int(inputs),  int(outputs),  int(inputs / groups)};
   const size_t blocks = weight.blocks();
   if (lines.element_count() != blocks * ((inputs + 3) / 4) * 64 ||
       (weight.scales && scales.element_count() != size_t(groups * outputs)) || (groups > 1 && inputs % (4 * groups)) ||
@@ -69,6 +72,8 @@ static ffi::Error RunProduct(ffi::ThreadPool pool, ffi::BufferR2<ffi::F32> x, ff
       (given(smoothing) && smoothing.element_count() != size_t(inputs)) ||
       (rotation != 1 && (rotation < 32 || rotation & (rotation - 1) || inputs % rotation)))
     return ffi::Error::InvalidArgument("the arrays of a packed weight do not fit its shape");
+  Epilogue epilogue;
+  if (!read_epilogue(of_epilogue, y, &epilogue, &weight)) return epilogue_misfit();
   const Inputs from{x.typed_data(), given(smoothing), int(rows), Inputs::Kind(kind), rotation, stepped_bits};
   const Helpers helpers = helpers_of(pool);
   product(&weight, &from, y->typed_data(), &helpers);
@@ -83,6 +88,7 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_product, RunProduct,
                                   .Arg<ffi::Buffer<ffi::S8>>()
                                   .Arg<Numbers>()
                                   .Arg<Numbers>()
+                                  .RemainingArgs()
                                   .Ret<ffi::BufferR2<ffi::F32>>()
                                   .Attr<int32_t>("bits")
                                   .Attr<int32_t>("kind")

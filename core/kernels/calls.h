@@ -44,6 +44,20 @@ inline void run_each(int number, const Helpers* helpers, const std::function<voi
 constexpr int kStepped = 32;  // inputs that share a step
 constexpr int kMaxStep = 15;  // so that a code of 4 bits times its step fits a byte
 
+// What becomes of the results of a product while they are in the cache: activation((y + bias) factor + residual).
+struct Epilogue {
+  enum Activation : int { kNone, kRelu, kGelu, kSilu };
+  const float* results;   // [rows, outputs]
+  const float* bias;      // [outputs], or null
+  const float* residual;  // [rows, outputs], or null
+  int outputs;
+  float factor;
+  Activation activation;
+
+  // Changes a tile of the results in place; epilogue.h has the fast way, for whole vectors.
+  void apply(float* tile, int rows, int columns) const;
+};
+
 // A packed weight [inputs, outputs], code x step x scale; products.cpp has the layout.  `_Weight` of library.py mirrors it.
 struct Weight {
   const uint8_t* lines;  // [blocks, inputs / 4, 64]
@@ -52,6 +66,7 @@ struct Weight {
   const float* bias;     // [outputs], or null
   int bits, inputs, outputs;
   int group;  // inputs that share a scale: all, or a multiple of four
+  const Epilogue* epilogue = nullptr;
 
   int width() const { return bits == 4 ? 32 : 16; }  // outputs of a block
   int blocks() const { return (outputs + width() - 1) / width(); }
@@ -100,11 +115,21 @@ struct LSTMShape {
   const int32_t* lengths;  // [problems, batch]; the second direction runs from each row's last valid frame to its first
 };
 
+struct LayerNorm {
+  const float *scale, *bias;  // [width]
+  int width;
+  float epsilon;
+};
+
 extern "C" {
 
 // y [rows, outputs] = x W + bias.  Sums of whole numbers are exact in 32 bits.  `helpers` may be null.
 using Project = void(const Weight* weight, const Inputs* x, float* y, const Helpers* helpers);
 Project project;
+
+// y [rows, width] = (x - mean) / sqrt(variance + epsilon) scale + bias, for each row.  `helpers` may be null.
+using Normalize = void(const LayerNorm* layer, const float* x, int rows, float* y, const Helpers* helpers);
+Normalize normalize;
 
 // Runs LSTM layers with the gates z = projected + hidden W.  Writes the hidden states of all frames, and what the gradient
 // needs: the hidden state that entered each frame, the cells and the gates.  If `site` is not null, it has {1 / scale, low,

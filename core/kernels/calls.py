@@ -11,6 +11,7 @@ MULTIPLY = "gossamer_product"
 CONVOLUTION = "gossamer_convolution"
 DEPTHWISE = "gossamer_depthwise"
 ATTENTION = "gossamer_attention"
+LAYER_NORM = "gossamer_layer_norm"
 LSTM_FORWARD = "gossamer_lstm_forward"
 LSTM_BACKWARD = "gossamer_lstm_backward"
 SWEEP = "gossamer_sweep"
@@ -28,6 +29,7 @@ def register() -> bool:
         CONVOLUTION: calls.run_convolution,
         DEPTHWISE: calls.run_depthwise,
         ATTENTION: calls.run_attention,
+        LAYER_NORM: calls.run_layer_norm,
         LSTM_FORWARD: calls.run_lstm_forward,
         LSTM_BACKWARD: calls.run_lstm_backward,
         SWEEP: calls.run_sweep,
@@ -49,7 +51,7 @@ def register() -> bool:
 def use(code: ctypes.CDLL) -> None:
     """Points the FFI targets at the library of one instruction set."""
     functions = code.project, code.lstm_forward, code.lstm_backward, code.attend, code.convolve
-    functions += code.convolve_depthwise, code.sweep_spins
+    functions += code.convolve_depthwise, code.sweep_spins, code.normalize
     pointers = (ctypes.cast(function, ctypes.c_void_p) for function in functions)
     targets = library.load("calls")
     assert targets is not None

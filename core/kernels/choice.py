@@ -10,7 +10,7 @@ from typing import Any
 
 import jax
 from jax.core import eval_jaxpr
-from jax.extend.core import Primitive
+from jax.extend.core import JaxprEqn, Primitive
 from jax.interpreters import batching, mlir
 
 from ..jaxprs import is_for_export
@@ -29,6 +29,11 @@ def native_on_cpu(native: Branch, plain: Branch, *arrays: Any, **branches: Branc
         return _bind(*(functools.partial(branch, *arrays) for branch in (native, plain)))
 
     return jax.lax.platform_dependent(*arrays, cpu=on_cpu, **branches, default=plain)
+
+
+def native_branch(equation: JaxprEqn) -> Any:
+    """Returns such a choice's native jaxpr, whose constants are its first operands; or None."""
+    return equation.params["native"] if equation.primitive is _choice else None
 
 
 def _bind(native: Branch, plain: Branch) -> Any:

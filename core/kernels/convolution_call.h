@@ -2,9 +2,9 @@
 
 // `axes` has the stride, the padding and the spacing of the height, then of the width; for these and `taps` see convolution.h.
 static ffi::Error RunConvolution(ffi::ThreadPool pool, ffi::BufferR4<ffi::F32> x, ffi::Buffer<ffi::U8> lines,
-                                 ffi::Buffer<ffi::S8> steps, Numbers scales, Numbers smoothing, ffi::ResultBufferR4<ffi::F32> y,
-                                 ffi::Span<const int32_t> taps, ffi::Span<const int32_t> axes, int32_t bits, int32_t rotation,
-                                 bool by_pixel, int32_t stepped_bits, bool has_codes) {
+                                 ffi::Buffer<ffi::S8> steps, Numbers scales, Numbers smoothing, ffi::RemainingArgs of_epilogue,
+                                 ffi::ResultBufferR4<ffi::F32> y, ffi::Span<const int32_t> taps, ffi::Span<const int32_t> axes,
+                                 int32_t bits, int32_t rotation, bool by_pixel, int32_t stepped_bits, bool has_codes) {
   const auto wrong = [] { return ffi::Error::InvalidArgument("a convolution of codes has wrong sizes or options"); };
   const auto fits = [](int64_t size) { return 0 < size && size < 1 << 30; };
   const auto sizes = x.dimensions(), results = y->dimensions();
@@ -28,11 +28,13 @@ static ffi::Error RunConvolution(ffi::ThreadPool pool, ffi::BufferR4<ffi::F32> x
       double(images.extent(0)) * images.extent(1) * sizes[3] > kMostElements || y->element_count() > kMostElements)
     return wrong();
 
-  const Weight weight{lines.typed_data(), given(steps), scales.typed_data(), nullptr, bits, int(inputs), int(results[3]), int(inputs)};
+  Weight weight{lines.typed_data(), given(steps), scales.typed_data(), nullptr, bits, int(inputs), int(results[3]), int(inputs)};
   const size_t blocks = weight.blocks();
   if (lines.element_count() != blocks * inputs / 4 * 64 || steps.element_count() != (bits == 4 ? blocks * inputs : 0) ||
       scales.element_count() != size_t(weight.outputs) || smoothing.element_count() != size_t(rotated))
     return ffi::Error::InvalidArgument("the arrays of a packed weight do not fit its shape");
+  Epilogue epilogue;
+  if (!read_epilogue(of_epilogue, y, &epilogue, &weight)) return epilogue_misfit();
   const Helpers helpers = helpers_of(pool);
   convolution(&weight, &images, y->typed_data(), &helpers);
   return ffi::Error::Success();
@@ -46,6 +48,7 @@ XLA_FFI_DEFINE_HANDLER_SYMBOL(run_convolution, RunConvolution,
                                   .Arg<ffi::Buffer<ffi::S8>>()
                                   .Arg<Numbers>()
                                   .Arg<Numbers>()
+                                  .RemainingArgs()
                                   .Ret<ffi::BufferR4<ffi::F32>>()
                                   .Attr<ffi::Span<const int32_t>>("taps")
                                   .Attr<ffi::Span<const int32_t>>("axes")

@@ -21,6 +21,7 @@ LINE = 64  # bytes of four inputs, see products.cpp
 WIDE = 16  # outputs in them
 MAX_INPUTS = 2**31 // (255 * 128)  # most inputs whose sum cannot overflow int32
 FLOAT_INPUTS, ROUNDED_INPUTS, CODE_INPUTS = range(3)  # kinds of inputs, see calls.h
+NO_ACTIVATION, RELU, GELU, SILU = range(4)  # of an `Epilogue`, see calls.h
 HAS_WARNED = threading.Event()  # one warning is enough for all libraries
 
 
@@ -38,6 +39,7 @@ class _Weight(ctypes.Structure):
     _fields_ = (
         *((name, ctypes.c_void_p) for name in ("lines", "steps", "scales", "bias")),
         *((name, ctypes.c_int) for name in ("bits", "inputs", "outputs", "group")),
+        ("epilogue", ctypes.c_void_p),
     )
 
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "calls.h"
+#include "epilogue.h"
 #include "vectors.h"
 
 namespace {
@@ -34,6 +35,24 @@ class StepMultiplier {
 // Bytes with a sign, of those with the zero point 128.
 inline Ints restore_sign(Ints bytes) { return Ints(Bytes(bytes) ^ -128); }
 
+// Writes the vectors `result(row, i)`, `kVectors` in each of some rows, without those outputs that the weight lacks.  y points at
+// the first, which is the output `column`.
+template <int kVectors, typename Result>
+void write_tile(const Weight& weight, float* y, int column, int rows, Result result) {
+  constexpr int kWidth = kVectors * kLanes;
+  const size_t outputs = weight.outputs, outputs_left = outputs - column;
+  if (weight.epilogue && outputs_left >= kWidth) return write_with_epilogue<kVectors>(*weight.epilogue, y, column, rows, result);
+  for (int row = 0; row < rows; ++row) {
+    float last[kWidth], *const to = outputs_left < kWidth ? last : y + row * outputs;
+    for (int i = 0; i < kVectors; ++i) {
+      const Floats numbers = result(row, i);
+      std::memcpy(to + i * kLanes, &numbers, sizeof numbers);
+    }
+    if (outputs_left < kWidth) std::copy_n(last, outputs_left, y + row * outputs);
+  }
+  if (weight.epilogue) weight.epilogue->apply(y, rows, outputs_left);
+}
+
 class Strip {
  public:
   Strip(const Weight& weight, int index)
@@ -64,15 +83,7 @@ class Strip {
   // Writes the vectors `result(row, i)` as the strip's outputs in some rows; y points at the first.
   template <typename Result>
   void write_outputs(float* y, int rows, Result result) const {
-    const int outputs = weight_.outputs, outputs_left = outputs_left_;
-    for (int row = 0; row < rows; ++row, y += outputs) {
-      float last[kStrip], *const to = outputs_left < kStrip ? last : y;
-      for (int i = 0; i < kHalves; ++i) {
-        const Floats numbers = result(row, i);
-        std::memcpy(to + i * kLanes, &numbers, sizeof numbers);
-      }
-      if (outputs_left < kStrip) std::copy_n(last, outputs_left, y);
-    }
+    write_tile<kHalves>(weight_, y, weight_.outputs - outputs_left_, rows, result);
   }
 
  private:

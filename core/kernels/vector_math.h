@@ -1,14 +1,35 @@
-// Functions of vectors that the softmax of attention and the heat bath of spins need.
+// Functions of vectors that attention, epilogues and the heat bath of spins need.
 
 #pragma once
+
+#include <utility>
 
 #include "vectors.h"
 
 namespace {
 
+constexpr float kLog2OfE = 1.44269504f;
+
 inline Floats fill(float x) { return x - Floats{}; }
 inline Floats larger(Floats a, Floats b) { return a < b ? b : a; }
 inline Floats magnitude(Floats a) { return Floats(Ints(a) & 0x7fffffff); }
+
+// Chooses lanes of two vectors; those of `b` count from `kLanes` on.
+template <int... kIndex>
+Floats shuffle(Floats a, Floats b) {
+#if defined(__clang__)
+  return __builtin_shufflevector(a, b, kIndex...);
+#else
+  return __builtin_shuffle(a, b, Ints{kIndex...});
+#endif
+}
+
+// Combines all lanes of a vector, and gives the result in each.
+template <int kHalf = kLanes / 2, typename Combine, int... kLane>
+Floats reduce_lanes(Floats a, Combine combine, std::integer_sequence<int, kLane...> lanes) {
+  if constexpr (kHalf == 0) return a;
+  else return reduce_lanes<kHalf / 2>(combine(a, shuffle<(kLane ^ kHalf)...>(a, a)), combine, lanes);
+}
 
 // 2^x for x <= 0: 0 below -126.5, else with a relative error below 2e-7, or 1e-4 if not `kExact`.
 template <bool kExact>

@@ -16,7 +16,7 @@ import numpy as np
 from ...core import blas
 from ...core.kernels import calls
 from ...core.programs import compiled
-from ...core.quantization import deployed
+from ...core.quantization.fusion.program import for_inference
 from ..decoding.beam import split_logits
 from ..runtime.array_layers import ArrayNetwork
 from . import mel, network
@@ -49,7 +49,7 @@ class ParakeetPrograms:
 
     def __init__(self, checkpoint: Checkpoint, params: Any, bits: int, folder: Path):
         self._checkpoint, self.num_filters = checkpoint, checkpoint.num_filters
-        transform = deployed if bits < 32 else None
+        transform = for_inference if bits < 32 else None
         self._programs = compiled.ProgramCache(folder, _SOURCES, transform, f"{calls.register()}")
 
         def part(prefix: str) -> compiled.Weights:

@@ -1,6 +1,6 @@
 """A jaxpr as one list of equations, in which a pattern can be followed across calls of `jit`."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -33,8 +33,20 @@ def is_plain_call(equation: JaxprEqn) -> bool:
     return is_call and not any(isinstance(sharding, Sharding) for sharding in shardings)
 
 
-def inline_calls(closed: Any) -> FlatProgram:
-    """Returns the equations of a jaxpr and of its plain calls, without those that nothing needs."""
+def _find_plain_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
+    if not is_plain_call(equation):
+        return None
+    return equation.params.get("jaxpr") or equation.params["call_jaxpr"], equation.invars
+
+
+def inline_calls(
+    closed: Any,
+    find_body: Callable[[JaxprEqn], tuple[Any, Sequence[Any]] | None] = _find_plain_body,
+) -> FlatProgram:
+    """Returns the equations of a jaxpr and of its calls, without those that nothing needs.
+
+    `find_body` gives the jaxpr and the arguments of a call to inline, by default of a plain one.
+    """
     constants: dict[Any, Any] = {}
     equations: list[JaxprEqn] = []
 
@@ -47,20 +59,19 @@ def inline_calls(closed: Any) -> FlatProgram:
             return [x if isinstance(x, Literal) else renamed.get(x, x) for x in variables]
 
         for equation in jaxpr.eqns:
-            operands = rename(equation.invars)
-            if is_plain_call(equation):
-                body = equation.params.get("jaxpr") or equation.params["call_jaxpr"]
-                results = inline(body, operands)
+            if call := find_body(equation):
+                body, operands = call
+                results = inline(body, rename(operands))
             else:
                 # All calls of a function share its jaxpr, so each gets variables of its own.
                 results = [Var(result.aval) for result in equation.outvars]
-                equations.append(equation.replace(invars=operands, outvars=results))
+                equations.append(equation.replace(invars=rename(equation.invars), outvars=results))
             renamed.update(zip(equation.outvars, results, strict=True))
         return rename(jaxpr.outvars)
 
     inputs = list(getattr(closed, "jaxpr", closed).invars)
     outputs = inline(closed, inputs)
-    needed = _drop_unused(equations, outputs)
+    needed = drop_unused(equations, outputs)
     return FlatProgram([*constants], [*constants.values()], inputs, needed, outputs)
 
 
@@ -76,7 +87,7 @@ def _is_softmax(closed: Any) -> bool:
     return is_of_jax and source.func_name == "_softmax"
 
 
-def _drop_unused(equations: list[JaxprEqn], outputs: list[Any]) -> list[JaxprEqn]:
+def drop_unused(equations: list[Any], outputs: list[Any]) -> list[Any]:
     """Returns the equations that have effects, or on which those or the outputs depend."""
     used, kept = set(variables_among(outputs)), []
     for equation in reversed(equations):

@@ -27,6 +27,7 @@ from ...onnx_graphs.function import GraphFunction
 from ...onnx_graphs.positions import limit_length
 from ...programs import compiled
 from ..files import packed_file, weight_file
+from ..fusion.program import for_inference
 from ..pretrained import network
 from ..pretrained.network import PretrainedNetwork
 from . import _answers
@@ -196,7 +197,7 @@ class StandaloneModel(PretrainedNetwork):
     def _programs(self) -> compiled.ProgramCache:
         variant = f"{hashlib.sha256(self._description).hexdigest()} {calls.register()}"
         folder = caching.cache_dir() / "standalone" / "programs"
-        return compiled.ProgramCache(folder, _SOURCES, network.deployed, variant)
+        return compiled.ProgramCache(folder, _SOURCES, for_inference, variant)
 
     @functools.cached_property
     def _description(self) -> bytes:

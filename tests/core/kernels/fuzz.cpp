@@ -33,6 +33,25 @@ static const Number* perhaps(const std::vector<Number>& numbers) {
   return between(0, 1) ? numbers.data() : nullptr;
 }
 
+// A random epilogue with its arrays.
+struct DrawnEpilogue {
+  const std::vector<float> bias, residual;
+  const Epilogue epilogue;
+
+  DrawnEpilogue(const std::vector<float>& y, int outputs)
+      : bias(draw(outputs)), residual(draw(y.size())),
+        epilogue{y.data(), perhaps(bias), perhaps(residual), outputs, 0.5f, Epilogue::Activation(between(0, 3))} {}
+
+  const Epilogue* or_none() const { return between(0, 1) ? &epilogue : nullptr; }
+};
+
+static void standardize() {
+  const int rows = between(0, 300), width = between(1, 200);
+  auto x = draw(rows * width), y = x, scale = draw(width), bias = draw(width);
+  const LayerNorm layer{scale.data(), bias.data(), width, 1e-5f};
+  normalize(&layer, x.data(), rows, y.data(), nullptr);
+}
+
 static void multiply() {
   const bool has_steps = !between(0, 2), has_groups = !has_steps && between(0, 1);
   const int bits = has_steps ? 4 : 4 * between(1, 2), outputs = between(1, 100);
@@ -48,8 +67,9 @@ static void multiply() {
   std::fill(x.end() - size_t(between(0, rows) * between(0, 1)) * inputs, x.end(), 0);  // padding
   int rotation = 32 << between(0, 2);
   if (kind != Inputs::kRounded || inputs % rotation) rotation = 1;
+  const DrawnEpilogue after(y, outputs);
   const Weight weight{lines.data(), has_steps ? steps.data() : nullptr, has_groups ? scales.data() : perhaps(scales),
-                      perhaps(bias), bits, inputs, outputs, group};
+                      perhaps(bias), bits, inputs, outputs, group, after.or_none()};
   const int stepped_bits = inputs % kStepped || between(0, 1) ? 0 : between(2, 4);
   const Inputs from{x.data(), kind == Inputs::kRounded ? perhaps(smoothing) : nullptr, rows, kind, rotation, stepped_bits};
   project_alone(&weight, &from, y.data(), between(1, 2));
@@ -85,7 +105,8 @@ static void slide() {
   auto y = draw(size_t(x.batch) * x.axes[0].results * x.axes[1].results * outputs);
   if (x.batch && !between(0, 9)) numbers[between(0, numbers.size() - 1)] = between(0, 1) ? NAN : INFINITY;
   x.numbers = numbers.data(), x.smoothing = smoothing.data(), x.taps = taps.data();
-  const Weight weight{lines.data(), bits == 4 ? steps.data() : nullptr, scales.data(), nullptr, bits, inputs, outputs, inputs};
+  const DrawnEpilogue after(y, outputs);
+  const Weight weight{lines.data(), bits == 4 ? steps.data() : nullptr, scales.data(), nullptr, bits, inputs, outputs, inputs, after.or_none()};
   const Helpers idle{[](void*, std::function<void()>) {}, nullptr, between(1, 4)};  // the caller does all their tasks
   convolve(&weight, &x, y.data(), &idle);
 }
@@ -166,5 +187,5 @@ int main(int, char** words) {
   generator.seed(std::atoi(words[1]));
   // A thread keeps its buffers, so only in a new one are they no larger than a call asks for.
   for (int left = std::atoi(words[2]); left > 0; --left)
-    for (const auto call : {multiply, slide, filter, recur, train, mix}) std::thread(call).join();
+    for (const auto call : {multiply, standardize, slide, filter, recur, train, mix}) std::thread(call).join();
 }

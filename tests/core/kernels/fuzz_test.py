@@ -14,7 +14,7 @@ from .emulation import prepare_emulation
 FOLDER = Path(library.__file__).parent
 SOURCES = [
     FOLDER / f"{name}.cpp"
-    for name in ("products", "numbers", "convolution", "depthwise", "lstm", "attention")
+    for name in ("products", "numbers", "epilogue", "convolution", "depthwise", "lstm", "attention")
 ]
 
 

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 from ml_dtypes import bfloat16
 from scipy.linalg import hadamard
-from scipy.special import softmax
+from scipy.special import expit, ndtr, softmax
 
 from gossamer.core.kernels import library
 from gossamer.speech.runtime.array_products import Site, State, Weight
@@ -20,8 +20,8 @@ from gossamer.speech.runtime.array_products import Site, State, Weight
 from .emulation import prepare_emulation
 
 SOURCES = [
-    Path(library.__file__).with_name(name)
-    for name in ("products.cpp", "numbers.cpp", "convolution.cpp", "depthwise.cpp", "attention.cpp")
+    Path(library.__file__).with_name(f"{name}.cpp")
+    for name in ("products", "numbers", "epilogue", "convolution", "depthwise", "attention")
 ]
 
 needs_library = pytest.mark.skipif(library.load() is None, reason="no C++ compiler was there")
@@ -106,6 +106,46 @@ def check(products, monkeypatch):
     check_convolution(products)
     check_convolution_of_codes(products)
     check_depthwise(products)
+    check_epilogues(products)
+    check_layer_norm(products)
+
+
+def check_epilogues(kernels):
+    """Few rows and many, with padding, and outputs that fill no vector; against SciPy."""
+    activations = {
+        library.NO_ACTIVATION: lambda x: x,
+        library.RELU: lambda x: np.maximum(x, 0),
+        library.GELU: lambda x: x * ndtr(x),
+        library.SILU: lambda x: x * expit(x),
+    }
+    codes, bias = draw(0, -7, 7, 32, 71), np.float32(draw(1, -9, 9, 71))
+    ones, kinds = np.ones((3, 1, 32), np.int8), (library.CODE_INPUTS, library.FLOAT_INPUTS)
+    weights = (4, None), (4, ones.ctypes.data), (8, None)
+    for case in itertools.product(activations, weights, (3, 37), kinds):
+        activation, (bits, steps), rows, kind = case
+        x, residual = np.float32(draw(2, -7, 7, rows, 32)), np.float32(draw(3, -5, 5, rows, 71))
+        x[-1], residual[0, :6] = 0, [np.nan, np.inf, 1e30, -1e30, 200, -200]
+        y, lines = np.empty_like(residual), library.pack(codes, bits).lines
+        arrays = (array.ctypes.data for array in (y, bias, residual))
+        epilogue = ctypes.create_string_buffer(struct.pack("3Pifi", *arrays, 71, 2**-6, activation))
+        sizes = bits, 32, 71, 32, ctypes.addressof(epilogue)
+        weight = library._Weight(lines.ctypes.data, steps, None, None, *sizes)
+        inputs = library._Inputs(x.ctypes.data, None, rows, kind, 1)
+        kernels.project_alone(ctypes.byref(weight), ctypes.byref(inputs), library._at(y), 1)
+        expected = activations[activation]((x @ codes + bias) / 64 + residual)
+        np.testing.assert_allclose(y, expected, rtol=3e-7, atol=1e-6, err_msg=str(case))
+
+
+def check_layer_norm(kernels):
+    """A mean that is far from zero, and a row without variance."""
+    for rows, width in (2, 1), (3, 75), (100, 384):
+        x, (scale, bias) = draw(0, 90, 110, rows, width), np.float32(draw(1, -3, 3, 2, width))
+        x[0] = 7
+        numbers, y = np.float32(x), np.empty(x.shape, np.float32)
+        layer = struct.pack("2Pif", scale.ctypes.data, bias.ctypes.data, width, 0.25)
+        kernels.normalize(layer, library._at(numbers), rows, library._at(y), None)
+        standard = (x - x.mean(1)[:, None]) / np.sqrt(x.var(1)[:, None] + 0.25)
+        np.testing.assert_allclose(y, standard * scale + bias, atol=1e-5)
 
 
 def by_row(x):

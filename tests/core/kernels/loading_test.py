@@ -42,7 +42,7 @@ static XLA_FFI_Error* describe(XLA_FFI_CallFrame* frame) {
   return nullptr;
 }
 #define HANDLER(name) extern "C" auto name(XLA_FFI_CallFrame* frame) { return describe(frame); }
-HANDLER(run_product) HANDLER(run_lstm_forward) HANDLER(run_lstm_backward)
+HANDLER(run_product) HANDLER(run_lstm_forward) HANDLER(run_lstm_backward) HANDLER(run_layer_norm)
 HANDLER(run_attention) HANDLER(run_convolution) HANDLER(run_depthwise) HANDLER(run_sweep)
 extern "C" void use() {}
 """

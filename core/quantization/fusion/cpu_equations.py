@@ -1,0 +1,29 @@
+"""The equations that a CPU runs of a function, as one list; loops and branches stay whole."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from jax.extend.core import JaxprEqn
+
+from ...jaxprs import called_jaxpr
+from ...kernels.choice import native_branch
+from .._tracing.inlining import FlatProgram, inline_calls
+
+
+def list_equations(closed: Any) -> FlatProgram:
+    """Inlines all calls of a jaxpr, which loses their rules for derivatives and for `vmap`."""
+    return inline_calls(closed, _find_body)
+
+
+def _find_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
+    """Returns the jaxpr that an equation runs on a CPU, and its arguments."""
+    if (body := called_jaxpr(equation)) is not None:
+        return body, equation.invars
+    if platforms := equation.params.get("branches_platforms"):
+        # The default branch has no names, and comes last.
+        index = next(n for n, names in enumerate(platforms) if names is None or "cpu" in names)
+        return equation.params["branches"][index], equation.invars[1:]
+    if (native := native_branch(equation)) is not None:
+        body = FlatProgram([], [], native.constvars, native.eqns, native.outvars)
+        return body, equation.invars[: len(body.invars)]
+    return None

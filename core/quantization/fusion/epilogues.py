@@ -1,0 +1,132 @@
+"""Gives each native product or convolution the epilogue that its program spells out.
+
+    activation((product + bias) * factor + residual)
+
+Any of the four may be absent, and reshapes and transposes may come between them. The search ends
+at a value that has a second use, since the kernel writes only the last one.
+"""
+
+import collections
+import math
+from collections.abc import Mapping
+from typing import Any
+
+import jax
+import numpy as np
+from jax.extend.core import JaxprEqn
+
+from ...jaxprs import bind
+from ...kernels import calls, library
+from .._tracing import labels
+from .._tracing.inlining import FlatProgram, variables_among
+from .._tracing.labels import Layout, finest, shape_of
+from .idioms import ACTIVATIONS, Step
+
+_BIAS, _FACTOR, _RESIDUAL = range(3)  # in the order in which the kernel applies them
+
+
+def fuse_epilogues(program: FlatProgram) -> FlatProgram:
+    """Returns the program with one step for each product and its epilogue."""
+    users = collections.defaultdict(list)  # positions of equations, by operand
+    for position, equation in enumerate(program.eqns):
+        for variable in variables_among(equation.invars):
+            users[variable].append(position)
+    outputs = set(variables_among(program.outvars))
+    only_user = {x: of_x[0] for x, of_x in users.items() if len(of_x) == 1 and x not in outputs}
+
+    steps = dict(enumerate(program.eqns))
+    for position, equation in enumerate(program.eqns):
+        target = isinstance(equation, JaxprEqn) and equation.params.get("target_name")
+        if target in (calls.MULTIPLY, calls.CONVOLUTION):
+            _fuse(position, steps, only_user)
+    return program._replace(eqns=[*steps.values()])
+
+
+def _fuse(position: int, steps: dict[int, Any], only_user: Mapping[Any, int]) -> None:
+    """Replaces the call at a position, and all that it absorbs, among the steps."""
+    call = _FusedCall(steps[position])
+    # A sum of two products belongs to the first of them, so the second may find its user gone.
+    while (following := only_user.get(call.result, -1)) in steps and call.absorb(steps[following]):
+        del steps[position]
+        position = following
+    # It takes the place of the last one, before which all its operands are computed.
+    steps[position] = call.as_step()
+
+
+class _FusedCall:
+    """A call of a kernel, with as much of an epilogue as has been found."""
+
+    def __init__(self, call: JaxprEqn):
+        self._call = call
+        self.result: Any = call.outvars[0]
+        *rows, outputs = shape_of(self.result)
+        self._kernel_layout = labels.new_labels(math.prod(rows)), labels.new_labels(outputs)
+        self._layout: Any = labels.regroup(self._kernel_layout, shape_of(self.result))
+        self._terms: dict[int, tuple[Any, Layout]] = {}
+        self._activation = library.NO_ACTIVATION
+
+    def absorb(self, user: JaxprEqn | Step) -> bool:
+        """Takes over the user of the result, if the kernel can compute it."""
+        if self._activation != library.NO_ACTIVATION:
+            return False
+        if isinstance(user, Step):
+            if user.function not in ACTIVATIONS:
+                return False
+            self._activation = ACTIVATIONS[user.function]
+        elif user.primitive.name in ("add", "mul"):
+            if not self._add_term(user):
+                return False
+        elif (layout := _layout_after(user, self._layout)) is not None:
+            self._layout = layout
+        else:
+            return False
+        self.result = user.outvars[0]
+        return True
+
+    def as_step(self) -> Step:
+        """Returns the step that computes the result."""
+        terms = [variable for variable, _ in self._terms.values()]
+        return Step(self._run, [*self._call.invars, *terms], [self.result])
+
+    def _add_term(self, equation: JaxprEqn) -> bool:
+        """Takes the other operand of a sum or product as bias, factor or residual, if it is one."""
+        if shape_of(equation.outvars[0]) != shape_of(self.result):
+            return False  # the product is broadcast
+        (other,) = (x for x in equation.invars if x is not self.result)
+        layout = labels.layout_of_operand(other, self._layout)
+        rows, outputs = self._kernel_layout
+        kinds = {
+            _BIAS: ("add", set(finest(outputs))),
+            _FACTOR: ("mul", set()),
+            _RESIDUAL: ("add", set(finest(rows, outputs))),
+        }
+        for kind in range(max(self._terms, default=-1) + 1, len(kinds)):
+            if kinds[kind] == (equation.primitive.name, set(finest(*layout))):
+                self._terms[kind] = other, layout
+                return True
+        return False
+
+    def _run(self, *operands: jax.Array) -> jax.Array:
+        own = len(self._call.invars)
+        absent = np.zeros(0, np.float32)
+        terms: dict[int, Any] = {_BIAS: absent, _FACTOR: np.ones(1, np.float32), _RESIDUAL: absent}
+        for (kind, (_, layout)), x in zip(self._terms.items(), operands[own:], strict=True):
+            arranged = labels.rearrange(x, layout, finest(*layout), self._kernel_layout)
+            terms[kind] = jax.lax.reshape(arranged, [arranged.size])
+        epilogue = []  # see `read_epilogue` of epilogue_call.h
+        if self._terms or self._activation != library.NO_ACTIVATION:
+            activation = np.array([self._activation], np.int32)
+            epilogue = [terms[_BIAS], terms[_RESIDUAL], terms[_FACTOR], activation]
+        layouts = (*self._call.params["input_layouts"], *[(0,)] * len(epilogue))
+        call = self._call.replace(params=self._call.params | {"input_layouts": layouts})
+        (y,) = bind(call, [*operands[:own], *epilogue])
+        return labels.rearrange(y, self._kernel_layout, finest(*self._layout), self._layout)
+
+
+def _layout_after(equation: JaxprEqn, layout: Layout) -> Layout | None:
+    """Follows an equation that only rearranges an array; None for any other."""
+    if equation.primitive.name == "transpose":
+        return tuple(layout[axis] for axis in equation.params["permutation"])
+    if labels.is_reshape(equation):
+        return labels.regroup(layout, shape_of(equation.outvars[0]))
+    return None

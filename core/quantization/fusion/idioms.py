@@ -1,0 +1,98 @@
+"""Recognizes activations and layer normalizations in float32, and makes each of them one step.
+
+Each is written here as a function. That is traced for the shape at hand, and its equations are
+compared with the program's, from the result backward. Any other spelling is left to XLA.
+"""
+
+import functools
+import math
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+from jax.extend.core import JaxprEqn, Literal
+
+from ...kernels import calls, library
+from .._tracing.inlining import FlatProgram, drop_unused
+from .._tracing.labels import Producers
+from .cpu_equations import list_equations
+
+
+class Step(NamedTuple):
+    """A function that stands among equations, and has their fields."""
+
+    function: Callable[..., jax.Array]
+    invars: Sequence[Any]
+    outvars: Sequence[Any]
+    effects: tuple[()] = ()
+
+
+def _gelu(x: jax.Array) -> jax.Array:
+    """The exact GELU, as `replace_erfc` leaves it."""
+    return 0.5 * x * (1 - jax.lax.erf(-x * math.sqrt(0.5)))
+
+
+def _layer_norm(x: jax.Array, scale: jax.Array, bias: jax.Array, epsilon: jax.Array) -> jax.Array:
+    centered = x - x.mean(-1, keepdims=True)
+    variance = jnp.mean(centered**2, -1, keepdims=True)
+    return centered * jax.lax.rsqrt(variance + epsilon) * scale + bias
+
+
+def _native_layer_norm(x: jax.Array, *parameters: jax.Array) -> jax.Array:
+    rows = x.reshape(-1, x.shape[-1])
+    return jax.ffi.ffi_call(calls.LAYER_NORM, rows)(rows, *parameters).reshape(x.shape)
+
+
+ACTIVATIONS = {jax.nn.relu: library.RELU, _gelu: library.GELU, jax.nn.silu: library.SILU}
+_ENDING_IN = {"max": [jax.nn.relu], "mul": [_gelu, jax.nn.silu], "add": [_layer_norm]}
+
+
+def replace_idioms(program: FlatProgram) -> FlatProgram:
+    """Returns the program with steps; a part of an idiom stays if something else uses it."""
+    producers = _producers_of(program)
+    steps = [next(_recognize(equation, producers), equation) for equation in program.eqns]
+    return program._replace(eqns=drop_unused(steps, program.outvars))
+
+
+def _recognize(equation: JaxprEqn, producers: Producers) -> Iterator[Step]:
+    """Yields the idioms that end in an equation."""
+    for idiom in _ENDING_IN.get(equation.primitive.name, ()):
+        result: Any = equation.outvars[0]
+        if result.aval.dtype != jnp.float32 or result.aval.ndim < 2 or not result.aval.size:
+            return
+        if arguments := _match(_trace(idiom, result.aval.shape), result, producers):
+            yield Step(_native_layer_norm if idiom is _layer_norm else idiom, arguments, [result])
+
+
+@functools.lru_cache(maxsize=256)
+def _trace(idiom: Callable[..., jax.Array], shape: tuple[int, ...]) -> FlatProgram:
+    along_last = (*[1] * (len(shape) - 1), shape[-1])
+    shapes = [shape, along_last, along_last, ()] if idiom is _layer_norm else [shape]
+    arguments = (jax.ShapeDtypeStruct(each, jnp.float32) for each in shapes)
+    return list_equations(jax.make_jaxpr(idiom)(*arguments))
+
+
+def _match(pattern: FlatProgram, result: Any, producers: Producers) -> list[Any] | None:
+    """Finds the arguments from which a pattern's very equations compute a result."""
+    of_pattern, arguments = _producers_of(pattern), {}
+
+    def agree(wanted: Any, found: Any) -> bool:
+        if (wanted.aval.shape, wanted.aval.dtype) != (found.aval.shape, found.aval.dtype):
+            return False
+        if isinstance(wanted, Literal):
+            return isinstance(found, Literal) and np.array_equal(wanted.val, found.val)
+        if wanted not in of_pattern:  # an argument, which must be the same in all its places
+            return arguments.setdefault(wanted, found) is found
+        if isinstance(found, Literal) or found not in producers:
+            return False
+        first, second = of_pattern[wanted], producers[found]
+        is_same = first.primitive is second.primitive and first.params == second.params
+        return is_same and all(map(agree, first.invars, second.invars))
+
+    return [arguments[x] for x in pattern.invars] if agree(pattern.outvars[0], result) else None
+
+
+def _producers_of(program: FlatProgram) -> Producers:
+    return {result: equation for equation in program.eqns for result in equation.outvars}

@@ -1,0 +1,47 @@
+"""A quantized network as a program that is only run, and so can be fused for its device."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import jax
+from jax.extend.core import Literal
+
+from ...jaxprs import bind
+from ...kernels import calls
+from .._tracing.inlining import FlatProgram
+from ..pretrained.network import deployed
+from .cpu_equations import list_equations
+from .epilogues import fuse_epilogues
+from .idioms import Step, replace_idioms
+
+
+def for_inference(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Is `deployed`, for a function of arrays that is compiled for the first device, as it is.
+
+    On a CPU the result can be neither differentiated, mapped nor exported. Its numbers differ from
+    those of `deployed` as those of two processors do, by the rounding of float32.
+    """
+    if jax.default_backend() != "cpu" or not calls.register():
+        return deployed(function)
+
+    def fused(*arguments: Any) -> Any:
+        closed, shapes = jax.make_jaxpr(deployed(function), return_shape=True)(*arguments)
+        program = fuse_epilogues(replace_idioms(list_equations(closed)))
+        results = _evaluate(program, jax.tree.leaves(arguments))
+        return jax.tree.unflatten(jax.tree.structure(shapes), results)
+
+    return fused
+
+
+def _evaluate(program: FlatProgram, arguments: Sequence[Any]) -> list[Any]:
+    values = dict(zip(program.constvars, program.consts, strict=True))
+    values |= zip(program.invars, arguments, strict=True)
+
+    def value(variable: Any) -> Any:
+        return variable.val if isinstance(variable, Literal) else values[variable]
+
+    for step in program.eqns:
+        operands = [*map(value, step.invars)]
+        results = [step.function(*operands)] if isinstance(step, Step) else bind(step, operands)
+        values |= zip(step.outvars, results, strict=True)
+    return [*map(value, program.outvars)]
