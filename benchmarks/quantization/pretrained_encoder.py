@@ -10,11 +10,7 @@ which needs the package sympy; the faster of the two counts.  Last comes the dis
 
 import argparse
 import functools
-import importlib.util
-import logging
-import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's telemetry off
@@ -23,21 +19,17 @@ import gossamer.benchmarks._harness  # noqa: F401, which switches ONNX Runtime's
 import jax
 import jax.numpy as jnp
 import numpy as np
-import onnx
 import onnxruntime
-from onnxruntime.quantization import quantize_dynamic
-from onnxruntime.transformers.optimizer import optimize_model
 from safetensors.numpy import load_file
 from tokenizers.implementations.bert_wordpiece import BertWordPieceTokenizer
 
 from gossamer.benchmarks._harness import plain_errors
+from gossamer.benchmarks._harness.minilm_peers import HEAD, HEADS, cosine_distance, load_peers
 from gossamer.benchmarks._harness.turns import alternate
 from gossamer.core import hub
 from gossamer.core.quantization import deployed, load_pretrained, quantize_pretrained
 
-NAME, ONNX_NAME = "sentence-transformers/all-MiniLM-L6-v2", "Xenova/all-MiniLM-L6-v2"
-ONNX_REVISION = "751bff37182d3f1213fa05d7196b954e230abad9"
-LAYERS, HEADS, HEAD = 6, 12, 32
+NAME, LAYERS = "sentence-transformers/all-MiniLM-L6-v2", 6
 TOKENS = 1024  # of a batch
 LENGTHS = (16, 32, 64, 128, 256)
 CALIBRATION_BATCHES, CALIBRATION_LENGTH = 8, 64
@@ -113,47 +105,6 @@ def read_tokens(table: Path) -> np.ndarray:
     texts = [line.split("\t")[0] for line in table.read_text(encoding="utf-8").splitlines()[1:]]
     tokens = [token for text in tokenizer.encode_batch(texts) for token in text.ids]
     return np.resize(np.array(tokens, np.int32), (1 + CALIBRATION_BATCHES) * TOKENS)
-
-
-def load_peers() -> tuple[dict[str, Callable[..., np.ndarray]], Callable[..., np.ndarray]]:
-    """ONNX Runtime's networks in int8 by name, and the one in float32."""
-    exact, published = (
-        hub.download(ONNX_NAME, f"onnx/{name}.onnx", revision=ONNX_REVISION)
-        for name in ("model", "model_quantized")
-    )
-    peers = {"int8, published": load(published)}
-    if importlib.util.find_spec("sympy") is None:
-        print("Without the package sympy, ONNX Runtime cannot fuse the graph; install it.")
-        return peers, load(exact)
-    logging.disable(logging.WARNING)  # the quantizer names each tensor that it leaves in float
-    fused = optimize_model(str(exact), "bert", HEADS, HEADS * HEAD, opt_level=0).model
-    fused.opset_import.append(onnx.helper.make_opsetid("com.microsoft", 1))  # of fused operators
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "fused.onnx"
-        quantize_dynamic(fused, path, extra_options={"DefaultTensorType": onnx.TensorProto.FLOAT})
-        peers["int8, fused"] = load(path)
-    return peers, load(exact)
-
-
-def load(path: Path) -> Callable[..., np.ndarray]:
-    """An ONNX file as a function of tokens, on one thread."""
-    options = onnxruntime.SessionOptions()
-    options.intra_op_num_threads = 1
-    session = onnxruntime.InferenceSession(path, options)
-
-    def run(tokens: np.ndarray) -> np.ndarray:
-        ids = tokens.astype(np.int64)
-        inputs = {"input_ids": ids, "attention_mask": np.sign(ids), "token_type_ids": 0 * ids}
-        return np.asarray(session.run(None, inputs)[0])
-
-    return run
-
-
-def cosine_distance(states: np.ndarray, expected: np.ndarray) -> float:
-    """The mean of 1 - cosine between embeddings, which are the means of states over time."""
-    pooled, exact = (np.mean(x, axis=1) for x in (states, expected))
-    lengths = np.linalg.norm(pooled, axis=-1) * np.linalg.norm(exact, axis=-1)
-    return float(1 - np.mean(np.sum(pooled * exact, axis=-1) / lengths))
 
 
 if __name__ == "__main__":
