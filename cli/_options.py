@@ -129,7 +129,9 @@ def _find_title(config_class: type, name: str, *, is_nested: bool) -> str:
     if not is_nested:  # a command inherits its options from one class for each subject
         bases = reversed(config_class.__mro__)
         owner = next(base for base in bases if name in inspect.get_annotations(base))
-    return (inspect.getdoc(owner) or "").partition("\n")[0].removesuffix(".")
+    title = (inspect.getdoc(owner) or "").partition("\n")[0].removesuffix(".")
+    # A dataclass without a docstring gets its signature as one.
+    return "more options" if title.startswith(f"{owner.__name__}(") else title
 
 
 def _read_docstring(config_class: type, name: str) -> str:

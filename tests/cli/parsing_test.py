@@ -158,6 +158,7 @@ def test_the_help_is_short_and_shows_no_earlier_spelling(command, read_help):
     assert find_rows(full)[: len(common)] == common
     assert ("--help-all" in short) == (len(find_rows(full)) > len(common))
     assert "default: None" not in full
+    assert not re.search(r"(?m)^\w+\(.*\):$", full)  # a signature of Python as a title
     # These two have meanings of their own elsewhere.
     assert not find_flags(full) & (EARLIER_FLAGS - {"--run", "--text"})
     assert not re.search(r"train (speech|language(?!-model))", full)
