@@ -28,7 +28,7 @@ class _Arguments:
     host: str = _ray_cluster.LOOPBACK
     """The address of this machine in your network; by default only its own programs can join."""
     cpus: int = 0
-    """Learners of `gossamer train --engine ray` that this machine takes."""
+    """Learners (replicas) of `gossamer train --engine ray` that this machine takes."""
     show_every: float = 60.0
     """Seconds between two tables of the peers, which standard error also gets whenever one comes
     or goes; 0 shows none."""

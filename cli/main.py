@@ -28,8 +28,8 @@ JOBS = {  # the commands by what their user wants, with the purpose of each
         "align": "force-align a transcript to audio",
         "export": "export a recognizer to run without JAX",
     },
-    "four bits": {
-        "quantize": "write a network of the hub, an ONNX file or a run in four bits",
+    "quantization": {
+        "quantize": "quantize a trained model of the hub, an ONNX file or a run to four bits",
         "audit": "analyze a quantized recognizer or language model",
     },
     "training": {

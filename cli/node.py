@@ -23,7 +23,7 @@ class _Arguments:
     head: tyro.conf.Positional[str]
     """HOST:PORT, as `gossamer head` prints it."""
     cpus: int = os.cpu_count() or 1
-    """Learners that this machine takes."""
+    """Learners (data-parallel replicas) that this machine takes."""
 
 
 def main(words: list[str]) -> int:

@@ -12,7 +12,8 @@ from . import _classifiers
 from ._parsing import parse
 
 DESCRIPTION = """Write a network in four bits into one file, which runs without the original.
-It rounds trained weights; the function `gossamer.quantize` is for quantization-aware training.
+This is post-training quantization (PTQ), by default with 8-bit activations (W4A8). The function
+`gossamer.quantize` is for quantization-aware training (QAT).
 
 An encoder of the hub with its head, or any ONNX file, is calibrated on your samples. Its
 .safetensors file opens by `gossamer.load_pretrained`, and its .onnx file in ONNX Runtime.
@@ -39,9 +40,9 @@ class _Arguments:
     """Typical inputs: a table of texts, a file with one on each line (for a pair, two and a tab
     between them), a folder of images or recordings, or an .npz file of arrays by input name."""
     bits: Literal[4, 8] = 4
-    """The width of the weights. With 4, the most sensitive matrices still get 8."""
+    """Bits of the weights. With 4, the most sensitive matrices still get 8."""
     activation_bits: Literal[4, 8, 32] = 8
-    """The width of the inputs of products; 32 leaves them in float."""
+    """Bits of the activations; 32 leaves them in float."""
     max_bytes: int | None = None
     """The most bytes of the weights; sensitive matrices get 8 bits as long as they fit."""
     mixed: bool = True
@@ -51,7 +52,7 @@ class _Arguments:
     logits: bool | None = None
     """Whether outputs are compared as distributions; by default if the model has logits."""
     checkpoints: Path | None = None
-    """A folder that keeps each rounded block, so that the command resumes after an interruption."""
+    """A folder that keeps each quantized block, so that an interrupted command resumes."""
     nbits: bool = False
     """For an .onnx file: multiply by MatMulNBits, which keeps four bits in memory too. On a
     processor with AVX2 that is slower than the default, which unpacks matrices to bytes."""

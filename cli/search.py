@@ -77,7 +77,7 @@ class _ParakeetOnly:
     """Options of Parakeet."""
 
     activation_bits: Literal[4, 8] = 8
-    """Bits of the inputs of products; 4 is no faster, and rounds more coarsely."""
+    """Bits of the activations; 4 is no faster, and less exact."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)

@@ -50,7 +50,7 @@ class LearnersConfig:
     """
 
     number: Annotated[int, spellings.flag("--learners", "--learners.number")] = 4
-    """Data-parallel learners; each sees its own part of every batch."""
+    """Data-parallel replicas, here called learners; each sees its own part of every batch."""
     algorithm: Literal["dpsgd", "ssgd", "delay_by_one"] = "dpsgd"
     """`dpsgd` averages weights with the neighbors in the topology, `ssgd` averages gradients,
     `delay_by_one` averages the weights of all learners while gradients are computed."""
@@ -144,7 +144,7 @@ class CompressionConfig:
 
     scheme: Scheme = "none"
     """Take `muloco` (local steps of Muon, changes in four bits) or `low_rank_adamw` to train from
-    scratch, and `sparse` (`sparse_adamw` or `sparse_sgd`) to fine-tune. They replace the optimizer,
+    scratch, and `sparse` (top-k sparsification) to fine-tune. They replace the optimizer,
     and need no option but `rate`; so does `low_rank`, which is `sparse` by PowerSGD. The others are
     as their papers have them: `scalecom`, `local_top_k`, `gtop_k` and `random_k` send one element
     of `rate`, `power_sgd` sends matrices of low rank, `one_bit` signs. All need

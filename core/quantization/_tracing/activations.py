@@ -149,7 +149,7 @@ def _as_deployed(site: Site, stored: Stored, clips: Clips, name: str) -> Site:
         return site
     if site.quantizer not in (None, stored.activation):
         raise ValueError(
-            f"`policy` must round the inputs of {name} as when it was deployed, by "
+            f"`policy` must quantize the inputs of {name} as when it was deployed, by "
             f"{stored.activation}, got {site.quantizer}; take that policy, or deploy again."
         )
     return Site(stored.site, stored.activation, site.shared)

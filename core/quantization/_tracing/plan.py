@@ -132,7 +132,9 @@ class Plan(Opaque):
         for key in shapes.items() - self._decisions.keys():
             choices = [decisions[key] for decisions in others if key in decisions]
             if any(choice != choices[0] for choice in choices):
-                raise ValueError(f"models of this kind round {key[0]} in several ways; {_REMEDY}")
+                raise ValueError(
+                    f"models of this kind quantize {key[0]} in several ways; {_REMEDY}"
+                )
             found |= {key: choices[0]} if choices else {}
         self._decisions = found | self._decisions
         if shapes and not self._decisions:
@@ -160,8 +162,8 @@ def _warn_of_conflict(decisions: Decisions, earlier: list[Decisions]) -> None:
         first = next((other[key] for other in earlier if key in other), decision)
         if first != decision and not (isinstance(first, str) and isinstance(decision, str)):
             warnings.warn(
-                f"Another module of this class rounds {key[0]} differently, since its first call "
-                "used it in other ways. If both take the same variables, make this one by "
+                f"Another module of this class quantizes {key[0]} differently, since its first "
+                "call used it in other ways. If both take the same variables, make this one by "
                 "`model.clone(...)`, or call its `init` first.",
                 stacklevel=2,
             )

@@ -74,8 +74,8 @@ def read_leaves(path: str | os.PathLike[str]) -> tuple[dict[str, Any], dict[str,
             leaves[name] = attach_clips(leaf, clips.get(leaf.site, {}))
         elif is_stored(leaf) and not leaf.site and clips:
             raise ValueError(
-                f"{os.fspath(path)}: does not say how the inputs of {name} are rounded; read it by "
-                "`core.quantization.load`, and run it by `quantize` with its policy."
+                f"{os.fspath(path)}: does not say how the inputs of {name} are quantized; read it "
+                "by `core.quantization.load`, and run it by `quantize` with its policy."
             )
     return leaves, notes
 

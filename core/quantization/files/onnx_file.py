@@ -90,7 +90,7 @@ def _check_params(params: Any, graph: Graph, source: Path) -> None:
     for name, x in params.items():
         if is_stored(x) and (x.smoothing is None or input_clips(x)):
             raise ValueError(
-                f"{name} is rounded by a policy of its own, which ONNX Runtime has no operator "
+                f"{name} is quantized by a policy of its own, which ONNX Runtime has no operator "
                 "for; take `low_bits` or `quantize_pretrained`."
             )
 

@@ -155,7 +155,7 @@ class _Bound:
         """Returns the quantized module and its variables."""
         if self._find().scope.path:
             raise ValueError(
-                "a submodule would leave its rounding behind; call it by "
+                "a submodule would lose its quantization; call it by "
                 "`model.apply(variables, method=lambda model: ...)`."
             )
         return self._model, self._scope.variables()

@@ -106,7 +106,7 @@ def warn_of_added_layers(weights: Mapping[str, Any]) -> None:
         parameter.plan.added.add(parameter.name)
     if new:
         warnings.warn(
-            f"The layer of {new[0].name} was put in after `quantize`. The model's methods round "
+            f"The layer of {new[0].name} was put in after `quantize`. The model's methods quantize "
             "it, but called on its own it runs in float; pass the model through `quantize` again.",
             stacklevel=5,
         )
@@ -231,7 +231,7 @@ def run_method(
         return outputs
     if any(map(is_array, walk(outputs))):  # so it is a forward pass
         warnings.warn(
-            f"`{name}` changes {changed.name}, so the products that it computes itself are in "
+            f"`{name}` changes {changed.name}, so its own matrix multiplications are in "
             "float, and it cannot run once packed. Name that weight in `keep`, or change it in "
             "a method of its own.",
             stacklevel=4,

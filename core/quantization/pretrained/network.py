@@ -51,7 +51,7 @@ class Report:
     def __str__(self) -> str:
         widths = [*self.bits.values()]
         counts = ", ".join(f"{widths.count(bits)} in {bits} bits" for bits in sorted({*widths}))
-        unit = "nats" if self.logits else "of the mean square"
+        unit = "nats" if self.logits else "of the mean square (relative MSE)"
         in_float = len(self.float_convolutions)
         remark = f"; convolutions that run in float: {in_float}" if in_float else ""
         if not math.isnan(self.divergence):

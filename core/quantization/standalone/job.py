@@ -129,7 +129,7 @@ def _open_float(source: Source, answer: Callable[..., Any], batch: Batch) -> tup
 
 def _describe_figures(figures: Figures, batch: Batch) -> list[str]:
     shape = next(x.shape for x in batch.values() if x.ndim)
-    unit = "nats" if figures.in_nats else "of the mean square"
+    unit = "nats" if figures.in_nats else "of the mean square (relative MSE)"
     # A tenth of a millisecond is too coarse for a step of a streaming network.
     digits = 1 if min(figures.seconds, figures.float_seconds) >= 1e-3 else 3
     ours, in_float = (f"{1e3 * x:,.{digits}f} ms" for x in (figures.seconds, figures.float_seconds))

@@ -105,7 +105,7 @@ def test_a_file_knows_how_its_inputs_are_rounded(tmp_path):
     loaded = load(tmp_path / "network", params)
     found = quantize(dense, Policy(weights)).apply(*loaded, x)
     np.testing.assert_array_equal(found, network.apply(params, clips, x))
-    with pytest.raises(ValueError, match="must round the inputs of w as when it was deployed"):
+    with pytest.raises(ValueError, match="must quantize the inputs of w as when it was deployed"):
         quantize(dense, Policy(weights, ((".*", pact_plus(8)),))).apply(*loaded, x)
 
 

@@ -222,7 +222,7 @@ def test_a_rebuilt_module_that_would_round_otherwise_is_told():
     model = gossamer.quantize(Tied())
     variables = jax.eval_shape(model.init, KEY, X)
     jax.eval_shape(model.clone(decodes=True).apply, variables, X)
-    with pytest.warns(UserWarning, match="rounds params/kernel differently"):
+    with pytest.warns(UserWarning, match="quantizes params/kernel differently"):
         jax.eval_shape(gossamer.quantize(Tied(decodes=True)).apply, variables, X)
 
 

@@ -60,7 +60,7 @@ def test_a_file_gives_embeddings_without_its_model_and_without_onnx(tmp_path, ca
     assert quantize(folder, "texts.txt", "small.safetensors") == 0
     size, divergence, speed, origin = capsys.readouterr().out.splitlines()
     assert size.startswith("small.safetensors: 0.0 MB; in float 0.1 MB")
-    assert divergence.endswith("of the mean square")
+    assert divergence.endswith("of the mean square (relative MSE)")
     assert "ms in gossamer; in float" in speed
     assert speed.endswith("ms in ONNX Runtime")
     assert origin.startswith(f"made from {folder}/onnx/model.onnx with 200 of 200 samples, and ")
