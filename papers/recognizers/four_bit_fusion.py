@@ -38,8 +38,9 @@ CHANGED_RULES = (
     "that our small networks cannot miss. "
     "The ratio of bytes is of sizes that we could not verify. "
     "The cost of training was held against twice that of float, a bar that naive clips meet too.",
-    "Each system first chose its own weights of the language models, and (b) was then shown. Now "
-    "all three share one choice, since the chance in three choices would pass for a difference.",
+    "Each system first chose its own weights of the language models. Now all three share one "
+    "choice, since the chance in three choices would pass for a difference. On one processor, "
+    "that turned (b) from shown to undecided.",
 )
 
 # We have not read which quantizers the paper has. Only a policy that rounds nearly every weight
@@ -143,10 +144,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     # Four bits can keep no more of a gain than the language models bring in float.
     if np.mean(floats["alone"]) - np.mean(floats["fused"]) < 1.5:
         gain = gain._replace(high=np.inf)
-    reward_alone = None
-    if "rewarded" in tailored:  # the manual's long form lacks it, and has no gain to control
-        by_reward = over_seeds(np.subtract(tailored["alone"], tailored["rewarded"]))
-        reward_alone = Control("The reward for labels alone", by_reward)
+    by_reward = over_seeds(np.subtract(tailored["alone"], tailored["rewarded"]))
 
     def excess(system: dict[str, Any], than: dict[str, Any]) -> claims.Estimate:
         return over_seeds(np.subtract(system["fused"], than["fused"]))
@@ -205,7 +203,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             gain,
             claims.at_least(1.5),
             " points",
-            control=reward_alone,
+            control=Control("The reward for labels alone", by_reward),
         ),
     ]
 

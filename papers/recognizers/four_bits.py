@@ -26,6 +26,8 @@ CHANGED_RULES = (
     "and (a) is now shown.",
     "Claim (c) was first shown by a step in four bits that took under twice the time of one in "
     "float. The paper's comparison, of fixed with learned clips, has replaced that.",
+    "The long form first tested the hybrid on three of its five folds. The other two changed no "
+    "verdict.",
 )
 
 # What the abstract calls a minimal loss. We carry the hybrid's 0.5 points of 13.9 over to errors
@@ -121,8 +123,8 @@ def _judge_transducer(scores: dict[str, Any]) -> list[Claim]:
             "b",
             "With bound-aware clipping, and its first layer in float, a transducer loses little.",
             fixed,
-            quantity if "BAC" in costs else "These results lack that policy",
-            costs.get("BAC"),
+            quantity,
+            costs["BAC"],
             claims.at_most(TRANSDUCER_BAR),
             " points",
             control=Control("Naive clips, not retrained", costs["MAX, not retrained"]),

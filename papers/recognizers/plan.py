@@ -42,6 +42,6 @@ FULL = Plan(
     epochs=18,
     retraining_epochs=3,
     text_epochs=6,
-    hybrid_folds=3,
+    hybrid_folds=5,
     hybrid_epochs=2,
 )
