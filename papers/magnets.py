@@ -88,10 +88,8 @@ def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims; only the mechanism of the last one can be simulated."""
     # K, [seeds] each. The films are compared seed by seed.
     single, anisotropic, coupled, loose = (np.array(results["films"][x]["curie"]) for x in FILMS)
-    control = None
-    if whole := results["films"].get("two whole layers"):  # the manual's long form lacks it
-        lead = over_seeds(single - whole["curie"], comparisons=2)
-        control = Control("Two layers that keep all their anisotropy, at J / 1000", lead)
+    lead = over_seeds(single - results["films"]["two whole layers"]["curie"], comparisons=2)
+    control = Control("Two layers that keep all their anisotropy, at J / 1000", lead)
     rule = claims.gain(LEAST_KELVIN)
 
     def thinnest_is_best(coupling: str, double: np.ndarray) -> Claim:
