@@ -225,7 +225,7 @@ def _logits(model: bert.PretrainedClassifier, texts: Hidden) -> np.ndarray:
 def judge(results: dict[str, Any]) -> list[Claim]:
     """Judges the abstract's claims, and whether a lead is due to spans."""
     by_chance = "Random scores for the texts of the same class"
-    unfaithful = results["faithfulness"].get("chance")  # the manual's long form lacks it
+    unfaithful = results["faithfulness"]["chance"]
 
     def lead(measure: str, method: str, over: str) -> Estimate:
         return over_seeds(np.subtract(results[measure][method], results[measure][over]))
@@ -256,7 +256,7 @@ def judge(results: dict[str, Any]) -> list[Claim]:
             over_seeds(results["faithfulness"]["TracInF"]),
             claims.at_least(0.5),
             digits=2,
-            control=Control(by_chance, over_seeds(unfaithful)) if unfaithful else None,
+            control=Control(by_chance, over_seeds(unfaithful)),
         ),
         Claim(
             "c",
