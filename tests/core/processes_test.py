@@ -119,6 +119,7 @@ def test_one_process_is_first_and_waits_for_nobody():
 
 STALLING = """
 import itertools, sys, time, jax, numpy as np, optax
+import tensorboardX  # else the first log line imports it and PyTorch, while the watchdog counts
 from gossamer.core import gossip, learners, processes, training
 processes.join(sys.argv[2])
 optimizer = optax.chain(gossip.all_reduce(), optax.sgd(0.1))
