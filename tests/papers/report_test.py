@@ -13,6 +13,7 @@ from gossamer.papers.learners import dpsgd, rings, scalecom
 from gossamer.papers.recognizers import plan as speech
 from gossamer.papers.spans import agreement
 
+MAGNETS = "2104.07937"
 SPEECH = speech.Plan(4, 2, 1, cells=8, first_epochs=1, epochs=1, retraining_epochs=1, text_epochs=1)
 MINIATURES = {
     "2108.12074": SPEECH,
@@ -24,7 +25,8 @@ MINIATURES = {
     "2104.11125": scalecom.Plan(steps=40, seeds=2, learning_rates=(0.2,), learners=(2, 4)),
     "2106.04753": agreement.Plan(texts=32, queries=4, seeds=2, layers=1, variants=1, subsets=3),
     "2302.11373": excitons.Plan(fields=(0.0, 1.0, 2.0), bases=((14, 5), (16, 6))),
-    "2104.07937": magnets.Plan(sizes=(6, 12), measurements=400, seeds=2),
+    # On smaller lattices, the cumulants of two loosely coupled layers do not cross.
+    MAGNETS: dataclasses.replace(magnets.SHORT, seeds=2),
 }
 IN_CI = "2110.11199", "2302.11373"  # the others compile for half a minute or more
 
@@ -40,16 +42,27 @@ def root(tmp_path_factory):
     [
         pytest.param(x, marks=pytest.mark.slow if x.number in IN_CI else pytest.mark.release)
         for x in catalog.PAPERS
+        if x.number != MAGNETS
     ],
     ids=lambda paper: paper.number,
 )
 def test_a_miniature_writes_its_page_and_resumes(paper, root, needs_hub, monkeypatch):
-    def run():
-        return report.run(paper, MINIATURES[paper.number], None, root / paper.number, "a <command>")
-
     if paper.number == "2106.04753":
         with needs_hub():
             agreement.minilm.load_minilm()
+    assert_writes_its_page_and_resumes(paper, root, monkeypatch)
+
+
+@pytest.mark.release
+@pytest.mark.usefixtures("optimized_code")  # without which its long loops take many times as long
+def test_the_magnets_write_their_page_and_resume(root, monkeypatch):
+    assert_writes_its_page_and_resumes(catalog.find(MAGNETS), root, monkeypatch)
+
+
+def assert_writes_its_page_and_resumes(paper, root, monkeypatch):
+    def run():
+        return report.run(paper, MINIATURES[paper.number], None, root / paper.number, "a <command>")
+
     claims = run()
     page = (root / paper.number / "report.html").read_text(encoding="utf-8")
     assert re.findall(r'class="mark \w+">([^<]+)', page) == [claim.verdict for claim in claims]
