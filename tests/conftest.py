@@ -21,6 +21,7 @@ from typing import Any
 import hypothesis
 import jax
 import pytest
+from jax.experimental.compilation_cache import compilation_cache
 
 from gossamer import testing
 from gossamer.core.guards import outside
@@ -52,6 +53,7 @@ if jax.__version_info__ < (0, 11):  # whose old emitter of fused loops takes hal
 os.environ["XLA_FLAGS"] = " ".join(FLAGS)
 
 DEVICE = os.environ.get("GOSSAMER_TEST_DEVICE", "")  # "cuda" or "tpu", see docs/devices.md
+USES_CACHE = jax.config.values["jax_enable_compilation_cache"]
 PROGRAMS = pytest.StashKey[memory.Programs]()
 
 gc.freeze()
@@ -76,6 +78,19 @@ def interruptible() -> Iterator[None]:
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
+
+
+@pytest.fixture(autouse=True)
+def set_jax_cache() -> Iterator[Callable[[bool], None]]:
+    """Turns JAX's cache on or off for one test. What `collective_order` does is undone as well."""
+
+    def set_enabled(is_enabled: bool) -> None:
+        if jax.config.values["jax_enable_compilation_cache"] != is_enabled:
+            jax.config.update("jax_enable_compilation_cache", is_enabled)
+            compilation_cache.reset_cache()
+
+    yield set_enabled
+    set_enabled(USES_CACHE)
 
 
 @pytest.fixture

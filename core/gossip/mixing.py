@@ -23,6 +23,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ..programs import collective_order
 from ..wire.volume import all_reduce_bytes
 from . import collectives, savings, shards, surroundings
 from .messages import Message, find_messages
@@ -94,6 +95,7 @@ def choose(
     branches = [build(mixing) for mixing in distinct]
     if len(branches) == 1:
         return branches[0]
+    collective_order.disable_unsafe_cache(jax.sharding.get_abstract_mesh())
     order = np.array([distinct.index(mixing) for mixing in topology.mixings], np.int32)
     index = jnp.asarray(order)[share_step(step, axis_name) % topology.period]
     return functools.partial(jax.lax.switch, index, branches)

@@ -14,6 +14,8 @@ from typing import Any
 
 import jax
 
+from ..programs import collective_order
+
 RULES = ("scale", "add_", "clip", "trace", "ema", "normalize")  # how names of optax begin
 # While `across_nodes` traces an optimizer: its name for the axis of learners, and the mesh's.
 _ALIAS = contextvars.ContextVar[tuple[str, str] | None]("axis_alias", default=None)
@@ -59,6 +61,8 @@ def check(axis_name: str) -> None:
 
     `optax.apply_if_finite` asks each learner for itself: one that has a bad batch skips what is
     inside, for which the others wait for ever.
+
+    Every transform comes here, so this also turns off a cache that would disorder its messages.
     """
     try:
         jax.lax.axis_size(axis_name)
@@ -69,7 +73,9 @@ def check(axis_name: str) -> None:
             "jax.jit and shardings use `across_nodes` and `per_node`, and give the transform their "
             "`axis_name`."
         ) from None
-    on_devices = axis_name in jax.sharding.get_abstract_mesh().manual_axes
+    mesh = jax.sharding.get_abstract_mesh()
+    collective_order.disable_unsafe_cache(mesh)
+    on_devices = axis_name in mesh.manual_axes
     if on_devices and any(_is_in(frame, "apply_if_finite") for frame in callers()):
         raise ValueError(
             "`optax.apply_if_finite` must not hold an exchange between learners, which would wait "
