@@ -52,8 +52,9 @@ def main() -> None:
             x.mul_(1 + 0.2 * torch.randn(x.shape))  # each scale and bias is of its own
             if name.endswith("bias"):
                 x.add_(0.1 * torch.randn(x.shape))
-        network["joiner"].output_linear.weight.mul_(12)  # so that the search says something
-        network["joiner"].output_linear.bias[0] += 1.5  # the blank
+        joiner = dict(network["joiner"].named_parameters())
+        joiner["output_linear.weight"].mul_(12)  # so that the search says something
+        joiner["output_linear.bias"][0] += 1.5  # the blank
         for x in network.parameters():
             x.copy_(x.half())  # a small file
         time = torch.arange(16000 * 0.83) / 16000
