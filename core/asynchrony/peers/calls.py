@@ -65,6 +65,7 @@ class Exchange(NamedTuple):
     digest: str  # of the sender's description
     number: int
     offer: Offer | None  # None asks only for a reply that was lost
+    last_answered: int = -1  # the number of the receiver's last offer that moved these weights
 
 
 class Receipt(NamedTuple):

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from ..exchange import Deadline
-from .calls import Calls, Declined, Exchange, Receipt, Reply, patience
+from .calls import Answer, Calls, Declined, Exchange, Receipt, Reply, patience
 from .member import Member
 
 _MOST_OPEN = 2  # offers
@@ -53,10 +53,13 @@ class Exchanges:
         self._deadline = Deadline(factor=5.0, floor=1.0)
         self._open: dict[str, float] = {}  # since when an offer waits for its answer, by peer
         self._lost: set[str] = set()  # peers that are asked again for an answer
+        self._unsettled: dict[str, int] = {}  # the number of the offer under way, by peer
+        self._settled: dict[str, int] = {}  # that of the last one whose half was applied
         self._is_closed = False
 
         self._replying = threading.Lock()
         self._kept: dict[str, _Kept] = {}
+        self._answered: dict[str, int] = {}  # the number of each peer's last offer that got a half
 
     def raise_failure(self) -> None:
         """Raises, in the user's loop, what has ended an exchange."""
@@ -80,11 +83,12 @@ class Exchanges:
                 return kept.reply if request.number == kept.number else _LOST
             if request.offer is None:  # is noted too, so that the offer is void if it still comes
                 reply = _LOST
-            elif sender in self._open and self._calls.name < sender:
-                # Answers to both of two offers that cross would swap the weights.
+            elif self._crosses(sender, request):
                 reply = _CROSSED
             else:
                 reply = self._code(self._member.answer, request.offer)[0]
+                if isinstance(reply, Answer):
+                    self._answered[sender] = request.number
             self._kept[sender] = _Kept(request.number, reply, now + _MEMORY_SECONDS)
             return reply
 
@@ -100,6 +104,19 @@ class Exchanges:
             self._is_closed = True
             self._lock.notify_all()
             self._lock.wait_for(lambda: not self._open, self._deadline.seconds)
+
+    def _crosses(self, sender: str, request: Exchange) -> bool:
+        """Returns whether an offer must give way to one that this peer made to its sender.
+
+        Answers to both would count one difference twice, and carry the weights past their mean.
+        """
+        with self._lock:
+            if request.last_answered < self._settled.get(sender, -1):
+                return True  # This peer's weights have a half that the offered ones lack.
+            if request.last_answered == self._unsettled.get(sender):
+                return True  # The offered weights have a half that is still on its way here.
+            # Of two offers without an answer, that of the lesser name counts.
+            return sender in self._open and self._calls.name < sender
 
     def _choose(self, peers: list[str]) -> str | None:
         """Returns a random peer for an offer, if one is due."""
@@ -130,16 +147,22 @@ class Exchanges:
         finally:
             with self._lock:
                 self._open.pop(partner, None)
+                self._unsettled.pop(partner, None)
                 self._lost.discard(partner)
                 self._lock.notify_all()
 
     def _offer_and_settle(self, partner: str) -> None:
         start = time.monotonic()
-        made, offering_seconds = self._code(self._member.offer)
+        with self._replying:  # so that no answer comes between the weights and this number
+            made, offering_seconds = self._code(self._member.offer)
+            last_answered = self._answered.get(partner, -1)
         if made is None:
             return
         # The inquiry is the exchange without its offer, by which a lost reply is asked for.
-        inquiry, settle = Exchange(self._member.digest, next(self._numbers), None), made[1]
+        inquiry = Exchange(self._member.digest, next(self._numbers), None, last_answered)
+        settle = made[1]
+        with self._lock:
+            self._unsettled[partner] = inquiry.number
         sent = self._calls.send(partner, inquiry._replace(offer=made[0]))
         del made  # The offer is not kept while it travels.
         try:
@@ -151,10 +174,15 @@ class Exchanges:
                 self._deadline.observe(time.monotonic() - start)
         del sent
         if isinstance(reply, Declined) and reply == _CROSSED:
+            # Its coding took time too, which counts even if all offers of this peer give way.
+            self._interval = max(self._interval, 2 * offering_seconds / _CODING_SHARE)
             return
         if self._member.num_bytes > _RECEIPT_BYTES:
             self._calls.send(partner, Receipt(inquiry.number))
         _, settling_seconds = self._code(settle, reply)
+        if isinstance(reply, Answer):
+            with self._lock:
+                self._settled[partner] = inquiry.number
         # As much again goes into answers to the offers of others.
         self._interval = 2 * (offering_seconds + settling_seconds) / _CODING_SHARE
 
