@@ -43,15 +43,48 @@ def read_until(process, words):
     raise AssertionError("".join(lines))
 
 
+# Runs ``GATE SCRIPT ARGUMENTS`` at one update a second for as long as the file GATE exists. At its
+# own pace a run may be over before a busy machine has started the next peer. It cannot stand still,
+# since a newcomer takes the optimizer's state from a `mix`.
+GATED = """
+import os, runpy, sys, time
+from gossamer.core.asynchrony import Peer
+
+gate, sys.argv, mix = sys.argv[1], sys.argv[2:], Peer.mix
+
+def gated_mix(*arguments):
+    if os.path.exists(gate):
+        time.sleep(1)
+    return mix(*arguments)
+
+Peer.mix = gated_mix
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+def example(gate, *options):
+    return sys.executable, "-c", GATED, str(gate), str(EXAMPLE), *options
+
+
+@contextlib.contextmanager
+def slowed(gate):
+    gate.touch()
+    yield
+    gate.unlink()
+
+
 @pytest.mark.release
 @pytest.mark.checkout
-def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx):
-    peer = sys.executable, str(EXAMPLE), "--updates", "1500"
+def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx, tmp_path):
+    gate = tmp_path / "gate"
+    peer = example(gate, "--updates", "1500")
     with ray_head(), running(*peer) as first, running(*peer, until="2 peers") as killed:
         killed.kill()
         with running(*peer) as newcomer:
+            with slowed(gate):
+                arrival = read_until(newcomer, "joins with")
             outputs = [x.communicate(timeout=PATIENCE)[0] for x in (first, newcomer)]
-    assert re.search(r"joins with the weights of \S+, after [1-9]", outputs[1]), outputs
+    assert re.search(r"joins with the weights of \S+, after [1-9]", arrival), arrival
     for output in outputs:
         assert float(re.search(r"accuracy of the mean (.*)%", output)[1]) > 78
 
@@ -60,16 +93,19 @@ def test_the_example_survives_a_kill_and_its_statistics_are_right(ray_head, nnx)
 @pytest.mark.checkout
 @pytest.mark.parametrize("order", [("new", "early", "late"), ("late", "early", "new")])
 def test_the_example_resumes_from_its_best_checkpoint_in_any_order(ray_head, nnx, tmp_path, order):
+    gate = tmp_path / "gate"
+
     def peer(name):
         checkpoint = "--checkpoint", str(tmp_path / name)
-        return sys.executable, str(EXAMPLE), "--updates", "2000", "--pause", "0.03", *checkpoint
+        return example(gate, "--updates", "2000", "--pause", "0.03", *checkpoint)
 
     with ray_head(), contextlib.ExitStack() as stack:
         with running(*peer("late"), until="accuracy") as late:
             (tmp_path / "early").write_bytes((tmp_path / "late").read_bytes())
             saved = read_until(late, "after 1,200 updates").splitlines()[-1]
             late.kill()
-        peers = [stack.enter_context(running(*peer(name), until="gossamer:")) for name in order]
+        with slowed(gate):
+            peers = [stack.enter_context(running(*peer(name), until="gossamer:")) for name in order]
         outputs = [x.communicate(timeout=PATIENCE)[0] for x in peers]
     best = float(re.search(r"accuracy (.*)%", saved)[1])
     for output in outputs:
