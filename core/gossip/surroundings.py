@@ -8,15 +8,17 @@ import contextlib
 import contextvars
 import inspect
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 from typing import Any
 
 import jax
+import optax
 
 from ..programs import collective_order
 
 RULES = ("scale", "add_", "clip", "trace", "ema", "normalize")  # how names of optax begin
+Link = tuple[Callable[..., Any], Any]  # of a chain: an update function and its state
 # While `across_nodes` traces an optimizer: its name for the axis of learners, and the mesh's.
 _ALIAS = contextvars.ContextVar[tuple[str, str] | None]("axis_alias", default=None)
 
@@ -98,15 +100,16 @@ def warn_if_averaged(updates: Any) -> None:
 
 
 def check_average(params: Any) -> Any:
-    """The weights to average; refuses None, and a later transform that changes the average."""
+    """The weights to average; refuses None, and a later transform that changes the average.
+
+    The check is partial: it knows the chains, wrappers and rules of optax that are named here.
+    """
     if params is None:
         raise ValueError("`params` must be given to the update of gossip, which averages them.")
+    averaged = _list_paths(params)
     for frame in callers():
-        if not _is_in(frame, "chain"):
-            continue
-        links, link = (frame.f_locals.get(name) for name in ("update_fns", "fn"))
-        for other in links[links.index(link) + 1 :] if links and link else ():
-            if name := _find_rule(other):
+        for update, state in _list_later_links(frame):
+            if name := _find_rule(update, state, frame.f_locals["updates"], averaged):
                 raise ValueError(
                     f"gossip must be the last link of an optax chain, got optax.{name} after it, "
                     "which would change the average of the weights; move it in front."
@@ -128,14 +131,65 @@ def _is_in(frame: FrameType, transform: str) -> bool:
     return is_nested and frame.f_globals.get("__name__", "").startswith("optax.")
 
 
-def _find_rule(update: Callable[..., Any]) -> str | None:
-    """The name of the optax transform that scales or adds in an update function; else None."""
-    name, _, _ = update.__qualname__.partition(".")
-    if not update.__module__.startswith("optax."):
+def _list_later_links(frame: FrameType) -> list[Link]:
+    """Lists the links after the running one, if a frame is the update of a chain of optax."""
+    if _is_in(frame, "chain") and "updates" in frame.f_locals:
+        updates, running, states = (frame.f_locals[x] for x in ("update_fns", "fn", "state"))
+        return list(zip(updates, states, strict=True))[updates.index(running) + 1 :]
+    if _is_in(frame, "named_chain") and "updates" in frame.f_locals:
+        transforms, running, states = (frame.f_locals[x] for x in ("transforms", "name", "state"))
+        position = [name for name, _ in transforms].index(running)
+        return _name_links(transforms[position + 1 :], states)
+    return []
+
+
+def _name_links(transforms: Sequence[tuple[str, Any]], states: Any) -> list[Link]:
+    return [(transform.update, states[name]) for name, transform in transforms]
+
+
+def _find_rule(update: Any, state: Any, updates: Any, averaged: set[Any]) -> str | None:
+    """Finds a transform of optax that scales or adds inside an update function.
+
+    Args:
+        update: the function.
+        state: its state.
+        updates: a tree like those that it takes.
+        averaged: the paths of the weights that gossip averages; masks may keep a rule off them.
+
+    Returns:
+        The name of the transform, or None.
+    """
+    if not inspect.isfunction(update) or not update.__module__.startswith("optax."):
         return None
+    name, _, _ = update.__qualname__.partition(".")
     inside = inspect.getclosurevars(update).nonlocals
     if name == "with_extra_args_support":
-        return _find_rule(inside["tx"].update)
-    if name == "chain":
-        return next(filter(None, map(_find_rule, inside["update_fns"])), None)
-    return name if name.startswith(RULES) else None
+        links = [(inside["tx"].update, state)]
+    elif name == "chain":
+        links = list(zip(inside["update_fns"], state, strict=True))
+    elif name == "named_chain":
+        links = _name_links(inside["transforms"], state)
+    elif name == "inject_hyperparams":  # which builds its transform anew in every update
+        inner = inside["inner_factory"](**inside["other_hps"], **state.hyperparams)
+        links = [(inner.update, state.inner_state)]
+    elif name == "masked":
+        updates = _apply_mask(inside["mask"], updates)
+        is_harmless = averaged.isdisjoint(_list_paths(updates))
+        links = [] if is_harmless else [(inside["inner"].update, state.inner_state)]
+    else:
+        factor = inside.get("step_size") if name == "scale" else None
+        freezes_or_keeps = isinstance(factor, int | float) and factor in (0, 1)
+        return name if name.startswith(RULES) and not freezes_or_keeps else None
+    return next(filter(None, (_find_rule(*link, updates, averaged) for link in links)), None)
+
+
+def _apply_mask(mask: Any, updates: Any) -> Any:
+    """Returns what the transform inside ``optax.masked`` gets of a tree."""
+    # A mask that is a module of equinox can be called too, but its leaves cannot.
+    leaves = jax.tree.leaves(mask)
+    flags = mask(updates) if leaves and all(map(callable, leaves)) else mask
+    return jax.tree.map(lambda flag, part: part if flag else optax.MaskedNode(), flags, updates)
+
+
+def _list_paths(tree: Any) -> set[Any]:
+    return {path for path, _ in jax.tree.leaves_with_path(tree)}

@@ -1,5 +1,6 @@
 """Exchanges in wrong places are refused, with the right one."""
 
+import chex
 import jax
 import numpy as np
 import optax
@@ -69,3 +70,55 @@ def test_nothing_of_optax_follows_an_average_of_weights(name):
     inner = optax.chain(optax.sgd(0.1), AVERAGES[name])
     found, _ = update(optax.chain(inner, optax.identity(), moving_average(0.9)))
     assert np.isfinite(found["matrix"]).all()
+
+
+MIX, SGD = gossip.mix(RING), optax.sgd(0.1)
+
+
+def only_matrices(tree):
+    return jax.tree.map(lambda x: x.ndim == 2, tree)
+
+
+def all_but_matrices(tree):
+    return jax.tree.map(lambda x: x.ndim != 2, tree)
+
+
+WRONG_ORDERS = {
+    "injected": optax.chain(MIX, optax.inject_hyperparams(optax.sgd)(0.1)),
+    "injected schedule": optax.chain(MIX, optax.inject_hyperparams(optax.adam)(lambda step: 0.1)),
+    "named": optax.named_chain(("mix", MIX), ("sgd", SGD)),
+    "named inside": optax.chain(MIX, optax.named_chain(("sgd", SGD))),
+    "masked": optax.chain(gossip.dpsgd(SGD, RING), optax.masked(optax.scale(-1), True)),
+    "masks that overlap": optax.chain(
+        optax.masked(MIX, only_matrices), optax.masked(SGD, only_matrices)
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", WRONG_ORDERS)
+def test_a_wrong_order_is_refused_in_other_spellings(name):
+    with pytest.raises(ValueError, match="must be the last link of an optax chain, got optax"):
+        update(WRONG_ORDERS[name])
+
+
+RIGHT_ORDERS = {
+    "injected": optax.chain(optax.inject_hyperparams(optax.sgd)(0.1), MIX),
+    "named": optax.named_chain(("sgd", SGD), ("mix", MIX), ("nothing", optax.identity())),
+    "injected observer": optax.chain(SGD, MIX, optax.inject_hyperparams(optax.zero_nans)()),
+    "empty mask": optax.chain(SGD, MIX, optax.masked(optax.scale(-1), False)),
+    "other weights": optax.chain(
+        optax.masked(optax.chain(SGD, MIX), only_matrices), optax.masked(SGD, all_but_matrices)
+    ),
+    "frozen by a function": optax.chain(
+        SGD, MIX, optax.masked(optax.set_to_zero(), all_but_matrices)
+    ),
+    "frozen by a factor": optax.chain(SGD, MIX, optax.masked(optax.scale(0), all_but_matrices)),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RIGHT_ORDERS)
+def test_what_leaves_the_average_alone_is_accepted(name):
+    (found, _), (expected, _) = update(RIGHT_ORDERS[name]), update(optax.chain(SGD, MIX))
+    chex.assert_trees_all_close(found["matrix"], expected["matrix"], atol=1e-6)
