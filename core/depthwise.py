@@ -22,8 +22,8 @@ from jax.core import eval_jaxpr
 from jax.extend.core import JaxprEqn, Primitive
 from jax.interpreters import ad, batching, mlir
 
-from .jaxprs import is_for_export
 from .kernels import calls
+from .kernels.choice import can_call_kernels
 
 CONVOLUTIONS = "conv_general_dilated", "depthwise_convolution"  # primitives with equal parameters
 
@@ -133,11 +133,9 @@ def _call_kernel(x: jax.Array, kernel: jax.Array, options: Any) -> jax.Array:
 
 def _lower_for_cpu(context: mlir.LoweringRuleContext, *operands: Any, **options: Any) -> Any:
     """Lowers to the native kernel where that can serve, else to the sum."""
-    module = context.module_context
     arrays: list[Any] = [*context.avals_in, *context.avals_out]
     is_native = (
-        not is_for_export(context)  # which must run without gossamer
-        and getattr(module.axis_context, "num_devices", 1) == 1  # XLA cannot partition a call
+        can_call_kernels(context)
         and len(options["window_strides"]) <= _NATIVE_AXES
         and all(array.size for array in arrays)
         and calls.register()

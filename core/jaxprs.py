@@ -15,6 +15,7 @@ _CALLS = {
     *("custom_jvp_call", "custom_vjp_call", "custom_vmap_call"),
 }
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
+KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
 
 
 def bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:
@@ -40,6 +41,8 @@ def split_while(options: dict[str, Any], operands: list[Any]) -> list[list[Any]]
 
 def called_jaxpr(equation: JaxprEqn) -> Any:
     """Returns the body of an equation that is a mere call, such as one of ``jit``; else None."""
+    if equation.primitive.name == KERNEL_CHOICE and equation.params["batch"] is None:
+        return equation.params["plain"]  # whose equations, unlike a kernel, show where examples go
     if equation.primitive.name not in _CALLS:
         return None
     return next(equation.params[key] for key in _BODIES if key in equation.params)

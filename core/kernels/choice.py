@@ -1,73 +1,147 @@
 """The choice between a native kernel and XLA, which is made when a program is lowered.
 
-A CPU gets the kernel, unless the program is exported by `jax.export`: such a program must run where
-gossamer is not installed. Only the lowering knows that, so the choice is a primitive.
+A CPU gets the kernel, with two exceptions. A program that `jax.export` writes must run where
+gossamer is not installed. And XLA cannot divide a foreign call among devices: it would gather the
+batch, and let every device compute all of it. So a kernel runs where a device has arrays of its
+own, which is in a program for one device and inside ``jax.shard_map`` or ``jax.pmap``. Only the
+lowering knows all that, so the choice is a primitive.
+
+``custom_partitioning`` could divide the call, but puts the address of a Python object into the
+program, which the compilation cache then never finds again, and cannot lower without devices.
 """
 
+import dataclasses
 import functools
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
-from jax.core import eval_jaxpr
-from jax.extend.core import JaxprEqn, Primitive
+from jax.extend.core import JaxprEqn, Primitive, jaxpr_as_fun
 from jax.interpreters import batching, mlir
+from jax.tree_util import Partial
 
-from ..jaxprs import is_for_export
+from ..jaxprs import KERNEL_CHOICE, is_for_export
 
 Branch = Callable[..., Any]
+Axes = tuple[int | None, ...]  # one of each operand; None for an operand that all examples share
 
 
-def native_on_cpu(native: Branch, plain: Branch, *arrays: Any, **branches: Branch) -> Any:
-    """Calls ``native(*arrays)`` on a CPU, and ``plain`` elsewhere and in exported programs.
+@dataclasses.dataclass(frozen=True)
+class Batch:
+    """How a choice is made for a part of its examples."""
 
-    Like the kernels it has no derivative. `branches` serve other platforms, by their names.
+    axes: tuple[Axes, ...]  # for each leading axis of the results, the same one in the operands
+    native: Branch = dataclasses.field(repr=False)  # of the operands, for any number of examples
+    plain: Branch = dataclasses.field(repr=False)
+
+
+def native_on_cpu(
+    native: Branch, plain: Branch, *arrays: Any, batch_rank: int = 0, **branches: Branch
+) -> Any:
+    """Calls ``native(*arrays)`` where a kernel can run, and ``plain(*arrays)`` elsewhere.
+
+    Like the kernels it has no derivative.
+
+    Args:
+        native: calls a kernel. It closes over no traced array: a ``jax.tree_util.Partial`` binds
+            those that it needs beside `arrays`, such as weights.
+        plain: computes the same in XLA, under the same rule.
+        *arrays: the arguments of both.
+        batch_rank: how many leading axes of all `arrays` and results count examples, which do not
+            affect each other. With any, both functions must take any number of examples, and
+            `per_node` calls the kernel for those of each node. With none, it takes `plain`.
+        **branches: functions without arguments that serve other platforms, by their names.
     """
-    plain = jax.jit(plain)  # so that it is traced once
+    functions = [x if isinstance(x, Partial) else Partial(x) for x in (native, plain)]
+    operands, structure = jax.tree.flatten((arrays, functions))
+    num_batched = len(jax.tree.leaves(arrays))
+    shared = (None,) * (len(operands) - num_batched)
+    axes = tuple((axis,) * num_batched + shared for axis in range(batch_rank))
 
-    def on_cpu(*arrays: Any) -> Any:
-        return _bind(*(functools.partial(branch, *arrays) for branch in (native, plain)))
+    def call(index: int, *operands: Any) -> Any:
+        arrays, functions = structure.unflatten(operands)
+        return functions[index](*arrays)
 
-    return jax.lax.platform_dependent(*arrays, cpu=on_cpu, **branches, default=plain)
+    in_kernel = functools.partial(call, 0)
+    in_xla = jax.jit(functools.partial(call, 1))  # so that it is traced once
+    return jax.lax.platform_dependent(
+        cpu=lambda: _bind(in_kernel, in_xla, operands, axes),
+        **branches,
+        default=lambda: in_xla(*operands),
+    )
+
+
+def can_call_kernels(context: mlir.LoweringRuleContext) -> bool:
+    """Tells a lowering rule for the CPU whether its program may call a native kernel."""
+    devices: Any = context.module_context.axis_context
+    if hasattr(devices, "manual_axes"):  # inside a `shard_map`, which may leave axes to XLA
+        sizes = (
+            size for axis, size in devices.mesh.shape.items() if axis not in devices.manual_axes
+        )
+        num_shards = math.prod(sizes)
+    else:
+        num_shards = devices.num_devices
+    return num_shards == 1 and not is_for_export(context)
 
 
 def native_branch(equation: JaxprEqn) -> Any:
-    """Returns such a choice's native jaxpr, whose constants are its first operands; or None."""
+    """Returns the jaxpr of a choice that calls the kernel; None for any other equation."""
     return equation.params["native"] if equation.primitive is _choice else None
 
 
-def _bind(native: Branch, plain: Branch) -> Any:
-    """Binds the primitive, whose operands are what the two functions close over."""
-    first = jax.make_jaxpr(native)()
-    second, shapes = jax.make_jaxpr(plain, return_shape=True)()
-    results = _choice.bind(*first.consts, *second.consts, native=first.jaxpr, plain=second.jaxpr)
+def batch_of(equation: JaxprEqn) -> Batch | None:
+    """Returns where the examples of a choice are; None if unknown, or for any other equation."""
+    return equation.params["batch"] if equation.primitive is _choice else None
+
+
+def choose_for_part(batch: Batch, operands: Sequence[Any]) -> list[Any]:
+    """Evaluates a choice for operands that may have fewer examples than it was traced with."""
+    return jax.tree.leaves(_bind(batch.native, batch.plain, operands, batch.axes))
+
+
+def _bind(native: Branch, plain: Branch, operands: Sequence[Any], axes: tuple[Axes, ...]) -> Any:
+    in_kernel = jax.make_jaxpr(native)(*operands)
+    in_xla, shapes = jax.make_jaxpr(plain, return_shape=True)(*operands)
+    batch = Batch(axes, native, plain) if axes else None
+    results = _choice.bind(*operands, native=in_kernel, plain=in_xla, batch=batch)
     return jax.tree.unflatten(jax.tree.structure(shapes), results)
 
 
-def _run(*operands: Any, native: Any, plain: Any, is_exported: bool = False) -> list[Any]:
-    count = len(operands) - len(plain.constvars)  # the native branch's operands come first
-    jaxpr, own = (plain, operands[count:]) if is_exported else (native, operands[:count])
-    return eval_jaxpr(jaxpr, own)
+def _run_eagerly(*operands: Any, native: Any, plain: Any, batch: Batch | None) -> list[Any]:
+    del batch
+    is_sharded = any(isinstance(x, jax.Array) and not x.is_fully_replicated for x in operands)
+    return jaxpr_as_fun(plain if is_sharded else native)(*operands)
 
 
-def _lower(context: mlir.LoweringRuleContext, *values: Any, **jaxprs: Any) -> Any:
-    is_exported = is_for_export(context)
-    run = functools.partial(_run, is_exported=is_exported, **jaxprs)
-    return mlir.lower_fun(run, multiple_results=True)(context, *values)
+def _lower(context: mlir.LoweringRuleContext, *values: Any, **options: Any) -> Any:
+    chosen = options["native" if can_call_kernels(context) else "plain"]
+    return mlir.lower_fun(jaxpr_as_fun(chosen), multiple_results=True)(context, *values)
 
 
-def _batch(operands: Any, axes: Any, **jaxprs: Any) -> tuple[list[Any], list[int]]:
-    def mapped(is_exported: bool) -> Branch:
-        run = functools.partial(_run, is_exported=is_exported, **jaxprs)
-        return lambda: jax.vmap(run, tuple(axes))(*operands)
-
-    results = _bind(mapped(is_exported=False), mapped(is_exported=True))
+def _map(
+    operands: Any, mapped: Any, *, native: Any, plain: Any, batch: Batch | None
+) -> tuple[list[Any], list[int]]:
+    """Maps both branches; the mapped axis is one more that counts examples."""
+    mapped = tuple(mapped)
+    if batch is None:
+        functions, axes = (jaxpr_as_fun(native), jaxpr_as_fun(plain)), ()
+    else:
+        functions = batch.native, batch.plain
+        axes = mapped, *(tuple(map(_make_room, each, mapped)) for each in batch.axes)
+    in_kernel, in_xla = (jax.vmap(function, mapped) for function in functions)
+    results = jax.tree.leaves(_bind(in_kernel, in_xla, operands, axes))
     return results, [0] * len(results)
 
 
-_choice = Primitive("native_unless_exported")
+def _make_room(axis: int | None, inserted: int | None) -> int | None:
+    """Returns the position of an axis after another one has been inserted."""
+    return axis if axis is None or inserted is None or axis < inserted else axis + 1
+
+
+_choice = Primitive(KERNEL_CHOICE)
 _choice.multiple_results = True
-_choice.def_impl(_run)
-_choice.def_abstract_eval(lambda *_, native, plain: [x.aval for x in plain.outvars])
-batching.primitive_batchers[_choice] = _batch
+_choice.def_impl(_run_eagerly)
+_choice.def_abstract_eval(lambda *_, native, plain, batch: plain.out_avals)
+batching.primitive_batchers[_choice] = _map
 mlir.register_lowering(_choice, _lower)

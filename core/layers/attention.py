@@ -13,6 +13,7 @@ import functools
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.tree_util import Partial
 
 from ..kernels import calls
 from ..kernels.choice import native_on_cpu
@@ -74,9 +75,12 @@ def _plain(
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(0,))
 def _native(heads_first: bool, *arrays: jax.Array) -> jax.Array:
-    call = jax.ffi.ffi_call(calls.ATTENTION, jax.typeof(arrays[0]), vmap_method="broadcast_all")
-    native = functools.partial(call, heads_first=heads_first)
-    return native_on_cpu(native, functools.partial(_plain, heads_first), *arrays)
+    def in_kernel(query: jax.Array, *others: jax.Array) -> jax.Array:
+        call = jax.ffi.ffi_call(calls.ATTENTION, jax.typeof(query), vmap_method="broadcast_all")
+        return call(query, *others, heads_first=heads_first)
+
+    plain = functools.partial(_plain, heads_first)
+    return native_on_cpu(in_kernel, plain, *arrays, batch_rank=arrays[0].ndim - 3)
 
 
 _native.defjvp(lambda heads_first, *both: jax.jvp(functools.partial(_plain, heads_first), *both))
@@ -111,24 +115,25 @@ def attend_relative(
             f"`distance_keys` must have an odd number of rows, at least {2 * frames - 1}, got "
             f"{rows}."
         )
-    numbers = query, key, value, distance_query, distance_keys
+    numbers = query, key, value, distance_query
     suits_kernel = (
         query.size
         and query.shape[-1] >= _MIN_RELATIVE_SIZE
-        and all(x.dtype == jnp.float32 for x in numbers)
+        and all(x.dtype == jnp.float32 for x in (*numbers, distance_keys))
         and not jax.typeof(query).sharding.mesh.explicit_axes
     )
     function = _native_relative if suits_kernel and calls.register() else _plain_relative
-    return function(visible, *numbers).reshape(*query.shape[:2], -1)
+    visible = jnp.broadcast_to(visible, (len(query), *visible.shape[1:]))
+    return function(distance_keys, visible, *numbers).reshape(*query.shape[:2], -1)
 
 
 def _plain_relative(
+    distance_keys: jax.Array,
     visible: jax.Array,
     query: jax.Array,
     key: jax.Array,
     value: jax.Array,
     distance_query: jax.Array,
-    distance_keys: jax.Array,
 ) -> jax.Array:
     """Attention with relative positions by XLA's products, ``[batch, frames, heads, size]``."""
     frames, middle = query.shape[1], len(distance_keys) // 2
@@ -145,9 +150,9 @@ def _plain_relative(
 
 
 @jax.custom_jvp
-def _native_relative(*arrays: jax.Array) -> jax.Array:
-    def in_kernel(visible: jax.Array, *numbers: jax.Array) -> jax.Array:
-        query, key, value, distance_query, distance_keys = numbers
+def _native_relative(distance_keys: jax.Array, *arrays: jax.Array) -> jax.Array:
+    def in_kernel(distance_keys: jax.Array, visible: jax.Array, *numbers: jax.Array) -> jax.Array:
+        query, key, value, distance_query = numbers
         terms = query.shape[-1] ** -0.5, 0, _HIDDEN_SCORE  # the scale, the bias and the fill
         scalars = [jnp.full((1, 1, 1, 1), term, jnp.float32) for term in terms]
         axes = dict.fromkeys(("query_axis", "key_axis", "value_axis"), np.int32(-3))
@@ -163,7 +168,8 @@ def _native_relative(*arrays: jax.Array) -> jax.Array:
         )
         return call(*operands, **axes, is_shifted=True)
 
-    return native_on_cpu(in_kernel, _plain_relative, *arrays)
+    branches = Partial(in_kernel, distance_keys), Partial(_plain_relative, distance_keys)
+    return native_on_cpu(*branches, *arrays, batch_rank=1)
 
 
 _native_relative.defjvp(lambda *both: jax.jvp(_plain_relative, *both))

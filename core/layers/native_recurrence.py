@@ -6,7 +6,6 @@ Results match `recurrence` up to the last digits of the gates.
 """
 
 import functools
-from typing import Any
 
 import jax
 import jax.numpy as jnp
@@ -16,6 +15,7 @@ from ..kernels import calls
 from ..quantization.native.packed_codes import PackedCodes
 from ..quantization.quantizer import Params, Quantizer
 from ..quantization.tensor import Quantized, Tensor, dequantize
+from . import recurrence_calls
 from .recurrence import LSTMState, differentiate
 
 
@@ -66,14 +66,9 @@ def run(
 
 def _forward(projected, recurrent, lengths, state, clips, quantizer):
     """Calls the kernel, and keeps the states and gates that `_backward` needs."""
-    weights, scales, site = _operands(recurrent, state, clips, quantizer)
-    size = state[0].shape[-1]
-    frames = (*projected.shape[:3], size)
-    shapes = frames, frames, frames, projected.shape, state[0].shape, state[0].shape
-    hidden, entered, cells, gates, *last = _call(
-        calls.LSTM_FORWARD, shapes, lengths, projected, weights, scales, site, *state
-    )
-    return (hidden, tuple(last)), (recurrent, lengths, state[1], clips, entered, cells, gates)
+    weights = recurrence_calls.Weights(*_operands(recurrent, state, clips, quantizer))
+    (hidden, *saved), last = recurrence_calls.forward(weights, lengths, projected, state)
+    return (hidden, last), (recurrent, lengths, state[1], clips, *saved)
 
 
 def _backward(quantizer, residuals, gradients):
@@ -82,22 +77,13 @@ def _backward(quantizer, residuals, gradients):
     weights, weights_vjp = jax.vjp(dequantize, recurrent)
     frames = entered.shape[0] * entered.shape[1], entered.shape[2], 1, entered.shape[3]
     rounded, slope, clips_vjp = differentiate(quantizer, clips, entered.reshape(frames))
-    slope = jnp.zeros([0]) if slope is None else slope.reshape(entered.shape)
-    shapes = gates.shape, cells.shape, cell.shape, cell.shape
-    hidden_gradients, last = gradients
-    operands = lengths, weights, cell, cells, gates, slope, hidden_gradients, *last
-    dz, drounded, *first = _call(calls.LSTM_BACKWARD, shapes, *operands)
+    saved = cells, gates, None if slope is None else slope.reshape(entered.shape)
+    dz, drounded, first = recurrence_calls.backward(weights, lengths, cell, saved, gradients)
     rounded = rounded.reshape(entered.shape)
     dweights = jnp.stack(
         [_sum_products(rounded[:, :, i], dz[:, :, i]) for i in range(len(weights))]
     )
-    return (
-        dz,
-        *weights_vjp(dweights),
-        None,
-        tuple(first),
-        clips_vjp(drounded.reshape(frames)),
-    )
+    return dz, *weights_vjp(dweights), None, first, clips_vjp(drounded.reshape(frames))
 
 
 run.defvjp(_forward, _backward)
@@ -122,8 +108,3 @@ def _operands(recurrent, state, clips, quantizer):
 def _sum_products(x: jax.Array, dz: jax.Array) -> jax.Array:
     """``sum x^T dz`` over a batch of frames."""
     return x.reshape(-1, x.shape[-1]).T @ dz.reshape(-1, dz.shape[-1])
-
-
-def _call(target: str, shapes: tuple[tuple[int, ...], ...], *operands: jax.Array) -> Any:
-    results = [jax.ShapeDtypeStruct(shape, jnp.float32) for shape in shapes]
-    return jax.ffi.ffi_call(target, results, vmap_method="broadcast_all")(*operands)

@@ -19,7 +19,7 @@ References:
 """
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import jax
@@ -31,6 +31,7 @@ from ..quantization.quantizers import DYNAMIC
 from ..quantization.tensor import Quantized, Tensor, dequantize, matmul, product_of_numbers
 
 LSTMState = tuple[jax.Array, jax.Array]  # hidden [..., batch, size], cell [..., batch, size]
+Gates = Sequence[jax.Array]  # input, forget, candidate and output, each [..., size]
 
 
 def lstm_scan(
@@ -88,7 +89,11 @@ def _advance(state, projected, recurrent, quantizer, clips, name):
     """One frame: the hidden state, the cell, its tanh, and the four gates."""
     hidden, cell = state
     rounded = hidden if quantizer is None else quantizer.codes(clips, hidden)
-    z = projected + matmul(rounded, recurrent, name=name)
+    return advance_cell(projected + matmul(rounded, recurrent, name=name), cell)
+
+
+def advance_cell(z: jax.Array, cell: jax.Array) -> tuple[jax.Array, jax.Array, jax.Array, Gates]:
+    """Returns the next hidden state and cell, its tanh, and the gates of `z` ``[..., 4 size]``."""
     input_gate, forget_gate, candidate, output_gate = jnp.split(z, 4, axis=-1)
     gates = (
         _sigmoid(input_gate),
@@ -99,6 +104,21 @@ def _advance(state, projected, recurrent, quantizer, clips, name):
     cell = gates[1] * cell + gates[0] * gates[2]
     tanh_cell = jnp.tanh(cell)
     return gates[3] * tanh_cell, cell, tanh_cell, gates
+
+
+def backpropagate_cell(
+    dh: jax.Array, dc: jax.Array, gates: Gates, tanh_cell: jax.Array, previous_cell: jax.Array
+) -> tuple[jax.Array, jax.Array]:
+    """Turns the gradients of a hidden state and its cell into those of z and the cell before."""
+    i, f, g, o = gates
+    dc = dc + dh * o * (1 - tanh_cell * tanh_cell)
+    by_gate = [
+        dc * g * i * (1 - i),
+        dc * previous_cell * f * (1 - f),
+        dc * i * (1 - g * g),
+        dh * tanh_cell * o * (1 - o),
+    ]
+    return jnp.concatenate(by_gate, axis=-1), dc * f
 
 
 def _sigmoid(x: jax.Array) -> jax.Array:
@@ -134,21 +154,11 @@ def _scan_backward(quantizer, name, residuals, gradients):
 
     def step(carry, frame):
         dh, dc = carry
-        dh_out, tanh_cell, previous_cell, (i, f, g, o), slope = frame
-        dh = dh + dh_out
-        dc = dc + dh * o * (1 - tanh_cell * tanh_cell)
-        dz = jnp.concatenate(
-            [
-                dc * g * i * (1 - i),
-                dc * previous_cell * f * (1 - f),
-                dc * i * (1 - g * g),
-                dh * tanh_cell * o * (1 - o),
-            ],
-            axis=-1,
-        )
+        dh_out, tanh_cell, previous_cell, gates, slope = frame
+        dz, dc = backpropagate_cell(dh + dh_out, dc, gates, tanh_cell, previous_cell)
         drounded = product_of_numbers(dz, transposed)
         dh = drounded if slope is None else drounded * slope
-        return (dh, dc * f), (dz, drounded if clips else None)
+        return (dh, dc), (dz, drounded if clips else None)
 
     (dh, dc), (dz, drounded) = jax.lax.scan(
         step,

@@ -18,6 +18,7 @@ from typing import Any, cast
 
 import jax
 import jax.numpy as jnp
+from jax.tree_util import Partial
 
 from ..integers import exact_sums
 from ..kernels import library
@@ -202,14 +203,15 @@ def _is_packed_matrix(weight: Quantized) -> bool:
 
 @functools.partial(jax.custom_jvp, nondiff_argnums=(2,))
 def _packed_product(x: jax.Array, weight: Quantized, dtype: Any) -> jax.Array:
-    def plain() -> jax.Array:
+    def plain(weight: Quantized, x: jax.Array) -> jax.Array:
         if x.dtype != jnp.bfloat16 or _groups(weight) > 1:
             return product_of_numbers(x, weight, dtype)
         # Codes of 8 bits are exact in bfloat16, their dequantized values are not.
         sums = jnp.matmul(x, weight.codes.astype(x.dtype), preferred_element_type=jnp.float32)
         return sums * _per_output(weight.scale.reshape(-1), sums.ndim)
 
-    return cast(PackedCodes, weight.codes).project(x, weight.scale, library.FLOAT_INPUTS, plain)
+    codes = cast(PackedCodes, weight.codes)
+    return codes.project(x, weight.scale, library.FLOAT_INPUTS, Partial(plain, weight))
 
 
 @_packed_product.defjvp
@@ -254,9 +256,12 @@ def _exact_product(x: Quantized, weight: Quantized, dtype: Any) -> jax.Array:
         return sums * (_per_output(x.scale, sums.ndim) * _per_output(scale_w, sums.ndim))
     if not _is_packed_matrix(weight) or x.scale.shape[-1:] not in ((), (1,)):
         return _grouped(x, weight, groups, product)
-    plain = functools.partial(_grouped, x.replace(x.codes, jnp.ones(())), weight, groups, product)
+
+    def plain(weight: Quantized, codes_x: jax.Array) -> jax.Array:
+        return _grouped(Quantized(codes_x, jnp.ones(())), weight, groups, product)
+
     codes = cast(PackedCodes, weight.codes)
-    sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, plain)
+    sums = codes.project(x.codes, weight.scale, library.CODE_INPUTS, Partial(plain, weight))
     return sums * _per_output(x.scale, sums.ndim)
 
 
@@ -290,7 +295,8 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
         )
     *rows, inputs = x.shape
     outputs = weight.shape[-1]
-    codes_x = jnp.moveaxis(x.codes.reshape(-1, groups, inputs // groups), 1, 0)
+    by_row = x.codes.reshape(-1, inputs)  # on explicit axes, no reshape may both join and split
+    codes_x = jnp.moveaxis(by_row.reshape(-1, groups, inputs // groups), 1, 0)
     whole = weight.codes.astype(jnp.int8) if _is_packed_matrix(weight) else weight.codes
     codes_w = whole.reshape(groups, inputs // groups, outputs)
     scale_x = jnp.broadcast_to(x.scale, (*rows, groups)).reshape(-1, groups)
@@ -302,7 +308,8 @@ def _grouped(x: Quantized, weight: Quantized, groups: int, product) -> jax.Array
         codes_x, codes_w, scale_x, scale_w = group
         return total + product(codes_x, codes_w) * (scale_x * scale_w), None
 
-    zeros = jnp.zeros((codes_x.shape[1], outputs))
+    # [rows, out], with the sharding and the varying axes of a product, as a scan demands.
+    zeros = jnp.zeros_like(codes_x[0, :, :1] * codes_w[0, :1], float)
     unroll = groups if groups <= FEW else 1
     total, _ = jax.lax.scan(add, zeros, (codes_x, codes_w, scale_x, scale_w), unroll=unroll)
     return total.reshape(*rows, outputs)

@@ -10,6 +10,9 @@ from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
+from ...depthwise import CONVOLUTIONS
+from ...jaxprs import KERNEL_CHOICE
+from ...kernels import choice
 from .distributions import Distribution, shape_of, shard_evenly, type_of
 from .positions import Known, Positions
 
@@ -74,7 +77,7 @@ def find_split(
         cuts_between_rounds = all(cut % one_round == 0 for cut in split.cuts)
         if split.operands[operand] == held.dimension and cuts_between_rounds:
             return split
-    return _groups(equation, operand, held, num_nodes) if name == "conv_general_dilated" else None
+    return _groups(equation, operand, held, num_nodes) if name in CONVOLUTIONS else None
 
 
 def local_options(equation: JaxprEqn, split: Split, num_nodes: int) -> dict[str, Any]:
@@ -244,6 +247,21 @@ def _groups(equation: JaxprEqn, operand: int, held: Distribution, num_nodes: int
     return None
 
 
+def _kernel(equation: JaxprEqn) -> Iterator[Split]:
+    """Splits the call of a native kernel along the axes that its caller has named."""
+    batch = choice.batch_of(equation)
+    return (Split(axes, result) for result, axes in enumerate(batch.axes if batch else ()))
+
+
+def _few_rows(equation: JaxprEqn) -> Iterator[Split]:
+    """Splits a packed product on an accelerator: rows ``[matrices?, rows, in]``, then weights."""
+    rows, *weights = equation.invars
+    dimension = len(shape_of(rows)) - 2
+    yield Split((dimension, *[None] * len(weights)), dimension)
+    if dimension:
+        yield _in_place(equation, 0)
+
+
 def _reshape(equation: JaxprEqn, held: Distribution, num_nodes: int) -> Split | None:
     """Finds the new dimension that has the same elements of each node, in blocks."""
     old = shape_of(equation.invars[0])
@@ -322,6 +340,8 @@ _PRIMITIVES: dict[Callable[[JaxprEqn], Iterator[Split]], str] = {
     _pooling: "reduce_window reduce_window_max reduce_window_min reduce_window_sum "
     "select_and_gather_add select_and_scatter_add",
     _dot: "dot_general",
-    _convolution: "conv_general_dilated",
+    _convolution: " ".join(CONVOLUTIONS),
+    _kernel: KERNEL_CHOICE,
+    _few_rows: "few_rows_product",
 }
 _RULES = {name: rule for rule, names in _PRIMITIVES.items() for name in names.split()}

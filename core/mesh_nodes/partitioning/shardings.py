@@ -13,6 +13,8 @@ import jax
 from jax.extend.core import JaxprEqn, jaxprs_in_params
 
 from ... import annotations, jaxprs
+from ...depthwise import CONVOLUTIONS
+from ...kernels import choice
 from ..mapping import MAPPED, Nodes
 from . import conversions
 from .distributions import shape_of, type_of
@@ -34,6 +36,10 @@ def bind(
         ]
     if name == "device_put":  # whose shardings `vmap` does not extend; it changes no value
         return operands
+    if batch := choice.batch_of(equation):
+        # Its jaxprs have the whole batch. And a kernel runs only on arrays that a device has alone.
+        run = functools.partial(choice.choose_for_part, batch)
+        return run(operands) if is_whole else conversions.apart(run, operands, nodes)
     if _has_body(equation):
         return _bind_with_body(equation, operands, nodes, is_whole)
     if is_whole and (name == "dynamic_update_slice" or name.startswith("scatter")):
@@ -42,7 +48,7 @@ def bind(
         operands = jax.lax.optimization_barrier(list(operands))
     typed = [key for key, option in options.items() if isinstance(option, jax.NamedSharding)]
     run = functools.partial(jaxprs.bind, equation.replace(params=options | dict.fromkeys(typed)))
-    if name == "conv_general_dilated" and not is_whole:
+    if name in CONVOLUTIONS and not is_whole:
         # `vmap` would make the nodes groups of one convolution, for which XLA gathers the images.
         results = conversions.apart(run, operands, nodes)
     else:

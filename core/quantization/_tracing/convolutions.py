@@ -23,6 +23,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 from jax.lax import ConvDimensionNumbers
+from jax.tree_util import Partial
 
 from ...kernels import calls, library
 from ...kernels.choice import native_on_cpu
@@ -228,25 +229,11 @@ def _convolve(
     del numbers
     # The inputs have a single scale, so it folds into the scales of the outputs.
     x, codes = inputs.codes, codes.replace(codes.codes, inputs.scale * codes.scale)
-    in_xla = _round_pixels_in_xla if plan.by_pixel else _round_patches_in_xla
-    plain = functools.partial(in_xla, plan, x, codes, smoothing)
-    if plan.quantizer is None:
-        plain = functools.partial(_convolve_codes_in_xla, plan, x, codes)
+    plain = Partial(functools.partial(_convolve_in_xla, plan), codes, smoothing)
     if not calls.register() or x.dtype != jnp.float32 or codes.scale.dtype != jnp.float32:
-        return plain()
-
-    def native() -> jax.Array:
-        stepped_bits, has_codes = count_stepped_bits(plan.quantizer), plan.quantizer is None
-        return convolution.convolve(
-            x,
-            cast(PackedCodes, codes.codes),
-            codes.scale,
-            smoothing,
-            geometry=_find_geometry(plan, x.shape[1:-1]),
-            rounding=convolution.Rounding(plan.rotation, plan.by_pixel, stepped_bits, has_codes),
-        )
-
-    return native_on_cpu(native, plain)
+        return plain(x)
+    native = Partial(functools.partial(_convolve_in_kernel, plan), codes, smoothing)
+    return native_on_cpu(native, plain, x, batch_rank=1)
 
 
 @_convolve.defjvp
@@ -264,6 +251,29 @@ def _convolve_jvp(plan: _Plan, primals: Any, tangents: Any) -> tuple[jax.Array, 
 
 
 _convolve_once_traced = jax.jit(_convolve, static_argnums=0)  # for all layers of one shape
+
+
+def _convolve_in_kernel(
+    plan: _Plan, codes: Quantized, smoothing: jax.Array, x: jax.Array
+) -> jax.Array:
+    stepped_bits, has_codes = count_stepped_bits(plan.quantizer), plan.quantizer is None
+    return convolution.convolve(
+        x,
+        cast(PackedCodes, codes.codes),
+        codes.scale,
+        smoothing,
+        geometry=_find_geometry(plan, x.shape[1:-1]),
+        rounding=convolution.Rounding(plan.rotation, plan.by_pixel, stepped_bits, has_codes),
+    )
+
+
+def _convolve_in_xla(
+    plan: _Plan, codes: Quantized, smoothing: jax.Array, x: jax.Array
+) -> jax.Array:
+    if plan.quantizer is None:
+        return _convolve_codes_in_xla(plan, x, codes)
+    by_method = _round_pixels_in_xla if plan.by_pixel else _round_patches_in_xla
+    return by_method(plan, x, codes, smoothing)
 
 
 def _find_geometry(plan: _Plan, sizes: Sequence[int]) -> convolution.Geometry:

@@ -14,6 +14,7 @@ import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
 from ...kernels import calls
+from ...kernels.choice import native_on_cpu
 from ...onnx_graphs._operators.recurrent import plain_lstm_frames
 
 # With AVX2 and 400 frames, the kernel takes 0.74 of the scan's time for 32 units, 0.83 for 64, as
@@ -42,7 +43,7 @@ def run(projected: Any, recurrent: Any, hidden: Any, cell: Any) -> Sequence[jax.
     operands = projected, recurrent, hidden, cell
     if not calls.register():
         return plain_lstm_frames(*operands)
-    return jax.lax.platform_dependent(*operands, cpu=_call_kernel, default=plain_lstm_frames)
+    return native_on_cpu(_call_kernel, plain_lstm_frames, *operands)
 
 
 @run.defjvp

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, cast
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.tree_util import Partial
 
 from ...kernels import library
 from .._stepped import Stepped
@@ -348,9 +349,9 @@ def _deployed(
         evened = smooth_and_rotate(x, matrix.smoothing, rotation, dtype)
         return unmarked_matmul(evened, weight, dtype)
 
-    def plain() -> jax.Array:
+    def plain(weight: Quantized, smoothing: jax.Array | None, x: jax.Array) -> jax.Array:
         unpacked = cast(PackedCodes, weight.codes).unpack_for_product(x)
-        evened = smooth_and_rotate(x.astype(weight.scale.dtype), matrix.smoothing, rotation, dtype)
+        evened = smooth_and_rotate(x.astype(weight.scale.dtype), smoothing, rotation, dtype)
         return unmarked_matmul(round_rows(quantizer, {}, evened), weight.replace(unpacked))
 
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
@@ -359,7 +360,8 @@ def _deployed(
         source = matrix.source
         branches = few_rows.branches(x, codes, scale, smoothing, rotation, round_inputs, source)
     rounding = smoothing, rotation, count_stepped_bits(quantizer)
-    return codes.project(x, scale, library.ROUNDED_INPUTS, plain, *rounding, **branches)
+    in_xla = Partial(plain, weight, smoothing)
+    return codes.project(x, scale, library.ROUNDED_INPUTS, in_xla, *rounding, **branches)
 
 
 @_deployed.defjvp

@@ -17,13 +17,10 @@ def list_equations(closed: Any) -> FlatProgram:
 
 def _find_body(equation: JaxprEqn) -> tuple[Any, Sequence[Any]] | None:
     """Returns the jaxpr that an equation runs on a CPU, and its arguments."""
-    if (body := called_jaxpr(equation)) is not None:
+    if (body := native_branch(equation) or called_jaxpr(equation)) is not None:
         return body, equation.invars
     if platforms := equation.params.get("branches_platforms"):
         # The default branch has no names, and comes last.
         index = next(n for n, names in enumerate(platforms) if names is None or "cpu" in names)
         return equation.params["branches"][index], equation.invars[1:]
-    if (native := native_branch(equation)) is not None:
-        body = FlatProgram([], [], native.constvars, native.eqns, native.outvars)
-        return body, equation.invars[: len(body.invars)]
     return None

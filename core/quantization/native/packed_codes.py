@@ -1,8 +1,8 @@
 """Weights that stay packed in JAX programs, and are multiplied by native kernels on a CPU.
 
-On other platforms, in exported programs, or without the kernels, they are unpacked for XLA's
-product, which gives the same sums; `few_rows` spares GPUs and TPUs that. The choice is made when a
-program is compiled for a platform.
+On other platforms, without the kernels, and where `kernels.choice` rules them out, they are
+unpacked for XLA's product, which gives the same sums; `few_rows` spares GPUs and TPUs that. The
+choice is made when a program is compiled for a platform.
 """
 
 import functools
@@ -14,6 +14,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.tree_util import Partial
 from jax.typing import DTypeLike
 
 from ...integers import exact_sums
@@ -141,25 +142,24 @@ class PackedCodes:
             parts = [self[i].exact_sums(x[i], max_abs_x, max_abs_w) for i in range(self.shape[0])]
             return jnp.stack(parts)
 
-        def plain() -> jax.Array:
-            return exact_sums(
-                x, self.unpack_for_product(x), max_abs_x=max_abs_x, max_abs_w=max_abs_w
-            )
+        def plain(codes: PackedCodes, x: jax.Array) -> jax.Array:
+            unpacked = codes.unpack_for_product(x)
+            return exact_sums(x, unpacked, max_abs_x=max_abs_x, max_abs_w=max_abs_w)
 
-        return self.project(x, None, library.CODE_INPUTS, plain)
+        return self.project(x, None, library.CODE_INPUTS, Partial(plain, self))
 
     def project(
         self,
         x: jax.Array,
         scale: jax.Array | None,
         kind: int,
-        plain: Callable[[], jax.Array],
+        plain: Partial,
         smoothing: jax.Array | None = None,
         rotation: int = 1,
         stepped_bits: int = 0,
         **branches: Callable[[], jax.Array],
     ) -> jax.Array:
-        """The native product of `x` ``[..., in]`` with one matrix; falls back to `plain`, in XLA.
+        """The native product of `x` ``[..., in]`` with one matrix; else ``plain(x)``, in XLA.
 
         `scale` is the weight's; for `kind`, `smoothing` ``[in]``, `rotation` and `stepped_bits` see
         calls.h. `branches` compute the product on other platforms, by their names.
@@ -171,21 +171,23 @@ class PackedCodes:
         suits = groups == 1 or inputs % (4 * groups) == 0
         is_single = all(each is None or each.dtype != jnp.float64 for each in (x, scale))
         if not (calls.register() and suits and is_single and x.size and inputs <= MAX_INPUTS):
-            return jax.lax.platform_dependent(**branches, default=plain) if branches else plain()
+            in_xla = functools.partial(plain, x)
+            return jax.lax.platform_dependent(**branches, default=in_xla) if branches else in_xla()
 
-        def native() -> jax.Array:
+        def native(codes: PackedCodes, scale: Any, smoothing: Any, x: jax.Array) -> jax.Array:
             absent = np.zeros(0, np.float32)  # the kernel takes an empty array for none
             weight = (
-                self.lines,
-                absent.astype(np.int8) if self.steps is None else self.steps,
+                codes.lines,
+                absent.astype(np.int8) if codes.steps is None else codes.steps,
                 absent if scale is None else jnp.broadcast_to(scale, (groups, outputs)),
                 absent if smoothing is None else smoothing,
             )
             rows = x.reshape(-1, inputs).astype(jnp.float32)
-            y = _call(outputs, self.bits, kind, rotation, stepped_bits)(rows, weight)
+            y = _call(outputs, codes.bits, kind, rotation, stepped_bits)(rows, weight)
             return y.reshape(*x.shape[:-1], outputs)
 
-        return native_on_cpu(native, plain, **branches)
+        in_kernel = Partial(native, self, scale, smoothing)
+        return native_on_cpu(in_kernel, plain, x, batch_rank=x.ndim - 1, **branches)
 
     def columns(self, matrices: Any, columns: Any) -> jax.Array:
         """The codes ``[..., in]`` of some outputs; `matrices` are flat indices into the stack."""

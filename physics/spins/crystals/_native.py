@@ -5,6 +5,7 @@ from collections.abc import Callable
 import jax
 import jax.numpy as jnp
 import numpy as np
+from jax.tree_util import Partial
 
 from ....core.kernels import calls
 from ._tables import Tables
@@ -34,11 +35,11 @@ def make_sweep(tables: Tables, turns: int, *arrays: jax.Array) -> Sweep | None:
     terms = by_site(tables.neighbors), exchange, anisotropy, *(tables.cubic or (absent, absent))
     terms += by_site(partners), strengths
 
-    def sweep(spins: jax.Array, seed: jax.Array, beta: jax.Array, outer: jax.Array | None):
+    def sweep(terms, spins: jax.Array, seed: jax.Array, beta: jax.Array, outer: jax.Array | None):
         field = absent if outer is None else jnp.broadcast_to(outer, spins.shape).astype("f4")
         results = [jax.ShapeDtypeStruct(x.shape, x.dtype) for x in (spins, beta)]
         call = jax.ffi.ffi_call(calls.SWEEP, results, vmap_method="sequential")
         spins, changes = call(spins, *terms, field, beta, seed, turns=np.int32(turns))
         return spins, changes
 
-    return sweep
+    return Partial(sweep, terms)

@@ -51,7 +51,7 @@ def run(
     beta = 1 / (BOLTZMANN * temperatures)
     moments = jnp.ones(len(spins), spins.dtype) if tables.moments is None else tables.moments
     native = _native.make_sweep(tables, FLIPS if spins.shape[1] == 1 else MIRRORS, spins, beta)
-    plain = functools.partial(sweep, tables)
+    plain = jax.tree_util.Partial(sweep, tables)
 
     def measure(state, key):
         spins, inner = state

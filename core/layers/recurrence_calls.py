@@ -1,0 +1,148 @@
+"""The two calls of kernels/lstm.cpp for training, each with a scan that computes the same.
+
+The scans serve where a kernel cannot, see `kernels.choice`. Arrays of frames are ``[batch, time,
+directions, ...]``, and states ``[directions, batch, size]``. The second direction runs from a row's
+last valid frame to its first, and then through its padding.
+"""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+from jax.tree_util import Partial
+
+from ..kernels import calls
+from ..kernels.choice import native_on_cpu
+from .recurrence import LSTMState, advance_cell, backpropagate_cell
+
+
+class Weights(NamedTuple):
+    """What multiplies the hidden state; without a quantizer, `scales` and `site` are empty."""
+
+    matrices: jax.Array  # [directions, size, 4 size], floats or codes
+    scales: jax.Array  # [directions, 1, 4 size], of the products of codes
+    site: jax.Array  # [directions, 1, 3]: 1 / scale, lowest and highest code of the hidden state
+
+
+class Frames(NamedTuple):
+    """What the forward pass computes at each frame, ``[batch, time, directions, ...]``."""
+
+    hidden: jax.Array
+    entered: jax.Array  # the hidden state of the step before, not yet rounded
+    cells: jax.Array
+    gates: jax.Array  # four times as wide
+
+
+def forward(
+    weights: Weights, lengths: jax.Array, projected: jax.Array, state: LSTMState
+) -> tuple[Frames, LSTMState]:
+    """Runs the recurrence; returns all frames, and the state after the last one."""
+    branches = Partial(_forward_in_kernel, weights), Partial(_forward_in_xla, weights)
+    frames, last = native_on_cpu(*branches, lengths, projected, _swap((*state,)), batch_rank=1)
+    return frames, _swap(last)
+
+
+def backward(
+    matrices: jax.Array,
+    lengths: jax.Array,
+    first_cell: jax.Array,
+    saved: tuple[jax.Array, jax.Array, jax.Array | None],
+    gradients: tuple[jax.Array, LSTMState],
+) -> tuple[jax.Array, jax.Array, LSTMState]:
+    """Backpropagates through time.
+
+    Args:
+        matrices: ``[directions, size, 4 size]``, dequantized.
+        lengths: ``[batch]``, valid frames of each row.
+        first_cell: the cell before the first frame.
+        saved: the cells and the gates of all frames, and the slope of the quantizer of the states
+            that entered them, or None.
+        gradients: of the hidden states of all frames, and of the last state.
+
+    Returns:
+        The gradients of the gates' inputs, of the rounded hidden states, and of the first state.
+    """
+    of_hidden, of_last = gradients
+    branches = Partial(_backward_in_kernel, matrices), Partial(_backward_in_xla, matrices)
+    arrays = lengths, _swap(first_cell), *saved, of_hidden, _swap(of_last)
+    dz, drounded, of_first = native_on_cpu(*branches, *arrays, batch_rank=1)
+    return dz, drounded, _swap(of_first)
+
+
+def _swap(states: Any) -> Any:
+    """Swaps the first two axes. A choice wants the batch first, and XLA cancels the two swaps."""
+    return jax.tree.map(lambda x: x.swapaxes(0, 1), states)
+
+
+def _forward_in_kernel(weights, lengths, projected, state):
+    hidden, cell = _swap(state)
+    frames = (*projected.shape[:3], hidden.shape[-1])
+    shapes = frames, frames, frames, projected.shape, hidden.shape, cell.shape
+    results = _call(calls.LSTM_FORWARD, shapes, lengths, projected, *weights, hidden, cell)
+    return Frames(*results[:4]), _swap(tuple(results[4:]))
+
+
+def _backward_in_kernel(matrices, lengths, first_cell, cells, gates, slope, of_hidden, of_last):
+    cell = _swap(first_cell)
+    slope = jnp.zeros([0]) if slope is None else slope
+    shapes = gates.shape, cells.shape, cell.shape, cell.shape
+    operands = lengths, matrices, cell, cells, gates, slope, of_hidden, *_swap(of_last)
+    dz, drounded, *of_first = _call(calls.LSTM_BACKWARD, shapes, *operands)
+    return dz, drounded, _swap(tuple(of_first))
+
+
+def _call(target: str, shapes: Sequence[tuple[int, ...]], *operands: jax.Array) -> Any:
+    results = [jax.ShapeDtypeStruct(shape, jnp.float32) for shape in shapes]
+    return jax.ffi.ffi_call(target, results, vmap_method="broadcast_all")(*operands)
+
+
+def _forward_in_xla(weights, lengths, projected, state):
+    def multiply(hidden):  # [batch, directions, size]
+        if not weights.site.size:
+            return jnp.einsum("bdh,dhz->bdz", hidden, weights.matrices)
+        inverse, low, high = jnp.split(_swap(weights.site), 3, axis=-1)
+        codes = jnp.clip(jnp.round(hidden * inverse), low, high)
+        return jnp.einsum("bdh,dhz->bdz", codes, weights.matrices) * _swap(weights.scales)
+
+    def step(state, projected):
+        entered, cell = state
+        hidden, cell, _, gates = advance_cell(projected + multiply(entered), cell)
+        return (hidden, cell), Frames(hidden, entered, cell, jnp.concatenate(gates, axis=-1))
+
+    last, steps = jax.lax.scan(step, state, _to_steps(projected, lengths))
+    return _to_frames(steps, lengths), last
+
+
+def _backward_in_xla(matrices, lengths, first_cell, cells, gates, slope, of_hidden, of_last):
+    def step(carry, frame):
+        (dh, dc), (cell, previous_cell, gates, slope, dh_out) = carry, frame
+        gates = jnp.split(gates, 4, axis=-1)
+        dz, dc = backpropagate_cell(dh + dh_out, dc, gates, jnp.tanh(cell), previous_cell)
+        drounded = jnp.einsum("bdz,dhz->bdh", dz, matrices)
+        return (drounded if slope is None else drounded * slope, dc), (dz, drounded)
+
+    cells, *others = _to_steps((cells, gates, slope, of_hidden), lengths)
+    previous_cells = jnp.concatenate([first_cell[None], cells])[:-1]
+    of_first, steps = jax.lax.scan(step, of_last, (cells, previous_cells, *others), reverse=True)
+    return *_to_frames(steps, lengths), of_first
+
+
+def _to_steps(frames: Any, lengths: jax.Array) -> Any:
+    """Arranges arrays of frames for a scan, as ``[steps, batch, directions, ...]``."""
+    return _swap(jax.tree.map(lambda x: _flip_second(x, lengths), frames))
+
+
+def _to_frames(steps: Any, lengths: jax.Array) -> Any:
+    """Undoes `_to_steps`."""
+    return jax.tree.map(lambda x: _flip_second(x, lengths), _swap(steps))
+
+
+def _flip_second(frames: jax.Array, lengths: jax.Array) -> jax.Array:
+    """Reverses the valid frames of the second direction, if there is one."""
+    if frames.shape[2] == 1:
+        return frames
+    times, lengths = jnp.arange(frames.shape[1])[None], lengths[:, None]
+    sources = jnp.where(times < lengths, lengths - 1 - times, times)  # [batch, time]
+    flipped = jnp.take_along_axis(frames[:, :, 1], sources[..., None], axis=1)
+    return jnp.stack([frames[:, :, 0], flipped], axis=2)
