@@ -5,15 +5,25 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
 from ... import jaxprs
+from ..dependence import NO_LABELS, Labels, propagate
 from ..mapping import Nodes
 from .dimensions import Split
-from .distributions import PARTIAL, REPLICATED, VARYING, Distribution, Kind, shape_of, shard_evenly
+from .distributions import (
+    PARTIAL,
+    REPLICATED,
+    VARYING,
+    Distribution,
+    Kind,
+    is_float,
+    join,
+    shape_of,
+    shard_evenly,
+)
 from .local_sums import Uses
-from .plans import Instruction, Plan, Route, Site, Value, derive
+from .plans import Instruction, Plan, Route, Site, Value, among_examples, derive, site_of_result
 from .update_call import find_calls
 
 Planned = tuple[Instruction, list[Value]]
@@ -29,12 +39,20 @@ class Context(NamedTuple):
 
     def enter(self, index: int, equation: JaxprEqn) -> "Context":
         """Returns the context of an equation, or of one of its bodies, inside this one."""
-        names = str(equation.source_info.name_stack)
+        inside = self.in_scopes(str(equation.source_info.name_stack))
+        return inside._replace(site=(*self.site, index))
+
+    def in_scopes(self, names: str) -> "Context":
+        """Reads the names that JAX gives to the equations of its transformations."""
         return self._replace(
-            site=(*self.site, index),
             is_backward=self.is_backward or "transpose(" in names,
             is_repeated=self.is_repeated or "rematted_computation" in names,
         )
+
+    @property
+    def computes_gradient(self) -> bool:
+        """Tells whether the equation is of a backward pass, and does not repeat a forward one."""
+        return self.is_backward and not self.is_repeated
 
 
 class Planner(Protocol):
@@ -84,11 +102,8 @@ def plan(
 
 def _unite(first: Value, second: Value) -> Value:
     """Returns a value that can stand for both; of two shardings it takes the first."""
-    held = max(first.held, second.held, key=lambda distribution: distribution.kind)
-    united = derive(held, [first, second])
-    if held.kind == Kind.SHARDED:
-        return Value(held, statistics=united.statistics | united.sums)
-    return united
+    united = derive(join([first.held, second.held]), [first, second])
+    return among_examples(united) if united.held.kind == Kind.SHARDED else united
 
 
 def _ending_in(
@@ -110,6 +125,8 @@ def _branches(
     planner: Planner, equation: JaxprEqn, operands: list[Value], context: Context
 ) -> Planned:
     index, *arguments = operands
+    if index.held == VARYING:  # `vmap` then gives each node a copy of every argument
+        arguments = [_unite(x, index) if x.held == REPLICATED else x for x in arguments]
     branches = [
         planner.plan(branch, arguments, context.enter(number, equation))
         for number, branch in enumerate(equation.params["branches"])
@@ -192,13 +209,33 @@ def _divided_scan(
     body = _ending_in(planner, equation, body, results, [Value(VARYING)] * len(results))
 
     rows = functools.reduce(_unite, operands, Value(examples))
-    sites = [(*context.site, -1, index) for index in range(len(carry))]  # apart from its equations
-    planner.uses.backward.update(sites)  # the body may take the gradients that it adds up
-    planner.uses.in_products.update(sites)
-    totals = [rows._replace(held=PARTIAL, sums=frozenset([site])) for site in sites]
+    starts = range(len(constants), len(constants) + len(carry))
+    are_gradients = _find_gradients(options["jaxpr"], context)
+    totals = []
+    for index, position in enumerate(starts):
+        site = site_of_result(context.site, index)
+        planner.uses.in_products.add(site)
+        if are_gradients[index]:
+            planner.uses.backward.add(site)
+        totals.append(
+            rows._replace(held=PARTIAL, has_own_weights=operands[position].has_own_weights)
+        )
     results = totals + [rows] * (len(results) - len(carry))
     split = Split((*[None] * len(wanted), *[0] * len(scanned)), 0)
-    return Instruction(equation, routes, [(x.held,) for x in results], split, [body]), results
+    held = [(x.held,) for x in results]
+    return Instruction(equation, routes, held, split, [body], starts), results
+
+
+def _find_gradients(body: Any, context: Context) -> list[bool]:
+    """Tells for each result of a jaxpr whether a backward pass, in it or around it, computes it."""
+
+    def visit(equation: JaxprEqn, operands: list[Labels], scopes: str) -> Labels:
+        if context.in_scopes(scopes).computes_gradient:
+            return frozenset(["gradient"])
+        return NO_LABELS.union(*operands)
+
+    inputs = [NO_LABELS] * len(jaxprs.open_jaxpr(body)[0].invars)
+    return [bool(labels) for labels in propagate(body, inputs, visit)]
 
 
 def _only_accumulates(scan: JaxprEqn) -> bool:
@@ -217,8 +254,7 @@ def _only_accumulates(scan: JaxprEqn) -> bool:
     def is_total(total: Any, result: Any) -> bool:
         while total is not result and num_uses[id(total)] == 1 and id(total) in additions:
             total = additions[id(total)]
-        is_float = jnp.issubdtype(total.aval.dtype, jnp.inexact)
-        return total is result and num_uses[id(total)] == 1 and is_float
+        return total is result and num_uses[id(total)] == 1 and is_float(total)
 
     is_pure = not body.effects and not find_calls(body)
     return is_pure and all(map(is_total, carry, body.outvars))

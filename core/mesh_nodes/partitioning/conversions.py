@@ -46,7 +46,10 @@ def keep_on_node(array: jax.Array, nodes: Nodes) -> jax.Array:
 def apart(
     function: Callable[..., Sequence[Any]], operands: Sequence[Any], nodes: Nodes
 ) -> list[Any]:
-    """Calls a function under ``jax.shard_map`` instead, where nothing can pass between nodes."""
+    """Maps a function by ``jax.shard_map`` in place of the ``jax.vmap`` that surrounds the call.
+
+    The compiler then cannot move the operands between the nodes, as it may for a batched operation.
+    """
     on_node = jax.custom_batching.custom_vmap(lambda node, operands: list(function(operands)))
 
     @on_node.def_vmap

@@ -1,21 +1,39 @@
-"""The four ways in which the nodes hold an array of the unchanged program."""
+"""The four ways in which the nodes hold an array of the unchanged program.
+
+Let X be that array, and x_i what node i has. While all nodes have the same weights:
+
+    replicated   x_i = X, and that stays one array whatever the weights
+    varying      x_i = X, as node i computes it from weights of its own
+    partial      the mean of the x_i is X: a sum over examples of which each node has its own part
+    sharded      x_i is the part of X that belongs to the examples of node i
+
+`operations` derives from these lines what each operation gives. The only arrays that break them are
+those of `local_sums`: where a node's own part has to serve for the total, it is called varying.
+"""
 
 import enum
+import math
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import jax
+import jax.numpy as jnp
 
 from ... import annotations
 from ..mapping import Nodes
 
 
 class Kind(enum.IntEnum):
-    """Where the branches or iterations of a program disagree, the later kind serves for both."""
+    """Ordered so that a whole array of one kind is also an array of each later kind.
 
-    REPLICATED = 0  # every node has the array
-    PARTIAL = 1  # it is the mean of the nodes' arrays: a sum over examples that is not yet taken
-    VARYING = 2  # each node has an array of its own in its place, such as its weights under gossip
-    SHARDED = 3  # each node has the part that belongs to its examples
+    Equal arrays are a special case of varying ones, and X is the mean of copies of X. The reverse
+    is false: a node's part of a sum is not the sum.
+    """
+
+    REPLICATED = 0
+    VARYING = 1
+    PARTIAL = 2
+    SHARDED = 3  # for which each node cuts its part out of a replicated or varying array
 
 
 class Distribution(NamedTuple):
@@ -33,6 +51,11 @@ class Distribution(NamedTuple):
 REPLICATED = Distribution(Kind.REPLICATED)
 PARTIAL = Distribution(Kind.PARTIAL)
 VARYING = Distribution(Kind.VARYING)
+
+
+def join(distributions: Iterable[Distribution]) -> Distribution:
+    """Returns the distribution that serves for all of these; of two shardings, the first."""
+    return max(distributions, key=lambda held: held.kind, default=REPLICATED)
 
 
 def shard_evenly(shape: tuple[int, ...], dimension: int, num_nodes: int) -> Distribution:
@@ -59,3 +82,13 @@ def type_of(variable: Any) -> Any:
 def shape_of(variable: Any) -> tuple[int, ...]:
     """Returns the shape of a variable or literal of a jaxpr; a token has none."""
     return getattr(variable.aval, "shape", ())
+
+
+def size_of(variable: Any) -> int:
+    """Returns the number of elements in a variable or literal of a jaxpr."""
+    return math.prod(shape_of(variable))
+
+
+def is_float(variable: Any) -> bool:
+    """Tells whether a variable holds real or complex floats, which alone can be partial."""
+    return hasattr(variable.aval, "dtype") and jnp.issubdtype(variable.aval.dtype, jnp.inexact)

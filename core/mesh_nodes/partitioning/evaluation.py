@@ -41,7 +41,9 @@ def evaluate(plan: Plan, arguments: Sequence[Any], nodes: Nodes) -> list[Any]:
         automatic = jax.sharding.use_abstract_mesh(nodes.mesh.abstract_mesh)
         with origin, equation.ctx.manager, automatic:
             operands = list(map(read, equation.invars, instruction.operands))
-            results = map(follow, _execute(instruction, operands, nodes), instruction.results)
+            results = list(map(follow, _execute(instruction, operands, nodes), instruction.results))
+            for index, position in enumerate(instruction.starts):
+                results[index] = operands[position] + results[index]
             values.update(zip(equation.outvars, results, strict=True))
     return list(map(read, jaxpr.outvars, plan.results))
 
@@ -77,19 +79,20 @@ def _count_from_zero(indices: jax.Array, split: dimensions.Split) -> jax.Array:
 
 
 def _reduce(instruction: Instruction, operands: list[Any], nodes: Nodes) -> jax.Array:
-    """Evaluates a reduction over the examples."""
-    equation, start = instruction.equation, None
-    if equation.primitive.name == "scatter-add":  # what it adds to must count once
-        start, operands = operands[0], [jnp.zeros_like(operands[0]), *operands[1:]]
+    """Evaluates a reduction over the examples, without the array that it is added to."""
+    equation = instruction.equation
+    operands = [
+        jnp.zeros_like(operand) if position in instruction.starts else operand
+        for position, operand in enumerate(operands)
+    ]
     (own,) = shardings.bind(equation, operands, nodes, is_whole=False)
     how = dimensions.EXTREMES.get(equation.primitive.name, "sum")
-    if instruction.results[0][0] == REPLICATED:
-        total = conversions.combine(own, how, nodes)
-    elif how == "sum":
-        total = conversions.keep_on_node(own, nodes) * nodes.number  # whose mean is the sum
-    else:
-        total = own
-    return total if start is None else start + total
+    (route,) = instruction.results
+    if route[0] == REPLICATED:  # a count or an extreme, which cannot be partial
+        return conversions.combine(own, how, nodes)
+    if how == "sum":
+        return conversions.keep_on_node(own, nodes) * nodes.number  # whose mean is the sum
+    return own  # with `local_metrics`, a node's own extreme is its estimate
 
 
 def _call(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:
@@ -127,7 +130,7 @@ def _scan(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequen
         return [*carry, *stacked]
     # Each node adds up its own iterations, which gives partial sums.
     sums, stacked = scan([jnp.zeros_like(start) for start in carry])
-    return [*(start + own * nodes.number for start, own in zip(carry, sums, strict=True)), *stacked]
+    return [*(own * nodes.number for own in sums), *stacked]
 
 
 def _while(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:

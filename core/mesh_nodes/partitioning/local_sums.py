@@ -27,6 +27,9 @@ class Uses:
     # mirrors that, so there one precedes them.
     before_layers: set[Site] = dataclasses.field(default_factory=set)
     after_layers: set[Site] = dataclasses.field(default_factory=set)
+    # The equations of a forward pass that combine sums with examples, with those sums. They are
+    # followed as statistics too, which tells whether each single use comes before a layer.
+    meetings: dict[Site, frozenset[Site]] = dataclasses.field(default_factory=dict)
 
 
 class LocalSums(NamedTuple):
@@ -41,10 +44,15 @@ def choose(uses: Uses) -> LocalSums:
     gradients = (uses.backward & uses.optimized) - uses.statistics
     inner = uses.statistics & (uses.before_layers | uses.after_layers)
     # All of these or none: a forward pass of one kind with a backward pass of the other would be
-    # the gradient of nothing. Products show other uses, such as attention across the examples, and
-    # a gradient that comes before a layer has become weights.
+    # the gradient of nothing. Products show other uses, such as attention across the examples, a
+    # gradient that comes before a layer has become weights, and the loss needs the whole batch.
     normalizes = inner & uses.under_roots and inner & uses.after_layers
-    has_other_uses = inner & uses.in_products or inner & uses.backward & uses.before_layers
+    in_the_loss = (uses.meetings.keys() & uses.statistics) - uses.before_layers
+    has_other_uses = (
+        inner & uses.in_products
+        or inner & uses.backward & uses.before_layers
+        or any(inner & uses.meetings[site] for site in in_the_loss)
+    )
     return LocalSums(
         frozenset(gradients), frozenset(inner if normalizes and not has_other_uses else ())
     )

@@ -1,49 +1,40 @@
 """Gives every array of a step its distribution over the nodes, without tracing or computing.
 
 The examples are followed from the batch through the equations. Where they are summed, the result is
-partial. It stays so through linear operations, since those commute with the mean over the nodes.
+partial. What each equation then gives stands in the table of `operations`.
 """
 
 import collections
-import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-import jax.numpy as jnp
 from jax.extend.core import JaxprEqn, Literal
 
 from ... import jaxprs
 from ..mapping import Nodes
 from ..state import went_apart
-from . import control_flow, dimensions, local_sums, positions
+from . import control_flow, dimensions, guesses, local_sums, operations, positions, timing
 from .distributions import (
     PARTIAL,
     REPLICATED,
     VARYING,
     Distribution,
     Kind,
-    read_sharding,
+    is_float,
+    join,
     shape_of,
     shard_evenly,
+    size_of,
 )
-from .plans import Instruction, Plan, Route, Site, Value, derive
-from .update_call import update_p
+from .plans import Instruction, Plan, Route, Site, Value, among_examples, derive, site_of_result
+from .update_call import find_calls, update_p
 
-_LINEAR_IN_ALL = {
-    *("add", "add_any", "sub", "neg", "reduce_sum", "psum", "reduce_window_sum", "cumsum", "fft"),
-    *("broadcast_in_dim", "reshape", "squeeze", "transpose", "rev", "tile", "pad", "select_n"),
-    *("concatenate", "stack", "split", "unstack", "slice", "dynamic_slice", "gather"),
-    *("dynamic_update_slice", "scatter", "scatter-add", "complex", "conj", "real", "imag"),
-    *("convert_element_type", "copy", "name", "stage", "stop_gradient", "reduce_precision"),
-    *("reshard", "sharding_constraint"),
-}
-_LINEAR_IN_EACH = {"mul", "dot_general", "conv_general_dilated"}
 _LAYERS = {"dot_general", "conv_general_dilated"}
 _PRODUCTS = {*_LAYERS, "scatter-add"}
 _BACKWARD_LAYER: Site = ()  # among an array's statistics if it has gone backward through a layer
 _ROOTS = {"sqrt", "rsqrt", "pow"}
 _IDENTITIES = {"optimization_barrier", "device_put"}  # each result is its operand
-_REARRANGING = {"reshape", "slice", "dynamic_slice", "split", "unstack", "concatenate", "pad"}
+_CHEAPEST = timing.Timing()  # which fixes the time of no total
 
 
 class StepPlan(NamedTuple):
@@ -57,12 +48,20 @@ class StepPlan(NamedTuple):
 def plan_step(
     jaxpr: Any, inputs: Sequence[Distribution], nodes: Nodes, local_metrics: bool = False
 ) -> StepPlan:
-    """Plans a step twice: to see what becomes of each sum, and with the choice of local ones."""
-    values = [Value(held) for held in inputs]
+    """Plans a step, after trial plans that show what becomes of each sum."""
+    values = [Value(held, has_own_weights=held == VARYING) for held in inputs]
     batch_sizes = {held.block * nodes.number for held in inputs}
     survey = Planner(nodes, batch_sizes, local=None)
     survey.plan(jaxpr, values, control_flow.Context())
-    planner = Planner(nodes, batch_sizes, local_sums.choose(survey.uses), local_metrics)
+    local = local_sums.choose(survey.uses)
+
+    times = _CHEAPEST
+    if any(call.weights_vary for call in find_calls(jaxprs.open_jaxpr(jaxpr)[0])):
+        lazy = Planner(nodes, batch_sizes, local, local_metrics, times=None)
+        lazy.plan(jaxpr, values, control_flow.Context())
+        times = timing.choose(lazy.needs)
+
+    planner = Planner(nodes, batch_sizes, local, local_metrics, times)
     plan, _ = planner.plan(jaxpr, values, control_flow.Context())
     return StepPlan(plan, list(planner.differences.values()), survey.divides_gradients)
 
@@ -75,6 +74,7 @@ class Planner:
         batch_sizes: the numbers of examples in the arrays of the batch.
         local: the sums that stay with their node; None for all, which shows where they lead.
         local_metrics: whether single numbers stay with their node too.
+        times: when totals are taken; None for as late as possible, which shows what needs them.
     """
 
     def __init__(
@@ -83,10 +83,11 @@ class Planner:
         batch_sizes: set[int],
         local: local_sums.LocalSums | None,
         local_metrics: bool = False,
+        times: timing.Timing | None = _CHEAPEST,
     ):
         self.nodes, self.batch_sizes, self._local = nodes, batch_sizes, local
-        self._local_metrics = local_metrics
-        self.uses = local_sums.Uses()
+        self._local_metrics, self._times = local_metrics, times
+        self.uses, self.needs = local_sums.Uses(), timing.Needs()
         self.differences: dict[str, str] = {}  # the first of each kind
         self.divides_gradients = False
 
@@ -107,19 +108,19 @@ class Planner:
             return values[variable]
 
         instructions = []
-        for index, equation in enumerate(jaxpr.eqns):
+        for position, equation in enumerate(jaxpr.eqns):
+            context = around.enter(position, equation)
             operands = list(map(read, equation.invars))
-            instruction, results = self._equation(equation, operands, around.enter(index, equation))
-            routes = []
-            for variable, value, route in zip(
-                equation.outvars, results, instruction.results, strict=True
-            ):
-                # An array that has to be averaged is sent once, and not once for each of its uses.
-                is_reused = num_uses[id(variable)] > 1 and _size(variable) > 1
-                if value.held == PARTIAL and is_reused and not self._is_local(value, variable):
-                    value, route = value._replace(held=REPLICATED), (*route, REPLICATED)
+            instruction, results = self._equation(equation, operands, context)
+            routes = list(instruction.results)
+            for index, (variable, value) in enumerate(zip(equation.outvars, results, strict=True)):
+                if value.held == PARTIAL:
+                    site = site_of_result(context.site, index)
+                    value = self._follow_sum(value, site, context)
+                    if self._is_completed_at_once(value, variable, site, num_uses[id(variable)]):
+                        routes[index] = *routes[index], REPLICATED
+                        value = value._replace(held=_with_start(REPLICATED, instruction, index))
                 values[variable] = value
-                routes.append(route)
             instructions.append(instruction._replace(results=routes))
         results = list(map(read, jaxpr.outvars))
         return Plan(jaxpr, constants, instructions, [(x.held,) for x in results]), results
@@ -129,10 +130,12 @@ class Planner:
     ) -> tuple[Route, Value]:
         """Plans to bring an array into a distribution; None is replicated or varying."""
         route = [value.held]
-        if value.held == PARTIAL and wanted not in (PARTIAL, VARYING, REPLICATED):
+        if value.held == PARTIAL and wanted not in (PARTIAL, REPLICATED):
             is_local = self._is_local(value, variable)
             route.append(VARYING if is_local else REPLICATED)
-            if is_local and _size(variable) > 1:
+            if not is_local:
+                self._note_need(value)
+            if is_local and size_of(variable) > 1:
                 self._note_difference(value, equation)
             else:
                 value = value._replace(sums=frozenset())
@@ -141,7 +144,7 @@ class Planner:
         if wanted not in (None, route[-1]):
             route.append(wanted)
         if route[-1].kind == Kind.SHARDED:
-            value = _among_examples(value)
+            value = among_examples(value)
         return tuple(route), value._replace(held=route[-1])
 
     def convert_operands(
@@ -154,14 +157,36 @@ class Planner:
         ]
         return [route for route, _ in pairs], [value for _, value in pairs]
 
+    def _follow_sum(self, value: Value, site: Site, context: control_flow.Context) -> Value:
+        """Adds a partial array to its own sums, so that a trial plan shows where it leads."""
+        if self._is_gradient(value):
+            self.uses.backward.add(site)
+        if context.computes_gradient:  # where each node's part is meant to meet its own weights
+            value = value._replace(has_own_weights=False)
+        return value._replace(sums=value.sums | {site})
+
+    def _is_gradient(self, value: Value) -> bool:
+        return not value.sums.isdisjoint(self.uses.backward)
+
     def _is_local(self, value: Value, variable: Any) -> bool:
         """Tells whether a node keeps its own part of a sum. Single numbers are cheap to send."""
-        if _size(variable) == 1:
+        if size_of(variable) == 1:
             return self._local_metrics
         return self._local is None or any(value.sums & sums for sums in self._local)
 
-    def _is_local_count(self, equation: JaxprEqn) -> bool:
-        return self._local_metrics and _size(equation.outvars[0]) == 1
+    def _is_completed_at_once(self, value: Value, variable: Any, site: Site, num_uses: int) -> bool:
+        """Tells whether the total of a partial result is taken before an operation needs it."""
+        if self._times is None or self._is_local(value, variable):
+            return False
+        # An array is then sent once, and not once for each of its uses.
+        saves_bytes = num_uses > 1 and size_of(variable) > 1
+        return site in self._times.at_once or (saves_bytes and site not in self._times.held_back)
+
+    def _note_need(self, value: Value) -> None:
+        if not self._is_gradient(value):
+            self.needs.forward_totals |= value.sums
+        if value.has_own_weights:
+            self.needs.totals_after_weights |= value.sums
 
     def _note_difference(self, value: Value, equation: JaxprEqn) -> None:
         if self._local is None:
@@ -187,7 +212,8 @@ class Planner:
             return Instruction(equation, routes, routes), operands
 
         if name in _PRODUCTS:
-            self.uses.in_products.update([context.site], *(x.sums for x in operands))
+            result = site_of_result(context.site, 0)
+            self.uses.in_products.update([result], *(x.sums for x in operands))
         has_weights = any(x.held.kind != Kind.SHARDED and not x.sums for x in operands)
         is_layer = name in _LAYERS and has_weights  # and no product of examples with each other
         if is_layer and not context.is_backward:
@@ -198,7 +224,7 @@ class Planner:
             instruction, results = self._divided(equation, operands, *found, context)
         else:
             instruction, results = self._undivided(equation, operands, context)
-        if is_layer and context.is_backward and not context.is_repeated:
+        if is_layer and context.computes_gradient:
             results = [x._replace(statistics=x.statistics | {_BACKWARD_LAYER}) for x in results]
         known = positions.of_result(equation, [x.known for x in operands])
         return instruction, [value._replace(known=known) for value in results]
@@ -208,9 +234,9 @@ class Planner:
     ) -> tuple[dimensions.Split, int] | None:
         """Returns a split and its block. Where operands disagree, the largest stays as it is."""
         known = [x.known for x in operands]
-        for index in _sharded_by_size(equation, operands):
+        for index in guesses.sharded_by_size(equation, operands):
             held = operands[index].held
-            asked = self._read_constraint(equation)
+            asked = guesses.read_constraint(equation, self.nodes)
             if asked.kind == Kind.SHARDED and asked.dimension != held.dimension:
                 return None  # the program knows better where its examples are
             if split := dimensions.find_split(equation, index, held, known, self.nodes.number):
@@ -235,121 +261,107 @@ class Planner:
             return Distribution(Kind.SHARDED, dimension, block)
 
         wanted = list(map(deal, equation.invars, split.operands))
-        routes, operands = self.convert_operands(equation, operands, wanted)
-        result = _among_examples(derive(REPLICATED, operands))
-        if split.result is not None:
-            held = Distribution(Kind.SHARDED, split.result, split.result_block or block)
-            result = result._replace(held=held)
-        elif equation.primitive.name not in dimensions.EXTREMES and _is_float(equation.outvars[0]):
-            result = result._replace(held=PARTIAL, sums=frozenset([context.site]))
-            if context.is_backward:
-                self.uses.backward.add(context.site)
-                if _BACKWARD_LAYER in result.statistics or context.is_repeated:
-                    self.uses.after_layers.add(context.site)
-        elif any(x.held == VARYING for x in operands) or self._is_local_count(equation):
-            result = result._replace(held=VARYING)
-        # Otherwise it is a count or an extreme, which has no mean and is combined at once.
-        results = [result] * len(equation.outvars)
-        return Instruction(equation, routes, [(x.held,) for x in results], split), results
+        routes, dealt = self.convert_operands(equation, operands, wanted)
+        result = among_examples(derive(REPLICATED, dealt))
+        if not context.is_backward and (sums := derive(REPLICATED, operands).sums):
+            self.uses.meetings[context.site] = sums
+            result = result._replace(statistics=result.statistics | {context.site})
+        if split.result is None:
+            return self._reduced(Instruction(equation, routes, (), split), dealt, result, context)
+        held = Distribution(Kind.SHARDED, split.result, split.result_block or block)
+        results = [result._replace(held=held)] * len(equation.outvars)
+        return Instruction(equation, routes, [(held,)] * len(results), split), results
+
+    def _reduced(
+        self,
+        instruction: Instruction,
+        operands: list[Value],
+        result: Value,
+        context: control_flow.Context,
+    ) -> tuple[Instruction, list[Value]]:
+        """Plans the result of a sum, a count or an extreme over the examples."""
+        name, variable = instruction.equation.primitive.name, instruction.equation.outvars[0]
+        if name == "scatter-add":
+            instruction = instruction._replace(starts=[0])
+            result = result._replace(has_own_weights=operands[0].has_own_weights)
+        if name not in dimensions.EXTREMES and is_float(variable):
+            held, site = PARTIAL, site_of_result(context.site, 0)
+            if context.computes_gradient:
+                self.uses.backward.add(site)
+            if context.is_repeated or (
+                context.is_backward and _BACKWARD_LAYER in result.statistics
+            ):
+                self.uses.after_layers.add(site)
+        else:  # Counts and extremes have no mean, and are combined at once.
+            held = VARYING if self._local_metrics and size_of(variable) == 1 else REPLICATED
+        result = result._replace(held=_with_start(held, instruction, 0))
+        return instruction._replace(results=[(held,)]), [result]
 
     def _undivided(
         self, equation: JaxprEqn, operands: list[Value], context: control_flow.Context
     ) -> tuple[Instruction, list[Value]]:
         """Plans an equation on arrays of their whole shapes."""
-        linear = self._find_linear(equation, operands)
-        wanted = [PARTIAL if index in linear else None for index in range(len(operands))]
+        passing = self._find_passing(equation, operands, context)
+        wanted = [PARTIAL if index in passing else None for index in range(len(operands))]
         routes, whole = self.convert_operands(equation, operands, wanted)
-        computed = derive(max((x.held for x in whole), default=REPLICATED), whole)
+        computed = derive(join(x.held for x in whole), whole)
         pairs = []
         for variable in equation.outvars:
             held = computed.held
             if held == REPLICATED and not context.is_one_nodes:
-                held = self._find_examples(equation, operands, variable)
+                held = guesses.find_examples(equation, operands, variable, self.nodes)
             pairs.append(self.convert(computed, variable, held, equation))
         instruction = Instruction(equation, routes, [route for route, _ in pairs])
         return instruction, [value for _, value in pairs]
 
-    def _find_linear(self, equation: JaxprEqn, operands: list[Value]) -> list[int]:
-        """Returns the indices of operands that can pass through an equation as partial sums."""
-        name, variables = equation.primitive.name, equation.invars
+    def _find_passing(
+        self, equation: JaxprEqn, operands: list[Value], context: control_flow.Context
+    ) -> list[int]:
+        """Returns the positions of the operands that pass through an equation as partial sums."""
         partial = [index for index, x in enumerate(operands) if x.held == PARTIAL]
-        if not partial or not all(map(_is_float, equation.outvars)):
-            return []
-        if name == "div":
-            linear = [index for index in partial if index == 0]
-        elif name in _LINEAR_IN_EACH:
-            arrays = [index for index in partial if _size(variables[index]) > 1]
-            linear = partial if len(partial) == 1 else arrays if len(arrays) == 1 else []
-        else:
-            linear = partial if name in _LINEAR_IN_ALL else []
-        # What has to be averaged anyway is sent before it grows.
-        if linear and _size(equation.outvars[0]) > sum(_size(variables[i]) for i in linear):
-            arrays = [i for i in linear if _size(variables[i]) > 1]
-            return [i for i in arrays if self._is_local(operands[i], variables[i])]
-        return linear
+        gradients = [index for index in partial if self._is_gradient(operands[index])]
+        linear = operations.find_linear(equation, partial, gradients)
+        sizes = {index: size_of(equation.invars[index]) for index in linear}
+        if not linear or size_of(equation.outvars[0]) <= sum(sizes.values()):
+            return linear
 
-    def _read_constraint(self, equation: JaxprEqn) -> Distribution:
-        if equation.primitive.name != "sharding_constraint":
-            return REPLICATED
-        return read_sharding(equation.params["sharding"], shape_of(equation.outvars[0]), self.nodes)
+        # What has to be averaged anyway is sent before it grows, unless that would change values.
+        must_wait = (
+            self._times is None
+            or site_of_result(context.site, 0) in self._times.held_back
+            or any(x.held == VARYING and x.has_own_weights for x in operands)
+        )
 
-    def _find_examples(
-        self, equation: JaxprEqn, operands: list[Value], result: Any
-    ) -> Distribution:
-        """Finds the examples in a result that was computed whole. A bad guess only costs bytes."""
-        name, shape = equation.primitive.name, shape_of(result)
-        typed = read_sharding(getattr(result.aval, "sharding", None), shape, self.nodes)
-        asked = max(typed, self._read_constraint(equation))
-        sharded = _sharded_by_size(equation, operands)
-        if asked != REPLICATED or not sharded:
-            return asked
-        old = operands[sharded[0]].held.dimension
-        old_shape = shape_of(equation.invars[sharded[0]])
-        if name == "gather":  # such as a shuffle, or a draw from a data set
-            windows = equation.params["dimension_numbers"].offset_dims
-            candidates = [i for i in range(len(shape)) if i not in windows]
-        elif name in _REARRANGING:  # such as into microbatches
-            candidates = list(range(old, len(shape)))[:2]
-        else:
-            alike = (i for i, length in enumerate(shape) if length == old_shape[old])
-            candidates = sorted(alike, key=lambda i: i != old)
-        guesses = (shard_evenly(shape, i, self.nodes.number) for i in candidates)
-        return next((held for held in guesses if held != REPLICATED), REPLICATED)
+        def passes(index: int) -> bool:
+            if self._is_local(operands[index], equation.invars[index]):
+                return sizes[index] > 1  # a local number would become an array that is not local
+            return must_wait and self._local is not None
+
+        return list(filter(passes, linear))
 
     def _update(self, equation: JaxprEqn, operands: list[Value]) -> tuple[Instruction, list[Value]]:
         """Plans the optimizer's update, which takes partial gradients as each node's own."""
         call = equation.params["call"]
-        for gradient, varies in zip(
-            operands[: call.num_gradients], call.operands_vary, strict=False
-        ):
+        wanted = [VARYING if varies else REPLICATED for varies in call.operands_vary]
+        for index, gradient in enumerate(operands[: call.num_gradients]):
             self.divides_gradients |= gradient.held in (PARTIAL, VARYING)
             self.uses.statistics |= gradient.statistics - {_BACKWARD_LAYER}
-            if varies:
+            if call.operands_vary[index]:
+                wanted[index] = PARTIAL
                 self.uses.optimized |= gradient.sums
+            if call.weights_vary:
+                self.needs.own_gradients |= gradient.sums
         others = list(zip(operands, call.operands_vary, strict=True))[call.num_gradients :]
         if self._local is not None and any(x.held == VARYING and not may for x, may in others):
             raise ValueError(went_apart("what the optimizer takes besides the gradients"))
-        wanted = [VARYING if varies else REPLICATED for varies in call.operands_vary]
         routes, _ = self.convert_operands(equation, operands, wanted)
-        results = [Value(VARYING if varies else REPLICATED) for varies in call.results_vary]
+        own = Value(VARYING, has_own_weights=True)
+        results = [own if varies else Value(REPLICATED) for varies in call.results_vary]
         return Instruction(equation, routes, [(x.held,) for x in results]), results
 
 
-def _among_examples(value: Value) -> Value:
-    """Marks the sums in an array as statistics, when it is combined with examples."""
-    no_sums: frozenset[Site] = frozenset()
-    return value._replace(sums=no_sums, statistics=value.statistics | value.sums)
-
-
-def _sharded_by_size(equation: JaxprEqn, operands: list[Value]) -> list[int]:
-    """Returns the positions of the sharded operands, the largest first."""
-    sharded = (index for index, x in enumerate(operands) if x.held.kind == Kind.SHARDED)
-    return sorted(sharded, key=lambda index: -_size(equation.invars[index]))
-
-
-def _size(variable: Any) -> int:
-    return math.prod(shape_of(variable))
-
-
-def _is_float(variable: Any) -> bool:
-    return hasattr(variable.aval, "dtype") and jnp.issubdtype(variable.aval.dtype, jnp.inexact)
+def _with_start(held: Distribution, instruction: Instruction, index: int) -> Distribution:
+    """Returns how a result is held after it has been added to its start, if it has one."""
+    if index >= len(instruction.starts):
+        return held
+    return join([held, instruction.operands[instruction.starts[index]][-1]])

@@ -31,6 +31,11 @@ class UpdateCall:
     weights: range  # their positions among the operands
     period: int  # updates from one exchange to the next
 
+    @property
+    def weights_vary(self) -> bool:
+        """Tells whether each node has weights of its own, as with local steps and gossip."""
+        return any(self.results_vary[: self.num_gradients])
+
 
 def _refuse_transformation(*operands: Any, call: UpdateCall) -> Any:
     raise ValueError(
