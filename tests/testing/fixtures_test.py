@@ -28,7 +28,7 @@ def run_suite(folder, source, **variables):
 def test_the_file_of_the_guide_passes(tmp_path):
     page = (Path(__file__).parents[2] / "docs/testing.md").read_text(encoding="utf-8")
     (source,) = re.findall(r"^```python\n(.*?)^```", page, re.M | re.S)
-    assert "3 passed" in run_suite(tmp_path, source)
+    assert "4 passed" in run_suite(tmp_path, source)
 
 
 @pytest.mark.slow

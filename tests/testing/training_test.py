@@ -8,6 +8,7 @@ import pytest
 
 import gossamer
 from gossamer import testing
+from gossamer.core.mesh_nodes.partitioning import conversions
 from gossamer.core.mesh_nodes.report import Traffic
 
 ROWS = np.random.default_rng(0).normal(size=(8, 4)).astype(np.float32)
@@ -53,6 +54,35 @@ def test_a_program_of_nnx_may_return_its_model_and_optimizer(check, nnx):
         return model, optimizer
 
     check(train, optax.adamw(0.1), gossamer.sparse_adamw(0.1, rate=1))
+
+
+def train_on_a_sum(optimizer, wrap, num_updates=1):
+    def step(weights, state, rows):
+        loss, gradient = jax.value_and_grad(lambda w: jnp.sin(rows.sum(0) @ w))(weights)
+        updates, state = optimizer.update(gradient, state, weights)
+        return optax.apply_updates(weights, updates), state, loss
+
+    results, step = (ROWS[0], optimizer.init(ROWS[0])), jax.jit(wrap(step))
+    for _ in range(num_updates):
+        results = step(*results[:2], ROWS)
+    return results
+
+
+def test_the_first_step_shows_a_part_of_a_sum_that_is_taken_for_the_total(monkeypatch):
+    check = functools.partial(
+        testing.assert_same_first_step, mesh=gossamer.make_mesh((2,), ("data",)), batch="rows"
+    )
+    check(train_on_a_sum)
+    monkeypatch.setattr(conversions, "convert", lambda array, *route: array)
+    with pytest.raises(AssertionError, match=r"(?s)with local steps differs.*0: 4 of 4.*2: 1 of 1"):
+        check(train_on_a_sum)
+
+
+@pytest.mark.slow
+def test_a_first_step_of_several_updates_is_refused(simulated_mesh):
+    train = functools.partial(train_on_a_sum, num_updates=2)
+    with pytest.raises(ValueError, match="must take one update, got 2"):
+        testing.assert_same_first_step(train, mesh=simulated_mesh, batch="rows")
 
 
 def test_each_bound_on_the_bytes_is_held():
