@@ -1,0 +1,87 @@
+"""Programs that nobody thought of keep the laws of local steps, gossip and compression.
+
+GOSSAMER_PROGRAMS=2000 checks so many programs instead of a few dozen.
+"""
+
+import os
+
+import pytest
+
+from gossamer.core.mesh_nodes.partitioning import (
+    dimensions,
+    operations,
+    planning,
+    timing,
+)
+from gossamer.core.mesh_nodes.partitioning.distributions import VARYING, join
+
+from .generated import laws
+
+NUMBER_IN_CI = 24
+NUMBER = int(os.environ.get("GOSSAMER_PROGRAMS", NUMBER_IN_CI))
+MOST_TRIALS = 100  # programs, within which a planted fault must show
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.usefixtures("float64"),
+    # Such small programs save no bytes, and random ones gather their examples at will.
+    pytest.mark.filterwarnings("ignore:the step may send"),
+]
+
+
+@pytest.mark.parametrize("seed", range(NUMBER))
+def test_a_generated_program_keeps_the_laws(seed):
+    try:
+        laws.check(seed)
+    except ValueError as error:
+        # Rare programs mix their examples so much that no gradient is left to compress.
+        if seed < NUMBER_IN_CI or "the gradients must be each node's own" not in str(error):
+            raise
+        pytest.skip(f"refused: {error}")
+
+
+def part_is_taken_for_the_total_beside_weights(patch):
+    def wrong_join(distributions):
+        distributions = list(distributions)
+        return VARYING if VARYING in distributions else join(distributions)
+
+    patch.setattr(planning, "join", wrong_join)
+    total_is_taken_after_the_weights(patch)
+
+
+def total_is_taken_after_the_weights(patch):
+    patch.setattr(timing, "choose", lambda needs: timing.Timing(frozenset(), needs.own_gradients))
+
+
+def both_factors_stay_partial(patch):
+    patch.setattr(operations, "_SUMS", operations._SUMS | {"mul"})
+
+
+def sums_run_along_the_examples_of_a_node(patch):
+    patch.setitem(dimensions._RULES, "cumsum", dimensions._elementwise)
+
+
+def largest_example_is_the_sum_of_the_nodes(patch):
+    patch.setitem(dimensions.EXTREMES, "reduce_max", "sum")
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    "plant",
+    [
+        part_is_taken_for_the_total_beside_weights,
+        total_is_taken_after_the_weights,
+        both_factors_stay_partial,
+        sums_run_along_the_examples_of_a_node,
+        largest_example_is_the_sum_of_the_nodes,
+    ],
+)
+def test_a_planted_fault_is_found(plant, monkeypatch):
+    def check_programs():
+        for seed in range(MOST_TRIALS):
+            print("seed", seed)
+            laws.check(seed)
+
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match="Not equal to tolerance"):
+        check_programs()
