@@ -217,8 +217,9 @@ def _divided_scan(
         planner.uses.in_products.add(site)
         if are_gradients[index]:
             planner.uses.backward.add(site)
+        has_own_weights = operands[position].has_own_weights
         totals.append(
-            rows._replace(held=PARTIAL, has_own_weights=operands[position].has_own_weights)
+            rows._replace(held=PARTIAL, has_own_weights=has_own_weights, needs_total=True)
         )
     results = totals + [rows] * (len(results) - len(carry))
     split = Split((*[None] * len(wanted), *[0] * len(scanned)), 0)

@@ -116,7 +116,7 @@ class Planner:
             for index, (variable, value) in enumerate(zip(equation.outvars, results, strict=True)):
                 if value.held == PARTIAL:
                     site = site_of_result(context.site, index)
-                    value = self._follow_sum(value, site, context)
+                    value = self._follow_sum(value, variable, site, context)
                     if self._is_completed_at_once(value, variable, site, num_uses[id(variable)]):
                         routes[index] = *routes[index], REPLICATED
                         value = value._replace(held=_with_start(REPLICATED, instruction, index))
@@ -134,7 +134,7 @@ class Planner:
             is_local = self._is_local(value, variable)
             route.append(VARYING if is_local else REPLICATED)
             if not is_local:
-                self._note_need(value)
+                self._note_need(value, variable, wanted)
             if is_local and size_of(variable) > 1:
                 self._note_difference(value, equation)
             else:
@@ -157,22 +157,27 @@ class Planner:
         ]
         return [route for route, _ in pairs], [value for _, value in pairs]
 
-    def _follow_sum(self, value: Value, site: Site, context: control_flow.Context) -> Value:
-        """Adds a partial array to its own sums, so that a trial plan shows where it leads."""
+    def _follow_sum(
+        self, value: Value, variable: Any, site: Site, context: control_flow.Context
+    ) -> Value:
+        """Adds a partial array to its own sums, which shows where it leads, and marks its kind."""
+        # Only the array itself can be chosen as local: it never becomes so by meeting a local one.
+        if size_of(variable) == 1:
+            value = value._replace(needs_total=True)
+        elif self._local is None or any(site in chosen for chosen in self._local):
+            value = value._replace(needs_total=False)
         if self._is_gradient(value):
             self.uses.backward.add(site)
         if context.computes_gradient:  # where each node's part is meant to meet its own weights
             value = value._replace(has_own_weights=False)
-        return value._replace(sums=value.sums | {site})
+        return value._replace(sums=value.sums | {site}, since_growth=value.since_growth | {site})
 
     def _is_gradient(self, value: Value) -> bool:
         return not value.sums.isdisjoint(self.uses.backward)
 
     def _is_local(self, value: Value, variable: Any) -> bool:
         """Tells whether a node keeps its own part of a sum. Single numbers are cheap to send."""
-        if size_of(variable) == 1:
-            return self._local_metrics
-        return self._local is None or any(value.sums & sums for sums in self._local)
+        return self._local_metrics if size_of(variable) == 1 else not value.needs_total
 
     def _is_completed_at_once(self, value: Value, variable: Any, site: Site, num_uses: int) -> bool:
         """Tells whether the total of a partial result is taken before an operation needs it."""
@@ -182,9 +187,12 @@ class Planner:
         saves_bytes = num_uses > 1 and size_of(variable) > 1
         return site in self._times.at_once or (saves_bytes and site not in self._times.held_back)
 
-    def _note_need(self, value: Value) -> None:
+    def _note_need(self, value: Value, variable: Any, wanted: Distribution | None) -> None:
         if not self._is_gradient(value):
             self.needs.forward_totals |= value.sums
+        elif wanted is not None and wanted.kind == Kind.SHARDED:
+            rows = timing.Rows(shape_of(variable), wanted)
+            self.needs.spread = dict.fromkeys(value.since_growth, rows) | self.needs.spread
         if value.has_own_weights:
             self.needs.totals_after_weights |= value.sums
 
@@ -294,50 +302,54 @@ class Planner:
                 self.uses.after_layers.add(site)
         else:  # Counts and extremes have no mean, and are combined at once.
             held = VARYING if self._local_metrics and size_of(variable) == 1 else REPLICATED
-        result = result._replace(held=_with_start(held, instruction, 0))
+        result = result._replace(held=_with_start(held, instruction, 0), needs_total=True)
         return instruction._replace(results=[(held,)]), [result]
 
     def _undivided(
         self, equation: JaxprEqn, operands: list[Value], context: control_flow.Context
     ) -> tuple[Instruction, list[Value]]:
         """Plans an equation on arrays of their whole shapes."""
-        passing = self._find_passing(equation, operands, context)
+        partial = [index for index, x in enumerate(operands) if x.held == PARTIAL]
+        gradients = [index for index in partial if self._is_gradient(operands[index])]
+        passing = operations.find_linear(equation, partial, gradients)
+        size_before = sum(size_of(equation.invars[index]) for index in passing)
+        grows = bool(passing) and size_of(equation.outvars[0]) > size_before
+        if grows:
+            passing = [i for i in passing if self._may_grow(equation, operands, i, context)]
         wanted = [PARTIAL if index in passing else None for index in range(len(operands))]
         routes, whole = self.convert_operands(equation, operands, wanted)
         computed = derive(join(x.held for x in whole), whole)
+        if grows:
+            computed = computed._replace(since_growth=frozenset())
+
         pairs = []
-        for variable in equation.outvars:
+        for index, variable in enumerate(equation.outvars):
             held = computed.held
-            if held == REPLICATED and not context.is_one_nodes:
+            rows = (
+                self._times.spread.get(site_of_result(context.site, index)) if self._times else None
+            )
+            if grows and held != PARTIAL and rows and rows.shape == shape_of(variable):
+                held = rows.held
+            elif held == REPLICATED and not context.is_one_nodes:
                 held = guesses.find_examples(equation, operands, variable, self.nodes)
             pairs.append(self.convert(computed, variable, held, equation))
         instruction = Instruction(equation, routes, [route for route, _ in pairs])
         return instruction, [value for _, value in pairs]
 
-    def _find_passing(
-        self, equation: JaxprEqn, operands: list[Value], context: control_flow.Context
-    ) -> list[int]:
-        """Returns the positions of the operands that pass through an equation as partial sums."""
-        partial = [index for index, x in enumerate(operands) if x.held == PARTIAL]
-        gradients = [index for index in partial if self._is_gradient(operands[index])]
-        linear = operations.find_linear(equation, partial, gradients)
-        sizes = {index: size_of(equation.invars[index]) for index in linear}
-        if not linear or size_of(equation.outvars[0]) <= sum(sizes.values()):
-            return linear
+    def _may_grow(
+        self, equation: JaxprEqn, operands: list[Value], index: int, context: control_flow.Context
+    ) -> bool:
+        """Tells whether an operand stays partial in an equation whose result is larger than it.
 
-        # What has to be averaged anyway is sent before it grows, unless that would change values.
-        must_wait = (
-            self._times is None
-            or site_of_result(context.site, 0) in self._times.held_back
-            or any(x.held == VARYING and x.has_own_weights for x in operands)
-        )
-
-        def passes(index: int) -> bool:
-            if self._is_local(operands[index], equation.invars[index]):
-                return sizes[index] > 1  # a local number would become an array that is not local
-            return must_wait and self._local is not None
-
-        return list(filter(passes, linear))
+        What has to be completed anyway is sent while it is small, unless that would change values.
+        """
+        if self._is_local(operands[index], equation.invars[index]):
+            return size_of(equation.invars[index]) > 1  # `local_metrics` is for numbers alone
+        if self._local is None:
+            return False
+        if self._times is None or site_of_result(context.site, 0) in self._times.held_back:
+            return True
+        return any(x.held == VARYING and x.has_own_weights for x in operands)
 
     def _update(self, equation: JaxprEqn, operands: list[Value]) -> tuple[Instruction, list[Value]]:
         """Plans the optimizer's update, which takes partial gradients as each node's own."""

@@ -1,12 +1,12 @@
 """A jaxpr with the distribution of every array: what planning makes and evaluation follows."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
 
 from .dimensions import Split
-from .distributions import REPLICATED, Distribution
+from .distributions import PARTIAL, REPLICATED, Distribution
 from .positions import Known
 
 # An equation by its index, after those of the calls around it. Calls of a function share its jaxpr.
@@ -24,6 +24,8 @@ class Value(NamedTuple):
     statistics: frozenset[Site] = frozenset()  # those that came to it by way of the examples
     known: Known = None
     has_own_weights: bool = False  # whether a node's own weights enter it other than by examples
+    needs_total: bool = False  # of a partial array: whether a node's part must not serve for it
+    since_growth: frozenset[Site] = frozenset()  # those of its `sums` after the last broadcast
 
 
 def site_of_result(equation: Site, index: int) -> Site:
@@ -31,14 +33,17 @@ def site_of_result(equation: Site, index: int) -> Site:
     return *equation, -1, index
 
 
-def derive(held: Distribution, sources: Iterable[Value]) -> Value:
+def derive(held: Distribution, sources: Sequence[Value]) -> Value:
     """Returns the value of an array that is computed from others."""
-    sums, statistics, has_own_weights = frozenset(), frozenset(), False
-    for source in sources:
-        sums |= source.sums
-        statistics |= source.statistics
-        has_own_weights |= source.has_own_weights
-    return Value(held, sums, statistics, has_own_weights=has_own_weights)
+    partial = [x for x in sources if x.held == PARTIAL]
+    return Value(
+        held,
+        sums=frozenset().union(*(x.sums for x in sources)),
+        statistics=frozenset().union(*(x.statistics for x in sources)),
+        has_own_weights=any(x.has_own_weights for x in sources),
+        needs_total=any(x.needs_total for x in partial),
+        since_growth=frozenset().union(*(x.since_growth for x in partial)),
+    )
 
 
 def among_examples(value: Value) -> Value:

@@ -50,7 +50,8 @@ def part_is_taken_for_the_total_beside_weights(patch):
 
 
 def total_is_taken_after_the_weights(patch):
-    patch.setattr(timing, "choose", lambda needs: timing.Timing(frozenset(), needs.own_gradients))
+    choose = timing.choose
+    patch.setattr(timing, "choose", lambda needs: choose(needs)._replace(at_once=frozenset()))
 
 
 def both_factors_stay_partial(patch):

@@ -61,7 +61,7 @@ def test_a_cell(first, second, column, cell):
         arrays = FIRST, SECOND[..., :1]
     nodes, nothing = Nodes(make_mesh(2, 1), "learner"), frozenset()
     planner = planning.Planner(nodes, set(), local_sums.LocalSums(nothing, nothing), times=None)
-    inputs = [Value(HELD[first]), Value(HELD[second])]
+    inputs = [Value(HELD[letter], needs_total=True) for letter in (first, second)]
     plan, _ = planner.plan(jax.make_jaxpr(function)(*arrays), inputs, Context())
 
     (instruction,) = plan.instructions

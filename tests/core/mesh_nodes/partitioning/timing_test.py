@@ -10,6 +10,7 @@ import pytest
 import gossamer
 from gossamer import testing
 from gossamer.core.mesh_nodes import paths
+from gossamer.core.wire import volume
 
 from ..programs import make_mesh
 
@@ -31,7 +32,7 @@ def pool(rows):
 
 
 def layer_on_graphs(w, rows):
-    sums, graphs = pool(rows @ w["in"])
+    sums, graphs = pool(rows @ w["in"] + w["bias"])
     return jnp.mean((jnp.tanh(sums @ w["out"])[graphs] - rows) ** 2)
 
 
@@ -54,6 +55,11 @@ def batch_normalization(w, rows):
     hidden = rows @ w["in"]
     hidden = (hidden - hidden.mean(0)[None]) * jax.lax.rsqrt(hidden.var(0))[None] * w["bias"]
     return jnp.mean((jnp.tanh(hidden) @ w["out"] - rows) ** 2)
+
+
+def scaled_mean(w, rows):
+    mean = (jnp.tanh(rows @ w["in"]) @ w["out"] + w["bias"]).mean()
+    return jnp.mean(jnp.sin(rows - mean * w["out"][0, 0]))
 
 
 def make_step(loss, optimizer):
@@ -98,6 +104,16 @@ def test_each_node_trains_as_if_it_were_alone(loss, only_sends_the_loss):
         values.append(own_value)
     assert value == pytest.approx(np.mean(values), rel=1e-6)
     assert (traffic.num_messages < 2) == only_sends_the_loss
+
+
+@pytest.mark.parametrize(
+    ("loss", "size"), [(layer_on_graphs, ROWS.size // VERTICES), (scaled_mean, 1)]
+)
+def test_only_the_sum_and_its_gradient_are_sent_and_no_row_of_an_example(loss, size):
+    *_, traffic = step_from_own_weights(loss)
+    outer_steps = traffic.dense_bytes / 100
+    sums_and_loss = volume.all_reduce_bytes(4 * (2 * size + 1), NODES)
+    assert traffic.num_bytes == pytest.approx(outer_steps + sums_and_loss)
 
 
 def test_a_step_of_adaptation_starts_from_each_nodes_own_weights():
@@ -145,6 +161,7 @@ def sum_in_eight_bits(w, rows):
         checkpointed_sum_of_inputs,
         scanned_sum_of_inputs,
         statistics_in_the_loss_too,
+        scaled_mean,
         sum_in_eight_bits,
     ],
 )
