@@ -5,6 +5,7 @@ preprocessing. `write_archive` stores these; `awkward_inputs_test.py` measures w
 """
 
 import dataclasses
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -56,6 +57,18 @@ def write_photos() -> None:
         Image.fromarray(pixels[..., 0].astype(np.uint16) * 257).save(folder / "deep.png")
 
 
+def write_album() -> None:
+    """Writes the folder `album`, which has no test set, but subfolders, a copy and a `.jfif`."""
+    generator = np.random.default_rng(1)
+    for label in "ab":
+        folder = Path("album", label)
+        (folder / "may").mkdir(parents=True)
+        for name in (*(f"{n}.png" for n in range(6)), "may/0.png", "may/1.png", "saved.jfif"):
+            blocks = generator.integers(256, size=(4, 4, 3), dtype=np.uint8)
+            Image.fromarray(blocks.repeat(8, axis=0).repeat(8, axis=1)).save(folder / name)
+        shutil.copy(folder / "0.png", folder / "may" / "copy.png")
+
+
 def write_image_model() -> None:
     """Quantizes a linear model of images, whose outputs depend on every pixel."""
     folder, graph = Path("image-model"), onnx_models.Builder()
@@ -71,8 +84,9 @@ def write_image_model() -> None:
 
 
 def write_text_model() -> None:
-    """Quantizes a classifier of texts."""
+    """Quantizes a classifier of texts; since release 0.6.0 it reads the end of a long one."""
     folder = onnx_models.write_text_model(Path("text-classifier"), "text")
+    write_json(folder, "tokenizer_config.json", {"truncation_side": "left"})
     Path("samples.txt").write_text("\n".join(onnx_models.draw_texts(200, (12,))), encoding="utf-8")
     _quantize(folder, "samples.txt", "texts.safetensors")
 

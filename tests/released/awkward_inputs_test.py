@@ -20,7 +20,8 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.filterwarnings("ignore:the run in .* continues under other versions"),
 ]
-RULES = {"0.4.0": ImageRules.V0_1, "0.5.0": ImageRules.V0_5}
+RULES = {"0.4.0": ImageRules.V0_1, "0.5.0": ImageRules.V0_5, "0.6.0": ImageRules.V0_6}
+SINCE_0_5 = ["0.5.0", "0.6.0"]
 ROUNDING = 1e-4  # of sums in float32 through a few layers, on another processor
 
 
@@ -76,9 +77,22 @@ def test_an_unfinished_run_ends_as_it_would_have(release):
     assert score.loss == pytest.approx(read_loss(), abs=1e-3)
 
 
+def test_a_run_and_its_model_keep_the_images_that_were_held_out(unpack, capsys):
+    unpack("awkward-0.6.0")
+    released = pytest.approx(read_loss("album"), abs=ROUNDING)
+    assert main(["evaluate", "runs/album"]) == 0
+    assert "the data changed" not in capsys.readouterr().err
+    assert read_loss("album") == released
+    shutil.copy("runs/album/classifier.safetensors", "alone.safetensors")
+    assert experiment.score_model(Path("alone.safetensors"), Path("album")).loss == released
+
+
 @pytest.mark.parametrize(
     ("written_by", "kind"),
-    [*((release, kind) for release in RULES for kind in ("images", "texts")), ("0.5.0", "sounds")],
+    [
+        *((release, kind) for release in RULES for kind in ("images", "texts")),
+        *((release, "sounds") for release in SINCE_0_5),
+    ],
 )
 def test_a_file_that_runs_by_itself_gives_the_same_also_when_saved_anew(written_by, kind, unpack):
     unpack(f"awkward-{written_by}")
@@ -89,13 +103,15 @@ def test_a_file_that_runs_by_itself_gives_the_same_also_when_saved_anew(written_
 
 
 @pytest.mark.parametrize("model", awkward_inputs.CLASSIFIERS)
-def test_classifiers_of_each_format_give_the_same(model, unpack):
-    unpack("awkward-0.5.0")
+@pytest.mark.parametrize("written_by", SINCE_0_5)
+def test_classifiers_of_each_format_give_the_same(written_by, model, unpack):
+    unpack(f"awkward-{written_by}")
     released = read_json("expected.json")[model]
     assert awkward_inputs.measure_classifier(model) == pytest.approx(released, abs=ROUNDING)
 
 
-def test_the_default_recognizer_stays(unpack, monkeypatch):
-    unpack("awkward-0.5.0")
+@pytest.mark.parametrize("written_by", SINCE_0_5)
+def test_the_default_recognizer_stays(written_by, unpack, monkeypatch):
+    unpack(f"awkward-{written_by}")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(Path("settings").absolute()))
     assert default_model.read() == "prompts"

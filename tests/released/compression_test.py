@@ -57,6 +57,7 @@ def write(release, names=("scalecom", "power_sgd")):
         ("0.3.0", "0.3.0", "scalecom", 1),
         ("0.4.0", "0.4.0", "scalecom", 1),
         ("0.5.0", "0.5.0", "scalecom", 1),
+        ("0.6.0", "0.6.0", "scalecom", 1),
     ],
 )
 def test_states_open_whole(archive, release, name, residuals, unpack):

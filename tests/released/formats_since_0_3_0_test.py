@@ -26,7 +26,7 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
-@pytest.fixture(params=["0.3.0", "0.4.0", "0.5.0"])
+@pytest.fixture(params=["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def release(request):
     return request.param
 
@@ -91,6 +91,21 @@ def test_networks_score_the_same(run):
 
 
 @pytest.mark.slow
+def test_a_run_finds_its_data_where_it_has_noted_them(unpack):
+    unpack("0.6.0", odd=False)
+    before = read_json("runs/numbers/result.json")["loss"]
+    # Neither the working folder nor one above the run has the table.
+    Path("tables").mkdir()
+    Path("numbers.tsv").rename("tables/numbers.tsv")
+    note = Path("runs/numbers/data_paths.json")
+    note.write_text(
+        note.read_text().replace(write_archive.PROJECT, Path("tables").absolute().as_posix())
+    )
+    assert main(["evaluate", "runs/numbers"]) == 0
+    assert read_json("runs/numbers/result.json")["loss"] == pytest.approx(before, rel=1e-5)
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("expected")
 def test_a_language_model_scores_the_same_also_from_its_checkpoint():
     folders = [Path("runs/language-model"), Path("runs/language-model-stopped")]
@@ -134,7 +149,7 @@ def test_whisper_transcribes_the_same_in_four_bits(release, unpack):
     assert write_archive.transcribe_by_whisper() == pytest.approx(released, abs=0.05)
 
 
-@pytest.fixture(params=["0.4.0", "0.5.0"])
+@pytest.fixture(params=["0.4.0", "0.5.0", "0.6.0"])
 def later_release(request):
     return request.param
 

@@ -19,7 +19,7 @@ from flax.training.train_state import TrainState
 import gossamer
 from gossamer.core.quantization import CHANNEL, pact_plus, sawb_plus
 
-STEPS = 3  # odd, so that the checkpoint falls between two outer steps of `local_steps`
+STEPS = 3  # odd, so that the checkpoint falls between two exchanges, and two rounds of gossip
 WIDTH = 32  # A kernel then has 1,024 elements, the fewest that are quantized or compressed.
 BATCH = np.random.default_rng(0).normal(size=(8, WIDTH)).astype(np.float32)
 TARGETS = BATCH[:, :2]
@@ -35,9 +35,15 @@ OPTIMIZERS = {
     "local_steps": lambda: gossamer.local_steps(MOMENTUM, 2),
     "dpsgd": lambda: gossamer.dpsgd(MOMENTUM, gossamer.topology.ring(2)),
 }
+OPTIMIZERS_SINCE_0_6 = {
+    "muloco": lambda: gossamer.muloco(2e-2, rate=15),  # two local steps
+    "local_gossip": lambda: gossamer.local_steps(MOMENTUM, 2, gossamer.topology.ring(2)),
+    "one_peer": lambda: gossamer.dpsgd(MOMENTUM, gossamer.topology.one_peer_exponential(4)),
+}
 QUANTIZED = [f"{library}-{policy}" for library in ("linen", "nnx") for policy in POLICIES]
 QUANTIZED.append("codes-default")  # trains on from the packed file of "linen-default"
 ACROSS_NODES = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS]
+ACROSS_NODES_SINCE_0_6 = [f"nodes-{optimizer}" for optimizer in OPTIMIZERS_SINCE_0_6]
 
 
 class Program(NamedTuple):
@@ -71,7 +77,7 @@ class NnxNet(nnx.Module):
 
 
 def create(name: str) -> Program:
-    """The program of a name in `QUANTIZED` or `ACROSS_NODES`."""
+    """The program of a name in `QUANTIZED`, `ACROSS_NODES` or `ACROSS_NODES_SINCE_0_6`."""
     kind, variant = name.split("-")
     makers = {
         "linen": _quantized_linen,
@@ -91,7 +97,7 @@ def advance(program: Program, state: Any) -> Any:
 
 def write() -> None:
     """Writes `programs/NAME` for each program; it needs four devices."""
-    for name in [*QUANTIZED, *ACROSS_NODES]:
+    for name in [*QUANTIZED, *ACROSS_NODES, *ACROSS_NODES_SINCE_0_6]:
         program, folder = create(name), Path("programs", name).absolute()
         state = advance(program, program.first_state)
         with ocp.StandardCheckpointer() as writer:
@@ -157,8 +163,9 @@ def _trainable_codes(policy: str) -> Program:
 
 def _across_nodes(optimizer_name: str) -> Program:
     automatic = (jax.sharding.AxisType.Auto,) * 2
-    mesh = jax.make_mesh((2, 2), ("learner", "fsdp"), automatic, devices=jax.devices()[:4])
-    optimizer = gossamer.across_nodes(OPTIMIZERS[optimizer_name](), mesh)
+    shape = (4, 1) if optimizer_name == "one_peer" else (2, 2)  # it changes its peer from four on
+    mesh = jax.make_mesh(shape, ("learner", "fsdp"), automatic, devices=jax.devices()[:4])
+    optimizer = gossamer.across_nodes((OPTIMIZERS | OPTIMIZERS_SINCE_0_6)[optimizer_name](), mesh)
     step = jax.jit(gossamer.per_node(_linen_step, mesh, batch="batch"))
 
     def predict(state):

@@ -1,7 +1,8 @@
-"""A user's program resumes from its checkpoint of 0.5.0, and goes on as that release did."""
+"""A user's program resumes from its checkpoint, and goes on as the release that wrote it did."""
 
 from pathlib import Path
 
+import equinox as eqx
 import jax
 import numpy as np
 import orbax.checkpoint as ocp
@@ -9,21 +10,25 @@ import pytest
 
 import gossamer
 
-from . import user_programs
-from .user_programs import ACROSS_NODES, BATCH, QUANTIZED
+from . import packed_modules, user_programs
+from .user_programs import ACROSS_NODES, ACROSS_NODES_SINCE_0_6, BATCH, QUANTIZED
 
 ROUNDING = 1e-4  # of outputs near 1, after three steps on another processor
+# Another processor may give a change the next code of four bits. That moves one weight by a
+# seventh of the largest change, which is about 0.02, and an output by a fraction of that.
+ANOTHER_CODE = 2e-3
 
 
-@pytest.fixture(autouse=True)
-def unpacked(unpack):
-    unpack("programs-0.5.0", odd=False)  # orbax itself is called
+@pytest.fixture(params=["0.5.0", "0.6.0"])
+def release(request, unpack):
+    unpack(f"programs-{request.param}", odd=False)  # orbax itself is called
+    return request.param
 
 
-def check_resumption(name):
+def check_resumption(name, release):
     program, folder = user_programs.create(name), Path("programs", name).absolute()
     with ocp.StandardCheckpointer() as reader:
-        if name.startswith("linen"):
+        if name.startswith("linen") and release == "0.5.0":
             stored = reader.restore(folder / "checkpoint")
             state = gossamer.core.quantization.upgrade_checkpoint(stored, program.first_state)
         else:
@@ -31,22 +36,31 @@ def check_resumption(name):
     outputs = program.predict(state)
     np.testing.assert_allclose(outputs, np.load(folder / "outputs.npy"), atol=ROUNDING)
     outputs = program.predict(user_programs.advance(program, state))
-    np.testing.assert_allclose(outputs, np.load(folder / "later_outputs.npy"), atol=ROUNDING)
+    tolerance = ANOTHER_CODE if name == "nodes-muloco" else ROUNDING
+    np.testing.assert_allclose(outputs, np.load(folder / "later_outputs.npy"), atol=tolerance)
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", QUANTIZED)
-def test_a_quantized_module_resumes(name):
-    check_resumption(name)
+def test_a_quantized_module_resumes(name, release):
+    check_resumption(name, release)
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ACROSS_NODES)
-def test_a_program_across_nodes_resumes(name):
-    check_resumption(name)
+def test_a_program_across_nodes_resumes(name, release):
+    check_resumption(name, release)
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("name", ACROSS_NODES_SINCE_0_6)
+def test_a_program_resumes_in_the_middle_of_a_round(name, unpack):
+    unpack("programs-0.6.0", odd=False)
+    check_resumption(name, "0.6.0")
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("release")
 @pytest.mark.parametrize("name", QUANTIZED)
 def test_a_packed_module_gives_the_trained_outputs(name):
     path = Path("programs", name, "packed.safetensors")
@@ -56,3 +70,29 @@ def test_a_packed_module_gives_the_trained_outputs(name):
     else:
         outputs = gossamer.load_pretrained(path, user_programs.NnxNet()).module(BATCH)
     np.testing.assert_allclose(outputs, np.load(path.with_name("outputs.npy")), atol=ROUNDING)
+
+
+@pytest.mark.slow
+def test_a_file_of_nnx_has_statistics_and_buffers(unpack):
+    unpack("programs-0.6.0")
+    with pytest.warns(UserWarning, match="the module has no penalty"):
+        small = gossamer.load_pretrained("packed/nnx.safetensors", packed_modules.NnxNet(0.0))
+    outputs = small.module(packed_modules.ROW)
+    np.testing.assert_allclose(outputs, np.load("packed/nnx.npy"), atol=ROUNDING)
+
+
+@pytest.mark.slow
+def test_a_file_of_equinox_has_numbers_and_state(unpack):
+    unpack("programs-0.6.0")
+    fresh = eqx.nn.make_with_state(packed_modules.EquinoxNet)(0.0)
+    small = gossamer.load_pretrained("packed/equinox.safetensors", *fresh)
+    outputs = small.module(packed_modules.ROW, small.state)
+    np.testing.assert_allclose(outputs, np.load("packed/equinox.npy"), atol=ROUNDING)
+
+
+@pytest.mark.slow
+def test_an_exported_program_takes_packed_weights(unpack):
+    unpack("programs-0.6.0")
+    small = gossamer.load_pretrained("packed/nnx.safetensors", lambda params: None)
+    exported = jax.export.deserialize(bytearray(Path("packed/program").read_bytes()))
+    assert exported.in_tree == jax.tree.structure(((small.params["layer/kernel"],), {}))

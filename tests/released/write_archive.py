@@ -41,14 +41,23 @@ from gossamer.speech.networks import acoustic
 from gossamer.speech.pipeline.engine import Piece, Result
 from gossamer.speech.pipeline.journal import BatchJournal
 from gossamer.speech.transcript import Word, of_words
+from gossamer.vision import classifier as image_classifier
 
 from .. import onnx_models
 from ..language.hub import checkpoints
 from ..speech.parakeet import miniatures as parakeet_miniatures
 from ..speech.whisper import miniatures
-from . import awkward_inputs, compression_test, quantized_network_test, user_programs
+from . import (
+    awkward_inputs,
+    compression_test,
+    packed_modules,
+    quantized_network_test,
+    quantized_programs,
+    user_programs,
+)
 
 RELEASE = gossamer.__version__.removesuffix(".dev0")
+PROJECT = "/home/me/project"  # stands for the working folder where a format has absolute paths
 _RECORDINGS = (
     "--data.corpus recordings.tsv --data.buckets 1.0 4 --data.speed 1 1 "
     "--data.join-probability 0 --data.spliced 0"
@@ -77,6 +86,10 @@ COMMANDS = {
     ),
     "photos": (
         "train vision --data photos --model resnet6 --width 0.125 --data.batch-size 8 --learners 1 "
+        f"--engine vmap --statistics-images 8 {_TWO_STEPS}"
+    ),
+    "album": (
+        "train vision --data album --model resnet6 --width 0.125 --data.batch-size 8 --learners 1 "
         f"--engine vmap --statistics-images 8 {_TWO_STEPS}"
     ),
     "phrases": (
@@ -279,13 +292,23 @@ def _write_exports() -> None:
     hybrid.save("exported/whisper/hybrid.safetensors", large._replace(params={"params": params}))
 
 
-def _make_paths_relative() -> None:
+def _remove_working_folder() -> None:
     """Takes the working folder out of the files that name it, so that they open anywhere."""
     prefix = f"{Path.cwd()}{os.sep}"
-    for name in ("commit_success.txt", "training_texts.json"):
+    replacements = dict.fromkeys(("commit_success.txt", "training_texts.json"), "")
+    replacements |= dict.fromkeys(("config.json", "data_paths.json"), f"{PROJECT}/")
+    for name, replacement in replacements.items():
         for path in Path().rglob(name):
             text = path.read_text(encoding="utf-8")
-            path.write_text(text.replace(prefix, ""), encoding="utf-8")
+            path.write_text(text.replace(prefix, replacement), encoding="utf-8")
+
+
+def _relocate_images(run: str) -> None:
+    """Saves the classifier of a run anew, with its folder of images in `PROJECT`."""
+    model = image_classifier.load(run)
+    options = dataclasses.replace(model.config.data, location=f"{PROJECT}/{model.config.data.name}")
+    config = dataclasses.replace(model.config, data=options)
+    image_classifier.save(image_classifier.find_file(run), model._replace(config=config))
 
 
 def _pack(name: str, paths: Sequence[str]) -> None:
@@ -296,13 +319,14 @@ def _pack(name: str, paths: Sequence[str]) -> None:
 
     def select(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
         path = Path(member.name)
-        is_figure = path.suffix in (".png", ".svg") and path.parts[0] != "photos"
+        is_figure = path.suffix in (".png", ".svg") and path.parts[0] not in ("photos", "album")
         is_for_people = is_figure or path.suffix == ".html" or "tfevents" in path.name
         is_checkpoint = path.name in ("checkpoints", "best")
         if is_for_people or (is_checkpoint and "-stopped" not in member.name):
             return None
         return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
+    _remove_working_folder()
     preset: Any = 9 | lzma.PRESET_EXTREME
     with tarfile.open(f"{name}.tar.xz", "w:xz", preset=preset) as archive:
         for path in paths:
@@ -317,8 +341,8 @@ def _write_spoken(texts: dict[str, str]) -> None:
 
 def write_formats() -> None:
     """Writes the archive of all formats but those of models of the hub."""
-    runs = [run for run in COMMANDS if run not in ("whisper", "parakeet", "tokens", "photos")]
-    for run in runs:
+    of_other_archives = "whisper", "parakeet", "tokens", "photos", "album"
+    for run in (run for run in COMMANDS if run not in of_other_archives):
         train(run)
     _interrupt("language-model", "compiling")
     _write_exports()
@@ -331,7 +355,6 @@ def write_formats() -> None:
     expected["influence"] = measure_influence().tolist()
     Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
 
-    _make_paths_relative()
     inputs = ["recordings", "recordings.tsv", "numbers.tsv", "sentences.txt", "texts.tsv"]
     inputs.append("square.mcin")
     prepared = [str(path) for path in Path("cache").glob("recordings-*")]
@@ -376,6 +399,7 @@ def write_awkward() -> None:
     """Writes the archive of models with their outputs for awkward images, texts and sounds."""
     awkward_inputs.write_photos()
     train("photos")
+    _relocate_images("runs/photos")
     _interrupt("photos", "compiling")
     awkward_inputs.write_image_model()
     awkward_inputs.write_text_model()
@@ -383,18 +407,21 @@ def write_awkward() -> None:
     paths = ["photos", "runs/photos", "runs/photos-stopped"]
     paths += ["images.safetensors", "texts.safetensors"]
 
-    if RELEASE != "0.4.0":  # which lacks these formats
-        awkward_inputs.write_sound_model()
-        awkward_inputs.write_classifiers()
-        expected["sounds"] = awkward_inputs.measure_model("sounds").tolist()
-        for model in awkward_inputs.CLASSIFIERS:
-            expected[model] = awkward_inputs.measure_classifier(model)
-        os.environ["XDG_CONFIG_HOME"] = str(Path("settings").absolute())
-        assert main(["transcribe", "--model", "prompts", "--set-default"]) == 0
-        paths += ["sounds", "sounds.safetensors", *awkward_inputs.CLASSIFIERS[1:], "settings"]
+    awkward_inputs.write_sound_model()
+    awkward_inputs.write_classifiers()
+    expected["sounds"] = awkward_inputs.measure_model("sounds").tolist()
+    for model in awkward_inputs.CLASSIFIERS:
+        expected[model] = awkward_inputs.measure_classifier(model)
+    os.environ["XDG_CONFIG_HOME"] = str(Path("settings").absolute())
+    assert main(["transcribe", "--model", "prompts", "--set-default"]) == 0
+    paths += ["sounds", "sounds.safetensors", *awkward_inputs.CLASSIFIERS[1:], "settings"]
+
+    awkward_inputs.write_album()
+    train("album")
+    _relocate_images("runs/album")
+    paths += ["album", "runs/album"]
 
     Path("expected.json").write_text(json.dumps(expected), encoding="utf-8")
-    _make_paths_relative()
     _pack(f"awkward-{RELEASE}", [*paths, "expected.json"])
 
 
@@ -403,8 +430,15 @@ def write_programs() -> None:
     code = f"from {user_programs.__name__} import write; write()"
     devices = os.environ | {"JAX_NUM_CPU_DEVICES": "4"}
     subprocess.run([sys.executable, "-c", code], env=devices, check=True)
-    _make_paths_relative()
-    _pack(f"programs-{RELEASE}", ["programs"])
+    jax.config.update("jax_traceback_in_locations_limit", 0)  # An export would name our files.
+    packed_modules.write()
+    _pack(f"programs-{RELEASE}", ["programs", "packed"])
+
+
+def write_quantized() -> None:
+    """Writes the archive of the checkpoints of models that releases may round differently."""
+    quantized_programs.write()
+    _pack(f"quantized-{RELEASE}", ["quantized"])
 
 
 def write_cache() -> None:
@@ -432,4 +466,5 @@ if __name__ == "__main__":
     write_parakeet()
     write_awkward()
     write_programs()
+    write_quantized()
     write_cache()
