@@ -12,6 +12,7 @@ from typing import Any
 import jax
 import jax.numpy as jnp
 
+from ._tracing.editions import Edition
 from ._tracing.layouts import Axes, Layout
 from ._tracing.stored import Stored, StoredWithClips
 from .native.packed_codes import PackedCodes
@@ -29,6 +30,7 @@ _CONVERSIONS: dict[str, tuple[Conversion, Conversion]] = {
         lambda parts: parts and Layout(tuple(parts[0]), Axes(*map(tuple, parts[1:]))),
     ),
     "activation": (encode_quantizer, decode_quantizer),
+    "edition": (int, Edition),
 }
 _UNCHANGED = (lambda x: x,) * 2
 
@@ -49,6 +51,12 @@ def _register(kind: Any) -> None:
         pairs = zip(static, values, strict=True)
         return [_CONVERSIONS.get(name, _UNCHANGED)[way](value) for name, value in pairs]
 
+    def read(data: bytes) -> tuple[Any, ...]:
+        values = json.loads(data)
+        if static[len(values) :] == ["edition"]:  # which programs up to release 0.6.0 lack
+            values.append(Edition.V0_6)
+        return tuple(convert(values, 1))
+
     def rebuild(aux_data: Sequence[Any], children: Sequence[Any]) -> Any:
         return kind(**dict(zip([*static, *dynamic], [*aux_data, *children], strict=True)))
 
@@ -56,6 +64,6 @@ def _register(kind: Any) -> None:
         kind,
         serialized_name=f"gossamer.{kind.__name__}",
         serialize_auxdata=lambda values: json.dumps(convert(values, 0)).encode(),
-        deserialize_auxdata=lambda data: tuple(convert(json.loads(data), 1)),
+        deserialize_auxdata=read,
         from_children=rebuild,
     )

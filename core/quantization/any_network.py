@@ -21,6 +21,7 @@ from ..trees import join, named_leaves
 from . import _serialization
 from ._tracing import candidates, recipes
 from ._tracing.arguments import is_array
+from ._tracing.editions import CURRENT_EDITION, Edition, find_edition
 from ._tracing.plan import Plan, find_matrices
 from ._tracing.stored import Stored as Stored
 from ._tracing.stored import attach_clips
@@ -78,6 +79,7 @@ def quantize(
     activation_bits: int | None = None,
     keep: str | None = None,
     sites: Callable[[str], str] = site_of,
+    release: str | None = None,
 ) -> Module: ...
 @overload
 def quantize(
@@ -88,6 +90,7 @@ def quantize(
     activation_bits: int | None = None,
     keep: str | None = None,
     sites: Callable[[str], str] = site_of,
+    release: str | None = None,
 ) -> QuantizedNetwork: ...
 def quantize(
     function: Any,
@@ -97,6 +100,7 @@ def quantize(
     activation_bits: int | None = None,
     keep: str | None = None,
     sites: Callable[[str], str] = site_of,
+    release: str | None = None,
 ) -> Any:
     """Makes a model or a function train and run in few bits.
 
@@ -114,6 +118,8 @@ def quantize(
         sites: maps a weight's path to its activation site; by default the last part of the path
             becomes "input". Weights that would then share a site, as with PyTorch's dotted names,
             each get their own: "a.b/input" for "a.b.weight".
+        release: "0.5.0" rounds the weights and inputs that this release rounded, as its checkpoints
+            need. By default the current rules decide, which are those of "0.6.0".
 
     Returns:
         For a module, a copy that is an instance of its class, with the same parameters and methods.
@@ -142,14 +148,16 @@ def quantize(
         )
     elif given:
         raise ValueError(f"`{next(iter(given))}` is for the default policy; give it or `policy`.")
-    if (module := frameworks.quantize_module(function, Plan(policy, sites))) is not None:
+    edition = find_edition(release)
+    plan = Plan(policy, sites, edition=edition)
+    if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
     if isinstance(function, type) or not callable(function):
         raise TypeError(
             f"`function` must be an instance of a module, or a function of parameters and inputs, "
             f"got {function!r:.80}."
         )
-    quantized = QuantizedFunction(function, policy, sites)
+    quantized = QuantizedFunction(function, policy, sites, edition)
     return QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
 
 
@@ -160,6 +168,7 @@ class QuantizedFunction:
     function: Callable[..., Any]
     policy: Policy
     sites: Callable[[str], str]
+    edition: Edition = CURRENT_EDITION
     _constants: dict[str, str] = dataclasses.field(default_factory=dict)
     _recipes: dict[str, Recipe] = dataclasses.field(default_factory=dict)
     _has_clips: bool = False
@@ -202,11 +211,11 @@ class QuantizedFunction:
         return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
 
     def _trace(self, params: Any, clips: Clips | None, inputs: Any, keywords: Any) -> Traced:
-        options = self.policy, self.sites, clips, self._constants
+        options = self.policy, self.sites, clips, self._constants, self.edition
         traced = Traced(self.function, params, inputs, keywords, *options)
         self._recipes |= traced.recipes
         self._has_clips |= bool(clips)
-        if not self._has_warned and not has_weights(params):
+        if not self._has_warned and not has_weights(params) and self.edition > Edition.V0_5:
             shapes, decisions = find_matrices(_name_arrays(params)), traced.reasons | self._recipes
             self._has_warned = recipes.warn_of_floats(self.policy, shapes, decisions)
         return traced

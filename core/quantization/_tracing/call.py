@@ -40,7 +40,7 @@ class Call:
         self._undecided: dict[str, Parameter] = {
             key: x for key, x in weights.items() if isinstance(x, Parameter) and not x.decision
         }
-        self._survey = Survey()
+        self._survey = Survey(editions={key: x.plan.edition for key, x in self._undecided.items()})
         self._first_choices: dict[str, Decision] = {}  # by which undecided weights have run
         self._surveyed: dict[Any, Any] = {}  # jitted functions, by id and weights
         self._stored: dict[str, Stored] = {}

@@ -9,6 +9,7 @@ import jax.numpy as jnp
 
 from ...trees import named_leaves
 from . import constants, convolutions, weights
+from .editions import Edition
 from .layouts import Layout
 from .products import Use
 from .reader import Program
@@ -25,6 +26,7 @@ _MAX_GRAM_INPUTS = 16_384  # whose Gram matrix takes 1 GB
 SMALL = f"fewer than {MIN_ELEMENTS:,} elements"
 UNUSED = "used by no call of the model"
 CONSTANT = "a mask or a table of sines"
+_NOT_MULTIPLIED = "not multiplied as it stands, but added, scaled, normalized or the like"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -88,21 +90,16 @@ def judge(name: str, shape: Sequence[int], survey: Survey, constant: str | None)
         return UNUSED
     products = [use for use in uses if use.axes]
     is_multiplied = bool(products)
-    # Weights may be initialized as an identity matrix.
-    if constant and not (is_multiplied and constant == constants.ONE_HOT):
-        return (
-            "multiplied, but with the values of a mask or of sines" if is_multiplied else CONSTANT
-        )
+    if survey.find_edition(name) > Edition.V0_5 and (sign := _find_sign(name, survey, constant)):
+        return sign
+    layout = weights.layout_of(shape, uses)
     if not is_multiplied:
-        if name in survey.compared:
-            return "compared or used as a condition, as a mask is"
-        if not any(map(is_lookup, uses)):
-            return "not multiplied as it stands, but added, scaled, normalized or the like"
+        if layout is None:
+            return _NOT_MULTIPLIED
         if shape[-2] < _MIN_TABLE_ROWS:
             return f"a table of fewer than {_MIN_TABLE_ROWS} rows"
     if not all(use.rows for use in products):
         return "convolved in groups"
-    layout = weights.layout_of(shape, uses)
     # A weight has one set of codes, so all its products must take it the same way round.
     if layout is None or not all(layout.find(use.view, use.axes) for use in uses if use.axes):
         return "multiplied from both sides, or in pieces that are no matrices"
@@ -120,6 +117,20 @@ def picks_rows(view: View) -> bool:
     """Tells whether a view is chosen by an array of indices, or is one row by a traced index."""
     is_one_row = sum(offsets.any() for offsets in view.offsets) <= 1
     return bool(view.picked_axes or (view.picks and is_one_row))
+
+
+def _find_sign(name: str, survey: Survey, constant: str | None) -> str | None:
+    """Returns what shows that a parameter is neither a weight nor an embedding, if anything."""
+    uses = survey.uses[name]
+    if any(use.axes for use in uses):
+        # Weights may be initialized as an identity matrix.
+        is_weight = constant in (None, constants.ONE_HOT)
+        return None if is_weight else "multiplied, but with the values of a mask or of sines"
+    if constant:
+        return CONSTANT
+    if name in survey.compared:
+        return "compared or used as a condition, as a mask is"
+    return None if any(map(is_lookup, uses)) else _NOT_MULTIPLIED
 
 
 def _find_method(layout: Layout, uses: Sequence[Use]) -> str:

@@ -5,6 +5,7 @@ inputs shows only in a call. So the first call that uses a weight decides, and a
 `pack_model` keep to that.
 """
 
+import functools
 import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -18,6 +19,7 @@ from ..policy import Policy, weight_paths
 from ..quantizer import Params
 from . import activations, recipes, weights
 from .activations import Site
+from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .objects import Opaque
 from .survey import Survey
@@ -30,26 +32,42 @@ Decisions = dict[tuple[str, Shape], Decision]
 CLIP_PREFIXES = "weight_", "input_"
 _REMEDY = "call this model or its `init` once before you pack it, if only under `jax.eval_shape`."
 
+
+class _Model(NamedTuple):
+    """What models have in common whose plans of one policy decide alike; see `Plan`."""
+
+    kind: Any
+    matrices: frozenset[tuple[str, Shape]]
+    edition: Edition
+    is_fallback: bool
+
+
 # What the plans of this process have decided, by their models' kinds and matrices.
 # Only `pack_model` follows it, for a model that has seen no call itself: programs of linen build
 # their module anew in each function, and `jax.jit` does not trace the second of two equal models.
-_DECIDED: dict[tuple[Any, frozenset[tuple[str, Shape]]], list[tuple[Policy, Decisions]]] = {}
+_DECIDED: dict[_Model, list[tuple[Policy, Decisions]]] = {}
 
 
 class Plan(Opaque):
     """A policy with its decisions so far.
 
-    Plans of one policy are equal whatever they have decided, since they are a static part of their
-    models, which a call must not change.
+    Plans of one policy and edition are equal whatever they have decided, since they are a static
+    part of their models, which a call must not change.
     """
+
+    # These are defaults of the class, since plans that release 0.6.0 has pickled lack them.
+    edition = Edition.V0_6
+    is_fallback = False  # it is another plan's `of_0_5`, for which the user has not asked
+    agrees_with_0_5 = False  # `init` has shown that both editions round the model alike
 
     def __init__(
         self,
         policy: Policy = Policy(),  # noqa: B008, it is immutable
         sites: Callable[[str], str] = site_of,
         fixed: Decisions | None = None,
+        edition: Edition = CURRENT_EDITION,
     ):
-        self.policy, self.sites = policy, sites
+        self.policy, self.sites, self.edition = policy, sites, edition
         self.kind: Any = None  # equal for models that run the same code
         self.constants: dict[str, str] = {}  # see `find_constants`
         self.aliases: dict[str, str] = {}  # the first path of a shared weight, by its others
@@ -62,14 +80,28 @@ class Plan(Opaque):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Plan):
             return NotImplemented
-        mine = self.policy, self.sites, self._fixed
-        return self is other or mine == (other.policy, other.sites, other._fixed)
+        mine = self.policy, self.sites, self._fixed, self.edition
+        return self is other or mine == (other.policy, other.sites, other._fixed, other.edition)
 
     def __hash__(self) -> int:
         return hash(self.sites)  # rules may be lists
 
     def __repr__(self) -> str:
         return "Plan()"
+
+    @functools.cached_property
+    def of_0_5(self) -> "Plan":
+        """The plan of the same model for checkpoints of release 0.5.0."""
+        if self.edition == Edition.V0_5:
+            return self
+        plan = Plan(self.policy, self.sites, self._fixed, Edition.V0_5)
+        plan.kind, plan.aliases, plan._shapes = self.kind, self.aliases, self._shapes
+        plan.is_fallback = True
+        return plan
+
+    @property
+    def _model(self) -> _Model:
+        return _Model(self.kind, frozenset(self._shapes.items()), self.edition, self.is_fallback)
 
     def check(self, params: Mapping[str, Any]) -> None:
         """Refuses a policy that does not fit the first parameters that it is shown."""
@@ -113,20 +145,23 @@ class Plan(Opaque):
 
     def record(self, decisions: Decisions) -> None:
         """Keeps the decisions for weights that had none."""
-        recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
+        if not self.is_fallback:
+            recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
         self._decisions = decisions | self._decisions
-        known = _DECIDED.setdefault((self.kind, frozenset(self._shapes.items())), [])
+        known = _DECIDED.setdefault(self._model, [])
         if (self.policy, self._decisions) not in known:
-            if isinstance(self.kind, type):  # of linen, whose modules share their variables
+            # Modules of linen share their variables.
+            if isinstance(self.kind, type) and not self.is_fallback:
                 _warn_of_conflict(self._decisions, [x for of, x in known if of == self.policy])
             known.append((self.policy, self._decisions))
-        if not self._has_warned:
+        # A model of 0.5.0 has been trained with what stays in float.
+        if not self._has_warned and self.edition > Edition.V0_5:
             by_name = {name: x for (name, _), x in self._decisions.items()}
             self._has_warned = recipes.warn_of_floats(self.policy, self._shapes, by_name)
 
     def complete(self, shapes: Mapping[str, Shape]) -> None:
         """Prepares to pack the weights of these shapes, and tells of those that no call used."""
-        others = _DECIDED.get((self.kind, frozenset(self._shapes.items())), [])
+        others = _DECIDED.get(self._model, [])
         others = [decisions for policy, decisions in others if policy == self.policy]
         found: Decisions = {}
         for key in shapes.items() - self._decisions.keys():
@@ -234,11 +269,13 @@ def recall(kind: Any, take_params: Callable[[Plan], Mapping[str, Any]]) -> Plan 
     `take_params` returns them without the clips of a plan's policy. A `kind` of None is any.
     """
     found = []
-    for (known_kind, matrices), known in _DECIDED.items():
-        for plan in (Plan(policy) for policy, _ in known if kind in (None, known_kind)):
-            plan.kind = known_kind
+    for model, known in _DECIDED.items():
+        if model.is_fallback or kind not in (None, model.kind):
+            continue
+        for plan in (Plan(policy, edition=model.edition) for policy, _ in known):
+            plan.kind = model.kind
             is_new = not any(plan == other and plan.kind == other.kind for other in found)
-            if is_new and find_matrices(take_params(plan)).items() == matrices:
+            if is_new and find_matrices(take_params(plan)).items() == model.matrices:
                 found.append(plan)
     return found[0] if len(found) == 1 else None
 

@@ -23,6 +23,7 @@ from ...trees import named_leaves
 from ..quantizer import Params
 from . import attention, products, recurrence, sharding, shards, views
 from .attention import AttentionStep, Planner
+from .editions import CURRENT_EDITION, Edition
 from .forwarding import CALLS, find_forwarded
 from .operands import (
     Concatenation,
@@ -39,6 +40,11 @@ from .survey import Survey
 from .views import View
 
 Notes = dict[str, Any]
+
+# Release 0.5.0 took the values of the weights that enter these,
+_OPAQUE_IN_0_5 = ("concatenate", "stack", "shard_map")
+# and of those that are carried or returned by these. It read all others as they are read today.
+READ_OTHERWISE_IN_0_5 = frozenset((*_OPAQUE_IN_0_5, "scan", "while", "cond", "remat2"))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -108,10 +114,14 @@ class Program:
         return jax.tree.unflatten(jax.tree.structure(self.outputs), outputs), reader.notes
 
     def survey(
-        self, leaves: Sequence[Any], inputs: Sequence[Any], names: Collection[str]
+        self,
+        leaves: Sequence[Any],
+        inputs: Sequence[Any],
+        names: Collection[str],
+        edition: Edition = CURRENT_EDITION,
     ) -> Survey:
         """Finds the uses of the named weights in program order, by abstract evaluation."""
-        survey = Survey()
+        survey = Survey(editions=dict.fromkeys(names, edition))
         run = functools.partial(self.run, watched=names, watch=survey.add_use, survey=survey)
         shapes = [sharding.type_of(x) if is_stored(x) else x for x in leaves]
         with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
@@ -145,7 +155,7 @@ class Reader:
         """The outputs of a program, as arrays."""
         given = {*map(id, arguments)}
         return [
-            self._unwatched(x) if id(x) in given else self.as_array(x)
+            self._unwatched(x) if id(x) in given and self._follows(x) else self.as_array(x)
             for x in self.evaluate(closed, arguments)
         ]
 
@@ -183,6 +193,8 @@ class Reader:
         if self.planner and recurrence.suits_kernel(equation):
             return recurrence.run(*map(self.as_array, operands))
         name, options = equation.primitive.name, equation.params
+        if name in _OPAQUE_IN_0_5:
+            operands = [x if self._follows(x) else self.as_array(x) for x in operands]
         has_weights = any(map(is_tracked, operands))
         if name in CALLS and self.survey is not None:
             has_weights |= any(map(self.survey.find_table, operands))
@@ -202,8 +214,8 @@ class Reader:
         if name == "shard_map" and not has_weights:
             return bind(equation, operands)
         if name in control_flow:
-            forwarded = find_forwarded(equation).items()
-            unchanged = {result: operands[n] for result, n in forwarded if is_tracked(operands[n])}
+            forwarded = {result: operands[n] for result, n in find_forwarded(equation).items()}
+            unchanged = {n: x for n, x in forwarded.items() if is_tracked(x) and self._follows(x)}
             run = control_flow[name]
             is_loop = name in ("scan", "while")
             results = run(options, operands, unchanged) if is_loop else run(options, operands)
@@ -217,6 +229,14 @@ class Reader:
         if isinstance(operands[0], WeightView):
             return self._move(equation, operands[0], [*map(self.as_array, operands[1:])])
         return bind(equation, [*map(self.as_array, operands)])
+
+    def _follows(self, value: Any) -> bool:
+        """Whether a weight stays one in `READ_OTHERWISE_IN_0_5`, as its edition has it."""
+        if not isinstance(value, WeightView):
+            return True
+        if value.name in self.stored:
+            return self.stored[value.name].edition > Edition.V0_5
+        return self.survey is None or self.survey.find_edition(value.name) > Edition.V0_5
 
     def _trains(self, operands: list[Any]) -> bool:
         """Whether any weight among some operands is being trained, and not packed for inference."""

@@ -14,6 +14,7 @@ from ..policy import Policy
 from ..quantizer import Quantizer
 from . import candidates, convolutions, weights
 from .activations import Site
+from .editions import Edition
 from .layouts import Layout
 from .products import Use
 from .survey import Survey
@@ -38,8 +39,10 @@ def judge(
 ) -> candidates.Candidate | str:
     """Judges a parameter for `low_bits`; `constants` are those of `find_constants`."""
     judged = candidates.judge(name, shape, survey, constants.get(name))
+    if isinstance(judged, str) or survey.find_edition(name) == Edition.V0_5:
+        return judged
     # Under `jax.jit` no values show that a table is a buffer, but this does.
-    if not isinstance(judged, str) and not judged.is_multiplied and name in survey.frozen:
+    if not judged.is_multiplied and name in survey.frozen:
         return "looked up under `stop_gradient`, as a buffer is"
     return judged
 
@@ -53,13 +56,14 @@ def choose(
     constants: Mapping[str, str],
 ) -> Recipe | str:
     """Returns how a parameter is rounded, or the reason why it is not."""
+    of_inputs = site.quantizer, site.name, survey.find_edition(name)
     if isinstance(quantizer, Stepped):
         if isinstance(judged := judge(name, shape, survey, constants), str):
             return judged
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
-        return Recipe(quantizer, judged.layout, True, judged.convolution, site.quantizer, site.name)
+        return Recipe(quantizer, judged.layout, True, judged.convolution, *of_inputs)
     uses = survey.uses.get(name, [])
     # How a weight is multiplied tells which of its axes are inputs and outputs.
     if (layout := weights.layout_of(shape, uses)) is None:
@@ -73,7 +77,7 @@ def choose(
         is_native and _gains_from_kernel(layout, use) for use in uses if use.is_convolved
     )
     adapted = weights.adapt(quantizer, layout, uses)
-    return Recipe(adapted, layout, packs, "", site.quantizer, site.name)
+    return Recipe(adapted, layout, packs, "", *of_inputs)
 
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:

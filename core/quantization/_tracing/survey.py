@@ -1,9 +1,10 @@
 """What a program does with its parameters, as the reader observes it."""
 
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
+from .editions import CURRENT_EDITION, Edition
 from .products import Use
 
 _COMPARISONS = ("eq", "ne", "lt", "le", "gt", "ge")
@@ -21,8 +22,14 @@ class Survey:
     uses: dict[str, list[Use]] = dataclasses.field(default_factory=dict)
     compared: set[str] = dataclasses.field(default_factory=set)
     frozen: set[str] = dataclasses.field(default_factory=set)  # by `stop_gradient`
+    primitives: set[str] = dataclasses.field(default_factory=set)  # that have taken any of them
+    editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)  # else the current
     # By the id of the rows, which are kept so that no other array gets it.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
+
+    def find_edition(self, name: str) -> Edition:
+        """Returns the rules by which a parameter is followed and judged."""
+        return self.editions.get(name, CURRENT_EDITION)
 
     def add_use(self, use: Use, notes: Any) -> Any:
         """Records a use; this is a reader's `watch`."""
@@ -42,6 +49,8 @@ class Survey:
     ) -> None:
         """Records what an equation does to the `weights` and the rows among its operands."""
         primitive = equation.primitive.name
+        if weights:
+            self.primitives.add(primitive)
         tables = [table for table in map(self.find_table, operands) if table is not None]
         is_condition = primitive == "convert_element_type" and (
             equation.params["new_dtype"].kind in "biu"

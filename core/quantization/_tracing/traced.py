@@ -1,6 +1,7 @@
 """A function of parameters, traced once, with the rounding that each of its weights gets."""
 
 import contextlib
+import dataclasses
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
@@ -15,9 +16,10 @@ from ..policy import Policy, is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
 from . import activations, recipes, sharding, weights
 from .arguments import is_array, split_static
+from .editions import CURRENT_EDITION, Edition
 from .effects import Effects
 from .products import Use
-from .reader import Program, is_stored
+from .reader import READ_OTHERWISE_IN_0_5, Program, is_stored
 from .stored import Stored, attach_clips, input_clips
 from .survey import Survey
 from .trainable import Recipe, is_trainable
@@ -75,7 +77,9 @@ class Traced:
         sites: Callable[[str], str] = site_of,
         clips: Clips | None = None,
         constants: Mapping[str, str] | None = None,
+        edition: Edition = CURRENT_EDITION,
     ):
+        self._edition = edition
         params, self._complete_params = split_static(params, is_weight)
         arguments = inputs, dict(keywords)
         self._effects = effects = Effects(arguments)
@@ -178,7 +182,16 @@ class Traced:
     @functools.cached_property
     def survey(self) -> Survey:
         """How the function uses the weights that are or may be quantized."""
-        return self._program.survey([*self._leaves.values()], self._inputs, self._watched)
+        return self._survey_by(self._edition)
+
+    def survey_as_in_0_5(self) -> Survey:
+        """Returns `survey` as release 0.5.0 made it, by a second pass where that may differ."""
+        if self._edition > Edition.V0_5 and self.survey.primitives & READ_OTHERWISE_IN_0_5:
+            return self._survey_by(Edition.V0_5)
+        return dataclasses.replace(self.survey, editions=dict.fromkeys(self._watched, Edition.V0_5))
+
+    def _survey_by(self, edition: Edition) -> Survey:
+        return self._program.survey([*self._leaves.values()], self._inputs, self._watched, edition)
 
     def _replace(self, replaced: Mapping[str, Any]) -> Any:
         return self._complete_params(self._tree.unflatten({**self._leaves, **replaced}.values()))

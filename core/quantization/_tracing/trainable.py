@@ -22,6 +22,7 @@ from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import Params, Quantizer, round_clip
 from ..tensor import Quantized, dequantize
 from . import convolutions, rotation, sharding, weights
+from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .stored import Stored, attach_clips, from_code_basis, input_clips, to_code_basis
 
@@ -38,9 +39,10 @@ class Recipe:
     quantizer: Quantizer
     layout: Layout
     packs: bool  # whether its products take packed codes
-    convolution: str  # see `Stored`, as for the next two
+    convolution: str  # see `Stored`, as for the next three
     activation: Quantizer | None
     site: str
+    edition: Edition = CURRENT_EDITION
 
     def round(self, weight: jax.Array, clips: Params) -> Stored:
         """Returns the codes, with gradients for the weight and its clips."""
@@ -50,7 +52,9 @@ class Recipe:
             stored = sharding.like_weight(rounder, weight)
         else:
             stored = weights.round_weight(weight, clips, self.quantizer, self.layout, self.packs)
-        return dataclasses.replace(stored, activation=self.activation, site=self.site)
+        return dataclasses.replace(
+            stored, activation=self.activation, site=self.site, edition=self.edition
+        )
 
 
 class Grid:
@@ -217,7 +221,8 @@ def _round_to_grid(
     source = jax.lax.stop_gradient(matrices) if packs else matrices
     evened = to_code_basis(source, start.smoothing, start.rotation)
     scale = start.codes.scale
-    if start.smoothing is not None:  # else a policy has chosen the clips
+    # Without smoothing, a policy has chosen the clips.
+    if start.smoothing is not None and start.edition > Edition.V0_5:
         scale = _follow_growth(scale, jax.lax.stop_gradient(evened), high * units)
     spacings = dequantize(start.codes.replace(units, scale))
     codes = round_clip(evened, spacings, low, high, True, False)

@@ -22,6 +22,7 @@ import numpy as np
 from ... import integers
 from ...files import whole_file
 from .._tracing import convolutions
+from .._tracing.editions import Edition
 from .._tracing.layouts import Axes, Layout
 from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
@@ -33,6 +34,7 @@ from .packed_file import Tensors
 
 FORMAT = "gossamer-quantized-network-2"
 KIND = "quantized network"
+_UNNAMED_EDITION = Edition.V0_6  # of weights whose metadata name none
 
 
 class Contents(NamedTuple):
@@ -106,6 +108,8 @@ def _take_apart(stored: Stored) -> tuple[dict[str, Any], dict[str, Any]]:
     # A reader that knows no methods multiplies patches by the same weight, and is only slower.
     if stored.convolution:
         fields["convolution"] = stored.convolution
+    if stored.edition != _UNNAMED_EDITION:
+        fields["edition"] = int(stored.edition)
     return fields, {suffix: array for suffix, array in arrays.items() if array is not None}
 
 
@@ -136,6 +140,7 @@ def _put_together(fields: dict[str, Any], tensors: Tensors, prefix: str) -> Stor
         array("smoothing"),
         fields["rotation"],
         convolution=method,
+        edition=Edition(fields.get("edition", _UNNAMED_EDITION)),
     )
 
 

@@ -9,6 +9,7 @@ from .._tracing.effects import Effects
 from .._tracing.plan import Parameter, Plan, name_clips
 from .._tracing.traced import NEEDS_VALUES, Traced
 from ..quantizer import Params
+from . import agreement
 
 
 def calibrate(
@@ -21,9 +22,8 @@ def calibrate(
     plan.check(params)
     covered = {name: x for name, x in params.items() if plan.covers(name, x)}
     try:
-        traced = Traced(
-            function, params, inputs, keywords, plan.policy, plan.sites, constants=plan.constants
-        )
+        options = plan.policy, plan.sites, None, plan.constants, plan.edition
+        traced = Traced(function, params, inputs, keywords, *options)
     except NEEDS_VALUES:
         if not eager.is_eager():
             raise
@@ -39,6 +39,7 @@ def calibrate(
     plan.record(
         {(name, shape): plan.propose(name, shape, traced.survey, name) for name, shape in used}
     )
+    agreement.compare(plan, traced, {name: x.shape for name, x in covered.items()})
     clips = traced.calibrate()
     return {
         name: name_clips(clips.get(name, {}), clips.get(recipe.site, {}))

@@ -207,13 +207,14 @@ def _run(
     With `returns_variables` it returns a pair, whose second part has the mutable collections.
     """
     floats, clips = linen_variables.split(variables, plan)
-    weights = linen_variables.find_weights(floats, clips, plan)
+    earlier = linen_variables.find_earlier(variables)
+    weights = linen_variables.find_weights(floats, clips, plan, earlier)
 
     def review(call: Call) -> None:
         def restore(name: str, leaf: Any) -> Any:
             if call.find_origin(leaf) == name:
-                return getattr(weights[name], "value", weights[name])
-            return leaf
+                leaf = getattr(weights[name], "value", weights[name])
+            return linen_variables.as_earlier_weight(leaf) if name in earlier else leaf
 
         # Weights among the returned variables must not come back rounded.
         if returns_variables and call.effects.outputs is not None:

@@ -2,11 +2,14 @@
 
 The clip ``input_clip_low`` of ``kernel`` is the parameter ``kernel_input_clip_low``. Paths begin
 with "params", and leave out the box in which flax may keep an array with its axis names.
+
+Release 0.5.0 kept each rounded weight in a dictionary with its clips. Variables that have such
+earlier weights are rounded as that release did.
 """
 
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 import jax
@@ -27,7 +30,7 @@ def split(variables: Any, plan: Plan) -> tuple[Any, dict[str, Params]]:
     clips: dict[str, Params] = {}
 
     def unwrap(name: str, leaf: Any) -> Any:
-        if not _is_earlier_weight(leaf):
+        if not is_earlier_weight(leaf):
             return leaf
         clips[name] = name_clips(leaf["weight_clips"] or {}, leaf["input_clips"] or {})
         return leaf["weight"]
@@ -58,15 +61,35 @@ def take_params(variables: Any) -> dict[str, Any]:
     return {name: x for name, x in leaves if name.startswith("params/") and is_array(x)}
 
 
-def find_weights(variables: Any, clips: Mapping[str, Params], plan: Plan) -> dict[str, Any]:
-    """Returns the weights of a call; where some are quantized already, only these."""
+def find_weights(
+    variables: Any, clips: Mapping[str, Params], plan: Plan, earlier: Collection[str]
+) -> dict[str, Any]:
+    """Returns the weights of a call; where some are quantized already or `earlier`, only these."""
     if quantized := {name: x for name, x in _name_leaves(variables).items() if is_weight(x)}:
         return quantized
     params = take_params(variables)
+    plan = plan.of_0_5 if earlier else plan
     if params:  # a method may need none
         plan.check(params)
+    if earlier:
+        params = {name: x for name, x in params.items() if name in earlier}
     covered = {name: x for name, x in params.items() if plan.covers(name, x)}
     return {name: Parameter(x, plan, name, clips.get(name, {})) for name, x in covered.items()}
+
+
+def find_earlier(variables: Any) -> set[str]:
+    """Returns the paths of the earlier weights."""
+    return {name for name, x in _name_leaves(variables).items() if is_earlier_weight(x)}
+
+
+def as_earlier_weight(weight: Any) -> dict[str, Any]:
+    """Makes an earlier weight of an array, whose clips stay beside it."""
+    return {"weight": weight, "weight_clips": {}, "input_clips": {}}
+
+
+def is_earlier_weight(node: Any) -> bool:
+    """Tells whether a node of a tree is a weight in the form of release 0.5.0."""
+    return isinstance(node, Mapping) and {*node} == _EARLIER_KEYS
 
 
 def replace(variables: Any, arrays: Mapping[str, Any]) -> Any:
@@ -90,7 +113,7 @@ def map_leaves(change: Callable[[str, Any], Any], variables: Any) -> Any:
         return change(join(keys[:-1] if is_boxed else keys), leaf)
 
     return jax.tree.map_with_path(
-        visit, variables, is_leaf=lambda x: is_weight(x) or _is_earlier_weight(x)
+        visit, variables, is_leaf=lambda x: is_weight(x) or is_earlier_weight(x)
     )
 
 
@@ -107,7 +130,3 @@ def _map_layers(change: Callable[[str, dict[str, Any]], Any], node: Any, path: s
     below = {key: _map_layers(change, x, f"{path}/{key}".lstrip("/")) for key, x in node.items()}
     kind: Any = type(node)
     return kind(change(path, below))
-
-
-def _is_earlier_weight(node: Any) -> bool:
-    return isinstance(node, Mapping) and {*node} == _EARLIER_KEYS

@@ -156,7 +156,7 @@ def make_init(library: Library) -> Callable[..., Any]:
         """
         earlier = getattr(module, MARK).plan
         params = library.take_arrays(module, only_trained=True)
-        plan = Plan(earlier.policy, earlier.sites)
+        plan = Plan(earlier.policy, earlier.sites, edition=earlier.edition)
         plan.constants, plan.kind = earlier.constants, earlier.kind
 
         def call(arrays: Mapping[str, Any], /, *inputs: Any, **keywords: Any) -> Any:

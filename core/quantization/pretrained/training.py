@@ -9,6 +9,7 @@ import jax.numpy as jnp
 
 from ...trees import join
 from .._tracing import plan, weights
+from .._tracing.editions import find_edition
 from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import is_trainable, of_stored, register_with_flax
@@ -21,7 +22,7 @@ from .network import PretrainedNetwork, describe
 Network = TypeVar("Network", bound=PretrainedNetwork)
 
 
-def trainable(params: Any) -> Any:
+def trainable(params: Any, *, release: str | None = None) -> Any:
     """Turns packed weights into floats that any optimizer trains, codes included.
 
     The network's `apply` and `deployed` functions take the result, and give exactly the outputs of
@@ -29,6 +30,8 @@ def trainable(params: Any) -> Any:
 
     Args:
         params: the parameters of a `PretrainedNetwork`, a part of them, or its `module`.
+        release: "0.5.0" rounds as this release did, whose levels did not grow with their weights;
+            for its checkpoints. By default the weights keep the rules that they were packed with.
 
     Example:
         >>> apply = lambda params, x: x @ params["kernel"]
@@ -38,18 +41,22 @@ def trainable(params: Any) -> Any:
         >>> loss = lambda params: jnp.mean(small.apply(params, batches[0]) ** 2)
         >>> gradients = jax.grad(loss)(gossamer.trainable(small.params))
     """
+    edition = find_edition(release)
     if isinstance(function := as_function(params), ModuleFunction):
         if any(
             isinstance(x, plan.Parameter) for x in function.library.find_weights(params).values()
         ):
             return params  # it is in training already
-        return function.bind(trainable(function.library.take_arrays(params)))
+        return function.bind(trainable(function.library.take_arrays(params), release=release))
     if not has_weights(params):
         raise ValueError("`params` have no quantized weight; give those of a quantized network.")
     register_with_flax()
 
     def unpack(path: Any, leaf: Any) -> Any:
-        return of_stored(leaf, join(path)) if is_stored(leaf) else leaf
+        if not is_stored(leaf):
+            return leaf
+        stored = leaf if release is None else dataclasses.replace(leaf, edition=edition)
+        return of_stored(stored, join(path))
 
     return jax.tree.map_with_path(unpack, params, is_leaf=is_weight)
 
