@@ -95,16 +95,22 @@ def round_rows(
         The codes ``[in, out]``, and the loss of each output.
     """
 
-    def round_row(carry: tuple[jax.Array, jax.Array], row: jax.Array):
+    def round_row(carry: tuple[jax.Array, jax.Array], of_row: tuple[jax.Array, ...]):
         errors, loss = carry
+        row, exact, row_feedback, loss_weight = of_row
         step = steps[row] if len(steps) > 1 else steps[0]
-        target = weight[row] + feedback[row] @ errors
+        target = exact + row_feedback @ errors
         codes = jnp.clip(jnp.round(target / step), *bounds)
-        loss += loss_weights[row] * (target - codes * step) ** 2
-        return (errors.at[row].set(weight[row] - codes * step), loss), codes
+        loss += loss_weight * (target - codes * step) ** 2
+        # Without the checks of the index that `at[row].set` makes, since a row is little work.
+        errors = jax.lax.dynamic_update_index_in_dim(
+            errors, exact - codes * step, row, axis=0, allow_negative_indices=False
+        )
+        return (errors, loss), codes
 
     start = jnp.zeros_like(weight), jnp.zeros_like(weight[0])
-    (_, loss), codes = jax.lax.scan(round_row, start, jnp.arange(len(weight)), reverse=True)
+    rows = jnp.arange(len(weight)), weight, feedback, loss_weights
+    (_, loss), codes = jax.lax.scan(round_row, start, rows, reverse=True)
     return codes, loss
 
 

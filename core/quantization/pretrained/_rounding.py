@@ -39,8 +39,10 @@ from ..tensor import Quantized
 _LOWEST_CODE, _HIGHEST_CODE = -8, 7
 _MAX_STEP = 15  # so that a code times its step fits a byte
 _MAX_VALUE = -_LOWEST_CODE * _MAX_STEP
-# Outputs are rounded together as far as their errors stay in the cache, but at least 256.
-_PANEL_ERRORS, _MIN_COLUMNS = 2**20, 256
+# Outputs are rounded together as far as their errors stay in the cache, but at least 256. Each
+# group reads all errors, and a core of a Xeon keeps 1 MB: with 4 MB that product takes 2.5 times as
+# long. An accelerator gets wider panels, which start fewer kernels.
+_CPU_PANEL_ERRORS, _PANEL_ERRORS, _MIN_COLUMNS = 2**18, 2**20, 256
 
 # Chosen by the divergence of SmolLM2-135M on development text.
 _WEIGHT_POWER, _INPUT_POWER = 0.7, 0.3  # exponents of the two RMS values in a smoothing factor
@@ -210,7 +212,8 @@ def _round_matrix(weight: jax.Array, feedback: _Feedback) -> list[jax.Array]:
     """Returns codes ``[in, out]``, steps ``[in / 32, out]`` and scales ``[1, out]``."""
     inputs, outputs = weight.shape
     section = inputs if feedback.from_later is None else feedback.from_later.shape[-1]
-    num_panels = math.ceil(outputs / max(_MIN_COLUMNS, _PANEL_ERRORS // section))
+    panel_errors = _CPU_PANEL_ERRORS if jax.default_backend() == "cpu" else _PANEL_ERRORS
+    num_panels = math.ceil(outputs / max(_MIN_COLUMNS, panel_errors // section))
     columns = math.ceil(outputs / num_panels)
     round_panel = functools.partial(_round_columns, feedback=feedback)
     # [in, panels, columns]. Outputs do not affect each other, so each panel is rounded alone.
