@@ -115,6 +115,10 @@ class ModelFiles:
         """Tells whether there are weights in a format of transformers, and downloads them."""
         return any(map(self.find, _WEIGHT_FILES))
 
+    def download_weights(self) -> None:
+        """Downloads the float weights, in all their shards, unless they are on this machine."""
+        self._find_weights()
+
     def has_downloaded_weights(self) -> bool:
         """Tells whether float weights are on this machine; nothing is asked of the hub."""
         if self._base is not None:

@@ -58,6 +58,7 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
         whole_file.write_text(folder / cache_kinds.ORIGIN, model_name)
         blocks = folder / "blocks"  # from which an interrupted call goes on
         network = quantize(blocks)
+        show(f"{model_name}: storing the result in {folder}.", file=sys.stderr)
         params = {name: _widen(weight) for name, weight in network.params.items()}
         dataclasses.replace(network, params=params).save(path)
         cache_entries.remove(folder, cache_kinds.MODELS, blocks.name)
@@ -67,12 +68,13 @@ def load(path: Path, model_name: str, quantize: Callable[[Path], PretrainedNetwo
 
 
 def announce(model_name: str, bits: int) -> None:
-    """Tells the user why the first call takes long."""
+    """Tells the user why the first call takes long, and what precedes its progress bar."""
     show(
         f"{model_name}: quantizing to {bits} bits, once; this takes minutes, and resumes if it "
         "is interrupted.",
         file=sys.stderr,
     )
+    show("preparing the calibration data, and checking the weights", file=sys.stderr)
 
 
 def write(path: Path, params: Params, notes: dict[str, Any] | None = None) -> None:

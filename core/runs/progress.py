@@ -137,6 +137,7 @@ class Amount:
         console: a `rich.console.Console` to write to; the default is standard error.
         lines: how many a log gets, where no bar can be drawn.
         time_left: whether these lines estimate it, as the bar does.
+        patience: seconds without a line, after which the log gets one at the next report.
 
     Example:
         >>> from gossamer.core.runs.progress import Amount
@@ -147,8 +148,16 @@ class Amount:
     LINES = 20  # of a log
 
     def __init__(
-        self, total: float, unit: str, *, console=None, lines: int = LINES, time_left: bool = False
+        self,
+        total: float,
+        unit: str,
+        *,
+        console=None,
+        lines: int = LINES,
+        time_left: bool = False,
+        patience: float = math.inf,
     ):
+        self._patience, self._last_line_time = patience, time.monotonic()
         self._log_lines, self._tells_time_left = lines, time_left
         self._mark: tuple[float, float] | None = None  # the first amount reported, and when
         self._total, self._unit, self._console = total, unit, console
@@ -187,17 +196,21 @@ class Amount:
         line = f"{shown} of {self._total:g} {self._unit}  {note}".rstrip()
         if self._bar is not None:
             self._bar.update(self._task, completed=done, description=texts.one_line(line))
-        elif (
-            self._console is not None and done * self._log_lines >= (self._lines + 1) * self._total
-        ):
+        elif self._console is not None and self._is_line_due():
             self._lines = int(done / self._total * self._log_lines)
+            self._last_line_time = time.monotonic()
             self._console.out(texts.visible(line + self._describe_time_left()), highlight=False)
+
+    def _is_line_due(self) -> bool:
+        has_next_share = self._done * self._log_lines >= (self._lines + 1) * self._total
+        return has_next_share or time.monotonic() - self._last_line_time >= self._patience
 
     def _describe_time_left(self) -> str:
         """Describes the time that the rest takes at the pace so far; empty if that is unknown."""
         assert self._mark is not None
         marked, marked_time = self._mark
-        if not (self._tells_time_left and marked < self._done < self._total):
+        has_pace = self._lines > 0  # within the first share of the work, compiling hides it
+        if not (self._tells_time_left and has_pace and marked < self._done < self._total):
             return ""
         pace = (time.monotonic() - marked_time) / (self._done - marked)
         return f"  {datetime.timedelta(seconds=round(pace * (self._total - self._done)))} left"

@@ -1,6 +1,7 @@
 """The weights of Whisper or Parakeet in 4, 8 or 32 bits: quantized once, and then cached."""
 
 import dataclasses
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ import numpy as np
 
 from ...core import hub
 from ...core.guards import resources
+from ...core.guards.texts import show
 from ...core.models.model_files import ModelFiles
 from ...core.models.quantized_files import QuantizedFiles
 from ...core.quantization import PretrainedNetwork, model_cache
@@ -50,14 +52,25 @@ def load(source: Source, bits: int) -> dict[str, Any]:
         return model_cache.read_run(source.packed)
     if bits == 32:
         _check_resources(source, bits, None)
+        _download(source)
         return {name: np.asarray(x, np.float32) for name, x in source.load_floats().items()}
 
     def quantize(blocks: Path) -> PretrainedNetwork:
         _check_resources(source, bits, blocks)
+        _download(source)
         model_cache.announce(files.name, bits)
         return source.quantize(blocks)
 
     return model_cache.load(source.find_cached(), files.name, quantize)
+
+
+def _download(source: Source) -> None:
+    """Downloads the float weights of a model of the hub, and says so, unless they are there."""
+    files = source.files
+    if files.commit is not None and not files.has_downloaded_weights():
+        gigabytes = source.num_weights * _DOWNLOAD_BYTES / 1e9
+        show(f"{files.name}: downloading about {gigabytes:.1f} GB, once.", file=sys.stderr)
+        files.download_weights()
 
 
 def _check_resources(source: Source, bits: int, cache: Path | None) -> None:

@@ -15,6 +15,7 @@ References:
 import functools
 import itertools
 import statistics
+import sys
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,6 +23,7 @@ from pathlib import Path
 import jax
 import numpy as np
 
+from ...core.guards.texts import show
 from ...core.quantization import model_cache
 from ..decoding import biasing
 from ..decoding.biasing import Bias
@@ -77,6 +79,8 @@ class Parakeet:
         if options.activation_bits == 4:
             params = model_cache.with_four_bit_activations(params)
         folder = cached.cache_folder() / "programs"
+        if not folder.exists():  # later lengths of recordings take a second or two, unannounced
+            show(f"{checkpoint.files.name}: compiling for this machine, once.", file=sys.stderr)
         self._programs = ParakeetPrograms(checkpoint, params, bits, folder)
         self._predictor = StepNetwork(self._programs.predictor)
         self._ratio = None

@@ -30,6 +30,7 @@ from .network import count_bytes, deployed
 # The time of each pass for whisper-small, in percent.
 _PASS_TIMES = {"rounding": 72, "weighing the errors": 20, "comparing": 8}
 _LOG_LINES = 5
+_PATIENCE_SECONDS = 10  # a log gets more lines where a large network would leave it silent longer
 _CHECKED_ELEMENTS = 2**20  # of a parameter at a time, where one that is mapped is searched for NaN
 
 
@@ -46,7 +47,14 @@ class Progress:
         times = {name: time for name, time in _PASS_TIMES.items() if name not in skipped}
         ends = 100 * np.cumsum([0, *times.values()]) / sum(times.values())
         self._spans = dict(zip(times, itertools.pairwise(ends), strict=True))  # on the bar
-        self._amount = Amount(100, "percent", console=console, lines=_LOG_LINES, time_left=True)
+        self._amount = Amount(
+            100,
+            "percent",
+            console=console,
+            lines=_LOG_LINES,
+            time_left=True,
+            patience=_PATIENCE_SECONDS,
+        )
         sizes = [
             sum(cut.candidates[part].working_bytes for part in parts if part in cut.candidates)
             for parts in cut.block_parts

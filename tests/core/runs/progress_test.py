@@ -128,6 +128,18 @@ def test_a_notebook_without_widgets_gets_lines(monkeypatch):
     assert lines == ["1 of 2 hours"]
 
 
+def test_a_log_gets_a_line_when_its_patience_is_over(monkeypatch):
+    console, clock = rich.console.Console(file=io.StringIO()), [100.0]
+    monkeypatch.setattr(progress.time, "monotonic", lambda: clock[0])
+    options = {"lines": 2, "time_left": True, "patience": 10}
+    with progress.Amount(100, "percent", console=console, **options) as amount:
+        for done, now in ((1, 109.0), (2, 111.0), (3, 120.0), (4, 122.0), (50, 123.0), (51, 132.0)):
+            clock[0] = now
+            amount.report(done)
+    lines = console.file.getvalue().splitlines()
+    assert lines == ["2 of 100 percent", "4 of 100 percent", "50 of 100 percent  0:00:14 left"]
+
+
 def test_a_log_is_told_the_time_left_at_the_pace_so_far(monkeypatch):
     console, clock = rich.console.Console(file=io.StringIO()), [100.0]
     monkeypatch.setattr(progress.time, "monotonic", lambda: clock[0])

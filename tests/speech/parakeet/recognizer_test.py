@@ -1,6 +1,7 @@
 """Parakeet through `speech.load` and the commands, with random weights."""
 
 import json
+import re
 import shutil
 import warnings
 from types import SimpleNamespace
@@ -13,8 +14,9 @@ from gossamer import speech
 from gossamer.cli.main import main
 from gossamer.core import hub_names
 from gossamer.core.guards import resources
+from gossamer.core.quantization import model_cache
 from gossamer.core.quantization.any_network import Stored
-from gossamer.speech.parakeet import _calibration, quantized_weights
+from gossamer.speech.parakeet import _calibration, cached, quantized_weights
 from gossamer.speech.parakeet.checkpoint import open_checkpoint
 from gossamer.speech.parakeet.programs import ParakeetPrograms
 from gossamer.speech.pipeline.engine import Piece
@@ -107,6 +109,33 @@ def test_language_models_are_trained_in_its_tokens(parakeets, tmp_path, recordin
     assert main(["transcribe", "--run", model, *options, "--language-weight=3", recording]) == 0
     assert "zed" in capsys.readouterr().out.lower()
     assert main(["transcribe", "--model=prompts", *options[2:], recording]) == 2
+
+
+@pytest.mark.slow
+def test_the_first_call_tells_each_stage_as_it_begins(
+    parakeets, mock_hub, tmp_path, monkeypatch, recording, capsys
+):
+    files = {path.name: path.read_bytes() for path in parakeets["tdt"].iterdir()}
+    mock_hub.publish("someone/parakeet", "a" * 40, files)
+    monkeypatch.setattr(cached, "cache_dir", lambda: tmp_path / "cache")
+    had_weights, announce = [], model_cache.announce
+
+    def note_download(*arguments):
+        had_weights.append(any(x.endswith("/model.safetensors") for x in mock_hub.requests))
+        announce(*arguments)
+
+    monkeypatch.setattr(model_cache, "announce", note_download)
+    command = ["transcribe", "--model", "someone/parakeet", "--no-vad", recording]
+    assert main(command) == 0
+    first = capsys.readouterr()
+    stages = ["downloading", "quantizing", "preparing", "rounding", "storing", "compiling"]
+    assert [*dict.fromkeys(re.findall("|".join(stages), first.err))] == stages
+    assert had_weights == [True]
+
+    assert main(command) == 0
+    later = capsys.readouterr()
+    assert later.out == first.out
+    assert not re.search("|".join(stages), later.err)
 
 
 @pytest.mark.slow
