@@ -18,6 +18,7 @@ from . import _messages, train
 
 JOBS = {  # the commands by what their user wants, with the purpose of each
     "start here": {
+        "quickstart": "train by ScaleCom, by gossip and in four bits, without a download",
         "demo": "transcribe, quantize Whisper and adapt it by gossip",
         "check": "compare your GPU or TPU with the CPU",
         "paper": "test the claims of one of the ten papers",

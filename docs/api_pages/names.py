@@ -11,7 +11,17 @@ from pathlib import Path
 
 from griffe import GriffeError, Module, ModulesCollection, Object, visit
 
-PACKAGES = ("core", "speech", "vision", "language", "physics", "papers", "testing", "cli")
+PACKAGES = (
+    "core",
+    "speech",
+    "vision",
+    "language",
+    "physics",
+    "papers",
+    "quickstart",
+    "testing",
+    "cli",
+)
 KEPT = "# Kept for programs of earlier releases, outside the reference."
 
 

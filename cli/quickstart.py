@@ -1,0 +1,85 @@
+"""``gossamer quickstart``: train one network in four ways, and transcribe a recording."""
+
+import dataclasses
+import shlex
+import sys
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from ..core import spellings
+from ..core.files import locks
+from ..core.guards.texts import show
+from ..core.runs.progress import Amount
+from ..quickstart import own_files
+from ._parsing import parse
+
+if TYPE_CHECKING:
+    from ..quickstart.training import Method, Result
+
+DESCRIPTION = """Train one network on four simulated nodes: dense, by ScaleCom, by gossip, and in
+four bits. Compare accuracy, bytes between nodes and the size of the file, and then transcribe a
+recording in four bits. It downloads nothing, and takes about a minute on two cores.
+
+examples:
+  gossamer quickstart
+  gossamer quickstart --run runs/first"""
+
+_PAGE = "report.html"
+_RECORDING = Path(__file__).parents[1] / "speech/prompts/agent-pass.flac"
+_LOG_LINES = 3  # of each training
+_WHAT_NEXT = """
+What to try next:
+  gossamer demo     quantize Whisper, and adapt it to a voice by gossip (a download, and minutes)
+  gossamer paper    test the claims of the ten papers"""
+
+
+@dataclasses.dataclass(frozen=True)
+class _Arguments:
+    run: Annotated[Path, spellings.RUN_FOLDER] = Path("runs/quickstart")
+    """Folder for the page and the trained weights. Only this command's own files are replaced."""
+
+
+def main(words: list[str]) -> int:
+    """Runs ``gossamer quickstart`` with the words after it; returns the exit status."""
+    folder = parse(_Arguments, words, "quickstart", DESCRIPTION).run
+    own_files.check(folder, [_PAGE])  # at once; the other names need the seconds of an import
+    with locks.sole_writer(folder), tempfile.TemporaryDirectory() as drafts:
+        show("1. One network learns to classify clothes, on simulated nodes:\n")
+        from ..quickstart import report, training
+
+        methods = training.list_methods()
+        own_files.check(folder, map(training.name_file, methods))
+        results = [_train(method, Path(drafts)) for method in methods]
+        show(f"\n{report.for_terminal(results)}")
+
+        show("\n2. The bundled four-bit transducer transcribes a recording:\n")
+        transcript = _transcribe()
+        show(transcript)
+
+        page = report.render(results, transcript, shlex.join(["gossamer", "quickstart", *words]))
+        weights = {result.file.name: result.file.read_bytes() for result in results}
+        own_files.write(folder, weights | {_PAGE: page.encode(errors="backslashreplace")})
+    show(f"\nThe curves:          {folder / _PAGE}\nThe program to copy: {training.__file__}")
+    show(_WHAT_NEXT)
+    return 0
+
+
+def _train(method: "Method", folder: Path) -> "Result":
+    """Trains by one method, with its progress on standard error."""
+    from ..quickstart import training
+
+    show(f"{method.name}: compiling, and then training", file=sys.stderr)
+    with Amount(training.STEPS, "steps", lines=_LOG_LINES) as amount:
+
+        def on_score(score: training.Score) -> None:
+            amount.report(score.step, f"{score.accuracy:.1%} of the development images right")
+
+        return training.run(method, folder, on_score)
+
+
+def _transcribe() -> str:
+    from ..speech import api
+    from ..speech.config import bundled
+
+    return api.load(bundled.ENGLISH).transcribe(_RECORDING).text

@@ -1,0 +1,1 @@
+"""What ``gossamer quickstart`` and ``make demo`` run: a program to copy, and its report."""

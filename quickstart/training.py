@@ -1,0 +1,199 @@
+"""Trains one network on four simulated nodes: dense, by ScaleCom, by gossip, and in four bits.
+
+    python training.py
+
+Copy this file: it needs only an installed gossamer, whose bundled images it learns to classify.
+The numbered lines are all that differs from a plain program of flax and optax.
+"""
+
+import dataclasses
+import functools
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import flax.linen as nn
+import jax
+import numpy as np
+import optax
+from flax import serialization
+
+import gossamer
+
+NODES = 4
+STEPS, BATCH = 400, 128  # the nodes share the images of a batch
+HIDDEN_UNITS = 128
+LEARNING_RATE = 3e-3  # the best of 0.001, 0.003 and 0.01 for dense training, on development images
+RATE = 100  # ScaleCom sends one in so many elements of a gradient
+DEVELOPMENT_IMAGES = 1000  # are set aside from the training images, for curves and settings
+SCORE_EVERY = 20  # steps
+
+
+class Perceptron(nn.Module):
+    """From pixels [images, 784] to the logits of ten kinds of clothing [images, 10]."""
+
+    @nn.compact
+    def __call__(self, x: jax.Array) -> jax.Array:
+        """Returns the logits."""
+        hidden = nn.relu(nn.Dense(HIDDEN_UNITS)(x))
+        return nn.Dense(10)(hidden)
+
+
+class Split(NamedTuple):
+    """Labeled images."""
+
+    pixels: np.ndarray  # [images, 784], standardized
+    labels: np.ndarray  # [images]
+
+
+@dataclasses.dataclass(frozen=True)
+class Method:
+    """One way to train the network."""
+
+    name: str
+    optimizer: optax.GradientTransformation
+    in_four_bits: bool = False
+
+
+@dataclasses.dataclass(frozen=True)
+class Score:
+    """How the network does on the development images after some steps."""
+
+    step: int
+    loss: float
+    accuracy: float
+
+
+@dataclasses.dataclass(frozen=True)
+class Result:
+    """What a method has achieved, and at what cost."""
+
+    name: str
+    curve: list[Score]
+    sent_bytes: float  # by one node in one step
+    file: Path
+    file_bytes: int
+    accuracy: float  # of the weights in that file, on the held-out images
+
+
+def list_methods() -> list[Method]:
+    """Returns the methods, which all have the learning rate of dense training."""
+    schedule = optax.cosine_decay_schedule(LEARNING_RATE, STEPS)
+    scalecom = gossamer.sparse_adamw(schedule, rate=RATE)  # 1: for optax.adamw(schedule)
+    one_neighbor = gossamer.topology.one_peer_exponential(NODES)
+    return [
+        Method("dense", gossamer.sparse_adamw(schedule, rate=1)),  # which is optax.adamw
+        Method("ScaleCom", scalecom),
+        Method("gossip", gossamer.dpsgd(optax.adamw(schedule), one_neighbor)),
+        Method("ScaleCom in 4 bits", scalecom, in_four_bits=True),
+    ]
+
+
+@functools.cache
+def read_splits() -> tuple[Split, Split, Split]:
+    """Returns the training, development and held-out images of the bundled Fashion-MNIST."""
+    data = gossamer.vision.open_data("fashion")
+
+    def read(images: Any, rows: np.ndarray) -> Split:
+        pixels = np.stack([images.read(row).ravel() for row in rows]).astype(np.float32) / 255
+        return Split((pixels - data.scale.mean[0]) / data.scale.std[0], images.labels[rows])
+
+    shuffled = np.random.default_rng(0).permutation(len(data.train))
+    return (
+        read(data.train, shuffled[DEVELOPMENT_IMAGES:]),
+        read(data.train, shuffled[:DEVELOPMENT_IMAGES]),
+        read(data.test, np.arange(len(data.test))),
+    )
+
+
+@jax.jit
+def draw_weights(key: jax.Array) -> Any:
+    """Returns initial weights, which are floats for training in four bits too."""
+    return Perceptron().init(key, np.zeros((1, 784), np.float32))
+
+
+def evaluate(apply: Callable[..., Any], params: Any, split: Split) -> tuple[jax.Array, jax.Array]:
+    """Returns the mean cross-entropy, and the share of images that are classified rightly."""
+    logits = apply(params, split.pixels)
+    losses = optax.softmax_cross_entropy_with_integer_labels(logits, split.labels)
+    return losses.mean(), (logits.argmax(-1) == split.labels).mean()
+
+
+score = jax.jit(evaluate, static_argnames="apply")
+
+
+def train(
+    model: nn.Module, method: Method, on_score: Callable[[Score], None]
+) -> tuple[Any, list[Score], float]:
+    """Returns the trained weights, their curve, and the bytes that a node sends in a step."""
+    mesh = gossamer.make_mesh((NODES,), ("data",))  # 2: simulated, unless there are four devices
+    optimizer = gossamer.across_nodes(method.optimizer, mesh)  # 3
+    training, development, _ = read_splits()
+
+    def train_step(params: Any, state: Any, batch: Split) -> tuple[Any, Any]:
+        gradients = jax.grad(lambda params: evaluate(model.apply, params, batch)[0])(params)
+        updates, state = optimizer.update(gradients, state, params)
+        return optax.apply_updates(params, updates), state
+
+    step = jax.jit(gossamer.per_node(train_step, mesh, batch="batch", mean_every=None))  # 4
+
+    def draw_batch(seed: int) -> Split:
+        rows = np.random.default_rng(seed).choice(len(training.labels), BATCH, replace=False)
+        batch = Split(training.pixels[rows], training.labels[rows])
+        return jax.device_put(batch, jax.NamedSharding(mesh, jax.P("data")))
+
+    with jax.set_mesh(mesh):
+        params = draw_weights(jax.random.key(0))
+        state = jax.jit(optimizer.init)(params)
+    traffic = gossamer.measure_traffic(step, params, state, draw_batch(0), mesh=mesh)
+
+    curve, weights = [], params
+    for number in range(1, STEPS + 1):
+        # Simulated nodes share a few cores, so none may run ahead into later steps.
+        params, state = jax.block_until_ready(step(params, state, draw_batch(number)))
+        if number % SCORE_EVERY == 0 or number == STEPS:
+            weights = jax.device_get(gossamer.mean_model(params, state))  # 5: for gossip
+            loss, accuracy = score(model.apply, weights, development)
+            curve.append(Score(number, float(loss), float(accuracy)))
+            on_score(curve[-1])
+    return weights, curve, traffic.num_bytes
+
+
+def name_file(method: Method) -> str:
+    """Returns the name of the file with a method's weights."""
+    stem = method.name.lower().replace(" ", "-")
+    return f"{stem}.safetensors" if method.in_four_bits else f"{stem}.msgpack"
+
+
+def run(method: Method, folder: Path, on_score: Callable[[Score], None] = print) -> Result:
+    """Trains by a method, writes the weights into a folder, and scores what the file holds."""
+    model = gossamer.quantize(Perceptron()) if method.in_four_bits else Perceptron()  # 6
+    weights, curve, sent_bytes = train(model, method, on_score)
+
+    file = folder / name_file(method)
+    if method.in_four_bits:
+        gossamer.pack_model(model, weights).save(file)  # 7
+        small = gossamer.load_pretrained(file, Perceptron())
+        apply, stored = small.apply, small.params
+    else:
+        file.write_bytes(serialization.to_bytes(weights))
+        apply, stored = model.apply, serialization.msgpack_restore(file.read_bytes())
+    *_, held_out = read_splits()
+    _, accuracy = score(apply, stored, held_out)
+    return Result(method.name, curve, sent_bytes, file, file.stat().st_size, float(accuracy))
+
+
+def main() -> None:
+    """Trains by each method, into a new folder."""
+    folder = Path(tempfile.mkdtemp(prefix="models-", dir="."))
+    for method in list_methods():
+        result = run(method, folder)
+        print(  # noqa: T201
+            f"{result.name}: {result.accuracy:.1%} right, {result.sent_bytes:,.0f} bytes sent in "
+            f"a step, {result.file_bytes:,} bytes in {result.file}"
+        )
+
+
+if __name__ == "__main__":
+    main()
