@@ -23,6 +23,7 @@ COMMANDS = [
     "train translation --data missing.tsv --run",
     "train vision --learners 8 --run",
     "quantize missing.onnx --samples missing.npz --output small.onnx --checkpoints",
+    "quickstart --run",
     "spins --run",
     "transition square.mcin --ising --run",
 ]

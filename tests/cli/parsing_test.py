@@ -68,7 +68,7 @@ EARLIER_FLAGS = {
     if word.startswith("--")
 }
 WITH_FOLDER = ["exciton", "fit-exciton f", "fit-photocurrent f", "spins", "transition f", "audit m"]
-WITH_FOLDER += ["demo", "paper", "bench study"]
+WITH_FOLDER += ["demo", "quickstart", "paper", "bench study"]
 WITH_FOLDER += [command for command in TRAININGS if command != "train ngram"]
 
 
