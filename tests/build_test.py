@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import platform
 import re
 import sys
 import tomllib
@@ -56,6 +57,57 @@ def test_a_manylinux_wheel_is_refused_if_one_library_fails(backend, tmp_path, mo
     with pytest.raises(RuntimeError, match="must hold all native kernels"):
         backend.build_wheel("dist", {"manylinux": "true"})
     assert {path.name for path in native.iterdir()} == {"_calls.so", "_plain.so"}
+
+
+def test_without_kernels_nothing_is_fetched_or_compiled(backend, tmp_path, monkeypatch):
+    write_program(tmp_path / "g++", ": >compiled")
+    earlier = [
+        tmp_path / "core/kernels/_plain.so",
+        tmp_path / "build/lib/gossamer/core/kernels/_a.so",
+    ]
+    for path in earlier:
+        path.parent.mkdir(parents=True)
+        path.touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(backend.build_meta, "build_wheel", lambda folder, settings, _: settings)
+    assert backend._kernel_requirements({"kernels": "none"}) == []
+    assert "--plat-name" not in str(backend.build_wheel("dist", {"kernels": "none"}))
+    assert [path for path in [*earlier, tmp_path / "compiled"] if path.exists()] == []
+    with pytest.raises(ValueError, match="`kernels` must be native, all or none, got 'no'"):
+        backend.build_wheel("dist", {"kernels": "no"})
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="it names the sets of x86")
+@pytest.mark.parametrize(
+    ("settings", "native", "sets", "num_units"),
+    [
+        (None, "avx2 fma avx512f avx512bw", ["avx512"], 8),
+        (None, "avx2 fma avxvnni", ["avxvnni"], 8),
+        (None, "", library.SETS[:5], 8 + 3 + 8 + 3 + 2),  # the compiler cannot tell
+        ({"kernels": "all"}, "avx2 fma", library.SETS[:5], 8 + 3 + 8 + 3 + 2),
+    ],
+)
+def test_each_file_is_compiled_once_for_the_sets_that_are_wanted(
+    settings, native, sets, num_units, backend, tmp_path, monkeypatch
+):
+    # This compiler defines a macro for each flag, and logs what it compiles.
+    script = f"""for last; do :; done
+    case "$*" in
+      *-march=native*) for name in {native}; do echo "#define -m$name"; done;;
+      *-dM*) for word; do case $word in -m*) echo "#define $word";; esac; done;;
+      *stamp.cpp*|*-shared*) : >"$last";;
+      *) echo "$@" >>log;;
+    esac"""
+    write_program(tmp_path / "g++", script)
+    (tmp_path / "core/kernels").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(backend.build_meta, "build_wheel", lambda *_: "")
+    backend.build_wheel("dist", settings)
+    built = {path.stem.removeprefix("_") for path in tmp_path.glob("core/kernels/*")}
+    assert built == {"calls", "plain", *sets}
+    commands = [line.partition(" -o ")[0] for line in Path("log").read_text().splitlines()]
+    assert len(commands) == len(set(commands)) == 1 + 8 + num_units
 
 
 def test_a_wheel_has_every_set_that_can_be_loaded(backend):

@@ -112,6 +112,7 @@ def test_wheel_holds_every_file_and_no_other(tmp_path):
     compiler.write_text('#!/bin/sh\nfor last; do :; done\n: >"$last"')
     compiler.chmod(0o755)
     options = ["--wheel", "--no-isolation", "--skip-dependency-check", "--outdir", tmp_path]
+    options += ["--config-setting", "kernels=all"]  # among which are those of this checkout
     subprocess.run(
         [sys.executable, "-m", "build", *options, source],
         check=True,

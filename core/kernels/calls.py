@@ -20,6 +20,8 @@ SWEEP = "gossamer_sweep"
 @functools.cache
 def register() -> bool:
     """Registers the native kernels as XLA FFI targets; False if they are missing or refused."""
+    if not library.is_built() and jax.default_backend() != "cpu":
+        return False  # without the warning of `load`, since an accelerator does not miss them
     code, calls = library.load(), library.load("calls")
     if code is None or calls is None:
         return False

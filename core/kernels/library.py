@@ -1,8 +1,8 @@
 """Native kernels for products with packed weights, without JAX.
 
 Weights stay packed, in four or eight bits, and are unpacked in registers. The installation
-builds `products.cpp` for several SIMD instruction sets, if it finds or can fetch a compiler; the
-best that the processor supports is loaded. All give the same integers.
+builds `products.cpp` in generic code and for the SIMD instruction set of its processor; a wheel
+has all sets. The best that the processor supports is loaded. All give the same integers.
 """
 
 import ctypes
@@ -54,18 +54,35 @@ class _Inputs(ctypes.Structure):
 
 @functools.cache
 def load(instructions: str | None = None) -> ctypes.CDLL | None:
-    """Loads the kernels; None if they were not built or, with a warning, are unusable.
+    """Loads the kernels; None, with one warning, if they were not built or are unusable.
 
     Args:
         instructions: one of `SETS`, by default the best usable one; or "calls" for the XLA targets.
     """
     if instructions is not None:
         return _open(instructions)
+    if not is_built():
+        _warn_once(
+            "gossamer was installed without its native kernels, so slower code does their work on "
+            "a CPU; install it again with a C++ compiler, and without the setting `kernels=none`."
+        )
+        return None
     plain = _open("plain")
     if plain is None:
         return None
-    supported = (name for name in SETS[:-1] if plain.runs(name.encode()))
-    return next(filter(None, map(_open, supported)), plain)
+    supported = [name for name in SETS[:-1] if plain.runs(name.encode())]
+    best = next(filter(None, map(_open, supported)), plain)
+    if best is plain and supported and any(map(is_built, SETS[:-1])):
+        _warn_once(
+            "gossamer's native kernels were compiled for another processor, so slower code does "
+            "their work; install it again on this one, or with the setting `kernels=all`."
+        )
+    return best
+
+
+def is_built(instructions: str = "plain") -> bool:
+    """Whether the installation has the library of one of `SETS`; by default, any kernels."""
+    return _path_of(instructions).exists()
 
 
 def pack(codes: np.ndarray, bits: int) -> Packed:
@@ -238,7 +255,7 @@ def _cores() -> int:
 
 def _open(name: str) -> ctypes.CDLL | None:
     """Loads one library; None if it is absent or, with a warning, stale or broken."""
-    path = Path(__file__).with_name(f"_{name}.so")
+    path = _path_of(name)
     if not path.exists():
         return None
     try:
@@ -251,6 +268,10 @@ def _open(name: str) -> ctypes.CDLL | None:
     return None
 
 
+def _path_of(name: str) -> Path:
+    return Path(__file__).with_name(f"_{name}.so")
+
+
 def _digest_sources() -> str:
     """The digest that tools/kernel_build.py compiles into each library."""
     files = (file for file in Path(__file__).parent.iterdir() if file.suffix in (".cpp", ".h"))
@@ -259,13 +280,16 @@ def _digest_sources() -> str:
 
 def warn_unusable(reason: str) -> None:
     """Warns, once in a process, that a library was built but cannot be used."""
+    _warn_once(
+        f"a native kernel cannot be used ({reason:.200}), so slower code computes the same; "
+        "install gossamer again."
+    )
+
+
+def _warn_once(message: str) -> None:
     if not HAS_WARNED.is_set():
         HAS_WARNED.set()
-        warnings.warn(
-            f"a native kernel cannot be used ({reason:.200}), so slower code computes the same; "
-            "install gossamer again.",
-            stacklevel=2,
-        )
+        warnings.warn(message, stacklevel=3)
 
 
 def _at(array: np.ndarray | None) -> ctypes.c_void_p:

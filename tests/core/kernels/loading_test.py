@@ -1,14 +1,16 @@
-"""A library that is broken, stale or made for a newer jaxlib costs one warning, no more."""
+"""Kernels that are absent, broken, stale or made for another machine cost one warning, no more."""
 
 import shutil
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
+import jax
 import jaxlib
 import pytest
 
-from gossamer.core.kernels import library
+from gossamer.core.kernels import calls, library
 from gossamer.speech.corpora.corpus import PROMPTS
 
 FOLDER = Path(library.__file__).parent
@@ -53,11 +55,11 @@ def copy(tmp_path):
     return Path(shutil.copytree(FOLDER, tmp_path / "native"))
 
 
-def run(folder, code, *words):
+def run(folder, code, *words, warning="a native kernel cannot be used"):
     command = [sys.executable, "-c", ELSEWHERE + code, folder / "library.py", *words]
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    assert done.stderr.count("a native kernel cannot be used") == 1
+    assert done.stderr.count(warning) == 1
     return done
 
 
@@ -68,6 +70,38 @@ def test_numpy_stands_in_for_a_broken_or_stale_library(copy, file):
     done = run(copy, TRANSCRIBE, PROMPTS / "auth-thankyou.flac")
     assert done.stdout == "thank you\n"
     assert done.stderr.count("\n") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("code", "printed"), [(TRANSCRIBE, "thank you\n"), (MULTIPLY, "16.0\n")], ids=["numpy", "jax"]
+)
+def test_an_installation_without_kernels_says_so_once(copy, code, printed):
+    for path in copy.glob("*.so"):
+        path.unlink()
+    done = run(copy, code, PROMPTS / "auth-thankyou.flac", warning="without its native kernels")
+    assert done.stdout == printed
+
+
+def test_an_accelerator_does_not_miss_the_kernels(tmp_path, monkeypatch):
+    monkeypatch.setattr(library, "__file__", str(tmp_path / "library.py"))
+    monkeypatch.setattr(library, "load", None)  # which would warn
+    monkeypatch.setattr(jax, "default_backend", lambda: "gpu")
+    assert not calls.register.__wrapped__()
+
+
+def test_kernels_for_another_processor_are_named(copy, monkeypatch):
+    plain = library.load("plain")
+    foreign = next(name for name in library.SETS if not plain.runs(name.encode()))
+    if not any(plain.runs(name.encode()) for name in library.SETS[:-1]):
+        pytest.skip("this processor has none of the sets")
+    for name in library.SETS[:-1]:
+        (copy / f"_{name}.so").unlink(missing_ok=True)
+    (copy / f"_{foreign}.so").touch()
+    monkeypatch.setattr(library, "__file__", str(copy / "library.py"))
+    monkeypatch.setattr(library, "HAS_WARNED", threading.Event())
+    with pytest.warns(UserWarning, match="compiled for another processor"):
+        assert Path(library.load.__wrapped__()._name).name == "_plain.so"
 
 
 @pytest.mark.release
