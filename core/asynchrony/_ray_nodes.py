@@ -5,23 +5,32 @@ start under `_ray_cluster.isolated`.
 """
 
 import contextlib
+import copy
 import importlib
 import ipaddress
 import os
 import secrets
 import socket
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NoReturn
 
+from ..guards.texts import show
 from ._ray_cluster import LOOPBACK, find_own_address, import_ray, isolated, token_path
 
 # Ray sends a message of more than 100 kB through its object store, which takes several round
 # trips. Up to this size, in bytes, messages travel inside the call.
 _LARGEST_INLINE = 2**26
 _OBJECT_STORE_BYTES = 2**28  # Ray puts what does not fit on the disk.
+# A start that fails later than this has met one of Ray's fixed time limits, as on a busy machine.
+# A wrong token or version shows sooner.
+SLOW_START_SECONDS = 15.0
+START_TRIES = 5  # not more, since a firewall also makes each start fail late
+_NO_PORT = -1  # Ray's word for a service that an agent does not offer
+_LISTEN_PORT = "dashboard_agent_listen_port"  # names an option of Ray, and a file of its session
 
 
 def make_folder() -> tempfile.TemporaryDirectory[str]:
@@ -45,14 +54,17 @@ def open_head(host: str, port: int, num_cpus: int) -> Iterator[Any]:
     options = {"gcs_server_port": port, "include_dashboard": False, "no_monitor": True}
     with (
         make_folder() as folder,
-        _open(address, folder, num_cpus, _system_config=config, **options) as node,
+        _open(address, folder, num_cpus, START_TRIES, _system_config=config, **options) as node,
     ):
         yield node
 
 
 @contextlib.contextmanager
-def open_node(head: str, folder: str, num_cpus: int) -> Iterator[Any]:
-    """Opens a node of the cluster at `head`, HOST:PORT, as Ray's ``Node``."""
+def open_node(head: str, folder: str, num_cpus: int, tries: int = START_TRIES) -> Iterator[Any]:
+    """Opens a node of the cluster at `head`, HOST:PORT, as Ray's ``Node``.
+
+    A start that is too slow for Ray is made up to `tries` times.
+    """
     ray = _import_quietly()
     address = find_own_address(head)
     if _needs_token(address) and not _has_token():
@@ -63,7 +75,7 @@ def open_node(head: str, folder: str, num_cpus: int) -> Iterator[Any]:
     try:
         with isolated(address):
             address = _address_in_cluster(head, address)
-        with _open(address, folder, num_cpus, gcs_address=head) as node:
+        with _open(address, folder, num_cpus, tries, gcs_address=head) as node:
             yield node
     except ray.exceptions.AuthenticationError as error:
         raise PermissionError(
@@ -96,28 +108,94 @@ def drive(node: Any, namespace: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _open(address: str, folder: str, num_cpus: int, **options: Any) -> Iterator[Any]:
+def _open(address: str, folder: str, num_cpus: int, tries: int, **options: Any) -> Iterator[Any]:
     """Opens a head, or with the option ``gcs_address`` another node."""
     if num_cpus < 0:
         raise ValueError(f"`cpus` must be at least 0, got {num_cpus}.")
-    parameters = importlib.import_module("ray._private.parameter").RayParams(
-        node_ip_address=address,
-        temp_dir=folder,
-        num_cpus=num_cpus,
-        object_store_memory=_OBJECT_STORE_BYTES,
-        include_log_monitor=False,
-        env_vars={"HOME": str(Path.home())},  # Actors get back the home that `isolated` hides.
-        **options,
-    )
-    is_head = "gcs_address" not in options
-    with isolated(address):
-        node = importlib.import_module("ray._private.node").Node(
-            parameters, head=is_head, shutdown_at_exit=False
-        )
+    options |= {
+        "temp_dir": folder,
+        "num_cpus": num_cpus,
+        "object_store_memory": _OBJECT_STORE_BYTES,
+        "include_log_monitor": False,
+        "env_vars": {"HOME": str(Path.home())},  # Actors get back the home that `isolated` hides.
+    }
+    node = _start_patiently(address, tries, options)
     try:
         yield node
     finally:
         node.kill_all_processes(check_alive=False, allow_graceful=True)
+
+
+def _start_patiently(address: str, tries: int, options: dict[str, Any]) -> Any:
+    """Starts a node, and tries again, without Ray's shortest time limit, if it was too slow."""
+    agent_ports = {}
+    for tries_left in reversed(range(tries)):
+        started = time.monotonic()
+        try:
+            return _start(address, copy.deepcopy(options) | agent_ports)  # Ray adds to them
+        except import_ray().exceptions.AuthenticationError:
+            raise
+        except Exception as error:  # Ray's time-out has no class of its own
+            if time.monotonic() - started < SLOW_START_SECONDS:
+                raise
+            if not tries_left:
+                reason = str(error).strip().partition("\n")[0]
+                raise ConnectionError(
+                    f"Ray's node did not start in time ({reason}); try again when this machine is "
+                    "less busy. A head must reach all ports of the machines that join it."
+                ) from error
+        show("gossamer: Ray's node did not start in time, so it tries again.", file=sys.stderr)
+        agent_ports = _choose_agent_ports(address)
+    raise ValueError(f"`tries` must be at least 1, got {tries}.")
+
+
+def _start(address: str, options: dict[str, Any]) -> Any:
+    """Starts a node once, with `options` of ``RayParams``; a failure leaves no process behind."""
+    parameters = importlib.import_module("ray._private.parameter").RayParams(
+        node_ip_address=address, **options
+    )
+    with isolated(address):
+        node_class = importlib.import_module("ray._private.node").Node
+        # Made in two steps, since only the node knows its processes, also if its start fails.
+        node = node_class.__new__(node_class)
+        if port := options.get(_LISTEN_PORT):
+            _tell_raylet(node, port)
+        try:
+            node.__init__(parameters, head="gcs_address" not in options, shutdown_at_exit=False)
+        except BaseException:
+            if getattr(node, "all_processes", None):
+                node.kill_all_processes(check_alive=False, wait=True)  # which frees a head's port
+            raise
+    return node
+
+
+def _tell_raylet(node: Any, listen_port: int) -> None:
+    """Has a node write its agent's file of `_LISTEN_PORT`, which Ray tells the agent alone."""
+    persist_port = importlib.import_module("ray._raylet").persist_port
+    start_raylet = node.start_raylet
+
+    def write_and_start(*arguments: Any) -> None:
+        persist_port(node.get_session_dir_path(), node.node_id, _LISTEN_PORT, listen_port)
+        start_raylet(*arguments)
+
+    node.start_raylet = write_and_start
+
+
+def _choose_agent_ports(address: str) -> dict[str, int]:
+    """Chooses the ports of a node's two agents, as options of ``RayParams``.
+
+    Ray gives an agent 15 seconds to start and tell which ports it took, and has no setting for
+    that. It does not wait for an agent whose ports it is told. A first start leaves them to the
+    agents all the same, since another program may take a free port before they do.
+    """
+    names = ["runtime_env_agent_port", "metrics_agent_port", "metrics_export_port", _LISTEN_PORT]
+    with contextlib.ExitStack() as stack:  # all are held at once, so that the ports differ
+        probes = {name: stack.enter_context(socket.create_server((address, 0))) for name in names}
+        ports = {name: probe.getsockname()[1] for name, probe in probes.items()}
+    if importlib.import_module("ray._private.utils").get_dashboard_dependency_error():
+        # Without the dashboard's packages no agent takes metrics, and the node must not send any.
+        ports["metrics_agent_port"] = _NO_PORT
+    return ports
 
 
 def _import_quietly() -> Any:

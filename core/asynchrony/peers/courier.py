@@ -151,7 +151,8 @@ def main() -> None:
     try:
         ray = import_ray()
         with (
-            _ray_nodes.open_node(head, folder, num_cpus=0) as node,
+            # One try: the program starts another courier, and can tell its user so.
+            _ray_nodes.open_node(head, folder, num_cpus=0, tries=1) as node,
             _ray_nodes.drive(node, namespace=f"gossamer/{run}"),
         ):
             # The mailbox must be on this machine, to reach the program's socket.

@@ -24,10 +24,6 @@ STATUS = b""  # the message whose reply is a line of status, which the head show
 _LOOK_SECONDS = 2.0  # between two lists of the peers, and between two tries to reach the head
 _SILENT_SECONDS = 30.0  # without a list; by then Ray's head counts this node as dead, too
 _START_SECONDS = 180.0  # of a courier; it takes five on an idle machine
-# A start that fails later than this has met one of Ray's fixed time limits, as on a busy machine.
-# A wrong token or version shows sooner.
-_SLOW_START_SECONDS = 15.0
-_START_TRIES = 5  # of the first courier; a firewall also makes each start fail late
 _STOP_SECONDS = 5.0  # in which a courier tells the head that it leaves
 _COMMAND = f"from {courier.__name__} import main; main()"
 # On a machine whose memory is nearly full, Ray would kill the mailbox, which frees next to none.
@@ -108,12 +104,12 @@ class RayTransport:
     def _start_first_courier(self) -> courier.Channel:
         """Starts a courier, and tries again if its node was too slow."""
         find_own_address(self._head)  # A head that is not there is no reason to try again.
-        for _ in range(_START_TRIES - 1):
+        for _ in range(_ray_nodes.START_TRIES - 1):
             started = time.monotonic()
             try:
                 return self._start_courier()
             except ConnectionError as error:
-                if time.monotonic() - started < _SLOW_START_SECONDS:
+                if time.monotonic() - started < _ray_nodes.SLOW_START_SECONDS:
                     raise
                 say(f"this peer's node did not start in time, so it tries again: {error}")
         return self._start_courier()
