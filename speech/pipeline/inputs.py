@@ -23,6 +23,8 @@ STANDARD_INPUT = Path("-")
 SUFFIXES = suffixes.RECORDINGS  # searched for in folders
 HEADERS = (b"RIFF", b"RF64", b"fLaC", b"OggS", b"FORM", b".snd", b"NIST", b"caff", b"ID3", b"#!AMR")
 END = 1 << 40  # bytes: the length reported for a pipe
+# libsndfile searches back from the end for the last page of Ogg, which takes seconds from `END`.
+OGG_END = 1 << 34  # bytes: twelve days of one title at 128 kbit/s
 KEPT = 1 << 17  # bytes of a pipe that can be read again
 NEAR = 1 << 16  # bytes that are skipped by reading
 
@@ -134,12 +136,13 @@ def read_file(
 class Pipe:
     """A pipe made seekable enough for libsndfile.
 
-    libsndfile rereads headers and seeks to the end, which is reported as `END`.
+    libsndfile rereads headers and seeks to the end, which is reported as `END` or `OGG_END`.
     """
 
     def __init__(self, file: BinaryIO):
         self._file = file
         self.head = file.read(64)
+        self._end = OGG_END if self.head.startswith(ogg_chains.MARK) else END
         # Some programs cannot know the length of a WAV file and write 0.
         self._kept = self.head.replace(b"data\0\0\0\0", b"data\xff\xff\xff\xff")
         self._kept_from = 0  # offset in the pipe of the first byte that is kept
@@ -147,7 +150,7 @@ class Pipe:
 
     def seek(self, offset: int, whence: int = 0) -> int:
         """See `io.IOBase.seek`."""
-        self._position = offset + (0, self._position, END)[whence]
+        self._position = offset + (0, self._position, self._end)[whence]
         return self._position
 
     def tell(self) -> int:
