@@ -33,13 +33,13 @@ demo: .venv/.demo
 test: .venv/.test
 	@$(PYTEST) -m "not slow" $(ARGS)
 
-test-slow: .venv/.test
+test-slow: .venv/.develop
 	@$(PYTEST) -m "slow and not release" $(ARGS)
 
 test-release: .venv/.release $(if $(filter Linux,$(shell uname)),.venv/.cuda)
-	@$(PYTEST) -m release $(ARGS)
+	@$(PYTEST) -m release --hypothesis-profile=random $(ARGS)
 
-check: .venv/.test
+check: .venv/.develop
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/pyright
@@ -53,7 +53,7 @@ docs: .venv/.docs
 	  -c docs -d build/doctrees . build/docs $(ARGS)
 	@echo "build/docs/index.html"
 
-sdist: .venv/.test
+sdist: .venv/.develop
 	@rm -rf dist
 	@$(BIN)/python -m build --quiet --sdist
 
@@ -90,10 +90,15 @@ clean:
 	@touch $@
 
 .venv/.test: .venv/.python $(SOURCES)
-	@$(INSTALL) -e '.[test]'
+	@$(INSTALL) -e '.[first-tier]'
 	@touch $@ .venv/.demo
 
-.venv/.release: .venv/.test
+# With Ray, the checkers and the tools for wheels.
+.venv/.develop: .venv/.python $(SOURCES)
+	@$(INSTALL) -e '.[test]'
+	@touch $@ .venv/.test .venv/.demo
+
+.venv/.release: .venv/.develop
 	@$(INSTALL) -e '.[test,torch]'
 	@touch $@
 

@@ -7,6 +7,7 @@ objects, which Python need not search for garbage as often as it does.
 """
 
 import contextlib
+import fcntl
 import gc
 import os
 import signal
@@ -27,7 +28,7 @@ from gossamer import testing
 from gossamer.core.guards import outside
 from gossamer.testing.fixtures import simulated_mesh as simulated_mesh
 
-from . import memory, program_cache
+from . import memory, program_cache, time_limits
 from .language.fixtures import phrases as phrases
 from .language.fixtures import translation_run as translation_run
 from .mock_hub import MockHub
@@ -59,8 +60,10 @@ PROGRAMS = pytest.StashKey[memory.Programs]()
 gc.freeze()
 gc.set_threshold(200_000, 50, 1000)
 
-# A deadline per example would time the machine, compilation included.
-hypothesis.settings.register_profile("gossamer", deadline=None)
+# A deadline per example would time the machine, compilation included, and so would this check.
+UNTIMED = {"deadline": None, "suppress_health_check": [hypothesis.HealthCheck.too_slow]}
+hypothesis.settings.register_profile("gossamer", derandomize=True, **UNTIMED)
+hypothesis.settings.register_profile("random", derandomize=False, **UNTIMED)
 hypothesis.settings.load_profile("gossamer")
 
 testing.simulate_devices(8)
@@ -112,8 +115,9 @@ def free_address() -> Callable[[], str]:
 
 
 @pytest.fixture
-def ray_head(tmp_path, monkeypatch, free_address) -> Callable[..., Any]:
+def ray_head(request, tmp_path, monkeypatch, free_address) -> Callable[..., Any]:
     """``ray_head(*options)`` is the context of ``gossamer head``, for a user who is new to Ray."""
+    assert request.node.get_closest_marker("slow"), "the first tier runs without Ray"
     address = free_address()
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RAY_ADDRESS", address)
@@ -187,6 +191,10 @@ def optimized_code():
     """Machine code as users have it: for tests of last bits, and of how much memory is used."""
 
 
+def pytest_addoption(pluginmanager):
+    pluginmanager.register(time_limits)
+
+
 def pytest_configure():
     if not DEVICE:
         return
@@ -206,6 +214,20 @@ def pytest_report_header():
 def pytest_sessionstart():
     if "PYTEST_XDIST_WORKER" not in os.environ:  # before the workers start, which write there
         program_cache.prune(program_cache.find_folder())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    """Test processes take turns at a file, so that one compiles it and its imports for all."""
+    if not isinstance(collector, pytest.Module | pytest.Dir):
+        return (yield)
+    descriptor = os.open(collector.path, os.O_RDONLY)
+    try:
+        with contextlib.suppress(OSError):  # of a file system without such locks
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        return (yield)
+    finally:
+        os.close(descriptor)
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects

@@ -22,6 +22,7 @@ def hydrogen(tmp_path):
     return path
 
 
+@pytest.mark.slow
 def test_hydrogen(hydrogen, tmp_path, capsys):
     folder = tmp_path / "fit"
     words = ["fit-exciton", str(hydrogen), "--screening-length", "0", "--output", str(folder)]

@@ -7,6 +7,8 @@ import pytest
 from gossamer.cli.main import main
 from gossamer.core.asynchrony import _ray_nodes
 
+pytestmark = pytest.mark.slow  # the first tier runs without Ray
+
 
 @pytest.fixture(autouse=True)
 def newcomer(tmp_path, monkeypatch):
@@ -25,7 +27,6 @@ def taken():
         yield server.getsockname()[1]
 
 
-@pytest.mark.slow
 def test_a_head_needs_a_free_port_at_an_address_of_its_own(taken, capsys):
     assert main(["head", "--port", str(taken)]) == 2
     assert "Address already in use" in capsys.readouterr().err
@@ -37,7 +38,6 @@ def test_a_head_needs_a_free_port_at_an_address_of_its_own(taken, capsys):
     assert "`--show-every` must be at least 0" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_node_needs_the_token(taken, capsys):
     assert main(["node", f"127.0.0.1:{taken}"]) == 2
     assert "admits only those who have its token; copy" in capsys.readouterr().err

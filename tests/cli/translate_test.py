@@ -2,10 +2,13 @@
 
 import io
 
+import pytest
+
 from gossamer.cli.main import main
 from gossamer.language.translation import translator
 
 
+@pytest.mark.slow
 def test_texts_are_translated(translation_run, monkeypatch, capsys):
     folder = translation_run["folder"]
     texts = ["six", "twenty-one"]

@@ -17,6 +17,7 @@ from .statements import ROOT
 NUM_SLOWEST = 10
 # They run examples, and compare no result with an oracle.
 WITHOUT_ORACLE = "tests/docstrings_test.py", "tests/readme_test.py"
+NEED_RAY = "cli/head.py", "cli/node.py", "core/asynchrony/ray_runtime.py"  # the first tier has none
 
 
 def read(folder):
@@ -59,6 +60,8 @@ def list_promised(statements):
     places |= {file: (file, "main") for file, _, _, _ in statements if file.startswith("cli/")}
     endings = collections.defaultdict(set)
     for number, (file, function, _, is_ending) in enumerate(statements):
+        if file in NEED_RAY:
+            continue
         if is_ending and (function == "main" or not file.startswith("cli/")):
             endings[file, function.partition(".")[0]].add(number)
     return {name: endings[place] for name, place in places.items() if place in endings}

@@ -6,6 +6,8 @@
 
 ``@pytest.mark.sampled(2, 6)`` spreads a grid: two of its cases are in the first tier, four more in
 the second, and the others in the third. With ``sampled(2)`` all others are in the second.
+
+``@pytest.mark.newest`` is `slow` for a test that `.ci/newest` runs too, as it does the first tier.
 """
 
 import collections
@@ -28,7 +30,7 @@ def mark_tiers(items):
         for item in cases[second:]:
             item.add_marker(pytest.mark.release)
     for item in items:
-        if item.get_closest_marker("release"):
+        if item.get_closest_marker("release") or item.get_closest_marker("newest"):
             item.add_marker(pytest.mark.slow)
 
 

@@ -30,6 +30,7 @@ GRID = [f"test_grid[{number}]" for number in range(10)]
     [
         ([], [10, 0, 0]),
         ([pytest.mark.release], [0, 0, 10]),
+        ([pytest.mark.newest], [0, 10, 0]),
         ([pytest.mark.sampled(2)], [2, 8, 0]),
         ([pytest.mark.sampled(2, 6)], [2, 4, 4]),
         ([pytest.mark.sampled(2, 6), pytest.mark.slow], [0, 6, 4]),

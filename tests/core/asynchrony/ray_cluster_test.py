@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from gossamer.core.asynchrony import _ray_cluster
+from gossamer.core.guards import outside
 
 # It takes the place of `requests` in every process of Ray.
 REQUESTS = """
@@ -158,6 +159,7 @@ def starts(monkeypatch):
 
     ray = types.SimpleNamespace(init=init, is_initialized=bool, shutdown=bool)
     monkeypatch.setattr(_ray_cluster, "import_ray", lambda: ray)
+    monkeypatch.setattr(importlib.metadata, "version", lambda _: outside.RAY_VERSIONS[-1])
     monkeypatch.setattr(_ray_cluster, "find_own_address", lambda _: "127.0.0.1")
     monkeypatch.setitem(sys.modules, "ray._private.services", services)
     return calls

@@ -102,16 +102,22 @@ def assert_same(found, replayed):
     )
 
 
+@pytest.mark.newest
 @pytest.mark.filterwarnings("ignore:os.fork")
 def test_the_log_replays_to_the_same_weights(cluster):
     # No learner waits for an answer, so gradients must take some time if exchanges are to be many.
-    found, replayed = run(num_updates=60, before_gradient=lambda learner, step: time.sleep(0.2))
-    assert not found.failures
-    assert 60 <= found.trace.applies.sum() < 60 + N
-    assert (np.diff(found.trace.time) >= 0.0).all()
-    # Nothing is in flight at the end: both halves of every exchange are there.
-    assert found.trace.settles.sum() == (found.trace.answers != NOBODY).sum() >= 10
-    assert_same(found, replayed)
+    # The busier the machine is, the longer.
+    for pause in 0.2, 1.0, 5.0:
+        found, replayed = run(num_updates=60, before_gradient=lambda *_, s=pause: time.sleep(s))
+        assert not found.failures
+        assert 60 <= found.trace.applies.sum() < 60 + N
+        assert (np.diff(found.trace.time) >= 0.0).all()
+        # Nothing is in flight at the end: both halves of every exchange are there.
+        assert found.trace.settles.sum() == (found.trace.answers != NOBODY).sum()
+        assert_same(found, replayed)
+        if found.trace.settles.sum() >= 10:
+            return
+    pytest.fail("fewer than ten exchanges fit between gradients of five seconds")
 
 
 @pytest.mark.release

@@ -50,6 +50,7 @@ def test_lines_without_field_leave_mass_and_dielectric_open(lines):
     assert np.abs(fit.residuals).max() < 0.01
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("name", [name for name, each in MATERIALS.items() if not each.band_gap])
 def test_sets_without_a_gap_find_one(float64, name):

@@ -8,7 +8,15 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from gossamer.physics.excitons import Basis, absorption, hamiltonian, ladder, solve_exciton, solver
+from gossamer.physics.excitons import (
+    Basis,
+    State,
+    absorption,
+    hamiltonian,
+    ladder,
+    solve_exciton,
+    solver,
+)
 from gossamer.physics.excitons.materials import Material, find, stack
 from gossamer.physics.units import scales
 
@@ -131,6 +139,7 @@ def test_a_field_brightens_2p_at_the_cost_of_2s(float64, dressed):
     )
 
 
+@pytest.mark.slow
 def test_bound_states_live_long(float64, dressed):
     for name in ("1s", "2p"):
         assert (dressed[name].lifetime[:2] > 1e4).all()
@@ -322,6 +331,7 @@ def test_bad_arguments_are_refused(float64, options, match):
         solve_exciton(TUNGSTEN, **options)
 
 
+@pytest.mark.slow
 def test_unknown_states_are_refused(float64, dressed):
     with pytest.raises(ValueError, match="`4s` was not followed; ask for it by `states=`"):
         dressed["4s"]
@@ -355,3 +365,9 @@ def test_radii_are_those_of_the_wave_function(float64):
         square = np.sum(density * np.add.outer(x**2, x**2)) / np.sum(density)
         assert spectrum.radius(state) == pytest.approx(np.sqrt(square), rel=1e-3)
         assert density[100, -1] < 1e-9
+
+
+def test_a_lifetime_is_hbar_over_the_width():
+    state = State(*[None] * len(State._fields))._replace(width=jnp.array([1.0, 0.0, -1e-9]))
+    # Hbar is 0.6582 meV ps.
+    np.testing.assert_allclose(state.lifetime, [0.6582119569, np.inf, np.inf], rtol=1e-6)

@@ -85,6 +85,7 @@ def test_stopping_early_loses_nothing():
         chex.assert_trees_all_equal(early(*arguments), late(*arguments))
 
 
+@pytest.mark.slow
 def test_never_blank_still_ends():
     model = random_model(1, blank_bias=-1e3)
     encoded, paddings = random_frames(1, (11, 6, 1, 0))
@@ -104,6 +105,7 @@ def test_always_blank_emits_nothing():
     np.testing.assert_array_equal(found.scores[:, 0], 0)
 
 
+@pytest.mark.slow
 def test_logits_that_are_no_numbers_end_with_empty_lists():
     model = random_model(2)._replace(bias=np.full(VOCABULARY, np.nan, np.float32))
     encoded, paddings = random_frames(2, (11, 6, 1, 0))

@@ -72,6 +72,7 @@ def test_equals_the_reference(key, changes):
     assert (result.dtype, paddings.dtype) == (FEATURES.dtype, PADDINGS.dtype)
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1, 1)
 @pytest.mark.parametrize("with_replacement", [False, True])
 def test_the_number_of_inserted_frames_is_exact(key, with_replacement):
@@ -174,6 +175,7 @@ def test_options_are_checked(key, options, message):
         length_perturb(key, FEATURES, PADDINGS, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("drawn_runs", [False, True])
 def test_the_lost_share_is_what_is_lost(drawn_runs):
     options = {"drop_fraction": 0.05, "drop_run": 7, "drawn_runs": drawn_runs}

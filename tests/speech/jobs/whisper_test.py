@@ -121,7 +121,14 @@ def test_a_run_with_every_regularizer_resumes_bit_for_bit(train, miniature, monk
     chex.assert_trees_all_equal(whole, parts)
 
 
-@pytest.mark.sampled(1, 1)
+def test_the_loss_falls(train):
+    options = "--optimizer.steps 20 --optimizer.learning-rate 5e-3 --validate-every 0"
+    assert train(f"--rank 0 {options} --run run") == 0
+    losses = [line["loss"] for line in metrics.read_log("run") if "loss" in line]
+    assert losses[-1] < losses[0]
+
+
+@pytest.mark.sampled(0, 1)
 @pytest.mark.parametrize(
     "words",
     [
@@ -158,20 +165,34 @@ def test_bad_input_is_refused_and_leaves_no_run(train, tmp_path, capsys, words, 
     assert not (tmp_path / "runs").exists()
 
 
-def test_the_demo_compares_widths_and_trains_its_preset(miniature, train, monkeypatch, capsys):
-    trained = []
-    monkeypatch.setattr(demo, "_adapt", lambda run: trained.append(str(run)))
-    monkeypatch.setattr(demo.train_hybrid, "main", lambda words: trained.append(words))
+@pytest.fixture
+def trained(tmp_path, monkeypatch):
+    """What the demo would train."""
+    runs = []
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(demo, "_adapt", lambda run: runs.append(str(run)))
+    monkeypatch.setattr(demo.train_hybrid, "main", lambda words: runs.append(words))
+    return runs
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("train")
+def test_the_demo_compares_widths_and_trains_its_preset(miniature, trained, monkeypatch, capsys):
     monkeypatch.setattr(demo, "_MODEL", str(shutil.copytree(miniature, "model")))
     assert main(["demo", "--run", "a"]) == 0
     printed = capsys.readouterr().out
     assert all(x in printed for x in ("your password", "32 bits: 1 MB", "4 bits: 0 MB"))
+    assert printed.endswith(f"{demo._WHAT_NEXT}\n")
+    assert trained == ["a"]
+
+
+def test_without_the_hub_the_demo_transcribes_and_trains_a_hybrid(trained, monkeypatch, capsys):
     monkeypatch.setattr(demo, "_MODEL", "not a name")
     assert main(["demo", "--run", "a"]) == 0
-    without_hub = capsys.readouterr().out
-    assert "The hub cannot be reached" in without_hub
-    assert all(text.endswith(f"{demo._WHAT_NEXT}\n") for text in (printed, without_hub))
-    assert trained == ["a", ["demo", "--run", "a-bundled"]]
+    printed = capsys.readouterr().out
+    assert all(x in printed for x in ("your password", "The hub cannot be reached"))
+    assert printed.endswith(f"{demo._WHAT_NEXT}\n")
+    assert trained == [["demo", "--run", "a-bundled"]]
 
 
 @pytest.mark.parametrize(("stored", "steps"), [(None, 50), (50, 50), (80, 80)])

@@ -45,7 +45,9 @@ class Held:
     def queue(self, names, gone=None):
         before = self.batcher.num_waiting
         answer = self.pool.submit(self.ask, names, gone or Future())
+        end = time.monotonic() + 60
         while self.batcher.num_waiting == before and not answer.done():
+            assert time.monotonic() < end, "the request was neither queued nor answered"
             time.sleep(0.001)
         return answer
 

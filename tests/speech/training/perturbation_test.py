@@ -159,6 +159,7 @@ def test_alternatives_become_targets(batch, key):
     np.testing.assert_array_equal(smoothed["waveform"], batch["waveform"])
 
 
+@pytest.mark.slow
 def test_noise_stops_at_its_step(batch, key):
     length = LengthPerturbationConfig(probability=1.0, drop_run=0, stop_step=5)
     config = with_noise(switchout=100.0, nbest=1.0, stop_step=5)

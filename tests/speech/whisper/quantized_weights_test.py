@@ -31,7 +31,7 @@ def quantizer(tmp_path, monkeypatch):
     def quantize(checkpoint, *_, **__):
         state.names.append(checkpoint.name)
         state.has_begun.set()
-        state.may_end.wait()
+        assert state.may_end.wait(300)
         report = Report({}, 8, 0, 0, 0.0, logits=False)
         return PretrainedNetwork(print, {"packed": np.zeros(10_000, np.uint8)}, report)
 
@@ -75,7 +75,7 @@ def test_of_two_first_calls_one_works_and_the_other_waits(quantizer, miniature, 
     monkeypatch.setattr(locks, "show", lambda *_, **__: quantizer.may_end.set())  # "Waiting ..."
     with concurrent.futures.ThreadPoolExecutor() as pool:
         first = pool.submit(load, miniature)
-        quantizer.has_begun.wait()
+        assert quantizer.has_begun.wait(300)
         second = pool.submit(load, miniature)
         try:
             assert [*second.result(timeout=60), *first.result()] == ["packed", "packed"]

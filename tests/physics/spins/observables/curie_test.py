@@ -10,7 +10,7 @@ from gossamer.physics.spins.observables.crossing import fit_crossing
 from gossamer.physics.spins.observables.curie import Scan, cross, curie_temperature, scan
 from gossamer.physics.spins.observables.estimates import ISING
 from gossamer.physics.spins.samplers.clusters import swendsen_wang
-from gossamer.physics.spins.samplers.sweeps import metropolis
+from gossamer.physics.spins.samplers.sweeps import heat_bath, metropolis
 from gossamer.physics.units import BOLTZMANN
 
 
@@ -38,6 +38,15 @@ def test_ising(kind, key):
     assert found.binder == pytest.approx(0.611, abs=0.04)
 
 
+def test_small_lattices_and_short_runs_come_near(key):
+    model, exact, _ = ising("square")
+    options = {"sizes": (4, 8), "temperatures": exact * np.array([0.85, 1.0, 1.15])}
+    found = curie_temperature(model, key=key, make=heat_bath, measurements=400, **options)
+    # Such small lattices cross a few percent beside it; mean field would be 76% too high.
+    assert found.temperature == pytest.approx(exact, rel=0.1)
+
+
+@pytest.mark.slow
 def test_an_antiferromagnet_has_the_temperature_of_the_ferromagnet(key):
     model, exact, temperatures = ising("square")
     options = {"sizes": (6, 12), "temperatures": temperatures, "measurements": 1000}
