@@ -30,7 +30,6 @@ from ._tracing.trainable import Recipe, Trainable
 from .audit import site_of
 from .modules import frameworks
 from .policy import Policy, low_bits
-from .tensor import warn_without_native_kernels
 
 _serialization.register()
 
@@ -187,7 +186,6 @@ class QuantizedFunction:
 
     def deploy(self, params: Any, clips: Clips, *inputs: Any, **keywords: Any) -> Any:
         """See `QuantizedNetwork.deploy`."""
-        warn_without_native_kernels()
         return self._trace(params, clips, inputs, keywords).deploy(clips)
 
     def attach_roundings(self, params: Any, clips: Clips | None) -> Any:

@@ -10,7 +10,6 @@ its weight and the bits of both operands, which `audit` finds in the jaxpr.
 """
 
 import functools
-import warnings
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -332,7 +331,6 @@ def pack(tree: Any) -> Any:
         >>> params = {"kernel": jnp.ones((16, 4))}
         >>> weights = pack(deploy(fake_quantize(policy).codes(params, {})))
     """
-    warn_without_native_kernels()
     return jax.tree.map(pack_leaf, tree, is_leaf=lambda leaf: isinstance(leaf, Quantized))
 
 
@@ -344,16 +342,6 @@ def pack_leaf(leaf: Any) -> Any:
         return leaf
     bits = 4 if leaf.bits <= 4 and leaf.max_abs_code <= 8 else 8
     return leaf.replace(cast(jax.Array, PackedCodes.of(leaf.codes, bits)))
-
-
-def warn_without_native_kernels() -> None:
-    """Warns if the installation built no kernels."""
-    if library.load() is None and not library.HAS_WARNED.is_set():
-        warnings.warn(
-            "gossamer was installed without a C++ compiler, so XLA multiplies packed weights, and "
-            "they are not faster; install one, then gossamer again.",
-            stacklevel=3,
-        )
 
 
 def mark(name: str, weight: Tensor, x: Tensor | None) -> AbstractContextManager[Any]:

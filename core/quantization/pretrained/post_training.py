@@ -35,7 +35,6 @@ from .._tracing.reader import is_stored
 from .._tracing.stored import Stored
 from ..modules.frameworks import ModuleFunction, as_function
 from ..policy import matches_path, quantize_rows
-from ..tensor import warn_without_native_kernels
 from . import _budget, _divergence, _passes, _rounding, _sensitivity
 from ._blocks import CutFunction, to_device
 from ._graph import Part
@@ -128,7 +127,6 @@ def quantize_pretrained(
         for bits in {weight_bits, 8}
     }
     spare_bytes = _budget.count_spare_bytes(max_bytes, leaves, sizes[weight_bits])
-    warn_without_native_kernels()
 
     is_mixed = mixed and weight_bits == 4
     cut = CutFunction(compared, params, calibration + held_out, candidates)

@@ -16,7 +16,6 @@ from .._tracing.trainable import is_trainable, of_stored, register_with_flax
 from ..any_network import QuantizedNetwork
 from ..modules import equinox_modules, frameworks, marks
 from ..modules.frameworks import ModuleFunction, as_function
-from ..tensor import warn_without_native_kernels
 from .network import PretrainedNetwork, describe
 
 Network = TypeVar("Network", bound=PretrainedNetwork)
@@ -96,7 +95,6 @@ def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> Pr
             "`params` have no quantized weight; give the model that `quantize` returned, with the "
             "variables that were trained."
         )
-    warn_without_native_kernels()
 
     def pack(path: Any, leaf: Any) -> Any:
         if isinstance(leaf, int | float):
