@@ -21,6 +21,7 @@ from .distributions import (
     join,
     shape_of,
     shard_evenly,
+    type_of,
 )
 from .local_sums import Uses
 from .plans import Instruction, Plan, Route, Site, Value, among_examples, derive, site_of_result
@@ -201,30 +202,38 @@ def _divided_scan(
 
     examples = scanned[along[0]].held
     wanted: list[Distribution | None] = [None] * (len(constants) + len(carry))
-    routes, operands = planner.convert_operands(
-        equation, operands, wanted + [examples] * len(scanned)
-    )
-    inputs = [*operands[: len(constants)], *[Value(VARYING)] * (len(carry) + len(scanned))]
+    routes, dealt = planner.convert_operands(equation, operands, wanted + [examples] * len(scanned))
+    positions = {index: len(constants) + index for index in range(len(carry))}
+    forwarded = {i: positions[i] for i, is_kept in enumerate(_find_kept(equation)) if is_kept}
+    starts = {index: position for index, position in positions.items() if index not in forwarded}
+    inputs = [
+        Value(VARYING) if position in starts.values() or value.held == examples else value
+        for position, value in enumerate(dealt)
+    ]
     body, results = planner.plan(options["jaxpr"], inputs, context._replace(is_one_nodes=True))
-    body = _ending_in(planner, equation, body, results, [Value(VARYING)] * len(results))
 
-    rows = functools.reduce(_unite, operands, Value(examples))
-    starts = range(len(constants), len(constants) + len(carry))
+    rows = functools.reduce(_unite, dealt, Value(examples))
+    results = [rows] * len(results)
+    for index, position in forwarded.items():
+        results[index] = operands[position]
     are_gradients = _find_gradients(options["jaxpr"], context)
-    totals = []
-    for index, position in enumerate(starts):
+    for index, position in starts.items():
         site = site_of_result(context.site, index)
         planner.uses.in_products.add(site)
         if are_gradients[index]:
             planner.uses.backward.add(site)
-        has_own_weights = operands[position].has_own_weights
-        totals.append(
-            rows._replace(held=PARTIAL, has_own_weights=has_own_weights, needs_total=True)
-        )
-    results = totals + [rows] * (len(results) - len(carry))
+        total = rows._replace(held=PARTIAL, needs_total=True)
+        results[index] = total._replace(has_own_weights=dealt[position].has_own_weights)
     split = Split((*[None] * len(wanted), *[0] * len(scanned)), 0)
     held = [(x.held,) for x in results]
-    return Instruction(equation, routes, held, split, [body], starts), results
+    return Instruction(equation, routes, held, split, [body], starts, forwarded), results
+
+
+def _find_kept(scan: JaxprEqn) -> list[bool]:
+    """Tells for each array of a carry whether it never changes, as the gradient of a total."""
+    body, _ = jaxprs.open_jaxpr(scan.params["jaxpr"])
+    _, carry, _ = jaxprs.split_scan(scan.params, list(body.invars))
+    return [before is after for before, after in zip(carry, body.outvars, strict=False)]
 
 
 def _find_gradients(body: Any, context: Context) -> list[bool]:
@@ -248,7 +257,7 @@ def _only_accumulates(scan: JaxprEqn) -> bool:
     additions = {
         id(term): equation.outvars[0]
         for equation in body.eqns
-        if equation.primitive.name in ("add", "add_any")
+        if equation.primitive.name in ("add", "add_any") or _only_fixes_type(equation)
         for term in equation.invars
     }
 
@@ -258,7 +267,14 @@ def _only_accumulates(scan: JaxprEqn) -> bool:
         return total is result and num_uses[id(total)] == 1 and is_float(total)
 
     is_pure = not body.effects and not find_calls(body)
-    return is_pure and all(map(is_total, carry, body.outvars))
+    pairs = zip(carry, body.outvars, strict=False)
+    return is_pure and all(before is after or is_total(before, after) for before, after in pairs)
+
+
+def _only_fixes_type(equation: JaxprEqn) -> bool:
+    """Recognizes the cast that JAX gives a total which has begun as a Python number."""
+    is_cast = equation.primitive.name == "convert_element_type"
+    return is_cast and type_of(equation.invars[0]).dtype == equation.params["new_dtype"]
 
 
 def _while(

@@ -42,8 +42,10 @@ def evaluate(plan: Plan, arguments: Sequence[Any], nodes: Nodes) -> list[Any]:
         with origin, equation.ctx.manager, automatic:
             operands = list(map(read, equation.invars, instruction.operands))
             results = list(map(follow, _execute(instruction, operands, nodes), instruction.results))
-            for index, position in enumerate(instruction.starts):
+            for index, position in instruction.starts.items():
                 results[index] = operands[position] + results[index]
+            for index, position in instruction.forwarded.items():
+                results[index] = read(equation.invars[position], instruction.results[index])
             values.update(zip(equation.outvars, results, strict=True))
     return list(map(read, jaxpr.outvars, plan.results))
 
@@ -81,11 +83,7 @@ def _count_from_zero(indices: jax.Array, split: dimensions.Split) -> jax.Array:
 def _reduce(instruction: Instruction, operands: list[Any], nodes: Nodes) -> jax.Array:
     """Evaluates a reduction over the examples, without the array that it is added to."""
     equation = instruction.equation
-    operands = [
-        jnp.zeros_like(operand) if position in instruction.starts else operand
-        for position, operand in enumerate(operands)
-    ]
-    (own,) = shardings.bind(equation, operands, nodes, is_whole=False)
+    (own,) = shardings.bind(equation, _without_starts(instruction, operands), nodes, is_whole=False)
     how = dimensions.EXTREMES.get(equation.primitive.name, "sum")
     (route,) = instruction.results
     if route[0] == REPLICATED:  # a count or an extreme, which cannot be partial
@@ -93,6 +91,14 @@ def _reduce(instruction: Instruction, operands: list[Any], nodes: Nodes) -> jax.
     if how == "sum":
         return conversions.keep_on_node(own, nodes) * nodes.number  # whose mean is the sum
     return own  # with `local_metrics`, a node's own extreme is its estimate
+
+
+def _without_starts(instruction: Instruction, operands: list[Any]) -> list[Any]:
+    """Puts zeros in place of the operands that sums are added to, which must count only once."""
+    return [
+        jnp.zeros_like(operand) if position in instruction.starts.values() else operand
+        for position, operand in enumerate(operands)
+    ]
 
 
 def _call(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:
@@ -116,7 +122,7 @@ def _branch(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequ
 
 def _scan(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:
     options = instruction.equation.params
-    constants, carry, scanned = jaxprs.split_scan(options, operands)
+    constants, carry, scanned = jaxprs.split_scan(options, _without_starts(instruction, operands))
 
     def advance(carry: list[Any], slices: list[Any]) -> tuple[list[Any], list[Any]]:
         results = evaluate(instruction.bodies[0], constants + carry + slices, nodes)
@@ -129,8 +135,9 @@ def _scan(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequen
         carry, stacked = scan(carry, length=options["length"])
         return [*carry, *stacked]
     # Each node adds up its own iterations, which gives partial sums.
-    sums, stacked = scan([jnp.zeros_like(start) for start in carry])
-    return [*(own * nodes.number for own in sums), *stacked]
+    carry, stacked = scan(carry)
+    sums = [x * nodes.number if i in instruction.starts else x for i, x in enumerate(carry)]
+    return [*sums, *stacked]
 
 
 def _while(instruction: Instruction, operands: list[Any], nodes: Nodes) -> Sequence[Any]:

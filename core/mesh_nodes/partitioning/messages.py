@@ -22,7 +22,7 @@ _LEFT_TO_THE_COMPILER = {"custom_partitioning", "custom_linear_solve", "while"}
 
 def list_sent(plan: Plan, nodes: Nodes, callers: Sequence[Any] = ()) -> Iterator[notes.Miss]:
     """Yields each array that is sent, without single numbers; `callers` are equations around it."""
-    for equation, operands, results, _, bodies, _ in plan.instructions:
+    for equation, operands, results, _, bodies, *_ in plan.instructions:
         stack = equation, *callers
         if maps_over_nodes(equation, nodes):  # What it gives to all nodes, it has summed over them.
             results = [

@@ -290,7 +290,7 @@ class Planner:
         """Plans the result of a sum, a count or an extreme over the examples."""
         name, variable = instruction.equation.primitive.name, instruction.equation.outvars[0]
         if name == "scatter-add":
-            instruction = instruction._replace(starts=[0])
+            instruction = instruction._replace(starts={0: 0})
             result = result._replace(has_own_weights=operands[0].has_own_weights)
         if name not in dimensions.EXTREMES and is_float(variable):
             held, site = PARTIAL, site_of_result(context.site, 0)
@@ -374,6 +374,6 @@ class Planner:
 
 def _with_start(held: Distribution, instruction: Instruction, index: int) -> Distribution:
     """Returns how a result is held after it has been added to its start, if it has one."""
-    if index >= len(instruction.starts):
+    if index not in instruction.starts:
         return held
     return join([held, instruction.operands[instruction.starts[index]][-1]])

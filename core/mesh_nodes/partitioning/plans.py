@@ -1,6 +1,7 @@
 """A jaxpr with the distribution of every array: what planning makes and evaluation follows."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from jax.extend.core import JaxprEqn
@@ -59,9 +60,10 @@ class Instruction(NamedTuple):
     results: Sequence[Route]
     split: Split | None = None
     bodies: Sequence["Plan"] = ()  # of a call, of branches, or of a loop and its condition
-    # The positions of the operands to which the first results, sums over examples, are added at the
-    # end of their routes: the array of a scatter, or the carry of a scan.
-    starts: Sequence[int] = ()
+    # Both give positions of operands, by those of results. A sum over examples is added to its
+    # start at the end of its route: to the array of a scatter, or to the carry of a scan.
+    starts: Mapping[int, int] = MappingProxyType({})
+    forwarded: Mapping[int, int] = MappingProxyType({})  # results that are an operand as it came
 
 
 class Plan(NamedTuple):

@@ -51,6 +51,13 @@ def learned_weights_of_losses(w, rows):
     return jnp.sum(losses * jnp.exp(-w["bias"]) + w["bias"]) + jnp.sum(w["out"] ** 2)
 
 
+def one_example_after_the_other(w, rows):
+    def add(total, row):
+        return total + jnp.mean((jnp.tanh(row @ w["in"]) @ w["out"] - row) ** 2), None
+
+    return jax.lax.scan(add, 0.0, rows)[0] / len(rows)
+
+
 def batch_normalization(w, rows):
     hidden = rows @ w["in"]
     hidden = (hidden - hidden.mean(0)[None]) * jax.lax.rsqrt(hidden.var(0))[None] * w["bias"]
@@ -91,6 +98,7 @@ def step_from_own_weights(loss):
         (bias_on_graphs, False),
         (targets_of_graphs, False),
         (learned_weights_of_losses, True),
+        (one_example_after_the_other, True),
         (batch_normalization, True),
     ],
 )
