@@ -16,6 +16,7 @@ _CALLS = {
 }
 _BODIES = ("jaxpr", "call_jaxpr", "call", "fwd_jaxpr")
 KERNEL_CHOICE = "native_or_plain"  # the primitive of `kernels.choice`
+WEIGHT_BASIS = "weight_basis"  # the scope of the products that rotate a weight for its rounding
 
 
 def bind(equation: JaxprEqn, operands: Sequence[Any]) -> Sequence[Any]:

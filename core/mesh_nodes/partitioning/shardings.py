@@ -15,7 +15,7 @@ from jax.extend.core import JaxprEqn, jaxprs_in_params
 from ... import annotations, jaxprs
 from ...depthwise import CONVOLUTIONS
 from ...kernels import choice
-from ..mapping import MAPPED, Nodes
+from ..mapping import MAPPED, Nodes, on_each_node
 from . import conversions
 from .distributions import shape_of, type_of
 
@@ -51,6 +51,8 @@ def bind(
     if name in CONVOLUTIONS and not is_whole:
         # `vmap` would make the nodes groups of one convolution, for which XLA gathers the images.
         results = conversions.apart(run, operands, nodes)
+    elif is_whole and _rounds_weights(equation) and nodes.mesh.size > nodes.number:
+        results = _on_every_node(run, operands, nodes)
     else:
         results = run(operands)
     # A whole array may yet be dealt to the nodes, which a constraint inside them would hinder.
@@ -87,6 +89,24 @@ def maps_over_nodes(equation: JaxprEqn, nodes: Nodes) -> bool:
     """Tells whether an equation is a ``jax.shard_map`` that divides arrays over the slow axis."""
     specs = equation.params["in_specs"] if equation.primitive.name == "shard_map" else ()
     return any(any(annotations.restrict(spec, (nodes.axis_name,))) for spec in specs)
+
+
+def _rounds_weights(equation: JaxprEqn) -> bool:
+    """Tells whether an equation is a product that changes the basis of a quantized weight."""
+    names = str(equation.source_info.name_stack)
+    return equation.primitive.name == "dot_general" and jaxprs.WEIGHT_BASIS in names
+
+
+def _on_every_node(run: Any, operands: Sequence[Any], nodes: Nodes) -> Sequence[Any]:
+    """Lets each node compute a replicated result itself; XLA would share the work among them."""
+    on_node = jax.custom_batching.custom_vmap(lambda node, operands: list(run(operands)))
+
+    @on_node.def_vmap
+    def on_all(size: int, is_batched: Any, node: jax.Array, operands: Any) -> Any:
+        results = on_each_node(run, nodes.mesh, nodes.axis_name, (False,), False)(operands)
+        return list(results), [False] * len(results)
+
+    return on_node(jax.lax.axis_index(MAPPED), list(operands))
 
 
 def _has_body(equation: JaxprEqn) -> bool:

@@ -9,6 +9,7 @@ import jax
 import jax.numpy as jnp
 import numpy as np
 
+from ...jaxprs import WEIGHT_BASIS
 from .._stepped import Stepped
 from ..native.packed_codes import GROUP, PackedCodes
 from ..quantizer import with_gradients_of
@@ -81,7 +82,8 @@ def pack_for_training(stored: Stored, steps: jax.Array | None, matrices: jax.Arr
         # Back to the basis of `matrices`. Only gradients are multiplied by these numbers, so
         # the default precision is enough, which unlike `from_code_basis` uses tensor cores.
         basis = basis_blocks(stored.smoothing, stored.rotation)
-        numbers = (basis @ numbers.reshape(*basis.shape[:-1], -1)).reshape(numbers.shape)
+        with jax.named_scope(WEIGHT_BASIS):
+            numbers = (basis @ numbers.reshape(*basis.shape[:-1], -1)).reshape(numbers.shape)
     bits = 4 if codes.bits <= 4 and (steps is not None or codes.max_abs_code <= 8) else 8
     packed = codes.replace(cast(jax.Array, PackedCodes.of(codes.codes, bits, steps)))
     return dataclasses.replace(stored, codes=packed, numbers=with_gradients_of(numbers, matrices))

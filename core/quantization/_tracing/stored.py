@@ -17,6 +17,7 @@ import jax.numpy as jnp
 import numpy as np
 from jax.tree_util import Partial
 
+from ...jaxprs import WEIGHT_BASIS
 from ...kernels import library
 from .._stepped import Stepped
 from ..granularity import CHANNEL
@@ -130,7 +131,8 @@ def to_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: in
     # Multiplied from the left, the matrices need no transposition.
     blocks = evened.reshape(-1, rotation, matrices.shape[-1])
     signs = jnp.broadcast_to(hadamard(rotation), (len(blocks), rotation, rotation))
-    return jnp.matmul(signs, blocks, precision="highest").reshape(matrices.shape)
+    with jax.named_scope(WEIGHT_BASIS):
+        return jnp.matmul(signs, blocks, precision="highest").reshape(matrices.shape)
 
 
 def from_code_basis(matrices: jax.Array, smoothing: jax.Array | None, rotation: int) -> jax.Array:
