@@ -60,7 +60,7 @@ NETWORKS = {
     "dense": (Perceptron(), _draw(3, 64)),
     "convolutions": (Convolutions(), _draw(4, 4, 48)),
     "lstm": (Recurrent(), _draw(3, 32)),
-    "attention": (Transformer(), np.random.default_rng(0).integers(128, size=(BATCH, 5))),
+    "attention": (Transformer(), np.random.default_rng(0).integers(128, size=(BATCH, 8))),
 }
 LEARNED_CLIPS = gossamer.Policy(
     weights=((".*/(kernel|embedding)", sawb_plus(4, CHANNEL)),), activations=((".*", pact_plus(4)),)
@@ -174,7 +174,7 @@ CASES = [
 def compile_for_gpus():
     from gossamer.benchmarks.devices.compile_ahead import find_gpus
 
-    mesh = jax.sharding.Mesh(np.reshape(find_gpus(4), (2, 2)), ("data", "inner"))
+    mesh = jax.sharding.Mesh(np.reshape(find_gpus(4)[:4], (2, 2)), ("data", "inner"))
     print(json.dumps([compare_bytes(*case, mesh) for case in CASES]))
 
 
