@@ -40,6 +40,7 @@ from collections.abc import Sequence
 import jax.numpy as jnp
 from jax.extend.core import JaxprEqn
 
+from ...depthwise import CONVOLUTIONS
 from .distributions import is_float, size_of, type_of
 
 _SUMS = {
@@ -50,7 +51,7 @@ _SUMS = {
     *("convert_element_type", "copy", "name", "stage", "stop_gradient", "reduce_precision"),
     *("reshard", "sharding_constraint"),
 }
-_PRODUCTS = {"mul", "dot_general", "conv_general_dilated"}
+_PRODUCTS = {"mul", "dot_general", *CONVOLUTIONS}
 # Those of bfloat16, in which programs add up gradients. Rounding to fewer is a quantizer, whose
 # results for the parts of a sum do not add up to its result for the total.
 _FEWEST_MANTISSA_BITS = 7

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from jax.extend.core import JaxprEqn, Literal
 
 from ... import jaxprs
+from ...depthwise import CONVOLUTIONS
 from ..mapping import Nodes
 from ..state import went_apart
 from . import control_flow, dimensions, guesses, local_sums, operations, positions, timing
@@ -29,7 +30,7 @@ from .distributions import (
 from .plans import Instruction, Plan, Route, Site, Value, among_examples, derive, site_of_result
 from .update_call import find_calls, update_p
 
-_LAYERS = {"dot_general", "conv_general_dilated"}
+_LAYERS = {"dot_general", *CONVOLUTIONS}
 _PRODUCTS = {*_LAYERS, "scatter-add"}
 _BACKWARD_LAYER: Site = ()  # among an array's statistics if it has gone backward through a layer
 _ROOTS = {"sqrt", "rsqrt", "pow"}
