@@ -8,6 +8,7 @@
 the second, and the others in the third. With ``sampled(2)`` all others are in the second.
 
 ``@pytest.mark.newest`` is `slow` for a test that `.ci/newest` runs too, as it does the first tier.
+``sampled(0, newest=1)`` gives that mark to one case of a grid.
 """
 
 import collections
@@ -23,8 +24,11 @@ def mark_tiers(items):
         if item.get_closest_marker("sampled"):
             grids[item.nodeid.partition("[")[0]].append(item)
     for cases in grids.values():
-        first, second, *_ = *cases[0].get_closest_marker("sampled").args, len(cases)
+        sample = cases[0].get_closest_marker("sampled")
+        first, second, *_ = *sample.args, len(cases)
         cases.sort(key=lambda item: shuffle_key(item.name))
+        for item in cases[: sample.kwargs.get("newest", 0)]:
+            item.add_marker(pytest.mark.newest)
         for item in cases[first:]:
             item.add_marker(pytest.mark.slow)
         for item in cases[second:]:

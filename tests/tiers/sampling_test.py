@@ -41,6 +41,15 @@ def test_each_case_has_one_tier(marks, counts):
     assert [tiers.count(tier) for tier in (1, 2, 3)] == counts
 
 
+def test_a_sample_for_the_newest_jax_is_the_one_that_the_first_tier_would_have():
+    mark = pytest.mark.sampled(0, newest=2).mark
+    cases = [Case(name=name, nodeid=f"a_test.py::{name}", marks={"sampled": mark}) for name in GRID]
+    sampling.mark_tiers(cases)
+    first = {name for name, tier in find_tiers(GRID, pytest.mark.sampled(2)).items() if tier == 1}
+    assert {case.name for case in cases if "newest" in case.marks} == first
+    assert all("slow" in case.marks for case in cases)
+
+
 def test_a_sample_is_of_its_own_grid_in_any_order():
     alone = find_tiers(GRID, pytest.mark.sampled(2, 6))
     among_others = find_tiers([*GRID[::-1], "test_other[0]"], pytest.mark.sampled(2, 6))

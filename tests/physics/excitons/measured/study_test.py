@@ -12,6 +12,7 @@ from gossamer.physics.excitons.measured.study import Spectrum, run_study, write_
 def test_a_spectrum_gives_its_material(float64, tmp_path):
     truth = find("WSe2/hBN")
     solved = solve_exciton(truth, states=("1s",), basis=Basis(angular=2))
+    assert solved["1s"].energy == pytest.approx(-161.45, abs=0.01)  # as in solver_test.py
     energy = np.arange(1700.0, 1915.0, 0.5)
     clean = np.asarray(absorption(solved, energy))
     noise = 0.002 * clean.max() * np.random.default_rng(0).normal(size=len(energy))
