@@ -26,7 +26,14 @@ def read_json(path):
     return json.loads(Path(path).read_bytes())
 
 
-@pytest.fixture(params=["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+RELEASES = ["0.3.0", "0.4.0", "0.5.0", "0.6.0"]
+# In place of the fixture `release`: the first tier has each format once, of the newest release.
+newest_release_first = pytest.mark.parametrize(
+    "release", [*(pytest.param(x, marks=pytest.mark.slow) for x in RELEASES[:-1]), RELEASES[-1]]
+)
+
+
+@pytest.fixture(params=RELEASES)
 def release(request):
     return request.param
 
@@ -39,6 +46,7 @@ def expected(release, unpack):
 
 
 @pytest.mark.parametrize("model", write_archive.RECOGNIZERS)
+@newest_release_first
 def test_recognizers_read_the_same(model, expected):
     today, released = write_archive.measure_recognizer(model), expected[model]
     scores = [[line.pop("score") for line in lines] for lines in (today, released)]
@@ -56,6 +64,7 @@ def test_recordings_stay_prepared():
     assert set(Path("cache").rglob("*")) == prepared
 
 
+@newest_release_first
 def test_classifiers_of_texts_predict_the_same(expected):
     np.testing.assert_allclose(
         write_archive.measure_classifier(), expected["classifier"], **ROUNDING
@@ -84,6 +93,7 @@ def test_an_index_is_used_as_it_is(release, unpack, capsys):
 
 @pytest.mark.usefixtures("expected")
 @pytest.mark.parametrize("run", ["vision", "numbers"])
+@newest_release_first
 def test_networks_score_the_same(run):
     before = read_json(f"runs/{run}/result.json")["loss"]
     assert main(["evaluate", f"runs/{run}"]) == 0
@@ -162,6 +172,7 @@ def expected_of_parakeet(later_release, unpack):
 
 @pytest.mark.usefixtures("expected_of_parakeet")
 @pytest.mark.filterwarnings("ignore:Parakeet is unsure")
+@pytest.mark.sampled(1)
 def test_parakeet_transcribes_the_same_in_four_bits():
     assert write_archive.transcribe_by_parakeet() == [*write_archive.PARAKEET_TEXTS.values()]
 

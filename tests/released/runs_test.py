@@ -16,7 +16,7 @@ RUNS = [
     ("speech", "speech"),
     ("speech", "hybrid"),
     ("speech", "language-model"),
-    ("vision", "vision"),
+    pytest.param("vision", "vision", marks=pytest.mark.slow),  # commands_test.py has a quicker one
     ("language", "phrases"),
     ("translation", "numbers"),
 ]
