@@ -169,7 +169,9 @@ class Planner:
             value = value._replace(needs_total=False)
         if self._is_gradient(value):
             self.uses.backward.add(site)
-        if context.computes_gradient:  # where each node's part is meant to meet its own weights
+        if context.computes_gradient and value.has_own_weights:
+            # In a backward pass each node's part is meant to meet its own weights.
+            self.needs.own_gradients |= value.sums
             value = value._replace(has_own_weights=False)
         return value._replace(sums=value.sums | {site}, since_growth=value.since_growth | {site})
 

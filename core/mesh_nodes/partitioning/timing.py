@@ -5,10 +5,10 @@ f(x_i, w_i) is not f(mean of x_i, w_i). Two rules give the results of a loop ove
 
     forward    A sum that meets weights, and whose total is needed after that, is completed first.
                Each node then applies its own weights to the total, as to a pooled graph.
-    backward   What is on its way to the optimizer is never completed to save bytes. So a node's
-               gradient is that of its own examples, also where they pass through such a total.
-               Where it is spread back over the examples, it is completed before it grows, and
-               each node goes on with the rows of its own.
+    backward   What is on its way to the weights or the optimizer is never completed to save bytes.
+               So a node's gradient is that of its own examples, also where they pass through such
+               a total. Where it is spread back over the examples, it is completed before it grows,
+               and each node goes on with the rows of its own.
 
 A sum whose total nothing needs, such as the loss, stays partial to the end.
 """

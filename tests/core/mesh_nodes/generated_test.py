@@ -19,6 +19,8 @@ from .generated import laws
 
 NUMBER_IN_CI = 24
 NUMBER = int(os.environ.get("GOSSAMER_PROGRAMS", NUMBER_IN_CI))
+# The gradient of a scan over the examples, and weights that only choose a branch.
+RARE_SEEDS = 59, 1087
 MOST_TRIALS = 100  # programs, within which a planted fault must show
 
 pytestmark = [
@@ -29,13 +31,13 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("seed", range(NUMBER))
+@pytest.mark.parametrize("seed", sorted({*range(NUMBER), *RARE_SEEDS}))
 def test_a_generated_program_keeps_the_laws(seed):
     try:
         laws.check(seed)
     except ValueError as error:
         # Rare programs mix their examples so much that no gradient is left to compress.
-        if seed < NUMBER_IN_CI or "the gradients must be each node's own" not in str(error):
+        if NUMBER == NUMBER_IN_CI or "the gradients must be each node's own" not in str(error):
             raise
         pytest.skip(f"refused: {error}")
 
