@@ -1,7 +1,7 @@
 # `make demo` and `make test` set up all they need in .venv; repeating them re-installs nothing.
 # Plain enough for GNU make 3.81, which macOS ships.
 PYTHON ?= python3
-RUN ?= runs/adaptation
+RUN ?= runs/quickstart
 ARGS ?=
 BIN := .venv/bin
 # What compilers keep for all checkouts; tests/program_cache.py names it too.
@@ -15,7 +15,7 @@ export UV_PYTHON_DOWNLOADS := never
 .PHONY: help demo test test-slow test-release check accelerators docs sdist wheel data clean
 
 help:
-	@echo "make demo    transcribe, quantize Whisper, adapt it to a voice, write $(RUN)/report.html"
+	@echo "make demo    train by ScaleCom, by gossip and in four bits, transcribe, write $(RUN)/report.html"
 	@echo "make test    run the first tier of tests    (ARGS='-k gossip' passes options to pytest)"
 	@echo "make test-slow      run the second tier, as CI does"
 	@echo "make test-release   run the third tier      (ARGS=tests/speech runs one folder)"
@@ -28,7 +28,7 @@ help:
 	@echo "Another Python than $(PYTHON): make demo PYTHON=python3.12"
 
 demo: .venv/.demo
-	$(BIN)/gossamer demo --run $(RUN)
+	$(BIN)/gossamer quickstart --run $(RUN)
 
 test: .venv/.test
 	@$(PYTEST) -m "not slow" $(ARGS)
