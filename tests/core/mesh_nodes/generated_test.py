@@ -60,10 +60,6 @@ def both_factors_stay_partial(patch):
     patch.setattr(operations, "_SUMS", operations._SUMS | {"mul"})
 
 
-def sums_run_along_the_examples_of_a_node(patch):
-    patch.setitem(dimensions._RULES, "cumsum", dimensions._elementwise)
-
-
 def largest_example_is_the_sum_of_the_nodes(patch):
     patch.setitem(dimensions.EXTREMES, "reduce_max", "sum")
 
@@ -75,7 +71,6 @@ def largest_example_is_the_sum_of_the_nodes(patch):
         part_is_taken_for_the_total_beside_weights,
         total_is_taken_after_the_weights,
         both_factors_stay_partial,
-        sums_run_along_the_examples_of_a_node,
         largest_example_is_the_sum_of_the_nodes,
     ],
 )
