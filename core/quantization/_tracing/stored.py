@@ -117,6 +117,17 @@ def rotate(x: jax.Array, size: int) -> jax.Array:
     return jnp.matmul(blocks, hadamard(size).astype(x.dtype), precision="highest").reshape(x.shape)
 
 
+def rotate_as_kernel(x: jax.Array, smoothing: jax.Array, size: int) -> jax.Array:
+    """Computes (x * s) H with the additions of the native kernel, in its order; see rows.h."""
+    # The barrier keeps the compiler from fusing the product into the first sum.
+    x = jax.lax.optimization_barrier(x.astype(smoothing.dtype) * smoothing[..., None, :])
+    for stage in range(size.bit_length() - 1):
+        pairs = x.reshape(*x.shape[:-1], -1, 2, 2**stage)
+        low, high = pairs[..., 0, :], pairs[..., 1, :]
+        x = jnp.stack([low + high, low - high], axis=-2).reshape(x.shape)
+    return x
+
+
 def basis_blocks(smoothing: jax.Array, rotation: int) -> jax.Array:
     """The blocks on the diagonal of diag(s) H, ``[..., in / rotation, rotation, rotation]``."""
     factors = smoothing.reshape(*smoothing.shape[:-1], -1, rotation, 1)
@@ -356,7 +367,15 @@ def _deployed(
 
     def plain(weight: Quantized, smoothing: jax.Array | None, x: jax.Array) -> jax.Array:
         unpacked = cast(PackedCodes, weight.codes).unpack_for_product(x)
-        evened = smooth_and_rotate(x.astype(weight.scale.dtype), smoothing, rotation, dtype)
+        x = x.astype(weight.scale.dtype)
+        by_product = functools.partial(smooth_and_rotate, x, smoothing, rotation, dtype)
+        if smoothing is not None and x.size and jax.typeof(x).sharding.mesh.size > 1:
+            # Several CPUs must round as one does in the kernel. Rows of a quantized embedding
+            # often lie exactly between two codes, where the order of the additions decides.
+            as_kernel = functools.partial(rotate_as_kernel, x, smoothing, rotation)
+            evened = jax.lax.platform_dependent(cpu=as_kernel, default=by_product)
+        else:
+            evened = by_product()
         return unmarked_matmul(round_rows(quantizer, {}, evened), weight.replace(unpacked))
 
     codes, scale, smoothing = cast(PackedCodes, weight.codes), weight.scale, matrix.smoothing
