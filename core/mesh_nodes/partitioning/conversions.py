@@ -22,7 +22,7 @@ def convert(array: Any, old: Distribution, new: Distribution, nodes: Nodes) -> A
     if new == REPLICATED and old.kind == Kind.SHARDED:
         return _over_nodes(functools.partial(unshard, held=old), array, nodes)
     if new == REPLICATED:
-        return _over_nodes(mean_of_nodes, array, nodes)
+        return _over_nodes(_complete, array, nodes)
     divide = functools.partial(shard if old == REPLICATED else _own_parts, held=new, nodes=nodes)
     return _over_nodes(divide, array, nodes, takes_stacked=old != REPLICATED, gives_stacked=True)
 
@@ -85,6 +85,16 @@ def unshard(parts: jax.Array, held: Distribution) -> jax.Array:
     by_node = parts.reshape(len(parts), *before, length // held.block, held.block, *after)
     dealt = jnp.moveaxis(by_node, 0, held.dimension + 1)
     return dealt.reshape(*before, len(parts) * length, *after)
+
+
+def _complete(stacked: jax.Array) -> jax.Array:
+    """Averages floats [nodes, ...] as `mean_of_nodes` does, but divides before it adds.
+
+    XLA would repeat a last division in each reader of the total, and fuse it with an addition in
+    some. Their copies then differ in the last bit, and a maximum equals none of its elements.
+    """
+    wide = stacked.astype(jnp.promote_types(stacked.dtype, jnp.float32))
+    return jnp.sum(wide / len(stacked), axis=0).astype(stacked.dtype)
 
 
 def _own_parts(stacked: jax.Array, held: Distribution, nodes: Nodes) -> jax.Array:

@@ -19,8 +19,9 @@ from .generated import laws
 
 NUMBER_IN_CI = 24
 NUMBER = int(os.environ.get("GOSSAMER_PROGRAMS", NUMBER_IN_CI))
-# The gradient of a scan over the examples, and weights that only choose a branch.
-RARE_SEEDS = 59, 1087
+# The gradient of a scan over the examples, the maximum of a total on three nodes, and weights that
+# only choose a branch.
+RARE_SEEDS = 59, 914, 1087
 MOST_TRIALS = 100  # programs, within which a planted fault must show
 
 pytestmark = [
