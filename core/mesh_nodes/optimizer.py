@@ -1,11 +1,13 @@
 """An optimizer of learners, as one for a program of ``jax.jit`` and shardings."""
 
+import itertools
 import warnings
 from collections.abc import Sequence
 from typing import Any
 
 import jax
 import jax.numpy as jnp
+import numpy as np
 import optax
 
 from .. import annotations, trees
@@ -93,13 +95,14 @@ def across_nodes(
         # What sends every byte anyway can have the mean at once, and clip as dense training does.
         takes_mean = found.is_uncompressed and not any(map(is_per_node, paths.flatten(state)))
         of_node = _alone(inner, found.axis_name) if takes_mean else inner
+        of_node, extra_arrays = _bind_options(of_node, extra_args)
         automatic = nodes.on_automatic_axes()
         exchange = Exchange(of_node, automatic, state, weights, found.axis_name, placements)
         if nodes.number > 1:
             notes.note(*_describe(found, state, takes_mean))
 
         arrays, structure = jax.tree.flatten(state.node_optimizer)
-        operands = updates, arrays, params, extra_args
+        operands = updates, arrays, params, {"extra_arrays": extra_arrays}
         call = _as_call(exchange, operands, state, nodes, found.period, takes_mean)
         results = update_p.bind(*jax.tree.leaves(operands), state.node_steps, call=call)
         updates, arrays = jax.tree.structure(operands[:2]).unflatten(results)
@@ -181,6 +184,27 @@ def _alone(
         return jax.vmap(of_learner, out_axes=None, axis_name=_ALONE, axis_size=1)()
 
     return optax.GradientTransformationExtraArgs(optimizer.init, update)
+
+
+def _bind_options(
+    optimizer: optax.GradientTransformationExtraArgs, extra_args: dict[str, Any]
+) -> tuple[optax.GradientTransformationExtraArgs, list[Any]]:
+    """Binds what is no array among an update's further arguments, such as a trainer's objective.
+
+    Returns:
+        An optimizer that takes the remaining arrays as `extra_arrays`; and these arrays.
+    """
+    leaves, structure = jax.tree.flatten(extra_args)
+    is_array = [isinstance(leaf, jax.Array | np.ndarray | np.number) for leaf in leaves]
+    options = [None if flag else leaf for flag, leaf in zip(is_array, leaves, strict=True)]
+
+    def update(updates: Any, state: Any, params: Any, *, extra_arrays: Any, **others: Any) -> Any:
+        arrays = iter(extra_arrays)
+        given = structure.unflatten(next(arrays) if x is None else x for x in options)
+        return optimizer.update(updates, state, params, **given, **others)
+
+    bound = optax.GradientTransformationExtraArgs(optimizer.init, update)
+    return bound, list(itertools.compress(leaves, is_array))
 
 
 def _describe(found: Survey, state: NodesState, takes_mean: bool) -> list[notes.Fact]:

@@ -204,3 +204,28 @@ def test_a_step_that_one_node_may_skip_is_refused():
 
     with pytest.raises(ValueError, match="must stay the same on all nodes"):
         jax.jit(gossamer.per_node(step, mesh, batch="rows"))(optimizer.init(WEIGHTS), WEIGHTS)
+
+
+@pytest.mark.slow
+def test_further_arguments_need_not_be_arrays():
+    def scale(gradient, state, params, *, value, options=None, **others):
+        if options is not None and options["kind"] == "scaled":
+            gradient = options["shape"](gradient) * options["factor"] * value ** options["power"]
+        return gradient, state
+
+    mesh, weights = make_mesh(2, 1), np.ones(2, np.float32)
+    link = optax.GradientTransformationExtraArgs(optax.identity().init, scale)
+    optimizer = gossamer.across_nodes(optax.chain(link, gossamer.sparse_sgd(1.0, rate=1)), mesh)
+
+    def step(weights, state, rows):
+        def objective(weights):
+            return (rows @ weights).mean()
+
+        value, gradient = jax.value_and_grad(objective)(weights)
+        options = {"kind": "scaled", "power": 2, "factor": np.float32(0.5), "shape": jnp.negative}
+        further = {"value": value, "objective": objective, "options": options}
+        return optimizer.update(gradient, state, weights, **further)
+
+    step = jax.jit(gossamer.per_node(step, mesh, batch="rows"))
+    updates, _ = step(weights, optimizer.init(weights), np.float32([[1, 2], [3, 0]]))
+    assert updates.tolist() == [9, 4.5]  # the gradient is (2, 1), and the loss 3
