@@ -25,6 +25,7 @@ class Stepped(Quantizer):
     """
 
     kind = "stepped"
+    chooses_weights = True
 
     @property
     def max_abs_code(self) -> int:
@@ -70,6 +71,9 @@ class Stepped(Quantizer):
         del params
         clip = calibration.max_clip(jax.lax.stop_gradient(blocked).mT, (-1,)).mT
         return positive(clip * (1 / self.max_abs_code)), -self.levels - 1, self.levels
+
+    def _passes(self) -> bool:
+        return True
 
 
 def _find_extremes(x: jax.Array, axis: int) -> tuple[jax.Array, jax.Array]:

@@ -28,6 +28,7 @@ import jax.numpy as jnp
 
 from ..trees import join, named_leaves
 from . import quantizers
+from ._q4_0 import Q4Zero
 from ._stepped import SingleStep, Stepped
 from .granularity import CHANNEL, Granularity
 from .quantizer import Quantizer
@@ -47,6 +48,7 @@ QUANTIZER_KINDS: dict[str, type[Quantizer]] = {
         quantizers.LearnedStepSize,
         Stepped,
         SingleStep,
+        Q4Zero,
     )
 }
 
@@ -102,13 +104,35 @@ def low_bits(weight_bits: int = 4, activation_bits: int = 4, *, keep: str | None
         raise ValueError(
             f"`weight_bits` must be 2 to 4 or 8, got {weight_bits}; a `Policy` has others."
         )
-    kept = () if keep is None else ((_Required(keep), None),)
     of_inputs = quantize_rows(activation_bits)
     if weight_bits == 8:
         of_weights, of_inputs = SingleStep(8, CHANNEL), quantize_rows(max(activation_bits, 8))
     else:
         of_weights = Stepped(weight_bits, CHANNEL)
-    return Policy((*kept, (".*", of_weights)), ((".*", of_inputs),))
+    return Policy((*_keep_in_float(keep), (".*", of_weights)), ((".*", of_inputs),))
+
+
+def q4_0(*, keep: str | None = None) -> Policy:
+    """Builds the policy for training a model that llama.cpp or ONNX Runtime will run in four bits.
+
+    Its grid is that of llama.cpp's format Q4_0, and of ONNX Runtime's symmetric `MatMulNBits` with
+    blocks of 32. It takes matrices and embeddings of 1,024 elements or more, and rotates nothing.
+    Activations and convolutions stay in float. `round_weights` gives floats in which the converters
+    of those runtimes find the trained codes.
+
+    Args:
+        keep: a regular expression for the whole paths of parameters that stay in float. Name those
+            that the converter will not round to four bits.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model = gossamer.quantize(nn.Dense(32), gossamer.q4_0())
+    """
+    return Policy((*_keep_in_float(keep), (".*", Q4Zero())))
+
+
+def _keep_in_float(pattern: str | None) -> tuple[Rule, ...]:
+    return () if pattern is None else ((_Required(pattern), None),)
 
 
 def quantize_rows(bits: int) -> Quantizer | None:

@@ -139,6 +139,8 @@ class Quantizer(abc.ABC):
     """Which parts of a tensor have a scale of their own."""
 
     kind: ClassVar[str] = ""
+    chooses_weights: ClassVar[bool] = False
+    """Whether its rule takes only the large matrices and tables among the parameters it names."""
 
     def __post_init__(self):
         if not 2 <= self.bits <= 8:
@@ -153,6 +155,11 @@ class Quantizer(abc.ABC):
     def max_abs_code(self) -> int:
         """The largest magnitude of a code, which bounds exact sums of products."""
         return self.levels
+
+    @property
+    def masks_gradients(self) -> bool:
+        """Whether values beyond the clip get no gradient."""
+        return not self._passes()
 
     def init(self, x: jax.Array) -> Params:
         """Initial parameters, from a weight or a sample of an activation."""
