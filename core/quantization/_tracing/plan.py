@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import jax
 import jax.numpy as jnp
 
-from .._stepped import Stepped
 from ..audit import site_of
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
@@ -235,7 +234,7 @@ class Parameter(NamedTuple):
 
 
 def _needs_clips(recipe: Recipe, weight: Any) -> bool:
-    if isinstance(recipe.quantizer, Stepped):
+    if recipe.quantizer.chooses_weights:
         return False
 
     def make_clips(weight: jax.Array) -> Any:

@@ -31,7 +31,7 @@ _MAX_NAMES = 3  # that a warning lists for each reason
 
 def may_round(quantizer: Quantizer | None, parameter: Any) -> bool:
     """Tells whether a rule takes a parameter, before its uses are known."""
-    return candidates.is_large(parameter) if isinstance(quantizer, Stepped) else bool(quantizer)
+    return candidates.is_large(parameter) if _chooses(quantizer) else bool(quantizer)
 
 
 def judge(
@@ -57,9 +57,13 @@ def choose(
 ) -> Recipe | str:
     """Returns how a parameter is rounded, or the reason why it is not."""
     of_inputs = site.quantizer, site.name, survey.find_edition(name)
-    if isinstance(quantizer, Stepped):
+    if quantizer.chooses_weights:
         if isinstance(judged := judge(name, shape, survey, constants), str):
             return judged
+        if not isinstance(quantizer, Stepped):
+            if any(use.is_convolved for use in survey.uses[name]):
+                return "convolved, and other runtimes round only matrices"
+            return Recipe(quantizer, judged.layout, True, "", *of_inputs)
         is_native = judged.convolution in (convolutions.PIXELS, convolutions.PATCHES)
         if isinstance(quantizer, SingleStep) and is_native:
             quantizer = dataclasses.replace(quantizer, largest=MAX_BYTE_CODE)
@@ -81,9 +85,9 @@ def choose(
 
 
 def refuse_missed(policy: Policy, decisions: Mapping[str, Any]) -> None:
-    """Refuses to leave in float what a rule names; only `low_bits` chooses for itself."""
+    """Refuses to leave in float what a rule names; `low_bits` and `q4_0` choose themselves."""
     in_float = (name for name, decision in decisions.items() if isinstance(decision, str))
-    if missed := sorted(x for x in in_float if not isinstance(policy.weight(x), Stepped)):
+    if missed := sorted(x for x in in_float if not _chooses(policy.weight(x))):
         raise ValueError(
             f"`function` must multiply what `policy` quantizes, but did not multiply "
             f"{', '.join(missed)}; leave it out of the rules."
@@ -108,7 +112,7 @@ def warn_of_floats(
     by_reason = collections.defaultdict(list)
     for name in sorted(sizes, key=lambda name: -sizes[name]):
         is_small = sizes[name] < candidates.MIN_ELEMENTS
-        if isinstance(policy.weight(name), Stepped) and is_small:
+        if _chooses(policy.weight(name)) and is_small:
             by_reason[candidates.SMALL].append(name)
         elif isinstance(decisions.get(name), str):
             by_reason[decisions[name]].append(name)
@@ -128,6 +132,10 @@ def abridge(names: list[str]) -> str:
     """Lists the first few names, for a message."""
     more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
     return ", ".join(names[:_MAX_NAMES]) + more
+
+
+def _chooses(quantizer: Quantizer | None) -> bool:
+    return quantizer is not None and quantizer.chooses_weights
 
 
 def _gains_from_kernel(layout: Layout, use: Use) -> bool:

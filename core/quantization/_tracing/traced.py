@@ -9,7 +9,6 @@ from typing import Any
 import jax
 from jax.core import Tracer
 
-from .._stepped import Stepped
 from ..audit import site_of
 from ..native.packed_codes import PackedCodes
 from ..policy import Policy, is_quantized, weight_paths
@@ -111,7 +110,7 @@ class Traced:
         self._watched, constants = [*stored, *suited], constants or {}
         self.reasons: dict[str, str] = {}
         """Why `low_bits` leaves some large parameters in float."""
-        for name in (name for name in suited if isinstance(wanted[name], Stepped)):
+        for name in (name for name in suited if wanted[name].chooses_weights):
             judged = recipes.judge(name, self._leaves[name].shape, self.survey, constants)
             self.reasons |= {name: judged} if isinstance(judged, str) else {}
         if wanted and len(self.reasons) == len(suited) and not stored:
@@ -146,7 +145,7 @@ class Traced:
                 if of_weight := recipe.quantizer.init(matrices):
                     clips[name] = of_weight
         rounded = functools.cache(lambda: [*self._rounded(clips).values()])
-        if not all(isinstance(recipe.quantizer, Stepped) for recipe in self.recipes.values()):
+        if not all(recipe.quantizer.chooses_weights for recipe in self.recipes.values()):
             rounded()  # now, since it warns of clips that ruin a weight
 
         def run(**options: Any) -> Any:
