@@ -1,0 +1,185 @@
+"""Warns processes that give a step different values for what they must have in common.
+
+JAX takes an array of one process for the whole array, and trusts that all replicas are equal. So
+processes that pass their own rows lose most of them, and different seeds leave several models.
+
+The step's program has no part in the check: a callback in it would cost JAX's compilation cache
+and its fast dispatch for good. Instead, when the step is first traced, each process leaves sketches
+of its arguments with the coordinator of ``jax.distributed``, and reads those of one other process.
+That needs no collective, so processes may come at any time or never; the later of two always sees
+the earlier.
+
+It is a warning, since such a program can be right: one that draws its rows at random only has a
+smaller batch than it thinks, and gossip leads different weights together.
+"""
+
+import hashlib
+import json
+import math
+import warnings
+from collections.abc import Collection
+from typing import Any
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+
+from . import paths, state
+from .jit_arguments import find_given
+from .mapping import Nodes
+from .paths import Arrays, Path
+
+# For so long a call waits for the other process to reach the step, so that both can warn. Its first
+# collective would wait anyway. This is less than the 30 seconds in which gloo must connect.
+_PATIENCE_SECONDS = 20
+_MAX_BYTES = 2**28  # copied to the host, of the batch and of the weights: a fraction of a second
+_SKETCHED_ELEMENTS = 2**16  # of each array; other rows and other seeds show in the first ones
+# Unlike a checksum, a sketch forgives machines that round differently. Unrelated arrays lie about
+# as far apart as they are long; four projections miss that less than once in a billion times.
+_NUM_PROJECTIONS, _TOLERANCE = 4, 1e-3
+
+Sketches = dict[str, dict[str, Any]]  # by the array's name: its `part`, `norm` and `projections`
+
+_WARNINGS = {
+    "batch": "processes {} and {} pass different rows as `{}`, but JAX takes each one's for the "
+    "whole batch, so every node drops all but its share of them. Join the processes' own rows: "
+    "jax.make_array_from_process_local_data(jax.NamedSharding(mesh, {spec}), rows).",
+    "weights": "processes {} and {} begin with different values of `{}`, so they train different "
+    "models. Make the weights from the same seed in every process, or take those of the first: "
+    "jax.experimental.multihost_utils.broadcast_one_to_all(weights).",
+}
+
+
+def warn_if_processes_differ(
+    arrays: Arrays, examples: Collection[Path], batch_axis: int, nodes: Nodes
+) -> None:
+    """Compares a step's batch and weights with those of another process, in its first trace.
+
+    Args:
+        arrays: the step's arguments.
+        examples: the paths of those that have a row for each example.
+        batch_axis: the dimension of their examples.
+        nodes: on which the step runs.
+    """
+    if not jax.distributed.is_initialized():
+        return
+    own, other = jax.process_index(), _choose_other_process(nodes)
+    if other is None:
+        return
+    topic = _name_step(arrays, nodes.mesh)
+    if any(_read(topic, own).get(kind) for kind in _WARNINGS):
+        return  # Later traces, as for a shorter batch, need not happen in all processes at once.
+
+    given = find_given(arrays)
+    values = {path: value for path, value in given.values.items() if _has_numbers(value)}
+    batch = {path: value for path, value in values.items() if path in examples}
+    weights = {x: value for x, value in values.items() if x not in batch and _is_weight(x, value)}
+    # Also without values there is a record: nobody shall wait for a trace that is cached by now.
+    ours = {"is_call": given.is_call, "batch": _sketch_all(batch), "weights": _sketch_all(weights)}
+    _coordinator().key_value_set(f"{topic}/{own}", json.dumps(ours), allow_overwrite=True)
+
+    theirs = _read(topic, other, waits=given.is_call)
+    if theirs.get("is_call") != given.is_call:
+        return  # What one process alone lowers, as for a report, may be any batch and any weights.
+    spec = f"jax.P({'None, ' * batch_axis}{nodes.axis_name!r})"
+    for kind, warning in _WARNINGS.items():
+        if differing := _find_differing(ours[kind], theirs[kind]):
+            message = warning.format(*sorted([own, other]), differing[0], spec=spec)
+            warnings.warn(message, stacklevel=3)
+
+
+def _choose_other_process(nodes: Nodes) -> int | None:
+    """Returns the next process along the slow axis, which holds the same shards, or else any."""
+    own, mesh = jax.process_index(), nodes.mesh
+    owners = np.reshape([device.process_index for device in mesh.devices.flat], mesh.devices.shape)
+    owners = np.moveaxis(owners, mesh.axis_names.index(nodes.axis_name), 0)
+    owners = owners.reshape(nodes.number, -1)  # [nodes, devices of a node]
+    if own not in owners:
+        return None
+    node, place = np.argwhere(owners == own)[0]
+    candidates = [*np.roll(owners[:, place], -node), *owners.flat]
+    return next((int(process) for process in candidates if process != own), None)
+
+
+def _name_step(arrays: Arrays, mesh: jax.sharding.Mesh) -> str:
+    """Names a step alike in all processes, even if they pass different numbers of rows."""
+    description = repr((sorted(arrays), mesh.device_ids.tolist()))
+    return f"gossamer/agreement/{hashlib.sha256(description.encode()).hexdigest()}"
+
+
+def _coordinator() -> Any:
+    from jax._src.distributed import global_state  # JAX has no public name for its store
+
+    return global_state.client
+
+
+def _read(topic: str, process: int, waits: bool = False) -> dict[str, Any]:
+    """Returns what a process has left with the coordinator; an empty record if nothing."""
+    key = f"{topic}/{process}"
+    try:
+        if waits:
+            return json.loads(_coordinator().blocking_key_value_get(key, 1000 * _PATIENCE_SECONDS))
+        return json.loads(_coordinator().key_value_try_get(key))
+    except jax.errors.JaxRuntimeError:  # not found, or not in time
+        return {}
+
+
+def _has_numbers(value: Any) -> bool:
+    """Whether a value can be read, unlike a shape, a random key or an array that was donated."""
+    if isinstance(value, jax.Array):
+        is_key = jnp.issubdtype(value.dtype, jax.dtypes.extended)
+        return not is_key and not value.is_deleted() and bool(value.addressable_shards)
+    return isinstance(value, np.ndarray)
+
+
+def _is_weight(path: Path, value: Any) -> bool:
+    """Leaves out what may differ: raw keys, local metrics, and the optimizer's copy of weights.
+
+    That copy is replaced in the first step, if the program has loaded other weights meanwhile.
+    """
+    is_float = jnp.issubdtype(value.dtype, jnp.inexact)
+    return is_float and value.size > 1 and not state.is_in_state(path)
+
+
+def _sketch_all(values: Arrays) -> Sketches:
+    """Sketches the smallest arrays first, so that a new head on pretrained weights is seen."""
+    # The legacy generator gives the same numbers in every version of NumPy.
+    directions = np.random.RandomState(0).standard_normal((_NUM_PROJECTIONS, _SKETCHED_ELEMENTS))
+    sketches, copied_bytes = {}, 0
+    for path in sorted(values, key=lambda path: values[path].size):
+        if copied_bytes > _MAX_BYTES:
+            break
+        part, shard = _first_shard(values[path])
+        copied_bytes += shard.nbytes
+        elements = np.real(shard.flat[:_SKETCHED_ELEMENTS]).astype(np.float64)
+        elements = np.where(np.isfinite(elements), elements, 0)
+        sketches[paths.show(path)] = {
+            "part": part,
+            "norm": float(np.linalg.norm(elements)),
+            "projections": (directions[:, : len(elements)] @ elements).tolist(),
+        }
+    return sketches
+
+
+def _first_shard(value: Any) -> tuple[list[int], np.ndarray]:
+    """Returns where the first shard of this process begins in the whole array, and its values."""
+    if isinstance(value, np.ndarray):
+        return [0] * value.ndim, value
+
+    def corner(shard: jax.Shard) -> list[int]:
+        return [piece.start or 0 for piece in shard.index]
+
+    first = min(value.addressable_shards, key=corner)
+    return corner(first), np.asarray(jax.device_get(first.data))
+
+
+def _find_differing(ours: Sketches, theirs: Sketches) -> list[str]:
+    """Lists the arrays of which two processes hold the same part, with other values."""
+    differing = []
+    for name, our in ours.items():
+        their = theirs.get(name)
+        if their is not None and their["part"] == our["part"]:
+            distance = math.dist(our["projections"], their["projections"])
+            if distance > _TOLERANCE * max(our["norm"], their["norm"]):
+                differing.append(name)
+    return differing
