@@ -10,7 +10,7 @@ from typing import Any
 
 import jax
 
-from . import division, findings, gathering, paths, state, tracing
+from . import agreement, division, findings, gathering, paths, state, tracing
 from .arguments import Call, name_arguments
 from .mapping import Nodes
 from .meshes import DEFAULT_AXIS
@@ -82,6 +82,7 @@ def per_node(
     def run(*arguments: Any, **keywords: Any) -> Any:
         call = Call(step, arguments, keywords)
         examples = _find_examples(call.arrays, batch_roots, batch_axis)
+        agreement.warn_if_processes_differ(call.arrays, examples, batch_axis, given_nodes)
         traced = tracing.trace(call, examples, given_nodes)
         if unknown := summed - {key for path in traced.known_as for key in path}:
             raise ValueError(f"`summed` must name results of the step, got {sorted(unknown)}.")
