@@ -128,7 +128,7 @@ def _has_numbers(value: Any) -> bool:
     """Whether a value can be read, unlike a shape, a random key or an array that was donated."""
     if isinstance(value, jax.Array):
         is_key = jnp.issubdtype(value.dtype, jax.dtypes.extended)
-        return not is_key and not value.is_deleted() and bool(value.addressable_shards)
+        return not is_key and not value.is_deleted() and bool(value.sharding.addressable_devices)
     return isinstance(value, np.ndarray)
 
 
@@ -163,8 +163,9 @@ def _sketch_all(values: Arrays) -> Sketches:
 
 def _first_shard(value: Any) -> tuple[list[int], np.ndarray]:
     """Returns where the first shard of this process begins in the whole array, and its values."""
-    if isinstance(value, np.ndarray):
-        return [0] * value.ndim, value
+    # JAX cannot list the shards of an array that `device_put` has replicated from a single device.
+    if isinstance(value, np.ndarray) or value.is_fully_replicated:
+        return [0] * value.ndim, np.asarray(jax.device_get(value))
 
     def corner(shard: jax.Shard) -> list[int]:
         return [piece.start or 0 for piece in shard.index]
