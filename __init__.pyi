@@ -34,8 +34,11 @@ from .core.quantization import distill as distill
 from .core.quantization import load_pretrained as load_pretrained
 from .core.quantization import low_bits as low_bits
 from .core.quantization import pack_model as pack_model
+from .core.quantization import q4_0 as q4_0
 from .core.quantization import quantize as quantize
 from .core.quantization import quantize_pretrained as quantize_pretrained
+from .core.quantization import round_weights as round_weights
+from .core.quantization import straight_through as straight_through
 from .core.quantization import trainable as trainable
 from .core.training import init_state as init_state
 from .core.training import train_step as train_step

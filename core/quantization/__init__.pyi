@@ -18,12 +18,14 @@ from .policy import clip_labels as clip_labels
 from .policy import deploy as deploy
 from .policy import fake_quantize as fake_quantize
 from .policy import low_bits as low_bits
+from .policy import q4_0 as q4_0
 from .policy import weight_paths as weight_paths
 from .pretrained.distillation import distill as distill
 from .pretrained.network import PretrainedNetwork as PretrainedNetwork
 from .pretrained.network import deployed as deployed
 from .pretrained.post_training import quantize_pretrained as quantize_pretrained
 from .pretrained.training import pack_model as pack_model
+from .pretrained.training import round_weights as round_weights
 from .pretrained.training import trainable as trainable
 from .quantizers import calibrated as calibrated
 from .quantizers import fixed as fixed
@@ -33,6 +35,7 @@ from .quantizers import pact as pact
 from .quantizers import pact_plus as pact_plus
 from .quantizers import sawb as sawb
 from .quantizers import sawb_plus as sawb_plus
+from .rounded_updates import straight_through as straight_through
 from .sites import deploy_variables as deploy_variables
 from .standalone.model import StandaloneModel as StandaloneModel
 from .standalone.model import load_pretrained as load_pretrained

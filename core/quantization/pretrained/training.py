@@ -8,12 +8,14 @@ import jax
 import jax.numpy as jnp
 
 from ...trees import join
+from .. import rounded_updates
 from .._tracing import plan, weights
 from .._tracing.editions import find_edition
 from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import is_trainable, of_stored, register_with_flax
 from ..any_network import QuantizedNetwork
+from ..dequantization import as_floats
 from ..modules import equinox_modules, frameworks, marks
 from ..modules.frameworks import ModuleFunction, as_function
 from .network import PretrainedNetwork, describe
@@ -70,10 +72,10 @@ def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> Pr
     """Deploys a model that was trained in few bits: its weights become packed codes.
 
     Args:
-        model: whatever `quantize` gave. For the result of `trainable`: the `PretrainedNetwork`, or
-            its float function.
-        params: its trained variables. A module of nnx or equinox holds its own; give the
-            ``equinox.nn.State`` here, if it has one.
+        model: whatever `quantize` or `straight_through` gave. For the result of `trainable`: the
+            `PretrainedNetwork`, or its float function.
+        params: its trained variables, or the state of `straight_through`. A module of nnx or
+            equinox holds its own; give the ``equinox.nn.State`` here, if it has one.
         clips: those of a `QuantizedNetwork`, if its policy has any.
 
     Returns:
@@ -90,11 +92,7 @@ def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> Pr
     """
     is_network = isinstance(model, PretrainedNetwork)
     function, params = _gather_weights(model, params, clips)
-    if not has_weights(params):
-        raise ValueError(
-            "`params` have no quantized weight; give the model that `quantize` returned, with the "
-            "variables that were trained."
-        )
+    _check_has_weights(params)
 
     def pack(path: Any, leaf: Any) -> Any:
         if isinstance(leaf, int | float):
@@ -105,11 +103,59 @@ def pack_model(model: Any, params: Any = None, clips: Clips | None = None) -> Pr
             raise ValueError(f"{join(path)} is not finite; train with a lower learning rate.")
         return weights.for_inference(leaf.round(), join(path))
 
-    packed = describe(function, jax.tree.map_with_path(pack, params, is_leaf=is_weight))
+    params = jax.tree.map_with_path(pack, params, is_leaf=is_weight)
+    packed = describe(function, _restore_dtypes(model, params))
     if not is_network:
         return packed
     report = dataclasses.replace(packed.report, logits=model.report.logits)
     return dataclasses.replace(model, params=packed.params, report=report)
+
+
+def round_weights(model: Any, params: Any = None, clips: Clips | None = None) -> Any:
+    """Returns the weights that a model was trained to use, as floats for the unchanged model.
+
+    After training under `q4_0`, give them to the usual converter of llama.cpp or ONNX Runtime,
+    which finds the trained codes in them. The weights of other policies are not on that grid.
+
+    Args:
+        model: as for `pack_model`; or a `PretrainedNetwork` alone.
+        params: as for `pack_model`.
+        clips: as for `pack_model`.
+
+    Returns:
+        The parameters or variables in their own tree, with their shapes and dtypes, and without
+        clips; for nnx and equinox, a float copy of the module. Activations are not rounded there.
+
+    Example:
+        >>> import flax.linen as nn
+        >>> model, x = gossamer.quantize(nn.Dense(32), gossamer.q4_0()), jnp.ones((2, 64))
+        >>> variables = model.init(jax.random.key(0), x)  # train them as usual
+        >>> rounded = gossamer.round_weights(model, variables)
+        >>> nn.Dense(32).apply(rounded, x).shape
+        (2, 32)
+    """
+    if isinstance(model, PretrainedNetwork) and params is None:
+        params = model.params
+    function, params = _gather_weights(model, params, clips)
+    _check_has_weights(params)
+    floats = jax.tree.map(lambda x: as_floats(x) if is_weight(x) else x, params, is_leaf=is_weight)
+    if isinstance(function, ModuleFunction):
+        return function.library.copy_in_float(function.module, floats)
+    return _restore_dtypes(model, floats)
+
+
+def _restore_dtypes(model: Any, params: Any) -> Any:
+    """Undoes that `straight_through` keeps weights of half precision in float32."""
+    rounding = rounded_updates.find_rounding(model)
+    return params if rounding is None else rounding.restore_dtypes(params)
+
+
+def _check_has_weights(params: Any) -> None:
+    if not has_weights(params):
+        raise ValueError(
+            "`params` have no quantized weight; give the model that `quantize` returned, with the "
+            "variables that were trained."
+        )
 
 
 def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
@@ -123,6 +169,8 @@ def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, 
         )
     if isinstance(model, PretrainedNetwork):
         return model.function, params
+    if (rounding := rounded_updates.find_rounding(model)) is not None:
+        return rounding.function, rounding.read_state(params)
     function = as_function(model)
     if not isinstance(function, ModuleFunction):
         return function, frameworks.attach_roundings(model, params)

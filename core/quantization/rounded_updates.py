@@ -1,0 +1,301 @@
+"""Fake quantization of weights as an optax transform, for a model that stays as it is.
+
+The program holds the rounded weights Q(w), so its gradient g is taken there. The straight-through
+estimator applies g to the float weights w, which are in the optimizer's state:
+
+    w <- w + optimizer(g, w),        update = Q(w) - the program's weights
+
+Whatever the wrapped optimizer does, such as weight decay or gossip, it does to w. Q is the rounding
+of `quantize`, and is decided by the same trace of the model.
+
+References:
+    M. Courbariaux, Y. Bengio, J.-P. David, "BinaryConnect: Training Deep Neural Networks with
+        binary weights during propagations", 2015, arXiv:1511.00363.
+"""
+
+import dataclasses
+import functools
+from collections.abc import Callable, Sequence
+from types import FrameType
+from typing import Any, NamedTuple
+
+import jax
+import jax.numpy as jnp
+import optax
+
+from .. import trees
+from ..gossip import local_sgd, surroundings
+from ..mesh_nodes.paths import as_path
+from ..mesh_nodes.state import is_per_node
+from ._tracing.arguments import split_static
+from ._tracing.reader import is_stored
+from ._tracing.trainable import Trainable, is_trainable
+from .any_network import quantize
+from .dequantization import as_floats
+from .policy import Policy, low_bits
+
+# Of a matrix's largest weight. Two programs that round it differ by float32's 1e-7 times the root
+# of a rotation's 128 terms; the levels of 8 bits are 8e-3 apart.
+_SAME_ROUNDING = 1e-5
+
+
+class StraightThroughState(NamedTuple):
+    """State of `straight_through`."""
+
+    step: jax.Array  # [] int32: number of updates so far
+    float_params: Any  # all parameters, unrounded; those that get rounded are float32 or wider
+    inner_state: optax.OptState  # of the wrapped optimizer
+
+
+def straight_through(
+    optimizer: optax.GradientTransformation | optax.MultiSteps,
+    function: Callable[..., Any],
+    *inputs: Any,
+    policy: Policy | None = None,
+) -> optax.GradientTransformationExtraArgs:
+    """Wraps an optimizer so that it trains float weights, and leaves the program's ones rounded.
+
+    This is quantization-aware training of the weights alone, with no change to the model. Put it
+    around the whole optimizer, with its sparse gradients or gossip. ``pack_model(tx, opt_state)``
+    deploys the result, and ``round_weights(tx, opt_state)`` gives it as floats.
+
+    The first update starts from the parameters that it is given. Later ones overwrite whatever else
+    has changed a rounded weight, so restore the optimizer's state together with the parameters.
+
+    Args:
+        optimizer: gets the gradients at the rounded weights, and the float weights as `params`.
+        function: ``(params, *inputs)``, the model or its loss. It is only traced, to see which
+            parameters are weights and which of their axes are inputs.
+        *inputs: an example of the function's further arguments.
+        policy: has no rule for activations and no learned clips, such as `q4_0`; by default
+            ``low_bits(activation_bits=32)``.
+
+    Returns:
+        A transform whose ``update`` needs `params`, and whose state has the `float_params`.
+
+    Example:
+        >>> apply = lambda params, x: x @ params["kernel"]
+        >>> params, x = {"kernel": jnp.eye(64, 32)}, jnp.ones((2, 64))
+        >>> tx = gossamer.straight_through(optax.adam(1e-3), apply, x)
+        >>> opt_state = tx.init(params)
+        >>> gradients = jax.grad(lambda params: apply(params, x).sum())(params)
+        >>> updates, opt_state = jax.jit(tx.update)(gradients, opt_state, params)
+        >>> params = optax.apply_updates(params, updates)  # rounded
+        >>> gossamer.pack_model(tx, opt_state).report.bits
+        {'kernel': 4}
+    """
+    if isinstance(function, Policy) or not callable(function):
+        raise TypeError(
+            f"`function` must be the model as a function of its parameters, got {function!r:.80}; "
+            "write `straight_through(optimizer, apply, x, policy=...)`."
+        )
+    if any(isinstance(x, Policy) for x in inputs):
+        raise TypeError("`inputs` are those of the function, got a policy; write `policy=`.")
+    policy = low_bits(activation_bits=32) if policy is None else policy
+    if not isinstance(policy, Policy):
+        raise TypeError(f"`policy` must be a `Policy`, such as `q4_0()`, got {policy!r:.80}.")
+    if any(quantizer is not None for _, quantizer in policy.activations):
+        raise ValueError(
+            "`policy` must leave activations in float, since an optimizer cannot round them; take "
+            "`low_bits(activation_bits=32)` or `q4_0()`, or give the model to `quantize`."
+        )
+    if isinstance(optimizer, optax.MultiSteps):  # whose own conversion drops extra arguments
+        functions: Any = optimizer.init, optimizer.update
+        optimizer = optax.GradientTransformationExtraArgs(*functions)
+    rounding = Rounding(function, inputs, policy)
+    transform = _Transform(optax.with_extra_args_support(optimizer), rounding)
+    return optax.GradientTransformationExtraArgs(transform.init, transform.update)
+
+
+class Rounding:
+    """How a policy rounds the parameters of a function; the first ones that it sees decide.
+
+    Parameters are known by their order and shapes, since nnx gives `init` and `update` two trees.
+    """
+
+    def __init__(self, function: Callable[..., Any], inputs: Sequence[Any], policy: Policy):
+        self.function, self._inputs, self._policy = function, inputs, policy
+        self._like: Any = None  # the shapes and dtypes of those parameters, in their tree
+        self._recipes: list[Any] = []  # for each array; None where it stays in float
+
+    def attach(self, params: Any) -> Any:
+        """Returns the parameters with a `Trainable` for each weight that is rounded."""
+        if self._like is None:
+            self._recipes = self._find_recipes(params)
+            self._like = jax.tree.map(lambda x: jax.ShapeDtypeStruct(x.shape, x.dtype), params)
+        self._check_shapes(params)
+        arrays, structure = jax.tree.flatten(params)
+        return structure.unflatten(
+            array if recipe is None else Trainable(array, {}, {}, recipe)
+            for array, recipe in zip(arrays, self._recipes, strict=True)
+        )
+
+    def read_state(self, opt_state: Any) -> Any:
+        """Returns `attach` of the float parameters, from anywhere in an optimizer's state."""
+        states = trees.find(opt_state, StraightThroughState)
+        if len(states) != 1:
+            raise ValueError(
+                "`params` must be the optimizer's state, with one state of `straight_through`, got "
+                f"{len(states)}; write `pack_model(tx, opt_state)`."
+            )
+        # With gossip or local steps under `across_nodes`, the model is the mean of the nodes.
+        floats = jax.tree.map_with_path(
+            lambda path, x: x.mean(0) if is_per_node(as_path(path)) else x, states[0].float_params
+        )
+        weights = jax.tree.leaves(self.attach(floats), is_trainable)
+        return jax.tree.structure(self._like).unflatten(weights)  # without the boxes of a state
+
+    def restore_dtypes(self, params: Any) -> Any:
+        """Gives what has become of `read_state`, packed or as floats, the program's dtypes."""
+
+        def restore(like: Any, leaf: Any) -> Any:
+            if is_stored(leaf):
+                return dataclasses.replace(leaf, dtype=like.dtype)
+            return leaf.astype(like.dtype)
+
+        return jax.tree.map(restore, self._like, params)
+
+    def _find_recipes(self, params: Any) -> list[Any]:
+        # The lambda keeps a module that can be called from being taken for the model itself.
+        network = quantize(lambda *arguments: self.function(*arguments), self._policy)
+        try:
+            clips = network.init(params, *self._inputs)
+        except NameError as error:
+            if "unbound axis name" not in str(error):
+                raise
+            raise ValueError(
+                "`function` needs a named axis, which is not bound here; call the optimizer's "
+                "`init` under `pmap` or `shard_map`, or give a function without collectives."
+            ) from error
+        if clips:
+            raise ValueError(
+                f"`policy` must have no learned or calibrated clips, got one for {min(clips)}; "
+                "give the model to `quantize`, which trains them."
+            )
+        quantized = getattr(network.apply, "__self__")  # noqa: B009, it is typed as a function
+        leaves = jax.tree.leaves(quantized.attach_roundings(params, clips), is_trainable)
+        return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]
+
+    def _check_shapes(self, params: Any) -> None:
+        arrays = trees.named_leaves(params)
+        shapes = [like.shape for like in jax.tree.leaves(self._like)]
+        if len(arrays) != len(shapes):
+            raise ValueError(
+                f"this optimizer was made for {len(shapes)} arrays of parameters, got "
+                f"{len(arrays)}; call `straight_through` once for each model."
+            )
+        for (name, array), shape, recipe in zip(arrays, shapes, self._recipes, strict=True):
+            if recipe is None or array.shape == shape:
+                continue
+            if array.shape[1:] == shape:
+                remedy = "take one replica, or the mean of all by `gossamer.average`"
+            else:
+                remedy = "a weight is rounded whole, so update sharded ones outside `shard_map`"
+            raise ValueError(
+                f"{name or 'the weight'} must have the shape {shape} that the optimizer saw first, "
+                f"got {array.shape}; {remedy}."
+            )
+
+
+class _Transform(NamedTuple):
+    """The functions of `straight_through`, as methods, so that `find_rounding` can know them."""
+
+    inner: optax.GradientTransformationExtraArgs
+    rounding: Rounding
+
+    def init(self, params: Any) -> StraightThroughState:
+        weights = self.rounding.attach(split_static(params)[0])
+        # Copies, since a step may donate both the parameters and the state.
+        floats = jax.tree.map(_copy_as_floats, weights, is_leaf=is_trainable)
+        return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))
+
+    def update(
+        self, updates: Any, state: StraightThroughState, params: Any = None, **extra_args: Any
+    ) -> tuple[Any, StraightThroughState]:
+        if params is None:
+            raise ValueError("`params` must be given to the update of `straight_through`.")
+        _check_is_last()
+        params = split_static(params)[0]  # a module of equinox has functions and sizes too
+        self.rounding.attach(params)  # which decides, if this process has not called `init`
+        map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
+
+        weights = self.rounding.attach(state.float_params)
+        floats = map_weights(functools.partial(_choose_floats, state.step == 0), weights, params)
+        gradients = map_weights(_pass_gradient, self.rounding.attach(floats), updates)
+        changes, inner_state = self.inner.update(gradients, state.inner_state, floats, **extra_args)
+        floats = optax.apply_updates(floats, changes)
+
+        updates = map_weights(_find_update, self.rounding.attach(floats), changes, params)
+        step = jnp.asarray(optax.safe_increment(state.step))
+        return updates, StraightThroughState(step, floats, inner_state)
+
+
+def find_rounding(model: Any) -> Rounding | None:
+    """Returns the rounding of a result of `straight_through`; None for anything else."""
+    if not isinstance(model, optax.GradientTransformation):
+        return None
+    transform = getattr(model.update, "__self__", None)
+    if not isinstance(transform, _Transform):
+        raise TypeError(
+            "`model` is an optimizer, but not the one that `straight_through` returned; give that "
+            "one, without the wrappers around it."
+        )
+    return transform.rounding
+
+
+def _copy_as_floats(leaf: Any) -> jax.Array:
+    if not is_trainable(leaf):
+        return jnp.copy(leaf)
+    # Steps of the optimizer are lost in the 8 bits of bfloat16.
+    return jnp.copy(leaf.weight).astype(jnp.promote_types(leaf.weight.dtype, jnp.float32))
+
+
+def _choose_floats(is_first_step: jax.Array, kept: Any, parameter: jax.Array) -> jax.Array:
+    """Returns the floats from which a step starts: those of the state, or the program's."""
+    if not is_trainable(kept):
+        return parameter
+    given = parameter.astype(kept.weight.dtype)
+
+    def choose_first() -> jax.Array:
+        # Since `init`, the program may have rounded its weights, or loaded pretrained ones.
+        rounded = as_floats(kept).astype(parameter.dtype).astype(given.dtype)
+        is_rounded = jnp.abs(given - rounded) <= _SAME_ROUNDING * jnp.abs(rounded).max()
+        return jnp.where(is_rounded, kept.weight, given)
+
+    # Both branches have the type of both arrays, as `shard_map` demands.
+    return jax.lax.cond(is_first_step, choose_first, lambda: jnp.where(True, kept.weight, given))
+
+
+def _pass_gradient(weight: Any, gradient: jax.Array) -> jax.Array:
+    """Returns the gradient of a float weight, from that of the rounded one."""
+    if not is_trainable(weight):
+        return gradient
+    gradient = gradient.astype(weight.weight.dtype)
+    if not weight.rounding.quantizer.masks_gradients:
+        return gradient
+
+    def round_floats(floats: jax.Array) -> jax.Array:
+        return as_floats(Trainable(floats, {}, {}, weight.rounding))
+
+    # No gradient reaches a clip, so the Jacobian is diagonal.
+    _, slopes = jax.jvp(round_floats, (weight.weight,), (jnp.ones_like(weight.weight),))
+    return gradient * slopes
+
+
+def _find_update(weight: Any, change: jax.Array, parameter: jax.Array) -> jax.Array:
+    """Returns what takes a parameter of the program to its new value."""
+    if not is_trainable(weight):
+        return change
+    return as_floats(weight).astype(parameter.dtype) - parameter
+
+
+def _check_is_last() -> None:
+    def changes_updates(frame: FrameType) -> bool:
+        takes_outer_steps = frame.f_globals.get("__name__") == local_sgd.__name__
+        return takes_outer_steps or bool(surroundings._list_later_links(frame))
+
+    if any(map(changes_updates, surroundings.callers())):
+        raise ValueError(
+            "`straight_through` must be around the whole optimizer, got a transform after it, "
+            "which would not reach the float weights; move gossip and all other links inside."
+        )
