@@ -22,9 +22,11 @@ def make_mesh(
 ) -> jax.sharding.Mesh:
     """Makes a mesh as ``jax.make_mesh`` does, whose first axis joins the machines.
 
-    After ``jax.distributed.initialize``, each position on that axis lies within one machine of
-    GPUs or CPUs, or one slice of TPUs. A single machine takes its own devices. If it has too few,
-    they are simulated on the CPU; for that, call this before JAX computes anything.
+    A machine is a host of GPUs, a process on CPUs, or a slice of TPUs. After
+    ``jax.distributed.initialize``, each position on that axis is a machine, a part of one, or
+    several consecutive ones, which the next axes then join. A single machine takes its own devices.
+    If it has too few, they are simulated on the CPU; for that, call this before JAX computes
+    anything.
 
     Args:
         axis_shapes: the number of nodes, then the sizes of the axes inside a node.
@@ -48,20 +50,32 @@ def make_mesh(
     devices = jax.devices()
     machines = _number_machines(devices)
     if not machines.any():
-        return jax.make_mesh(shape, names, kinds, devices=_enough_devices(size))
+        mesh = jax.make_mesh(shape, names, kinds, devices=_enough_devices(size))
+        _warn_of_idle_hosts(mesh, devices)
+        return mesh
 
-    counts = np.bincount(machines)
-    if size != len(devices) or (counts % (size // shape[0])).any():
+    by_machine = [list(np.array(devices)[machines == x]) for x in range(machines.max() + 1)]
+    counts, node_size = list(map(len, by_machine)), size // shape[0]
+    machines_hold_nodes = all(count % node_size == 0 for count in counts)
+    nodes_hold_machines = shape[0] > 1 and len(set(counts)) == 1 and len(counts) % shape[0] == 0
+    if size != len(devices) or not (machines_hold_nodes or nodes_hold_machines):
         raise ValueError(
-            f"`axis_shapes` must begin with the number of machines, and have all their devices, "
-            f"got {shape} for {len(counts)} machines with {counts.tolist()} devices."
+            "`axis_shapes` must begin with the number of machines, or of two or more equal groups "
+            f"of them, and have all their devices, got {shape} for {len(counts)} machines with "
+            f"{counts} devices."
         )
-    by_machine = np.array(devices)[np.argsort(machines, kind="stable")]
-    nodes = [
-        mesh_utils.create_device_mesh((1, *shape[1:]), list(node))
-        for node in by_machine.reshape(shape[0], -1)
-    ]
-    return jax.sharding.Mesh(np.concatenate(nodes), names, axis_types=kinds)
+    if machines_hold_nodes:
+        blocks = [_lay_out((len(x) // node_size, *shape[1:]), x) for x in by_machine]
+        return jax.sharding.Mesh(np.concatenate(blocks), names, axis_types=kinds)
+
+    mesh = jax.sharding.Mesh(_tile(shape, by_machine), names, axis_types=kinds)
+    if (found := find_slow_axis(mesh)) != names[0]:
+        warnings.warn(
+            f"both {names[0]!r} and {found!r} join machines, and by its name {found!r} is taken "
+            f"for the slow axis. Pass {names[0]!r} to `across_nodes`, or call that axis 'replica'.",
+            stacklevel=2,
+        )
+    return mesh
 
 
 def find_slow_axis(mesh: jax.sharding.Mesh) -> str:
@@ -87,6 +101,35 @@ def _number_machines(devices: Sequence[Any]) -> np.ndarray:
         )
 
     return np.unique(list(map(machine, devices)), return_inverse=True)[1]
+
+
+def _lay_out(shape: Sequence[int], devices: Sequence[Any]) -> np.ndarray:
+    """Arranges the devices of one machine along its fast links."""
+    # A side of a slice is split only where the shape has no other layout, as (8, 2) on 4 x 4 chips.
+    return mesh_utils.create_device_mesh(shape, devices, allow_split_physical_axes=True)
+
+
+def _tile(shape: Sequence[int], by_machine: Sequence[Sequence[Any]]) -> np.ndarray:
+    """Gives equal machines a block each. The earliest axes join them, since the last send most."""
+    grid: list[int] = []  # the machines along each axis
+    for size in shape:
+        grid.append(math.gcd(size, len(by_machine) // math.prod(grid)))
+    block_shape = [size // number for size, number in zip(shape, grid, strict=True)]
+    blocks = np.empty(grid, dtype=object)
+    for place, devices in zip(np.ndindex(*grid), by_machine, strict=True):
+        blocks[place] = _lay_out(block_shape, devices)
+    return np.block(blocks.tolist())
+
+
+def _warn_of_idle_hosts(mesh: jax.sharding.Mesh, devices: Sequence[Any]) -> None:
+    """Warns if a mesh for a part of a slice has no device of some process."""
+    used = {device.process_index for device in mesh.devices.flat}
+    if idle := {device.process_index for device in devices} - used:
+        warnings.warn(
+            f"the mesh {dict(mesh.shape)} leaves {len(idle)} of {len(idle) + len(used)} processes "
+            f"without a device; to use them all, give `axis_shapes` the product {len(devices)}.",
+            stacklevel=3,
+        )
 
 
 def _ask_for_cpu_devices(number: int) -> None:

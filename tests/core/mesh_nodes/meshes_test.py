@@ -1,6 +1,7 @@
 """Meshes of several machines, whose devices are stand-ins, and the choice of the slow axis."""
 
 import dataclasses
+import itertools
 import subprocess
 import sys
 
@@ -29,6 +30,29 @@ def pretend(monkeypatch, machines):
     monkeypatch.setattr(jax, "devices", lambda backend=None: cpus if backend else gpus)
 
 
+@dataclasses.dataclass(frozen=True)
+class Tpu:
+    id: int
+    process_index: int
+    slice_index: int
+    coords: tuple[int, int, int]
+    device_kind: str
+    platform: str = "tpu"
+    core_on_chip: int = 0
+    num_cores: int = 1
+
+
+def pretend_slices(monkeypatch, number, sides, kind="TPU v5 lite"):
+    """Lets JAX list slices of TPUs, with four chips to a process."""
+    chips = enumerate(itertools.product(range(number), np.ndindex(sides[::-1])))
+    tpus = [Tpu(i, i // 4, index, place[::-1], kind) for i, (index, place) in chips]
+    monkeypatch.setattr(jax, "devices", lambda: tpus)
+
+
+def read(mesh, attribute):
+    return np.vectorize(lambda device: getattr(device, attribute))(mesh.devices)
+
+
 @pytest.mark.parametrize(("shape", "machines"), [((2, 4), [0, 1]), ((4, 2), [0, 0, 1, 1])])
 def test_no_node_reaches_over_two_machines(monkeypatch, shape, machines):
     pretend(monkeypatch, [0, 1] * 4)
@@ -43,6 +67,63 @@ def test_shapes_that_do_not_fit_the_machines_are_refused(monkeypatch, shape):
     pretend(monkeypatch, [0, 1] * 4)
     with pytest.raises(ValueError, match="`axis_shapes` must"):
         gossamer.make_mesh(shape, ("data", "fsdp"))
+
+
+@pytest.mark.parametrize(
+    ("shape", "machines"),
+    [
+        ((2, 4), [[0, 0, 1, 1], [2, 2, 3, 3]]),
+        ((2, 2, 2), [[[0, 0], [1, 1]], [[2, 2], [3, 3]]]),
+        ((2, 1, 4), [[[0, 0, 1, 1]], [[2, 2, 3, 3]]]),
+    ],
+)
+def test_a_node_takes_several_whole_machines(monkeypatch, shape, machines):
+    pretend(monkeypatch, [0, 1, 2, 3] * 2)
+    mesh = gossamer.make_mesh(shape, ("replica", "data", "tensor")[: len(shape)])
+    assert read(mesh, "slice_index").tolist() == machines
+    assert len(set(mesh.devices.flat)) == 8
+    assert meshes.find_slow_axis(mesh) == "replica"
+
+
+def test_an_inner_axis_that_would_pass_for_the_slow_one_is_named(monkeypatch):
+    pretend(monkeypatch, [0, 1, 2, 3] * 2)
+    with pytest.warns(UserWarning, match="Pass 'site' to `across_nodes`"):
+        gossamer.make_mesh((2, 4), ("site", "data"))
+
+
+def test_machines_may_be_unequal_but_no_two_nodes_share_one_and_a_part(monkeypatch):
+    pretend(monkeypatch, [0, 0, 1, 1, 1, 1])
+    mesh = gossamer.make_mesh((3, 2), ("data", "fsdp"))
+    assert read(mesh, "slice_index").tolist() == [[0, 0], [1, 1], [1, 1]]
+    pretend(monkeypatch, [0, 1, 2] * 2)
+    with pytest.raises(ValueError, match=r"got \(2, 3\) for 3 machines"):
+        gossamer.make_mesh((2, 3), ("data", "fsdp"))
+
+
+@pytest.mark.parametrize(
+    ("kind", "sides", "shape"),
+    [
+        ("TPU v5 lite", (4, 4, 1), (1, 8, 2)),
+        ("TPU v5 lite", (4, 4, 1), (1, 16, 1)),
+        ("TPU v5 lite", (4, 4, 1), (2, 4, 2)),
+        ("TPU v5 lite", (16, 16, 1), (1, 64, 4)),
+        ("TPU v4", (2, 2, 4), (4, 2, 2)),
+    ],
+)
+def test_each_of_two_slices_is_laid_out_as_jax_lays_out_one(monkeypatch, kind, sides, shape):
+    names = ("data", "fsdp", "tensor")
+    pretend_slices(monkeypatch, 2, sides, kind)
+    size = len(jax.devices()) // 2
+    first = read(jax.make_mesh(shape, names, devices=jax.devices()[:size]), "id")
+    mesh = gossamer.make_mesh((2 * shape[0], *shape[1:]), names)
+    np.testing.assert_array_equal(read(mesh, "id"), np.concatenate([first, first + size]))
+
+
+def test_hosts_of_a_slice_are_not_left_out_in_silence(monkeypatch):
+    pretend_slices(monkeypatch, 1, (4, 4, 1))
+    assert gossamer.make_mesh((2, 8), ("data", "fsdp")).size == 16
+    with pytest.warns(UserWarning, match="leaves 2 of 4 processes .* the product 16"):
+        gossamer.make_mesh((2, 4), ("data", "fsdp"))
 
 
 def test_one_machine_takes_its_devices_or_simulates_them(monkeypatch):
