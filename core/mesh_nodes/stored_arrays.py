@@ -13,6 +13,12 @@ from .paths import Path, as_path
 
 Shardings = Mapping[Path, jax.sharding.Sharding | None]  # None stands for the host
 
+# Files by which orbax marks the folder of a tree, of a whole checkpoint, and of one that v1 wrote.
+_MARK_OF_TREE, _MARK_OF_CHECKPOINT = "_METADATA", "_CHECKPOINT_METADATA"
+_MARK_OF_V1 = "orbax.checkpoint"
+# The names of a tree that was saved without one: by a `CheckpointManager`, by v1, by its previews.
+_USUAL_ITEMS = ("default", "state", "pytree")
+
 
 class StoredArrays(NamedTuple):
     """A checkpoint, whose leaves go by their whole paths."""
@@ -59,12 +65,13 @@ def _open_folder(name: str | os.PathLike[str]) -> StoredArrays:
     from orbax import checkpoint as orbax  # Imported here because it takes long.
 
     folder = epath.Path(name if "://" in os.fspath(name) else os.path.abspath(name))
-    if (folder / "default").is_dir():  # where a `CheckpointManager` puts the only item of a step
-        folder /= "default"
-    if not (folder / "_METADATA").exists():
-        raise FileNotFoundError(
-            f"`checkpoint` must be a folder into which orbax has saved a tree, got {folder}; for a "
-            "`CheckpointManager`, name the step and any item, as in checkpoints/1000/state."
+    folder = _find_tree(folder)
+    # In a bucket a file marks a folder as complete. v1 writes it only for the whole checkpoint.
+    committed = folder.parent if (folder.parent / _MARK_OF_V1).exists() else folder
+    if not orbax.utils.is_checkpoint_finalized(committed):
+        raise ValueError(
+            f"`checkpoint` must be complete, but orbax has not finished writing {committed}; wait "
+            "for that, or take an earlier step."
         )
     handler = orbax.PyTreeCheckpointHandler()
     tree = handler.metadata(folder).tree
@@ -81,7 +88,24 @@ def _open_folder(name: str | os.PathLike[str]) -> StoredArrays:
         arguments = orbax.args.PyTreeRestore(
             structure.unflatten(wanted), structure.unflatten(map(how_to_read, leaves))
         )
-        restored = leaves_by_path(orbax.Checkpointer(handler).restore(folder, args=arguments))
+        restored = leaves_by_path(handler.restore(folder, args=arguments))
         return {path: restored[path] for path in shardings}
 
     return StoredArrays({path: stored_shape(leaf) for path, leaf in leaves.items()}, read)
+
+
+def _find_tree(folder: Any) -> Any:
+    """Returns the folder of a tree: the given one, or its item of a usual name, or its only one."""
+    for candidate in (folder, *(folder / item for item in _USUAL_ITEMS)):
+        if (candidate / _MARK_OF_TREE).exists():
+            return candidate
+    items = folder.iterdir() if (folder / _MARK_OF_CHECKPOINT).exists() else ()
+    trees = sorted(item.name for item in items if (item / _MARK_OF_TREE).exists())
+    if len(trees) == 1:
+        return folder / trees[0]
+    remedy = "for a `CheckpointManager`, name the step and any item, as in checkpoints/1000/state"
+    if trees:
+        remedy = f"name one of its items {', '.join(trees)}, as in {folder / trees[0]}"
+    raise FileNotFoundError(
+        f"`checkpoint` must be a folder into which orbax has saved a tree, got {folder}; {remedy}."
+    )
