@@ -23,4 +23,7 @@ def as_floats(weight: Any) -> jax.Array:
             "the weights are from a file of release 0.2.0, which does not tell their axes; "
             "quantize the float weights again."
         )
-    return stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)
+    floats = stored.layout.restore(all_numbers(stored)).reshape(stored.shape).astype(stored.dtype)
+    if is_trainable(weight) and any((sharding := jax.typeof(weight.weight).sharding).spec):
+        return jax.sharding.reshard(floats, sharding)  # its explicit sharding, which codes lack
+    return floats

@@ -27,7 +27,6 @@ from .. import trees
 from ..gossip import local_sgd, surroundings
 from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
-from ._tracing.arguments import split_static
 from ._tracing.reader import is_stored
 from ._tracing.trainable import Trainable, is_trainable
 from .any_network import quantize
@@ -204,7 +203,7 @@ class _Transform(NamedTuple):
     rounding: Rounding
 
     def init(self, params: Any) -> StraightThroughState:
-        weights = self.rounding.attach(split_static(params)[0])
+        weights = self.rounding.attach(jax.tree.map(jnp.asarray, params))
         # Copies, since a step may donate both the parameters and the state.
         floats = jax.tree.map(_copy_as_floats, weights, is_leaf=is_trainable)
         return StraightThroughState(jnp.zeros([], jnp.int32), floats, self.inner.init(floats))
@@ -215,7 +214,7 @@ class _Transform(NamedTuple):
         if params is None:
             raise ValueError("`params` must be given to the update of `straight_through`.")
         _check_is_last()
-        params = split_static(params)[0]  # a module of equinox has functions and sizes too
+        params = _take_trained(params, updates)
         self.rounding.attach(params)  # which decides, if this process has not called `init`
         map_weights = functools.partial(jax.tree.map, is_leaf=is_trainable)
 
@@ -241,6 +240,15 @@ def find_rounding(model: Any) -> Rounding | None:
             "one, without the wrappers around it."
         )
     return transform.rounding
+
+
+def _take_trained(params: Any, gradients: Any) -> Any:
+    """Leaves out what has no gradient, as the functions and sizes in a module of equinox."""
+
+    def take(gradient: Any, parameter: Any) -> jax.Array | None:
+        return None if gradient is None else jnp.asarray(parameter)
+
+    return jax.tree.map(take, gradients, params, is_leaf=lambda x: x is None)
 
 
 def _copy_as_floats(leaf: Any) -> jax.Array:

@@ -161,6 +161,19 @@ def test_steps_too_small_for_bfloat16_add_up():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("spec", [jax.P("model", None), jax.P(None, "model")])
+def test_weights_keep_their_explicit_sharding_and_may_be_python_numbers(spec):
+    scaled = lambda params, x: x @ params["kernel"] * params["gain"]  # noqa: E731
+    tx = gossamer.straight_through(optax.sgd(0.0), scaled, X, policy=gossamer.q4_0())
+    with jax.set_mesh(jax.make_mesh((4,), ("model",), (jax.sharding.AxisType.Explicit,))):
+        params = {"kernel": jax.device_put(PARAMS["kernel"], spec), "gain": 2.0}
+        updates, state = jax.jit(tx.update)(params, tx.init(params), params)
+        for rounded in optax.apply_updates(params, updates), gossamer.round_weights(tx, state):
+            assert rounded["kernel"].sharding.spec == spec
+            close(rounded["kernel"], by_gguf(PARAMS["kernel"]))
+
+
+@pytest.mark.slow
 def test_the_optimizers_of_nnx_and_equinox_take_it():
     module = nnx.Linear(64, 32, rngs=nnx.Rngs(0))
     graph, expected = nnx.graphdef(module), by_gguf(module.kernel[...])
