@@ -1,17 +1,24 @@
-"""The sharding annotations of flax, read and changed without importing it.
+"""The sharding annotations of flax and haliax, read and changed without importing them.
 
 flax keeps an annotated array in a box, which is a pytree of that one array: linen in a
 ``Partitioned``, nnx in a ``Variable``. The annotation has a name for each dimension: that of a mesh
 axis, a logical name that rules turn into one, several of these, or None. ``jax.tree.map`` copies
-boxes, so state of another shape than its weight needs its annotation corrected.
+boxes, so state of another shape than its weight needs its annotation corrected. A ``NamedArray`` of
+haliax is such a box too, in which every dimension has a logical name.
 """
 
 import sys
+from collections.abc import Callable
 from typing import Any
 
 import jax
 
 Names = tuple[str | tuple[str, ...] | None, ...]
+
+# The keys under which a variable of nnx may have its annotation. The last two are those of earlier
+# versions of flax, which lets them override the first when it makes an optimizer's state.
+_KEYS = ("out_sharding", "sharding_names", "sharding")
+_OPTIMIZER_KEY = "optimizer_sharding"  # for such state alone; it overrides "out_sharding" too
 
 
 def is_variable(node: Any) -> bool:
@@ -20,44 +27,80 @@ def is_variable(node: Any) -> bool:
     return nnx is not None and isinstance(node, nnx.Variable)
 
 
+def is_named_array(node: Any) -> bool:
+    """Returns whether a node is a ``NamedArray`` of haliax, as Levanter's weights are."""
+    haliax = sys.modules.get("haliax")
+    return haliax is not None and isinstance(node, haliax.NamedArray)
+
+
 def is_box(node: Any) -> bool:
-    """Returns whether a node is a box of linen or nnx."""
+    """Returns whether a node is a box of linen, nnx or haliax."""
     meta = sys.modules.get("flax.core.meta")
-    return is_variable(node) or (meta is not None and isinstance(node, meta.Partitioned))
+    is_of_linen = meta is not None and isinstance(node, meta.Partitioned)
+    return is_of_linen or is_variable(node) or is_named_array(node)
 
 
 def names_of(node: Any) -> Names:
     """Returns the annotation of a box; empty if it has none, or is no box."""
     if not is_box(node):
         return ()
-    names = node.get_metadata().get("out_sharding") if is_variable(node) else node.names
-    return tuple(getattr(names, "spec", names) or ())  # nnx also takes a whole sharding
+    if is_named_array(node):
+        return node.axis_names
+    if not is_variable(node):
+        return tuple(node.names or ())
+    metadata = node.get_metadata()
+    return _as_names(next((metadata[key] for key in _KEYS if metadata.get(key)), ()))
 
 
-def with_names(box: Any, names: Names) -> Any:
-    """Returns a copy of a box with another annotation. Its array stays where it is."""
+def _as_names(annotation: Any) -> Names:
+    return tuple(getattr(annotation, "spec", annotation))  # nnx also takes a whole sharding
+
+
+def rename(box: Any, change: Callable[[Names], Names]) -> Any:
+    """Returns a copy of a box in which each annotation is changed. Its array stays where it is."""
+    if is_named_array(box):
+        return type(box)(box.array, change(box.axis_names))
     if not is_variable(box):
-        return box.replace(names=names)
-    variable = jax.tree.map(lambda array: array, box)  # a new box around the same array
-    before = box.get_metadata().get("out_sharding")
-    if isinstance(before, jax.NamedSharding):  # which may be all that tells nnx of the mesh
-        variable.set_metadata(out_sharding=before.update(spec=jax.P(*names)))
-    else:
-        variable.set_metadata(out_sharding=names)
-    return variable
+        return box.replace(names=change(names_of(box)))
+
+    def changed(annotation: Any) -> Any:
+        names = change(_as_names(annotation))
+        if isinstance(annotation, jax.NamedSharding):  # which may be all that tells nnx of the mesh
+            return annotation.update(spec=jax.P(*names))
+        # Some programs apply their logical rules to a tuple, but not to a partition spec.
+        return jax.P(*names) if isinstance(annotation, jax.P) else names
+
+    metadata = box.get_metadata()
+    given = {key: metadata[key] for key in (*_KEYS, _OPTIMIZER_KEY) if metadata.get(key)}
+    given.setdefault("out_sharding", names_of(box))
+    return with_metadata(box, {key: changed(annotation) for key, annotation in given.items()})
+
+
+def with_metadata(variable: Any, changes: dict[str, Any]) -> Any:
+    """Returns a copy of a variable of nnx with other metadata, around the same array."""
+    # `set_metadata` would refuse some keys, and rename those of earlier versions.
+    return variable.from_metadata(variable.get_raw_value(), variable.get_metadata() | changes)
 
 
 def unshard_single_elements(tree: Any) -> Any:
     """Takes dimensions of length 1, which no axis can divide, out of a tree's annotations."""
 
     def correct(node: Any) -> Any:
-        names, arrays = names_of(node), jax.tree.leaves(node)
-        if not names or not arrays:
+        arrays = jax.tree.leaves(node)
+        if not arrays or not _is_annotated(node) or is_named_array(node):  # whose names must stay
             return node
-        lengths = zip(names, arrays[0].shape, strict=False)
-        return with_names(node, tuple(None if length == 1 else name for name, length in lengths))
+
+        def unshard(names: Names) -> Names:
+            lengths = zip(names, arrays[0].shape, strict=False)
+            return tuple(None if length == 1 else name for name, length in lengths)
+
+        return rename(node, unshard)
 
     return jax.tree.map(correct, tree, is_leaf=is_box)
+
+
+def _is_annotated(node: Any) -> bool:
+    return bool(names_of(node) or (is_variable(node) and node.get_metadata().get(_OPTIMIZER_KEY)))
 
 
 def known_spec(node: Any, axis_names: tuple[str, ...]) -> jax.P:
@@ -74,6 +117,17 @@ def restrict(names: Names | jax.P, axis_names: tuple[str, ...]) -> jax.P:
     """Returns a sharding without all axes but some."""
     kept = (tuple(axis for axis in as_axes(name) if axis in axis_names) for name in names)
     return jax.P(*(axes or None for axes in kept))
+
+
+def without(names: Names, axis_name: str) -> Names:
+    """Returns an annotation without one axis. Its other names stay, logical ones too."""
+
+    def leave_out(name: Any) -> Any:
+        if isinstance(name, tuple) and axis_name in name:
+            return tuple(axis for axis in name if axis != axis_name) or None
+        return None if name == axis_name else name
+
+    return tuple(map(leave_out, names))
 
 
 def as_axes(name: str | tuple[str, ...] | None) -> tuple[str, ...]:

@@ -42,10 +42,14 @@ class Placement:
 class Stacked:
     """An array of each node. Its methods are those by which linen asks for a sharding."""
 
-    value: Any  # [nodes, ...]; for nnx in an annotated `Variable`
+    value: Any  # [nodes, ...]; for nnx and haliax in an annotated box
     spec: jax.P  # the axis of nodes, then the annotation of its weight
     placement: Placement
     linen_box: Any = None  # the structure of its weight's box, if any
+
+    def __post_init__(self) -> None:
+        if annotations.is_named_array(self.value):
+            object.__setattr__(self, "value", _fit_names(self.value, self.spec))
 
     def get_partition_spec(self) -> jax.P:
         """Answers ``nn.get_partition_spec``."""
@@ -164,15 +168,43 @@ def stack(node: Any, mesh: jax.sharding.Mesh, axis_name: str) -> dict[str, Stack
 
     # Annotations are part of the tree's structure, which must be the same if `init` is traced.
     inside = annotations.names_of(node) or annotations.known_spec(node, inner_axes)
-    names = (axis_name, *inside)  # of [nodes, ...]
-    spec = jax.P(*names)
+    spec = jax.P(axis_name, *inside)  # of [nodes, ...]
     if annotations.is_variable(node):
-        variable = annotations.with_names(jax.tree.map(lambda _: copies, node), names)
-        if jax.sharding.get_abstract_mesh().empty:
-            variable.set_metadata(mesh=mesh)  # nnx shards a variable as soon as it is made
+        variable = _annotate(jax.tree.map(lambda _: copies, node), axis_name, tuple(inside))
         return {PER_NODE: Stacked(variable, spec, placement)}
+    if annotations.is_named_array(node):
+        return {PER_NODE: Stacked(jax.tree.map(lambda _: copies, node), spec, placement)}
     linen_box = jax.tree.structure(node) if annotations.is_box(node) else None
     return _Marked.tree_unflatten(axis_name, [Stacked(copies, spec, placement, linen_box)])
+
+
+def _annotate(variable: Any, axis_name: str, inside: annotations.Names) -> Any:
+    """Puts the axis of nodes in front of each annotation that a variable has from its weight."""
+
+    def prepend_nodes(names: annotations.Names) -> annotations.Names:
+        # An optimizer's state may be annotated for the slow axis, as in ZeRO; a node has all of it.
+        names = annotations.without(names or inside, axis_name)
+        # Logical rules drop a string that they do not name, but leave a tuple of mesh axes alone.
+        return (axis_name,), *names
+
+    variable = annotations.rename(variable, prepend_nodes)
+    if jax.sharding.get_abstract_mesh().empty and not variable.get_metadata().get("mesh"):
+        # nnx would shard the array once more, and ask for a mesh. One in the metadata would keep
+        # the state from being pickled.
+        return annotations.with_metadata(variable, {"eager_sharding": False})
+    return variable
+
+
+def _fit_names(named: Any, spec: jax.P) -> Any:
+    """Names the axis of nodes in a ``NamedArray`` that has it; a step sees one node's array.
+
+    haliax shards, saves and restores an array by its names, and needs one for each dimension.
+    """
+    num_dimensions = getattr(named.array, "ndim", None)  # a tree of flags or specs keeps its names
+    fitting = {len(spec): tuple(spec), len(spec) - 1: tuple(spec[1:])}
+    if num_dimensions not in fitting:
+        return named
+    return annotations.rename(named, lambda _: fitting[num_dimensions])
 
 
 def _unmark(tree: Any) -> Any:

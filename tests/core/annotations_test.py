@@ -39,3 +39,11 @@ def test_an_annotated_module_of_nnx_gets_an_optimizer_and_keeps_its_annotation()
         optimizer = nnx.Optimizer(model, gossamer.sparse_adamw(1e-3), wrt=nnx.Param)
     assert optimizer.opt_state[0].residual["kernel"].addressable_shards[0].data.shape == (32, 64)
     assert annotations.names_of(model.kernel) == ("fsdp", None)
+
+
+def test_a_single_element_is_unsharded_under_every_key_of_nnx():
+    keys = "out_sharding", "sharding_names", "sharding", "optimizer_sharding"
+    plain = nnx.Param(np.zeros((4, 1)))
+    metadata = plain.get_metadata() | dict.fromkeys(keys, ("fsdp", "tensor"))
+    corrected = annotations.unshard_single_elements(plain.from_metadata(np.zeros((4, 1)), metadata))
+    assert [corrected.get_metadata()[key] for key in keys] == [("fsdp", None)] * 4

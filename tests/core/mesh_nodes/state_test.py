@@ -1,0 +1,117 @@
+"""The nodes' own arrays keep their axis under the ways in which programs shard and save a state."""
+
+import pickle
+import sys
+import warnings
+
+import flax.linen as nn
+import jax
+import jax.numpy as jnp
+import numpy as np
+import optax
+import pytest
+from flax import nnx
+
+import gossamer
+from gossamer.core.mesh_nodes import paths, state
+
+from . import named_arrays
+from .programs import make_mesh
+
+KERNEL = np.eye(64, dtype=np.float32)
+NAMES, RULES = ("width", None), (("width", "fsdp"),)
+
+
+def own_variables(metadata, mesh):
+    """Returns the metadata of the nodes' own arrays, for a weight that has these."""
+    plain = nnx.Param(jnp.asarray(KERNEL), eager_sharding=False)
+    model = nnx.Dict(kernel=nnx.Param.from_metadata(plain[...], plain.get_metadata() | metadata))
+    transform = gossamer.across_nodes(gossamer.sparse_adamw(1e-2), mesh)
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "'sharding(_names)?' is deprecated")  # for any optimizer
+        optimizer = nnx.eval_shape(lambda: nnx.Optimizer(model, transform, wrt=nnx.Param))
+    variables = nnx.to_flat_state(nnx.state(optimizer))
+    return [variable.get_metadata() for path, variable in variables if state.PER_NODE in path]
+
+
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        {"out_sharding": NAMES},
+        {"out_sharding": NAMES, "sharding_names": NAMES},
+        {"sharding_names": NAMES},
+        {"out_sharding": NAMES, "sharding": NAMES},
+        {"out_sharding": (None, None), "optimizer_sharding": NAMES},
+        {"optimizer_sharding": ("width", "learner")},
+    ],
+)
+@pytest.mark.sampled(0, newest=2)
+def test_logical_rules_that_do_not_name_the_nodes_leave_their_axis(metadata):
+    (own,) = own_variables(metadata, make_mesh(2, 2))
+    assert nn.logical_to_mesh_axes(own["out_sharding"], RULES) == jax.P("learner", "fsdp", None)
+
+
+@pytest.mark.slow
+def test_a_rule_for_a_logical_name_like_the_slow_axis_does_not_reach_the_nodes():
+    (own,) = own_variables({"out_sharding": NAMES}, make_mesh(2, 2))
+    rules = (("learner", ("learner", "fsdp")), *RULES)
+    assert nn.logical_to_mesh_axes(own["out_sharding"], rules) == jax.P("learner", "fsdp", None)
+
+
+@pytest.mark.slow
+def test_a_partition_spec_stays_one():
+    (own,) = own_variables({"out_sharding": jax.P(None, "fsdp")}, make_mesh(2, 2))
+    assert isinstance(own["out_sharding"], jax.P)
+    assert own["out_sharding"] == jax.P("learner", None, "fsdp")
+
+
+@pytest.mark.newest
+def test_a_pickled_state_of_nnx_resumes_bit_for_bit():
+    mesh = make_mesh(2)
+    transform = gossamer.across_nodes(gossamer.local_steps(optax.sgd(0.1, 0.9), 3), mesh)
+    batch = np.random.default_rng(0).normal(size=(4, 64)).astype(np.float32)
+
+    def begin():
+        model = nnx.Dict(kernel=nnx.Param(jnp.asarray(KERNEL)))
+        return model, nnx.Optimizer(model, transform, wrt=nnx.Param)
+
+    def step(model, optimizer, rows):
+        loss, gradient = nnx.value_and_grad(lambda m: jnp.mean((rows @ m.kernel[...]) ** 2))(model)
+        optimizer.update(model, gradient)
+        return loss
+
+    step = nnx.jit(gossamer.per_node(step, mesh, batch="rows", mean_every=None))
+    first, second = begin(), begin()
+    for path, array in paths.arrays(nnx.state(first[1])).items():
+        assert not state.is_per_node(path) or array.sharding.spec[0] == "learner"
+    step(*first, batch)
+    stored = pickle.dumps(jax.tree.map(np.asarray, nnx.state(first)))
+    nnx.update(second, pickle.loads(stored))
+    assert [step(*second, batch) for _ in range(3)] == [step(*first, batch) for _ in range(3)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("box", [lambda x: x, lambda x: nn.Partitioned(x, ("fsdp", None))])
+def test_other_states_are_pickled_with_their_structure(box):
+    transform = gossamer.across_nodes(gossamer.sparse_adamw(1e-2), make_mesh(2, 2))
+    saved = jax.tree.map(np.asarray, transform.init({"kernel": box(KERNEL)}))
+    assert jax.tree.structure(pickle.loads(pickle.dumps(saved))) == jax.tree.structure(saved)
+
+
+@pytest.mark.slow
+def test_a_named_array_has_a_name_for_each_dimension_of_all_nodes_and_of_one(monkeypatch):
+    monkeypatch.setitem(sys.modules, "haliax", named_arrays)
+    transform = gossamer.across_nodes(gossamer.sparse_adamw(1e-2), make_mesh(2, 2))
+    weights = {"kernel": named_arrays.NamedArray(KERNEL, ("width", "hidden"))}
+    residual = transform.init(weights).node_optimizer[0].residual
+
+    def described(tree):
+        (named,) = jax.tree.leaves(tree, is_leaf=named_arrays.is_named)
+        return list(zip(named.axis_names, named.array.shape, strict=True))
+
+    of_one = jax.tree.map(lambda x: x[0], residual)
+    assert described(of_one) == [("width", 64), ("hidden", 64)]
+    assert described(residual) == [("learner", 2), *described(of_one)]
+    flags = jax.tree.map(lambda _: True, residual)
+    for tree in flags, jax.tree.map(lambda x: jnp.stack([x, x]), of_one):
+        assert jax.tree.structure(tree) == jax.tree.structure(residual)
