@@ -1,6 +1,7 @@
 """The assertion that `quantize` changes nothing in a model but the rounding."""
 
 import dataclasses
+import functools
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -10,11 +11,12 @@ import jax
 
 from ..core.quantization._tracing.reader import is_stored
 from ..core.quantization._tracing.stored import Stored, all_numbers
+from ..core.quantization.any_network import QuantizedNetwork
 from ..core.quantization.modules import linen_variables
 from ..core.quantization.modules.frameworks import ModuleFunction, as_function, find_linen
-from ..core.quantization.pretrained.network import PretrainedNetwork, load_pretrained
+from ..core.quantization.pretrained.network import PretrainedNetwork, deployed, load_pretrained
 from ..core.quantization.pretrained.training import pack_model
-from ..core.trees import named_leaves
+from ..core.trees import join, named_leaves
 from . import results
 
 
@@ -36,9 +38,10 @@ def assert_same_model(
     Args:
         run: ``run(model)``, or ``run(model, variables)`` if there are variables. It uses the model
             as your program does, but changes no weight, and returns a tree of results.
-        plain: the float module, of linen, nnx or equinox.
+        plain: the float module, of linen, nnx or equinox; or a function ``(params, *inputs)``,
+            which `run` calls as ``model(variables, *inputs)``.
         quantized: ``gossamer.quantize(plain, activation_bits=32)``, with any other options.
-        variables: all variables of linen, or an ``equinox.nn.State``.
+        variables: all variables of linen, a function's parameters, or an ``equinox.nn.State``.
         run_packed: replaces `run` for the file. Give it if `run` takes gradients of the weights,
             which packed ones do not have.
         rtol: the relative tolerance of floats.
@@ -62,7 +65,7 @@ def assert_same_model(
         first_arrays = _take_arrays(quantized)
         actual = _observe(run, quantized, variables)  # the first call decides what is rounded
         small = pack_model(quantized, variables)
-        rounded = _unpack_weights(small)
+        rounded = _unpack_weights(small, is_of_linen=_is_of_linen(plain))
 
         def assert_close(actual: results.Results, expected: results.Results, what: str) -> None:
             __tracebackhide__ = True
@@ -82,23 +85,40 @@ def assert_same_model(
             small = dataclasses.replace(small, params=small.params | in_float)
         if run_packed is not None:
             expected = _observe(run_packed, *_with_weights(plain, variables, rounded))
-        loaded = _save_and_load(small, plain, variables)
-        assert_close(_observe(run_packed or run, *loaded), expected, "the packed file")
+        loaded, run = _save_and_load(small, plain, variables), run_packed or run
+        if isinstance(quantized, QuantizedNetwork):
+            run = functools.partial(_run_deployed, run)
+        assert_close(_observe(run, *loaded), expected, "the packed file")
     return rounded
 
 
 def _check_models(plain: Any, quantized: Any, variables: Any) -> None:
-    is_of_linen = find_linen(plain) is plain
-    if not is_of_linen and not isinstance(as_function(plain), ModuleFunction):
+    if _is_module(plain):
+        are_pair = type(quantized) is not type(plain) and isinstance(quantized, type(plain))
+    elif callable(plain):
+        is_float = not isinstance(plain, QuantizedNetwork)
+        are_pair = is_float and isinstance(quantized, QuantizedNetwork)
+    else:
         raise TypeError(
-            f"`plain` must be a module of linen, nnx or equinox, got {type(plain).__name__}."
+            "`plain` must be a module of linen, nnx or equinox, or a function, got "
+            f"{type(plain).__name__}."
         )
-    if type(quantized) is type(plain) or not isinstance(quantized, type(plain)):
+    if not are_pair:
         raise TypeError(
-            "`plain` must be the float module, and `quantized` what `gossamer.quantize` made of it."
+            "`plain` must be the float module or function, and `quantized` what "
+            "`gossamer.quantize` made of it."
         )
-    if is_of_linen and variables is None:
-        raise TypeError("`variables` must be given for a module of linen.")
+    if variables is None and not isinstance(as_function(plain), ModuleFunction):
+        raise TypeError("`variables` must be given for a module of linen, and for a function.")
+
+
+def _is_of_linen(model: Any) -> bool:
+    """Tells whether a model is a module of linen; its `apply` is a function like others."""
+    return model is not None and find_linen(model) is model
+
+
+def _is_module(model: Any) -> bool:
+    return _is_of_linen(model) or isinstance(as_function(model), ModuleFunction)
 
 
 def _take_arrays(model: Any) -> dict[str, Any]:
@@ -117,9 +137,8 @@ def _observe(run: Callable[..., Any], model: Any, variables: Any) -> results.Res
     return results.collect({"result": returned, "module": _take_arrays(model)})
 
 
-def _unpack_weights(small: PretrainedNetwork) -> dict[str, jax.Array]:
+def _unpack_weights(small: PretrainedNetwork, *, is_of_linen: bool) -> dict[str, jax.Array]:
     """Returns the floats that the packed weights stand for, by their paths."""
-    is_of_linen = find_linen(small.function) is not None
     params = linen_variables.as_plain(small.params) if is_of_linen else small.params
     packed = {path: x for path, x in named_leaves(params, is_stored) if is_stored(x)}
     if any(weight.activation is not None for weight in packed.values()):
@@ -140,16 +159,25 @@ def _with_weights(plain: Any, variables: Any, weights: dict[str, jax.Array]) -> 
     """Returns the float module and its variables, with some weights replaced in a copy."""
     if isinstance(function := as_function(plain), ModuleFunction):
         return function.library.copy_in_float(plain, weights), variables
-    return plain, linen_variables.replace(variables, weights)
+    if _is_of_linen(plain):
+        return plain, linen_variables.replace(variables, weights)
+    return plain, jax.tree.map_with_path(lambda path, x: weights.get(join(path), x), variables)
 
 
 def _save_and_load(small: PretrainedNetwork, plain: Any, variables: Any) -> tuple[Any, Any]:
     """Returns the module and the variables that another process would get from the file."""
-    is_of_linen = find_linen(plain) is not None
+    is_of_linen = _is_of_linen(plain)
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "model.safetensors"
         small.save(path)
         loaded = load_pretrained(path, plain, None if is_of_linen else variables)
     if is_of_linen:
         return loaded.module, loaded.params
+    if not _is_module(plain):
+        return plain, loaded.params
     return loaded.module, None if variables is None else loaded.state
+
+
+def _run_deployed(run: Callable[..., Any], function: Any, params: Any) -> Any:
+    """Runs a float function on packed weights, which `run` may shard or replicate as arrays."""
+    return deployed(functools.partial(run, function))(params)

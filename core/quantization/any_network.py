@@ -6,26 +6,29 @@ else runs unchanged, so flax, equinox and plain JAX networks need no special lay
 one scale per output of a product (on whichever axis), per embedding row and per activation row.
 
     network = quantize(apply, policy)
+    outputs = network(params, inputs)                  # if the policy has no clips; else:
     clips = network.init(params, inputs)               # calibrates activations on a batch
     outputs = network.apply(params, clips, inputs)     # differentiable: trains in few bits
     weights = network.deploy(params, clips, inputs)    # codes, which `apply` takes as params
 """
 
 import dataclasses
-from collections.abc import Callable
-from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar, overload
+import functools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Protocol, TypeVar, overload
 
 import jax
 
 from ..trees import join, named_leaves
 from . import _serialization
-from ._tracing import candidates, recipes
+from ._tracing import activations, candidates, eager
 from ._tracing.arguments import is_array
-from ._tracing.editions import CURRENT_EDITION, Edition, find_edition
-from ._tracing.plan import Plan, find_matrices
+from ._tracing.call import run_call
+from ._tracing.editions import Edition, find_edition
+from ._tracing.plan import Parameter, Plan, needs_clips
 from ._tracing.stored import Stored as Stored
 from ._tracing.stored import attach_clips
-from ._tracing.traced import Clips, Traced, has_weights, is_weight
+from ._tracing.traced import NEEDS_VALUES, Clips, Traced, has_weights, is_weight
 from ._tracing.trainable import Recipe, Trainable
 from .audit import site_of
 from .modules import frameworks
@@ -36,12 +39,17 @@ _serialization.register()
 LAYOUT = ("transpose", "reshape", "squeeze", "convert_element_type", "copy")  # some tracked ops
 
 
-class QuantizedNetwork(NamedTuple):
-    """What `quantize` makes of a function: pure functions, which pass on all further arguments.
+@dataclasses.dataclass(frozen=True)
+class QuantizedNetwork:
+    """What `quantize` makes of a function. Call it as that function, unless the policy has clips.
+
+    Its three fields are pure functions that keep clips apart, and pass on all further arguments.
 
     Example:
         >>> network = gossamer.quantize(lambda params, x: x @ params["kernel"])
         >>> params, x = {"kernel": jnp.ones((64, 32))}, jnp.ones((2, 64))
+        >>> jax.jit(network)(params, x).shape
+        (2, 32)
         >>> network.apply(params, network.init(params, x), x).shape
         (2, 32)
     """
@@ -52,6 +60,28 @@ class QuantizedNetwork(NamedTuple):
     """``apply(params, clips, *inputs)``: the function's outputs, with integer products."""
     deploy: Callable[..., Any]
     """``deploy(params, clips, *inputs) -> params`` with packed codes in place of weights."""
+
+    def __call__(self, params: Any, /, *inputs: Any, **keywords: Any) -> Any:
+        """Returns the function's outputs, with integer products."""
+        return find_function(self).call(params, inputs, keywords)
+
+    # Programs use it as a named tuple. It is none, since `jax.jit` cannot take a callable tuple.
+    _fields: ClassVar[tuple[str, ...]] = ("init", "apply", "deploy")
+
+    def __getitem__(self, index: Any) -> Any:
+        return (self.init, self.apply, self.deploy)[index]
+
+    def __iter__(self) -> Iterator[Callable[..., Any]]:
+        return iter(self[:])
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+    def _asdict(self) -> dict[str, Callable[..., Any]]:
+        return dict(zip(self._fields, self, strict=True))
+
+    def _replace(self, **changes: Callable[..., Any]) -> "QuantizedNetwork":
+        return dataclasses.replace(self, **changes)
 
 
 class _DataclassModule(Protocol):
@@ -117,14 +147,14 @@ def quantize(
         sites: maps a weight's path to its activation site; by default the last part of the path
             becomes "input". Weights that would then share a site, as with PyTorch's dotted names,
             each get their own: "a.b/input" for "a.b.weight".
-        release: "0.5.0" rounds the weights and inputs that this release rounded, as its checkpoints
-            need. By default the current rules decide, which are those of "0.6.0".
+        release: "0.5.0" or "0.6.0" rounds the weights and inputs that this release rounded, as its
+            checkpoints may need. By default the current rules decide.
 
     Returns:
         For a module, a copy that is an instance of its class, with the same parameters and methods.
         If the policy learns clips, linen's `init` adds them; for nnx and equinox, ``init(*inputs)``
-        returns a copy that has them. For a function, a `QuantizedNetwork`. `pack_model` deploys
-        them all.
+        returns a copy that has them. For a function, a `QuantizedNetwork`, which is called as the
+        function is. `pack_model` deploys them all.
 
     Raises:
         ValueError: when called, if a rule matches no parameter or site, or a parameter that it
@@ -151,13 +181,23 @@ def quantize(
     plan = Plan(policy, sites, edition=edition)
     if (module := frameworks.quantize_module(function, plan)) is not None:
         return module
+    if isinstance(function, QuantizedNetwork):
+        raise TypeError("the function is quantized already; give `quantize` the float one.")
     if isinstance(function, type) or not callable(function):
         raise TypeError(
             f"`function` must be an instance of a module, or a function of parameters and inputs, "
             f"got {function!r:.80}."
         )
     quantized = QuantizedFunction(function, policy, sites, edition)
-    return QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
+    network = QuantizedNetwork(quantized.init, quantized.apply, quantized.deploy)
+    # `inspect.signature` follows this, by which `jax.jit` finds the places of `static_argnames`.
+    object.__setattr__(network, "__wrapped__", function)
+    return network
+
+
+def find_function(network: QuantizedNetwork) -> "QuantizedFunction":
+    """Returns what stands behind the fields of a network."""
+    return getattr(network.apply, "__self__")  # noqa: B009, it is typed as a function
 
 
 @dataclasses.dataclass(eq=False)
@@ -167,16 +207,34 @@ class QuantizedFunction:
     function: Callable[..., Any]
     policy: Policy
     sites: Callable[[str], str]
-    edition: Edition = CURRENT_EDITION
-    _constants: dict[str, str] = dataclasses.field(default_factory=dict)
-    _recipes: dict[str, Recipe] = dataclasses.field(default_factory=dict)
+    edition: Edition
     _has_clips: bool = False
-    _has_warned: bool = False
+
+    @functools.cached_property
+    def plan(self) -> Plan:
+        """How the calls so far have rounded each weight."""
+        return Plan(self.policy, self.sites, edition=self.edition)
+
+    def call(self, params: Any, inputs: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
+        """See `QuantizedNetwork.__call__`."""
+        try:
+            traced = self._trace(params, {}, inputs, keywords)
+        except NEEDS_VALUES:
+            if not eager.is_eager():
+                raise
+            return self._call_eagerly(params, inputs, keywords)
+        for name, recipe in traced.recipes.items():
+            if needs_clips(recipe, traced.types[name]):
+                raise ValueError(
+                    f"the policy learns clips for {name}, which a plain call lacks; write "
+                    "`clips = network.init(params, x)`, and `network.apply(params, clips, x)`."
+                )
+        return traced.apply({})
 
     def init(self, params: Any, *inputs: Any, **keywords: Any) -> Clips:
         """See `QuantizedNetwork.init`."""
-        self._constants = candidates.find_constants(_name_arrays(params))
-        clips = self._trace(params, None, inputs, keywords).calibrate()
+        self.plan.constants = candidates.find_constants(_name_arrays(params))
+        clips = self._trace(params, None, inputs, keywords, is_init=True).calibrate()
         self._has_clips |= bool(clips)
         return clips
 
@@ -190,33 +248,66 @@ class QuantizedFunction:
 
     def attach_roundings(self, params: Any, clips: Clips | None) -> Any:
         """Returns the parameters with weights that carry their rounding and their clips."""
-        if not self._recipes and not has_weights(params):
+        if not self.plan.has_decisions and not has_weights(params):
             raise ValueError(
                 "no call has shown yet how the function uses its weights; call `init`."
             )
         if clips is None and self._has_clips:
             raise ValueError("the policy learns clips; write `pack_model(network, params, clips)`.")
         known = clips or {}
+        shapes = {name: x.value.shape for name, x in self._find_parameters(params).items()}
+        if self.plan.has_decisions:
+            self.plan.complete(shapes)
 
         def attach(path: Any, leaf: Any) -> Any:
             if isinstance(leaf, Stored):
                 return attach_clips(leaf, known.get(leaf.site, {}))
-            if is_weight(leaf) or (recipe := self._recipes.get(name := join(path))) is None:
+            name = join(path)
+            recipe = self.plan.find(name, shapes[name]) if name in shapes else None
+            if not isinstance(recipe, Recipe):
                 return leaf
-            of_inputs = known.get(recipe.site) or known.get(self.sites(name), {})
+            # The clips may be of a call that used more weights, and so gave each a site of its own.
+            sites = recipe.site, activations.own_site(name), self.sites(name)
+            of_inputs = next(filter(None, map(known.get, sites)), {})
             return Trainable(leaf, known.get(name, {}), of_inputs, recipe)
 
         return jax.tree.map_with_path(attach, params, is_leaf=is_weight)
 
-    def _trace(self, params: Any, clips: Clips | None, inputs: Any, keywords: Any) -> Traced:
-        options = self.policy, self.sites, clips, self._constants, self.edition
-        traced = Traced(self.function, params, inputs, keywords, *options)
-        self._recipes |= traced.recipes
+    def _trace(
+        self, params: Any, clips: Clips | None, inputs: Any, keywords: Any, *, is_init: bool = False
+    ) -> Traced:
+        """Traces a call, and lets the plan keep what it decides."""
+        plan = self.plan
+        traced = Traced(self.function, params, inputs, keywords, plan, clips, gathers_shards=True)
+        is_provisional = is_init and (plan.is_provisional or not plan.has_decisions)
+        if not has_weights(params):
+            plan.check(traced.types)
+        for name, parameter in traced.types.items():
+            plan.note_small(name, parameter)
+        plan.record(traced.decisions)
+        plan.is_provisional = is_provisional
         self._has_clips |= bool(clips)
-        if not self._has_warned and not has_weights(params) and self.edition > Edition.V0_5:
-            shapes, decisions = find_matrices(_name_arrays(params)), traced.reasons | self._recipes
-            self._has_warned = recipes.warn_of_floats(self.policy, shapes, decisions)
         return traced
+
+    def _call_eagerly(self, params: Any, inputs: Any, keywords: Any) -> Any:
+        """Calls a function whose Python needs values, as the methods of modules are called."""
+        quantized = {name: x for name, x in named_leaves(params, is_weight) if is_weight(x)}
+        if not quantized:
+            self.plan.check(_name_arrays(params))
+        self.plan.is_provisional = False
+
+        def run(_: Any, arrays: Mapping[str, Any]) -> Any:
+            given = jax.tree.map_with_path(
+                lambda path, x: arrays.get(join(path), x), params, is_leaf=is_weight
+            )
+            return self.function(given, *inputs, **keywords)
+
+        return run_call(quantized | self._find_parameters(params), (inputs, keywords), run)
+
+    def _find_parameters(self, params: Any) -> dict[str, Parameter]:
+        """Returns the float weights that are rounded if their uses allow it, by path."""
+        covered = {name: x for name, x in _name_arrays(params).items() if self.plan.covers(name, x)}
+        return {name: Parameter(x, self.plan, name, {}) for name, x in covered.items()}
 
 
 def _name_arrays(params: Any) -> dict[str, Any]:

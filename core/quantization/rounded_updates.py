@@ -29,7 +29,7 @@ from ..mesh_nodes.paths import as_path
 from ..mesh_nodes.state import is_per_node
 from ._tracing.reader import is_stored
 from ._tracing.trainable import Trainable, is_trainable
-from .any_network import quantize
+from .any_network import find_function, quantize
 from .dequantization import as_floats
 from .policy import Policy, low_bits
 
@@ -171,7 +171,7 @@ class Rounding:
                 f"`policy` must have no learned or calibrated clips, got one for {min(clips)}; "
                 "give the model to `quantize`, which trains them."
             )
-        quantized = getattr(network.apply, "__self__")  # noqa: B009, it is typed as a function
+        quantized = find_function(network)
         leaves = jax.tree.leaves(quantized.attach_roundings(params, clips), is_trainable)
         return [leaf.rounding if is_trainable(leaf) else None for leaf in leaves]
 

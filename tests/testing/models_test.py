@@ -50,7 +50,16 @@ def test_wrong_arguments_are_refused():
     with pytest.raises(TypeError, match="`variables` must be given"):
         check(apply, DENSE)
     with pytest.raises(TypeError, match="must be a module"):
-        check(apply, DENSE.apply, VARIABLES)
+        testing.assert_same_model(apply, VARIABLES, quantized, VARIABLES)
+    with pytest.raises(TypeError, match="must be the float module or function"):
+        testing.assert_same_model(apply, DENSE.apply, quantized, VARIABLES)
+
+
+@pytest.mark.slow
+def test_the_apply_of_linen_is_a_function():
+    assert list(check(lambda f, params: f(params, X), DENSE.apply, VARIABLES)) == ["params/kernel"]
+    with pytest.raises(AssertionError, match="the quantized model differs"):
+        check(lambda f, params: f(params, params["params"]["kernel"]), DENSE.apply, VARIABLES)
 
 
 @pytest.mark.release

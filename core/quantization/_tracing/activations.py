@@ -39,7 +39,7 @@ def find_sites(
 ) -> dict[str, Site]:
     """The site of each weight; refuses a rule that matches none or contradicts a deployed one."""
     shared = {name: sites(name) for name in names}
-    unique = {name: _own_site(name) for name in names} if sites is site_of else shared
+    unique = {name: own_site(name) for name in names} if sites is site_of else shared
     for pattern, quantizer in policy.activations:
         known = [*dict.fromkeys((*shared.values(), *unique.values()))]
         if quantizer is not None and not any(matches_path(pattern, site) for site in known):
@@ -57,7 +57,7 @@ def find_sites(
 
 def find_quantizer(policy: Policy, sites: Callable[[str], str], name: str) -> Quantizer | None:
     """The quantizer of a weight's inputs, by the first rule for either name of its site."""
-    names = (sites(name), _own_site(name)) if sites is site_of else (sites(name),)
+    names = (sites(name), own_site(name)) if sites is site_of else (sites(name),)
     for pattern, quantizer in policy.activations:
         if any(matches_path(pattern, site) for site in names):
             return quantizer
@@ -133,7 +133,7 @@ def calibrate(
     return clips
 
 
-def _own_site(name: str) -> str:
+def own_site(name: str) -> str:
     """A site name unique to a weight, also for PyTorch's dotted names."""
     return re.sub(r"[./](weight|kernel)(/\.?value)?$", "", name) + "/input"
 

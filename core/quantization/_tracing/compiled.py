@@ -3,7 +3,7 @@
 import dataclasses
 import functools
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import jax
 import numpy as np
@@ -45,47 +45,72 @@ def evaluate(program: Any, operands: Sequence[Any], stored: Mapping[str, Stored]
     values = dict(zip(program.invars, operands, strict=True))
     given = [x.val if isinstance(x, Literal) else values[x] for x in program.eqns[0].invars]
     needed = {x.name: stored[x.name] for x in list_views(given) if x.name in stored}
-    return _unbox(_run(jitted, _box(given), needed))
+    return [*map(_unbox, _run(jitted, [*map(_box, given)], needed))]
 
 
 @functools.partial(jax.jit, static_argnums=0)
 def _run(closed: Any, operands: list[Any], stored: dict[str, Stored]) -> list[Any]:
-    return _box(make_reader(stored, make_planner()).evaluate(closed, _unbox(operands)))
+    reader = make_reader(stored, make_planner())
+    return [*map(_box, reader.evaluate(closed, [*map(_unbox, operands)]))]
+
+
+class _Description(NamedTuple):
+    """All of a `WeightView` but its arrays, in a form that `jax.jit` can hash."""
+
+    name: str
+    like: Any
+    is_frozen: bool
+    offsets: tuple[bytes, ...]  # for each axis, as int64
+    start: int
+    picks: tuple[Pick, ...]  # without their indices
 
 
 @jax.tree_util.register_dataclass
 @dataclasses.dataclass(frozen=True)
-class _Box:
-    """A view or concatenation as a pytree with a hashable static part, to pass `jax.jit`."""
+class _BoxedView:
+    """A `WeightView` as a pytree, to pass `jax.jit`."""
 
-    arrays: list[Any]
-    kind: type = dataclasses.field(metadata={"static": True})
-    fields: tuple[Any, ...] = dataclasses.field(metadata={"static": True})
-
-
-def _box(values: Sequence[Any]) -> list[Any]:
-    def box(x: Any) -> Any:
-        if isinstance(x, Concatenation):
-            return _Box(_box(x.parts), Concatenation, (x.axis, x.like))
-        if not isinstance(x, WeightView):
-            return x
-        offsets = tuple(axis.astype(np.int64).tobytes() for axis in x.view.offsets)
-        picks = tuple((pick.stride, pick.choices) for pick in x.view.picks)
-        fields = x.name, x.like, x.is_frozen, offsets, x.view.start, picks
-        return _Box([x.floats, *(pick.indices for pick in x.view.picks)], WeightView, fields)
-
-    return [*map(box, values)]
+    floats: jax.Array | None
+    indices: list[jax.Array]  # of its picks
+    description: _Description = dataclasses.field(metadata={"static": True})
 
 
-def _unbox(values: Sequence[Any]) -> list[Any]:
-    def unbox(x: Any) -> Any:
-        if not isinstance(x, _Box):
-            return x
-        if x.kind is Concatenation:
-            return Concatenation(tuple(_unbox(x.arrays)), *x.fields)
-        (floats, *indices), (name, like, is_frozen, offsets, start, picks) = x.arrays, x.fields
-        offsets = tuple(np.frombuffer(axis, np.int64) for axis in offsets)
-        picks = tuple(Pick(index, *pick) for index, pick in zip(indices, picks, strict=True))
-        return WeightView(name, View(offsets, start, picks), like, floats, is_frozen)
+@jax.tree_util.register_dataclass
+@dataclasses.dataclass(frozen=True)
+class _BoxedConcatenation:
+    """A `Concatenation` as a pytree, to pass `jax.jit`."""
 
-    return [*map(unbox, values)]
+    parts: list[Any]
+    axis: int = dataclasses.field(metadata={"static": True})
+    like: Any = dataclasses.field(metadata={"static": True})
+
+
+def _box(value: Any) -> Any:
+    """Turns a weight into a pytree; an array stays as it is."""
+    if isinstance(value, Concatenation):
+        return _BoxedConcatenation([*map(_box, value.parts)], value.axis, value.like)
+    if not isinstance(value, WeightView):
+        return value
+    description = _Description(
+        name=value.name,
+        like=value.like,
+        is_frozen=value.is_frozen,
+        offsets=tuple(axis.astype(np.int64).tobytes() for axis in value.view.offsets),
+        start=value.view.start,
+        picks=tuple(pick._replace(indices=None) for pick in value.view.picks),
+    )
+    return _BoxedView(value.floats, [pick.indices for pick in value.view.picks], description)
+
+
+def _unbox(value: Any) -> Any:
+    """Undoes `_box`."""
+    if isinstance(value, _BoxedConcatenation):
+        return Concatenation(tuple(map(_unbox, value.parts)), value.axis, value.like)
+    if not isinstance(value, _BoxedView):
+        return value
+    described = value.description
+    offsets = tuple(np.frombuffer(axis, np.int64) for axis in described.offsets)
+    pairs = zip(described.picks, value.indices, strict=True)
+    picks = tuple(pick._replace(indices=indices) for pick, indices in pairs)
+    view = View(offsets, described.start, picks)
+    return WeightView(described.name, view, described.like, value.floats, described.is_frozen)

@@ -16,10 +16,15 @@ class Edition(enum.IntEnum):
     not multiplied where it is concatenated, enters `shard_map`, or is carried or returned by a loop
     or branch. A weight that `init` does not use stays in float. Levels of `trainable` are fixed."""
     V0_6 = 2
+    """A weight counts as not multiplied behind `all_gather`. A product leaves the inputs of a
+    rotated weight in float if it takes several of its matrices as one, or one shard of its outputs.
+    """
+    V0_7 = 3
     """As docs/quantization.md describes them."""
 
 
-CURRENT_EDITION = Edition.V0_6
+CURRENT_EDITION = Edition.V0_7
+PRETRAINED_EDITION = Edition.V0_6  # of `quantize_pretrained`, whose codes caches keep
 _BY_RELEASE = {None: CURRENT_EDITION, "0.5.0": Edition.V0_5, "0.6.0": Edition.V0_6}
 
 

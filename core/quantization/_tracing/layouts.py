@@ -123,6 +123,23 @@ class Layout:
         row_numbers = elements(rows, axes.inputs)
         return located if len(np.unique(row_numbers)) == row_numbers.size else None
 
+    def find_cuts(self, view: View, axes: Axes) -> tuple[int, list[int]] | None:
+        """Where to cut a view that joins several matrices into one, so that `find` finds the parts.
+
+        Returns an axis of the view and the indices at which a new matrix begins; None if there is
+        no such axis, or if cutting would not help.
+        """
+        if (located := self.locate(view)) is None:
+            return None
+        cuts = {}
+        for axis in (*axes.inputs, *axes.outputs):
+            matrices = located[0].offsets[axis]
+            starts = (np.flatnonzero(np.diff(matrices)) + 1).tolist()
+            if starts and len(starts) + 1 == len(np.unique(matrices)):  # each in one piece
+                cuts[axis] = starts
+        first = view.cut([slice(cuts.get(axis, [None])[0]) for axis in range(len(view.shape))])
+        return next(iter(cuts.items())) if cuts and first and self.find(first, axes) else None
+
 
 def moving_axes(view: View) -> set[int]:
     """The axes along which the elements of a view differ."""
@@ -134,7 +151,7 @@ def elements(view: View, axes: Sequence[int]) -> Any:
     flat = np.array(view.start)
     for axis in axes:
         flat = np.add.outer(flat, view.offsets[axis])
-    for indices, stride, _ in view.picks:
+    for indices, stride, *_ in view.picks:
         if indices.ndim:
             others = [axis for axis in range(indices.ndim) if axis not in axes]
             indices = indices.transpose(*axes, *others)[..., *[0] * len(others)]

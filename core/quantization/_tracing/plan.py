@@ -2,10 +2,11 @@
 
 A plan belongs to the model, so that the parameters stay plain arrays. Which axes of a weight are
 inputs shows only in a call. So the first call that uses a weight decides, and all later calls and
-`pack_model` keep to that.
+`pack_model` keep to that. If it saw only a shard, the whole weight is rounded as its shards were.
 """
 
 import functools
+import types
 import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -16,12 +17,13 @@ import jax.numpy as jnp
 from ..audit import site_of
 from ..policy import Policy, weight_paths
 from ..quantizer import Params
-from . import activations, recipes, weights
+from . import activations, candidates, recipes, tensor_parallelism, weights
 from .activations import Site
 from .editions import CURRENT_EDITION, Edition
 from .layouts import Layout
 from .objects import Opaque
 from .survey import Survey
+from .tensor_parallelism import Shard
 from .trainable import Grid, Recipe, Trainable
 
 Shape = tuple[int, ...]
@@ -58,6 +60,8 @@ class Plan(Opaque):
     edition = Edition.V0_6
     is_fallback = False  # it is another plan's `of_0_5`, for which the user has not asked
     agrees_with_0_5 = False  # `init` has shown that both editions round the model alike
+    is_provisional = False  # only a function's `init` has decided, so a call on shards overrules it
+    _shards: Mapping[str, Shard] = types.MappingProxyType({})  # as mapped calls saw the weights
 
     def __init__(
         self,
@@ -115,7 +119,15 @@ class Plan(Opaque):
 
     def find(self, name: str, shape: Shape) -> Decision | None:
         """Returns the decision for a weight, if there is one yet."""
-        return self._decisions.get((name, shape))
+        if (decision := self._decisions.get((name, shape))) is not None:
+            return decision
+        shard = self._shards.get(name)
+        return shard.join(shape) if shard and shard.is_part_of(shape) else None
+
+    @property
+    def has_decisions(self) -> bool:
+        """Whether any call has used a weight."""
+        return bool(self._decisions)
 
     def covers(self, name: str, parameter: Any) -> bool:
         """Tells whether a parameter is rounded, if its uses allow that."""
@@ -134,7 +146,11 @@ class Plan(Opaque):
         return key in jax.eval_shape(quantizer.init, jax.ShapeDtypeStruct((size, size), "float32"))
 
     def propose(self, name: str, shape: Shape, survey: Survey, key: str) -> Recipe | str:
-        """Returns what the uses of a weight call for; the survey knows it as `key`."""
+        """Returns the recipe that a weight's uses call for, or the reason why it stays in float.
+
+        Such a reason is a phrase for users, as `candidates.SMALL` is. `name` is the weight's path
+        in the plan, and `key` that in the survey, which may be of a submodule.
+        """
         quantizer = self.policy.weight(name)
         assert quantizer is not None
         of_inputs = activations.find_quantizer(self.policy, self.sites, name)
@@ -146,24 +162,64 @@ class Plan(Opaque):
         """Keeps the decisions for weights that had none."""
         if not self.is_fallback:
             recipes.refuse_missed(self.policy, {name: x for (name, _), x in decisions.items()})
+        for (name, shape), decision in decisions.items():
+            if self.find(name, shape) is None and not isinstance(decision, Grid):
+                self._note_shard(name, shape, decision)
         self._decisions = decisions | self._decisions
+        if self.kind is not None:  # a function's plan is for its own `QuantizedNetwork` alone
+            self._publish()
+        # A model of 0.5.0 has been trained with what stays in float.
+        if not self._has_warned and self.edition > Edition.V0_5:
+            by_name = {name: x for (name, _), x in self._decisions.items()}
+            self._has_warned = recipes.warn_of_floats(self.policy, self._shapes, by_name)
+
+    def note_small(self, name: str, parameter: Any) -> None:
+        """Notes a matrix that is too small to be rounded, as it may be a shard of a large one."""
+        is_too_small = self.policy.weight(name) is not None and not self.covers(name, parameter)
+        if is_too_small and name not in self._shards and find_matrices({name: parameter}):
+            self._note_shard(name, parameter.shape, f"in shards of {candidates.SMALL}")
+
+    def _note_shard(self, name: str, shape: Shape, decision: Recipe | str) -> None:
+        """Lets the decision of a mapped call hold for the whole weight, unless that has its own."""
+        if not (mesh_sizes := tensor_parallelism.find_mesh_sizes()):
+            return
+        shard = Shard(shape, decision, mesh_sizes)
+        wholes = [key for key in self._decisions if key[0] == name and shard.is_part_of(key[1])]
+        if wholes and not self.is_provisional:
+            if not all(_agree(shard.join(key[1]), self._decisions[key]) for key in wholes):
+                warnings.warn(
+                    f"The first call took {name} whole, and this one rounds its shards in another "
+                    "way. `pack_model` follows the first, so if you train in shards, let that call "
+                    "come first, if only under `jax.eval_shape`.",
+                    stacklevel=2,
+                )
+        elif wholes or name not in self._shards:
+            self._decisions = {key: x for key, x in self._decisions.items() if key not in wholes}
+            self._shards = {**self._shards, name: shard}
+
+    def _publish(self) -> None:
+        """Shows the decisions to other plans of this process; see `_DECIDED`."""
         known = _DECIDED.setdefault(self._model, [])
         if (self.policy, self._decisions) not in known:
             # Modules of linen share their variables.
             if isinstance(self.kind, type) and not self.is_fallback:
                 _warn_of_conflict(self._decisions, [x for of, x in known if of == self.policy])
             known.append((self.policy, self._decisions))
-        # A model of 0.5.0 has been trained with what stays in float.
-        if not self._has_warned and self.edition > Edition.V0_5:
-            by_name = {name: x for (name, _), x in self._decisions.items()}
-            self._has_warned = recipes.warn_of_floats(self.policy, self._shapes, by_name)
 
     def complete(self, shapes: Mapping[str, Shape]) -> None:
         """Prepares to pack the weights of these shapes, and tells of those that no call used."""
+        for name, shape in shapes.items():
+            shard = self._shards.get(name)
+            if shard and shard.is_part_of(shape) and shard.join(shape) is None:
+                raise ValueError(
+                    f"{name} was rounded in shards of shape {shard.shape}, whose codes no whole "
+                    "weight can have. Quantize the function that holds the `shard_map`, or name "
+                    "this weight in `keep`."
+                )
         others = _DECIDED.get(self._model, [])
         others = [decisions for policy, decisions in others if policy == self.policy]
         found: Decisions = {}
-        for key in shapes.items() - self._decisions.keys():
+        for key in (key for key in shapes.items() if self.find(*key) is None):
             choices = [decisions[key] for decisions in others if key in decisions]
             if any(choice != choices[0] for choice in choices):
                 raise ValueError(
@@ -190,11 +246,16 @@ class Plan(Opaque):
             )
 
 
+def _agree(first: Decision | None, second: Decision) -> bool:
+    """Tells whether two decisions round alike; the reasons for floats may differ."""
+    return first == second or (isinstance(first, str) and isinstance(second, str))
+
+
 def _warn_of_conflict(decisions: Decisions, earlier: list[Decisions]) -> None:
     """Warns if a module that was built again rounds a weight otherwise than the first one did."""
     for key, decision in decisions.items():
         first = next((other[key] for other in earlier if key in other), decision)
-        if first != decision and not (isinstance(first, str) and isinstance(decision, str)):
+        if not _agree(first, decision):
             warnings.warn(
                 f"Another module of this class quantizes {key[0]} differently, since its first "
                 "call used it in other ways. If both take the same variables, make this one by "
@@ -224,7 +285,7 @@ class Parameter(NamedTuple):
             {key.removeprefix(role): x for key, x in self.clips.items() if key.startswith(role)}
             for role in CLIP_PREFIXES
         )
-        if isinstance(rounding, Recipe) and not self.clips and _needs_clips(rounding, self.value):
+        if isinstance(rounding, Recipe) and not self.clips and needs_clips(rounding, self.value):
             raise ValueError(
                 f"the policy learns clips for {self.name}, which the parameters lack. Add them by "
                 "`variables = model.from_float(variables, x)` in linen, and by "
@@ -233,7 +294,8 @@ class Parameter(NamedTuple):
         return Trainable(self.value, of_weight, of_inputs, rounding)
 
 
-def _needs_clips(recipe: Recipe, weight: Any) -> bool:
+def needs_clips(recipe: Recipe, weight: Any) -> bool:
+    """Tells whether a recipe learns clips for a weight or for its inputs."""
     if recipe.quantizer.chooses_weights:
         return False
 

@@ -17,6 +17,7 @@ from ..native.packed_codes import PackedCodes
 from ..quantizer import Params, Quantizer
 from ..tensor import Tensor, mark, unmarked_matmul
 from . import convolutions
+from .editions import Edition
 from .layouts import Axes, elements
 from .stored import BY_ROW, Stored, is_fused, multiply, read, round_rows
 from .views import View
@@ -87,12 +88,31 @@ def places(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, np.ndarray] |
     return matrices.ravel() if use.axes.stack else matrices, rows.ravel(), columns.ravel()
 
 
+def _place_shard_of_outputs(stored_layout: Any, use: Use) -> tuple[Any, np.ndarray, Any] | None:
+    """Like `places`, for a product whose columns depend on the position of its device."""
+    located = stored_layout.locate(use.view)
+    picks = located[2].picks if located else ()
+    if not picks or not all(pick.mesh_axes for pick in picks):
+        return None
+    mesh_axes = [pick.mesh_axes for pick in picks]
+    others = tuple(pick for pick in use.view.picks if pick.mesh_axes not in mesh_axes)
+    if not (of_first := places(stored_layout, use._replace(view=use.view._replace(picks=others)))):
+        return None
+    matrices, rows, columns = of_first
+    return matrices, rows, columns + sum(pick.indices * pick.stride for pick in picks)
+
+
 def _multiply(use: Use, stored: Stored, rounding: Rounding, dtype: Any) -> jax.Array:
     """The rows of a use times its matrices, for a model that multiplies them in `dtype`."""
     assert use.rows is not None and use.axes is not None  # noqa: PT018
     x: Tensor = use.rows()
     if submatrix := places(stored.layout, use):
         return multiply(stored, x, submatrix, rounding, use.name, dtype)
+    if stored.edition > Edition.V0_6 and (shard := _place_shard_of_outputs(stored.layout, use)):
+        # Packed columns cannot be chosen by a traced index, so a device multiplies them all.
+        matrices, rows, columns = shard
+        every_column = matrices, rows, np.arange(stored.codes.shape[-1])
+        return multiply(stored, x, every_column, rounding, use.name, dtype)[..., columns]
     # The codes are laid out for another product of this weight, so this one dequantizes them.
     numbers = read(use.view.transpose(sum(use.axes, ())), stored, use.name)
     if rounding[0] is not None and stored.smoothing is None:

@@ -21,9 +21,9 @@ from ... import depthwise
 from ...jaxprs import bind, called_jaxpr, split_scan
 from ...trees import named_leaves
 from ..quantizer import Params
-from . import attention, products, recurrence, sharding, shards, views
+from . import all_gathers, attention, products, recurrence, sharding, shards, views
 from .attention import AttentionStep, Planner
-from .editions import CURRENT_EDITION, Edition
+from .editions import CURRENT_EDITION, PRETRAINED_EDITION, Edition
 from .forwarding import CALLS, find_forwarded
 from .operands import (
     Concatenation,
@@ -34,7 +34,7 @@ from .operands import (
     map_views,
     multiply_parts,
 )
-from .products import Rounding, Use
+from .products import Product, Rounding, Use
 from .stored import Stored, read
 from .survey import Survey
 from .views import View
@@ -54,6 +54,8 @@ class Program:
     jaxpr: Any
     names: list[str]  # of the parameters
     outputs: Any  # the tree of their shapes
+    # How those parameters are split that are shards of a weight; see `all_gathers`.
+    specs: Mapping[str, PartitionSpec] = dataclasses.field(default_factory=dict)
 
     @classmethod
     def of(cls, function: Callable[..., Any], params: Any, inputs: Sequence[Any]) -> "Program":
@@ -85,7 +87,7 @@ class Program:
         """Returns the outputs and the final notes.
 
         Args:
-            leaves: the parameters, arrays or `Stored` with a layout.
+            leaves: the parameters, arrays or `Stored` with a layout, which is whole for a shard.
             inputs: the remaining arguments.
             rounding: returns the quantizer and clips for the inputs of a stored weight.
             watched: the weights whose uses `watch` sees.
@@ -99,7 +101,7 @@ class Program:
         named = dict(zip(self.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in named.items() if is_stored(leaf)}
         arguments = [
-            WeightView(name, View.whole(leaf.shape), like, None if name in stored else leaf)
+            WeightView(name, self._view(name, like.shape), like, None if name in stored else leaf)
             if name in stored or name in watched
             else leaf
             for (name, leaf), like in zip(named.items(), self.jaxpr.in_avals, strict=False)
@@ -118,7 +120,7 @@ class Program:
         leaves: Sequence[Any],
         inputs: Sequence[Any],
         names: Collection[str],
-        edition: Edition = CURRENT_EDITION,
+        edition: Edition = PRETRAINED_EDITION,
     ) -> Survey:
         """Finds the uses of the named weights in program order, by abstract evaluation."""
         survey = Survey(editions=dict.fromkeys(names, edition))
@@ -127,6 +129,14 @@ class Program:
         with jax.check_tracer_leaks(False):  # uses keep their operands, for the shapes
             jax.eval_shape(run, shapes, inputs)
         return survey
+
+    def _view(self, name: str, shape: Sequence[int]) -> View:
+        """Where a parameter of a shape lies in its weight."""
+        spec = self.specs.get(name)
+        whole = View.whole(all_gathers.whole_shape(shape, spec))
+        view = whole if spec is None else shards.view_shard(whole, spec)
+        assert view is not None
+        return view
 
 
 def make_planner() -> Planner | None:
@@ -232,11 +242,13 @@ class Reader:
 
     def _follows(self, value: Any) -> bool:
         """Whether a weight stays one in `READ_OTHERWISE_IN_0_5`, as its edition has it."""
-        if not isinstance(value, WeightView):
-            return True
-        if value.name in self.stored:
-            return self.stored[value.name].edition > Edition.V0_5
-        return self.survey is None or self.survey.find_edition(value.name) > Edition.V0_5
+        return not isinstance(value, WeightView) or self._edition(value) > Edition.V0_5
+
+    def _edition(self, weight: WeightView) -> Edition:
+        """The rules by which a weight is followed."""
+        if weight.name in self.stored:
+            return self.stored[weight.name].edition
+        return CURRENT_EDITION if self.survey is None else self.survey.find_edition(weight.name)
 
     def _trains(self, operands: list[Any]) -> bool:
         """Whether any weight among some operands is being trained, and not packed for inference."""
@@ -268,7 +280,11 @@ class Reader:
 
     def _move(self, equation: JaxprEqn, weight: WeightView, others: list[Any]) -> Sequence[Any]:
         """Applies an operation to a weight; if that only rearranges it, the results are views."""
-        results = views.follow(weight.view, equation, others)
+        if equation.primitive.name == "all_gather" and self._edition(weight) > Edition.V0_6:
+            like: Any = equation.outvars[0].aval
+            results = [all_gathers.follow(weight.view, equation.params, like.shape)]
+        else:
+            results = views.follow(weight.view, equation, others)
         if any(view is None for view in results):
             return bind(equation, [self.as_array(weight), *others])
         floats = [None] * len(results)
@@ -336,6 +352,14 @@ class Reader:
             product = products.arrange(equation, whole, place, weight.name, weight.view)
         if product is None:
             return bind(equation, [*map(self.as_array, plain)])[0]
+        if equation.primitive.name == "dot_general" and (cuts := self._find_cuts(weight, product)):
+            axis, starts = cuts
+
+            def multiply(x: jax.Array, whole: jax.Array) -> jax.Array:
+                parts = jnp.split(whole, starts, axis)
+                return multiply_parts(equation.params, place, axis, x, *parts)
+
+            return self._call(multiply, plain[1 - place], weight)
         self.notes = self.watch(product.use, self.notes)
         if weight.floats is not None:
             return bind(equation, [*plain[:place], weight.floats, *plain[place + 1 :]])[0]
@@ -350,6 +374,15 @@ class Reader:
         others = [None if n == place else x for n, x in enumerate(plain)]
         like = equation.outvars[0].aval
         return sharding.like_result(run, like, weight.view, others, self._stored(weight), clips)
+
+    def _find_cuts(self, weight: WeightView, product: Product) -> tuple[int, list[int]] | None:
+        """See `Layout.find_cuts`; a weight that was trained in shards has a matrix for each."""
+        if weight.floats is not None or self._edition(weight) <= Edition.V0_6:
+            return None
+        layout, axes = self.stored[weight.name].layout, product.use.axes
+        return (
+            layout.find_cuts(weight.view, axes) if layout and axes and layout.axes.stack else None
+        )
 
     def as_array(self, value: Any, *, is_looked_up: bool = False) -> Any:
         """A weight as a float array, for any use but a product."""
@@ -486,8 +519,7 @@ class Reader:
         weights = {
             place: x
             for place, x in enumerate(operands)
-            if isinstance(x, WeightView)
-            and shards.view_shard(x.view, specs[place], mesh, lambda _: jnp.zeros((), int))
+            if isinstance(x, WeightView) and shards.view_shard(x.view, specs[place], mesh)
         }
         arrays = [x.floats if n in weights else self.as_array(x) for n, x in enumerate(operands)]
         names = [x.name for x in weights.values()]
@@ -507,7 +539,7 @@ class Reader:
                     stored[weight.name] = shards.describe_shard(stored[weight.name], like.shape)
                     view = View.whole(like.shape)
                 else:
-                    view = shards.view_shard(weight.view, specs[place], mesh, jax.lax.axis_index)
+                    view = shards.view_shard(weight.view, specs[place])
                 floats = arguments[place]
                 arguments[place] = dataclasses.replace(weight, view=view, like=like, floats=floats)
             reader = dataclasses.replace(self, stored=stored, notes=shards.vary(notes, axes))
@@ -553,5 +585,5 @@ def _step_of(value: Any, index: jax.Array) -> View | None:
     """The slice of a scanned weight at one step; None for any other value."""
     if not isinstance(value, WeightView):
         return None
-    view = value.view.pick({0: index}, (1, *value.view.shape[1:]))
+    view = value.view.pick({0: index}, (1, *value.view.shape[1:]), mesh_axes=())
     return view and view.reshape(value.view.shape[1:])

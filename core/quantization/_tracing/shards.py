@@ -10,6 +10,7 @@ from collections.abc import Collection
 from typing import Any
 
 import jax
+import jax.numpy as jnp
 from jax.sharding import NamedSharding, PartitionSpec
 
 from .operands import WeightView
@@ -18,14 +19,18 @@ from .stored import Stored
 from .views import View
 
 
-def view_shard(view: View, spec: PartitionSpec, mesh: Any, index: Any) -> View | None:
-    """Returns one device's part of a view; ``index(axis_names)`` is the device's position."""
-    for axis, names in enumerate(spec):
-        if (shards := _count_shards(names, mesh)) == 1:
+def view_shard(view: View, spec: PartitionSpec, mesh: Any = None) -> View | None:
+    """Returns this device's part of a view; or, outside of a `mesh`, that of its first device."""
+    for axis, entry in enumerate(spec):
+        if not (names := tuple(jax.tree.leaves(entry))):
             continue
+        shards = jax.lax.axis_size(names) if mesh is None else _count_shards(names, mesh)
+        if shards == 1:
+            continue
+        position = jax.lax.axis_index(names) if mesh is None else jnp.zeros((), int)
         before, size, after = view.shape[:axis], view.shape[axis] // shards, view.shape[axis + 1 :]
         split = view.reshape((*before, shards, size, *after))
-        picked = split and split.pick({axis: index(names)}, (*before, 1, size, *after))
+        picked = split and split.pick({axis: position}, (*before, 1, size, *after), names)
         if (shard := picked and picked.reshape((*before, size, *after))) is None:
             return None
         view = shard

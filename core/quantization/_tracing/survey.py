@@ -2,10 +2,11 @@
 
 import dataclasses
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
-from .editions import CURRENT_EDITION, Edition
+from .editions import PRETRAINED_EDITION, Edition
 from .products import Use
+from .views import View
 
 _COMPARISONS = ("eq", "ne", "lt", "le", "gt", "ge")
 # After these, rows that were looked up still have the values of their table.
@@ -13,6 +14,14 @@ _REARRANGING = (
     *("reshape", "squeeze", "transpose", "broadcast_in_dim", "slice", "dynamic_slice", "gather"),
     *("split", "copy", "convert_element_type", "stop_gradient"),
 )
+
+
+class Gather(NamedTuple):
+    """An `all_gather` of a parameter."""
+
+    name: str
+    view: View
+    options: Mapping[str, Any]  # of its equation
 
 
 @dataclasses.dataclass
@@ -23,13 +32,14 @@ class Survey:
     compared: set[str] = dataclasses.field(default_factory=set)
     frozen: set[str] = dataclasses.field(default_factory=set)  # by `stop_gradient`
     primitives: set[str] = dataclasses.field(default_factory=set)  # that have taken any of them
-    editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)  # else the current
+    gathers: list[Gather] = dataclasses.field(default_factory=list)
+    editions: Mapping[str, Edition] = dataclasses.field(default_factory=dict)
     # By the id of the rows, which are kept so that no other array gets it.
     _tables: dict[int, tuple[str, Any]] = dataclasses.field(default_factory=dict)
 
     def find_edition(self, name: str) -> Edition:
         """Returns the rules by which a parameter is followed and judged."""
-        return self.editions.get(name, CURRENT_EDITION)
+        return self.editions.get(name, PRETRAINED_EDITION)
 
     def add_use(self, use: Use, notes: Any) -> Any:
         """Records a use; this is a reader's `watch`."""
@@ -51,6 +61,8 @@ class Survey:
         primitive = equation.primitive.name
         if weights:
             self.primitives.add(primitive)
+        if weights and primitive == "all_gather":
+            self.gathers.append(Gather(weights[0], operands[0].view, equation.params))
         tables = [table for table in map(self.find_table, operands) if table is not None]
         is_condition = primitive == "convert_element_type" and (
             equation.params["new_dtype"].kind in "biu"

@@ -9,14 +9,15 @@ from typing import Any
 import jax
 from jax.core import Tracer
 
-from ..audit import site_of
 from ..native.packed_codes import PackedCodes
-from ..policy import Policy, is_quantized, weight_paths
+from ..policy import is_quantized, weight_paths
 from ..quantizer import Params, Quantizer
-from . import activations, recipes, sharding, weights
+from . import activations, all_gathers, candidates, recipes, sharding, weights
+from .activations import Site
 from .arguments import is_array, split_static
-from .editions import CURRENT_EDITION, Edition
+from .editions import Edition
 from .effects import Effects
+from .plan import Decisions, Plan, find_matrices
 from .products import Use
 from .reader import READ_OTHERWISE_IN_0_5, Program, is_stored
 from .stored import Stored, attach_clips, input_clips
@@ -59,11 +60,11 @@ def as_stored(node: Any) -> Any:
 
 
 class Traced:
-    """One call of ``function(params, *inputs, **keywords)``, under a policy.
+    """One call of ``function(params, *inputs, **keywords)``, under a plan.
 
     Only arrays are traced; flags, names and other objects reach the function as they are. Weights
     that are quantized already need no policy. What the function writes into its inputs takes
-    effect in `apply` alone.
+    effect in `apply` alone. The plan is only read: it is for the caller to record `decisions`.
     """
 
     def __init__(
@@ -72,13 +73,14 @@ class Traced:
         params: Any,
         inputs: Sequence[Any],
         keywords: Mapping[str, Any],
-        policy: Policy = Policy(),  # noqa: B008, it is immutable
-        sites: Callable[[str], str] = site_of,
+        plan: Plan | None = None,
         clips: Clips | None = None,
-        constants: Mapping[str, str] | None = None,
-        edition: Edition = CURRENT_EDITION,
+        *,
+        gathers_shards: bool = False,
     ):
-        self._edition = edition
+        """With `gathers_shards`, a parameter that the function gathers is rounded whole."""
+        self._plan = plan = plan or Plan()
+        self._edition = plan.edition
         params, self._complete_params = split_static(params, is_weight)
         arguments = inputs, dict(keywords)
         self._effects = effects = Effects(arguments)
@@ -104,43 +106,52 @@ class Traced:
         self._leaves: dict[str, Any] = dict(zip(self._program.names, leaves, strict=True))
         stored = {name: leaf for name, leaf in self._leaves.items() if is_stored(leaf)}
         # The weights that the policy names, but for those that are quantized already.
-        wanted = weight_paths(policy, dict.fromkeys(self._leaves, 0))
+        wanted = weight_paths(plan.policy, dict.fromkeys(self._leaves, 0))
         wanted = {name: quantizer for name, quantizer in wanted.items() if name not in stored}
-        suited = [name for name in wanted if recipes.may_round(wanted[name], self._leaves[name])]
-        self._watched, constants = [*stored, *suited], constants or {}
-        self.reasons: dict[str, str] = {}
-        """Why `low_bits` leaves some large parameters in float."""
-        for name in (name for name in suited if wanted[name].chooses_weights):
-            judged = recipes.judge(name, self._leaves[name].shape, self.survey, constants)
-            self.reasons |= {name: judged} if isinstance(judged, str) else {}
-        if wanted and len(self.reasons) == len(suited) and not stored:
-            told = [f" {name} is {reason}." for name, reason in self.reasons.items()]
+        if gathers_shards and plan.edition > Edition.V0_6:
+            self._find_shards([*wanted])
+        specs = self._program.specs
+        self.types = {
+            name: jax.ShapeDtypeStruct(all_gathers.whole_shape(x.shape, specs.get(name)), x.dtype)
+            for name, x in self._leaves.items()
+            if name not in stored
+        }
+        """The shapes and dtypes of the other parameters; of those that are gathered, the whole."""
+        suited = [name for name in wanted if recipes.may_round(wanted[name], self.types[name])]
+        self._watched = [*stored, *suited]
+
+        # Only weights that are rounded have sites, so the others must be known first.
+        optional = (name for name in suited if wanted[name].chooses_weights)
+        reasons = {name: reason for name in optional if (reason := self._find_reason(name))}
+        if wanted and len(reasons) == len(suited) and not stored:
+            told = [f" {name} is {reason}." for name, reason in reasons.items()]
             raise ValueError(recipes.NOTHING_TO_ROUND + "".join(told[:1]))
-        wanted = {name: wanted[name] for name in suited if name not in self.reasons}
-        names = [name for name in self._leaves if name in wanted or name in stored]
-        self._sites = activations.find_sites(policy, sites, names, stored, clips or {})
+        rounded = [name for name in suited if name not in reasons]
+        names = [name for name in self._leaves if name in rounded or name in stored]
+        self._sites = activations.find_sites(plan.policy, plan.sites, names, stored, clips or {})
 
         self._layouts: dict[str, Any] = {name: leaf.layout for name, leaf in stored.items()}
         for name, leaf in stored.items():
             if leaf.layout is None:  # files of the first format have none
                 self._leaves[name] = weights.with_layout(leaf, self.survey.uses.get(name, ()))
                 self._layouts[name] = self._leaves[name].layout
-        chosen = {
-            name: recipes.choose(
-                name, self._leaves[name].shape, quantizer, self._sites[name], self.survey, constants
-            )
-            for name, quantizer in wanted.items()
-        }
-        recipes.refuse_missed(policy, chosen)
+        chosen = {name: self._choose(name, self._sites[name]) for name in rounded}
+        recipes.refuse_missed(plan.policy, chosen)
         self.recipes = {name: x for name, x in chosen.items() if isinstance(x, Recipe)}
         self._layouts |= {name: recipe.layout for name, recipe in self.recipes.items()}
+        self.decisions: Decisions = {
+            (name, self.types[name].shape): decision
+            for name, decision in (reasons | chosen).items()
+            if decision != candidates.UNUSED
+        }
+        """For the weights that this call uses, or that the plan knew."""
 
     def calibrate(self) -> Clips:
         """Returns the clips of weights and of activations."""
         clips = {}
         for name, recipe in self.recipes.items():
             with _named(name):
-                whole = sharding.replicate(self._leaves[name])
+                whole = sharding.replicate(self._whole(name))
                 matrices = weights.matrices_of(whole, recipe.layout, recipe.quantizer)
                 if of_weight := recipe.quantizer.init(matrices):
                     clips[name] = of_weight
@@ -189,6 +200,38 @@ class Traced:
             return self._survey_by(Edition.V0_5)
         return dataclasses.replace(self.survey, editions=dict.fromkeys(self._watched, Edition.V0_5))
 
+    def _choose(self, name: str, site: Site) -> Recipe | str:
+        """Returns the plan's decision for a weight, or else what its uses here call for."""
+        shape, quantizer = self.types[name].shape, self._plan.policy.weight(name)
+        decision = self._plan.find(name, shape)
+        if isinstance(decision, Recipe):
+            # Which weights share a site, and so its name, depends on the call.
+            return dataclasses.replace(decision, site=site.name)
+        if isinstance(decision, str):
+            return decision
+        assert quantizer is not None
+        return recipes.choose(name, shape, quantizer, site, self.survey, self._plan.constants)
+
+    def _find_reason(self, name: str) -> str | None:
+        """Returns why a policy that chooses its weights leaves one in float, if it does."""
+        choice = self._choose(name, Site(name, None, name))
+        return choice if isinstance(choice, str) else None
+
+    def _find_shards(self, names: Sequence[str]) -> None:
+        """Tells the program which of some parameters are shards; see `all_gathers`."""
+        outer_axes = all_gathers.list_outer_axes(self._program.jaxpr)
+        shapes = find_matrices({name: self._leaves[name] for name in names})
+        leaves = [*self._leaves.values()]
+        while outer_axes:
+            survey = self._program.survey(leaves, self._inputs, shapes, self._edition)
+            specs = all_gathers.find_specs(survey.gathers, shapes, outer_axes, self._program.specs)
+            if specs == self._program.specs:
+                return
+            self._program = dataclasses.replace(self._program, specs=specs)
+
+    def _whole(self, name: str) -> Any:
+        return all_gathers.gather(self._leaves[name], self._program.specs.get(name))
+
     def _survey_by(self, edition: Edition) -> Survey:
         return self._program.survey([*self._leaves.values()], self._inputs, self._watched, edition)
 
@@ -200,10 +243,11 @@ class Traced:
 
     def _round(self, name: str, clips: Clips) -> Stored:
         """Quantizes one weight for training."""
+        whole = self._whole(name)
         with _named(name):
-            stored = self.recipes[name].round(self._leaves[name], clips.get(name, {}))
+            stored = self.recipes[name].round(whole, clips.get(name, {}))
         if stored.smoothing is None:
-            weights.warn_of_ruin(stored, self._leaves[name], name)
+            weights.warn_of_ruin(stored, whole, name)
         return stored
 
 

@@ -35,6 +35,8 @@ class Pick(NamedTuple):
     indices: jax.Array  # [], or with the axes of the view, of size 1 where it does not vary
     stride: int
     choices: int  # indices are below this
+    # Those along which it is a device's position; none for the step of a scan; None if unknown.
+    mesh_axes: tuple[Any, ...] | None = None
 
 
 class View(NamedTuple):
@@ -113,10 +115,15 @@ class View(NamedTuple):
         picks = self._map_picks(lambda indices: jnp.expand_dims(indices, new))
         return View(tuple(offsets), self.start, picks)
 
-    def pick(self, starts: dict[int, jax.Array], sizes: Sequence[int]) -> "View | None":
+    def pick(
+        self,
+        starts: dict[int, jax.Array],
+        sizes: Sequence[int],
+        mesh_axes: tuple[Any, ...] | None = None,
+    ) -> "View | None":
         """A dynamic slice; None unless the elements of each sliced axis are equally spaced.
 
-        `starts` are by axis: scalars, or arrays with the axes of the view.
+        `starts` are by axis: scalars, or arrays with the axes of the view. See `Pick` for the rest.
         """
         picks = []
         for axis, start in starts.items():
@@ -126,7 +133,8 @@ class View(NamedTuple):
             stride = int(offsets[1])
             if axis in self.picked_axes or np.any(np.diff(offsets) != stride):
                 return None
-            picks.append(Pick(jnp.clip(start.astype(jnp.int32), 0, choices - 1), stride, choices))
+            indices = jnp.clip(start.astype(jnp.int32), 0, choices - 1)
+            picks.append(Pick(indices, stride, choices, mesh_axes))
         first = self.cut([slice(size) for size in sizes])
         return first and first._replace(picks=(*first.picks, *picks))
 

@@ -22,8 +22,7 @@ def calibrate(
     plan.check(params)
     covered = {name: x for name, x in params.items() if plan.covers(name, x)}
     try:
-        options = plan.policy, plan.sites, None, plan.constants, plan.edition
-        traced = Traced(function, params, inputs, keywords, *options)
+        traced = Traced(function, params, inputs, keywords, plan)
     except NEEDS_VALUES:
         if not eager.is_eager():
             raise

@@ -94,6 +94,7 @@ def describe_weight(value: Any, mark: Mark | None, clips: Params) -> Any:
         return None
     name = mark.plan.aliases.get(mark.path, mark.path)
     if not mark.plan.covers(name, value):
+        mark.plan.note_small(name, value)
         return None
     return Parameter(value, mark.plan, name, clips, mark.is_added)
 

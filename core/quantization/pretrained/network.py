@@ -18,7 +18,7 @@ from .._tracing import convolutions, eager
 from .._tracing.call import run_call
 from .._tracing.reader import is_stored
 from .._tracing.traced import NEEDS_VALUES, Traced, is_weight
-from ..any_network import QuantizedNetwork, quantize
+from ..any_network import QuantizedNetwork, find_function, quantize
 from ..files import network_file
 from ..modules import equinox_modules, linen_variables, marks
 from ..modules.frameworks import ModuleFunction, as_function, find_linen
@@ -135,6 +135,8 @@ def deployed(function: Callable[..., Any], *, native_attention: bool = True) -> 
         >>> jax.jit(gossamer.deployed(predict))(small.params, batches[0]).shape
         (32,)
     """
+    if isinstance(function, QuantizedNetwork):  # which would round the packed weights once more
+        function = find_function(function).function
     is_of_linen = find_linen(function) is not None
     is_float_linen = is_of_linen and getattr(find_linen(function), marks.MARK, None) is None
     is_of_module = is_of_linen or isinstance(function, ModuleFunction)
@@ -177,7 +179,7 @@ def load_pretrained(
 ) -> PretrainedNetwork:
     """Loads any file of quantized weights for its function or module; see `standalone.model`."""
     if isinstance(apply, QuantizedNetwork):
-        apply = getattr(apply.apply, "__self__").function  # noqa: B009, it is typed as a function
+        apply = find_function(apply).function
     function = as_function(apply)
     if isinstance(function, ModuleFunction) and (like is None or equinox_modules.is_state(like)):
         function, params, notes = _module_file.read(path, function.with_state(like))

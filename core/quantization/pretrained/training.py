@@ -14,7 +14,7 @@ from .._tracing.editions import find_edition
 from .._tracing.reader import is_stored
 from .._tracing.traced import Clips, as_stored, has_weights, is_weight
 from .._tracing.trainable import is_trainable, of_stored, register_with_flax
-from ..any_network import QuantizedNetwork
+from ..any_network import QuantizedNetwork, find_function
 from ..dequantization import as_floats
 from ..modules import equinox_modules, frameworks, marks
 from ..modules.frameworks import ModuleFunction, as_function
@@ -161,7 +161,7 @@ def _check_has_weights(params: Any) -> None:
 def _gather_weights(model: Any, params: Any, clips: Clips | None) -> tuple[Any, Any]:
     """Returns a model's float function, and parameters whose weights carry their rounding."""
     if isinstance(model, QuantizedNetwork):
-        quantized = getattr(model.apply, "__self__")  # noqa: B009, it is typed as a function
+        quantized = find_function(model)
         return quantized.function, quantized.attach_roundings(params, clips)
     if clips:
         raise ValueError(

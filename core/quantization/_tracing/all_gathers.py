@@ -1,0 +1,92 @@
+"""Weights behind `jax.lax.all_gather`, as fully sharded data parallelism (FSDP) has them.
+
+A device's shard is a view of the whole weight, picked by the device's position. Gathering undoes
+that pick, so the product meets the codes of the whole weight, whatever the number of devices.
+
+If the `jax.shard_map` lies within the quantized function, `shards` makes that view. If it lies
+around the function, the parameters are shards already: `find_specs` then tells from their gathers
+how they were split, and `gather` fetches each whole weight for its rounding.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import jax
+import numpy as np
+from jax.extend.core import jaxprs_in_params
+from jax.sharding import PartitionSpec
+
+from .survey import Gather
+from .views import View
+
+
+def follow(view: View, options: Mapping[str, Any], shape: Sequence[int]) -> View | None:
+    """Applies an `all_gather`, whose result has `shape`, to a view; None if that is no view."""
+    # An index of unknown origin may differ among the devices.
+    if options["axis_index_groups"] or any(pick.mesh_axes is None for pick in view.picks):
+        return None
+    names, axis = tuple(options["axis_name"]), options["all_gather_dimension"]
+    gathered = [pick for pick in view.picks if {*names} & {*(pick.mesh_axes or ())}]
+    if options["axis_size"] == 1:
+        return view.reshape(shape)
+    if [pick.mesh_axes for pick in gathered] != [names]:
+        return None
+    of_devices = np.arange(options["axis_size"]) * gathered[0].stride
+    offsets = (*view.offsets[:axis], of_devices, *view.offsets[axis:])
+    others = tuple(pick for pick in view.picks if pick is not gathered[0])
+    return View(offsets, view.start, others).reshape(shape)
+
+
+def list_outer_axes(jaxpr: Any) -> set[Any]:
+    """Lists the mesh axes along which a jaxpr gathers, of those that are bound around it."""
+    names = set()
+    for equation in jaxpr.eqns:
+        if equation.primitive.name == "all_gather":
+            names.update(equation.params["axis_name"])
+        own_axes = equation.params.get("newly_manual_axes", ())  # of a `shard_map`
+        for body in jaxprs_in_params(equation.params):
+            names |= list_outer_axes(body).difference(own_axes)
+    return names
+
+
+def find_specs(
+    gathers: Sequence[Gather],
+    shapes: Mapping[str, Sequence[int]],
+    outer_axes: Collection[Any],
+    known: Mapping[str, PartitionSpec],
+) -> dict[str, PartitionSpec]:
+    """Returns how parameters are split among the devices, as far as their gathers show it.
+
+    Args:
+        gathers: as a survey has seen them, in a program that had the `known` specs.
+        shapes: of the parameters on one device, by name.
+        outer_axes: see `list_outer_axes`.
+        known: an earlier result, to which this one adds. A weight's second gather shows only then.
+    """
+    specs = dict(known)
+    for name, view, options in gathers:
+        names, shape = tuple(options["axis_name"]), shapes[name]
+        spec = [*specs.get(name, [None] * len(shape))]
+        if any(x not in outer_axes or x in jax.tree.leaves(spec) for x in names):
+            continue
+        whole = View.whole(whole_shape(shape, known.get(name)))
+        along = view.offsets[min(options["all_gather_dimension"], len(view.offsets) - 1)]
+        axes = [n for n, offsets in enumerate(whole.offsets) if np.array_equal(offsets, along)]
+        if axes and spec[axes[0]] is None:
+            spec[axes[0]] = names
+            specs[name] = PartitionSpec(*spec)
+    return specs
+
+
+def whole_shape(shape: Sequence[int], spec: PartitionSpec | None) -> tuple[int, ...]:
+    """Returns the shape of the array of which each device has a shard of `shape`."""
+    pairs = zip(shape, spec or [None] * len(shape), strict=True)
+    return tuple(size * jax.lax.axis_size(names) if names else size for size, names in pairs)
+
+
+def gather(shard: Any, spec: PartitionSpec | None) -> Any:
+    """Returns the whole array on each device; without a spec, it is whole already."""
+    for axis, names in enumerate(spec or ()):
+        if names:
+            shard = jax.lax.all_gather(shard, names, axis=axis, tiled=True)
+    return shard

@@ -1,0 +1,89 @@
+"""The rounding of a whole weight whose shards were trained, each on a device of its own.
+
+A model that is called within `jax.shard_map` or `jax.pmap` sees one shard of a weight, and rounds
+that. Whatever later takes the whole weight, such as `pack_model`, must find the same codes:
+
+    split along   [in, out] in two    the whole is rounded as
+    outputs       [in, out / 2]       [in, out], since each output has scales of its own
+    inputs        [in / 2, out]       the stack [2, in / 2, out], whose products are summed
+"""
+
+import dataclasses
+import itertools
+import math
+from typing import NamedTuple
+
+import jax
+import jax.numpy as jnp
+
+from .layouts import Axes, Layout
+from .trainable import Recipe
+
+Shape = tuple[int, ...]
+
+
+class Shard(NamedTuple):
+    """A weight as one device saw it, which may be a part of a larger one."""
+
+    shape: Shape
+    decision: Recipe | str  # how it is rounded, or why it is not
+    mesh_sizes: Shape  # of the axes over which the call was mapped
+
+    def is_part_of(self, whole: Shape) -> bool:
+        """Tells whether the devices along some axes of the mesh hold an array of that shape."""
+        if len(whole) != len(self.shape) or whole == self.shape or 0 in self.shape:
+            return False
+        if any(size % part for size, part in zip(whole, self.shape, strict=True)):
+            return False
+        choices = itertools.product(*((1, size) for size in self.mesh_sizes))
+        return math.prod(whole) // math.prod(self.shape) in map(math.prod, choices)
+
+    def join(self, whole: Shape) -> Recipe | str | None:
+        """Returns the decision that gives the whole weight the codes of its shards, if any does."""
+        if isinstance(self.decision, str):
+            return self.decision
+        recipe, shape = self.decision, [*self.shape]
+        for axis, size in enumerate(whole):
+            if size == shape[axis]:
+                continue
+            if (layout := _widen(recipe, shape, axis, size // shape[axis])) is None:
+                return None
+            recipe, shape[axis] = dataclasses.replace(recipe, layout=layout), size
+        return recipe
+
+
+def find_mesh_sizes() -> Shape:
+    """Returns the sizes of the axes of the `jax.shard_map` or `jax.pmap` around this call."""
+    mesh = jax.sharding.get_abstract_mesh()
+    return tuple(mesh.shape[name] for name in mesh.manual_axes)
+
+
+def _widen(recipe: Recipe, shape: list[int], axis: int, shards: int) -> Layout | None:
+    """Returns the layout of some shards of a shape, side by side along one of its axes."""
+    layout, blocks = recipe.layout, recipe.quantizer.blocks.kind
+    # The layout splits the parameter's axes further; `place` is where this one begins.
+    starts = [math.prod(layout.shape[:place]) for place in range(len(layout.shape) + 1)]
+    if math.prod(shape[:axis]) not in starts or blocks not in ("matrix", "channel", "group"):
+        return None
+    place = starts.index(math.prod(shape[:axis]))
+    before, after = layout.shape[:place], layout.shape[place:]
+
+    # An axis of which a device has one element, such as one head, shows no role in its products.
+    independent_axes = (*layout.axes.stack, *(() if blocks == "matrix" else layout.axes.outputs))
+    if shape[axis] > 1 and place in independent_axes:
+        return Layout((*before, shards * after[0], *after[1:]), layout.axes)
+
+    # Each shard stays a matrix of its own. Learned clips fit these only if they come in order.
+    is_in_order = place == 0 and not layout.axes.stack
+    if recipe.convolution or (_learns_clips(recipe) and not is_in_order):
+        return None
+    stack, inputs, outputs = (tuple(n + (n >= place) for n in role) for role in layout.axes)
+    return Layout((*before, shards, *after), Axes((*stack, place), inputs, outputs))
+
+
+def _learns_clips(recipe: Recipe) -> bool:
+    if recipe.quantizer.chooses_weights:
+        return False
+    size = max(recipe.quantizer.blocks.size, 1)  # of a matrix that has whole groups
+    matrix = jax.ShapeDtypeStruct((size, size), jnp.float32)
+    return bool(jax.eval_shape(recipe.quantizer.init, matrix))

@@ -1,0 +1,108 @@
+"""A weight that is trained in shards keeps their codes, in later calls and in the file."""
+
+import jax
+import jax.numpy as jnp
+import numpy as np
+import pytest
+
+import gossamer
+from gossamer import testing
+from gossamer.core.quantization import max_abs
+
+from ....arrays import draw_on_device as draw
+
+X = draw(4, 64, seed=9)
+ATOL = 2e-5  # sums of up to 128 terms in another order, with results of up to 5
+LAYERS = {  # the function, and each weight's shape and spec
+    "columns and rows": (
+        lambda w, x: jnp.tanh(x @ w["up"]) @ w["down"],
+        {"up": ((64, 128), jax.P(None, "model")), "down": ((128, 32), jax.P("model"))},
+    ),
+    "one head each": (
+        lambda w, x: jnp.einsum("rhk,hko->ro", jnp.einsum("ri,ihk->rhk", x, w["q"]), w["o"]),
+        {"q": ((64, 2, 32), jax.P(None, "model")), "o": ((2, 32, 32), jax.P("model"))},
+    ),
+    "small shards": (
+        lambda w, x: x @ w["first"] @ w["up"] @ w["down"].T,
+        {
+            "first": ((64, 256), jax.P()),
+            "up": ((256, 32), jax.P(None, "model")),
+            "down": ((32, 32), jax.P(None, "model")),
+        },
+    ),
+}
+
+
+def divide(function, weights):
+    specs = {name: spec for name, (_, spec) in weights.items()}
+    return jax.shard_map(
+        lambda params, x: jax.lax.psum(function(params, x), "model"),
+        mesh=gossamer.make_mesh((2,), ("model",)),
+        in_specs=(specs, jax.P()),
+        out_specs=jax.P(),
+    )
+
+
+def draw_params(weights):
+    return {name: draw(*x[0], seed=seed) / 8 for seed, (name, x) in enumerate(weights.items())}
+
+
+@pytest.mark.sampled(0, 1)
+@pytest.mark.parametrize("name", LAYERS)
+def test_the_whole_weights_give_the_outputs_of_their_shards(name, tmp_path):
+    function, weights = LAYERS[name]
+    params, network = draw_params(weights), gossamer.quantize(function)
+    network.init(params, X)
+    trained = jax.jit(divide(network, weights))(params, X)
+    np.testing.assert_allclose(jax.jit(network)(params, X), trained, atol=ATOL)
+
+    gossamer.pack_model(network, params).save(tmp_path / "packed")
+    small = gossamer.load_pretrained(tmp_path / "packed", function)
+    for packed in small.apply, gossamer.deployed(divide(function, weights)):
+        np.testing.assert_allclose(jax.jit(packed)(small.params, X), trained, atol=ATOL)
+
+
+@pytest.mark.release
+def test_shards_are_trained_as_floats_with_their_values():
+    function, weights = LAYERS["columns and rows"]
+
+    def run(model, params):
+        loss = jax.value_and_grad(lambda params: jnp.sin(divide(model, weights)(params, X)).sum())
+        return jax.jit(loss)(params)
+
+    network = gossamer.quantize(function, activation_bits=32)
+    rounded = testing.assert_same_model(run, function, network, draw_params(weights))
+    assert {*rounded} == {"up", "down"}
+
+
+@pytest.mark.release
+def test_a_module_is_packed_as_its_shards_were_rounded(nnx):
+    model = gossamer.quantize(nnx.Linear(64, 32, use_bias=False, rngs=nnx.Rngs(0)))
+    graph, state = nnx.split(model)
+    divided = jax.shard_map(
+        lambda state, x: jax.lax.psum(nnx.merge(graph, state)(x), "model"),
+        mesh=gossamer.make_mesh((2,), ("model",)),
+        in_specs=(jax.P("model"), jax.P(None, "model")),
+        out_specs=jax.P(),
+    )
+    trained = jax.jit(divided)(state, X)
+    np.testing.assert_allclose(gossamer.pack_model(model).module(X), trained, atol=ATOL)
+
+
+@pytest.mark.slow
+def test_shards_that_come_after_the_whole_are_told_of():
+    function, weights = LAYERS["columns and rows"]
+    params, network = draw_params(weights), gossamer.quantize(function)
+    jax.eval_shape(network, params, X)
+    with pytest.warns(UserWarning, match="The first call took down whole"):
+        jax.eval_shape(divide(network, weights), params, X)
+
+
+@pytest.mark.slow
+def test_shards_with_one_scale_each_are_not_packed():
+    function, weights = LAYERS["columns and rows"]
+    params = draw_params(weights)
+    network = gossamer.quantize(function, gossamer.Policy((("up", max_abs(4)),)))
+    jax.eval_shape(divide(network, weights), params, X)
+    with pytest.raises(ValueError, match=r"up was rounded in shards of shape \(64, 64\)"):
+        gossamer.pack_model(network, params)
